@@ -232,6 +232,7 @@ def test_the_installed_package_uses_the_checkouts_python_files(
     (sources / "job.py").write_text("first")
     (sources / "cli/send.py").write_text("a folder's")
     setup.link_python()
+    assert list(package.glob("__pycache__/job.*.pyc")), "or each start compiles it where Python may not write"
     (sources / "job.py").write_text("edited")
     assert (package / "job.py").read_text() == "edited"
     assert (package / "cli/send.py").read_text() == "a folder's"
