@@ -1,11 +1,13 @@
 """Part `around`: what an application pays for headers and for hearing of each job's end, compared with results.
 
-A worker with one thread drains trivial Python jobs that were sent by `send_many`. The rates leave out its start. The
-processor time is that of the worker. A stored result is of no use until a program reads it, so one row includes that.
+A worker with one thread drains trivial Python jobs, from large messages and from a message for each job. The rates
+count from its first delivery to its last settlement. The processor time is that of the worker, with its start. A stored
+result is of no use until a program reads it, so one row includes that.
 """
 
 from __future__ import annotations
 
+import functools
 import os
 import subprocess
 import tempfile
@@ -21,7 +23,8 @@ if TYPE_CHECKING:
 
     from support.rabbitmq_node import RabbitNode
 
-JOBS = 300_000
+SIZES = {"in messages of 64 KiB": (2_000_000, 65_536), "in a message each": (30_000, 1)}
+"""The number of jobs, and `batch_bytes`."""
 PROGRAM = ROOT / "benchmarks/around/jobs.py"
 NOTHING = "nothing"
 READ = "results read"
@@ -34,15 +37,16 @@ AROUND = {
 }
 
 
-def drain(folder: Path, around: str, jobs: int = JOBS) -> tuple[float, float]:
+def drain(folder: Path, around: str, jobs: int, batch_bytes: int = 65_536) -> tuple[float, float]:
     """Send jobs, and return how many of them a worker runs a second, and the processor seconds for all."""
     name = uuid.uuid4().hex
-    seconds = folder / name
+    counted = folder / name
     environ = {
         **{key: value for key, value in os.environ.items() if not key.startswith("LEVERET_")},
         "LEVERET_URL": f"sqlite:///{folder}/{name}.db",
         "BENCH_AROUND": around,
-        "BENCH_SECONDS": str(seconds),
+        "BENCH_BATCH_BYTES": str(batch_bytes),
+        "BENCH_HEARD": str(counted),
         "PYTHONPATH": str(PROGRAM.parent),
     }
     sender = [PYTHON, str(PROGRAM), str(jobs)]
@@ -50,10 +54,10 @@ def drain(folder: Path, around: str, jobs: int = JOBS) -> tuple[float, float]:
     with subprocess.Popen(sender, env=environ, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
         cast("IO[str]", program.stdout).readline()
         before = used_so_far([])
-        ran = answer_of(worker, environ=environ)["succeeded"]
+        answer = answer_of(worker, environ=environ)
         used = used_so_far([]) - before
         read = [float(number) for number in program.communicate("\n")[0].split()]
-    took, heard = seconds.read_text().split()
+    ran, took, heard = answer["succeeded"], str(answer["seconds"]), counted.read_text()
     if int(str(ran)) < jobs or (around == "ended" and int(heard) != jobs):
         raise NotMeasuredError(f"of {jobs:,} jobs {ran:,} ran, and {int(heard):,} ends were heard of")
     if around == READ and (not read or read[2] != jobs):
@@ -65,14 +69,11 @@ def measure(_node: RabbitNode, rounds: int, say: Callable[[str], None]) -> list[
     """Run the part."""
     with tempfile.TemporaryDirectory(prefix="leveret-bench-") as temporary:
         contenders = []
-        for name, note in AROUND.items():
-            row = Row(
-                "around", "trivial Python jobs drained, SQLite", name, leveret.__version__, "suite.py around", JOBS
-            )
-            row.reference, row.note = NOTHING, note
-
-            def once(around: str = name) -> tuple[float, float]:
-                return drain(Path(temporary), around)
-
-            contenders.append(Contender(row, once))
+        for size, (jobs, batch_bytes) in SIZES.items():
+            for name, note in AROUND.items():
+                row = Row(
+                    "around", f"trivial Python jobs {size}, SQLite", name, leveret.__version__, "suite.py around", jobs
+                )
+                row.reference, row.note = NOTHING, note
+                contenders.append(Contender(row, functools.partial(drain, Path(temporary), name, jobs, batch_bytes)))
         return compare(contenders, rounds, say)

@@ -1,6 +1,6 @@
 """Trivial jobs of an application with nothing around them, with headers, with stored results, or with `ended`.
 
-BENCH_AROUND says which. The worker writes into BENCH_SECONDS how long it worked, without its start. Results are read by
+BENCH_AROUND says which. The worker writes into BENCH_HEARD of how many ends it heard. Results are read by
 the program that sent the jobs, when it gets a line. It prints its seconds, its processor seconds and their number.
 """
 
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 AROUND = os.environ["BENCH_AROUND"]
+BATCH_BYTES = int(os.environ["BENCH_BATCH_BYTES"])
 
 
 class Tenant(leveret.Middleware):
@@ -44,14 +45,13 @@ ENDS = Ends()
 
 @contextmanager
 def measured(_app: leveret.App) -> Iterator[None]:
-    """Write how long the worker worked, and of how many ends it heard."""
-    begin = time.perf_counter()
+    """Write of how many ends the worker heard."""
     yield
-    Path(os.environ["BENCH_SECONDS"]).write_text(f"{time.perf_counter() - begin} {ENDS.count}")
+    Path(os.environ["BENCH_HEARD"]).write_text(str(ENDS.count))
 
 
 AROUND_EACH = {"headers": [Tenant()], "ended": [ENDS]}
-app = leveret.App(middleware=AROUND_EACH.get(AROUND, []), lifespan=measured)
+app = leveret.App(middleware=AROUND_EACH.get(AROUND, []), lifespan=measured, batch_bytes=BATCH_BYTES)
 
 
 @app.task(queue="around", ignore_result=AROUND not in {"results", "results read"})
