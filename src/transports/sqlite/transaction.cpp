@@ -7,6 +7,7 @@
 #include "message/queue_names.hpp"
 #include "transports/replayed.hpp"
 #include "transports/sqlite/fork.hpp"
+#include "transports/sqlite/join_notices.hpp"
 #include "transports/sqlite/writer.hpp"
 
 namespace leveret::core::sqlite {
@@ -303,7 +304,13 @@ void writer::step(declare_op& op) { store_.declare(op.queue); }
 
 void writer::step(settle_op& op) {
   op.outcomes.clear();
-  for (settlement& s : op.settlements) op.outcomes.push_back(settle_one(s));
+  std::vector<message> notices;
+  for (settlement& s : op.settlements) {
+    op.outcomes.push_back(settle_one(s));
+    if (op.outcomes.back().status != settle_status::settled) continue;
+    notices.insert(notices.end(), s.notices.begin(), s.notices.end());
+  }
+  for (const message& m : join_notices(std::move(notices))) store_.publish(m, store_.declare(m.queue), loop_.wall());
 }
 
 settle_outcome writer::settle_one(settlement& s) {
@@ -334,7 +341,6 @@ settle_outcome writer::settle_one(settlement& s) {
   for (const result_chunk& r : s.results) store_.add_result(r, now);
   if (!s.results.empty()) store_.trim_results(now, std::max(kTrimAtOnce, 2 * s.results.size()));
   for (const claimed_key& key : s.released) store_.release_key(key);
-  for (const message& m : s.notices) store_.publish(m, store_.declare(m.queue), now);
   if (!s.final && !part) return {settle_status::settled, {}};
   for (std::size_t i = part ? 1 : 0; i < s.publish.size(); ++i) {
     // NOLINTNEXTLINE(bugprone-unchecked-optional-access): each queue was found above

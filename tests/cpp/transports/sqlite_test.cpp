@@ -82,6 +82,29 @@ TEST(sqlite, a_claim_behind_many_waiting_leased_and_delayed_messages_keeps_order
   EXPECT_EQ(body_of(c.next()), "1000\n");
 }
 
+TEST(sqlite, notices_of_one_transaction_share_a_message_unless_they_are_fenced_signed_or_large) {
+  const folder f;
+  session s(f.url());
+  s.declare("q");
+  const std::string large = std::string(64u << 10, 'x') + "\n";
+  const std::vector<std::string> notices = {"a\n", "fenced\n", "b\n", "signed\n", "c\n", large};
+  s.must_publish(make_messages("q", notices.size()));
+  subscription c(s, "q", messages(10));
+  std::vector<settlement> ends(notices.size());
+  for (std::size_t i = 0; i < ends.size(); ++i) {
+    ends[i].token = c.next().token;
+    ends[i].notices = {make_message("ended", notices[i]), make_message("other", "o\n")};
+  }
+  ends[1].token = ends[0].token;
+  ends[3].notices[0].headers = {{"signature", "s"}};
+  ASSERT_EQ(s.settle(std::move(ends))[1].status, settle_status::fenced);
+  EXPECT_EQ(s.queue("other").ready, 1u);
+  EXPECT_EQ(s.queue("other").ready_jobs, 5u);
+  ASSERT_EQ(s.queue("ended").ready, 4u);
+  subscription heard(s, "ended", messages(10));
+  EXPECT_EQ(bodies_of(heard.next(4)), (std::vector<std::string>{"a\nb\n", "signed\n", "c\n", large}));
+}
+
 TEST(sqlite, programs_that_take_turns_at_publishing_keep_the_order_of_the_queue) {
   const folder f;
   session first(f.url());
