@@ -36,6 +36,7 @@ if(LEVERET_CCACHE AND NOT DEFINED CMAKE_CXX_COMPILER_LAUNCHER)
   set(CMAKE_CXX_COMPILER_LAUNCHER "${CMAKE_COMMAND}" -E env "CCACHE_BASEDIR=${PROJECT_SOURCE_DIR}" CCACHE_DEPEND=1
     CCACHE_SLOPPINESS=pch_defines,time_macros "${LEVERET_CCACHE}")
 endif()
+add_compile_options($<$<CONFIG:Release>:-fno-plt>)  # saves a jump in each call of Python's or C's library
 string(REPLACE "," ";" LEVERET_SANITIZERS "${LEVERET_SANITIZE}")
 if(LEVERET_SANITIZE)
   add_compile_options(-fsanitize=${LEVERET_SANITIZE} -fno-sanitize-recover=all -fno-omit-frame-pointer)

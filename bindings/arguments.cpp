@@ -24,7 +24,7 @@ nb::object take_raised() {
 }
 
 binder::binder(const python_handler& handler, const core::decoded_job& job, argument_list& out)
-    : host_(core::host_functions()), handler_(handler), job_(job), out_(out) {}
+    : handler_(handler), job_(job), out_(out) {}
 
 bool binder::bind() { return job_.foreign ? take_foreign() : take_positional() && take_named(); }
 
@@ -39,7 +39,7 @@ bool binder::take_foreign() {
                                                        : nullptr;
   if (p == nullptr)
     return refuse("args: a default task gets the whole JSON object, but this function has no parameter for it");
-  PyObject* value = make(*p, job_.whole);
+  PyObject* value = make(*p, core::decode_value(job_.whole));
   if (value == nullptr) return mismatched("the object");
   out_.push(value);
   positional_ = 1;
@@ -47,18 +47,23 @@ bool binder::take_foreign() {
 }
 
 bool binder::take_positional() {
-  leveret_iterator each;
-  host_.begin(job_.args, &each);
-  leveret_value value;
+  std::array<leveret_argument, 8> few;  // NOLINT(*-member-init): filled as far as it is read
+  std::vector<leveret_argument> many;
+  const std::size_t given = core::decode_arguments(job_, few.data(), few.size(), &keywords_);
+  if (given > few.size()) {
+    many.resize(given);
+    static_cast<void>(core::decode_arguments(job_, many.data(), given, &keywords_));
+  }
+  const leveret_argument* const all = many.empty() ? few.data() : many.data();
   const std::size_t known = handler_.positional.size();
-  while (host_.next(&each, nullptr, &value) != 0) {
+  while (positional_ < given) {
+    const leveret_argument& value = all[positional_];
     const parameter_in* p = nullptr;
     if (positional_ < known) {
       p = &handler_.positional[positional_];
     } else if (handler_.var_positional) {
       p = &*handler_.var_positional;
     } else {
-      const std::size_t given = host_.size_of(job_.args);
       return refuse("args: expected at most " + std::to_string(known) + ", got " + std::to_string(given));
     }
     PyObject* made =
@@ -71,15 +76,16 @@ bool binder::take_positional() {
 }
 
 bool binder::take_named() {
-  const std::size_t count = host_.size_of(job_.kwargs);
-  if (count != 0) {
+  if (keywords_ != 0) {
+    const leveret_host& host = core::host_functions();
     leveret_iterator each;
-    host_.begin(job_.kwargs, &each);
+    host.begin(job_.kwargs, &each);
     leveret_string key;
-    leveret_value value;
+    leveret_value raw;
     std::vector<nb::object> names;
-    names.reserve(count);
-    while (host_.next(&each, &key, &value) != 0) {
+    names.reserve(keywords_);
+    while (host.next(&each, &key, &raw) != 0) {
+      const leveret_argument value = core::decode_value(raw);
       const std::string_view name(key.data, key.size);
       std::size_t position = 0;
       const parameter_in* p = find(name, position);
@@ -133,7 +139,8 @@ const parameter_in* binder::find(std::string_view name, std::size_t& position) c
   return handler_.var_keyword ? &*handler_.var_keyword : nullptr;
 }
 
-PyObject* binder::make_typed(const parameter_in& p, leveret_value value, const char* list, const nb::object& place) {
+PyObject* binder::make_typed(const parameter_in& p, const leveret_argument& value, const char* list,
+                             const nb::object& place) {
   try {
     const nb::module_ typed = nb::module_::import_("leveret.typed");
     if (!types_.is_valid()) {
@@ -142,7 +149,7 @@ PyObject* binder::make_typed(const parameter_in& p, leveret_value value, const c
     }
     const nb::object type = types_.attr("get")(list, nb::dict()).attr("get")(place);
     if (type.is_none()) return make(p, value);
-    const std::string json = core::to_json(value);
+    const std::string json = core::to_json(value.value);
     return typed.attr("read")(nb::bytes(json.data(), json.size()), type, p.decode).release().ptr();
   } catch (nb::python_error& wrong) {  // the text of another program is this job's own error
     wrong.restore();
@@ -150,42 +157,27 @@ PyObject* binder::make_typed(const parameter_in& p, leveret_value value, const c
   }
 }
 
-PyObject* binder::make(const parameter_in& p, leveret_value value) {
+PyObject* binder::make(const parameter_in& p, const leveret_argument& value) {
   const std::uint8_t mask = p.mask;
   const bool any = (mask & taken::is_any) != 0;
-  switch (host_.kind(value)) {
-    case LEVERET_INTEGER: {
-      std::int64_t number = 0;
-      host_.get_integer(value, &number);
-      if (any || (mask & taken::is_int) != 0) return PyLong_FromLongLong(number);
-      if ((mask & taken::is_float) != 0) return PyFloat_FromDouble(static_cast<double>(number));
+  switch (value.kind) {
+    case LEVERET_INTEGER:
+      if (any || (mask & taken::is_int) != 0) return PyLong_FromLongLong(value.as.integer);
+      if ((mask & taken::is_float) != 0) return PyFloat_FromDouble(static_cast<double>(value.as.integer));
       break;
-    }
-    case LEVERET_UNSIGNED: {
-      std::uint64_t number = 0;
-      host_.get_unsigned(value, &number);
-      if (any || (mask & taken::is_int) != 0) return PyLong_FromUnsignedLongLong(number);
-      if ((mask & taken::is_float) != 0) return PyFloat_FromDouble(static_cast<double>(number));
+    case LEVERET_UNSIGNED:
+      if (any || (mask & taken::is_int) != 0) return PyLong_FromUnsignedLongLong(value.as.wide);
+      if ((mask & taken::is_float) != 0) return PyFloat_FromDouble(static_cast<double>(value.as.wide));
       break;
-    }
-    case LEVERET_DOUBLE: {
-      double number = 0;
-      host_.get_double(value, &number);
-      if (any || (mask & taken::is_float) != 0) return PyFloat_FromDouble(number);
+    case LEVERET_DOUBLE:
+      if (any || (mask & taken::is_float) != 0) return PyFloat_FromDouble(value.as.real);
       break;
-    }
-    case LEVERET_STRING: {
+    case LEVERET_STRING:
       if (!any && (mask & taken::is_str) == 0) break;
-      leveret_string chars{};
-      host_.get_string(value, &chars);
-      return PyUnicode_DecodeUTF8(chars.data, static_cast<Py_ssize_t>(chars.size), nullptr);
-    }
-    case LEVERET_BOOLEAN: {
-      if (!any && (mask & taken::is_bool) == 0) break;
-      int truth = 0;
-      host_.get_boolean(value, &truth);
-      return PyBool_FromLong(truth);
-    }
+      return PyUnicode_DecodeUTF8(value.as.string.data, static_cast<Py_ssize_t>(value.as.string.size), nullptr);
+    case LEVERET_BOOLEAN:
+      if (any || (mask & taken::is_bool) != 0) return PyBool_FromLong(value.as.truth);
+      break;
     case LEVERET_NULL:
       if (any || (mask & taken::is_none) != 0) return Py_NewRef(Py_None);
       break;
@@ -193,7 +185,7 @@ PyObject* binder::make(const parameter_in& p, leveret_value value) {
     case LEVERET_OBJECT:
       break;
   }
-  const std::string json = core::to_json(value);
+  const std::string json = core::to_json(value.value);
   const nb::object bytes = nb::steal(PyBytes_FromStringAndSize(json.data(), static_cast<Py_ssize_t>(json.size())));
   if (!bytes.is_valid()) return nullptr;
   return call_one(p.decode, bytes);

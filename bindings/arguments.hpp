@@ -10,6 +10,7 @@
 
 #include "bindings.hpp"
 #include "codec/codec.hpp"
+#include "contexts.hpp"
 
 namespace leveret::bindings {
 
@@ -75,15 +76,12 @@ class argument_list {
   [[nodiscard]] std::size_t size() const noexcept { return size_; }
   /// Returns a borrowed reference.
   [[nodiscard]] PyObject* at(std::size_t i) noexcept { return slots()[kFront + i]; }
-  /// Calls run(context, function, …) with these arguments. The first `positional` are positional, and `names`, a tuple
-  /// or null, names the others. Returns null with the Python error set if it raises. `run` is the method
-  /// contextvars.Context.run.
-  [[nodiscard]] PyObject* call(nb::handle run, nb::handle context, nb::handle function, std::size_t positional,
-                               PyObject* names) {
+  /// Calls the function with these arguments, as `call_in_context` does.
+  [[nodiscard]] PyObject* call(nb::handle context, nb::handle function, std::size_t positional, PyObject* names) {
     PyObject** const all = slots();
     all[0] = context.ptr();
     all[1] = function.ptr();
-    return PyObject_Vectorcall(run.ptr(), all, kFront + positional, names);
+    return call_in_context(all, positional, names);
   }
 
  private:
@@ -118,16 +116,16 @@ class binder {
   [[nodiscard]] bool complete();
   [[nodiscard]] bool named(const parameter_in& p) const;
   [[nodiscard]] const parameter_in* find(std::string_view name, std::size_t& position) const;
-  [[nodiscard]] PyObject* make(const parameter_in& p, leveret_value value);
+  [[nodiscard]] PyObject* make(const parameter_in& p, const leveret_argument& value);
   /// As `make`, for jobs with `value_types`: the type of this value is under `place` in the object `list`.
-  [[nodiscard]] PyObject* make_typed(const parameter_in& p, leveret_value value, const char* list,
+  [[nodiscard]] PyObject* make_typed(const parameter_in& p, const leveret_argument& value, const char* list,
                                      const nb::object& place);
 
-  const leveret_host& host_;
   const python_handler& handler_;
   const core::decoded_job& job_;
   argument_list& out_;
   std::size_t positional_ = 0;
+  std::size_t keywords_ = 0;
   nb::object types_;  ///< the job's `value_types`, a dict, after the first use
   nb::object names_;
   std::string why_;

@@ -21,11 +21,11 @@
 
 #include "base/wall_clock.hpp"
 #include "bindings.hpp"
+#include "codec/text_buffer.hpp"
 #include "gil.hpp"
 #include "send_many.hpp"
 #include "sent_queue.hpp"
 #include "signature.hpp"
-#include "text_buffer.hpp"
 
 namespace leveret::bindings {
 namespace {
@@ -145,7 +145,7 @@ std::string group_of(const line_writer& writer, bool want_results) {
 nb::tuple send(const client_handle& self, const line_writer& writer, const nb::tuple& args, const nb::dict& kwargs,
                std::string queue, std::int64_t delay_ms, bool want_results, const wanted_claim& once,
                std::uint32_t shards, std::string_view fields, std::string_view chosen_id) {
-  text_buffer line;
+  core::text_buffer line;
   if (!writer.write(line, args.ptr(), kwargs.ptr(), fields)) throw nb::python_error();
   const std::shared_ptr<core::client> client = self.get();
   core::envelope e = make_envelope(std::move(queue), delay_ms, want_results, shards, once);
@@ -179,7 +179,7 @@ void send_soon(const client_handle& self, const line_writer& writer, const nb::t
                std::string queue, std::int64_t delay_ms, bool want_results, const sent_queue& into,
                std::uint64_t ticket, const wanted_claim& once, std::uint32_t shards, std::string_view fields,
                std::string_view chosen_id) {
-  text_buffer line;
+  core::text_buffer line;
   if (!writer.write(line, args.ptr(), kwargs.ptr(), fields)) throw nb::python_error();
   core::envelope e = make_envelope(std::move(queue), delay_ms, want_results, shards, once);
   writer.address(e);

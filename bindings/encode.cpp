@@ -107,15 +107,14 @@ bool encoder::too_deep() {
 bool encoder::write_integer(PyObject* value) {
   int overflow = 0;
   const long long number = PyLong_AsLongLongAndOverflow(value, &overflow);
-  char* to = out_.reserve(24);
   if (overflow == 0) {
-    out_.commit(std::to_chars(to, to + 24, number).ptr);
+    out_.append_integer(number);
     return true;
   }
   if (overflow > 0) {
     const unsigned long long large = PyLong_AsUnsignedLongLong(value);
     if (PyErr_Occurred() == nullptr) {
-      out_.commit(std::to_chars(to, to + 24, large).ptr);
+      out_.append_integer(large);
       return true;
     }
     PyErr_Clear();
@@ -205,7 +204,7 @@ bool encoder::refuse_colliding_keys(PyObject* dict) {
   Py_ssize_t position = 0;
   while (PyDict_Next(dict, &position, &key, nullptr) != 0) {
     const nb::object held = nb::borrow(key);
-    text_buffer name;
+    core::text_buffer name;
     bool converted = false;
     encoder sub(name, to_builtins_);
     if (!sub.write_key(key, converted)) {

@@ -11,7 +11,7 @@
 #include <vector>
 
 #include "bindings.hpp"
-#include "text_buffer.hpp"
+#include "codec/text_buffer.hpp"
 
 namespace leveret::bindings {
 
@@ -25,7 +25,7 @@ struct encode_failure {
 class encoder {
  public:
   /// `to_builtins` is leveret.encoding.to_builtins. It must exist as long as the encoder.
-  explicit encoder(text_buffer& out, PyObject* to_builtins) : out_(out), to_builtins_(to_builtins) {}
+  explicit encoder(core::text_buffer& out, PyObject* to_builtins) : out_(out), to_builtins_(to_builtins) {}
 
   /// Writes `value`. `depth` is the depth of `value` if it is a container (the job object has depth 1). Returns false
   /// if that fails; then `failure()` has the reason, and the text written so far is useless.
@@ -65,7 +65,7 @@ class encoder {
   }
   bool at_key(PyObject* key);
 
-  text_buffer& out_;
+  core::text_buffer& out_;
   PyObject* to_builtins_;
   encode_failure failure_;
   bool changed_ = false;

@@ -24,12 +24,13 @@
 
 #include "arguments.hpp"
 #include "codec/codec.hpp"
+#include "codec/text_buffer.hpp"
+#include "contexts.hpp"
 #include "encode.hpp"
 #include "gil.hpp"
 #include "handlers/call_frame.hpp"
 #include "handlers/plugin.hpp"
 #include "interrupts.hpp"
-#include "text_buffer.hpp"
 #include "watched.hpp"
 
 namespace leveret::bindings {
@@ -38,10 +39,8 @@ namespace {
 /// The depth of a result in its line of a chunk. The line's object is level 1.
 constexpr std::size_t kResultDepth = 2;
 
-/// Functions of Python's standard modules that every job needs. Their C API is not part of the stable ABI.
+/// Types of Python's standard modules that every job needs. Their C API is not part of the stable ABI.
 struct python_parts {
-  nb::object copy_context = nb::module_::import_("contextvars").attr("Context").attr("copy");
-  nb::object run_in_context = nb::module_::import_("contextvars").attr("Context").attr("run");
   nb::object coroutine = nb::module_::import_("types").attr("CoroutineType");
   nb::object generator = nb::module_::import_("types").attr("GeneratorType");
   nb::object async_generator = nb::module_::import_("types").attr("AsyncGeneratorType");
@@ -213,7 +212,7 @@ verdict judge(const python_handler& handler, nb::handle raised, std::uint32_t re
 // ---- results ----
 
 /// Writes a result. Returns false if it cannot be written as JSON; then `why` has the reason.
-bool write_result(const python_handler& handler, PyObject* result, text_buffer& out, std::string& why) {
+bool write_result(const python_handler& handler, PyObject* result, core::text_buffer& out, std::string& why) {
   out.clear();
   encoder enc(out, handler.to_builtins.ptr());
   if (enc.write_result(result, kResultDepth, handler.result_types.ptr())) return true;
@@ -232,14 +231,14 @@ bool write_result(const python_handler& handler, PyObject* result, text_buffer& 
   return false;
 }
 
-text_buffer& result_buffer() {
-  static thread_local text_buffer buffer;
+core::text_buffer& result_buffer() {
+  static thread_local core::text_buffer buffer;
   return buffer;
 }
 
-/// Why a result shows that the function has not done its work, for example because it is a generator. Null if there is
+/// Why a result shows that the function has not done its work, for example because it is a generator. Empty if there is
 /// nothing wrong.
-const char* not_run(PyObject* result) {
+std::string_view not_run(PyObject* result) {
   const nb::handle type(reinterpret_cast<PyObject*>(Py_TYPE(result)));
   if (type.is(python().coroutine)) {
     return "the function returned a coroutine; define it with `async def`, and its decorators too";
@@ -247,13 +246,13 @@ const char* not_run(PyObject* result) {
   if (type.is(python().generator) || type.is(python().async_generator)) {
     return "the function is a generator, which workers cannot run; return a list instead of using `yield`";
   }
-  return "";
+  return {};
 }
 
 leveret_outcome succeed(const python_handler& handler, leveret_call* frame, PyObject* result) {
   if (const std::string_view why = not_run(result); !why.empty()) return fail(frame, LEVERET_BAD_RESULT, why);
   if (!frame->wants_result) return LEVERET_SUCCEEDED;
-  text_buffer& out = result_buffer();
+  core::text_buffer& out = result_buffer();
   std::string why;
   if (!write_result(handler, result, out, why)) return fail(frame, LEVERET_BAD_RESULT, why);
   frame->result.raw_trusted(out.view());
@@ -287,7 +286,7 @@ class pending_job {
       finish(LEVERET_SUCCEEDED, {}, {}, 0);
       return;
     }
-    text_buffer& out = result_buffer();
+    core::text_buffer& out = result_buffer();
     std::string why;
     if (write_result(handler_, result.ptr(), out, why)) {
       finish(LEVERET_SUCCEEDED, out.view(), {}, 0);
@@ -323,12 +322,12 @@ class pending_job {
 /// Lets current_job() find the job while the function runs, in its own context.
 class job_scope {
  public:
-  job_scope(const python_handler& handler, running_job& job) : before_(g_running) {
-    context_ = nb::steal(call_one(python().copy_context, handler.context));
-    if (!context_.is_valid()) throw nb::python_error();
-    g_running = &job;
-    job_before_ = this_interruptible().begin(job.frame->job_id);
-  }
+  job_scope(const python_handler& handler, running_job& job)
+      : context_(copy_context(handler.context)),
+        running_(g_running),
+        before_(std::exchange(running_, &job)),
+        thread_(this_interruptible()),
+        job_before_(thread_.begin(job.frame->job_id)) {}
   job_scope(const job_scope&) = delete;
   job_scope& operator=(const job_scope&) = delete;
   ~job_scope() { leave(); }
@@ -337,15 +336,17 @@ class job_scope {
   void leave() noexcept {
     if (left_) return;
     left_ = true;
-    this_interruptible().end(job_before_);
-    if (g_running->flag) g_running->flag->stopping.store(nullptr, std::memory_order_release);
-    g_running = before_;
+    thread_.end(job_before_);
+    if (running_->flag) running_->flag->stopping.store(nullptr, std::memory_order_release);
+    running_ = before_;
   }
 
  private:
-  running_job* before_;
-  std::string_view job_before_;
   nb::object context_;
+  running_job*& running_;  // a reference, like `thread_`, because each use of a thread_local is a function call
+  running_job* before_;
+  interruptible_thread& thread_;
+  std::string_view job_before_;
   bool left_ = false;
 };
 
@@ -353,7 +354,7 @@ class job_scope {
 leveret_outcome defer(const python_handler& handler, leveret_call* frame, job_scope& scope, running_job& running,
                       nb::object coroutine) {
   const nb::object described = handler.describe(*facts_of(running));
-  python().run_in_context(scope.context(), handler.current.attr("set"), described);
+  scope.context().attr("run")(handler.current.attr("set"), described);
   // From now on, the flag and the context belong to the coroutine, because only one thread at a time may use a context.
   auto owned = std::make_unique<pending_job>(handler, *frame, std::move(running.flag));
   running.flag = nullptr;
@@ -376,9 +377,8 @@ leveret_outcome run(const python_handler& handler, leveret_call* frame) {
   nb::object limited;  // with the job's own limit
   if (frame->job->says_more && frame->job->soft_limit_ms) limited = handler.limit(*frame->job->soft_limit_ms);
   const nb::handle function = limited.is_valid() ? limited : handler.function;
-  nb::object result = nb::steal(outlive_python([&] {
-    return arguments.call(python().run_in_context, scope.context(), function, bound.positional(), bound.names());
-  }));
+  nb::object result = nb::steal(
+      outlive_python([&] { return arguments.call(scope.context(), function, bound.positional(), bound.names()); }));
   if (g_forked) {
     // The handler has forked, and the child has returned here. It must not continue as a second worker. Does not
     // return.
@@ -482,6 +482,7 @@ void add_handlers(nb::handle handlers, core::registry& into) {
 
 void init_handlers(nb::module_& m) {
   static_cast<void>(python());
+  init_contexts(m);
   pthread_atfork(nullptr, nullptr, [] { g_forked = g_running != nullptr; });
   nb::class_<job_probe>(m, "JobProbe", "What a running job asks of its worker, and tells it.")
       .def("stopping", &job_probe::stopping)

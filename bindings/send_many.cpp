@@ -9,10 +9,10 @@
 #include <vector>
 
 #include "bindings.hpp"
+#include "codec/text_buffer.hpp"
 #include "gil.hpp"
 #include "message/ordered.hpp"
 #include "sending/ordered_publisher.hpp"
-#include "text_buffer.hpp"
 
 namespace leveret::bindings {
 namespace {
@@ -47,7 +47,7 @@ class batch {
     client_.reset();
   }
 
-  [[nodiscard]] text_buffer& lines() noexcept { return lines_; }
+  [[nodiscard]] core::text_buffer& lines() noexcept { return lines_; }
   [[nodiscard]] bool failed() const noexcept { return failure_ != nullptr; }
 
   /// Call this after adding a line to `lines`. Returns false if publishing has failed.
@@ -96,7 +96,7 @@ class batch {
   std::shared_ptr<core::client> client_;
   std::unique_ptr<core::batch_publisher> publisher_;
   std::exception_ptr failure_;
-  text_buffer lines_;
+  core::text_buffer lines_;
   std::uint32_t jobs_ = 0;
 };
 
@@ -145,7 +145,7 @@ class made_args {
 
 /// Writes the job for an item of send_many's iterable: a tuple, or the object that `task.args` returns. Its `fields`
 /// are additional members of the line.
-bool write_item(const line_writer& writer, text_buffer& out, PyObject* item, made_args& args) {
+bool write_item(const line_writer& writer, core::text_buffer& out, PyObject* item, made_args& args) {
   if (Py_TYPE(item) == &PyTuple_Type) return writer.write(out, item, nullptr);
   if (args.include(item)) {
     if (!args.accept(item)) return false;
@@ -185,7 +185,7 @@ class keyed_batch {
     client_.reset();
   }
 
-  [[nodiscard]] text_buffer& lines() noexcept { return lines_; }
+  [[nodiscard]] core::text_buffer& lines() noexcept { return lines_; }
   [[nodiscard]] bool failed() const noexcept { return failure_ != nullptr; }
   /// Call this after adding a line to `lines`.
   void added(std::uint32_t shard) {
@@ -240,7 +240,7 @@ class keyed_batch {
   std::shared_ptr<core::client> client_;
   std::unique_ptr<core::ordered_batch> publisher_;
   std::exception_ptr failure_;
-  text_buffer lines_;
+  core::text_buffer lines_;
   std::vector<std::pair<std::uint32_t, std::size_t>> ends_;  // for each line: its shard, and where it ends
 };
 

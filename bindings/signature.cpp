@@ -43,7 +43,7 @@ struct line_writer::place {
 
 /// The call that is being written. References to Python objects are borrowed.
 struct line_writer::call {
-  text_buffer& out;
+  core::text_buffer& out;
   PyObject* args;
   PyObject* kwargs;       ///< null if there are none
   std::size_t given;      ///< the number of positional arguments
@@ -53,7 +53,7 @@ struct line_writer::call {
   std::string kwarg_types;  ///< the same for keyword arguments
 
   [[nodiscard]] PyObject* arg(std::size_t i) const { return NB_TUPLE_GET_ITEM(args, static_cast<Py_ssize_t>(i)); }
-  void append_types() const {
+  [[gnu::noinline]] void append_types() const {
     std::string all;
     for (const auto& [name, types] : {std::pair("\"args\":{", &arg_types), std::pair("\"kwargs\":{", &kwarg_types)}) {
       if (types->empty()) continue;
@@ -88,7 +88,7 @@ bool line_writer::refuse(const std::string& text) const {
   return false;
 }
 
-bool line_writer::write(text_buffer& out, PyObject* args, PyObject* kwargs, std::string_view fields) const {
+bool line_writer::write(core::text_buffer& out, PyObject* args, PyObject* kwargs, std::string_view fields) const {
   const std::size_t start = out.size();
   if (kwargs != nullptr && NB_DICT_GET_SIZE(kwargs) == 0) kwargs = nullptr;
   call c{out, args, kwargs, static_cast<std::size_t>(NB_TUPLE_GET_SIZE(args)), 0, encoder(out, sig_->to_builtins.ptr()),
@@ -99,12 +99,10 @@ bool line_writer::write(text_buffer& out, PyObject* args, PyObject* kwargs, std:
     return false;
   }
   if (!c.arg_types.empty() || !c.kwarg_types.empty()) c.append_types();
-  out.append(fields);
+  if (!fields.empty()) out.append(fields);
   out.append(tail_);
   if (expires_ms_) {
-    char* to = out.reserve(24);
-    to = std::to_chars(to, to + 20, core::wall_clock_now() + *expires_ms_).ptr;
-    out.commit(to);
+    out.append_integer(core::wall_clock_now() + *expires_ms_);
     out.append("}\n");
   }
   const std::size_t size = out.size() - start - 1;
@@ -269,7 +267,7 @@ void init_signature(nb::module_& m) {
             p.types = types;
             p.required = required;
             if (self.native && !required) {
-              text_buffer out;
+              core::text_buffer out;
               encoder enc(out, self.to_builtins.ptr());
               if (!enc.write(fallback.ptr(), 3)) {
                 const encode_failure& failure = enc.failure();
@@ -311,7 +309,7 @@ void init_signature(nb::module_& m) {
       .def(
           "line",
           [](const line_writer& self, const nb::tuple& args, const nb::dict& kwargs, std::string_view fields) {
-            text_buffer out;
+            core::text_buffer out;
             if (!self.write(out, args.ptr(), kwargs.ptr(), fields)) throw nb::python_error();
             return nb::bytes(out.data(), out.size());
           },

@@ -10,9 +10,9 @@
 #include <vector>
 
 #include "bindings.hpp"
+#include "codec/text_buffer.hpp"
 #include "encode.hpp"
 #include "sending/coalescer.hpp"
-#include "text_buffer.hpp"
 
 namespace leveret::bindings {
 
@@ -52,7 +52,8 @@ class line_writer {
   /// Appends the line of a call, with its newline, to `out`. `args` is a tuple, and `kwargs` a dict or null. `fields`:
   /// more members, in the same form as for the constructor. Returns false with a Python error set (TypeError or
   /// ValueError for arguments that cannot be sent). Then `out` is unchanged.
-  [[nodiscard]] bool write(text_buffer& out, PyObject* args, PyObject* kwargs, std::string_view fields = {}) const;
+  [[nodiscard]] bool write(core::text_buffer& out, PyObject* args, PyObject* kwargs,
+                           std::string_view fields = {}) const;
 
   [[nodiscard]] const signature& sig() const noexcept { return *sig_; }
   /// Adds the values for `ended` and `max_crashes` to an envelope.

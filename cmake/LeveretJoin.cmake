@@ -5,8 +5,12 @@
 # The folders that take longest. Ninja starts with them, so that no core has to wait for a long one at the end.
 set(LEVERET_LONG_FOLDERS src/transports/rabbitmq src/transports/sqlite src/entry src/pools src/worker src/codec)
 # Compiled with -O1, which takes half the time. This code runs for each message at most, and not for each job.
-set(LEVERET_COLD_FOLDERS src/entry src/net src/transports src/transports/memory src/transports/rabbitmq
+set(LEVERET_COLD_FOLDERS bindings src/entry src/net src/transports src/transports/memory src/transports/rabbitmq
   src/transports/redis src/transports/sqlite)
+# These run for each job, and are compiled apart from the rest of their folder. GCC stops inlining when a file has grown
+# by a certain share. In a whole folder, other code uses that share up, and `send_many` takes a quarter longer.
+set(LEVERET_HOT_SOURCES bindings/arguments.cpp bindings/contexts.cpp bindings/encode.cpp bindings/handlers.cpp
+  bindings/send_many.cpp bindings/signature.cpp src/handlers/attempt.cpp src/worker/ended_jobs.cpp)
 
 # Replaces the sources in a list by files that include up to LEVERET_UNITY of them, by paths relative to the checkout.
 function(leveret_join list)
@@ -17,6 +21,9 @@ function(leveret_join list)
   foreach(source IN LISTS ${list})
     file(RELATIVE_PATH path "${PROJECT_SOURCE_DIR}" "${source}")
     get_filename_component(folder "${path}" DIRECTORY)
+    if(path IN_LIST LEVERET_HOT_SOURCES)
+      string(APPEND folder "/hot")
+    endif()
     list(APPEND folders "${folder}")
     list(APPEND "in_${folder}" "#include \"${path}\"\n")
   endforeach()
@@ -32,6 +39,8 @@ function(leveret_join list)
       file(CONFIGURE OUTPUT "${file}" CONTENT "${text}" @ONLY)
       if(folder IN_LIST LEVERET_COLD_FOLDERS)
         set_source_files_properties("${file}" PROPERTIES COMPILE_OPTIONS $<$<CONFIG:Release>:-O1>)
+      elseif(folder MATCHES "/hot$|^src/codec$" AND CMAKE_CXX_COMPILER_ID STREQUAL "GNU")
+        set_source_files_properties("${file}" PROPERTIES COMPILE_OPTIONS --param=inline-unit-growth=150)
       endif()
       list(APPEND joined "${file}")
       math(EXPR part "${part} + 1")

@@ -15,6 +15,7 @@
 #include <vector>
 
 #include "codec/codec.hpp"
+#include "codec/notices.hpp"
 #include "codec/scanner.hpp"
 
 namespace {
@@ -107,8 +108,9 @@ class judge {
     }
     ended_job ended;
     ended.id = "m/7";
-    const std::string result = R"("result":)" + args;
-    ended.result = result;
+    ended.task = task;
+    ended.state = "succeeded";
+    ended.result = args;
     ended.line = foreign ? std::string_view() : std::string_view(input);
     notice_writer notices;
     if (!notices.add(ended)) return "the first job has no place in a notice";

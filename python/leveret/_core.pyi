@@ -1,4 +1,5 @@
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+import contextvars
 from typing import Any
 
 
@@ -89,6 +90,8 @@ class Client:
     def close(self, grace: float) -> None: ...
 
     def abandon(self) -> None: ...
+
+def call_each(function: Callable[[Any], object], items: Iterator[Any], context: contextvars.Context, seconds: float) -> None: ...
 
 class JobProbe:
     def stopping(self) -> bool: ...

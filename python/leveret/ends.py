@@ -7,13 +7,15 @@ that ended together. A worker of the application runs them here.
 from __future__ import annotations
 
 import functools
-import time
 from contextvars import copy_context
 from datetime import UTC, datetime
+from itertools import repeat
+from operator import length_hint
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from leveret import _core
 from leveret._errors import Reject, RetryAfter
 from leveret.chunks import ChunkReader, Row
 from leveret.errors import JobFailed, ResultMismatch
@@ -67,8 +69,8 @@ class _Entry(msgspec.Struct, gc=False, omit_defaults=True):
         """Return what one of the jobs carries."""
         if self.read is None:
             self.read = _read_lines(self.jobs) if self.lines else [_read_line(self.job if bytes(self.job) else b"{}")]
-        found: JobLine = self.read[place]
-        return found
+        found: JobLine | list[msgspec.Raw] = self.read[place]
+        return found if isinstance(found, JobLine) else JobLine(found)
 
     def value(self, place: int) -> msgspec.Raw:
         """Return the result of one of the jobs."""
@@ -86,7 +88,7 @@ class _Entry(msgspec.Struct, gc=False, omit_defaults=True):
 
 
 _read_line = msgspec.json.Decoder(JobLine).decode
-_read_lines = msgspec.json.Decoder(list[JobLine]).decode
+_read_lines = msgspec.json.Decoder(list[JobLine | list[msgspec.Raw]]).decode
 _read_results = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
@@ -121,11 +123,14 @@ class _Ended(EndedJob, msgspec.Struct, gc=False):
     entry: _Entry
     place: int
     """Of the job in its entry."""
-    line: int
-    """Of the job in its message."""
     state: str  # pyright: ignore[reportIncompatibleVariableOverride] - only to type checkers a tuple
     known: Any = None
     """What was made before, by name."""
+
+    @property
+    def line(self) -> int:
+        """The job's number in its message."""
+        return self.entry.lines[self.place] if self.entry.lines else self.entry.line
 
     @property
     def id(self) -> str:
@@ -266,23 +271,20 @@ def ended_task(apps: Iterable[Registry], parameters: Mapping[str, Sequence[Param
         of_task = about(notice.task)
         if of_task is None:
             return
-        tell = of_task.tell
-        jobs = [
-            _Ended(notice, of_task, entry, place, line, entry.state)
-            for entry in notice.jobs
-            for place, line in enumerate(entry.lines or (entry.line,))
-        ]
+        jobs: list[_Ended] = []
+        for entry in notice.jobs:
+            places = range(len(entry.lines) or 1)
+            jobs += map(_Ended, repeat(notice), repeat(of_task), repeat(entry), places, repeat(entry.state))
         if len(jobs) == 1:
-            tell(jobs[0])
+            of_task.tell(jobs[0])
             return
-        until = time.monotonic() + _LONGEST
-        for place, job in enumerate(jobs, 1):
-            try:
-                copy_context().run(tell, job)  # context variables that it sets are not the next job's
-            except (Exception, Reject, RetryAfter) as error:
-                raise each_alone(notice, jobs[place - 1 :]) from error
-            if time.monotonic() > until and place < len(jobs):
-                raise each_alone(notice, jobs[place:])
+        left = iter(jobs)
+        try:
+            _core.call_each(of_task.tell, left, copy_context(), _LONGEST)
+        except (Exception, Reject, RetryAfter) as error:
+            raise each_alone(notice, jobs[-length_hint(left) - 1 :]) from error
+        if length_hint(left):
+            raise each_alone(notice, list(left))
 
     def each_alone(notice: _Notice, jobs: list[_Ended]) -> RetryAfter:
         """Return what has a worker run a notice for each of these jobs. There they fail or take long by themselves."""

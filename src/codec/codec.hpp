@@ -102,6 +102,8 @@ class line_codec {
 /// As `leveret_host::decoded_arguments`.
 [[nodiscard]] std::size_t decode_arguments(const decoded_job& job, leveret_argument* arguments, std::size_t most,
                                            std::size_t* keywords) noexcept;
+/// One value of a decoded line, with its kind and its content.
+[[nodiscard]] leveret_argument decode_value(leveret_value value) noexcept;
 /// Sets the value functions, except for kind … raw, in a host's table.
 void set_value_functions(leveret_host& host) noexcept;
 /// The value as JSON without white space.
@@ -258,59 +260,6 @@ struct replayed_job {
 /// Appends `{"line":n,"state":"expired"}\n`, with `"error":…,"attempts":n` if there were attempts.
 void append_expired_result(std::string& chunk, std::uint32_t line, std::string_view error = {},
                            std::uint32_t attempts = 0);
-
-/// The task of notices of jobs that have ended.
-inline constexpr std::string_view kEndedTask = "leveret.ended";
-/// A job that has ended, as a notice tells of it. What is empty or 0 is left out.
-struct ended_job {
-  std::string_view id;       ///< the job's; with `number`, its message's
-  std::uint32_t number = 0;  ///< the job's in its message, from 1
-  std::string_view task;
-  std::string_view queue;
-  std::string_view state;  ///< succeeded, dead, expired, cancelled
-  std::string_view reason;
-  std::string_view error;
-  std::uint32_t attempts = 0;
-  unix_ms started = 0;  ///< the last attempt
-  unix_ms ended = 0;
-  /// Members of the notice, as they stand in a result's line (`"result":7`), but `started`; empty: none is known.
-  std::string_view result;
-  std::string_view line;  ///< as it came, if it is a job's
-};
-
-/// Writes notices. Each is the line of a job that tells of jobs of one message, task and queue that ended at the same
-/// time. One for each of them would cost several times what a short job does.
-class notice_writer {
- public:
-  /// False: the job has no place in this notice. `take` it, then add the job to the next one.
-  [[nodiscard]] bool add(const ended_job& job);
-  /// The line, without a newline.
-  [[nodiscard]] std::string take();
-
- private:
-  [[nodiscard]] bool goes_on(std::string_view message, const ended_job& job) const noexcept;
-  void begin(std::string_view message, const ended_job& job);
-  void begin_entry();
-  /// False: the job needs an entry of its own.
-  [[nodiscard]] bool add_shared(std::uint32_t number, const ended_job& job);
-  void end_shared();
-  void add_alone(std::uint32_t number, const ended_job& job);
-
-  std::string text_;
-  // Of the entry that jobs share, until it is written: a value for each job, and a comma behind it.
-  std::string lines_;
-  std::string results_;
-  std::string sent_;
-  unix_ms started_ = 0;
-  std::uint32_t jobs_ = 0;
-  std::string message_;
-  std::string task_;
-  std::string queue_;
-  unix_ms ended_ = 0;
-};
-/// The notices of one each for the jobs that the notice `line` tells of, to be published in its place; empty: it is no
-/// notice of several jobs. They have its retries, and ids of their own.
-[[nodiscard]] std::vector<std::string> single_notices(std::string_view line);
 
 /// A job to be written by a producer. `args` and `kwargs` are JSON texts (an array, an object) or empty.
 struct new_job {

@@ -1,4 +1,5 @@
-/// Writes notices of ended jobs, as described in contracts/README.md.
+#include "codec/notices.hpp"
+
 #include <algorithm>
 #include <optional>
 #include <utility>
@@ -13,7 +14,8 @@ namespace {
 constexpr std::uint32_t kMaxJobs = 128;
 /// A notice with this size gets no more jobs, because it may be published again and should be short.
 constexpr std::size_t kFullBytes = std::size_t{16} << 10;
-constexpr std::size_t kOwnDepth = 5;  // levels of the notice around the job's data
+constexpr std::size_t kOwnDepth = 5;      // levels of the notice around the job's data
+constexpr std::size_t kEntryBytes = 128;  // room for the names in an entry, and for the end of the notice
 constexpr std::string_view kNoticeEnd = R"(]}],"retry_count":0})";
 
 /// How much of a job the notice contains.
@@ -50,7 +52,10 @@ void add_job(std::string& out, std::uint32_t number, const ended_job& job, detai
   }
   add_number(out, "started", job.started);
   if (told != detail::all) out.append(R"(,"cut":true)");
-  if (told == detail::all && !job.result.empty()) out.append(",").append(job.result);
+  if (told == detail::all && !job.result.empty()) {
+    if (!job.value_type.empty()) out.append(R"(,"value_type":)").append(job.value_type);
+    out.append(R"(,"result":)").append(job.result);
+  }
   if (told != detail::no_job && !job.line.empty()) {
     out.append(R"(,"job":)");
     told == detail::no_arguments ? add_headers(out, job.line) : static_cast<void>(out.append(job.line));
@@ -78,6 +83,20 @@ std::optional<std::string_view> members_of(std::string_view line, std::string_vi
   return is_plain ? std::optional(line.substr(head, tail - head)) : std::nullopt;
 }
 
+/// Adds a value of `jobs`, and a comma. If a job has only positional arguments, the value is their array.
+void add_sent(text_buffer& out, std::string_view members) {
+  constexpr std::string_view kArgs = R"(,"args":[)";
+  // Any further member would have a colon.
+  if (members.substr(0, kArgs.size()) == kArgs && members.find(':', kArgs.size()) == std::string_view::npos) {
+    out.append(members.substr(kArgs.size() - 1));
+  } else {
+    out.push('{');
+    if (!members.empty()) out.append(members.substr(1));
+    out.push('}');
+  }
+  out.push(',');
+}
+
 /// Replaces `entry` with an entry for each of its jobs.
 void split_entry(std::string_view entry, std::vector<std::string>& into) {
   std::string shared = "{";
@@ -100,18 +119,11 @@ void split_entry(std::string_view entry, std::vector<std::string>& into) {
 
 }  // namespace
 
-bool notice_writer::goes_on(std::string_view message, const ended_job& job) const noexcept {
-  const std::size_t bytes = text_.size() + lines_.size() + results_.size() + sent_.size();
-  return jobs_ < kMaxJobs && bytes + job.line.size() + job.result.size() + job.error.size() < kFullBytes &&
-         job.ended == ended_ && message == message_ && job.task == task_ && job.queue == queue_;
-}
-
 void notice_writer::begin(std::string_view message, const ended_job& job) {
   message_ = message;
   task_ = job.task;
   queue_ = job.queue;
   ended_ = job.ended;
-  text_.reserve(kFullBytes);
   text_.append(R"({"task":")").append(kEndedTask).append(R"(","args":[{)");
   add_text(text_, "message", message);
   add_text(text_, "task", job.task);
@@ -126,9 +138,16 @@ bool notice_writer::add(const ended_job& job) {
   if (number == 0 && !split_job_id(job.id, message, number)) number = 1;  // another program chose the id
   if (jobs_ == 0) {
     begin(message, job);
-  } else if (!goes_on(message, job)) {
+  } else if (job.ended != ended_ || message != message_ || job.task != task_ || job.queue != queue_) {
     return false;
   }
+  return add_alike(number, job);
+}
+
+bool notice_writer::add_alike(std::uint32_t number, const ended_job& job) {
+  const std::size_t bytes = text_.size() + lines_.size() + results_.size() + sent_.size() + job.line.size() +
+                            job.result.size() + job.value_type.size() + job.error.size();
+  if (jobs_ >= kMaxJobs || (jobs_ > 0 && bytes >= kFullBytes)) return false;
   ++jobs_;
   if (!add_shared(number, job)) add_alone(number, job);
   return true;
@@ -137,10 +156,9 @@ bool notice_writer::add(const ended_job& job) {
 // Most jobs succeed at their first attempt, and begin in the same millisecond as the next one. Together they need a
 // third of the space, and are much faster to read.
 bool notice_writer::add_shared(std::uint32_t number, const ended_job& job) {
-  constexpr std::string_view kResult = R"("result":)";
   constexpr std::size_t kDeepest = kMaxDepth - kOwnDepth - 2;  // another list, and the object around the members
-  if (job.state != "succeeded" || job.result.substr(0, kResult.size()) != kResult) return false;
-  const std::string_view result = job.result.substr(kResult.size());
+  if (job.state != "succeeded" || job.result.empty() || !job.value_type.empty()) return false;
+  const std::string_view result = job.result;
   const std::optional<std::string_view> members = members_of(job.line, job.task);
   if (!members || result.size() + members->size() > kFullBytes || is_deeper(result, kDeepest) ||
       is_deeper(*members, kDeepest)) {
@@ -148,23 +166,27 @@ bool notice_writer::add_shared(std::uint32_t number, const ended_job& job) {
   }
   if (job.started != started_) end_shared();
   started_ = job.started;
-  json::append_unsigned(lines_, number);
-  lines_.push_back(',');
-  results_.append(result).push_back(',');
-  sent_.push_back('{');
-  if (!members->empty()) sent_.append(members->substr(1));
-  sent_.append("},");
+  lines_.append_integer(number);
+  lines_.push(',');
+  results_.append(result);
+  results_.push(',');
+  add_sent(sent_, *members);
   return true;
 }
 
 void notice_writer::end_shared() {
-  if (lines_.empty()) return;
+  if (lines_.size() == 0) return;
+  const auto add_column = [this](std::string_view opening, text_buffer& values) {
+    text_.append(opening).append(values.view()).back() = ']';
+    values.clear();
+  };
+  text_.reserve(text_.size() + lines_.size() + results_.size() + sent_.size() + kEntryBytes);
   begin_entry();
-  for (std::string* const column : {&lines_, &results_, &sent_}) column->back() = ']';
-  text_.append(R"({"lines":[)").append(lines_);
+  add_column(R"({"lines":[)", lines_);
   add_number(text_, "started", started_);
-  text_.append(R"(,"results":[)").append(results_).append(R"(,"jobs":[)").append(sent_).append("}");
-  for (std::string* const column : {&lines_, &results_, &sent_}) column->clear();
+  add_column(R"(,"results":[)", results_);
+  add_column(R"(,"jobs":[)", sent_);
+  text_.push_back('}');
 }
 
 void notice_writer::begin_entry() {

@@ -2,8 +2,11 @@
 /// (`leveret_value{}`) reads as null.
 #include "codec/values.hpp"
 
+#include <algorithm>
+
 #include "codec/codec.hpp"
 #include "codec/scanner.hpp"
+#include "codec/text_buffer.hpp"
 
 namespace leveret::core {
 
@@ -155,29 +158,39 @@ int next(leveret_iterator* iterator, leveret_string* key, leveret_value* out) {
   return 1;
 }
 
-/// Recursive. The depth of a line limits it. Returns the index behind the value.
-std::size_t append_value(std::string& out, const tape& nodes, std::size_t at) {
-  const char type = nodes.type(at);
-  switch (type) {
-    case '[':
-    case '{': {
-      const std::size_t end = nodes.behind(at) - 1;
-      out.push_back(type);
-      for (std::size_t child = at + 1; child < end;) {
-        if (child != at + 1) out.push_back(',');
-        if (type == '{') {
-          json::append_string(out, nodes.string(child++));
-          out.push_back(':');
-        }
-        child = append_value(out, nodes, child);
-      }
-      out.push_back(type == '[' ? ']' : '}');
-      break;
-    }
-    default:
-      append_scalar(out, nodes, at);
+bool needs_escapes(std::string_view text) noexcept {
+  return std::any_of(text.begin(), text.end(), [](unsigned char c) { return c < ' ' || c == '"' || c == '\\'; });
+}
+
+/// Writes integers and plain strings directly, because most arguments consist of them.
+inline void append_leaf(text_buffer& out, const tape& nodes, std::size_t at, std::string& scratch) {
+  if (nodes.type(at) == 'l') {
+    out.append_integer(nodes.integer(at));
+  } else if (nodes.type(at) == '"' && !needs_escapes(nodes.string(at))) {
+    out.push('"');
+    out.append(nodes.string(at));
+    out.push('"');
+  } else {
+    scratch.clear();
+    append_scalar(scratch, nodes, at);
+    out.append(scratch);
   }
-  return nodes.after(at);
+}
+
+/// Recursive. The depth of a line limits it.
+void append_container(text_buffer& out, const tape& nodes, std::size_t at, std::string& scratch) {
+  const char type = nodes.type(at);
+  const std::size_t end = nodes.behind(at) - 1;
+  out.push(type);
+  for (std::size_t child = at + 1; child < end; child = nodes.after(child)) {
+    if (child != at + 1) out.push(',');
+    if (type == '{') {
+      append_leaf(out, nodes, child++, scratch);
+      out.push(':');
+    }
+    nodes.is_container(child) ? append_container(out, nodes, child, scratch) : append_leaf(out, nodes, child, scratch);
+  }
+  out.push(type == '[' ? ']' : '}');
 }
 
 void decode(const tape& nodes, leveret_argument& argument) noexcept {
@@ -252,6 +265,13 @@ std::size_t read_arguments(const decoded_job& job, leveret_value* values, std::s
   return count;
 }
 
+leveret_argument decode_value(leveret_value value) noexcept {
+  leveret_argument decoded{};
+  decoded.value = value;
+  decode(tape_of(value.document), decoded);
+  return decoded;
+}
+
 std::size_t decode_arguments(const decoded_job& job, leveret_argument* arguments, std::size_t most,
                              std::size_t* keywords) noexcept {
   if (job.foreign) return LEVERET_FOREIGN;
@@ -286,11 +306,15 @@ void set_value_functions(leveret_host& host) noexcept {
 }
 
 std::string to_json(leveret_value value) {
+  if (value.document == nullptr) return "null";
+  const tape nodes = tape_of(value.document);
   std::string out;
-  if (value.document == nullptr) {
-    out = "null";
+  if (nodes.is_container(value.index)) {
+    text_buffer text;
+    append_container(text, nodes, value.index, out);
+    out = text.view();
   } else {
-    append_value(out, tape_of(value.document), value.index);
+    append_scalar(out, nodes, value.index);
   }
   return out;
 }

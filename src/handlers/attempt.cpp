@@ -39,21 +39,6 @@ struct running_attempt {
   std::optional<unix_ms> expires_at = std::nullopt;
   unix_ms started = 0;  // 0: not needed
 
-  void succeed(outcome_sink& sink, std::string_view result) const {
-    faults::hit(faults::point::after_result);
-    if (started == 0) {
-      sink.succeeded(who, result);
-      return;
-    }
-    std::string members = R"({,"started":)" + std::to_string(started);  // see append_result
-    if (result.substr(0, 2) == "{,") {
-      members.append(result.substr(1));
-    } else {
-      members.append(R"(,"result":)").append(result.empty() ? "null" : result).append("}");
-    }
-    sink.succeeded(who, members);
-  }
-
   void end_dead(outcome_sink& sink, const char* reason, std::string_view error, bool ran) const {
     failed_line dead;
     dead.fate = line_fate::dead;
@@ -100,7 +85,8 @@ struct running_attempt {
                        std::to_string(kMaxResultBytes) + "; store it, and return where it is",
                    true);
         } else {
-          succeed(sink, result);
+          faults::hit(faults::point::after_result);
+          sink.succeeded(who, result, started);
         }
         return;
       case LEVERET_REJECTED:
@@ -404,9 +390,9 @@ void attempt_runner::run_task(outcome_sink& sink) {
   if (times_.ended()) times_.look(outcome == LEVERET_SUCCEEDED ? who.id : std::string_view());
   const std::string& result = frame_.result.text();
   const bool complete = result.empty() || frame_.result.complete();
-  if (outcome == LEVERET_SUCCEEDED && complete && result.size() <= kMaxResultBytes && started_ == 0) {
+  if (outcome == LEVERET_SUCCEEDED && complete && result.size() <= kMaxResultBytes) {
     faults::hit(faults::point::after_result);
-    sink.succeeded(who, result);
+    sink.succeeded(who, result, started_);
   } else {
     current().end(sink, outcome, result, complete, frame_.failure, frame_.delay_ms, frame_.next);
   }

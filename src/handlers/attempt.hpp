@@ -73,8 +73,7 @@ struct message_view {
   unix_ms unknown_since = 0;  ///< when a worker first did not know one of its tasks; 0: never
   bool wants_results = true;  ///< its sender or a notice needs them
   std::string_view reply;     ///< the address of its sender; empty: none
-  /// There are notices of its jobs' ends, so outcomes must include when the last attempt began. Results have it as the
-  /// member `started`.
+  /// There are notices of its jobs' ends, so outcomes must include when the last attempt began.
   bool tells_start = false;
   unix_ms due = 0;  ///< 0: immediately
 };
@@ -88,8 +87,9 @@ class outcome_sink {
   outcome_sink& operator=(const outcome_sink&) = delete;
   virtual ~outcome_sink() = default;
 
-  /// `json` is the result, or empty. If no results are needed, the sink drops it.
-  virtual void succeeded(const job_identity& who, std::string_view json) = 0;
+  /// `json` is the result, or empty. If no results are needed, the sink drops it. `started` is when the attempt began,
+  /// or 0 if no notice needs that.
+  virtual void succeeded(const job_identity& who, std::string_view json, unix_ms started) = 0;
   /// `dead_reason` and `attempts` are only for dead lines.
   virtual void failed(const job_identity& who, failed_line failure, std::string_view dead_reason,
                       std::uint32_t attempts) = 0;

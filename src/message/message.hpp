@@ -72,11 +72,19 @@ struct delivery {
 /// (`{"line":7,"result":…}`, `{"line":8,"results":[…]}`, `{"line":9,"count":700,"result":null}`), in any order, all
 /// from `first_line` to `last_line` (the first line is 1).
 struct result_chunk {
+  /// The attempts of `count` consecutive lines began in this millisecond.
+  struct start {
+    std::uint32_t line;
+    std::uint32_t count;
+    unix_ms time;
+  };
+
   std::string id;
   std::string reply;
   std::uint32_t first_line = 0;
   std::uint32_t last_line = 0;
   std::string data;
+  std::vector<start> starts = {};  ///< in any order; only for notices of ended jobs, and not stored
 };
 
 /// A dead job, kept until it is purged or replayed. `record` is the contract's dead record, a JSON object with id,

@@ -118,11 +118,11 @@ class pool_child::parked_sink final : public outcome_sink {
   parked_sink(pool_child& child, shared_parked& slot, block_view block, packed_line line)
       : child_(child), slot_(slot), block_(block), line_(line), wants_results_(block.head().wants_results != 0) {}
 
-  void succeeded(const job_identity& who, std::string_view json) override {
+  void succeeded(const job_identity& who, std::string_view json, unix_ms started) override {
     child_.check_copy();
     const std::lock_guard<std::mutex> lock(child_.parked_mutex_);
     begin_end();
-    if (wants_results_) child_.parked_out_.result(line_, who, json);
+    if (wants_results_) child_.parked_out_.result(line_, who, json, started);
     end();
   }
   void failed(const job_identity& who, failed_line failure, std::string_view dead_reason,
@@ -179,13 +179,14 @@ class pool_child::line_sink final : public outcome_sink {
     w_.limit.store(std::chrono::nanoseconds(at.time_since_epoch()).count(), std::memory_order_release);
     limited_ = true;
   }
-  void succeeded(const job_identity& who, std::string_view json) override {
+  void succeeded(const job_identity& who, std::string_view json, unix_ms started) override {
     child_.check_copy();
     if (limited_) end_limit();
     if (wants_results_) {
       // Nearly all results belong to their own message, whose id the worker process has.
       const bool own = who.result_id.data() == id_;
-      out_.result(pack(key_, line_), {who.id, own ? std::string_view() : who.result_id, who.result_line}, json);
+      out_.result(pack(key_, line_), {who.id, own ? std::string_view() : who.result_id, who.result_line}, json,
+                  started);
     }
     block_view::set_bit(ended_, line_);
   }
@@ -485,10 +486,12 @@ bool pool_child::has_blocks(std::uint32_t lane) const noexcept {
 
 bool pool_child::chooses_again(std::uint32_t lane) const noexcept {
   if (state_.header().prioritized.load(std::memory_order_relaxed) == 0) return false;
-  for (std::uint32_t other = kQueueLane; other < kLanes; ++other) {
-    if (other != lane && has_blocks(other)) return true;
+  const auto waits = [&](std::uint32_t other) { return other != lane && has_blocks(other); };
+  const std::uint32_t queues = state_.header().queues.load(std::memory_order_acquire);
+  for (std::uint32_t i = 0; i < queues; ++i) {
+    if (waits(kQueueLane + i)) return true;
   }
-  return false;
+  return waits(kHighLane) || waits(kLowLane);
 }
 
 bool pool_child::run_block(std::uint32_t writer, attempt_runner& runner, block_view block, block_key key) {

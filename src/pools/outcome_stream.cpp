@@ -19,10 +19,10 @@ void outcome_writer::text(std::string_view bytes) {
   buffer_.append(bytes);
 }
 
-void outcome_writer::result(packed_line line, const job_identity& who, std::string_view json) {
+void outcome_writer::result(packed_line line, const job_identity& who, std::string_view json, unix_ms started) {
   // Called once for each job. Written in one piece, because each append costs as much as running a short job.
   buffer_.resize(sizeof(std::uint32_t) + sizeof(outcome_record::kind) + sizeof line + sizeof(std::uint32_t) +
-                 who.result_id.size() + sizeof who.result_line + sizeof(std::uint32_t) + json.size());
+                 who.result_id.size() + sizeof who.result_line + sizeof(std::uint32_t) + json.size() + sizeof started);
   char* to = buffer_.data();
   const auto add_number = [&to](auto value) {
     std::memcpy(to, &value, sizeof value);
@@ -38,6 +38,7 @@ void outcome_writer::result(packed_line line, const job_identity& who, std::stri
   add_text(who.result_id);
   add_number(who.result_line);
   add_text(json);
+  add_number(started);
   send();
 }
 
@@ -217,6 +218,7 @@ bool outcome_reader::parse(std::string_view record, outcome_record& out, child_d
   out.result_line = f.number<std::uint32_t>();
   if (out.what == outcome_record::kind::result) {
     out.json = f.text();
+    out.started = f.number<unix_ms>();
     return true;
   }
   out.failure.fate = static_cast<line_fate>(f.number<std::uint8_t>());

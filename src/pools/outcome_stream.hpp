@@ -22,6 +22,7 @@ struct outcome_record {
   std::string_view result_id;  ///< progress: the job's id; result: empty if it belongs to the line's own message
   std::uint32_t result_line = 0;
   std::string_view json;  ///< a result or progress
+  unix_ms started = 0;    ///< of a result's attempt
   failed_line failure;
   std::string_view dead_reason;  ///< progress: the reply address
   std::uint32_t attempts = 0;
@@ -50,7 +51,7 @@ class outcome_writer {
   outcome_writer(const shared_state& state, std::uint32_t writer, int news)
       : state_(state), writer_(writer), news_(news) {}
 
-  void result(packed_line line, const job_identity& who, std::string_view json);
+  void result(packed_line line, const job_identity& who, std::string_view json, unix_ms started);
   void failure(packed_line line, const job_identity& who, const failed_line& failed, std::string_view dead_reason,
                std::uint32_t attempts);
   void progress(std::string_view job_id, std::string_view reply, std::string_view body);
@@ -85,8 +86,8 @@ class outcome_reader {
     take(state, writer);
     std::size_t at = 0;
     std::string_view bytes;
+    outcome_record r;  // `parse` sets all fields of a record's kind
     while (next(at, bytes)) {
-      outcome_record r;
       if (parse(bytes, r, said)) then(r);
     }
     kept_.erase(0, at);

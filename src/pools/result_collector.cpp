@@ -35,8 +35,8 @@ void add_chunk(std::vector<result_chunk>& to, result_chunk chunk) {
   while (all.size() - begin > kChunkBytes) {
     std::size_t end = all.rfind('\n', begin + kChunkBytes - 1) + 1;
     if (end <= begin) end = all.find('\n', begin) + 1;  // a single line that is longer
-    to.push_back(
-        {chunk.id, chunk.reply, chunk.first_line, chunk.last_line, std::string(all.substr(begin, end - begin))});
+    to.push_back({chunk.id, chunk.reply, chunk.first_line, chunk.last_line, std::string(all.substr(begin, end - begin)),
+                  chunk.starts});
     begin = end;
   }
   if (begin == all.size()) return;
@@ -79,6 +79,13 @@ void result_collector::add_to(part& p, std::uint32_t line, std::string_view json
   p.bytes += json.size();
   p.texts[p.bytes++] = ',';
   last.end = static_cast<std::uint32_t>(p.bytes);
+}
+
+void result_collector::add_start(part& p, std::uint32_t line, unix_ms started) {
+  if (p.starts.empty() || p.starts.back().time != started || p.starts.back().line + p.starts.back().count != line) {
+    p.starts.push_back({line, 0, started});
+  }
+  ++p.starts.back().count;
 }
 
 void result_collector::add_dead(std::string_view id, std::uint32_t line, std::string_view reason,
@@ -155,6 +162,7 @@ result_chunk result_collector::write_chunk(std::string_view id, std::string_view
   std::size_t bytes = 0;
   for (const part* p : parts) {
     out.data += p->lines;
+    out.starts.insert(out.starts.end(), p->starts.begin(), p->starts.end());
     out.first_line = std::min(out.first_line, p->first_line);
     out.last_line = std::max(out.last_line, p->last_line);
     std::size_t begin = 0;
@@ -218,6 +226,7 @@ std::vector<result_chunk> merge_chunks(std::vector<result_chunk> chunks) {
       same->first_line = std::min(same->first_line, chunk.first_line);
       same->last_line = std::max(same->last_line, chunk.last_line);
       same->data += chunk.data;
+      same->starts.insert(same->starts.end(), chunk.starts.begin(), chunk.starts.end());
     }
   }
   return all;

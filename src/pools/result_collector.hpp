@@ -20,8 +20,9 @@ class result_collector {
   /// collector.
   result_collector(std::string_view own_id, std::string_view reply) : own_id_(own_id), reply_(reply) {}
 
-  /// `json` is one value, or empty for none.
-  void add(std::string_view id, std::uint32_t line, std::string_view json) {
+  /// `json` is one value, or empty for none. `started`: when the attempt began, or 0 if no notice needs that.
+  void add(std::string_view id, std::uint32_t line, std::string_view json, unix_ms started = 0) {
+    if (started != 0) add_start(is_own(id) ? own_ : part_of(id), line, started);
     if (!is_own(id)) {
       add_to(part_of(id), line, json);
     } else if (json.empty() && !own_.runs.empty() && own_.runs.back().goes_on(line, true)) {
@@ -64,6 +65,7 @@ class result_collector {
     std::uint32_t first_line = UINT32_MAX;  // of `lines`, like the next one
     std::uint32_t last_line = 0;
     std::vector<run> runs;
+    std::vector<result_chunk::start> starts;
     std::string texts;      // with spare room, because appending to a string is a third of the cost of a short result
     std::size_t bytes = 0;  // used bytes of `texts`
   };
@@ -83,6 +85,7 @@ class result_collector {
   }
   part& part_of(std::string_view id);
   static void add_to(part& p, std::uint32_t line, std::string_view json);
+  static void add_start(part& p, std::uint32_t line, unix_ms started);
   static std::string& lines_of(part& p, std::uint32_t line);
   static result_chunk write_chunk(std::string_view id, std::string_view reply, const std::vector<const part*>& parts);
   static bool write_in_order(std::string& out, const std::vector<told_run>& told, std::uint32_t first,

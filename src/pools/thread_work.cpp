@@ -19,8 +19,9 @@ thread_work::thread_work(delivery d, std::uint32_t threads, loop& l, ended on_en
 }
 
 bool thread_work::take(std::uint32_t thread, std::uint32_t& line) noexcept {
-  // Checked first, because the slot of a single line may already belong to another thread.
-  if (!has_unstarted()) return false;
+  // Checked first, because the slot of a single line may already belong to another thread. Otherwise not: the cursor
+  // would move to this core twice, to be read and to be written.
+  if (threads_ == 1 && !has_unstarted()) return false;
   slot& s = slot_of(thread);
   // Set before the cursor moves. So a loop that stops starting lines afterwards always sees it, and waits for the line.
   s.running.store(kTaking, std::memory_order_relaxed);
@@ -62,12 +63,12 @@ bool thread_work::succeeded(std::uint32_t thread) noexcept {
 }
 
 bool thread_work::succeeded(std::uint32_t thread, std::string_view result_id, std::uint32_t result_line,
-                            std::string_view json) {
+                            std::string_view json, unix_ms started) {
   slot& s = slot_of(thread);
   const std::lock_guard<short_lock> lock(s.lock);
   if (end_line_locked(s) == kIdle) return false;
   count_succeeded(s);
-  s.results.add(result_id, result_line, json);
+  s.results.add(result_id, result_line, json, started);
   return true;
 }
 
@@ -104,12 +105,12 @@ std::uint32_t thread_work::park(std::uint32_t thread) {
 }
 
 bool thread_work::parked_succeeded(std::uint32_t line, const std::string_view* result_id, std::uint32_t result_line,
-                                   std::string_view json) {
+                                   std::string_view json, unix_ms started) {
   {
     const std::lock_guard<std::mutex> lock(parked_.mutex);
     if (parked_.lines.erase(line) == 0) return false;
     ++parked_.succeeded;
-    if (result_id != nullptr) parked_.results.add(*result_id, result_line, json);
+    if (result_id != nullptr) parked_.results.add(*result_id, result_line, json, started);
   }
   subtract(1);
   return true;

@@ -36,7 +36,8 @@ class thread_work final : public work, public std::enable_shared_from_this<threa
   void of_task(std::uint32_t thread, task_key task) noexcept;
   /// The line from `take` has ended. Returns false if it was abandoned in the meantime; then its outcome is dropped.
   bool succeeded(std::uint32_t thread) noexcept;
-  bool succeeded(std::uint32_t thread, std::string_view result_id, std::uint32_t result_line, std::string_view json);
+  bool succeeded(std::uint32_t thread, std::string_view result_id, std::uint32_t result_line, std::string_view json,
+                 unix_ms started = 0);
   bool failed(std::uint32_t thread, failed_line failure, std::string_view result_id, std::uint32_t result_line,
               std::string_view dead_reason, std::uint32_t attempts);
 
@@ -46,7 +47,7 @@ class thread_work final : public work, public std::enable_shared_from_this<threa
   std::uint32_t park(std::uint32_t thread);
   /// A parked line has ended, as with the functions above. Any thread. It may end the work.
   bool parked_succeeded(std::uint32_t line, const std::string_view* result_id, std::uint32_t result_line,
-                        std::string_view json);
+                        std::string_view json, unix_ms started = 0);
   bool parked_failed(std::uint32_t line, failed_line failure, std::string_view result_id, std::uint32_t result_line,
                      std::string_view dead_reason, std::uint32_t attempts);
 

@@ -14,8 +14,8 @@ class parked_line final : public outcome_sink {
  public:
   parked_line(std::shared_ptr<thread_work> w, std::uint32_t line) : work_(std::move(w)), line_(line) {}
 
-  void succeeded(const job_identity& who, std::string_view json) override {
-    work_->parked_succeeded(line_, work_->wants_results() ? &who.result_id : nullptr, who.result_line, json);
+  void succeeded(const job_identity& who, std::string_view json, unix_ms started) override {
+    work_->parked_succeeded(line_, work_->wants_results() ? &who.result_id : nullptr, who.result_line, json, started);
   }
   void failed(const job_identity& who, failed_line failure, std::string_view dead_reason,
               std::uint32_t attempts) override {
@@ -35,9 +35,9 @@ class thread_line final : public outcome_sink {
       : work_(w), wants_results_(w->wants_results()), thread_(thread) {}
 
   void of_task(const registered_task& task) override { work_->of_task(thread_, task.key); }
-  void succeeded(const job_identity& who, std::string_view json) override {
+  void succeeded(const job_identity& who, std::string_view json, unix_ms started) override {
     if (wants_results_) {
-      work_->succeeded(thread_, who.result_id, who.result_line, json);
+      work_->succeeded(thread_, who.result_id, who.result_line, json, started);
     } else {
       work_->succeeded(thread_);
     }

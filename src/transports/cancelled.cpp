@@ -4,6 +4,7 @@
 #include <string_view>
 
 #include "codec/codec.hpp"
+#include "codec/notices.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
 #include "transports/signing.hpp"

@@ -14,7 +14,6 @@ namespace leveret::core {
 namespace {
 
 constexpr std::string_view kEndedQueues = "leveret.ended.";
-constexpr std::string_view kState = R"("state":)";
 
 /// Removes digits from the front, and returns their value.
 std::int64_t take_number(std::string_view& text) {
@@ -30,27 +29,19 @@ bool take(std::string_view& text, std::string_view expected) {
   return true;
 }
 
-/// Calls `then` for each result in a chunk, with its line, the start of its attempt, and its members.
+/// Calls `then` for each result in a chunk, with its line, its value, and the value's type if it has one.
 /// result_collector.hpp and append_result have written the chunk. Leaves out jobs that did not succeed.
 template <class Then>
 void for_each_result(std::string_view chunk, Then&& then) {
-  std::string one;
   while (!chunk.empty()) {
-    std::string_view left = chunk.substr(0, chunk.find('\n'));
+    const std::string_view whole = chunk.substr(0, chunk.find('\n'));
+    std::string_view left = whole;
     chunk.remove_prefix(std::min(chunk.size(), left.size() + 1));
     if (!take(left, R"({"line":)")) continue;
     auto line = static_cast<std::uint32_t>(take_number(left));
     left = left.substr(1, left.size() - 2);  // the text between the comma and the last bracket
-    unix_ms started = 0;
-    if (take(left, R"("started":)")) {
-      started = take_number(left);
-      left.remove_prefix(1);
-    }
     if (take(left, R"("results":)")) {
-      for (json::element_scanner each(left); each.next(); ++line) {
-        one.assign(R"("result":)").append(each.raw_value());
-        then(line, started, std::string_view(one));
-      }
+      for (json::element_scanner each(left); each.next(); ++line) then(line, each.raw_value(), std::string_view());
       continue;
     }
     std::int64_t count = 1;
@@ -58,10 +49,33 @@ void for_each_result(std::string_view chunk, Then&& then) {
       count = take_number(left);
       left.remove_prefix(1);
     }
-    if (left.substr(0, kState.size()) == kState) continue;
-    for (; count > 0; --count) then(line++, started, left);
+    std::string_view type;
+    if (take(left, R"("value_type":)")) {
+      json::member_scanner members(whole);
+      if (members.next() && members.next()) type = members.raw_value();
+      left.remove_prefix(type.size() + 1);
+    }
+    if (!take(left, R"("result":)")) continue;
+    for (; count > 0; --count) then(line++, left, type);
   }
 }
+
+/// Finds when the attempts of a chunk's lines began.
+class start_finder {
+ public:
+  explicit start_finder(const result_chunk& chunk) : starts_(chunk.starts) {
+    std::sort(starts_.begin(), starts_.end(), [](const auto& a, const auto& b) { return a.line < b.line; });
+  }
+  /// 0: unknown.
+  [[nodiscard]] unix_ms of(std::uint32_t line) const noexcept {
+    const auto found = std::partition_point(starts_.begin(), starts_.end(),
+                                            [line](const auto& each) { return each.line + each.count <= line; });
+    return found != starts_.end() && found->line <= line ? found->time : 0;
+  }
+
+ private:
+  std::vector<result_chunk::start> starts_;
+};
 
 /// Finds the lines of a message by their jobs. A job's number is usually the position of its line, unless the job was
 /// published again.
@@ -158,22 +172,6 @@ ended_job told_of(const failed_line& failed) {
 
 bool is_notice_queue(std::string_view queue) noexcept { return queue.substr(0, kEndedQueues.size()) == kEndedQueues; }
 
-void drop_starts(std::vector<result_chunk>& results) {
-  constexpr std::string_view kStarted = R"("started":)";
-  for (result_chunk& chunk : results) {
-    std::string kept;
-    std::string_view left = chunk.data;
-    while (!left.empty()) {
-      const std::string_view line = left.substr(0, std::min(left.find('\n'), left.size() - 1) + 1);
-      left.remove_prefix(line.size());
-      const std::size_t at = line.find(',') + 1;  // behind the line's number
-      const bool told = line.substr(at, kStarted.size()) == kStarted;
-      kept.append(line.substr(0, at)).append(line.substr(told ? line.find(',', at) + 1 : at));
-    }
-    chunk.data = std::move(kept);
-  }
-}
-
 void add_again(packer& lines, const message& m, std::string_view line) {
   if (is_notice_queue(m.queue)) {
     const std::vector<std::string> singles = single_notices(line);
@@ -249,21 +247,25 @@ void ended_jobs::add(const work& w, const std::vector<result_chunk>& results, co
   };
   for (const result_chunk& chunk : results) {
     const std::uint32_t own = chunk.id == m.id ? w.lines() : 0;
-    for_each_result(chunk.data, [&](std::uint32_t number, unix_ms started, std::string_view members) {
-      ended_job job;
-      job.state = "succeeded";
-      job.started = started;
-      job.queue = came_from;
-      job.ended = now;
-      job.result = members;
+    const start_finder starts(chunk);
+    ended_job job;
+    job.state = "succeeded";
+    job.queue = came_from;
+    job.ended = now;
+    for_each_result(chunk.data, [&](std::uint32_t number, std::string_view result, std::string_view type) {
+      job.started = starts.of(number);
+      job.result = result;
+      job.value_type = type;
       if (number - 1 < own && alike.has(w.line(number - 1))) {
+        const bool follows = std::exchange(job.number, number) != 0;  // the job before it came this way too
         job.id = m.id;
-        job.number = number;
         job.task = alike.task();
         job.line = w.line(number - 1);
-        put(job);
+        if (!follows || !last_ || !last_->add_alike(number, job)) put(job);
         return;
       }
+      job.number = 0;
+      job.task = job.line = {};
       const std::optional<std::uint32_t> place = lines.find(chunk.id, number);
       if (!place) return;
       job.id = lines.who().id;

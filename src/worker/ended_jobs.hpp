@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "codec/codec.hpp"
+#include "codec/notices.hpp"
 #include "handlers/attempt.hpp"
 #include "message/ids.hpp"
 #include "message/packer.hpp"
@@ -26,9 +27,6 @@ void hear_of_ends(delivery& d, const std::string& own_queue);
 /// application that ran the jobs gets them too.
 void tell_own(std::vector<message>& notices, const std::vector<std::string>& own, unix_ms now,
               const random_source& random);
-
-/// Removes the start times from results, which are only for notices.
-void drop_starts(std::vector<result_chunk>& results);
 
 /// Adds the line of a job that is published again. A notice of several jobs becomes one notice for each, so that a
 /// notice that fails or crashes its process does not delay the others.

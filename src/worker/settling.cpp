@@ -158,7 +158,7 @@ void tell_ends(planned& plan, const work& w, const std::vector<failed_line>& fai
   const message& m = w.what().msg;
   if (m.headers.empty() || m.find_header(kHeaderEnded) == nullptr) return;
   plan.ended.add(w, plan.what.results, failures, now, returner);
-  m.reply.empty() ? plan.what.results.clear() : drop_starts(plan.what.results);
+  if (m.reply.empty()) plan.what.results.clear();
 }
 
 /// For the log. Limits the entries, because a batch may have ten thousand failures.

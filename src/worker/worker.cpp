@@ -19,6 +19,7 @@
 
 #include "base/thread_loop.hpp"
 #include "base/wall_clock.hpp"
+#include "codec/notices.hpp"
 #include "handlers/cancelled_jobs.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"

@@ -549,3 +549,31 @@ def test_a_failing_or_slow_end_holds_up_no_others() -> None:
         engine.advance(10 * 3600)
         assert heard[9:] == [3] * 30
         assert tenant.get() == ""
+
+
+@pytest.mark.parametrize("longest", [0.0, 3600.0])
+def test_each_end_is_told_once_in_a_context_of_its_own(longest: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    """When the time for a notice is over, its other jobs go on as notices of their own."""
+    monkeypatch.setattr("leveret.ends._LONGEST", longest)
+    tenant: ContextVar[str] = ContextVar("tenant", default="")
+    heard: list[tuple[Any, ...]] = []
+    notices: set[str] = set()
+
+    class Ends(leveret.Middleware):
+        def ended(self, job: leveret.EndedJob) -> None:
+            heard.append((job.id, job.args, job.kwargs, job.headers, job.result, tenant.get()))
+            notices.add(leveret.current_job().id)
+            tenant.set(job.id)
+
+    app = leveret.App(middleware=[Ends()])
+
+    @app.task
+    def weekday(day: date) -> int:
+        return day.weekday()
+
+    days = [date(2026, 1, 5 + n) for n in range(4)]
+    with Engine(app) as engine:
+        jobs = weekday.send_many((day,) for day in days)
+        engine.run_until_idle()
+    assert heard == [(jobs[n].id, (day,), {}, {}, n, "") for n, day in enumerate(days)]
+    assert len(notices) == (1 if longest else 4)

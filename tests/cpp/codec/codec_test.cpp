@@ -9,6 +9,7 @@
 #include <limits>
 #include <random>
 
+#include "codec/notices.hpp"
 #include "codec/plain.hpp"
 #include "codec/scanner.hpp"
 
@@ -707,7 +708,7 @@ std::string notice(const ended_job& job) {
 TEST(EndedNotice, LeavesOutWhatWouldMakeItsLineBreakTheContract) {
   const std::string large(kMaxLineBytes - 20, 'x');
   const std::string line = R"({"task":"t","args":["a"],"headers":{"tenant":"north"},"retry_count":0})";
-  const std::string result = R"("result":")" + large + '"';
+  const std::string result = '"' + large + '"';
   ended_job job;
   job.id = "m/1";
   job.state = "succeeded";
@@ -757,15 +758,17 @@ TEST(EndedNotice, HasListsForJobsThatSucceededAtOnce) {
     job.line = line;
     EXPECT_TRUE(notices.add(job));
   };
-  add(1, R"("result":[1])", R"({"task":"t","args":[1],"headers":{"a":1},"retry_count":0})");
-  add(3, R"("result":null)", R"({"task":"t","retry_count":0})");
-  add(4, R"("value_type":"date","result":"2026-01-02")", R"({"task":"t","retry_count":0})");
-  add(5, R"("result":5)", R"({"task":"t","x":{"retry_count":0},"retry_count":0})");
+  add(1, "[1]", R"({"task":"t","args":[1],"headers":{"a":1},"retry_count":0})");
+  add(3, "null", R"({"task":"t","retry_count":0})");
+  job.value_type = R"("date")";
+  add(4, R"("2026-01-02")", R"({"task":"t","retry_count":0})");
+  job.value_type = {};
+  add(5, "5", R"({"task":"t","x":{"retry_count":0},"retry_count":0})");
   job.started = 6;
-  add(6, R"("result":6)", R"({"task":"t","args":[",\"retry_count\":0}"],"retry_count":0})");
-  add(7, R"("result":7)", R"({"task":"t","retry_count":1})");
+  add(6, "6", R"({"task":"t","args":[",\"retry_count\":0}"],"retry_count":0})");
+  add(7, "7", R"({"task":"t","retry_count":1})");
   const std::string deep = R"({"task":"t","args":)" + std::string(122, '[') + std::string(122, ']');
-  add(8, R"("result":8)", deep + R"(,"retry_count":0})");
+  add(8, "8", deep + R"(,"retry_count":0})");
   const std::string line = notices.take();
   const std::string entries[] = {
       R"({"lines":[1,3],"started":5,"results":[[1],null],"jobs":[{"args":[1],"headers":{"a":1}},{}]})",
@@ -785,6 +788,27 @@ TEST(EndedNotice, HasListsForJobsThatSucceededAtOnce) {
   EXPECT_EQ(singles[1], R"({"args":[{"message":"m","task":"t","jobs":[{"started":5,"lines":[3],"results":[null],)"
                         R"("jobs":[{}]}]}],"task":"leveret.ended","retry_count":0})");
   EXPECT_TRUE(single_notices(singles[1]).empty());
+}
+
+TEST(EndedNotice, HasOnlyTheArrayOfAJobWithNothingButPositionalArguments) {
+  const auto sent = [](const std::string& members) {
+    const std::string line = R"({"task":"t",)" + members + R"(,"retry_count":0})";
+    ended_job job;
+    job.id = "m/1";
+    job.task = "t";
+    job.state = "succeeded";
+    job.result = "1";
+    job.line = line;
+    const std::string text = notice(job);
+    EXPECT_EQ(verdict(text), "accepted") << text;
+    const std::size_t begin = text.rfind(R"("jobs":[)") + 8;
+    return text.substr(begin, text.rfind("]}]}],") - begin);
+  };
+  EXPECT_EQ(sent(R"("args":[1,"a",[2]])"), R"([1,"a",[2]])");
+  EXPECT_EQ(sent(R"("args":[])"), "[]");
+  for (const std::string members : {R"("args":[1] , "x" : [2])", R"("args":null)", R"("kwargs":{})"}) {
+    EXPECT_EQ(sent(members), "{" + members + "}");
+  }
 }
 
 TEST(EndedNotice, OfSeveralJobsGoesOnAsOneForEach) {

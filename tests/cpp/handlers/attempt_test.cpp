@@ -16,12 +16,14 @@ namespace {
 struct outcome {
   bool succeeded = false;
   std::string result;
+  unix_ms started = 0;
   failed_line failure;
 };
 
 class kept_outcome final : public outcome_sink {
  public:
-  void succeeded(const job_identity&, std::string_view json) override {
+  void succeeded(const job_identity&, std::string_view json, unix_ms started) override {
+    last.started = started;
     last.succeeded = true;
     last.result = json;
   }
@@ -125,11 +127,11 @@ TEST(Attempt, SaysWhenItBeganIfSomebodyHearsOfTheEnd) {
     call.result.raw_trusted("7");
     return LEVERET_SUCCEEDED;
   };
-  EXPECT_EQ(run(seven, kSecond).result, "7");
+  EXPECT_EQ(run(seven, kSecond).started, 0);
   const std::vector<header> heard{{kHeaderEnded, "leveret.ended.shop"}};
-  EXPECT_EQ(run(seven, kSecond, heard).result, R"({,"started":1767225600000,"result":7})");
-  EXPECT_EQ(run([](leveret_call&) { return LEVERET_SUCCEEDED; }, kSecond, heard).result,
-            R"({,"started":1767225600000,"result":null})");
+  EXPECT_EQ(run(seven, kSecond, heard).result, "7");
+  EXPECT_EQ(run(seven, kSecond, heard).started, 1'767'225'600'000);
+  EXPECT_EQ(run([](leveret_call&) { return LEVERET_SUCCEEDED; }, kSecond, heard).started, 1'767'225'600'000);
   const outcome dead = run([](leveret_call&) { return LEVERET_REJECTED; }, kSecond, heard);
   EXPECT_EQ(dead.failure.started, 1'767'225'600'000);
   EXPECT_EQ(dead.failure.next_retry_count, 2U);

@@ -150,6 +150,44 @@ TEST(EndedJobs, OfResultsThatAreStoredEarlyAreToldWithThem) {
   EXPECT_TRUE(has(all[0], R"("value_type":"date","result":"2026-01-02")")) << all[0];
 }
 
+TEST(EndedJobs, SayWhenEachBeganAndStoredResultsDoNot) {
+  std::string lines;
+  for (int i = 1; i <= 5; ++i) lines += R"({"task":"t","args":[)" + std::to_string(i) + "],\"retry_count\":0}\n";
+  delivery d = delivered(lines);
+  d.msg.reply = "sender";
+  done_work w(std::move(d));
+  std::vector<result_collector> threads(2, result_collector("m", "sender"));
+  threads[0].add("m", 1, "10", 100);
+  threads[1].add("m", 2, "20", 100);
+  threads[0].add("m", 3, "30", 100);
+  threads[0].add("m", 4, "40", 101);
+  w.results = result_collector::write(threads);
+  std::vector<result_collector> later(1, result_collector("m", "sender"));
+  later[0].add("m", 5, "50", 300);
+  w.results = merge_chunks({w.results.at(0), result_collector::write(later).at(0)});
+  line_returner returner;
+  planned plan = plan_results(w, kNow, returner);
+  const std::string notice = told(plan).at(0);
+  EXPECT_TRUE(has(notice, R"({"lines":[1,2,3],"started":100,"results":[10,20,30],"jobs":[[1],[2],[3]]},)"
+                          R"({"lines":[4],"started":101,"results":[40],"jobs":[[4]]},{"lines":[5],"started":300,)"))
+      << notice;
+  EXPECT_EQ(plan.what.results.at(0).data, "{\"line\":1,\"results\":[10,20,30,40]}\n{\"line\":5,\"result\":50}\n");
+}
+
+TEST(EndedJobs, OfDifferentTasksInOneMessageAreToldUnderTheirOwn) {
+  std::string lines;
+  for (const char task : std::string("aaabbbaaa"))
+    lines += std::string(R"({"task":")") + task + "\",\"retry_count\":0}\n";
+  done_work w(delivered(lines));
+  w.results = {{"m", "", 1, 9, "{\"line\":1,\"count\":9,\"result\":null}\n"}};
+  line_returner returner;
+  planned plan = plan_results(w, kNow, returner);
+  const std::vector<std::string> all = told(plan);
+  ASSERT_EQ(all.size(), 3U);
+  EXPECT_TRUE(has(all[1], R"("task":"b",)") && has(all[1], R"("lines":[4,5,6])")) << all[1];
+  EXPECT_TRUE(has(all[2], R"("task":"a",)") && has(all[2], R"("lines":[7,8,9])")) << all[2];
+}
+
 TEST(EndedJobs, OfALargeMessageAreToldInFewMessages) {
   std::string lines;
   for (int i = 0; i < 2'000; ++i) lines += kLine;

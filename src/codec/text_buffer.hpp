@@ -2,12 +2,13 @@
 /// pointer.
 #pragma once
 
+#include <charconv>
 #include <cstddef>
 #include <cstring>
 #include <memory>
 #include <string_view>
 
-namespace leveret::bindings {
+namespace leveret::core {
 
 class text_buffer {
  public:
@@ -40,11 +41,17 @@ class text_buffer {
     if (!text.empty()) std::memcpy(to, text.data(), text.size());
     size_ += text.size();
   }
+  template <class Integer>
+  void append_integer(Integer value) {
+    constexpr std::size_t kMaxDigits = 20;
+    char* const to = reserve(kMaxDigits);
+    commit(std::to_chars(to, to + kMaxDigits, value).ptr);
+  }
 
  private:
   static constexpr std::size_t kMaxKept = std::size_t{4} << 20;
 
-  void grow(std::size_t room) {
+  [[gnu::noinline]] void grow(std::size_t room) {
     std::size_t capacity = capacity_ < 512 ? 1024 : capacity_ * 2;
     if (capacity < size_ + room) capacity = size_ + room;
     std::unique_ptr<char[]> data(new char[capacity]);
@@ -58,4 +65,4 @@ class text_buffer {
   std::size_t capacity_ = 0;
 };
 
-}  // namespace leveret::bindings
+}  // namespace leveret::core
