@@ -28,6 +28,7 @@
 #include "contexts.hpp"
 #include "encode.hpp"
 #include "gil.hpp"
+#include "handlers/attempt.hpp"
 #include "handlers/call_frame.hpp"
 #include "handlers/plugin.hpp"
 #include "interrupts.hpp"
@@ -211,11 +212,21 @@ verdict judge(const python_handler& handler, nb::handle raised, std::uint32_t re
 
 // ---- results ----
 
-/// Writes a result. Returns false if it cannot be written as JSON; then `why` has the reason.
-bool write_result(const python_handler& handler, PyObject* result, core::text_buffer& out, std::string& why) {
+/// Writes a result. Returns false if it cannot be written as JSON; then `why` has the reason. A result that is not
+/// `stored` is only for `Middleware.ended`, which must not change how the job ends. If it cannot be written or is too
+/// large, it becomes null.
+bool write_result(const python_handler& handler, PyObject* result, bool stored, core::text_buffer& out,
+                  std::string& why) {
   out.clear();
   encoder enc(out, handler.to_builtins.ptr());
-  if (enc.write_result(result, kResultDepth, handler.result_types.ptr())) return true;
+  const bool written = enc.write_result(result, kResultDepth, handler.result_types.ptr());
+  if (written && (stored || out.size() <= core::kMaxResultBytes)) return true;
+  if (!stored) {
+    PyErr_Clear();
+    out.clear();
+    out.append("null");
+    return true;
+  }
   const encode_failure& failure = enc.failure();
   why = "result" + failure.path + ": ";
   if (failure.what == encode_failure::kind::python) {
@@ -254,7 +265,7 @@ leveret_outcome succeed(const python_handler& handler, leveret_call* frame, PyOb
   if (!frame->wants_result) return LEVERET_SUCCEEDED;
   core::text_buffer& out = result_buffer();
   std::string why;
-  if (!write_result(handler, result, out, why)) return fail(frame, LEVERET_BAD_RESULT, why);
+  if (!write_result(handler, result, !frame->reply.empty(), out, why)) return fail(frame, LEVERET_BAD_RESULT, why);
   frame->result.raw_trusted(out.view());
   return LEVERET_SUCCEEDED;
 }
@@ -288,7 +299,7 @@ class pending_job {
     }
     core::text_buffer& out = result_buffer();
     std::string why;
-    if (write_result(handler_, result.ptr(), out, why)) {
+    if (write_result(handler_, result.ptr(), !flag_->reply.empty(), out, why)) {
       finish(LEVERET_SUCCEEDED, out.view(), {}, 0);
     } else {
       finish(LEVERET_BAD_RESULT, {}, why, 0);

@@ -577,3 +577,29 @@ def test_each_end_is_told_once_in_a_context_of_its_own(longest: float, monkeypat
         engine.run_until_idle()
     assert heard == [(jobs[n].id, (day,), {}, {}, n, "") for n, day in enumerate(days)]
     assert len(notices) == (1 if longest else 4)
+
+
+@pytest.mark.parametrize("value", [object(), float("nan"), "x" * 2**21], ids=["object", "nan", "large"])
+def test_ended_does_not_fail_a_job_for_a_result_that_is_ignored(value: Any) -> None:
+    heard: list[tuple[str, Any]] = []
+
+    class Ends(leveret.Middleware):
+        def ended(self, job: leveret.EndedJob) -> None:
+            heard.append((job.state, job.result))
+
+    app = leveret.App(middleware=[Ends()])
+
+    @app.task
+    def plain() -> Any:
+        return value
+
+    @app.task
+    async def waiting() -> Any:
+        return value
+
+    with Engine(app) as engine:
+        for ignored in (True, False):
+            plain.options(ignore_result=ignored).send()
+            waiting.options(ignore_result=ignored).send()
+            engine.run_until_idle()
+    assert heard == [("succeeded", None)] * 2 + [("dead", None)] * 2
