@@ -6,9 +6,9 @@
 /// the process at its start or at its next point, because a test with a misspelt point could not fail.
 ///
 ///   point            the moment, in the order of a job's way
-///   after_claim      the tracker has a delivery, and none of its jobs has run
+///   after_delivery   the tracker has a delivery, and none of its jobs has run
 ///   in_block         a child of a process pool has found a message, and has not checked whether it is still there
-///   in_claim         a child of a process pool has taken a line, and has not published which
+///   in_take          a child of a process pool has taken a line, and has not published which
 ///   in_child         a child of a process pool has taken a line, and its handler has not begun
 ///   after_effect     a handler has returned, and the job's outcome is not computed yet
 ///   after_result     the outcome is computed (a result, a retry's line or a dead record) and not passed on
@@ -51,9 +51,9 @@
 namespace leveret::core::faults {
 
 enum class point : std::uint8_t {
-  after_claim,
+  after_delivery,
   in_block,
-  in_claim,
+  in_take,
   in_child,
   after_effect,
   after_result,
@@ -71,10 +71,10 @@ enum class point : std::uint8_t {
 
 #ifdef LEVERET_FAULT_POINTS
 
-inline constexpr std::string_view kNames[] = {"after_claim",   "in_block",     "in_claim",      "in_child",
-                                              "after_effect",  "after_result", "in_io_process", "before_settle",
-                                              "before_commit", "after_commit", "after_reserve", "before_mark",
-                                              "before_ack",    "after_settle", "round",         "checkpoint_lock"};
+inline constexpr std::string_view kNames[] = {"after_delivery", "in_block",     "in_take",       "in_child",
+                                              "after_effect",   "after_result", "in_io_process", "before_settle",
+                                              "before_commit",  "after_commit", "after_reserve", "before_mark",
+                                              "before_ack",     "after_settle", "round",         "checkpoint_lock"};
 inline constexpr std::size_t kPoints = sizeof kNames / sizeof kNames[0];
 static_assert(kPoints == static_cast<std::size_t>(point::checkpoint_lock) + 1);
 
@@ -82,7 +82,7 @@ enum class action : std::uint8_t { stop, kill, pause, skip };
 
 /// The content of LEVERET_FAULT_POINT.
 struct wish {
-  point where = point::after_claim;
+  point where = point::after_delivery;
   action what = action::stop;
   std::uint64_t hit = 0;  ///< 0: every hit
 };

@@ -58,7 +58,7 @@ std::size_t tracker::same_as(const consumed_queue& queue, const message& m) {
 }
 
 void tracker::on_delivery(consumed_queue& queue, delivery&& d) {
-  faults::hit(faults::point::after_claim);
+  faults::hit(faults::point::after_delivery);
   if (deliveries_++ == 0) first_delivery_ = loop_.now();
   if (stopping_) {
     starts_once(d.msg) ? give_back_held(queue, d) : release(d.token);

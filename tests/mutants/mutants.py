@@ -205,7 +205,7 @@ MUTANTS = (
         "          again.which.push_back(block.view.index(line));\n",
         "",
         "failpoints_test",
-        "*in_claim*sqlite*",
+        "*in_take*sqlite*",
         ("failpoint_worker",),
     ),
     Mutant(

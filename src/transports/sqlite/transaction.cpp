@@ -250,7 +250,7 @@ void writer::run_steps() {
     first_due_ = store_.first_due();
   }
   note_rings(store_.rings());
-  step_claims();
+  step_leases();
 }
 
 bool writer::has_disk_for(std::uint64_t bytes) {
@@ -410,7 +410,7 @@ void writer::step_owners() {
   }
 }
 
-void writer::step_claims() {
+void writer::step_leases() {
   const owner_key owner = new_owner_ != 0 ? new_owner_ : owner_;
   bool closing = false;
   {

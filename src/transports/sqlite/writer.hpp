@@ -173,7 +173,7 @@ class writer {
   void stop_leading_unasked();
   [[nodiscard]] settle_outcome settle_one(settlement& s);
   void step_owners();
-  void step_claims();
+  void step_leases();
   void committed();
   void rolled_back(const database_error& e);
   void free_room(const held& h);

@@ -55,7 +55,7 @@ TEST(sqlite, no_statement_that_runs_per_message_or_per_wake_scans_or_sorts) {
   }
 }
 
-TEST(sqlite, a_claim_behind_many_waiting_leased_and_delayed_messages_keeps_order_and_counts) {
+TEST(sqlite, a_lease_behind_many_waiting_leased_and_delayed_messages_keeps_order_and_counts) {
   const folder f;
   session s(f.url());
   s.declare("q");
