@@ -24,7 +24,7 @@ TEST(outcome_stream, a_writer_that_waits_for_space_is_woken_whenever_some_is_mad
       job_identity who;
       who.result_id = "message";
       who.result_line = static_cast<std::uint32_t>(i);
-      writer.result(1, who, std::string(static_cast<std::size_t>(i % 1'000), 'x'));
+      writer.result(1, who, std::string(static_cast<std::size_t>(i % 1'000), 'x'), i);
     }
   });
   outcome_reader reader;
@@ -36,6 +36,7 @@ TEST(outcome_stream, a_writer_that_waits_for_space_is_woken_whenever_some_is_mad
         [&](outcome_record& r) {
           ASSERT_EQ(r.result_line, static_cast<std::uint32_t>(next));
           ASSERT_EQ(r.json.size(), static_cast<std::size_t>(next % 1'000));
+          ASSERT_EQ(r.started, next);
           ++next;
         },
         said);
