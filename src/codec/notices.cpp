@@ -79,7 +79,7 @@ std::optional<std::string_view> members_of(std::string_view line, std::string_vi
   if (line.size() < head + kEnd.size()) return std::nullopt;
   const std::size_t tail = line.size() - kEnd.size();
   const bool is_plain = line.substr(0, kBegin.size()) == kBegin && line.substr(kBegin.size(), task.size()) == task &&
-                        line[head - 1] == '"' && line.substr(tail) == kEnd;
+                        line[head - 1] == '"' && line[head] == ',' && line.substr(tail) == kEnd;
   return is_plain ? std::optional(line.substr(head, tail - head)) : std::nullopt;
 }
 

@@ -811,6 +811,16 @@ TEST(EndedNotice, HasOnlyTheArrayOfAJobWithNothingButPositionalArguments) {
   }
 }
 
+TEST(EndedNotice, IsValidForALineWithSpaceBehindItsTask) {
+  ended_job job;
+  job.id = "m/1";
+  job.task = "t";
+  job.state = "succeeded";
+  job.result = "1";
+  job.line = R"({"task":"t" ,"args":[1],"retry_count":0})";
+  EXPECT_EQ(verdict(notice(job)), "accepted");
+}
+
 TEST(EndedNotice, OfSeveralJobsGoesOnAsOneForEach) {
   const std::string line =
       R"({"id":"n/3","task":"leveret.ended","args":[{"message":"m","jobs":[{"line":1},{"line":2}],)"
