@@ -1,4 +1,4 @@
-# Each goal is one command; what it needs and does stands in the script that it calls.
+# Each goal is one command; the script that it calls says what it needs and does.
 SHELL := /bin/bash
 PYTHON ?= python3
 ARGS ?=
@@ -26,7 +26,7 @@ test-more: ## the rest, some 40 minutes: what takes long, breaks brokers or runs
 cpp-test: ## one program of C++ tests, built for work: T=sqlite_test ARGS="--gtest_filter=sqlite.*"
 	@CXX=$${CXX:-g++} cmake --preset dev >/dev/null && cmake --build --preset dev --target $(T) && build/dev/$(T) $(ARGS)
 
-faults: ## what breaks, breaks while jobs run: SQLite and RabbitMQ, about 2 minutes; ARGS="--seed 7"
+faults: ## break workers and brokers while jobs run: SQLite and RabbitMQ, about 2 minutes; ARGS="--seed 7"
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python tests/faults/run.py $(ARGS)
 
@@ -63,11 +63,11 @@ format: ## format Python and C++ in place
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python scripts/check --format
 
-bench: ## Leveret beside its peers and the page that it began with, some 30 minutes; ARGS="publish --rounds 3"
+bench: ## compare Leveret with other task queues and plain programs: some 30 minutes; ARGS="publish --rounds 3"
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python benchmarks/suite.py $(ARGS)
 
-fuzz: ## what reads other people's bytes: the codec, AMQP properties, SQLite files; ARGS="--seconds 600 rows"
+fuzz: ## feed random bytes to the parsers: the codec, AMQP properties, SQLite files; ARGS="--seconds 600 rows"
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python fuzz/run.py $(ARGS)
 

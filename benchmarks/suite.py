@@ -1,13 +1,22 @@
-"""The benchmark suite: Leveret beside its peers and beside what the machine gives.
+"""The benchmark suite: compares Leveret with other task queues and with plain programs.
 
     python benchmarks/suite.py [PART…] [--rounds 5] [--json] [--output FILE]     (make bench ARGS="…")
 
-Parts: `peers`; `publish`, beside a pika loop; `plain`, beside plain rabbitmq-c; `page`, beside a plain thread pool;
-`latency`, beside the disk's sync and plain rabbitmq-c; `scaling`: results, backlog, jobs a message, processes; `sends`:
-one by one, from many threads or coroutines at once; `shards`, on a cluster; `memory`: a worker's, over 100 million
-jobs; `around`: headers, results and `Middleware.ended`. All contenders of a comparison run on one machine, in one run,
-round by round in turn, on a private RabbitMQ or a fresh file, with durable settings. Only jobs that were executed, each
-once, and settled, count: else the row says "not measured", and why.
+peers     other task queues
+publish   sending, compared with a pika loop
+plain     RabbitMQ, compared with plain rabbitmq-c
+limits    each step of a job, compared with the least that it needs
+page      a worker, compared with a plain thread pool
+latency   from send to start, compared with the disk's sync and plain rabbitmq-c
+scaling   results, backlog, jobs in a message, processes
+sends     single sends from many threads or coroutines
+shards    a cluster of three servers
+memory    a worker's memory during 100 million jobs
+results   reading results in Python and C++
+around    headers, results and `Middleware.ended`
+
+All programs of a comparison run in turn on one machine, with a private RabbitMQ or a new file, and durable settings. A
+result counts only if each job ran once and was acknowledged. Otherwise its row says "not measured", and why.
 """
 
 from __future__ import annotations

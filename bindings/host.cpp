@@ -31,13 +31,13 @@ void init_host(nb::module_& m) {
       },
       nb::sig("def libraries() -> dict[str, str]"), "The versions of the system libraries that this was built with.");
   m.def("default_url", &core::default_url,
-        "The url where none is given: LEVERET_URL, or leveret.db beside the nearest pyproject.toml, else here.");
+        "The url where none is given: LEVERET_URL, or leveret.db next to the nearest pyproject.toml, else here.");
   m.def("display_url", &core::display_url, nb::arg("url"),
-        "The url for people: the absolute path or host, never a password. ValueError for what is no url.");
+        "The url for people: the absolute path or host, never a password. ValueError if the URL is invalid.");
   m.def("chosen_job_id", &core::chosen_job_id, nb::arg("id"), nb::sig("def chosen_job_id(id: str) -> str"),
         "The `id` in the line of a job whose id the application chose. Raises ValueError for what cannot be one.");
   m.def("check_queue_name", &core::check_queue_name, nb::arg("name"),
-        "ValueError, with the reason, for what is no queue name.");
+        "ValueError, with the reason, for what is not a valid queue name.");
   m.def(
       "ordered_queue",
       [](const std::string& queue, const std::string& key) { return core::ordered_queue(queue, core::shard_of(key)); },

@@ -3,7 +3,7 @@
     python examples/checksum/checksum.py FOLDER [--url URL] [--threads N]
 
 Files that can't be read, or are gone when their turn comes, are reported on standard error; the exit code is then 1.
-The plugin beside this file is compiled at the first run.
+The plugin next to this file is compiled at the first run.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def main() -> int:
     chosen = parser.parse_args()
     folder = os.fsencode(chosen.folder)
     if not os.path.isdir(folder):  # noqa: PTH112 - bytes
-        print(f"checksum: {chosen.folder!r} is no folder", file=sys.stderr)
+        print(f"checksum: {chosen.folder!r} is not a directory", file=sys.stderr)
         return 2
 
     with tempfile.TemporaryDirectory() as temporary:

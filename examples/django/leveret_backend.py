@@ -96,7 +96,7 @@ class LeveretBackend(BaseTaskBackend):
     def get_result(self, result_id: str) -> TaskResult:
         """Return what is known of a job: arguments, times and worker once it has succeeded, its error once it failed.
 
-        An id that is nobody's is READY for ever: Leveret can't tell it from a job that is between two attempts.
+        An unknown id is READY forever: Leveret can't tell it from a job that is between two attempts.
         """
         name, _, job_id = result_id.partition(":")
         task = self.tasks().get(name)

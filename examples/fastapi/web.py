@@ -44,7 +44,7 @@ api = FastAPI(lifespan=lifespan)
 
 @api.post("/counts", status_code=202)
 async def send(text: Annotated[str, Body()], pause: Annotated[float, Body(ge=0, le=60)] = 0.0) -> dict[str, str]:
-    """Send a job. `send` waits for the disk, so it is called beside the event loop."""
+    """Send a job. `send` waits for the disk, so it is called outside the event loop."""
     job = await asyncio.to_thread(count.send, text, pause)
     return {"id": job.id, "events": f"/counts/{job.id}/events"}
 

@@ -47,7 +47,7 @@ class thumbnailer {
     const std::vector<unsigned char> jpeg = read(path);
     int w = 0, h = 0, sampling = 0, colors = 0;
     if (tjDecompressHeader3(in_, jpeg.data(), jpeg.size(), &w, &h, &sampling, &colors) != 0) {
-      leveret::reject(path + " is no JPEG file: " + tjGetErrorStr2(in_));
+      leveret::reject(path + " is not a JPEG file: " + tjGetErrorStr2(in_));
     }
     const int to_w = std::min(width, w);
     const int to_h = std::max(1, static_cast<int>((std::int64_t{h} * to_w + w / 2) / w));

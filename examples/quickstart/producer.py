@@ -1,10 +1,10 @@
-"""The quickstart's producer: 10,000 jobs for the C++ worker beside this file, and what came of them.
+"""The quickstart's producer: 10,000 jobs for the C++ worker next to this file, and what came of them.
 
     leveret build examples/quickstart/worker_sim.cpp
     leveret worker worker_sim.so --threads 4
     python examples/quickstart/producer.py [JOBS]
 
-The broker is LEVERET_URL, or a SQLite file: leveret.db beside the nearest pyproject.toml, else in the working folder.
+The broker is LEVERET_URL, or a SQLite file: leveret.db next to the nearest pyproject.toml, else in the working folder.
 """
 
 from __future__ import annotations

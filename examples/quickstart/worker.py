@@ -3,7 +3,7 @@
     cd examples/quickstart
     leveret worker worker:app --processes 2
 
-The broker is LEVERET_URL, or a SQLite file: leveret.db beside the nearest pyproject.toml, else in the working folder.
+The broker is LEVERET_URL, or a SQLite file: leveret.db next to the nearest pyproject.toml, else in the working folder.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@
  * tasks. No C++ type crosses: plugins built by another compiler, another C++ library or another version of these
  * headers run side by side in one worker. Both tables grow only at the end; `size` says how much of one is there.
  *
- * Threads: `call` of a shared handler is called from every pool thread at once; a per-thread handler is called only by
- * the thread that made it. All views and values live until `call` returns.
+ * Threads: `call` of a shared handler is called from every pool thread at the same time; a per-thread handler is called
+ * only by the thread that made it. All views and values live until `call` returns.
  */
 #ifndef LEVERET_ABI_H
 #define LEVERET_ABI_H
@@ -79,10 +79,10 @@ typedef enum leveret_log_level {
 typedef enum leveret_outcome {
   LEVERET_SUCCEEDED = 0,     /* the result, if any, was written */
   LEVERET_FAILED = 1,        /* an exception: retried up to max_retries, then dead; text set by `fail` */
-  LEVERET_REJECTED = 2,      /* dead at once, by the handler's own decision */
+  LEVERET_REJECTED = 2,      /* dead without retries, by the handler's own decision */
   LEVERET_RETRY_AFTER = 3,   /* retried after the delay set by `fail` */
-  LEVERET_BAD_ARGUMENTS = 4, /* dead at once: the arguments do not fit the signature */
-  LEVERET_BAD_RESULT = 5     /* dead at once: the result has no JSON form (NaN, bytes that are not UTF-8) */
+  LEVERET_BAD_ARGUMENTS = 4, /* dead without retries: the arguments do not fit the signature */
+  LEVERET_BAD_RESULT = 5     /* dead without retries: the result has no JSON form (NaN, invalid UTF-8) */
 } leveret_outcome;
 
 /* One attempt. Owned by the host; valid during `call`. */
@@ -92,13 +92,13 @@ typedef struct leveret_registry leveret_registry;
 /* What a program or plugin can ask of Leveret itself: leveret/library.h. */
 typedef struct leveret_library leveret_library;
 
-/* A task. Copied by `add_task`; strings too. Once added, `state` is the host's, who ends it by `destroy_state`; a task
- * that was refused stays the plugin's. */
+/* A task. `add_task` copies it with its strings. The host then owns `state`, and frees it with `destroy_state`. If the
+ * host refuses the task, the plugin still owns `state`. */
 typedef struct leveret_task {
   size_t size; /* sizeof(leveret_task) of the plugin's headers */
   leveret_string name;
   leveret_string queue; /* empty: the default of native tasks */
-  int32_t max_retries;  /* -1: not said */
+  int32_t max_retries;  /* -1: not set */
   int32_t per_thread;   /* 1: `make` is called once on each pool thread, at the thread's first job of this task */
   void* state;          /* shared handler: passed to `call` as `self`; per-thread: passed to `make` */
   leveret_string
@@ -173,9 +173,9 @@ typedef struct leveret_host {
   /* For handlers that send jobs themselves: the library inside the host, so that no plugin links libleveret. */
   const leveret_library* (*library)(void);
 
-  int (*cancelled)(leveret_call* call); /* 1 once somebody wished that the job ends */
-  /* How far the job is, from 0 to 1, or less than 0 where nobody knows. The latest of each 100 ms is told on. 0: the
-   * fraction is more than 1, the text is not UTF-8 or has more than 1,000 bytes. */
+  int (*cancelled)(leveret_call* call); /* 1 after the job was cancelled */
+  /* Reports progress from 0 to 1, or a negative number if it is unknown. The worker publishes the latest report every
+   * 100 ms. Returns 0 if the fraction is more than 1, or if the text is not UTF-8 or has more than 1,000 bytes. */
   int (*set_progress)(leveret_call* call, double fraction, const char* text, size_t n);
 
   /* What `foreign`, `args`, `kwargs`, `size_of`, `begin` and `next` say, in one call: the number of positional
@@ -194,7 +194,7 @@ typedef struct leveret_host {
    * if unknown: inside a catch block the host may find it out. */
   int (*describe_exception)(leveret_call* call, const char* type, const char* text, size_t n);
 
-  /* 1 and an object, what the sender said beside the arguments; 0: nothing. */
+  /* Returns 1 and the job's headers as an object, or 0 if it has none. */
   int (*headers)(leveret_call* call, leveret_value* out);
   /* 1: if this attempt fails, the job is dead. */
   int (*last_attempt)(leveret_call* call);

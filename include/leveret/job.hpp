@@ -140,7 +140,7 @@ class sent_handle {
  private:
   template <class T>
   [[nodiscard]] T read_result(std::size_t index, leveret_string text) const {
-    static_assert(!std::is_same_v<T, std::string_view>, "leveret: a result is kept by nobody else: take a std::string");
+    static_assert(!std::is_same_v<T, std::string_view>, "leveret: a view would outlive the result: use a std::string");
     leveret_value value{};
     check(*library_, library_->read_value(text, &value));
     reader in{library_->host(), nullptr, library_};

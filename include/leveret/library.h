@@ -21,17 +21,17 @@ typedef struct leveret_producer leveret_producer;
 /* A stream of jobs being sent. One thread at a time. */
 typedef struct leveret_batch leveret_batch;
 
-/* Until when a job that is to be there once holds its key; its window ends it in any case. */
+/* When a job releases its idempotency key. The end of the key's window always releases it. */
 typedef enum leveret_until {
-  LEVERET_UNTIL_WINDOW = 0, /* nothing else does */
+  LEVERET_UNTIL_WINDOW = 0, /* only at the end of the window */
   LEVERET_UNTIL_START = 1,  /* its handler is about to begin */
-  LEVERET_UNTIL_END = 2     /* it has ended; a retry is no end */
+  LEVERET_UNTIL_END = 2     /* the job has finished, with all its retries */
 } leveret_until;
 
-/* Who asks for the results of what is sent. */
+/* Which programs can get the results. */
 typedef enum leveret_want {
   LEVERET_WANT_NONE = 0,
-  LEVERET_WANT_KEPT = 1, /* whoever knows a job's id, where the broker keeps results */
+  LEVERET_WANT_KEPT = 1, /* any program that has the job's id, if the broker stores results */
   LEVERET_WANT_HERE = 2  /* this producer: `send_for_result`, `jobs_of` */
 } leveret_want;
 
@@ -44,7 +44,7 @@ typedef enum leveret_end {
   LEVERET_END_CANCELLED = 4
 } leveret_end;
 
-/* The texts live as long as the leveret_jobs that they are of. */
+/* The texts are valid as long as their leveret_jobs. */
 typedef struct leveret_ended {
   int32_t end; /* a leveret_end */
   uint32_t attempts;
@@ -56,29 +56,29 @@ typedef struct leveret_ended {
 /* The jobs of one send whose results this program waits for. Thread-safe, except for its deletion. */
 typedef struct leveret_jobs leveret_jobs;
 
-/* Grows only at the end. Fill it with zeros first: what an older caller does not have counts as zero, which says
- * nothing. A text is not said if its data is NULL. */
+/* Grows only at the end. Fill it with zeros first. Fields that an older caller lacks count as zero, which selects the
+ * default. A text is not set if its data is NULL. */
 typedef struct leveret_send_options {
   size_t size; /* sizeof(leveret_send_options) of the caller's headers */
   leveret_string task;
   leveret_string queue;
-  int32_t max_retries;  /* -1: not said */
+  int32_t max_retries;  /* -1: not set */
   int32_t want_results; /* a leveret_want */
-  int64_t delay_ms;     /* not handed out before; 0: at once */
+  int64_t delay_ms;     /* no worker gets the job earlier; 0: immediately */
 
   int32_t ordered;      /* 1: the jobs of one key run one after another, in the order sent */
   int32_t unique_until; /* a leveret_until; without an idempotency key, jobs of the same arguments are the same */
   leveret_string key;   /* of ordered jobs, unless each has its own: `add_keyed` */
-  leveret_string idempotency_key; /* while a job has it, a send stores nothing and gives that job. Not for batches */
-  int64_t idempotency_window_ms;  /* how long it is held, from the sending; 0: a day */
+  leveret_string idempotency_key; /* if a job has this key, a send only returns that job. Not for batches */
+  int64_t idempotency_window_ms;  /* how long the key is reserved after the send; 0: a day */
 
   uint32_t shards; /* how many queues of the broker the queue's messages are spread over, 1 to 256; 0: 1 */
   uint32_t reserved;
 
-  leveret_string headers;  /* a JSON object that goes with the job: what is said beside its arguments */
+  leveret_string headers;  /* a JSON object that travels with the job */
   int64_t hard_limit_ms;   /* an attempt that runs longer is ended with its process; 0: the task's own limit */
-  int64_t expires_ms;      /* no attempt is started when this has passed since the sending; 0: never */
-  leveret_string id;       /* what the application calls the job. Not for batches */
+  int64_t expires_ms;      /* no attempt starts later than this after the send; 0: no limit */
+  leveret_string id;       /* the application's own id for the job. Not for batches */
   leveret_string priority; /* `high`, `normal` or `low`; not for ordered jobs */
 } leveret_send_options;
 
@@ -89,7 +89,7 @@ struct leveret_library {
 
   /* The writer functions of this table work on what `new_value` gives. */
   const leveret_host* (*host)(void);
-  /* The text of this thread's last failure; until the next call on this thread. */
+  /* The text of this thread's last failure. Valid until the next call on this thread. */
   leveret_string (*last_error)(void);
 
   /* A place to write one JSON value; NULL if there is no memory. `value_text` lives until the next write, clear or
@@ -99,36 +99,36 @@ struct leveret_library {
   leveret_string (*value_text)(leveret_call* value);
   void (*delete_value)(leveret_call* value);
 
-  /* A worker's program: parses the command line, runs until it is told to stop; the exit code. */
+  /* Parses the command line, runs a worker until it is stopped, and returns the exit code. */
   int (*run_worker)(const leveret_plugin_info* tasks, int argc, char** argv);
 
-  /* An empty url: LEVERET_URL, else a file `leveret.db` here. Blocks until connected. */
+  /* Blocks until it is connected. An empty URL means LEVERET_URL, or else the file `leveret.db`. */
   int (*open)(leveret_string url, leveret_producer** out);
   /* Waits up to 5 s for what is being sent. NULL is ignored. */
   void (*close)(leveret_producer* producer);
-  /* Sends one job and waits until it is durable. `args` is a JSON array or empty, `kwargs` an object or empty.
-   * `job_id`, that of the first job where it was there already, lives until the next call on this thread. */
+  /* Sends one job and waits until it is durable. `args` is a JSON array or empty, `kwargs` an object or empty. For a
+   * duplicate, `job_id` is the id of the first job. It is valid until the next call on this thread. */
   int (*send)(leveret_producer* producer, const leveret_send_options* options, leveret_string args,
               leveret_string kwargs, leveret_string* job_id);
 
-  /* Many jobs: begin, add each, finish. A batch is ended by `end_batch` in any case; what was added and not finished
-   * then is sent or not. */
+  /* Sends many jobs: begin, add each, finish. Always call `end_batch` afterwards. Without `finish`, added jobs may or
+   * may not be sent. */
   int (*begin_batch)(leveret_producer* producer, const leveret_send_options* options, leveret_batch** out);
   int (*add)(leveret_batch* batch, leveret_string args, leveret_string kwargs);
   int (*finish)(leveret_batch* batch);
-  /* Message number `index` of those accepted so far, all before the first that was not: 0 past the last. Of ordered
-   * jobs ask after `finish`. */
+  /* Gets accepted message number `index`. Only messages before the first failure count. Returns 0 after the last one.
+   * For ordered jobs, call `finish` first. */
   int (*accepted)(leveret_batch* batch, size_t index, leveret_string* message_id, uint32_t* jobs);
   void (*end_batch)(leveret_batch* batch);
 
   /* As `add`, for an ordered job with a key of its own. */
   int (*add_keyed)(leveret_batch* batch, leveret_string key, leveret_string args, leveret_string kwargs);
-  /* After `finish`: where job number `index` of a batch of ordered jobs is, of those accepted before the first that was
-   * not: its message's number and its line there, from 1. 0 past the last. Jobs of other batches are in the order of
-   * their messages. */
+  /* After `finish`: gets the message number and the line (from 1) of job `index` in a batch of ordered jobs. Only jobs
+   * before the first failure count. Returns 0 after the last one. Jobs of other batches are in the order of their
+   * messages. */
   int (*place)(leveret_batch* batch, size_t index, size_t* message, uint32_t* line);
-  /* After `finish`: how many jobs behind the first that was not accepted were. Ordered jobs, and jobs that are to be
-   * there once, do not all wait for each other. */
+  /* After `finish`: how many jobs were accepted after the first failure. Ordered jobs and unique jobs do not all wait
+   * for each other. */
   uint64_t (*accepted_behind)(leveret_batch* batch);
 
   /* As `send`, for a job whose result is waited for here. */
@@ -136,22 +136,23 @@ struct leveret_library {
                          leveret_string kwargs, leveret_jobs** out);
   /* After `finish`: the jobs of a batch that was begun with LEVERET_WANT_HERE. */
   int (*jobs_of)(leveret_batch* batch, leveret_jobs** out);
-  /* A job by its id, whoever sent it. Its result is looked up, where the broker keeps results. */
+  /* Finds a job of any program by its id. Its result is available if the broker stores results. */
   int (*find_job)(leveret_producer* producer, leveret_string id, leveret_jobs** out);
-  /* Their results are wanted no longer. NULL is ignored. */
+  /* Stops waiting for their results. NULL is ignored. */
   void (*delete_jobs)(leveret_jobs* jobs);
   size_t (*count_jobs)(leveret_jobs* jobs);
 
-  /* Of job number `index`. The texts of the next three live until the next call on this thread. */
+  /* These are about job number `index`. The texts of the next three are valid until the next call on this thread. */
   int (*id_of_job)(leveret_jobs* jobs, size_t index, leveret_string* id);
   /* `scheduled`, `queued`, `running`, `succeeded`, `dead`, `expired`, `cancelled`, `pending` or `unknown`. */
   int (*state_of_job)(leveret_jobs* jobs, size_t index, leveret_string* state);
-  /* What its handler said last with `set_progress`. `fraction`: less than 0 where nobody knows. `text` without data: it
-   * has said nothing. */
+  /* The handler's last call of `set_progress`. `fraction` is negative if it is unknown. `text` has no data if there was
+   * no call. */
   int (*progress_of_job)(leveret_jobs* jobs, size_t index, double* fraction, leveret_string* text);
-  /* `at_once`: 1 if it waited and has ended; 0: its worker was asked. `terminate`: 1 ends its process. */
+  /* `at_once` is 1 if the job was waiting and has ended, and 0 if its worker was asked to end it. With `terminate` 1,
+   * the worker ends the job's process. */
   int (*cancel_job)(leveret_jobs* jobs, size_t index, int terminate, int* at_once);
-  /* Waits for its end up to `timeout_ms`, less than 0: for ever. LEVERET_NOT_ENDED: the time is over. */
+  /* Waits up to `timeout_ms` for the job's end, or forever if that is negative. LEVERET_NOT_ENDED: the time is over. */
   int (*wait_for_job)(leveret_jobs* jobs, size_t index, int64_t timeout_ms, leveret_ended* out);
   /* Why no result has come, the end of a sentence for people: ` from <broker>: no worker takes …`. */
   leveret_string (*why_missing)(leveret_jobs* jobs);
@@ -159,7 +160,7 @@ struct leveret_library {
   int (*read_value)(leveret_string json, leveret_value* out);
 };
 
-/* The library's table; NULL if it does not speak this version. */
+/* Returns the library's table, or NULL if the library does not support this version. */
 LEVERET_EXPORT const leveret_library* leveret_get_library(uint32_t abi_version);
 
 #ifdef __cplusplus

@@ -63,8 +63,8 @@ class ChunkReader:
         """Add the outcomes of a message's jobs by their lines; those that are known stay, unless they are `dead`.
 
         Args:
-            chunk: Lines of a program that may have written anything: what is no outcome is left out, and logged.
-            jobs: How many jobs the message has; lines behind them are nobody's.
+            chunk: Lines of a program that may have written anything: invalid lines are left out and logged.
+            jobs: How many jobs the message has; further lines are ignored.
             outcomes: What is added to. A `result` that is a `msgspec.Raw` is not of the type that was asked for.
             replays: Note dead jobs that were put back into their queue as `replayed`. Only for chunks in the order in
                 which they were stored: a store has them so, while what is pushed may come twice.

@@ -74,7 +74,7 @@ class Key(NamedTuple):
         """
         if self.kind == "secret" and source != self.variable:
             raise ValueError(
-                f"{source}: {self.name} must not stand in a file that is shared with the code; set {self.variable}"
+                f"{source}: {self.name} must not be in a file that is shared with the code; set {self.variable}"
             )
         found = _flag(value) if self.kind == "flag" else self._convert(value, text=source == self.variable)
         if found is None:
@@ -138,7 +138,9 @@ def _is_text(value: Any) -> bool:
 
 
 _ALL = (
-    Key("url", "text", None, "The broker: sqlite:///PATH, amqp://HOST, amqps://HOST; leveret.db beside pyproject.toml"),
+    Key(
+        "url", "text", None, "The broker: sqlite:///PATH, amqp://HOST, amqps://HOST; leveret.db next to pyproject.toml"
+    ),
     Key("queue", "names", None, "Queues that a worker consumes; those of its tasks"),
     Key("ordered", "names", None, "Queues whose jobs with keys a worker runs too, in order; those of its tasks"),
     Key("threads", "count", None, "Threads that run handlers; one a core", 1, 4096),
@@ -299,7 +301,7 @@ def url(said: str | None = None) -> str:
         said: What the program gives; looked up without it.
 
     Raises:
-        ValueError: For a senseless configuration, or a path that is no UTF-8: other programs could not be told of it.
+        ValueError: For a senseless configuration, or a path that is not UTF-8: other programs could not be told of it.
     """
     try:
         found = said or lookup("url").value

@@ -227,7 +227,7 @@ class _Profile:
             raise Refused("number_range", f"{self.out_of_range}; send it as a string")
         if self.duplicate is not None:
             raise Refused(
-                "duplicate_key", f"the key {self.duplicate[:64]!r} stands twice in one object; keep one of them"
+                "duplicate_key", f"the key {self.duplicate[:64]!r} appears twice in one object; keep one of them"
             )
         return value
 

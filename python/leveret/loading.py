@@ -30,7 +30,7 @@ def load_app(target: str) -> App:
         target: `module:name`, found from the working folder, then where Python looks.
 
     Raises:
-        ValueError: If it can't be imported, or is no app. The text has the end of the traceback and the path tried.
+        ValueError: If it can't be imported, or is not an app. The text has the end of the traceback and the path tried.
     """
     from leveret.app import App
 

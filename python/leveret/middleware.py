@@ -175,7 +175,7 @@ def checked_middleware(given: Any) -> tuple[Any, ...]:
     """Return what an app or a task has as its middleware. For this package's own use.
 
     Raises:
-        TypeError: If it is no list, or has something else in it than objects of `Middleware` and functions.
+        TypeError: If it is not a list, or has something else in it than objects of `Middleware` and functions.
     """
     if isinstance(given, Middleware) or not hasattr(given, "__iter__"):
         raise TypeError(f"middleware must be a list, such as [Tenant()], not {given!r}")

@@ -160,7 +160,7 @@ bool explain(std::string_view line, refusal found, std::string_view name, const 
     // The two readers disagree. The line is refused, and the text says so, so that fuzzers and users can report it.
     return refuse(why, refusal::not_json, std::string("not valid JSON: ") + parser_error);
   }
-  return refuse(why, found, "the key " + quoted(name) + " stands twice in one object; keep one of them");
+  return refuse(why, found, "the key " + quoted(name) + " appears twice in one object; keep one of them");
 }
 
 /// Clears the fields that not every line sets. One by one, because compilers clear the whole object with `rep stos`,

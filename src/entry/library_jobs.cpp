@@ -57,7 +57,7 @@ void add_stored(awaited_jobs& to, const std::shared_ptr<client>& asked, std::str
   }
   if (message.empty()) {
     throw std::invalid_argument("\"" + std::string(id) +
-                                "\" is no job's id; give one that `send` or a list of jobs gave");
+                                "\" is not a job id; give one that `send` or a list of jobs gave");
   }
   to.add(std::make_shared<message_ends>(asked, std::string(message), 0, false), 1, line);
 }
@@ -86,7 +86,7 @@ int send_for_result(leveret_producer* producer, const leveret_send_options* opti
 int jobs_of(leveret_batch* batch, leveret_jobs** out) {
   return guarded([&] {
     if (batch->asking == nullptr) {
-      throw std::invalid_argument("nobody waits for the results of this batch: begin it with LEVERET_WANT_HERE");
+      throw std::invalid_argument("cannot get the results of this batch: begin it with LEVERET_WANT_HERE");
     }
     awaited_jobs jobs(batch->asking, batch->how.task(), batch->how.to().queue);
     for (const published& message : batch->accepted()) {

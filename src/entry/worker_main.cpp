@@ -117,7 +117,7 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
   app.footer("Example: " + std::string(argv[0]) + " --url sqlite:///jobs.db --threads 4 --burst");
   try {
     app.parse(argc, argv);
-    if (std::isnan(grace)) throw CLI::ValidationError("--grace", "nan is no number of seconds");
+    if (std::isnan(grace)) throw CLI::ValidationError("--grace", "nan is not a number of seconds");
   } catch (const CLI::ParseError& stop) {
     if (stop.get_exit_code() == 0) return app.exit(stop);
     std::fprintf(stderr, "%s: %s\n", argv[0], stop.what());

@@ -70,7 +70,7 @@ std::string printable(std::string_view text) {
 
 void check_queue_name(const std::string& name) {
   const auto refuse = [&name](const std::string& why) {
-    throw std::invalid_argument("\"" + printable(name) + "\" is no queue name: " + why);
+    throw std::invalid_argument("\"" + printable(name) + "\" is not a valid queue name: " + why);
   };
   if (name.empty()) refuse("it is empty; give 1 to 128 letters, digits, '.', '_', '-', ':'");
   if (name.size() > kMaxQueueNameBytes) {
@@ -103,7 +103,7 @@ std::string retry_queue(std::string_view queue) { return std::string(without(que
 std::string priority_queue(std::string_view queue, std::string_view priority) {
   const bool high = priority == "high";
   if (!high && priority != "low" && priority != "normal") {
-    throw std::invalid_argument("\"" + printable(priority) + R"(" is no priority; use "high", "normal" or "low")");
+    throw std::invalid_argument("\"" + printable(priority) + R"(" is not a priority; use "high", "normal" or "low")");
   }
   if (priority == "normal") return std::string(queue);
   if (is_ordered(queue)) {

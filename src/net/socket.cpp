@@ -26,7 +26,7 @@ std::string certificate_remedy(long verdict, const std::string& host) {
   switch (verdict) {
     case X509_V_ERR_HOSTNAME_MISMATCH:
     case X509_V_ERR_IP_ADDRESS_MISMATCH:
-      return "it is for others than " + host + ": connect by a name that stands in it";
+      return "it is for others than " + host + ": connect by a name that it lists";
     case X509_V_ERR_CERT_HAS_EXPIRED:
       return "renew it";
     case X509_V_ERR_CERT_NOT_YET_VALID:

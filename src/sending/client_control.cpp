@@ -113,7 +113,7 @@ std::vector<bool> client::cancel(const std::vector<std::string>& job_ids, bool t
     job.terminate = terminate;
     std::string_view root;
     if (!split_job_id(id, root, job.line)) {
-      throw std::invalid_argument("cannot cancel \"" + id + "\": that is no job's id (<message id>/<line>)");
+      throw std::invalid_argument("cannot cancel \"" + id + "\": that is not a job id (<message id>/<line>)");
     }
     job.message_id = root;
     append_cancelled_result(job.result, job.line);

@@ -68,7 +68,7 @@ std::string client::progress(const std::string& job_id) {
   std::string_view message;
   std::uint32_t line = 0;
   if (!split_job_id(job_id, message, line)) {
-    throw std::invalid_argument("\"" + job_id + "\" is no job's id (<message id>/<line>)");
+    throw std::invalid_argument("\"" + job_id + "\" is not a job id (<message id>/<line>)");
   }
   s.check_open();
   s.watch_results();

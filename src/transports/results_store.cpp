@@ -357,7 +357,7 @@ broker_and_results split_results(const std::string& url) {
   if (at == std::string::npos) at = url.find("&" + std::string(kParameter), std::min(url.find('?'), url.size()));
   if (at == std::string::npos) return split;
   if (!begins(url, "amqp://") && !begins(url, "amqps://")) {
-    throw std::invalid_argument("cannot keep results beside the broker " + url.substr(0, url.find(':')) +
+    throw std::invalid_argument("cannot use a results store with the broker " + url.substr(0, url.find(':')) +
                                 "://…: results= is for RabbitMQ, the others keep results themselves; leave it out");
   }
   const std::size_t value = at + 1 + kParameter.size();

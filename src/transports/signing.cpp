@@ -162,7 +162,7 @@ signing_keys::verdict signing_keys::verify(const message& m) const {
   if (found == nullptr && take_unsigned_) return {};
   if (found == nullptr) {
     return {kReasonUnsigned, std::string("the message has no signature, and this worker takes signed ones alone; "
-                                         "whoever sends to it needs ") +
+                                         "programs that send to it need ") +
                                  kSigningKeysVariable};
   }
   const std::string_view id = std::string_view(*found).substr(0, found->find(':'));

@@ -34,7 +34,8 @@ std::string without_password(std::string_view scheme, std::string_view rest) {
 
 // NOLINTNEXTLINE(performance-unnecessary-value-param): those that do it take both along
 void transport::exchange(exchanged_value what, reply<std::string> then) {
-  then({}, failure{errc::unsupported, "cannot change the key " + what.key + ": " + where() + " is no store"});
+  then({},
+       failure{errc::unsupported, "cannot change the key " + what.key + ": " + where() + " is not a results store"});
 }
 
 maybe_failure wrong_facts(const std::vector<fact>& changes, const limits& lim) {
@@ -105,7 +106,7 @@ std::string display_url(const std::string& url) {
   }
   if (scheme == "redis" || scheme == "rediss") {
     throw std::invalid_argument(
-        "cannot read the broker's url: Redis keeps results beside RabbitMQ and is no broker of jobs; write "
+        "cannot read the broker's url: Redis keeps results for RabbitMQ and is not a broker of jobs; write "
         "amqp://host?results=redis://…, or App(\"amqp://host\", results=\"redis://…\")");
   }
   throw std::invalid_argument("cannot read the broker's url: unknown scheme \"" + std::string(scheme) +

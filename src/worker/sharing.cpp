@@ -148,7 +148,7 @@ void tracker::share_if_none_waits(consumed_queue& queue, std::size_t next) {
                    });
 }
 
-void tracker::share(consumed_queue& queue, bool anew) {
+void tracker::share(consumed_queue& queue, bool republish) {
   std::vector<delivery_token> tokens;
   std::uint32_t running = 0;
   for (const auto& [token, a] : active_) {
@@ -169,10 +169,10 @@ void tracker::share(consumed_queue& queue, bool anew) {
   resize(queue);
   log_.log(LEVERET_DEBUG, "messages_shared", {},
            std::to_string(tokens.size()) + " of " + queue.name + ", for workers that have a free thread");
-  for (const delivery_token token : tokens) give_back_unstarted(token, anew);
+  for (const delivery_token token : tokens) give_back_unstarted(token, republish);
 }
 
-void tracker::give_back_unstarted(delivery_token token, bool anew) {
+void tracker::give_back_unstarted(delivery_token token, bool republish) {
   active& a = active_.at(token);
   if (a.queue->ordered) {  // cannot be split
     a.running->wind_down();
@@ -180,8 +180,8 @@ void tracker::give_back_unstarted(delivery_token token, bool anew) {
   }
   a.shared = true;
   const delivery& what = a.running->what();
-  a.anew = far_ && (anew || what.returns > 0 || survived_.count(what.msg.id) != 0 || starts_once(what.msg));
-  if (far_ && !a.anew) ++survived_[what.msg.id];  // returned, but not because of a crash
+  a.republish = far_ && (republish || what.returns > 0 || survived_.count(what.msg.id) != 0 || starts_once(what.msg));
+  if (far_ && !a.republish) ++survived_[what.msg.id];  // returned, but not because of a crash
   split(token);
 }
 

@@ -145,7 +145,7 @@ void tracker::run(consumed_queue& queue, delivery&& d) {
   a.running = std::move(w);
   a.queue = &queue;
   a.since = loop_.now();
-  a.anew = far_ && starts_once(a.running->what().msg);  // a return would count as its start
+  a.republish = far_ && starts_once(a.running->what().msg);  // a return would count as its start
   queue.peak = std::max(queue.peak, ++queue.held);
   if (a.running->wants_results() && a.running->lines() > 1 && !results_timer_) {
     results_timer_ = true;
@@ -201,7 +201,7 @@ void tracker::release_key(delivery_token token, const claimed_key& key, const st
 void tracker::note_begin(settlement& s) {
   const auto found = active_.find(s.token);
   if (far_ || found == active_.end() || !starts_once(found->second.running->what().msg)) return;
-  found->second.anew = true;  // if it does not begin after all, it continues without the mark
+  found->second.republish = true;  // if it does not begin after all, it continues without the mark
   message begun = found->second.running->what().msg;
   begun.headers.push_back({kHeaderBegun, "1"});
   s.publish.push_back(std::move(begun));

@@ -125,8 +125,8 @@ class tracker {
     consumed_queue* queue = nullptr;
     loop::clock::time_point since;
     bool lost = false;
-    bool shared = false;  ///< the jobs that had not started go to other workers
-    bool anew = false;    ///< published again instead, if none of its jobs had started
+    bool shared = false;     ///< the jobs that had not started go to other workers
+    bool republish = false;  ///< published again instead, if none of its jobs had started
     /// Unanswered settlements: the end waits for them, because it could otherwise fence them.
     std::uint32_t flushing = 0;
     bool doubtful = false;  ///< it is unknown whether the message was replaced, so it is returned when it has ended
@@ -205,14 +205,14 @@ class tracker {
   void resume();
   void resize(const consumed_queue& queue);
   void offer(consumed_queue& queue, loop::clock::duration waited);
-  void share(consumed_queue& queue, bool anew);
+  void share(consumed_queue& queue, bool republish);
   /// Whether jobs of `other` wait for those of `queue`.
   [[nodiscard]] static bool goes_before(const consumed_queue& queue, const consumed_queue& other) noexcept;
   /// Whether another queue has a different priority, so that threads choose between their jobs.
   [[nodiscard]] bool has_rivals(const consumed_queue& queue) const noexcept;
   /// Returns its messages, unless lower-priority ones are waiting in one of `queues_`, starting at `next`.
   void share_if_none_waits(consumed_queue& queue, std::size_t next);
-  void give_back_unstarted(delivery_token token, bool anew);
+  void give_back_unstarted(delivery_token token, bool republish);
   void split(delivery_token token);
   /// How many jobs this worker starts in the time that a job may wait, based on this delivery.
   [[nodiscard]] std::uint32_t jobs_per_part(const active& a) const;

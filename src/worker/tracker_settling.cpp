@@ -47,7 +47,7 @@ void tracker::on_ended(const std::shared_ptr<work>& w) {
     // more.
     const bool suspect = a.queue->suspects && (crashes_of(w->what()) != 0 || w->what().redelivered);
     // A far broker counts a release as a return, and a returned message may have begun.
-    if (!suspect && !a.anew && !(far_ && starts_once(w->what().msg))) {
+    if (!suspect && !a.republish && !(far_ && starts_once(w->what().msg))) {
       release(token);
       return;
     }
@@ -180,7 +180,7 @@ void tracker::on_settled(pending&& p, const settle_outcome& outcome, loop::clock
   lost_.erase(token);
   if (outcome.status != settle_status::settled) {
     log_.log(LEVERET_WARNING, "settle_fenced", p.message_id,
-             outcome.why.empty() ? "the delivery was lost meanwhile; its jobs run elsewhere" : outcome.why);
+             outcome.why.empty() ? "this worker no longer holds the message; its jobs may run again" : outcome.why);
     return;
   }
   faults::hit(faults::point::after_settle);

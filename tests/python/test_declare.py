@@ -75,7 +75,7 @@ def test_settings_become_a_policy_for_workers_and_a_way_of_sending(app: leveret.
         ({"ordered": True, "key": "b"}, "key='b' is not a parameter of the function, which has:"),
         ({"ordered": True, "key": 3}, "key must be the name of a parameter or a function"),
         ({"ordered": 1}, "ordered must be True or False"),
-        ({"ordered": True, "queue": "q" * 118}, "is no queue name: it has 129 bytes"),
+        ({"ordered": True, "queue": "q" * 118}, "is not a valid queue name: it has 129 bytes"),
     ],
 )
 def test_settings_that_make_no_sense_are_refused_at_the_decorator(

@@ -176,7 +176,7 @@ def test_the_last_schedule_of_an_application_goes_too_when_its_code_has_none(sit
 def test_schedules_of_an_application_that_is_gone_can_be_removed(site: Site) -> None:
     rows = [(name, cron("0 3 * * *"), note(site).args(name)) for name in ("a", "b")]
     site.declare(*rows, at=int(time.time() * SECOND))
-    with pytest.raises(ValueError, match="it stands in the code of"):
+    with pytest.raises(ValueError, match="it is in the code of"):
         site.app.schedules.remove("a")
     for name, _, _ in site.client.facts(0)[2]:
         if name.startswith("schedules-alive/"):
@@ -268,7 +268,7 @@ def test_schedules_are_added_changed_and_removed_while_workers_run(site: Site) -
     schedules.remove("hourly")
     schedules.remove("more")
     assert [each.source for each in schedules.list()] == ["code"]
-    with pytest.raises(ValueError, match="it stands in the code of"):
+    with pytest.raises(ValueError, match="it is in the code of"):
         schedules.remove("hourly")
 
 

@@ -90,7 +90,7 @@ def _line_of(body: bytes) -> dict[str, Any]:
     try:
         line: dict[str, Any] = dict(msgspec.json.decode(body, type=dict[str, msgspec.Raw]))
     except msgspec.DecodeError as error:
-        raise ValueError(f"cannot run the job: its text is no job: {error}") from None
+        raise ValueError(f"cannot run the job: its text is not a job: {error}") from None
     line.pop("expires_at", None)
     return line
 

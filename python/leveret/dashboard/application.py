@@ -170,7 +170,7 @@ class Site:
         if user is None:
             if isinstance(self._user, Login):
                 raise Refused(401, "log in first")
-            raise Refused(403, "nobody says who you are: the proxy or the site in front must name the user")
+            raise Refused(403, "the request names no user: the proxy or the site in front must name the user")
         return user
 
     def _read(self, name: str, query: str, environ: WSGIEnvironment) -> bytes:

@@ -127,7 +127,7 @@ class Schedules:
 
         Raises:
             NotFound: If there is none of the name.
-            ValueError: If it stands in the application's code or table: it would come back. One in code can be removed
+            ValueError: If it is in the application's code or table: it would come back. One in code can be removed
                 once no worker has had it for ten minutes.
         """
         client = self._app.client()
@@ -139,7 +139,7 @@ class Schedules:
                 return
             place = "code" if group.source == "code" else "own table"
             raise ValueError(
-                f'cannot remove the schedule "{name}": it stands in the {place} of "{group.application}"; remove it '
+                f'cannot remove the schedule "{name}": it is in the {place} of "{group.application}"; remove it '
                 f"there, or pause it: leveret schedules pause {name}"
             )
         known.groups.pop(_ADDED.removeprefix(GROUPS) + name)

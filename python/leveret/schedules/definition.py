@@ -97,7 +97,7 @@ class Group(msgspec.Struct, omit_defaults=True):
 
 
 def due(given: Any, function: Any, task: str) -> tuple[When, ...]:
-    """Return when a task is due by its setting `schedule`. Raises TypeError for what is no schedule."""
+    """Return when a task is due by its setting `schedule`. Raises TypeError if it is not a schedule."""
     from leveret.annotations import signature_of
 
     found: tuple[Any, ...] = tuple(given) if type(given) in {list, tuple} else (given,)

@@ -136,7 +136,7 @@ class memory_transport final : public transport {
     if (place != end && (wrong != std::errc() || parsed != end)) {
       answer(std::move(then), std::move(page),
              failure{errc::invalid_argument, "cannot list dead jobs of \"" + name + "\" after \"" + cursor +
-                                                 "\": that is no cursor; pass one of an earlier page, or none"});
+                                                 "\": that is not a cursor; pass one of an earlier page, or none"});
       return;
     }
     const auto found = broker_->dead.find(name);
@@ -364,7 +364,7 @@ class memory_transport final : public transport {
       why = no_such_queue(*broker_, what, query.queue);
     } else if (!query.cursor.empty() && (wrong != std::errc() || parsed != end)) {
       why = failure{errc::invalid_argument, "cannot " + what + " \"" + query.queue + "\" after \"" + query.cursor +
-                                                "\": that is no cursor; pass one of an earlier page, or none"};
+                                                "\": that is not a cursor; pass one of an earlier page, or none"};
     } else {
       page = memory::browse(*broker_, *q, query, after, c_->l.wall());
     }

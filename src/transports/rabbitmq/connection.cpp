@@ -352,7 +352,7 @@ void connection::frame(std::uint8_t type, std::uint16_t id, std::string_view pay
 void connection::channel_method(channel& ch, const amqp_method_t& method) {
   const auto keep = ch.shared_from_this();
   if (ch.content_ != channel::content::none) {
-    broken("a method amid a message");
+    broken("a method in the middle of a message");
     return;
   }
   if (has_content(method.id)) {

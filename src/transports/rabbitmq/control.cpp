@@ -229,7 +229,7 @@ void control::publish_report(report r, done then) {
   if (held->kind != kReportProgress) {
     declare(kWorkersStream, tell);
   } else if (held->reply.empty()) {
-    tell(failure{errc::unsupported, "nobody can see the job's progress: it was sent without asking for results"});
+    tell(failure{errc::unsupported, "cannot report the job's progress: it was sent without asking for results"});
   } else {
     tell({});
   }

@@ -386,7 +386,7 @@ void browse_dead_queue(operations& ops, const std::string& queue, const std::str
   for (const char c : cursor) {
     if (c < '0' || c > '9' || cursor.size() > 18) {
       std::string text = "cannot list dead jobs of \"";
-      text.append(queue).append("\": \"").append(cursor).append("\" is no cursor of an earlier page");
+      text.append(queue).append("\": \"").append(cursor).append("\" is not a cursor of an earlier page");
       l->then({}, failure{errc::invalid_argument, std::move(text)});
       return;
     }

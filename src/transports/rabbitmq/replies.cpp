@@ -219,7 +219,7 @@ void replies::unwatch(const std::string& reply, const done& then) {
     w->ch->close();
     w->ch = nullptr;
   }
-  answer(w, failure{errc::closed, "cannot watch \"" + reply + "\": unwatched meanwhile"});
+  answer(w, failure{errc::closed, "cannot watch \"" + reply + "\": the watch was ended before it began"});
   // Runs on the loop, as `then` does. Earlier posts still deliver their results, and nothing is delivered after `then`.
   loop_.post([alive = w->alive] { *alive = false; });
   then({});

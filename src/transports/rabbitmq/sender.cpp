@@ -296,7 +296,7 @@ void sender::settle(std::vector<settlement> settlements, std::function<void(std:
     ++settling_;
     settlement& s = settlements[i];
     if (s.final ? !consumers_.begin_settle(s.token) : !consumers_.holds(s.token)) {
-      complete(*call, i, settle_status::fenced, "the delivery was lost meanwhile: it is somebody else's now");
+      complete(*call, i, settle_status::fenced, "this worker no longer holds the message; its jobs may run again");
     } else if (s.final && s.publish.empty() && s.dead.empty() && s.results.empty() && s.notices.empty()) {
       acknowledge(call, i, s.token);
     } else {

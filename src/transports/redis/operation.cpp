@@ -74,7 +74,7 @@ void operation::answer(std::size_t index, const reply& got, const std::string& w
     if (chunks) {
       std::move(chunks->begin(), chunks->end(), std::back_inserter(found_));
     } else {
-      set_failure(index, errc::storage, explained("WRONGTYPE it is no result of Leveret's"), where);
+      set_failure(index, errc::storage, explained("WRONGTYPE it is not a result of Leveret"), where);
     }
   }
   answered_[index] = true;

@@ -77,7 +77,7 @@ void writer::serve(browse_messages_op& op) {
                                        at_.path + "; declare it first"};
   } else if (!after) {
     why = failure{errc::invalid_argument, "cannot list the jobs of \"" + op.query.queue + "\": \"" + op.query.cursor +
-                                              "\" is no cursor; pass one that an earlier page gave"};
+                                              "\" is not a cursor; pass one that an earlier page gave"};
   } else {
     store_.begin_read();
     try {

@@ -139,7 +139,7 @@ void writer::serve(browse_op& op) {
     why = not_there("list the dead jobs of", name, at_.path);
   } else if (!after) {
     why = failure{errc::invalid_argument, "cannot list the dead jobs of \"" + name + "\": \"" + op.cursor +
-                                              "\" is no cursor; pass one that an earlier page gave"};
+                                              "\" is not a cursor; pass one that an earlier page gave"};
   } else {
     page = store_.dead_page(*queue, name, *after, op.limit);
   }

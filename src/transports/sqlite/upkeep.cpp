@@ -376,14 +376,14 @@ struct check {
 constexpr check kChecks[] = {
     {"SELECT count(*) FROM (SELECT queue, msg FROM body EXCEPT SELECT * FROM (SELECT queue, msg FROM ready "
      "UNION ALL SELECT queue, msg FROM delayed UNION ALL SELECT queue, msg FROM leased))",
-     " messages stand in no queue"},
+     " messages are in no queue"},
     {"SELECT (SELECT count(*) FROM ready WHERE msg NOT IN (SELECT msg FROM body)) + "
      "(SELECT count(*) FROM delayed WHERE msg NOT IN (SELECT msg FROM body)) + "
      "(SELECT count(*) FROM leased WHERE msg NOT IN (SELECT msg FROM body))",
      " places in queues have lost their message"},
     {"SELECT count(*) FROM (SELECT msg FROM ready UNION ALL SELECT msg FROM delayed UNION ALL SELECT msg FROM leased) "
      "GROUP BY msg HAVING count(*) > 1",
-     " messages stand in more than one place"},
+     " messages are in more than one place"},
     {"SELECT count(*) FROM (SELECT msg, bytes FROM ready UNION ALL SELECT msg, bytes FROM delayed "
      "UNION ALL SELECT msg, bytes FROM leased) place CROSS JOIN body b ON b.msg = place.msg "
      "WHERE length(b.data) <> place.bytes",

@@ -79,7 +79,7 @@ TEST(display_url, shows_the_store_without_its_password) {
 
 TEST(display_url, says_that_redis_is_no_broker) {
   const std::string why = refusal_of("redis://user:canary@host");
-  EXPECT_NE(why.find("Redis keeps results beside RabbitMQ and is no broker of jobs"), std::string::npos) << why;
+  EXPECT_NE(why.find("Redis keeps results for RabbitMQ and is not a broker of jobs"), std::string::npos) << why;
   EXPECT_EQ(why.find("canary"), std::string::npos) << why;
 }
 

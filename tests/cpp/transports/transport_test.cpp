@@ -78,12 +78,12 @@ TEST(check_queue_name, refuses_others_and_says_why) {
     }
     return std::string("accepted");
   };
-  EXPECT_EQ(why(""), "\"\" is no queue name: it is empty; give 1 to 128 letters, digits, '.', '_', '-', ':'");
+  EXPECT_EQ(why(""), "\"\" is not a valid queue name: it is empty; give 1 to 128 letters, digits, '.', '_', '-', ':'");
   EXPECT_NE(why(std::string(129, 'q')).find("it has 129 bytes, at most 128 are allowed"), std::string::npos);
   EXPECT_NE(why("a b").find("byte 2 is not allowed"), std::string::npos);
   EXPECT_NE(why("a/b").find("byte 2"), std::string::npos);
   EXPECT_NE(why("b\xc3\xa4r").find("byte 2"), std::string::npos);
-  EXPECT_NE(why(std::string("a\0", 2)).find("\"a\\x00\" is no queue name: byte 2"), std::string::npos);
+  EXPECT_NE(why(std::string("a\0", 2)).find("\"a\\x00\" is not a valid queue name: byte 2"), std::string::npos);
   EXPECT_NE(why("work.dead").find("'.dead' are Leveret's own"), std::string::npos);
   EXPECT_NE(why("work.suspects").find("'.suspects' are Leveret's own"), std::string::npos);
 }
