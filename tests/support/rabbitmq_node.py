@@ -235,7 +235,9 @@ class RabbitNode:
                 values = ", ".join(map(_binary, (user, vhost, *patterns)))
                 return self._eval(f'rabbit_auth_backend_internal:set_permissions({values}, <<"tests">>)')
             case _:
-                pass
+                return self._rabbitmqctl(*words)
+
+    def _rabbitmqctl(self, *words: str) -> str:
         done = subprocess.run(
             [str(_server_program().parent / "rabbitmqctl"), "-q", *words],
             env=self._environment(),
@@ -289,7 +291,10 @@ class RabbitNode:
             text=True,
             check=False,
         )
-        if done.returncode != 0 or not answer.exists():
+        if done.returncode == -signal.SIGSEGV and not answer.exists():
+            # erl_call crashes on a bare machine, which has no /etc/hosts. rabbitmqctl is slower, but works there.
+            self._rabbitmqctl("eval", f'ok = file:write_file("{answer}", {text}).')
+        elif done.returncode != 0 or not answer.exists():
             msg = f"the node could not evaluate {code} ({done.returncode}): {done.stdout}{done.stderr}"
             raise RuntimeError(msg)
         said = answer.read_text()
