@@ -52,8 +52,10 @@ void for_each_result(std::string_view chunk, Then&& then) {
     std::string_view type;
     if (take(left, R"("value_type":)")) {
       json::member_scanner members(whole);
-      if (members.next() && members.next()) type = members.raw_value();
-      left.remove_prefix(type.size() + 1);
+      // The scanner refuses a type that is too deep. The notice then leaves it out with the result, so it does not
+      // matter where exactly the type ends.
+      type = members.next() && members.next() ? members.raw_value() : left.substr(0, left.rfind(R"(,"result":)"));
+      left.remove_prefix(std::min(left.size(), type.size() + 1));
     }
     if (!take(left, R"("result":)")) continue;
     for (; count > 0; --count) then(line++, left, type);

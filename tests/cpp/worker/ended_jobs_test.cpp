@@ -188,6 +188,17 @@ TEST(EndedJobs, OfDifferentTasksInOneMessageAreToldUnderTheirOwn) {
   EXPECT_TRUE(has(all[2], R"("task":"a",)") && has(all[2], R"("lines":[7,8,9])")) << all[2];
 }
 
+TEST(EndedJobs, AreToldWithoutAResultWhoseTypeIsTooDeep) {
+  done_work w(delivered(kLine));
+  const std::string type = std::string(kMaxDepth + 1, '[') + std::string(kMaxDepth + 1, ']');
+  w.results = {{"m", "", 1, 1, R"({"line":1,"value_type":)" + type + ",\"result\":1}\n"}};
+  line_returner returner;
+  planned plan = plan_results(w, kNow, returner);
+  const std::vector<std::string> all = told(plan);
+  ASSERT_EQ(all.size(), 1U);
+  EXPECT_TRUE(has(all[0], R"({"line":1,"cut":true,"job":)")) << all[0];
+}
+
 TEST(EndedJobs, OfALargeMessageAreToldInFewMessages) {
   std::string lines;
   for (int i = 0; i < 2'000; ++i) lines += kLine;
