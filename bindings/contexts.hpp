@@ -1,7 +1,7 @@
 /// Calls Python functions in contexts of `contextvars`, so that variables that one job sets do not reach the next one.
 ///
 /// The C functions for contexts are not part of the stable ABI. A build for that ABI calls the methods of
-/// `contextvars.Context`, which takes a few percent more for a job that does nothing.
+/// `contextvars.Context`, which costs two more calls through Python for each job.
 #pragma once
 
 #include <cstddef>

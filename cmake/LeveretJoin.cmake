@@ -4,7 +4,7 @@
 
 # The folders that take longest. Ninja starts with them, so that no core has to wait for a long one at the end.
 set(LEVERET_LONG_FOLDERS src/transports/rabbitmq src/transports/sqlite src/entry src/pools src/worker src/codec)
-# Compiled with -O1, which takes half the time. This code runs for each message at most, and not for each job.
+# Compiled with -O1, which takes half the time. This code runs for each message or single send at most.
 set(LEVERET_COLD_FOLDERS bindings src/entry src/net src/transports src/transports/memory src/transports/rabbitmq
   src/transports/redis src/transports/sqlite)
 # These run for each job, and are compiled apart from the rest of their folder. GCC stops inlining when a file has grown

@@ -56,8 +56,8 @@ typedef struct leveret_ended {
 /* The jobs of one send whose results this program waits for. Thread-safe, except for its deletion. */
 typedef struct leveret_jobs leveret_jobs;
 
-/* Grows only at the end. Fill it with zeros first. Fields that an older caller lacks count as zero, which selects the
- * default. A text is not set if its data is NULL. */
+/* Grows only at the end. Fill it with zeros first. Fields that an older caller lacks count as zero.
+ * A text is not set if its data is NULL. */
 typedef struct leveret_send_options {
   size_t size; /* sizeof(leveret_send_options) of the caller's headers */
   leveret_string task;

@@ -19,8 +19,8 @@ thread_work::thread_work(delivery d, std::uint32_t threads, loop& l, ended on_en
 }
 
 bool thread_work::take(std::uint32_t thread, std::uint32_t& line) noexcept {
-  // Checked first, because the slot of a single line may already belong to another thread. Otherwise not: the cursor
-  // would move to this core twice, to be read and to be written.
+  // The slot of a single line may already belong to another thread. With several slots the check is left out, because
+  // it would move the cursor to this core twice: to read it, and to write it.
   if (threads_ == 1 && !has_unstarted()) return false;
   slot& s = slot_of(thread);
   // Set before the cursor moves. So a loop that stops starting lines afterwards always sees it, and waits for the line.
