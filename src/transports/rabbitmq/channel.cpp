@@ -35,6 +35,7 @@ void channel::ack(std::uint64_t tag, bool multiple) {
   amqp_basic_ack_t method{};
   method.delivery_tag = tag;
   method.multiple = multiple ? 1 : 0;
+  ++settling_frames_;
   send(AMQP_BASIC_ACK_METHOD, &method);
 }
 
@@ -42,12 +43,14 @@ void channel::requeue(std::uint64_t tag) {
   amqp_basic_nack_t method{};
   method.delivery_tag = tag;
   method.requeue = 1;
+  ++settling_frames_;
   send(AMQP_BASIC_NACK_METHOD, &method);
 }
 
 void channel::pass_on(std::uint64_t tag) {
   amqp_basic_nack_t method{};
   method.delivery_tag = tag;
+  ++settling_frames_;
   send(AMQP_BASIC_NACK_METHOD, &method);
 }
 

@@ -83,6 +83,8 @@ class channel : public std::enable_shared_from_this<channel> {
   void requeue(std::uint64_t tag);
   /// Rejects a message, so that its queue dead-letters it.
   void pass_on(std::uint64_t tag);
+  /// How many frames `ack`, `requeue` and `pass_on` have sent.
+  [[nodiscard]] std::uint64_t settling_frames() const noexcept { return settling_frames_; }
   /// Closes the channel. Open calls are answered with `lost`, and no more events come. Unsettled deliveries return to
   /// their queues.
   void close();
@@ -101,6 +103,7 @@ class channel : public std::enable_shared_from_this<channel> {
   std::weak_ptr<channel_events> events_;
   state state_ = state::open;
   std::deque<on_reply> calls_;
+  std::uint64_t settling_frames_ = 0;
 
   // The message that is being received, if any.
   enum class content { none, header, body } content_ = content::none;

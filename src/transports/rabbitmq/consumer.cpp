@@ -134,8 +134,8 @@ void consumers::resize(subscription_id id, window w) {
 }
 
 // Returns messages that were not delivered or were released. Waits until the rest of the stream is settled, or for a
-// second, because each return is a separate command, and acknowledgements behind too many of them can be lost (see
-// `caught_up`).
+// second, because each return is a separate command, and acknowledgements behind too many of them are held back
+// (consumer_closing.cpp).
 void consumers::give_back(const std::shared_ptr<stream>& st) {
   if (st->quieting || (!st->holding && st->releases.empty())) return;
   subscription& s = *st->sub;
@@ -149,19 +149,6 @@ void consumers::give_back(const std::shared_ptr<stream>& st) {
   st->release_tokens = 0;
   const auto releases = std::exchange(st->releases, {});
   for (const auto& release_now : releases) release_now();
-}
-
-// Calls `then` when the queue has processed everything that was sent on this channel. Acknowledgements and returns have
-// no reply. The broker's channel holds them back while more than 32 of its commands to a quorum queue are open, and
-// loses them if the channel is closed. A question to the queue itself makes the channel wait for them.
-void consumers::caught_up(const std::shared_ptr<stream>& st, stopped then) {
-  ++st->asking;
-  st->count([this, st, then = std::move(then)](const call_result& r, const queue_counts&) {
-    --st->asking;
-    then(r.done());
-    give_back(st);
-    if (r.done()) retire(st);
-  });
 }
 
 void consumers::hand_over(const std::shared_ptr<subscription>& s) {
@@ -420,6 +407,7 @@ void consumers::flush(const std::shared_ptr<stream>& st) {
   }
   st->flushed = reactor::clock::now();
   for (const ack_window::ack& a : st->acks.flush()) st->ch->ack(a.tag, a.multiple);
+  st->last_ack = st->ch->settling_frames();
   const bool sent = st->ch->open();
   std::vector<small_function<void(bool)>> waiting;
   waiting.swap(st->waiting);
@@ -470,21 +458,6 @@ void consumers::release(const std::vector<delivery_token>& tokens, std::function
     caught_up(st, [one_done](bool) { one_done(); });
   }
   one_done();
-}
-
-// Ends a cancelled stream that has nothing left to settle. Does not end a paused one.
-void consumers::retire(const std::shared_ptr<stream>& st) {
-  if (!st->leaving && st->sub->current == st) return;
-  if (st->consuming || st->asking > 0 || st->acks.out() > 0 || st->acks.finished() > 0 || !st->waiting.empty()) return;
-  if (std::exchange(st->behind, false)) {
-    caught_up(st, [](bool) {});  // calls this function again
-    return;
-  }
-  st->ch->close();
-  streams_.erase(st);
-  if (!st->leaving) return;
-  if (st->sub->current == st) st->sub->current = nullptr;
-  end_leaving(st, true);
 }
 
 // ---- losing ----

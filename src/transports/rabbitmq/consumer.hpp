@@ -106,6 +106,7 @@ class consumers {
   void cancel(const std::shared_ptr<stream>& st, stopped then);
   void give_back(const std::shared_ptr<stream>& st);
   void caught_up(const std::shared_ptr<stream>& st, stopped then);
+  [[nodiscard]] bool secure_acks(const std::shared_ptr<stream>& st);
   void return_held(subscription& s);
   /// Delivers, without regard to the window, messages that must not be returned: those with a job that may start only
   /// once (message/crashes.hpp). The worker publishes such a message again if it does not run the job.

@@ -113,8 +113,15 @@ void consumers::cancel(const std::shared_ptr<stream>& st, stopped then) {
   const std::string tag = st->consumer_tag();
   amqp_basic_cancel_t method{};
   method.consumer_tag = as_bytes(tag);
-  st->ch->call(AMQP_BASIC_CANCEL_METHOD, &method, [st, then = std::move(then)](const call_result& r) {
-    if (r.done()) st->consuming = false;
+  const std::uint64_t frames = st->ch->settling_frames();
+  const bool full = st->is_full();
+  st->ch->call(AMQP_BASIC_CANCEL_METHOD, &method, [st, frames, full, then = std::move(then)](const call_result& r) {
+    if (r.done() && std::exchange(st->consuming, false)) {
+      // A cancel waits for the broker's disk. Unless the prefetch was full, each earlier frame may still have caused a
+      // delivery, which the broker's channel returns with a new command.
+      st->passed_on = frames;
+      if (full) st->written = frames;
+    }
     then(r.done());
   });
   // Sent after the cancel on the same channel, so the broker delivers nothing in response.

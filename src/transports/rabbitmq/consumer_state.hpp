@@ -46,9 +46,13 @@ struct consumers::stream final : channel_events, std::enable_shared_from_this<st
   reactor::clock::time_point looked{};
   std::uint64_t arrivals_seen = 0;
   reactor::clock::time_point idle_since = reactor::clock::now();
-  int missed = 0;          // checks in a row that found no consumer
-  std::size_t asking = 0;  // open calls of `caught_up`
-  bool behind = false;     // the last acknowledgements may not have reached the queue: see `caught_up`
+  int missed = 0;  // checks in a row that found no consumer
+  // For consumer_closing.cpp. Frames are counted by `channel::settling_frames`.
+  std::uint64_t last_ack = 0;   // the last frame with an acknowledgement
+  std::uint64_t passed_on = 0;  // the broker's channel holds back no frame up to this one
+  std::uint64_t written = 0;    // no frame up to this one keeps a command open
+  std::size_t asking = 0;       // open requests, for which closing waits
+  bool behind = false;          // the last acknowledgements may not have reached the queue: see `caught_up`
   // Unsubscribed: messages to return wait until the running jobs are settled (`give_back`).
   bool holding = false;
   bool hurried = false;            // it has waited long enough

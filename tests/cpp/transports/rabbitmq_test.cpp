@@ -921,6 +921,46 @@ TEST(rabbitmq_faults, what_a_slow_leader_has_is_not_mistaken_when_answers_are_re
   EXPECT_EQ(wait(std::move(came), "stats").at(0).ready, 5u);
 }
 
+enum class stop_by { closing, unsubscribing, unsubscribing_and_releasing };
+
+/// Settles all of 64 messages except the first, which takes a frame for each, and stops while the broker's disk stalls.
+/// Returns how many messages are in the queue afterwards.
+std::uint64_t left_after_a_stop_on_a_slow_disk(stop_by how) {
+  const std::string queue = unique("disk");
+  peer p;
+  p.declare(queue);
+  p.must_publish(many(queue, 64));
+  consumer c(p, queue, {64, 1u << 30, 0});
+  const delivery_token first = c.next().token;
+  std::vector<settlement> rest(63);
+  for (settlement& s : rest) s.token = c.next().token;
+  if (how != stop_by::closing) {
+    std::promise<void> left;
+    p->unsubscribe(c.id(), [&](const maybe_failure&) { left.set_value(); });
+    wait(left.get_future(), "unsubscribe");
+  }
+  rabbitmq_node::shared().command("ctl eval sys:suspend(ra_log_wal),timer:apply_after(1500,sys,resume,[ra_log_wal]).");
+  std::promise<void> settled;
+  p->settle(std::move(rest), [&](const std::vector<settle_outcome>&) { settled.set_value(); });
+  wait(settled.get_future(), "settle");
+  if (how == stop_by::unsubscribing_and_releasing) p->release({first}, [](const maybe_failure&) {});
+  p.close();
+
+  peer observer;
+  queue_stats stats;
+  EXPECT_TRUE(becomes([&] {
+    stats = observer.stats(queue).first.at(0);
+    return stats.consumers == 0u && stats.ready > 0;
+  }));
+  return stats.ready;
+}
+
+TEST(rabbitmq_faults, a_stop_loses_no_acknowledgement_while_the_disk_is_slow) {
+  EXPECT_EQ(left_after_a_stop_on_a_slow_disk(stop_by::closing), 1u);
+  EXPECT_EQ(left_after_a_stop_on_a_slow_disk(stop_by::unsubscribing), 1u);
+  EXPECT_EQ(left_after_a_stop_on_a_slow_disk(stop_by::unsubscribing_and_releasing), 1u);
+}
+
 TEST(rabbitmq_faults, a_message_too_large_for_the_broker_is_refused_alone) {
   // 3.10 takes 128 MiB and 4.0 16 MiB: the policy makes both the same.
   limits lim = quick();
