@@ -23,7 +23,12 @@ if TYPE_CHECKING:
 
     from support.rabbitmq_node import RabbitNode
 
-SIZES = {"in messages of 64 KiB": (2_000_000, 65_536), "in a message each": (30_000, 1)}
+SIZES = {
+    "in messages of 64 KiB, SQLite": (2_000_000, 65_536),
+    "in a message each, SQLite": (30_000, 1),
+    "in messages of 64 KiB, RabbitMQ": (1_000_000, 65_536),
+    "in a message each, RabbitMQ": (10_000, 1),
+}
 """The number of jobs, and `batch_bytes`."""
 PROGRAM = ROOT / "benchmarks/around/jobs.py"
 NOTHING = "nothing"
@@ -37,13 +42,15 @@ AROUND = {
 }
 
 
-def drain(folder: Path, around: str, jobs: int, batch_bytes: int = 65_536) -> tuple[float, float]:
+def drain(
+    folder: Path, around: str, jobs: int, batch_bytes: int = 65_536, node: RabbitNode | None = None
+) -> tuple[float, float]:
     """Send jobs, and return how many of them a worker runs a second, and the processor seconds for all."""
     name = uuid.uuid4().hex
     counted = folder / name
     environ = {
         **{key: value for key, value in os.environ.items() if not key.startswith("LEVERET_")},
-        "LEVERET_URL": f"sqlite:///{folder}/{name}.db",
+        "LEVERET_URL": node.add_vhost(name) if node else f"sqlite:///{folder}/{name}.db",
         "BENCH_AROUND": around,
         "BENCH_BATCH_BYTES": str(batch_bytes),
         "BENCH_HEARD": str(counted),
@@ -57,6 +64,8 @@ def drain(folder: Path, around: str, jobs: int, batch_bytes: int = 65_536) -> tu
         answer = answer_of(worker, environ=environ)
         used = used_so_far([]) - before
         read = [float(number) for number in program.communicate("\n")[0].split()]
+    if node:
+        node.ctl("eval", f'rabbit_vhost:delete(<<"{name}">>, <<"bench">>)')
     ran, took, heard = answer["succeeded"], str(answer["seconds"]), counted.read_text()
     if int(str(ran)) < jobs or (around == "ended" and int(heard) != jobs):
         raise NotMeasuredError(f"of {jobs:,} jobs {ran:,} ran, and {int(heard):,} ends were heard of")
@@ -65,15 +74,15 @@ def drain(folder: Path, around: str, jobs: int, batch_bytes: int = 65_536) -> tu
     return jobs / (float(took) + sum(read[:1])), used + sum(read[1:2])
 
 
-def measure(_node: RabbitNode, rounds: int, say: Callable[[str], None]) -> list[Row]:
+def measure(node: RabbitNode, rounds: int, say: Callable[[str], None]) -> list[Row]:
     """Run the part."""
     with tempfile.TemporaryDirectory(prefix="leveret-bench-") as temporary:
         contenders = []
         for size, (jobs, batch_bytes) in SIZES.items():
             for name, note in AROUND.items():
-                row = Row(
-                    "around", f"trivial Python jobs {size}, SQLite", name, leveret.__version__, "suite.py around", jobs
-                )
+                row = Row("around", f"trivial Python jobs {size}", name, leveret.__version__, "suite.py around", jobs)
                 row.reference, row.note = NOTHING, note
-                contenders.append(Contender(row, functools.partial(drain, Path(temporary), name, jobs, batch_bytes)))
+                broker = node if size.endswith("RabbitMQ") else None
+                run = functools.partial(drain, Path(temporary), name, jobs, batch_bytes, broker)
+                contenders.append(Contender(row, run))
         return compare(contenders, rounds, say)
