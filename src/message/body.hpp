@@ -47,15 +47,16 @@ class body {
   [[nodiscard]] static body uninitialized(std::size_t size) { return body(size); }
   [[nodiscard]] char* writable() noexcept { return bytes_; }
 
-  [[nodiscard]] const char* data() const noexcept { return bytes_; }
+  [[nodiscard]] const char* data() const noexcept { return bytes_ != nullptr ? bytes_ : kOnlyPadding; }
   [[nodiscard]] std::size_t size() const noexcept { return size_; }
   [[nodiscard]] bool empty() const noexcept { return size_ == 0; }
-  [[nodiscard]] std::string_view view() const noexcept { return {bytes_, size_}; }
+  [[nodiscard]] std::string_view view() const noexcept { return {data(), size_}; }
 
  private:
   using count = std::atomic<std::size_t>;
   static constexpr std::size_t kHead = alignof(std::max_align_t);  // room for the count; keeps the bytes aligned
   static_assert(sizeof(count) <= kHead);
+  static constexpr char kOnlyPadding[kPadding] = {};  // of a body that has no memory; other programs may send one
 
   explicit body(std::size_t size) : bytes_(static_cast<char*>(allocate(kHead + size + kPadding)) + kHead), size_(size) {
     new (bytes_ - kHead) count(1);

@@ -135,6 +135,17 @@ def test_one_bad_line_is_dead_alone_and_its_neighbours_run(node: RabbitNode, tmp
     assert any("body_base64" in record for record in dead), "what is not UTF-8 is kept as it came"
 
 
+@pytest.mark.parametrize("pool", ["threads", "processes"])
+def test_an_empty_message_is_a_dead_job(node: RabbitNode, tmp_path: Path, effects: Path, pool: str) -> None:
+    broker = Broker(node.url, f"empty-{pool}", tmp_path)
+    broker.send({"task": "effect", "args": [str(broker.effects_file), 0]})
+    publish_raw(broker, b"")
+    with broker.worker(effects, "--burst", pool=pool) as worker:
+        summary = worker.summary()
+    assert (summary["succeeded"], summary["dead"]) == (1, 1)
+    assert reasons(broker) == {"": [("malformed", "the line is empty; a line is one JSON object")]}
+
+
 def test_a_foreign_object_goes_whole_to_the_default_task(node: RabbitNode, tmp_path: Path, effects: Path) -> None:
     queue = "foreign-classic"
     connection = pika.BlockingConnection(pika.URLParameters(node.url))

@@ -64,6 +64,11 @@ TEST(body, is_zero_behind_its_end_where_a_longer_one_was) {
   }
 }
 
+TEST(body, without_bytes_has_its_padding_too) {
+  ASSERT_NE(body().data(), nullptr);
+  EXPECT_TRUE(is_padded(body()));
+}
+
 #if !defined(__SANITIZE_ADDRESS__)  // there each body has memory of its own, so that who reads one that is gone is seen
 TEST(body, of_a_full_batch_has_the_memory_of_one_that_is_gone) {
   const char* memory = nullptr;
