@@ -117,6 +117,74 @@ void split_entry(std::string_view entry, std::vector<std::string>& into) {
   }
 }
 
+/// The entry of a single job with less detail. At most `most_error` bytes of its error remain.
+std::string cut_entry(std::string_view entry, detail told, std::size_t most_error) {
+  std::string out = R"({"cut":true)";
+  for (json::member_scanner members(entry); members.next();) {
+    const std::string& key = members.key();
+    std::string_view value = members.raw_value();
+    if (key == "lines" || key == "jobs") value = value.substr(1, value.size() - 2);  // a list of one
+    if (key == "line" || key == "lines") {
+      out.append(R"(,"line":)").append(value);
+    } else if (key == "job" || key == "jobs") {
+      if (told == detail::no_job) continue;
+      out.append(R"(,"job":)");
+      if (told == detail::no_arguments) {
+        add_headers(out, value);
+      } else if (value.substr(0, 1) == "[") {
+        out.append(R"({"args":)").append(value).append("}");
+      } else {
+        out.append(value);
+      }
+    } else if (std::string error; key == "error" && json::unescape(value, error)) {
+      add_text(out, key, std::string_view(error).substr(0, most_error));
+    } else if (key != "result" && key != "results" && key != "value_type" && key != "cut") {
+      out.append(",").append(members.raw_key()).append(":").append(value);
+    }
+  }
+  return out.append("}");
+}
+
+/// A notice, taken apart.
+struct notice_parts {
+  std::string before = R"({"args":[{)";
+  std::vector<std::string> entries;  ///< one for each job; none if the line is not a notice
+  std::string behind = "]}]";
+
+  explicit notice_parts(std::string_view line) {
+    std::string_view jobs;
+    bool is_notice = false;
+    for (json::member_scanner members(line); members.next();) {
+      if (members.key() == "args") {
+        jobs = read_argument(members.raw_value());
+      } else if (members.key() != "id") {
+        is_notice = is_notice || (members.key() == "task" && members.raw_value() == R"("leveret.ended")");
+        behind.append(",").append(members.raw_key()).append(":").append(members.raw_value());
+      }
+    }
+    before.append(R"("jobs":[)");
+    behind.append("}");
+    for (json::element_scanner each(jobs); is_notice && each.next();) split_entry(each.raw_value(), entries);
+  }
+  [[nodiscard]] std::string with(const std::string& entry) const { return before + entry + behind; }
+
+ private:
+  /// Returns the list of entries.
+  std::string_view read_argument(std::string_view list) {
+    std::string_view jobs;
+    json::element_scanner args(list);
+    static_cast<void>(args.next());
+    for (json::member_scanner each(args.raw_value()); each.next();) {
+      if (each.key() == "jobs") {
+        jobs = each.raw_value();
+      } else {
+        before.append(each.raw_key()).append(":").append(each.raw_value()).append(",");
+      }
+    }
+    return jobs;
+  }
+};
+
 }  // namespace
 
 void notice_writer::begin(std::string_view message, const ended_job& job) {
@@ -214,34 +282,22 @@ std::string notice_writer::take() {
 }
 
 std::vector<std::string> single_notices(std::string_view line) {
-  std::string shared = R"({"args":[{)";
-  std::string rest;
-  std::string_view jobs;
-  bool is_notice = false;
-  for (json::member_scanner members(line); members.next();) {
-    if (members.key() == "args") {
-      json::element_scanner args(members.raw_value());
-      static_cast<void>(args.next());
-      for (json::member_scanner each(args.raw_value()); each.next();) {
-        if (each.key() == "jobs") {
-          jobs = each.raw_value();
-        } else {
-          shared.append(each.raw_key()).append(":").append(each.raw_value()).append(",");
-        }
-      }
-    } else if (members.key() != "id") {
-      is_notice = is_notice || (members.key() == "task" && members.raw_value() == R"("leveret.ended")");
-      rest.append(",").append(members.raw_key()).append(":").append(members.raw_value());
-    }
-  }
+  const notice_parts parts(line);
   std::vector<std::string> all;
-  if (!is_notice) return all;
-  for (json::element_scanner each(jobs); each.next();) split_entry(each.raw_value(), all);
-  if (all.size() == 1) all.clear();
-  for (std::string& entry : all) {
-    std::string notice = shared;
-    notice.append(R"("jobs":[)").append(entry).append("]}]").append(rest).append("}");
-    entry = std::move(notice);
+  if (parts.entries.size() == 1) return all;
+  for (const std::string& entry : parts.entries) all.push_back(parts.with(entry));
+  return all;
+}
+
+std::vector<std::string> notices_within(std::string_view line, std::size_t most) {
+  constexpr std::size_t kErrorShare = 8;  // a byte of text can take six in JSON
+  const notice_parts parts(line);
+  std::vector<std::string> all;
+  for (const std::string& entry : parts.entries) {
+    std::string& notice = all.emplace_back(parts.with(entry));
+    for (const detail told : {detail::no_result, detail::no_arguments, detail::no_job}) {
+      if (notice.size() > most) notice = parts.with(cut_entry(entry, told, most / kErrorShare));
+    }
   }
   return all;
 }

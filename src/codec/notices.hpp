@@ -61,8 +61,11 @@ class notice_writer {
   std::string queue_;
   unix_ms ended_ = 0;
 };
-/// The notices of one each for the jobs that the notice `line` tells of, to be published in its place; empty: it is no
-/// notice of several jobs. They have its retries, and ids of their own.
+/// A notice for each job of the notice `line`, to be published in its place. They have its retries, and ids of their
+/// own. Empty if the line is not a notice of several jobs.
 [[nodiscard]] std::vector<std::string> single_notices(std::string_view line);
+/// A notice for each job of the notice `line`, cut to `most` bytes in the order that the contract gives. Empty if the
+/// line is not a notice.
+[[nodiscard]] std::vector<std::string> notices_within(std::string_view line, std::size_t most);
 
 }  // namespace leveret::core

@@ -169,3 +169,23 @@ def test_a_dead_job_whose_record_is_larger_than_a_message_is_kept_whole(node: Ra
         fails.clear()
         assert app.client().replay(queue, [job.id], all=False) == 1
         until(lambda: Broker(node.url, queue, None).dead() == [], "it ran")  # type: ignore[arg-type]
+
+
+@pytest.mark.usefixtures("small_messages")
+def test_ended_hears_of_a_job_whose_notice_is_larger_than_a_message(node: RabbitNode) -> None:
+    heard: list[tuple[str, object, object]] = []
+
+    class Ends(leveret.Middleware):
+        def ended(self, job: leveret.EndedJob) -> None:
+            heard.append((job.state, job.args, job.result))
+
+    with leveret.App(node.url, middleware=[Ends()]) as app:
+
+        @app.task(queue=f"results-{uuid.uuid4().hex[:12]}", ignore_result=True)
+        def text(length: int) -> str:
+            return "x" * length
+
+        with app.worker(threads=1):
+            text.send(200_000)
+            until(lambda: bool(heard), "ended hears of the job")
+    assert heard == [("succeeded", (200_000,), None)]

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "codec/codec.hpp"
+#include "codec/notices.hpp"
 #include "codec/scanner.hpp"
 #include "message/claim.hpp"
 #include "transports/rabbitmq/topology.hpp"
@@ -96,16 +97,24 @@ outgoing too_large_record(const outgoing& pack, std::string_view record, std::si
 std::vector<outgoing> fit(const outgoing& large, std::size_t most, const std::function<std::string()>& make_id) {
   const bool results = large.props.type == kResultsType;
   std::vector<outgoing> all;
-  for (const std::string_view part : parts_of(large.data.view(), most)) {
-    if (!results && part.size() > most) {
-      all.push_back(too_large_record(large, part.substr(0, part.size() - 1), most));
-      continue;
-    }
+  const auto add = [&](std::string_view part) {
     outgoing& o = all.emplace_back(large);
-    o.data = part.size() > most ? body(too_large_result(part, most)) : body(part);
-    if (results) continue;  // they keep the id of their jobs' message
+    o.data = body(part);
+    if (results) return;  // they keep the id of their jobs' message
     o.props.message_id = make_id();
     o.props.jobs = std::count(part.begin(), part.end(), '\n');
+  };
+  for (const std::string_view part : parts_of(large.data.view(), most)) {
+    const std::string_view line = part.substr(0, part.size() - 1);
+    if (part.size() <= most) {
+      add(part);
+    } else if (results) {
+      add(too_large_result(part, most));
+    } else {
+      const std::vector<std::string> notices = notices_within(line, most - 1);
+      for (const std::string& notice : notices) add(notice + '\n');
+      if (notices.empty()) all.push_back(too_large_record(large, line, most));
+    }
   }
   return all;
 }

@@ -834,6 +834,29 @@ TEST(EndedNotice, OfSeveralJobsGoesOnAsOneForEach) {
   EXPECT_TRUE(single_notices(R"({"task":"leveret.ended","args":[{"jobs":7}],"retry_count":0})").empty());
 }
 
+TEST(EndedNotice, ThatIsTooLongLosesResultsThenArgumentsThenHeaders) {
+  const std::string big = '"' + std::string(1000, 'x') + '"';
+  const auto within = [](const std::string& entries) {
+    std::string all;
+    const std::string line = R"({"task":"leveret.ended","args":[{"jobs":[)" + entries + R"(]}],"retry_count":0})";
+    for (const std::string& one : notices_within(line, 400)) {
+      EXPECT_EQ(verdict(one), "accepted") << one;
+      EXPECT_LE(one.size(), 400U) << one;
+      const std::size_t begin = one.find(R"("jobs":[)") + 8;
+      all += one.substr(begin, one.rfind("]}],") - begin);
+    }
+    return all;
+  };
+  EXPECT_EQ(within(R"({"lines":[1,2],"results":[7,)" + big + R"(],"jobs":[[1],[2]]})"),
+            R"({"lines":[1],"results":[7],"jobs":[[1]]}{"cut":true,"line":2,"job":{"args":[2]}})");
+  EXPECT_EQ(within(R"({"lines":[1],"results":[7],"jobs":[[)" + big + "]]}"), R"({"cut":true,"line":1,"job":{}})");
+  EXPECT_EQ(within(R"({"line":3,"value_type":"date","result":7,"job":{"args":[)" + big + R"(],"headers":{"a":1}}})"),
+            R"({"cut":true,"line":3,"job":{"headers":{"a":1}}})");
+  EXPECT_EQ(within(R"({"line":4,"state":"dead","error":)" + big + R"(,"job":{"headers":{"a":)" + big + "}}}"),
+            R"({"cut":true,"line":4,"state":"dead","error":")" + std::string(50, 'x') + R"("})");
+  EXPECT_TRUE(notices_within(R"({"task":"t","args":[{"jobs":[{"line":1}]}],"retry_count":0})", 10).empty());
+}
+
 TEST(DeadRecord, OfNoJobIsNotReplayed) {
   for (const char* line : {"", "{", "\xff", R"({"task":1,"retry_count":0})"}) {
     EXPECT_FALSE(replay_record(dead_record("m/1", "t", "q", kReasonMalformed, "e", nullptr, line))) << line;
