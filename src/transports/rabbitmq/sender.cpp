@@ -1,9 +1,11 @@
 #include "transports/rabbitmq/sender.hpp"
 
 #include <algorithm>
+#include <iterator>
 
 #include "base/faults.hpp"
 #include "message/queue_names.hpp"
+#include "transports/join_notices.hpp"
 #include "transports/rabbitmq/fitting.hpp"
 
 namespace leveret::core::rabbitmq {
@@ -45,6 +47,8 @@ struct sender::one_settlement {
   std::vector<outgoing> others;  // dead records and results, kept to be sent again
   bool made_dead_queues = false;
   std::vector<message> notices;  // published after everything else is confirmed
+  /// If there are any, this object only publishes their notices, and has no delivery of its own.
+  std::vector<std::shared_ptr<one_settlement>> sharers;
 };
 
 sender::sender(reactor& r, link& publishing, link& consuming, loop& to, publisher& p, consumers& c, operations& ops,
@@ -372,11 +376,11 @@ void sender::published(const std::shared_ptr<one_settlement>& s, std::vector<pub
         continue;
       }
     }
-    consumers_.give_up_settle(s->token);
     const errc code = e.outcome.why.code;
     if (i < s->messages && (e.too_large || code == errc::unsupported || code == errc::invalid_argument))
       s->call->outcomes[s->index].refused = i + (s->rest ? 1 : 0);
-    complete(*s->call, s->index, settle_status::failed, "cannot settle a delivery: " + e.outcome.why.text);
+    if (s->sharers.empty()) fail(*s, e.outcome.why);
+    for (const auto& each : s->sharers) fail(*each, e.outcome.why);
     return;
   }
   if (!again.empty()) {
@@ -386,18 +390,43 @@ void sender::published(const std::shared_ptr<one_settlement>& s, std::vector<pub
   }
   if (!s->notices.empty()) {
     // The program that learns of a dead job may replay it, so the dead record must be stored first.
+    if (telling_.empty()) reactor_.at_round_end([this] { publish_notices(); });
+    telling_[s->notices.front().queue].push_back(s);
+    return;
+  }
+  if (s->sharers.empty()) finish(*s);
+  for (const auto& each : s->sharers) finish(*each);
+}
+
+// Settlements share messages only if their notices go to the same queue. So a queue that refuses notices does not hold
+// up the jobs of other applications.
+void sender::publish_notices() {
+  for (auto& entry : std::exchange(telling_, {})) {
+    const auto shared = std::make_shared<one_settlement>();
+    shared->sharers = std::move(entry.second);
+    std::vector<message> notices;
+    for (const auto& each : shared->sharers) {
+      std::move(each->notices.begin(), each->notices.end(), std::back_inserter(notices));
+      shared->deadline = std::max(shared->deadline, each->deadline);
+    }
     std::vector<outgoing> told;
-    for (message& m : std::exchange(s->notices, {})) told.push_back(from_message(m));
-    s->made_dead_queues = false;
-    publish_again(s, std::move(told), false);
+    for (message& m : join_notices(std::move(notices))) told.push_back(from_message(m));
+    publish_again(shared, std::move(told), false);
+  }
+}
+
+void sender::finish(one_settlement& s) {
+  if (s.final) {
+    acknowledge(s.call, s.index, s.token);
     return;
   }
-  if (s->final) {
-    acknowledge(s->call, s->index, s->token);
-    return;
-  }
-  if (s->rest) replace(s->token, std::move(*s->rest));
-  complete(*s->call, s->index, settle_status::settled, {});
+  if (s.rest) replace(s.token, std::move(*s.rest));
+  complete(*s.call, s.index, settle_status::settled, {});
+}
+
+void sender::fail(const one_settlement& s, const failure& why) {
+  consumers_.give_up_settle(s.token);
+  complete(*s.call, s.index, settle_status::failed, "cannot settle a delivery: " + why.text);
 }
 
 // The other messages must be stored first, because then the whole message can go. No caller waits for this; see

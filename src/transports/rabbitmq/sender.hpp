@@ -52,6 +52,10 @@ class sender {
 
   void settle_one(const std::shared_ptr<settle_call>& call, std::size_t index, settlement s);
   void published(const std::shared_ptr<one_settlement>& s, std::vector<publish_end> ends);
+  void publish_notices();
+  /// Call it when everything that `s` publishes is confirmed.
+  void finish(one_settlement& s);
+  void fail(const one_settlement& s, const failure& why);
   void replace(delivery_token token, message rest);
   void publish_again(const std::shared_ptr<one_settlement>& s, std::vector<outgoing> others, bool make_dead_queues);
   void store_later(outgoing result, std::uint32_t tries);
@@ -74,6 +78,8 @@ class sender {
   const limits limits_;
   const random_source random_;
   std::map<std::string, delays_of_queue> delays_;
+  /// Settlements whose notices are published at the end of this round, by the queue of their first notice.
+  std::map<std::string, std::vector<std::shared_ptr<one_settlement>>> telling_;
   std::size_t settling_ = 0;
   std::size_t late_bytes_ = 0;  // of results that wait for their queue
   std::set<std::string> gone_;  // reply queues that were missing at the last attempt

@@ -5,9 +5,9 @@
 
 #include "base/faults.hpp"
 #include "message/queue_names.hpp"
+#include "transports/join_notices.hpp"
 #include "transports/replayed.hpp"
 #include "transports/sqlite/fork.hpp"
-#include "transports/sqlite/join_notices.hpp"
 #include "transports/sqlite/writer.hpp"
 
 namespace leveret::core::sqlite {

@@ -380,6 +380,34 @@ TEST(rabbitmq_dead, are_packed_listed_and_survive_a_missing_dead_queue) {
   EXPECT_LE(messages, 6u);
 }
 
+TEST(rabbitmq_notices, of_one_round_share_a_message_and_a_refusal_fails_only_those_for_its_queue) {
+  peer p;
+  const std::string queue = unique("jobs");
+  const std::string ended = unique("ended");  // missing, so that the shared message is published a second time
+  const std::string reserved = unique("amq.ended");
+  const std::vector<std::string> to = {ended, reserved, ended, reserved, ended};
+  p.declare(queue);
+  p.must_publish(many(queue, to.size()));
+  consumer c(p, queue);
+  std::vector<settlement> ends(to.size());
+  for (std::size_t i = 0; i < ends.size(); ++i) {
+    ends[i].token = c.next().token;
+    ends[i].notices = {make(to[i], std::to_string(i) + "\n")};
+  }
+  const settlement refused = ends[1];
+  std::promise<std::vector<settle_outcome>> answer;
+  p->settle(std::move(ends), [&](std::vector<settle_outcome> o) { answer.set_value(std::move(o)); });
+  const std::vector<settle_outcome> outcomes = wait(answer.get_future(), "settle");
+  for (std::size_t i = 0; i < to.size(); ++i) {
+    EXPECT_EQ(outcomes[i].status, to[i] == ended ? settle_status::settled : settle_status::failed) << i;
+  }
+  consumer heard(p, ended);
+  const message shared = heard.next().msg;
+  EXPECT_EQ(shared.data.view(), "0\n2\n4\n");
+  EXPECT_EQ(shared.jobs, 3u);
+  EXPECT_EQ(p.settle(refused.token).status, settle_status::settled);  // the worker still holds it
+}
+
 TEST(rabbitmq_dead, include_what_the_broker_dead_lettered) {
   stranger other;
   peer p;

@@ -1,4 +1,4 @@
-/// Lets the notices of one transaction share messages, because a message costs more than a short notice in it.
+/// Lets notices that are stored together share messages, because a message costs more than a short notice in it.
 #pragma once
 
 #include <algorithm>
@@ -9,7 +9,7 @@
 #include "message/message.hpp"
 #include "message/packer.hpp"
 
-namespace leveret::core::sqlite {
+namespace leveret::core {
 
 /// Joins messages for the same queue up to kBatchBytes, under the id of the first one. A message with headers stays as
 /// it is, because its signature would not fit another body.
@@ -32,4 +32,4 @@ namespace leveret::core::sqlite {
   return joined;
 }
 
-}  // namespace leveret::core::sqlite
+}  // namespace leveret::core
