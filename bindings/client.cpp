@@ -260,19 +260,19 @@ void init_client(nb::module_& m) {
            nb::arg("publish_deadline"), nb::arg("batch_bytes"), nb::arg("linger") = 0.0, nb::arg("record") = false)
       .def("take_recorded", &client_handle::take_recorded,
            nb::sig("def take_recorded(self) -> list[tuple[str, str, int, bytes]]"),
-           "(message id, queue, delay in ms, lines) of what was published since the last call, if it records.")
-      .def(
-          "send", &send, nb::arg("writer"), nb::arg("args"), nb::arg("kwargs"), nb::arg("queue"), nb::arg("delay_ms"),
-          nb::arg("want_results"), nb::arg("once") = nb::none(), nb::arg("shards") = 1, nb::arg("fields") = "",
-          nb::arg("chosen_id") = "",
-          nb::sig("def send(self, writer: LineWriter, args: tuple[typing.Any, ...], kwargs: dict[str, typing.Any], "
-                  "queue: str, delay_ms: int, want_results: bool, once: tuple[str, int, int] | None = None, "
-                  "shards: int = 1, fields: str = \"\", chosen_id: str = \"\") -> tuple[str, int, int]"),
-          "Publishes one job; gives its message's id, its line there, and how many jobs are there, once it is durable. "
-          "`once`: the key that it claims, until when (0: the window, 1: its start, 2: its end), the window in ms; if "
-          "the key is another job's, that one comes back, and 0 for the jobs. `fields`: as in LineWriter.line. "
-          "`chosen_id`: "
-          "what the application calls the job; its line has chosen_job_id of it.")
+           "Returns (message id, queue, delay in ms, lines) for each message since the last call, if the client "
+           "records them.")
+      .def("send", &send, nb::arg("writer"), nb::arg("args"), nb::arg("kwargs"), nb::arg("queue"), nb::arg("delay_ms"),
+           nb::arg("want_results"), nb::arg("once") = nb::none(), nb::arg("shards") = 1, nb::arg("fields") = "",
+           nb::arg("chosen_id") = "",
+           nb::sig("def send(self, writer: LineWriter, args: tuple[typing.Any, ...], kwargs: dict[str, typing.Any], "
+                   "queue: str, delay_ms: int, want_results: bool, once: tuple[str, int, int] | None = None, "
+                   "shards: int = 1, fields: str = \"\", chosen_id: str = \"\") -> tuple[str, int, int]"),
+           "Publishes a job, and waits until it is stored. Returns its message's id, its line, and the number of jobs "
+           "in the message. `once` is the idempotency key, how long it is held (0: for the window, 1: until the start, "
+           "2: until the end), and the window in ms. If another job has the key, returns that job, with 0 as the "
+           "number of jobs. `fields` is as in LineWriter.line. `chosen_id` is the application's name for the job; the "
+           "line has its chosen_job_id.")
       .def("send_line", &send_line, nb::arg("line"), nb::arg("queue"), nb::arg("delay_ms"), nb::arg("want_results"),
            nb::arg("once"), nb::arg("shards") = 1,
            nb::sig("def send_line(self, line: bytes, queue: str, delay_ms: int, want_results: bool, once: tuple[str, "
@@ -285,7 +285,7 @@ void init_client(nb::module_& m) {
                    "kwargs: dict[str, typing.Any], queue: str, delay_ms: int, want_results: bool, into: SentQueue, "
                    "ticket: int, once: tuple[str, int, int] | None = None, shards: int = 1, fields: str = \"\", "
                    "chosen_id: str = \"\") -> None"),
-           "As `send`, without waiting: what became of it comes into `into`.")
+           "As `send`, but does not wait. The outcome is added to `into`.")
       .def("send_line_soon", &send_line_soon, nb::arg("line"), nb::arg("queue"), nb::arg("delay_ms"),
            nb::arg("want_results"), nb::arg("into"), nb::arg("ticket"), nb::arg("once") = nb::none(),
            nb::arg("shards") = 1, nb::arg("id") = "", nb::arg("ended") = "", nb::arg("max_crashes") = 0,
@@ -294,10 +294,8 @@ void init_client(nb::module_& m) {
                "def send_line_soon(self, line: bytes, queue: str, delay_ms: int, want_results: bool, into: SentQueue, "
                "ticket: int, once: tuple[str, int, int] | None = None, shards: int = 1, id: str = \"\", "
                "ended: str = \"\", max_crashes: int = 0, chosen_id: str = \"\", jobs: int = 1) -> None"),
-           "As `send_soon`, for the checked line of a job, ended by a newline, in a message of its own of this id; or "
-           "for the lines of `jobs` jobs, which share that message. "
-           "`ended`: the "
-           "queue that hears of its end; `max_crashes`: as in LineWriter.")
+           "As `send_soon`, for `jobs` checked lines that each end with a newline. They get a message of their own "
+           "with this id. `ended` and `max_crashes` are as in LineWriter.")
       .def(
           "send_many",
           [](const client_handle& self, const line_writer& writer, const nb::object& jobs, const nb::object& args_type,
@@ -313,8 +311,8 @@ void init_client(nb::module_& m) {
                   "delay_ms: int, "
                   "want_results: bool, shards: int = 1) -> "
                   "tuple[list[tuple[str, int]], Exception | None, BaseException | None]"),
-          "Publishes jobs: the messages accepted, what publishing failed with, what the iterable or an argument "
-          "raised.")
+          "Publishes jobs. Returns the accepted messages, the error of publishing, and the exception that the iterable "
+          "or an argument raised.")
       .def(
           "send_many_keyed",
           [](const client_handle& self, const line_writer& writer, const nb::object& jobs, const nb::object& args_type,
@@ -330,9 +328,9 @@ void init_client(nb::module_& m) {
                   "key: collections.abc.Callable[[tuple[typing.Any, ...], dict[str, typing.Any]], str], queue: str, "
                   "delay_ms: int, want_results: bool) -> tuple[list[tuple[str, int]], bytes, Exception | None, "
                   "BaseException | None, int]"),
-          "As `send_many`, for jobs with keys: the messages; two u32 a job, its message's index and its line; what "
-          "publishing failed with; what the iterable, a key or an argument raised; how many jobs behind the first "
-          "that was not accepted were.")
+          "As `send_many`, for jobs with ordering keys. Returns the messages; two u32 for each job, its message's "
+          "index and its line; the error of publishing; the exception that the iterable, a key or an argument raised; "
+          "and how many jobs were accepted behind the first one that was not.")
       .def(
           "send_blocks",
           [](const client_handle& self, const nb::object& blocks, const std::string& queue, std::int64_t delay_ms,
@@ -347,8 +345,8 @@ void init_client(nb::module_& m) {
       .def("take_results", &take_results, nb::arg("ids"), nb::arg("seconds"),
            nb::sig("def take_results(self, ids: collections.abc.Sequence[str], seconds: float | None) -> "
                    "list[tuple[str, int, int, bytes]]"),
-           "(message id, first line, last line, lines) of what came; waits for the first up to `seconds` (None: for "
-           "ever).")
+           "Returns (message id, first line, last line, lines) for each chunk that has arrived. Waits up to `seconds` "
+           "for the first one, or forever with None.")
       .def(
           "forget_results",
           [](const client_handle& self, const std::vector<std::string>& ids) {
@@ -445,7 +443,7 @@ void init_client(nb::module_& m) {
           },
           nb::arg("queue"), nb::arg("ids"), nb::arg("all"),
           nb::sig("def replay(self, queue: str, ids: collections.abc.Sequence[str], all: bool) -> int"),
-          "Puts dead jobs back into their queue; gives how many.")
+          "Puts dead jobs back into their queue. Returns their number.")
       .def(
           "drop_dead",
           [](const client_handle& self, const std::string& queue, const std::vector<std::string>& ids, bool all) {
@@ -453,7 +451,7 @@ void init_client(nb::module_& m) {
           },
           nb::arg("queue"), nb::arg("ids"), nb::arg("all"),
           nb::sig("def drop_dead(self, queue: str, ids: collections.abc.Sequence[str], all: bool) -> int"),
-          "Removes dead jobs for good; gives how many.")
+          "Removes dead jobs for good. Returns their number.")
       .def(
           "cancel",
           [](const client_handle& self, const std::vector<std::string>& ids, bool terminate) {
@@ -461,7 +459,7 @@ void init_client(nb::module_& m) {
           },
           nb::arg("ids"), nb::arg("terminate") = false,
           nb::sig("def cancel(self, ids: collections.abc.Sequence[str], terminate: bool = False) -> list[bool]"),
-          "Has jobs end as cancelled; whether each ended at once, or its workers were asked.")
+          "Cancels jobs. Returns for each whether it ended immediately, or its worker was asked to end it.")
       .def(
           "progress",
           [](const client_handle& self, const std::string& id) {
@@ -478,7 +476,7 @@ void init_client(nb::module_& m) {
             return out;
           },
           nb::arg("kind"), nb::arg("id"), nb::sig("def known(self, kind: str, id: str) -> list[tuple[str, int, str]]"),
-          "(id, time in milliseconds since 1970, JSON) of what was made known.")
+          "Returns (id, time in milliseconds since 1970, JSON) for each report.")
       .def(
           "set_facts",
           [](const client_handle& self, const std::vector<std::pair<std::string, std::optional<nb::bytes>>>& changes) {
@@ -508,23 +506,22 @@ void init_client(nb::module_& m) {
           },
           nb::arg("after"),
           nb::sig("def facts(self, after: int) -> tuple[int, bool, list[tuple[str, bytes | None, int]]]"),
-          "(newest revision, whether these are all there are, (name, value, revision) of what changed after a "
-          "revision). "
-          "The value of one that was removed is None.")
+          "Returns the newest revision, whether the list has all facts, and (name, value, revision) for each fact that "
+          "changed after the given revision. The value of a removed fact is None.")
       .def(
           "lead",
           [](const client_handle& self, const std::string& role) {
             return without_gil(self, [&](core::client& c) { return c.lead(role); });
           },
           nb::arg("role"),
-          "Whether this connection leads in a role, which one of the broker's does. To lead on, ask about once a "
-          "second.")
+          "Returns whether this connection is the leader for a role. Each role has one leader on a broker. Call it "
+          "about once a second to stay the leader.")
       .def(
           "stop_leading",
           [](const client_handle& self, const std::string& role) {
             without_gil(self, [&](core::client& c) { c.stop_leading(role); });
           },
-          nb::arg("role"), "Lets another one lead at once.")
+          nb::arg("role"), "Lets another connection become the leader immediately.")
       .def("where", [](const client_handle& self) { return self.get()->where(); })
       .def(
           "health",

@@ -112,7 +112,8 @@ void init_codec(nb::module_& m) {
         return describe(why);
       },
       nb::arg("line"), nb::sig("def check_line(line: bytes) -> tuple[str, str] | None"),
-      "None if a worker would accept this line (no newline in it); else the contract's code and a text.");
+      "Returns None if a worker would accept this line, which has no newline. Otherwise returns the contract's code "
+      "and a text.");
   m.def(
       "check_lines",
       [](const nb::bytes& data) {
@@ -120,18 +121,16 @@ void init_codec(nb::module_& m) {
         return check_lines(codec, bytes_view(data));
       },
       nb::arg("data"), nb::sig("def check_lines(data: bytes) -> tuple[int, tuple[str, str] | None]"),
-      "Checks whole lines, each ended by a newline but perhaps the last: how many are good before the first bad one, "
-      "and "
-      "what is wrong with that one. Releases the GIL.");
+      "Checks lines that end with a newline; the last one may lack it. Returns the number of valid lines before the "
+      "first invalid one, and the error of that line. Releases the GIL.");
   m.def(
       "job_lines",
       [](const nb::bytes& data, const std::vector<std::string>& fields) { return job_lines(bytes_view(data), fields); },
       nb::arg("data"), nb::arg("fields"),
       nb::sig("def job_lines(data: bytes, fields: list[str]) -> tuple[bytes, int, list[str], tuple[str, str] | None]"),
-      "Makes whole lines of a file ready to be sent: with `retry_count` where a job has none. Gives them up to the "
-      "first "
-      "bad one, their number, which members of the bad one are none of `fields`, and why it is refused. Releases the "
-      "GIL.");
+      "Prepares lines of a file for sending, and adds `retry_count` where it is missing. Returns the lines before the "
+      "first invalid one, their number, the members of the invalid line that are not in `fields`, and why it is "
+      "refused. Releases the GIL.");
 }
 
 }  // namespace leveret::bindings

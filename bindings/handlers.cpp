@@ -495,7 +495,7 @@ void init_handlers(nb::module_& m) {
   static_cast<void>(python());
   init_contexts(m);
   pthread_atfork(nullptr, nullptr, [] { g_forked = g_running != nullptr; });
-  nb::class_<job_probe>(m, "JobProbe", "What a running job asks of its worker, and tells it.")
+  nb::class_<job_probe>(m, "JobProbe", "Lets a running job see whether it should stop, and report its progress.")
       .def("stopping", &job_probe::stopping)
       .def("cancelled", &job_probe::cancelled)
       .def("set_progress", &job_probe::set_progress, nb::arg("body"));

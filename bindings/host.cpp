@@ -31,19 +31,21 @@ void init_host(nb::module_& m) {
       },
       nb::sig("def libraries() -> dict[str, str]"), "The versions of the system libraries that this was built with.");
   m.def("default_url", &core::default_url,
-        "The url where none is given: LEVERET_URL, or leveret.db next to the nearest pyproject.toml, else here.");
+        "The URL to use if none is given: LEVERET_URL, or leveret.db next to the nearest pyproject.toml or in the "
+        "working directory.");
   m.def("display_url", &core::display_url, nb::arg("url"),
-        "The url for people: the absolute path or host, never a password. ValueError if the URL is invalid.");
+        "The URL for messages, with the absolute path or the host, and without a password. Raises ValueError if the "
+        "URL is invalid.");
   m.def("chosen_job_id", &core::chosen_job_id, nb::arg("id"), nb::sig("def chosen_job_id(id: str) -> str"),
-        "The `id` in the line of a job whose id the application chose. Raises ValueError for what cannot be one.");
+        "The `id` in the line of a job whose id the application chose. Raises ValueError if the id is invalid.");
   m.def("check_queue_name", &core::check_queue_name, nb::arg("name"),
-        "ValueError, with the reason, for what is not a valid queue name.");
+        "Raises ValueError with the reason if the queue name is invalid.");
   m.def(
       "ordered_queue",
       [](const std::string& queue, const std::string& key) { return core::ordered_queue(queue, core::shard_of(key)); },
       nb::arg("queue"), nb::arg("key"), "The queue that keeps the jobs of a key in order.");
   m.def("check_shards", &core::check_shards, nb::arg("queue"), nb::arg("shards"),
-        "ValueError, with the reason, for what a queue can't be spread over.");
+        "Raises ValueError with the reason if the queue cannot have this number of shards.");
   m.def(
       "shard_queue", [](const std::string& queue, std::uint32_t shard) { return core::shard_queue(queue, shard); },
       nb::arg("queue"), nb::arg("shard"), "The queue of a shard, from 0 on.");

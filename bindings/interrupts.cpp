@@ -109,14 +109,16 @@ void init_interrupts(nb::module_& m) {
   m.attr("INTERRUPT_SIGNAL") = interrupt_signal();
   m.def("raise_in_job", &interrupts::raise_in_job, nb::arg("job"), nb::arg("error").none(),
         nb::sig("def raise_in_job(job: str, error: type[BaseException] | None) -> int | None"),
-        "Raises an exception in the thread that runs a job, and gives that thread's identity; None: none does.");
+        "Raises an exception in the thread that runs a job. Returns that thread's identity, or None if no thread runs "
+        "the job.");
   m.def("raise_in_thread", &interrupts::raise_in_thread, nb::arg("thread"), nb::arg("error").none(),
         nb::sig("def raise_in_thread(thread: int, error: type[BaseException] | None) -> None"),
-        "Raises an exception in a thread; None: one that has not come yet is withdrawn.");
-  m.def("interrupt_by_signal", &interrupts::use_signals, nb::sig("def interrupt_by_signal() -> None"),
-        "Exceptions come into this thread by INTERRUPT_SIGNAL, whose handler asks take_interrupt.");
+        "Raises an exception in a thread. None withdraws an exception that has not been raised yet.");
+  m.def(
+      "interrupt_by_signal", &interrupts::use_signals, nb::sig("def interrupt_by_signal() -> None"),
+      "Makes INTERRUPT_SIGNAL deliver the exceptions for this thread. The signal's handler must call take_interrupt.");
   m.def("take_interrupt", &interrupts::take_raised, nb::sig("def take_interrupt() -> type[BaseException] | None"),
-        "What this thread's job is interrupted by, once.");
+        "Returns the exception that interrupts this thread's job, and forgets it.");
 }
 
 }  // namespace leveret::bindings

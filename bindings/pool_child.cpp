@@ -75,9 +75,10 @@ class pool_child {
 void init_pool_child(nb::module_& m) {
   init_interrupts(m);
   m.def("follow_parent", &core::follow_parent, nb::arg("memory"), nb::sig("def follow_parent(memory: int) -> None"),
-        "Has this process killed when its parent ends, and leaves signals that reach both to the parent.");
-  m.def("keep_plugin", &core::keep_plugin, nb::arg("path"), nb::sig("def keep_plugin(path: str) -> str"),
-        "Keeps a plugin's build for processes that this one starts: what PoolChild takes with its path.");
+        "Makes the system kill this process when its parent exits. Leaves signals that reach both to the parent.");
+  m.def(
+      "keep_plugin", &core::keep_plugin, nb::arg("path"), nb::sig("def keep_plugin(path: str) -> str"),
+      "Keeps the current build of a plugin for child processes. Returns the value that PoolChild takes with its path.");
   nb::class_<pool_child>(m, "PoolChild", "The part of a worker that runs in a process of its own.")
       .def(
           nb::init<int, int, std::uint32_t, const std::vector<std::pair<std::string, std::string>>&, nb::handle,
@@ -86,7 +87,8 @@ void init_pool_child(nb::module_& m) {
           nb::arg("log_level"), nb::arg("log_format"),
           nb::sig("def __init__(self, memory: int, news: int, child: int, plugins: collections.abc.Sequence[tuple[str, "
                   "str]], handlers: collections.abc.Iterable[typing.Any], log_level: str, log_format: str) -> None"))
-      .def("tell", &pool_child::tell, nb::arg("name"), nb::arg("value"), "Says something of itself; before `serve`.")
+      .def("tell", &pool_child::tell, nb::arg("name"), nb::arg("value"),
+           "Reports a fact about this process to the worker. Call it before `serve`.")
       .def_prop_ro("alone", &pool_child::alone, "Whether one thread runs all handlers: the one that calls `serve`.")
       .def("serve", &pool_child::serve, "Runs handlers until the worker ends or replaces this process.");
 }

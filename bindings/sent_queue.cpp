@@ -62,13 +62,13 @@ nb::list take(const sent_queue& self) {
 }  // namespace
 
 void init_sent_queue(nb::module_& m) {
-  nb::class_<sent_queue>(m, "SentQueue", "What became of jobs that an event loop sent.")
+  nb::class_<sent_queue>(m, "SentQueue", "The outcomes of sends that an event loop has started.")
       .def(nb::init<>())
       .def(
           "fileno", [](const sent_queue& self) { return self.shared()->file(); }, nb::sig("def fileno(self) -> int"),
           "Readable when there is something to take.")
       .def("take", &take, nb::sig("def take(self) -> list[tuple[int, str, int, int, Exception | None]]"),
-           "(ticket, message id, line, jobs of the message, error) of what came since the last call.");
+           "Returns (ticket, message id, line, jobs of the message, error) for each outcome since the last call.");
 }
 
 }  // namespace leveret::bindings

@@ -289,10 +289,9 @@ void init_signature(nb::module_& m) {
           },
           nb::arg("kind"), nb::arg("name"), nb::arg("mask"), nb::arg("check").none(), nb::arg("required"),
           nb::arg("default").none(), nb::arg("types").none() = nb::none(),
-          "Adds a parameter. `mask`: exact types that fit (1 int, 2 float, 4 str, 8 bool, 16 None); `check`: called "
-          "with "
-          "the JSON of other values, gives None or (path, why not); None: anything fits. `types`: called with values "
-          "that JSON has no type for, gives None or their type; None: nobody needs it.");
+          "Adds a parameter. `mask` has the exact types that fit (1 int, 2 float, 4 str, 8 bool, 16 None). `check` "
+          "gets the JSON of other values, and returns None or (path, error); without it, all values fit. `types` gets "
+          "values that JSON has no type for, and returns None or their type; it may be None if no type is needed.");
   nb::class_<line_writer>(m, "LineWriter", "Writes a task's job lines.")
       .def(
           "__init__",
@@ -303,9 +302,9 @@ void init_signature(nb::module_& m) {
           },
           nb::arg("signature"), nb::arg("fields") = ",\"retry_count\":0", nb::arg("expires_ms") = nb::none(),
           nb::arg("ended") = "", nb::arg("max_crashes") = 0,
-          "`fields`: members that are the same in each line, as JSON with a comma before each. `ended`: the queue that "
-          "hears of the ends of the jobs. `max_crashes`: how often they may take a process down; 0: the worker's "
-          "number.")
+          "`fields` has the members that are the same in each line, as JSON with a comma before each. `ended` is the "
+          "queue for notices of ended jobs. `max_crashes` is how often a job may crash its process; 0 means the "
+          "worker's limit.")
       .def(
           "line",
           [](const line_writer& self, const nb::tuple& args, const nb::dict& kwargs, std::string_view fields) {

@@ -92,11 +92,15 @@ void init_testing(nb::module_& m) {
            nb::arg("url"), nb::arg("queues"), nb::arg("plugins"), nb::arg("handlers"), nb::arg("seed"),
            nb::arg("log_level"), nb::arg("ordered_by_tasks"), nb::arg("ended_queues") = std::vector<std::string>(),
            nb::arg("now") = nb::none(), nb::arg("nests") = false)
-      .def("run_until_idle", &test_worker::run_until_idle, "Runs what is ready, and what that sends.")
-      .def("advance", &test_worker::advance, nb::arg("ms"), "Lets time pass; what becomes due runs at its own time.")
-      .def("counts", &test_worker::counts, nb::sig("def counts(self) -> dict[str, int]"), "What it has run so far.")
+      .def("run_until_idle", &test_worker::run_until_idle, "Runs the jobs that are ready, and those that they send.")
+      .def("advance", &test_worker::advance, nb::arg("ms"),
+           "Lets time pass. Jobs that become due run at their own time.")
+      .def("counts", &test_worker::counts, nb::sig("def counts(self) -> dict[str, int]"),
+           "The counts of the jobs that it has run.")
       .def("wall", &test_worker::wall, "The virtual time, milliseconds since 1970.")
-      .def("close", &test_worker::close, "Ends it, and lets the clock run again. Idempotent; on its own thread.");
+      .def("close", &test_worker::close,
+           "Stops the worker, and lets the clock run again. Call it on the worker's thread. A second call does "
+           "nothing.");
 }
 
 }  // namespace leveret::bindings

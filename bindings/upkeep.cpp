@@ -78,16 +78,17 @@ nb::dict recover(const std::string& from, const std::string& to, const nb::objec
 
 void init_upkeep(nb::module_& m) {
   m.def("examine_sqlite", &examined, nb::arg("path"), nb::sig("def examine_sqlite(path: str) -> dict[str, typing.Any]"),
-        "What is damaged in a database file: its bytes, damage and notes, a sentence each. Reads all of it.");
-  m.def("back_up_sqlite", &back_up, nb::arg("path"), nb::arg("to"), nb::arg("progress").none(),
-        nb::sig("def back_up_sqlite(path: str, to: str, "
-                "progress: collections.abc.Callable[[int, int], object] | None) -> None"),
-        "A copy of a database file as it stands at one moment, while others use it; there nobody runs anything.");
+        "Reads a whole database file. Returns its size, and lists of damage and notes with a sentence for each.");
+  m.def(
+      "back_up_sqlite", &back_up, nb::arg("path"), nb::arg("to"), nb::arg("progress").none(),
+      nb::sig("def back_up_sqlite(path: str, to: str, "
+              "progress: collections.abc.Callable[[int, int], object] | None) -> None"),
+      "Copies the state of a database file at one moment, while other programs use it. No job is running in the copy.");
   m.def("recover_sqlite", &recover, nb::arg("path"), nb::arg("to"), nb::arg("progress").none(),
         nb::sig("def recover_sqlite(path: str, to: str, "
                 "progress: collections.abc.Callable[[int, int], object] | None) -> dict[str, typing.Any]"),
-        "What can be read of a database file, in a new one, and what was saved and lost. The file itself is only read; "
-        "nobody may use it.");
+        "Copies all readable data of a database file to a new one. Returns what was saved and lost. The old file is "
+        "only read, and no other program may use it.");
 }
 
 }  // namespace leveret::bindings

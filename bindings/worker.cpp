@@ -168,15 +168,16 @@ void init_worker(nb::module_& m) {
                    "collections.abc.Iterable[object] | None = None, keep_log: bool = False, ordered_by_tasks: "
                    "collections.abc.Sequence[str] = (), first_queues: collections.abc.Sequence[str] = (), ended_queue: "
                    "str = '') -> None"))
-      .def("start", &embedded_worker::start, "Opens the broker; consuming when it returns.")
+      .def("start", &embedded_worker::start, "Opens the broker. The worker consumes when this returns.")
       .def("wait_finished", &embedded_worker::wait_finished, nb::arg("seconds"),
-           "Whether a burst emptied its queues by then.")
+           "Waits for a burst. Returns whether it has emptied its queues in time.")
       .def("stop", &embedded_worker::stop, nb::arg("grace"),
            nb::sig("def stop(self, grace: float) -> dict[str, typing.Any]"),
-           "Lets running jobs end within `grace` seconds, and gives the counts.")
+           "Lets running jobs finish within `grace` seconds. Returns the counts.")
       .def("take_log", &embedded_worker::take_log, nb::arg("seconds"),
            nb::sig("def take_log(self, seconds: float) -> list[tuple[int, str, str, str]]"),
-           "(level, event, job, text) of what was logged since; waits for the first. Of a worker with keep_log.")
+           "Returns (level, event, job, text) for each log entry since the last call. Waits for the first one. Needs "
+           "keep_log.")
       .def("wake_log", &embedded_worker::wake_log, "Ends a wait of take_log.")
       .def("abandon", &embedded_worker::abandon, "After fork, in the child: never touch the parent's worker again.");
   m.def(
@@ -218,9 +219,9 @@ void init_worker(nb::module_& m) {
       nb::arg("grace"), nb::arg("max_retries"), nb::arg("max_crashes"), nb::arg("prefetch"),
       nb::arg("max_jobs_per_child"), nb::arg("max_bytes_per_child"), nb::arg("max_memory"), nb::arg("json"),
       nb::arg("quiet"), nb::arg("log_level"), nb::arg("log_format") = "text",
-      "Runs a worker until it ends and gives its exit code. With `child_command` processes started by it run the "
-      "handlers, else threads of this one run those of `plugins`. Takes over SIGTERM and SIGINT meanwhile: main thread "
-      "only. Raises ValueError for a plugin that can't be loaded.");
+      "Runs a worker until it stops, and returns its exit code. With `child_command`, child processes run the "
+      "handlers. Otherwise threads of this process run those of `plugins`. It handles SIGTERM and SIGINT, so call it "
+      "on the main thread. Raises ValueError if a plugin cannot be loaded.");
   m.def(
       "running_worker",
       [](double patience) -> nb::object {
@@ -241,7 +242,8 @@ void init_worker(nb::module_& m) {
         return core::running_worker_has_fact(prefix);
       },
       nb::arg("prefix"),
-      "Whether the worker of run_worker_command has read of a fact whose name begins so; it looks twice a second.");
+      "Whether the worker of run_worker_command has read a fact whose name has this prefix. It reads them twice a "
+      "second.");
   m.def(
       "worker_measures",
       []() -> nb::object {
@@ -287,7 +289,7 @@ void init_worker(nb::module_& m) {
       },
       nb::arg("plugins"),
       nb::sig("def load_plugins(plugins: collections.abc.Sequence[str]) -> list[dict[str, typing.Any]]"),
-      "The tasks of plugins. Runs their code: they stay loaded.");
+      "Loads plugins and returns their tasks. This runs their code, and they stay loaded.");
 }
 
 }  // namespace leveret::bindings
