@@ -12,9 +12,9 @@ import signal
 import statistics
 import subprocess
 import time
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -80,6 +80,13 @@ class Row:
             spread = (max(self.rates) - min(self.rates)) / self.median
             out |= {"median": round(self.median, 1), "best": round(self.best, 1), "spread": round(spread, 2)}
         return out
+
+    @classmethod
+    def from_json(cls, written: dict[str, Any]) -> Row:
+        """Return the row that `as_json` has written."""
+        row = cls(**{"version": ""} | {each.name: written[each.name] for each in fields(cls) if each.name in written})
+        row.not_measured = row.not_measured.removeprefix("not measured: ")
+        return row
 
 
 @dataclass

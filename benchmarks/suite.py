@@ -27,15 +27,13 @@ import json
 import subprocess
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from rich.console import Console
 from rich.table import Table
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    from measure import Row
 
 ROOT = Path(__file__).resolve().parent.parent
 FALLEN = 0.8
@@ -57,7 +55,7 @@ import scaling_part  # noqa: E402 - the same
 import sends_part  # noqa: E402 - the same
 import shards_part  # noqa: E402 - the same
 from environments import environment  # noqa: E402 - the same
-from measure import machine  # noqa: E402 - the same
+from measure import Row, machine  # noqa: E402 - the same
 from support.rabbitmq_node import RabbitNode  # noqa: E402 - the tests' own node
 
 PARTS: dict[str, Callable[[RabbitNode, int, Callable[[str], None]], list[Row]]] = {
@@ -104,16 +102,40 @@ def show(rows: list[Row], console: Console) -> None:
         console.print(table)
 
 
-def write_page(page: Path, result: dict[str, object], rows: list[Row]) -> None:
+def read(path: Path) -> dict[str, Any]:
+    """Return the result of an earlier run."""
+    try:
+        result: dict[str, Any] = json.loads(path.read_text())
+    except (OSError, ValueError) as why:
+        raise SystemExit(f"cannot read the earlier results in {path}: {why}; name another file") from None
+    return result
+
+
+def with_earlier(result: dict[str, Any], earlier: dict[str, Any]) -> dict[str, Any]:
+    """Add the parts of an earlier result that were not measured again. `kept` says when and where they were."""
+    again = {row["part"] for row in result["rows"]}
+    rows = [row for row in earlier["rows"] if row["part"] not in again and row["part"] in PARTS]
+    run = {key: earlier[key] for key in ("date", "machine", "rounds")}
+    kept = {row["part"]: earlier.get("kept", {}).get(row["part"], run) for row in rows}
+    return result | {"kept": kept, "rows": sorted(rows + result["rows"], key=lambda row: [*PARTS].index(row["part"]))}
+
+
+def when_and_where(run: dict[str, Any]) -> str:
+    """Return the sentence above the tables of a run."""
+    where = "{processor}, {cores} cores, {system}, Python {python}".format_map(run["machine"])
+    return f"Measured on {run['date']}, {run['rounds']} rounds in turn: {where}.\n"
+
+
+def write_page(page: Path, result: dict[str, Any], rows: list[Row]) -> None:
     """Put a run's tables between the marks of a page."""
     before, _, rest = page.read_text().partition(MARK)
     _, _, after = rest.partition(MARK)
-    machine_of = result["machine"]
-    assert isinstance(machine_of, dict)  # noqa: S101 - for the type checker
-    where = f"{machine_of['processor']}, {machine_of['cores']} cores, {machine_of['system']}"
-    when = f"Measured on {result['date']}, {result['rounds']} rounds in turn"
-    parts = [f"{when}: {where}, Python {machine_of['python']}.\n"]
+    parts: list[str] = []
+    last = ""
     for part, comparison in dict.fromkeys((row.part, row.comparison) for row in rows):
+        if (run := when_and_where(result.get("kept", {}).get(part, result))) != last:
+            parts.append(f"The following tables are of another run. {run}" if last else run)
+            last = run
         members = [row for row in rows if (row.part, row.comparison) == (part, comparison)]
         lines = [f"| {' | '.join(HEADINGS)} |", "| --- | --- |" + " ---: |" * (len(HEADINGS) - 2)]
         lines += [f"| {' | '.join(cells(row))} |" for row in members]
@@ -154,36 +176,38 @@ def main() -> int:
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}; without: all")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--json", action="store_true", help="print one JSON object")
-    parser.add_argument("--output", type=Path, help="write the JSON object to a file too")
+    parser.add_argument("--output", type=Path, help="write the JSON object to a file too; its other parts stay")
     parser.add_argument("--plots", type=Path, metavar="FOLDER", help="with --output: draw it as SVG")
     parser.add_argument("--page", type=Path, metavar="FILE", help="with --output: put its tables into a page")
     parser.add_argument("--compare", type=Path, metavar="FILE", help="exit code 1 if a ratio is below 0.8 of its")
     chosen = parser.parse_args()
     if unknown := [part for part in chosen.parts if part not in PARTS]:
         parser.error(f"no part is called {', '.join(unknown)}; there are {', '.join(PARTS)}")
+    before = read(chosen.compare)["rows"] if chosen.compare else []
+    earlier = read(chosen.output) if chosen.parts and chosen.output and chosen.output.exists() else None
     said = Console(stderr=True)
     where = machine()
     rows: list[Row] = []
     with RabbitNode() as node, said.status("") as status:
         for part in chosen.parts or PARTS:
             rows += PARTS[part](node, chosen.rounds, status.update)
-    result = {
+    result: dict[str, Any] = {
         "date": dt.datetime.now(dt.UTC).date().isoformat(),
         "machine": where,
         "rounds": chosen.rounds,
         "rows": [row.as_json() for row in rows],
     }
     if chosen.output:
-        chosen.output.write_text(json.dumps(result, indent=1) + "\n")
+        whole = with_earlier(result, earlier) if earlier else result
+        chosen.output.write_text(json.dumps(whole, indent=1) + "\n")
         if chosen.page:
-            write_page(chosen.page, result, rows)
+            write_page(chosen.page, whole, [Row.from_json(row) for row in whole["rows"]])
         if chosen.plots:
             draw(chosen.output, chosen.plots)
     if chosen.json:
         print(json.dumps(result))
     else:
         show(rows, Console())
-    before = json.loads(chosen.compare.read_text())["rows"] if chosen.compare else []
     worse = fallen([row.as_json() for row in rows], before)
     for line in worse:
         said.print(f"fallen: {line}")

@@ -1,5 +1,6 @@
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -182,6 +183,24 @@ def test_the_budget_has_a_steps_time_and_its_bounds(tmp_path: Path) -> None:
         "| `noop()`: the line read and checked, one thread | 20 | simdjson, the same lines | 40 | 0.50 |"
     ]
     assert page.read_text().endswith("c\n")
+
+
+def test_a_part_that_is_measured_again_replaces_only_its_own_tables(tmp_path: Path) -> None:
+    def run(date: str, rate: float, *parts: str) -> dict[str, object]:
+        rows = [measure.Row(part, f"of {part}", "leveret", "", "x", 1, rates=[rate]).as_json() for part in parts]
+        where = {"processor": "p", "cores": 2, "system": "s", "python": "3"}
+        return {"date": date, "machine": where, "rounds": 1, "rows": rows}
+
+    whole = suite.with_earlier(run("Tuesday", 22, "publish"), run("Monday", 11, "peers", "publish", "around"))
+    whole = suite.with_earlier(run("Friday", 55, "around"), whole)
+    page = tmp_path / "page.md"
+    page.write_text(suite.MARK * 2)
+    suite.write_page(page, whole, [measure.Row.from_json(row) for row in whole["rows"]])
+    assert re.findall(r"(?<=Measured on )\w+|(?<=### of )\w+|(?<=leveret \|  \| )\d+", page.read_text()) == [
+        *("Monday", "peers", "11"),
+        *("Tuesday", "publish", "22"),
+        *("Friday", "around", "55"),
+    ]
 
 
 def test_a_ratio_that_fell_is_named() -> None:
