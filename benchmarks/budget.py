@@ -1,4 +1,4 @@
-"""The budget of a job: what each step costs in nanoseconds of the clock, beside its bound. Made of a run's rows."""
+"""The time budget of a job, from a run's rows: each step's wall time in nanoseconds, compared with its bound."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ MARK = "<!-- budget by benchmarks/suite.py -->"
 
 
 class Step(NamedTuple):
-    """A step: the rows that it comes from, and what the bound is."""
+    """A step of a job: the rows that measure it, and its bound."""
 
     name: str
     comparison: str
-    """How the comparison's name begins."""
+    """The start of the comparison's name."""
     bound: str
     """The row of the bound."""
     because: str
@@ -63,7 +63,7 @@ STEPS = (
 
 
 def _nanoseconds(rows: Iterable[Row], comparison: str, name: str) -> float | None:
-    """Return what a job costs in the row of a name; None: it was not measured."""
+    """Return the cost of a job in the named row, or None if it was not measured."""
     for row in rows:
         if row.comparison.startswith(comparison) and row.name == name and row.rates:
             return 1e9 / row.median

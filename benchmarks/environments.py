@@ -1,4 +1,4 @@
-"""Environments of their own for peers, under build/bench: what one needs never meets what another does."""
+"""A separate virtual environment under build/bench for each other task queue, so that requirements never conflict."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Part `latency`: from the call of `send` to the start of the handler, in another process, where nothing else goes on.
+"""Part `latency`: the time from calling `send` to the start of the handler in another, otherwise idle process.
 
-Beside it what cannot be undercut: a synced write of 4 KiB on the same disk, a message of plain rabbitmq-c through a
-quorum queue. Unlike the other parts' figures these are microseconds: less is better.
+It is compared with two lower bounds: a synced write of 4 KiB on the same disk, and a message sent through a quorum
+queue with plain rabbitmq-c. Unlike in other parts, the figures are microseconds: less is better.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ PAUSE = 0.01
 """Seconds between two jobs."""
 PATIENCE = 30.0
 SLOW = 99
-"""The percentile beside the median."""
+"""The percentile that is reported in addition to the median."""
 
 
 def percentile(values: list[float], percent: int) -> float:
@@ -41,7 +41,7 @@ def percentile(values: list[float], percent: int) -> float:
 
 
 def started(path: Path, number: int) -> int:
-    """Wait for a handler's note; return its nanoseconds."""
+    """Wait for a handler to write its start time; return that time in nanoseconds."""
     deadline = time.monotonic() + PATIENCE
     with path.open("rb", buffering=0) as file:
         while time.monotonic() < deadline:
@@ -117,7 +117,7 @@ def distribution(values: list[float]) -> dict[str, float]:
 
 
 class Twice:
-    """One measurement, of which two rows take a percentile each; `percentiles` is of all rounds so far."""
+    """One measurement that two rows share, each for one percentile. `percentiles` covers all rounds so far."""
 
     def __init__(self, measure: Callable[[], list[float]]) -> None:
         self.percentiles: dict[str, float] = {}

@@ -1,7 +1,8 @@
-"""Part `limits`: what a job's steps cost beside what bounds them, for the budget of docs/benchmarks.md.
+"""Part `limits`: the cost of a job's steps compared with their bounds, for the budget in docs/benchmarks.md.
 
-Lines read and checked, beside simdjson alone on the same lines; messages of 64 KiB to RabbitMQ, beside plain
-rabbitmq-c, and to a SQLite file and out of it again, beside plain SQLite. What reads from RabbitMQ is in part `plain`.
+Reading and checking lines is compared with simdjson alone. Sending messages of 64 KiB to RabbitMQ is compared with
+plain rabbitmq-c, and writing and reading them in a SQLite file with plain SQLite. Part `plain` covers reading from
+RabbitMQ.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ LINES = {
 }
 LINES_READ = 200_000
 PASSES = 5
-"""Times that a program reads the lines; the best counts."""
+"""How often a program reads the lines; the fastest pass counts."""
 JOBS = 5_000_000
 MESSAGE = 64 << 10
 SIMDJSON, SQLITE = "simdjson", "SQLite alone"
@@ -71,7 +72,7 @@ def our_sqlite() -> tuple[float, float]:
 
 
 def plain_sqlite() -> tuple[float, float]:
-    """Store as many bytes by SQLite alone, and take them out; return both rates, in jobs."""
+    """Write and read the same number of bytes with plain SQLite; return both rates in jobs per second."""
     program = compiled(PLAIN_SOURCES / "sqlite.cpp", "-O2", "-lsqlite3")
     with tempfile.TemporaryDirectory(prefix="leveret-bench-") as folder:
         answer = answer_of([program, f"{folder}/plain.db", str(JOBS * SIZE // MESSAGE), str(MESSAGE)])

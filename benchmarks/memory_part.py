@@ -1,8 +1,8 @@
-"""Part `memory`: what a worker holds after many jobs, beside what it held after the first of them.
+"""Part `memory`: a worker's memory after many jobs, compared with its memory after the first portion of them.
 
-One `leveret worker`, its default pool of processes, C++ handlers that do nothing, a SQLite file. The suite publishes
-portions; when a portion's queue is empty, the resident memory of the worker and of all its processes is added up. Less
-is better, and a ratio of 1 is flat. One measurement, however many rounds the others have.
+Runs one `leveret worker` on a SQLite file, with its default process pool and C++ handlers that do nothing. The suite
+publishes the jobs in portions. Whenever the queue is empty, it adds up the resident memory of the worker and all its
+processes. Less is better, and a ratio of 1 means no growth. It is measured once, whatever the number of rounds.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ QUEUE = "bench-memory"
 
 
 def resident(process: int) -> float:
-    """Return the megabytes that a process and its descendants hold; what they share counts for each of them."""
+    """Return the resident megabytes of a process and its descendants; shared memory counts once for each process."""
     kilobytes = 0
     for each in tree(process):
-        with contextlib.suppress(OSError, StopIteration):  # it has ended
+        with contextlib.suppress(OSError, StopIteration):  # the process has exited
             lines = Path(f"/proc/{each}/status").read_text().splitlines()
             kilobytes += int(next(line.split()[1] for line in lines if line.startswith("VmRSS:")))
     return kilobytes * 1024 / 1e6

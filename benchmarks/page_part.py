@@ -1,7 +1,7 @@
 """Part `page`: a worker compared with a plain thread pool, which has no JSON, no dispatch and no acknowledgement.
 
-Two comparisons on memory:// with four threads: jobs that do nothing, beside the thread pool built with -O2 and with
--O0; and jobs that compute 1,000 steps, beside a bare loop.
+Two comparisons run on memory:// with four threads. Jobs that do nothing are compared with the thread pool, built with
+-O2 and with -O0. Jobs that compute 1,000 steps are compared with a bare loop.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ BETWEEN = 200, 400, 800
 
 
 def timed(jobs: int, *command: str) -> tuple[float, None]:
-    """Run a program that says how many seconds its jobs took; return the rate."""
+    """Run a program that prints how many seconds its jobs took; return the rate."""
     return jobs / float(str(answer_of(list(command))["seconds"])), None
 
 
@@ -47,7 +47,7 @@ def page_worker(level: str, *arguments: str) -> list[str]:
 
 
 def noop_contenders(jobs: int) -> list[Contender]:
-    """Return who takes part with jobs that do nothing; the thread pool with -O0 only with few jobs."""
+    """Return the contenders for jobs that do nothing. The -O0 thread pool is included only if there are few jobs."""
     named = f"{jobs:,} jobs that do nothing, 4 threads, memory"
     ours = Row(
         "page",
@@ -72,7 +72,7 @@ def noop_contenders(jobs: int) -> list[Contender]:
 
 
 def slowed_loop(named: str, jobs: int, between: int, reference: str) -> Contender:
-    """Return the bare loop with instructions between two jobs: what is to be had with as many for each job."""
+    """Return the bare loop with extra instructions between jobs: the best rate possible with that overhead per job."""
     arguments = (THREADS, str(jobs), str(between))
     row = Row(
         "page", named, f"the loop, {between} instructions a job", "", f"g++ -O2; between {' '.join(arguments)}", jobs

@@ -1,11 +1,11 @@
-"""Part `peers`: jobs sent and executed by Python: Leveret beside Celery, Dramatiq, Taskiq, Huey and FlexiQ.
+"""Part `peers`: jobs sent and run in Python, by Leveret, Celery, Dramatiq, Taskiq, Huey and FlexiQ.
 
-The worker runs and has executed warm-up jobs; the clock goes from the first send to the last execution that its handler
-counted; where results are read, to the last that the producer read. Then each job must have been executed once, the
-results read be right in sum, and the broker hold nothing any more, or the row is refused.
+The worker is already running and has executed warm-up jobs. The time runs from the first send until the handler has
+counted the last job or, if results are read, until the producer has read the last result. The row is valid only if each
+job ran once, the sum of the results is correct, and the broker is empty.
 
-`N senders at once` are threads of one process, or coroutines of one event loop, of whom each waits for one confirmed
-send before its next: as many requests of a web server that each send a job.
+`N senders at once` are threads of one process, or coroutines of one event loop. Each waits for one confirmed send
+before it starts the next, like N requests to a web server that each send a job.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ PROCESSES = "2"
 
 @dataclass(frozen=True)
 class Peer:
-    """A peer: what to install, how its worker is started (after `python -m`, or a program beside it), what it says.
+    """A task queue under test: its packages, its worker command (a module or an installed program), and a note.
 
     `left` is a query that counts what its SQLite file still holds.
     """
@@ -110,7 +110,7 @@ OURS = Peer("leveret", "leveret")
 
 @dataclass(frozen=True)
 class Servers:
-    """What a comparison runs on: a RabbitMQ, else a file; where results are read, a Redis for them, else the broker."""
+    """The servers of a comparison. Without RabbitMQ, jobs are in a file; without Redis, results are in the broker."""
 
     node: RabbitNode | None = None
     redis: RedisServer | None = None
@@ -118,12 +118,12 @@ class Servers:
 
     @property
     def pids(self) -> list[int]:
-        """Their processes."""
+        """The process ids of the servers."""
         return [server.pid for server in (self.node, self.redis) if server is not None]
 
 
 class Round:
-    """One measurement of a peer: a queue or file of its own, a worker, a producer, effects counted."""
+    """One measurement of a peer, with its own queue or file, worker, producer and job counters."""
 
     def __init__(  # noqa: PLR0913, PLR0917 - what a round depends on
         self,
@@ -197,9 +197,9 @@ class Round:
         raise NotMeasuredError(f"{done:,} of {count:,} jobs were executed; {last_lines(self._log)}")
 
     def run(self, how: str, jobs: int) -> tuple[float, float]:
-        """Measure: jobs a second from the first send to the last execution, and processor seconds of all that ran.
+        """Return jobs per second from the first send to the last execution, and the processor seconds used.
 
-        Where results are read it is to the last result, by the producer's clock.
+        If results are read, the time runs until the last result, by the producer's clock.
         """
         warm_up = warm_ups(how, self._senders)
         if self._servers.redis is not None:
@@ -243,7 +243,7 @@ class Round:
             raise NotMeasuredError(
                 f"of {jobs:,} jobs each once, {count - warm_up:,} were executed, not all of them once"
             )
-        # A quorum queue's figures are some seconds old.
+        # A quorum queue's statistics lag by a few seconds.
         if not wait_until(lambda: self._left() == 0, lambda: None, patience=15.0):
             raise NotMeasuredError(f"{self._left():,} messages were left in the broker")
         if self._node is not None:
@@ -265,7 +265,7 @@ class Round:
 class Entry:
     """A peer in a comparison: how it sends (see drive.py), and how many jobs a round has.
 
-    `name` and `note` are the row's, where they are not the peer's.
+    `name` and `note`, if given, replace the peer's own in the row.
     """
 
     peer: Peer
@@ -309,7 +309,7 @@ def at_once(peer: Peer, jobs: int, note: str, how: str = "threads", name: str = 
 
 
 SENDERS = 64
-"""Of the comparisons with several: a web server's usual number of threads is 40 to 64."""
+"""Senders in the concurrent comparisons. A web server usually has 40 to 64 threads."""
 BY_COROUTINES = "leveret, coroutines"
 BY_BROKER = "leveret, no store"
 STORED = "each result stored in Redis before its job is done, and pushed to its sender by RabbitMQ, who reads that"

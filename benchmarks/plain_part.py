@@ -1,4 +1,4 @@
-"""Part `plain`: the RabbitMQ transport beside plain rabbitmq-c on a quorum queue, which decodes and settles nothing.
+"""Part `plain`: the RabbitMQ transport compared with plain rabbitmq-c, which decodes nothing, on a quorum queue.
 
 Messages of many jobs are drained by a C++ worker that validates, dispatches and settles each job, and by the plain
 program, which only reads and acknowledges the messages. Messages of one job are published with confirms, and drained.
@@ -27,7 +27,7 @@ BATCHED = 10_000_000
 SINGLE = 200_000
 THREADS = "4"
 PREFETCH = "1000"
-"""As the plain program's."""
+"""The same prefetch as in the plain program."""
 SIZE = 32
 """Bytes of a job that does nothing, as Leveret writes it."""
 
@@ -62,7 +62,7 @@ class Bench:
         return count
 
     def drop(self, queue: str) -> None:
-        """Delete a queue; what is left in it makes the round invalid."""
+        """Delete a queue; the round is invalid if messages were left in it."""
         left = self.left(queue)
         self._node.ctl("delete_queue", queue)
         if left:

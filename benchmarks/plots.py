@@ -1,8 +1,7 @@
 """Plots of a run: `plots.py RESULTS.json FOLDER` writes SVGs. Needs matplotlib.
 
-Bars for each part's figures; lines for what one would rather look at than read: rates over jobs a message, over the
-backlog and over senders, what a second process adds, the distribution of latencies, memory over jobs. What was not
-measured is left out.
+Each part's figures are drawn as bars. Line charts show the rate by jobs per message, by backlog and by senders, the
+gain from a second process, the distribution of latencies, and memory by jobs done. Missing measurements are left out.
 """
 
 import io
@@ -16,7 +15,7 @@ import matplotlib as mpl
 mpl.use("svg")
 mpl.rcParams |= {"svg.hashsalt": "leveret", "svg.fonttype": "none", "font.family": "sans-serif", "font.size": 9}
 
-import matplotlib.pyplot as plt  # noqa: E402 - after the choice of what draws
+import matplotlib.pyplot as plt  # noqa: E402 - after choosing the backend
 
 OURS, OTHERS = "#1b6ca8", "#b0b7bf"
 BROKERS = {"SQLite": "#1b6ca8", "RabbitMQ": "#d9822b"}
@@ -25,13 +24,13 @@ SCALES = {
     "drained from a backlog": ("scaling-backlog", "jobs that wait when the worker starts"),
     "durable sends at once": ("sends", "senders, of whom each waits for its send before its next"),
 }
-"""Comparisons whose rows stand on an axis: the picture, and the axis."""
+"""Comparisons that are drawn as line charts: the picture's name, and the axis label."""
 COMPUTED, BARE = "jobs that compute, C++", "bare loop"
-"""A comparison of part `scaling`, of one process and two, and the row of the machine itself."""
+"""The comparison of one and two processes in part `scaling`, and the row that measures the machine itself."""
 
 
 def save(figure: Any, path: Path) -> None:
-    """Write a figure, the same bytes for the same figures, without matplotlib's spaces at the ends of lines."""
+    """Write a figure reproducibly, without matplotlib's trailing spaces."""
     text = io.StringIO()
     figure.savefig(text, format="svg", metadata={"Date": None})
     plt.close(figure)
@@ -39,7 +38,7 @@ def save(figure: Any, path: Path) -> None:
 
 
 def titled(panel: Any, title: str) -> None:
-    """Title a panel at its left, and take away what it needs no lines for."""
+    """Give a panel a left-aligned title, and remove unneeded border lines."""
     panel.set_title(title, loc="left")
     panel.spines[["top", "right"]].set_visible(False)
 
@@ -70,7 +69,7 @@ def bars(part: str, rows: list[dict[str, Any]], folder: Path) -> None:
 
 
 def scale(about: str, rows: list[dict[str, Any]], folder: Path) -> None:
-    """Draw the rates of a comparison over what was varied: a line for each broker, an upright one for rounds' spans."""
+    """Draw a comparison's rates by the varied value: a line per broker, and vertical bars for the range of rounds."""
     name, axis = SCALES[about]
     figure, panel = plt.subplots(figsize=(8, 3.2), layout="constrained")
     for broker, color in BROKERS.items():
@@ -90,7 +89,7 @@ def scale(about: str, rows: list[dict[str, Any]], folder: Path) -> None:
 
 
 def processes(rows: list[dict[str, Any]], folder: Path) -> None:
-    """Draw how many times as fast two processes are as one, over the length of a job; the machine's own as a line."""
+    """Draw the speedup of two processes over one by job length, with the machine's own speedup as a line."""
     doubled = [row for row in rows if "ratio" in row and row["name"] != row["reference"]]
     members = sorted((row for row in doubled if "x" in row), key=lambda row: row["x"])
     if not members:
@@ -134,7 +133,7 @@ def distributions(rows: list[dict[str, Any]], folder: Path) -> None:
 
 
 def memory(row: dict[str, Any], folder: Path) -> None:
-    """Draw what a worker held over the jobs that it had done."""
+    """Draw a worker's memory by the number of jobs done."""
     figure, panel = plt.subplots(figsize=(8, 2.6), layout="constrained")
     jobs, held = zip(*row["points"], strict=True)
     panel.plot(jobs, held, "o-", color=OURS)
@@ -146,7 +145,7 @@ def memory(row: dict[str, Any], folder: Path) -> None:
 
 
 def draw(part: str, rows: list[dict[str, Any]], folder: Path) -> None:
-    """Draw what a part has."""
+    """Draw the plots of one part."""
     if part == "latency":
         if distributed := [row for row in rows if "percentiles" in row]:
             distributions(distributed, folder)
@@ -170,7 +169,7 @@ def main() -> None:
     folder = Path(sys.argv[2])
     folder.mkdir(parents=True, exist_ok=True)
     for row in rows:
-        row.setdefault("unit", "jobs/s")  # runs of before there were others
+        row.setdefault("unit", "jobs/s")  # older runs have no unit
     for part in dict.fromkeys(row["part"] for row in rows):
         draw(part, [row for row in rows if row["part"] == part], folder)
 

@@ -1,4 +1,4 @@
-"""Publishing from Python: confirmed `send_many` to a quorum queue beside a per-message pika loop to a durable queue.
+"""Compare publishing from Python: confirmed `send_many` to a quorum queue, and a pika loop to a durable queue.
 
     python benchmarks/publish.py [--url amqp://…] [--jobs 10000] [--rounds 5] [--json]
 
@@ -28,7 +28,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests"))
 from support.rabbitmq_node import RabbitNode
 
 ARRIVAL = 30.0
-"""Seconds that messages published without confirms get to arrive before they count as lost."""
+"""Seconds to wait for unconfirmed messages before they count as lost."""
 
 
 def pika_loop(url: str, queue: str, jobs: int) -> float:
@@ -53,7 +53,7 @@ def send_many(app: leveret.App, queue: str, jobs: int) -> float:
     def work(id: int, value: int = 3) -> int:  # noqa: A002 - the quickstart's signature
         raise NotImplementedError
 
-    work.send(0, 0)  # connects and declares: the loop's connection stands, too, when its clock starts
+    work.send(0, 0)  # connect and declare before timing, as the pika loop does
     start = time.perf_counter()
     sent = work.send_many((number, number % 25) for number in range(jobs))
     seconds = time.perf_counter() - start
@@ -65,7 +65,7 @@ def send_many(app: leveret.App, queue: str, jobs: int) -> float:
 def drop(url: str, queue: str, wanted: int) -> int:
     """Delete a queue and return how many messages were in it.
 
-    Without confirms some are still on their way when the loop has ended: they get a while to arrive.
+    Without confirms, some messages are still in transit when the loop ends, so wait for them to arrive.
     """
     connection = pika.BlockingConnection(pika.URLParameters(url))
     channel = connection.channel()

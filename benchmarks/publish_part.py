@@ -1,4 +1,4 @@
-"""Part `publish`: `send_many`, confirmed on a quorum queue, beside a plain pika loop.
+"""Part `publish`: `send_many`, confirmed on a quorum queue, compared with a plain pika loop.
 
 The pika loop sends one persistent message a job, without confirms. Its jobs must all be in the queue in the end; so
 must the batches.

@@ -1,6 +1,6 @@
 """Part `results`: results read a second, in one loop, by programs in C++ and in Python.
 
-The jobs have ended before the loop begins: it is the reading that is measured. Both programs must read the same.
+The jobs finish before the loop begins, so only reading is measured. Both programs must read the same results.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Part `scaling`: what a drain's rate depends on: results, the backlog, how many jobs a message has, the worker's pool.
+"""Part `scaling`: how the drain rate depends on results, the backlog, jobs per message, and the worker's pool.
 
-Each figure is a run of `leveret bench`, which publishes, drains with C++ handlers that do nothing, and fails unless
-every job was run once and the queue is empty; that of pools and processes one of `leveret worker`, whose jobs do
-nothing, or compute, and fail if they compute something else than their sender did.
+Most figures come from `leveret bench`, which publishes, drains with C++ handlers that do nothing, and fails unless
+every job ran once and the queue is empty. The figures for pools and processes come from `leveret worker`. Its jobs
+either do nothing, or compute and fail if their result differs from the one their sender expects.
 """
 
 from __future__ import annotations
@@ -25,33 +25,33 @@ if TYPE_CHECKING:
     from support.rabbitmq_node import RabbitNode
 
 JOB_BYTES = 32
-"""Of a job of the benchmark, as Leveret writes it."""
+"""The size of a benchmark job, as Leveret encodes it."""
 BACKLOGS = (10_000, 1_000_000, 10_000_000)
 MESSAGES = {"1 job": (1, 50_000), "10 jobs": (10, 200_000), "100 jobs": (100, 1_000_000)}
-"""Jobs of a message, and of the run."""
+"""Jobs per message, and jobs per run."""
 WHOLE, WHOLE_JOBS = "64 KiB, as sent", (64 << 10) // JOB_BYTES
 FOLDER = Path(__file__).resolve().parent / "scaling"
 STEPS_QUEUE = "bench-steps"
 STEPS = {1_000: 400_000, 10_000: 80_000, 100_000: 8_000, 1_000_000: 1_000}
-"""Steps of a C++ job, of some 0.9 ns each, and the jobs of a run."""
+"""Steps per C++ job (about 0.9 ns each), and jobs per run."""
 COMPUTED = "jobs that compute, C++, SQLite"
 BARE = "bare loop"
 BARE_STEPS, BARE_JOBS = 1_000_000, 1_000
-"""Of a job, and the jobs of a run, of programs that only compute: what the machine's cores give."""
+"""Steps per job and jobs per run for the bare loop, which measures the machine's own speed."""
 IDLE_QUEUE = "bench-idle"
 POOLS = {
     "C++, 4 threads": ("", "--pool", "threads", "--threads", "4"),
     "C++, 1 process of 4 threads": ("", "--pool", "processes", "--processes", "1", "--threads", "4"),
     "Python, 1 process": ("noops:app", "--processes", "1", "--threads", "1"),
 }
-"""Of jobs that do nothing: the handlers, by default the C++ ones that Leveret brings, and a worker's words."""
+"""For jobs that do nothing: the handlers (empty for Leveret's built-in C++ ones), and the worker's arguments."""
 IDLE_JOBS = 20_000_000
 SAME_QUEUE = "bench-same"
 SAME_JOBS = 2_000_000
-"""Jobs that return a number."""
+"""The number of jobs that return their argument."""
 PYTHON_TARGET = "steps:app"
 PYTHON_STEPS = {14_000: 800}
-"""The same for Python, of some 70 ns each."""
+"""Steps per Python job (about 70 ns each), and jobs per run."""
 
 
 def drained(url: str, jobs: int, *words: str, message_bytes: int | None = None) -> tuple[float, None]:
@@ -141,7 +141,7 @@ def worked(app: leveret.App, queue: str, jobs: int, target: str, *words: str) ->
 
 
 def bare(processes: int, steps: int, jobs: int) -> tuple[float, None]:
-    """Run programs at once that take the steps of so many jobs, and nothing else; return the rate of all."""
+    """Run the steps of `jobs` jobs in concurrent bare loops; return their total rate."""
     command = [compiled(FOLDER / "loop.cpp", "-O2"), str(steps * jobs // processes)]
     with ThreadPoolExecutor(processes) as pool:
         answers = list(pool.map(answer_of, [command] * processes))
@@ -149,7 +149,7 @@ def bare(processes: int, steps: int, jobs: int) -> tuple[float, None]:
 
 
 def processes_of(named: str, target: str, lengths: dict[int, int], words: str) -> list[Contender]:
-    """Return the rows of one process and of two, for jobs of each length: how many of them there are."""
+    """Return the rows for one and two processes. `lengths` maps steps per job to the number of jobs."""
     out = []
     for steps, jobs in lengths.items():
         one, two = (f"{words.format(steps)}, {processes}" for processes in ("1 process", "2 processes"))
@@ -167,7 +167,7 @@ def comparison(
     reference: str,
     axis: dict[str, int] | None = None,
 ) -> list[Contender]:
-    """Name the rows of a comparison; `axis` says where they stand in a plot."""
+    """Name the rows of a comparison; `axis` gives their positions in a plot."""
     out = []
     for name, (jobs, once) in contenders.items():
         row = Row("scaling", named, name, leveret.__version__, "python benchmarks/suite.py scaling", jobs)

@@ -2,10 +2,10 @@
 
     python benchmarks/schedules.py [--url amqp://…] [--schedules 10000]
 
-The worker's own process for schedules leads. First one schedule is due each second: from its time to the start of its
-job. Then all of many are due at full minutes: processor seconds of one such moment, and when the last job started;
-between the minutes, the share of a core, and memory beyond that of a process with a single schedule. Without `--url`
-the jobs are in a SQLite file.
+The worker's own scheduler process is the leader. First, one schedule is due every second, to measure the time from a
+tick to the start of its job. Then many schedules are due at every full minute, to measure the processor seconds of one
+such tick and when its last job starts. Between those ticks it measures the share of a core, and the extra memory
+compared with a single schedule. Without `--url` the jobs are in a SQLite file.
 """
 
 from __future__ import annotations
@@ -44,10 +44,10 @@ BURSTS = 3
 
 
 class Leader:
-    """A worker whose process for schedules leads."""
+    """A worker whose scheduler process is the leader."""
 
     def __init__(self, folder: Path, worker: int) -> None:
-        """Wait for that process."""
+        """Wait for the scheduler process."""
         self._runs = folder / "runs"
         while not (found := [pid for pid in tree(worker) if b"leveret.schedules" in _words(pid)]):
             time.sleep(0.1)
@@ -58,12 +58,12 @@ class Leader:
         return processor_seconds([self._process])
 
     def megabytes(self) -> float:
-        """Return the memory that it alone holds."""
+        """Return the process's private memory in megabytes."""
         lines = Path(f"/proc/{self._process}/smaps_rollup").read_text().splitlines()
         return sum(int(line.split()[1]) for line in lines if line.startswith("Private_")) * 1024 / 1e6
 
     def runs(self, since: float = 0) -> list[tuple[float, float]]:
-        """Return tick and start of the jobs whose ticks are not older."""
+        """Return the tick and start time of each job whose tick is not before `since`."""
         if not self._runs.exists():
             return []
         rows = [line.split() for line in self._runs.read_text().splitlines()]
@@ -73,7 +73,7 @@ class Leader:
 def _words(process: int) -> bytes:
     try:
         return Path(f"/proc/{process}/cmdline").read_bytes()
-    except OSError:  # it has ended
+    except OSError:  # the process has exited
         return b""
 
 

@@ -1,8 +1,8 @@
-"""Part `sends`: durable sends a second, from one thread and from many at once, which share messages.
+"""Part `sends`: durable sends per second, from one thread and from concurrent senders, which share messages.
 
-A producer in a process of its own sends one by one: threads, or coroutines of one event loop, of whom each waits for
-its send before its next. No worker runs meanwhile. The rate is of sends that returned; afterwards a worker drains the
-queue, and each job must have been there once, or the row is refused.
+A producer in its own process sends jobs one by one, from threads or from coroutines of one event loop. Each waits for
+one send before it starts the next. No worker runs during that time. The rate counts the sends that returned. Afterwards
+a worker drains the queue; the row is valid only if it finds each job exactly once.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ SENDERS = {
     "64 threads": ("threads", 64, 30_000),
     "1,000 coroutines": ("coroutines", 1_000, 60_000),
 }
-"""How each row's senders send, how many they are, and the jobs of a round."""
+"""For each row: how to send, the number of senders, and the jobs per round."""
 
 
 class Sending:
-    """One measurement: a queue, a producer, and a worker that counts what was there."""
+    """One measurement: a queue, a producer, and a worker that counts the stored jobs."""
 
     def __init__(self, url: str, folder: Path) -> None:
         self._queue = f"bench-sends-{uuid.uuid4().hex[:8]}"
@@ -77,7 +77,7 @@ class Sending:
         return jobs / answer["seconds"], None
 
     def _drain(self, jobs: int, all_jobs: int) -> None:
-        """Have a worker take all that is in the queue; each job must have been there once."""
+        """Drain the queue with a worker, and check that it held each job exactly once."""
         worker = [LEVERET, "worker", "leveret_peer:app", "--url", self._url, "--threads", "1", "--processes", "1"]
         answer_of([*worker, "--burst", "--json"], environ=self.environ)
         count, total = self._effects.read()

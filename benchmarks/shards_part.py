@@ -1,8 +1,8 @@
-"""Part `shards`: a queue spread over several, on a cluster of three nodes on this machine.
+"""Part `shards`: a queue split into shards, on a cluster of three nodes on this machine.
 
-Each round publishes and drains by `leveret bench --shards`, which fails unless every job was run once and all shards
-are empty. All nodes, the producer and the worker share this machine's cores, so what is seen here is what shards cost;
-what they bring, more cores for one queue, needs more machines (`benchmarks/scale/`).
+Each round publishes and drains with `leveret bench --shards`, which fails unless every job ran once and all shards are
+empty. All nodes, the producer and the worker share this machine's cores, so this shows only the cost of shards. Their
+benefit, more cores for one queue, needs more machines (`benchmarks/scale/`).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 SHARDS = (1, 3, 6)
 SIZES = {"messages of 64 KiB": (None, 2_000_000), "messages of one job": (1, 20_000)}
-"""Bytes of a message (None: as Leveret sends), and jobs of a run."""
+"""Bytes per message (None for Leveret's default), and jobs per run."""
 
 
 def run(url: str, shards: int, jobs: int, message_bytes: int | None) -> tuple[float, float]:

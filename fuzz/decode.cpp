@@ -2,8 +2,8 @@
 ///
 ///     fuzz/run.py --seconds 60 codec
 ///
-/// The line's padding ends where a page without access begins: reading one byte too many ends the program, in
-/// simdjson's library too, which the sanitizers do not see.
+/// The line's padding ends at an inaccessible page, so reading one byte too many crashes the program. This also works
+/// in simdjson's library, which the sanitizers do not cover.
 #include <sys/mman.h>
 #include <unistd.h>
 

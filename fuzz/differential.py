@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Differential fuzzing: the C++ codec and the Python one must decide alike on every input, and decode alike.
+"""Differential fuzzing: the C++ and Python codecs must give the same verdict and values for every input.
 
     fuzz/differential.py --program build/release/codec_verdicts [--seconds 5] [--seed N]
 
@@ -102,7 +102,7 @@ class Inputs:
         self.small = [line for line in self.seeds if len(line) < LARGE]
 
     def chance(self, probability: float) -> bool:
-        """Throw a coin."""
+        """Return True with the given probability."""
         return self.random.random() < probability
 
     def next(self) -> bytes:
@@ -138,7 +138,7 @@ class Inputs:
         return bytes(text)
 
     def job(self) -> bytes:
-        """Make up an object of the contract's fields, mostly right."""
+        """Generate an object with the contract's fields, most of them valid."""
         right = {
             "task": b'"t"',
             "retry_count": b"0",
@@ -230,7 +230,7 @@ def by_python(line: bytes) -> tuple[str, str]:
 
 
 def disagreement(answer: str, line: bytes) -> str:
-    """Say how the two disagree on a line, given C++'s answer; empty if they do not."""
+    """Describe how the codecs disagree on a line, given the C++ answer. Return an empty string if they agree."""
     verdict, _, decoded = answer.partition(" ")
     expected, content = by_python(line)
     if verdict != expected:
@@ -255,7 +255,7 @@ def smallest(program: Path, line: bytes) -> bytes:
 
 
 def main() -> int:
-    """Fuzz for the time asked."""
+    """Fuzz for the given time."""
     parser = argparse.ArgumentParser(description="Compare the verdicts of the C++ and the Python codec.")
     parser.add_argument("--program", type=Path, required=True, help="the program that fuzz/verdicts.cpp becomes")
     parser.add_argument("--seconds", type=float, default=5.0, help="how long, at least (default: 5)")

@@ -66,7 +66,7 @@ extern "C" int LLVMFuzzerTestOneInput(const unsigned char* data, std::size_t siz
   try {
     s.run({});
   } catch (const leveret::storage_failed&) {
-    return 0;  // none of Leveret's files
+    return 0;  // not a Leveret database
   }
   for (const table t : {table::body, table::result, table::dead, table::cancelled}) {
     for (const auto& [key, kept] : s.rows_of(t)) {

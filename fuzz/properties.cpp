@@ -1,9 +1,10 @@
-/// libFuzzer's target for AMQP properties and tables: what a content header's bytes become in Leveret.
+/// libFuzzer's target for Leveret's decoding of AMQP properties and tables in a content header.
 ///
 ///     fuzz/run.py --seconds 60 properties
 ///
-/// The bytes are those of a content header's property list, as a broker passes on what anybody published. rabbitmq-c's
-/// own decoder is in the way, compiled without the sanitizers. What is read must survive Leveret's own writing.
+/// The input is a content header's property list, which a broker passes on from any publisher. It goes through
+/// rabbitmq-c's own decoder, which is compiled without the sanitizers. The decoded properties must survive being
+/// written again by Leveret.
 #include <cstdlib>
 #include <string>
 
@@ -44,7 +45,7 @@ std::string written_properties(const output& out) {
 
 extern "C" int LLVMFuzzerTestOneInput(const unsigned char* data, std::size_t size) {
   if (size > kMost) return 0;
-  // Of its own size: the sanitizer sees a byte read behind it.
+  // Copy into a buffer of the input's size, so that the sanitizer detects a read past its end.
   const std::string payload(reinterpret_cast<const char*>(data), size);
   properties read;
   if (!decode_properties(payload, read)) return 0;

@@ -1,4 +1,4 @@
-/// Runs a fuzz target over files of a corpus, with any compiler: what the tests do with fuzz/corpus.
+/// Runs a fuzz target over the files of a corpus, with any compiler. The tests use it for fuzz/corpus.
 ///
 ///     properties_corpus FOLDER
 #include <cstddef>
@@ -18,7 +18,7 @@ int main(int argc, char** argv) {
       for (const auto& entry : std::filesystem::directory_iterator(argv[i])) {
         std::ifstream file(entry.path(), std::ios::binary);
         const std::string bytes{std::istreambuf_iterator<char>(file), {}};
-        std::fprintf(stderr, "%s\n", entry.path().c_str());  // the last one, if the target ends the program
+        std::fprintf(stderr, "%s\n", entry.path().c_str());  // if the target crashes, the last path names the input
         (void)LLVMFuzzerTestOneInput(reinterpret_cast<const unsigned char*>(bytes.data()), bytes.size());
         ++count;
       }

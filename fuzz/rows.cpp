@@ -1,10 +1,11 @@
-/// libFuzzer's target for the rows of a SQLite file: what Leveret makes of a file that anybody may have written.
+/// libFuzzer's target for Leveret's reading of rows from a SQLite file that any program may have written.
 ///
 ///     fuzz/run.py --seconds 60 rows
 ///
-/// The input says which rows the tables hold: a byte for the table, then a value for each column (see `value`). The
-/// file's schema is Leveret's own without its constraints, since a file can say what it likes: any column may hold a
-/// value of any type. Everything that the transport reads is read; SQLite itself is the system's, and no target.
+/// The input describes the rows of the tables: a byte for the table, then a value for each column (see `value`). The
+/// schema is Leveret's own without its constraints, because a file cannot be trusted: any column may hold a value of
+/// any type. The target reads everything that the transport reads. SQLite itself is the system's library, and is not
+/// fuzzed.
 #include <stdlib.h>
 
 #include <cstdio>
@@ -37,7 +38,7 @@ constexpr table kTables[] = {
     {"dead", 4},  {"owner", 8}, {"consumer", 3}, {"cancelled", 4}, {"report", 5}, {"queue", 7},
 };
 
-/// Takes an input to pieces.
+/// Splits an input into pieces.
 class reader {
  public:
   reader(const unsigned char* data, std::size_t size) : at_(data), end_(data + size) {}
@@ -58,7 +59,7 @@ class reader {
   const unsigned char* end_;
 };
 
-/// One value as SQL: a byte for its kind, and what that takes.
+/// One value as SQL, read from a byte for its kind and the bytes that this kind needs.
 std::string value(reader& from) {
   switch (const unsigned kind = from.byte(); kind % 8) {
     case 0:
@@ -77,7 +78,7 @@ std::string value(reader& from) {
       return "1.5e" + std::to_string(from.byte());
     case 5:
       return "zeroblob(" + std::to_string(from.byte() * 64) + ")";
-    case 6:  // what belongs together
+    case 6:  // fixed values, so that rows can match each other
       return kind < 128 ? "'m'" : "'r'";
     default:
       return std::to_string(kind / 8);
@@ -145,7 +146,7 @@ struct file {
       for (int c = 0; c < t.columns; ++c) sql += (c > 0 ? "," : "") + value(from);
       sql += ");";
     }
-    // What every look begins with.
+    // Every read of the store starts with this row.
     sql += "INSERT OR IGNORE INTO state VALUES(1, 1000, 0);";
     sql += "INSERT OR REPLACE INTO queue VALUES(" + std::to_string(queue) + ", 'q', 1, 1, 1, 1, 1);COMMIT";
     try {

@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
-"""Fuzzes what reads other people's bytes for longer than the tests do: what `make fuzz` runs.
+"""Fuzz the parsers of untrusted input for longer than the tests do. `make fuzz` runs this.
 
     fuzz/run.py [--seconds 60] [--seed N] [TARGET...]
 
-First the differential fuzzer of the codec (C++ against Python), then libFuzzer under the address and
-undefined-behaviour sanitizers, each target for as long: the codec, AMQP properties, rows of a SQLite file, pages of a
-damaged one. Needs clang++ and its runtime library (Debian: clang, libclang-rt-dev or libclang-rt-14-dev). A target
-begins with its folder of fuzz/corpus (the codec: with the golden vectors); what it adds is kept in build/fuzz. The exit
-code is 1 if a fault was found, 2 if something is missing.
+Runs the codec's differential fuzzer (C++ against Python), then libFuzzer under the address and undefined-behaviour
+sanitizers. Each target gets the same time: the codec, AMQP properties, rows of a SQLite file, and pages of a damaged
+file. Needs clang++ and its runtime library (Debian: clang, libclang-rt-dev or libclang-rt-14-dev). A target starts from
+its directory in fuzz/corpus, and the codec from the golden vectors. New inputs are kept in build/fuzz. The exit code is
+1 if a fault was found, and 2 if a requirement is missing.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ import differential
 
 ROOT = Path(__file__).resolve().parent.parent
 LONGEST = {"codec": 4096, "properties": 4096, "rows": 4096, "pages": 32_768}
-"""Bytes of an input, by target."""
+"""The maximum size of an input in bytes, by target."""
 DIFFERENTIAL = "differential"
 
 
 def run(*command: str | Path) -> bool:
-    """Run a command in the checkout; what it prints is for the reader."""
+    """Run a command in the checkout, without capturing its output."""
     return subprocess.run(command, check=False, cwd=ROOT).returncode == 0
 
 
@@ -55,7 +55,7 @@ def corpus(target: str) -> list[Path]:
 
 
 def main() -> int:
-    """Fuzz with all."""
+    """Run the fuzzers."""
     parser = argparse.ArgumentParser(description="Fuzz what reads other people's bytes.")
     parser.add_argument("targets", nargs="*", metavar="TARGET", help=f"of {DIFFERENTIAL}, {', '.join(LONGEST)}")
     parser.add_argument("--seconds", type=int, default=60, help="how long each target runs (default: 60)")

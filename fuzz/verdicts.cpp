@@ -1,5 +1,5 @@
-/// What the C++ codec says of each of many inputs: one half of the differential fuzz test (differential.py is the
-/// other).
+/// Prints the C++ codec's verdict on each input. This is one half of the differential fuzz test; differential.py is the
+/// other.
 ///
 /// Reads from standard input, until its end, a length (32 bits, little-endian) and as many bytes, again and again.
 /// Answers each with one line: the refusal's name, or `accepted` and what was decoded as JSON: [foreign, task, id,

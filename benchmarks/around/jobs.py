@@ -1,7 +1,8 @@
-"""Trivial jobs of an application with nothing around them, with headers, with stored results, or with `ended`.
+"""Trivial jobs in four variants: plain, with headers, with stored results, or with an `ended` hook.
 
-BENCH_AROUND says which. The worker writes into BENCH_HEARD of how many ends it heard. Results are read by
-the program that sent the jobs, when it gets a line. It prints its seconds, its processor seconds and their number.
+BENCH_AROUND selects the variant. The worker writes the number of `ended` calls to BENCH_HEARD. The program that sent
+the jobs waits for a line of input and then reads the results. It prints the elapsed seconds, its processor seconds and
+the number of results.
 """
 
 from __future__ import annotations
@@ -26,12 +27,12 @@ class Tenant(leveret.Middleware):
     """Gives each job a header."""
 
     def sending(self, job: leveret.Outgoing) -> None:
-        """Give it the tenant."""
+        """Add the tenant header."""
         job.headers["tenant"] = "north"
 
 
 class Ends(leveret.Middleware):
-    """Counts the jobs of which it hears."""
+    """Counts finished jobs."""
 
     count = 0
 
@@ -45,7 +46,7 @@ ENDS = Ends()
 
 @contextmanager
 def measured(_app: leveret.App) -> Iterator[None]:
-    """Write of how many ends the worker heard."""
+    """Write the number of finished jobs that the worker counted."""
     yield
     Path(os.environ["BENCH_HEARD"]).write_text(str(ENDS.count))
 

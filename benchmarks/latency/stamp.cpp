@@ -1,4 +1,4 @@
-// A task that notes when its handler begins: nanoseconds of the monotonic clock, eight bytes a job, in a file.
+// A task that writes its start time to a file: nanoseconds of the monotonic clock, eight bytes per job.
 #include <fcntl.h>
 #include <unistd.h>
 

@@ -1,6 +1,6 @@
-// The bare loop of worker_sim.cpp, a call for each job, with instructions between two jobs that wait for nothing:
-// additions to four registers. It shows what is left of a core's looking ahead, by which the next job's steps begin
-// before the last one's have ended, once anything at all is done for a job.
+// The bare loop of worker_sim.cpp, with one call per job and independent instructions between jobs: additions to four
+// registers. A core can start the next job's steps before the previous job's have finished. This program shows how much
+// of that overlap is left once there is any overhead per job.
 //
 //     between THREADS JOBS INSTRUCTIONS        (INSTRUCTIONS: 0, 200, 400 or 800)
 #include <atomic>

@@ -15,7 +15,8 @@ with leveret.App("memory://") as app:
         raise NotImplementedError
 
     work.send_many((number, number % 25) for number in range(jobs))
-    # From the first delivery to the last settlement: a burst looks at its empty queues twice before it ends.
+    # Time from the first delivery to the last settlement, because a burst worker checks its empty queues twice before
+    # it exits.
     worker = _core.Worker([plugin], "memory://", ["bench"], threads, burst=True, log_level="warning")
     worker.start()
     worker.wait_finished(600.0)

@@ -4,7 +4,8 @@
 //
 //     worker_sim simulated|computed THREADS JOBS
 //
-// `computed` is the bound of honest work: no queue, only the loop, its results added up and printed.
+// `computed` is the bound when the work is really done: it runs only the loop, without a queue, and prints the sum of
+// the results.
 #include <algorithm>
 #include <atomic>
 #include <chrono>

@@ -1,12 +1,13 @@
 """The producer of every peer: `drive.py MODULE one|many|threads|coroutines JOBS`.
 
-The module has `send(number)`, perhaps `send_many(numbers)`, `send_async(number)` with a `runner` for it, `open()` and
-`close()`, and `results(sent, seconds)`, which waits for the results of what the sends gave. Warm-up jobs have the
-number 0; then it says "ready", waits for a line, sends, with BENCH_RESULTS reads every result, and says how long that
-took, how many sends returned, and what the results sum up to.
+The module defines `send(number)`. It may also define `send_many(numbers)`, `send_async(number)` with a `runner`,
+`open()`, `close()`, and `results(sent, seconds)`, which waits for the results of the sent jobs. The producer first
+sends warm-up jobs, which have the number 0. Then it prints "ready", waits for a line, and sends the jobs. With
+BENCH_RESULTS it also reads every result. Finally it prints the time taken, how many sends returned, and the sum of the
+results.
 
-`threads` and `coroutines` are BENCH_SENDERS senders at once, of whom each waits for one send before its next, as those
-of a web server do. They are there before the clock runs, and each has sent a job.
+`threads` and `coroutines` run BENCH_SENDERS concurrent senders. Each waits for one send before it starts the next, as
+in a web server. Each sender has started and sent a job before the timing begins.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 WARM_UP = 20
 PATIENCE = 120.0
-"""Seconds that results are waited for."""
+"""How many seconds to wait for results."""
 AT_ONCE = {"threads", "coroutines"}
 
 
@@ -37,12 +38,12 @@ def warm_ups(how: str, senders: int) -> int:
 
 
 def in_threads(peer: Any) -> Callable[[list[Iterable[int]]], int]:
-    """Return what sends from threads at once, numbers for each; it gives how many sends returned."""
+    """Return a function that sends from concurrent threads and returns how many sends completed."""
     pool = ThreadPoolExecutor(SENDERS)
     gate = threading.Barrier(SENDERS)
 
     def each(numbers: Iterable[int]) -> int:
-        gate.wait()  # so each thread has one of them
+        gate.wait()  # so that each call runs in its own thread
         done = 0
         for number in numbers:
             peer.send(number)

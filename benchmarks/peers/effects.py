@@ -1,9 +1,9 @@
-"""What every peer's handler does: the same for all.
+"""The handler's work, which is the same for every peer.
 
-A handler adds 1 and its number to counters of its own in a file that is mapped into memory, so the suite sees at any
-time how many jobs were executed and whether it was each once, at no cost that would matter: some 0.2 µs a job.
+A handler adds 1 and the job's number to its own counters in a memory-mapped file. So the suite can see at any time how
+many jobs ran, and whether each ran once. This costs only about 0.2 µs per job.
 
-This file needs the standard library alone: it runs in each peer's environment.
+This file uses only the standard library, because it runs in each peer's environment.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from pathlib import Path
 URL = os.environ.get("BENCH_URL", "")
 QUEUE = os.environ.get("BENCH_QUEUE", "bench")
 RESULTS = os.environ.get("BENCH_RESULTS", "")
-"""Where results are kept, which the producer reads: a Redis's url, or `broker`. Without: nobody wants them."""
+"""Where results are stored for the producer to read: a Redis URL, or `broker`. If empty, results are not stored."""
 SENDERS = int(os.environ.get("BENCH_SENDERS", "1"))
-"""How many send at once."""
+"""The number of concurrent senders."""
 UNSENT = int(os.environ.get("BENCH_UNSENT", "-1"))
 """The number of a job that its sender pretends to have sent: for the test of the suite."""
 LOST = int(os.environ.get("BENCH_LOST", "-1"))
 """The number of a job that the worker pretends to have executed: for the test of the suite."""
 WRONG = int(os.environ.get("BENCH_WRONG", "-1"))
-"""The number of a job that returns another one: for the same test."""
+"""The number of a job that returns a wrong result: for the test of the suite."""
 SLOTS = 1024
 
 
 class Effects:
-    """Counters of who executes jobs: a slot of two 64-bit words, count and sum, for each process.
+    """Counters of executed jobs. Each process has a slot of two 64-bit words: count and sum.
 
     Word 0 is the number of slots taken, word 1 unused.
     """
@@ -76,7 +76,7 @@ effects = Effects(os.environ["BENCH_EFFECTS"]) if "BENCH_EFFECTS" in os.environ 
 
 
 def ran(number: int) -> int:
-    """Count a job; the result that it returns."""
+    """Count a job, and return its result."""
     if effects is not None and number != LOST:
         effects.ran(number)
     return number + 1 if number == WRONG else number

@@ -1,4 +1,4 @@
-"""FlexiQ on SQLite: its threads, polled every millisecond, many jobs a claim; `enqueue_many` for many at once."""
+"""FlexiQ on SQLite: threads, polling every millisecond, many jobs per poll, and `enqueue_many` for batches."""
 
 from effects import URL, ran
 from flexiq import Queue
@@ -18,5 +18,5 @@ def send(number: int) -> None:
 
 
 def send_many(numbers: range) -> None:
-    """Send jobs at once."""
+    """Send jobs as a batch."""
     queue.enqueue_many(work.name, args_list=[(number, number % 25) for number in numbers])

@@ -3,7 +3,7 @@
 from effects import SENDERS, URL, ran
 from huey import SqliteHuey
 
-# SQLite lets one of those who wait write, not the one who waits longest: some wait for long.
+# SQLite does not serve waiting writers in order, so some of them wait a long time.
 huey = SqliteHuey(filename=URL, fsync=True, results=False, timeout=5 if SENDERS == 1 else 60)
 
 

@@ -1,4 +1,4 @@
-"""Leveret: its sends and processes, on either broker; where results are kept stands in the url."""
+"""Leveret with worker processes, on either broker. The URL sets where results are stored."""
 
 import asyncio
 from collections.abc import Iterable
@@ -27,7 +27,7 @@ async def send_async(number: int) -> leveret.Job[int]:
 
 
 def send_many(numbers: range) -> leveret.Jobs[int]:
-    """Send jobs at once."""
+    """Send jobs as a batch."""
     return work.send_many((number, number % 25) for number in numbers)
 
 

@@ -1,4 +1,4 @@
-// A connection of the plain programs; whatever fails ends the program.
+// A connection for the plain programs. Any failure exits the program.
 #pragma once
 
 #include <amqp.h>

@@ -1,5 +1,5 @@
-// What simdjson alone does with the lines of jobs: each validated whole, its fields read; no profile checked, no
-// attempt. The bound of reading.
+// The bound for reading jobs: simdjson alone validates each whole line and reads its fields. It does not check the JSON
+// profile or create an attempt.
 //
 //     json_lines FILE ROUNDS
 //

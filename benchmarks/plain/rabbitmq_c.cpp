@@ -1,10 +1,9 @@
-// What plain rabbitmq-c does with a quorum queue, nothing decoded: the bound of the RabbitMQ transport.
+// The bound for the RabbitMQ transport: plain rabbitmq-c on a quorum queue, without decoding.
 //
 //     rabbitmq_c publish|consume PORT QUEUE MESSAGES BYTES
 //
-// `publish` has at most 1,000 messages without their confirms; `consume` reads with a prefetch of 1,000 and
-// acknowledges every hundredth with all before it. Prints the seconds as JSON once all is confirmed, or read and
-// acknowledged.
+// `publish` keeps at most 1,000 messages unconfirmed. `consume` reads with a prefetch of 1,000 and acknowledges 100
+// messages at a time. Prints the seconds as JSON once all messages are confirmed, or read and acknowledged.
 #include <amqp.h>
 
 #include <chrono>
@@ -42,7 +41,7 @@ void publish(amqp_connection_state_t c, amqp_bytes_t queue, std::uint64_t messag
     if (frame.frame_type != AMQP_FRAME_METHOD) continue;
     if (frame.payload.method.id != AMQP_BASIC_ACK_METHOD) fail("a confirm");
     const auto* const ack = static_cast<const amqp_basic_ack_t*>(frame.payload.method.decoded);
-    // The broker confirms in order here, several at once or one.
+    // Here the broker confirms in order, one or several messages at a time.
     confirmed = ack->multiple != 0 ? ack->delivery_tag : confirmed + 1;
   }
 }

@@ -1,10 +1,9 @@
-// What plain SQLite does with messages in a WAL file with synchronous=FULL, nothing decoded: the bound of the SQLite
-// transport.
+// The bound for the SQLite transport: plain SQLite on a WAL file with synchronous=FULL, without decoding.
 //
 //     sqlite FILE MESSAGES BYTES
 //
-// Stores messages of so many bytes, kGroup a transaction, then takes them out again: reads kGroup bodies and deletes
-// the kGroup before them, a transaction. Prints the seconds of both as JSON.
+// Stores the messages, kGroup per transaction. Then takes them out again: each transaction reads kGroup bodies and
+// deletes the previous kGroup. Prints the seconds of both phases as JSON.
 #include <sqlite3.h>
 
 #include <chrono>

@@ -1,5 +1,5 @@
-// Sends jobs, waits for a line on standard input, and reads all results in one loop. Prints how long that took, and
-// their sum. As read.py.
+// Sends jobs, waits for a line on standard input, and reads all results in one loop, like read.py. Prints how long that
+// took, and the sum of the results.
 #include <chrono>
 #include <iostream>
 #include <leveret/producer.hpp>

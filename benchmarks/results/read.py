@@ -1,4 +1,4 @@
-"""Sends jobs, waits for a line on standard input, and reads all results in one loop. As read.cpp."""
+"""Sends jobs, waits for a line on standard input, and reads all results in one loop, like read.cpp."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import leveret
 with leveret.App() as app:
 
     @app.native
-    def work(id: int, value: int) -> int:  # noqa: A002 - the plugin's word
-        """Be what the plugin has."""
+    def work(id: int, value: int) -> int:  # noqa: A002 - the plugin's parameter name
+        """Run in the C++ plugin."""
         raise NotImplementedError
 
     jobs = work.send_many((n, n) for n in range(int(sys.argv[1])))

@@ -2,10 +2,10 @@
 
     python benchmarks/scale/costs.py [--rounds 3] [--output benchmarks/scale/costs.json]
 
-Publishes and drains on one private RabbitMQ node, and on a cluster of three, in messages of several sizes, each job
-once and nothing left. Of each run: wall seconds, and the processor seconds of producer, worker, and all broker nodes
-together, and the bytes that the nodes wrote. The medians of the rounds are kept. Sizes marked `fit` are what the
-model's costs come from; the others are what it is checked against.
+Publishes and drains messages of several sizes on one private RabbitMQ node and on a cluster of three. Each job must run
+once, and nothing may be left. Each run records the wall time, the bytes that the nodes wrote, and the processor seconds
+of the producer, the worker and all broker nodes together. The medians of the rounds are kept. The model's costs come
+from the sizes marked `fit`; the other sizes are used to check it.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Stage:
 
 @dataclass
 class Run:
-    """What was measured of one size on one number of nodes: medians of rounds."""
+    """The measurements for one message size and number of nodes, as medians of the rounds."""
 
     nodes: int
     message_bytes: int
@@ -120,7 +120,7 @@ def measure(rounds: int) -> list[Run]:
                 nodes, url = cluster.nodes, cluster.url
             servers = [node.pid for node in nodes]
             for message_bytes, jobs in (FIT | CHECK).items():
-                publish_and_drain(url, servers, message_bytes, jobs // 10)  # the first of a queue makes it
+                publish_and_drain(url, servers, message_bytes, jobs // 10)  # the first run creates the queue
                 found = [publish_and_drain(url, servers, message_bytes, jobs) for _ in range(rounds)]
                 messages = found[0][0]
                 line = b'{"task":"noop","retry_count":0}\n'

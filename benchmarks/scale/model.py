@@ -1,17 +1,17 @@
-"""How many brokers, queues, workers and processors 10, 100 and 1,000 million jobs a second take, and what ends first.
+"""Estimate the brokers, queues, workers and cores for 10, 100 and 1,000 million jobs a second, and the bottleneck.
 
     python benchmarks/scale/model.py [--cores 16] [--network 25] [--disk 2] [--handler 0] [--json] [--page FILE]
 
-Its costs are those that `costs.py` measured (`costs.json`): of publishing and of draining a message, processor seconds
-of a client and of the brokers are `fixed + each byte x bytes`, from the smallest and the largest messages measured; the
-sizes between them are what it is checked against. Everything else is arithmetic:
+The costs come from `costs.json`, which `costs.py` measured. Publishing or draining a message costs a client and the
+brokers `fixed + each byte x bytes` processor seconds. That line is fitted to the smallest and largest messages
+measured, and checked against the sizes in between. Everything else is arithmetic:
 
 - a byte that is published reaches three brokers, and is delivered once: by all brokers together it is received three
   times and sent three times;
-- a queue does no more than one core of its leader, which is taken to bear what a single node was measured to;
-- machines are used to `USED` of what they have, since a broker that is never idle has no answer in time.
+- a queue is limited to one core of its leader, which is assumed to carry the load measured on a single node;
+- machines are loaded only to the fraction `USED`, because a broker that is never idle answers too late.
 
-It knows nothing of switches, of what a queue's length costs, nor of what a larger machine's cores do to each other.
+The model ignores network switches, the cost of long queues, and contention between the cores of a larger machine.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Line:
 
 @dataclass(frozen=True)
 class Machine:
-    """What a server has."""
+    """The resources of a server."""
 
     cores: float
     network: float
@@ -61,20 +61,20 @@ class Machine:
 
 @dataclass(frozen=True)
 class Need:
-    """What a rate takes."""
+    """The resources that a rate needs."""
 
     jobs_per_s: float
     message_bytes: float
     messages_per_s: float
     shards: int
     brokers: dict[str, float]
-    """Servers, by what would need so many: processor, network, disk."""
+    """The number of servers that each resource requires: processor, network, disk."""
     producer_cores: float
     worker_cores: float
 
     @property
     def first(self) -> str:
-        """What of the brokers ends first."""
+        """The brokers' resource that runs out first."""
         return max(self.brokers, key=lambda what: self.brokers[what])
 
     @property
@@ -101,9 +101,9 @@ def fitted(runs: list[dict[str, Any]], nodes: int, stage: str, side: str) -> Lin
 
 
 def checked(runs: list[dict[str, Any]], cores: int) -> list[dict[str, Any]]:
-    """Return what the model says of the runs that it does not come from, beside what was measured.
+    """Return the model's predictions for the runs that it was not fitted to, with the measured values.
 
-    `busy` is the share of the machine's cores that the run used: what is left was waiting.
+    `busy` is the share of the machine's cores that the run used; the rest was idle.
     """
     rows = []
     for run in runs:
@@ -127,7 +127,7 @@ def checked(runs: list[dict[str, Any]], cores: int) -> list[dict[str, Any]]:
 
 
 def needed(runs: list[dict[str, Any]], rate: float, size: float, server: Machine, handler: float) -> Need:
-    """Return what a rate of jobs takes, in messages of so many bytes.
+    """Return the resources needed for a rate of jobs and a message size.
 
     Args:
         runs: The measured runs.

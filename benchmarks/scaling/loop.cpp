@@ -1,4 +1,4 @@
-// What the machine gives: the steps of steps.cpp, no jobs around them. `loop STEPS` prints the seconds as JSON.
+// The machine's own speed: the steps of steps.cpp without jobs. `loop STEPS` prints the seconds as JSON.
 #include <chrono>
 #include <cstdint>
 #include <cstdio>

@@ -1,6 +1,6 @@
-// Jobs that compute for as long as they are told to: steps of the generator of examples/quickstart/worker_sim.cpp. A
-// job that comes to another end than its sender did is dead, and so no success. And jobs that only give back what they
-// were given, for what a result costs.
+// Jobs that compute a given number of steps of the generator in examples/quickstart/worker_sim.cpp. A job whose result
+// differs from the one its sender expects is dead, and does not count as a success. Other jobs only return their
+// argument, to measure the cost of a result.
 #include <cstdint>
 #include <leveret/worker.hpp>
 

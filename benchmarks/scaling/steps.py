@@ -1,4 +1,4 @@
-"""Jobs that compute in Python for as long as they are told to: steps of the generator of worker_sim.cpp."""
+"""Python jobs that compute a given number of steps of the generator in worker_sim.cpp."""
 
 import leveret
 
@@ -7,7 +7,7 @@ app = leveret.App()
 
 @app.task(ignore_result=True)
 def steps(value: int, count: int, end: int) -> None:
-    """Compute; a job that comes to another end than its sender did is dead."""
+    """Compute the steps. The job is dead if its result differs from the one its sender expects."""
     x = value
     for _ in range(count):
         x = (x * 1664525 + 1013904223) % 2**32
