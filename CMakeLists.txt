@@ -1,6 +1,6 @@
 cmake_minimum_required(VERSION 3.25)
 
-# The version stands once, in the public header; CMake, the wheel and the headers' users read the same lines.
+# The version is defined only in the public header. CMake, the wheel and C++ users all read it from there.
 file(STRINGS include/leveret/version.hpp LEVERET_VERSION_LINE REGEX "^#define LEVERET_VERSION \"")
 string(REGEX REPLACE ".*\"([0-9.]+)\".*" "\\1" LEVERET_VERSION "${LEVERET_VERSION_LINE}")
 project(leveret VERSION ${LEVERET_VERSION} LANGUAGES C CXX
@@ -12,7 +12,8 @@ include(LeveretDependencies)
 
 option(LEVERET_TESTS "Build the C++ tests" OFF)
 option(LEVERET_PYTHON "Build the Python extension module (scikit-build-core turns it on)" OFF)
-# All of a folder together take a third of the time. For work, fewer: an edit compiles them all.
+# Compiling a directory's sources as one file takes a third of the time. Use a smaller number for development, because
+# an edit recompiles the whole group.
 set(LEVERET_UNITY 1000 CACHE STRING "How many sources of a folder to compile as one; 1 for each alone")
 include(LeveretJoin)
 set(LEVERET_SANITIZE "" CACHE STRING "Sanitizers for everything built here, as -fsanitize= takes them")
@@ -30,9 +31,9 @@ if(NOT CMAKE_BUILD_TYPE)
 endif()
 find_program(LEVERET_CCACHE ccache)
 if(LEVERET_CCACHE AND NOT DEFINED CMAKE_CXX_COMPILER_LAUNCHER)
-  # The core is compiled for the package and once more for its tests, alike: the second time costs nothing. BASEDIR: in
-  # whatever folder. DEPEND: by the compiler's own list of headers, so that nothing is preprocessed twice. SLOPPINESS:
-  # also what uses precompiled headers.
+  # The core is compiled twice with the same options, for the package and for the tests. ccache makes the second build
+  # free. BASEDIR shares the cache between directories. DEPEND uses the compiler's list of headers, so that nothing is
+  # preprocessed twice. SLOPPINESS also caches files that use precompiled headers.
   set(CMAKE_CXX_COMPILER_LAUNCHER "${CMAKE_COMMAND}" -E env "CCACHE_BASEDIR=${PROJECT_SOURCE_DIR}" CCACHE_DEPEND=1
     CCACHE_SLOPPINESS=pch_defines,time_macros "${LEVERET_CCACHE}")
 endif()
@@ -46,11 +47,12 @@ endif()
 add_library(leveret_warnings INTERFACE)
 target_compile_options(leveret_warnings INTERFACE -Wall -Wextra -Wconversion -Werror)
 
-# The core: everything but user interfaces. Static, linked into the extension module, the shared library and the tests.
+# The core is everything except the user interfaces. This static library is linked into the extension module, the shared
+# library and the tests.
 file(GLOB LEVERET_SOURCES CONFIGURE_DEPENDS
   src/*.cpp src/*/*.cpp src/transports/*/*.cpp)
-# What has places where tests stop or kill the process is compiled with them for tests, and without for users. All else
-# is alike in both builds: where ccache can share it, it is compiled apart.
+# Some sources have fault points, where tests stop or kill the process. Only test builds enable them. These sources are
+# compiled separately, so that the rest is identical in both builds and ccache can share it.
 set(LEVERET_POINTED_SOURCES)
 foreach(source IN LISTS LEVERET_SOURCES)
   file(STRINGS "${source}" points REGEX "base/faults\\.hpp")
@@ -62,7 +64,7 @@ list(REMOVE_ITEM LEVERET_SOURCES "" ${LEVERET_POINTED_SOURCES})
 leveret_join(LEVERET_POINTED_SOURCES)
 leveret_join(LEVERET_SOURCES)
 if(LEVERET_PYTHON)
-  include(LeveretPython)  # first, because Ninja starts with what comes first, and the bindings take long
+  include(LeveretPython)  # first, because Ninja builds in this order and the bindings take long
 endif()
 add_library(leveret_pointed OBJECT cmake/empty.cpp ${LEVERET_POINTED_SOURCES})
 add_library(leveret_core STATIC ${LEVERET_SOURCES} $<TARGET_OBJECTS:leveret_pointed>)

@@ -1,5 +1,6 @@
-# What holds the C++ and the Python codec together, and measures the C++ one: `codec_verdicts` and its test, the
-# benchmark; and the fuzz targets: their corpora are tests, libFuzzer and the benchmark are built only by name.
+# Defines `codec_verdicts` and its test, which checks that the C++ and Python codecs agree; the C++ codec's benchmark;
+# and the fuzz targets. The fuzz corpora run as tests. The libFuzzer programs and the benchmark are built only on
+# request.
 
 add_executable(codec_verdicts fuzz/verdicts.cpp)
 target_link_libraries(codec_verdicts PRIVATE leveret_core leveret_warnings)
@@ -21,7 +22,7 @@ foreach(target IN ITEMS properties rows pages)
   set_tests_properties(${target}_corpus PROPERTIES TIMEOUT 120)
 endforeach()
 
-# What is fuzzed is compiled once more: the fuzzers need its coverage. Only the objects that a target needs are linked.
+# The fuzzed sources are compiled again with coverage instrumentation. Each target links only the objects it needs.
 if(CMAKE_CXX_COMPILER_ID MATCHES "Clang")
   set(LEVERET_FUZZ_OPTIONS -fsanitize=fuzzer,address,undefined -fno-sanitize-recover=all)
   file(GLOB LEVERET_FUZZED_SOURCES CONFIGURE_DEPENDS src/codec/*.cpp src/message/*.cpp src/transports/sqlite/*.cpp)

@@ -1,5 +1,5 @@
-# The system libraries, each as leveret::<name>. A missing one stops the configure step with the Debian package's name,
-# since that is what a reader of the message can act on.
+# Finds the system libraries and defines each as leveret::<name>. If one is missing, the configure step fails and names
+# the Debian package to install.
 
 function(leveret_missing library package)
   message(FATAL_ERROR "leveret needs ${library}: install ${package} (Debian, Ubuntu: apt-get install ${package}), "
@@ -26,7 +26,7 @@ leveret_need(simdjson "libsimdjson" "libsimdjson-dev" "simdjson>=3")
 leveret_need(sqlite "libsqlite3" "libsqlite3-dev" "sqlite3>=3.40")
 leveret_need(openssl "OpenSSL" "libssl-dev" "libssl>=3" "libcrypto>=3")
 
-# Headers only, and Debian's CMake package for it moved between releases.
+# CLI11 is header-only. Search for the header, because Debian's CMake package for it moved between releases.
 find_path(LEVERET_CLI11_INCLUDE CLI/CLI.hpp)
 if(NOT LEVERET_CLI11_INCLUDE)
   leveret_missing("CLI11" "libcli11-dev")

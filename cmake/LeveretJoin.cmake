@@ -1,14 +1,15 @@
-# Compiles the sources of a folder as one, which takes a third of the time. So they cannot use the same name in
-# `namespace {}`. CMake's own UNITY_BUILD is not used: it compiles the files in a random order, and writes absolute paths
-# into them, so that ccache finds nothing from another checkout.
+# Compiles the sources of a directory as one file, which takes a third of the time. So these sources cannot define the
+# same name in `namespace {}`. CMake's own UNITY_BUILD is not used: it compiles the files in a random order, and writes
+# absolute paths into them, so that ccache finds nothing from another checkout.
 
 # The folders that take longest. Ninja starts with them, so that no core has to wait for a long one at the end.
 set(LEVERET_LONG_FOLDERS src/transports/rabbitmq src/transports/sqlite src/entry src/pools src/worker src/codec)
-# Compiled with -O1, which takes half the time. This code runs for each message or single send at most.
+# Compiled with -O1, which takes half the time. This code runs at most once per message or single send.
 set(LEVERET_COLD_FOLDERS bindings src/entry src/net src/transports src/transports/memory src/transports/rabbitmq
   src/transports/redis src/transports/sqlite)
-# These run for each job, and are compiled apart from the rest of their folder. GCC stops inlining when a file has grown
-# by a certain share. In a whole folder, other code uses that share up, and `send_many` takes a quarter longer.
+# These run for each job, and are compiled separately from the rest of their directory. GCC stops inlining once a file
+# has grown by a certain percentage. In a whole directory, other code uses up that budget, and `send_many` takes 25%
+# longer.
 set(LEVERET_HOT_SOURCES bindings/arguments.cpp bindings/contexts.cpp bindings/encode.cpp bindings/handlers.cpp
   bindings/send_many.cpp bindings/signature.cpp src/handlers/attempt.cpp src/worker/ended_jobs.cpp)
 
@@ -53,6 +54,6 @@ endfunction()
 function(leveret_has_joined target)
   if(LEVERET_UNITY GREATER 1)
     target_include_directories(${target} PRIVATE "${PROJECT_SOURCE_DIR}")
-    target_compile_options(${target} PRIVATE -Wno-subobject-linkage)  # each source is still included by one
+    target_compile_options(${target} PRIVATE -Wno-subobject-linkage)  # each source is still included only once
   endif()
 endfunction()

@@ -1,6 +1,6 @@
-# One program per tests/cpp/ROOM/*_test.cpp, and one for the conformance suite, which is told transports by its own
-# sources. ctest runs whole programs: what is dear to start (a broker) is started once a program. The sources in
-# tests/cpp/support are helpers of all tests.
+# Builds one program per tests/cpp/*/*_test.cpp, and one for the conformance suite, whose own sources register the
+# transports to test. ctest runs whole programs, so that slow fixtures such as a broker start once per program. All
+# tests share the helpers in tests/cpp/support.
 
 find_package(GTest QUIET)
 if(NOT GTest_FOUND)
@@ -16,8 +16,9 @@ target_link_libraries(leveret_test_base INTERFACE leveret_core leveret_warnings 
 target_include_directories(leveret_test_base INTERFACE "${PROJECT_SOURCE_DIR}/tests")
 target_compile_definitions(leveret_test_base INTERFACE
   LEVERET_SOURCE_DIR="${PROJECT_SOURCE_DIR}" LEVERET_BINARY_DIR="${PROJECT_BINARY_DIR}")
-# Compiling is what tests cost. Their own code is not what is to be fast, and the two checks that make up most of
-# UndefinedBehaviorSanitizer's code stay for the core and the plugins.
+# Compiling is the main cost of the tests, and their own code need not be fast. So it is built without optimization, and
+# without the two checks that generate most of UndefinedBehaviorSanitizer's code. The core and the plugins keep these
+# checks.
 target_compile_options(leveret_test_base INTERFACE -O0)
 if("undefined" IN_LIST LEVERET_SANITIZERS)
   target_compile_options(leveret_test_base INTERFACE -fno-sanitize=null,alignment)
@@ -27,15 +28,15 @@ leveret_join(LEVERET_TEST_HELPERS)
 add_library(leveret_test_helpers STATIC ${LEVERET_TEST_HELPERS})
 target_link_libraries(leveret_test_helpers PUBLIC leveret_test_base)
 leveret_has_joined(leveret_test_helpers)
-# GoogleTest's headers are half of what a test costs to compile: they are read once. Position-independent as programs
-# are, not as libraries are, because these share them.
+# GoogleTest's headers take half of a test's compile time, so they are precompiled. The helpers use -fPIE instead of
+# -fPIC, because the test programs reuse their precompiled headers.
 set_target_properties(leveret_test_helpers PROPERTIES POSITION_INDEPENDENT_CODE OFF)
 target_compile_options(leveret_test_helpers PRIVATE -fPIE)
 target_precompile_headers(leveret_test_helpers PRIVATE
   <gtest/gtest.h> <algorithm> <atomic> <chrono> <condition_variable> <deque> <functional> <map> <memory> <mutex>
   <optional> <string> <string_view> <thread> <unordered_map> <vector>)
 
-# What a stage of `make test` builds: no library that no test needs.
+# The target that a stage of `make test` builds. It leaves out libraries that no test needs.
 add_custom_target(leveret_tests)
 
 function(leveret_test name)
@@ -47,7 +48,7 @@ function(leveret_test name)
   set_tests_properties(${name} PROPERTIES TIMEOUT 1200)
 endfunction()
 
-# What takes longest starts first, so that no core is left with it at the end.
+# The longest tests start first, so that the cores finish at about the same time.
 function(leveret_test_is_long cost)
   foreach(name IN LISTS ARGN)
     if(TEST ${name})
@@ -65,7 +66,8 @@ if(LEVERET_CONFORMANCE_SOURCES)
   leveret_has_joined(conformance_test)
 endif()
 
-# Ten thousand runs are worth a slower build; sanitizers see fewer. What is precompiled is not for -O2.
+# The simulation runs 10,000 seeds, so -O2 is worth the slower build. Sanitizer builds run fewer seeds. The precompiled
+# headers do not work with -O2.
 if(NOT LEVERET_SANITIZE)
   set_source_files_properties(tests/cpp/worker/simulation_test.cpp PROPERTIES
     COMPILE_OPTIONS -O2 SKIP_PRECOMPILE_HEADERS ON)

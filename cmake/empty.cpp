@@ -1,1 +1,1 @@
-// CMake wants a source for a shared library that is made of a static one.
+// CMake requires a source file even for a shared library that only wraps a static one.

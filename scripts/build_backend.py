@@ -1,6 +1,6 @@
-"""How pip builds Leveret from source: by scikit-build-core, after a look for the Debian packages that this needs.
+"""The build backend for pip: checks for the required Debian packages, then builds with scikit-build-core.
 
-One line names all that are missing, before anything is compiled. CMake and Ninja are not among them, because pip gets
+Missing packages are listed in one line before anything is compiled. CMake and Ninja are not checked, because pip gets
 them from PyPI.
 """
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Need(NamedTuple):
-    """Something of the system: the Debian package that has it, and whether it is here."""
+    """A system requirement: its Debian package, and a probe for whether it is installed."""
 
     package: str
     here: Callable[[], bool]
@@ -30,7 +30,7 @@ def program(*names: str) -> Callable[[], bool]:
 
 
 def library(module: str) -> Callable[[], bool]:
-    """Return a probe for a library by the name that pkg-config knows it by."""
+    """Return a probe for a library, given its pkg-config name."""
     return lambda: (
         shutil.which("pkg-config") is not None
         and subprocess.run(["pkg-config", "--exists", module], check=False, capture_output=True).returncode == 0
@@ -38,7 +38,7 @@ def library(module: str) -> Callable[[], bool]:
 
 
 def header(name: str) -> Callable[[], bool]:
-    """Return a probe for a C++ header, asked of the compiler."""
+    """Return a probe for whether the compiler finds a C++ header."""
     return lambda: (
         shutil.which("g++") is not None
         and subprocess.run(
@@ -49,7 +49,7 @@ def header(name: str) -> Callable[[], bool]:
 
 
 def python_headers() -> bool:
-    """Tell whether this Python can have extension modules built for it."""
+    """Return whether this Python has the headers for building extension modules."""
     return (Path(sysconfig.get_paths()["include"]) / "Python.h").exists()
 
 
@@ -67,16 +67,16 @@ TO_BUILD = (
 
 
 def stop_if_packages_are_missing() -> None:
-    """End the build with one line that names them."""
+    """Stop the build with one line that lists the missing packages, if there are any."""
     if os.environ.keys() & {"CXX", "CMAKE_ARGS", "CMAKE_PREFIX_PATH"}:
-        return  # what is needed may be where only CMake will look
+        return  # the requirements may be in places that only CMake searches
     missing = " ".join(need.package for need in TO_BUILD if not need.here())
     if missing:
         raise SystemExit(f"cannot build leveret: Debian packages are missing; run: apt-get install {missing}")
 
 
 def get_requires_for_build_wheel(config_settings: dict[str, str | list[str]] | None = None) -> list[str]:
-    """Answer what pip asks first before it builds a wheel."""
+    """Check the system packages and return the build requirements. pip calls this hook first."""
     stop_if_packages_are_missing()
     from scikit_build_core import build  # noqa: PLC0415 - scripts/setup reads this file before it has that package
 
@@ -84,8 +84,8 @@ def get_requires_for_build_wheel(config_settings: dict[str, str | list[str]] | N
 
 
 def __getattr__(name: str) -> object:
-    """Leave all other questions of pip to scikit-build-core."""
-    if name.startswith("__"):  # Python asks, not pip
+    """Forward all other hooks to scikit-build-core."""
+    if name.startswith("__"):  # a lookup by Python itself, not a hook
         raise AttributeError(name)
     from scikit_build_core import build  # noqa: PLC0415 - as above
 

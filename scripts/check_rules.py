@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""House rules that no linter knows: which file may include what, what the core never does, what no file may hold.
+"""Check project rules that no linter covers: allowed includes and imports, calls in the core, and forbidden text.
 
-Prints one line for each breach, `file:line: rule: what is wrong and where it belongs`, and exits with 1
-if there is one. A rule with a pattern for paths takes paths relative to the checkout.
+Prints one line for each violation, `file:line: rule: what is wrong and where it belongs`, and exits with 1 if there are
+any. Path patterns match paths relative to the checkout.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ LINES = 600
 INCLUDE = re.compile(r'^\s*#\s*include\s*[<"]([^>"]+)[>"]')
 
 # Each third-party library, and the one place that includes it: a source file, or one folder.
-# Where no place is named it is any one source file.
+# None means that any single source file may include the library.
 SINGLE_INCLUDER = {
     "simdjson": (r"simdjson\.h", r"src/codec(\.cpp|/.*)"),
     "SQLite": (r"sqlite3(ext)?\.h", r"src/transports/sqlite(\.cpp|/.*)"),
@@ -37,8 +37,8 @@ SINGLE_INCLUDER = {
     "nanobind": (r"nanobind/.*", r"bindings/.*"),
 }
 
-# The rooms of src/, from the ground up, and which others each may include. `sending` and `worker` never include each
-# other: both meet at `transports` and speak `message`.
+# The directories ("rooms") of src/, lowest layer first, and which others each may include. `sending` and `worker` never
+# include each other: they share only lower layers such as `transports` and `message`.
 ROOMS = {
     "base": "",
     "net": "base",
@@ -104,23 +104,23 @@ STANDARD = frozenset(
     """.split(),  # noqa: SIM905 - a list of a hundred literals would be a hundred lines
 )
 
-# What talks to people is not the core: the worker as a program, its processes, and what only tests' builds have.
+# These files may print and exit: the worker program, its child processes, and the fault points of test builds.
 PROGRAM = re.compile(
     r"src/entry/worker_(command|main)((_\w+)?\.cpp|/.*)|include/leveret/worker\.hpp|bindings/pool_child\.cpp"
     r"|src/base/faults\.hpp"
 )
-# Not a member of that name: neither its call, nor its definition, nor its declaration.
+# Does not match calls, definitions or declarations of member functions with these names.
 LOUD = re.compile(
     r"(?<![\w.>:])(?<!void )(?:std::|::)?(?:cout|cerr|clog|printf|puts|putchar|fprintf|fputs|perror"
     r"|exit|_exit|_Exit|quick_exit|abort|terminate)"
     r"(?=\s*(?:\(|<<))"
 )
 
-# Written in pieces, lest this file breach its own rules.
+# Written in pieces, so that this file does not break its own rules.
 MACHINE_PATH = re.compile(r"(?<![\w.])/(?:" + r"work|root|home/[\w-]+|farm/in)/|\." + r"library/")
 SKIP = re.compile(r"pytest\.(?:mark\.)?" + r"(?:skip|xfail)|unittest\.skip|GTEST_" + r"SKIP|\bDISABLED_\w")
 
-# The documents whose paths must exist, and what a path in them is: in backticks, or a link's target.
+# The documents whose paths must exist. A path is either in backticks or the target of a link.
 DOCUMENTS = re.compile(r"(ARCHITECTURE|CONTRIBUTING|README)\.md|docs/adr/.*\.md")
 NAMED_PATH = re.compile(r"`([\w.-]+/[\w./-]*)`")
 NAMED_FUNCTION = re.compile(r"`([\w./-]+\.\w+)`, `(?:\w+(?:::|\.))*(\w+)`")  # "`file`, `class::function`"
@@ -144,13 +144,13 @@ def tree() -> list[str]:
 
 
 def lines(name: str) -> list[str]:
-    """Return a file's lines; none of what is no text."""
+    """Return a file's lines, or an empty list for a binary file."""
     data = (ROOT / name).read_bytes()[:TEXT_LIMIT]
     return [] if b"\0" in data else data.decode(errors="replace").splitlines()
 
 
 def without_comment(line: str) -> str:
-    """Return a line of C++ without its string literals and its comment, as far as one line tells."""
+    """Return a line of C++ without string literals and comments, judging by that line alone."""
     return re.sub(r"//.*|^\s*\*.*|/\*.*?(\*/|$)", "", re.sub(r'"(?:[^"\\]|\\.)*"', '""', line))
 
 
@@ -163,7 +163,7 @@ def includes(name: str) -> Iterator[tuple[int, str]]:
 
 
 def third_parties(sources: list[str]) -> Iterator[Breach]:
-    """Hold the rule that one file includes a third-party library."""
+    """Check that each third-party library is included in only one place."""
     anywhere: dict[str, list[tuple[str, int]]] = defaultdict(list)
     for name in sources:
         for number, header in includes(name):
@@ -182,7 +182,7 @@ def third_parties(sources: list[str]) -> Iterator[Breach]:
 
 
 def rooms(sources: list[str]) -> Iterator[Breach]:
-    """Hold the rule that a room of src/ includes only those that ROOMS allows, by their path from src/."""
+    """Check that a directory of src/ includes only those that ROOMS allows, with paths relative to src/."""
     for name in sources:
         if not name.startswith("src/"):
             continue
@@ -212,7 +212,7 @@ def imports(name: str) -> Iterator[tuple[int, str]]:
 
 
 def modules(files: list[str]) -> Iterator[Breach]:
-    """Hold the rule that a module of the Python package imports only those that MODULES has above it."""
+    """Check that a module of the Python package imports only modules listed above it in MODULES."""
     rows = {f"leveret.{module}": row for row, line in enumerate(MODULES.splitlines()) for module in line.split()}
     for name in files:
         module = name.removeprefix("python/").removesuffix(".py").replace("/", ".")
@@ -229,7 +229,7 @@ def modules(files: list[str]) -> Iterator[Breach]:
 
 
 def core_without_python(sources: list[str]) -> Iterator[Breach]:
-    """Hold the rule that the core knows no Python."""
+    """Check that the core includes no Python headers."""
     for name in sources:
         if name.startswith(("include/", "src/")):
             for number, header in includes(name):
@@ -238,7 +238,7 @@ def core_without_python(sources: list[str]) -> Iterator[Breach]:
 
 
 def public_headers(sources: list[str]) -> Iterator[Breach]:
-    """Hold the rule that public headers need nothing but the standard library."""
+    """Check that public headers include only the standard library and each other."""
     for name in sources:
         if name.startswith("include/"):
             for number, header in includes(name):
@@ -248,7 +248,7 @@ def public_headers(sources: list[str]) -> Iterator[Breach]:
 
 
 def quiet_core(sources: list[str]) -> Iterator[Breach]:
-    """Hold the rule that the core neither prints nor ends the process."""
+    """Check that the core neither prints nor exits the process."""
     for name in sources:
         if name.startswith(("include/", "src/", "bindings/")) and not PROGRAM.fullmatch(name):
             for number, line in enumerate(lines(name), 1):
@@ -259,7 +259,7 @@ def quiet_core(sources: list[str]) -> Iterator[Breach]:
 
 
 def short_files(sources: list[str]) -> Iterator[Breach]:
-    """Hold the rule that a source file that grew is split by responsibility."""
+    """Check that no source file has more than LINES lines."""
     for name in sources:
         count = len(lines(name))
         if name.startswith(("src/", "bindings/")) and count > LINES:
@@ -269,7 +269,7 @@ def short_files(sources: list[str]) -> Iterator[Breach]:
 
 
 def machine_paths(files: list[str]) -> Iterator[Breach]:
-    """Hold the rule that no file knows the machine it was written on."""
+    """Check that no file contains a path from the machine it was written on."""
     for name in files:
         for number, line in enumerate(lines(name), 1):
             found = MACHINE_PATH.search(line)
@@ -278,7 +278,7 @@ def machine_paths(files: list[str]) -> Iterator[Breach]:
 
 
 def no_skips(files: list[str]) -> Iterator[Breach]:
-    """Hold the rule that a test runs or fails."""
+    """Check that no test is skipped or expected to fail."""
     for name in files:
         if name.startswith("tests/"):
             for number, line in enumerate(lines(name), 1):
@@ -288,7 +288,7 @@ def no_skips(files: list[str]) -> Iterator[Breach]:
 
 
 def document_paths(files: list[str]) -> Iterator[Breach]:
-    """Hold the rule that what documents name exists, from the checkout's root, or from src/ for its rooms."""
+    """Check that paths in documents exist. They are relative to the checkout, or to src/ if they start with a room."""
     there = {"."} | set(files) | {parent.as_posix() for name in files for parent in Path(name).parents}
     for name in files:
         if not DOCUMENTS.fullmatch(name):
@@ -297,7 +297,7 @@ def document_paths(files: list[str]) -> Iterator[Breach]:
             named = []
             for path in NAMED_PATH.findall(line):
                 top = path.split("/")[0]
-                if top in ROOMS or top in there:  # others are no places here: an URL's end, a file of the reader's
+                if top in ROOMS or top in there:  # other paths are parts of URLs, or the reader's own files
                     named.append(f"src/{path}" if top in ROOMS else path)
             links = (target for target in LINK.findall(line) if ":" not in target)
             named += [os.path.normpath(f"{Path(name).parent}/{target}") for target in links]

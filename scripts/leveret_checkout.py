@@ -1,7 +1,7 @@
 """Lets the package in `.venv` import modules that were added to the checkout after the last set-up.
 
-`scripts/setup` links this file into `.venv`, where Python loads it at its start. It needs nothing that Python has not
-loaded by then.
+`scripts/setup` links this file into `.venv`, where Python loads it at startup. It imports only modules that Python has
+already loaded by then.
 """
 
 from __future__ import annotations

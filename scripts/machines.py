@@ -1,6 +1,6 @@
-"""Bare Debian machines for the scripts that test on other releases: folders made by debootstrap, entered by chroot.
+"""Minimal Debian systems ("machines") for tests on other releases, created with debootstrap and entered with chroot.
 
-A machine's mounts are in a mount namespace of its own, which ends with the command. Root is needed.
+Each command gets its own mount namespace, so its mounts disappear when it exits. Needs root.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ exec chroot "$root" env HOME=/root DEBIAN_FRONTEND=noninteractive \\
 
 
 def need_root(program: str) -> None:
-    """End the program with the exit code of a set-up that cannot be done here, unless it runs as root."""
+    """Exit with code 2, like a failed setup, unless the program runs as root."""
     if os.geteuid() != 0:
         print(f"{program}: debootstrap and chroot need root: run it as root", file=sys.stderr)
         raise SystemExit(2)
 
 
 def make(root: Path, release: str, *packages: str) -> None:
-    """Make a Debian of that release in the folder, with those packages and no more than they need; about 20 s."""
+    """Install a minimal Debian release with the given packages in `root`. This takes about 20 s."""
     shutil.rmtree(root, ignore_errors=True)
     root.mkdir(parents=True)
     log = root.with_name(f"{root.name}.log")
@@ -45,7 +45,7 @@ def make(root: Path, release: str, *packages: str) -> None:
     for name in ("etc/ssl/certs/ca-certificates.crt", "etc/resolv.conf", "etc/hosts"):
         if Path("/", name).exists():
             shutil.copy(Path("/", name).resolve(), root / name)
-    # A service that is only installed for its program is not to start.
+    # Keep Debian from starting services: only their programs are needed.
     policy = root / "usr/sbin/policy-rc.d"
     policy.write_text("#!/bin/sh\nexit 101\n")
     policy.chmod(0o755)
@@ -57,7 +57,7 @@ def command_in(root: Path, *words: str) -> list[str]:
 
 
 def run_in(root: Path, *words: str) -> bool:
-    """Run a command in the machine; what it prints is for the reader."""
+    """Run a command in the machine, without capturing its output."""
     return subprocess.run(command_in(root, *words), check=False).returncode == 0
 
 

@@ -16,7 +16,7 @@ class MailboxFullError(Exception):
 
 
 class UnreadableImageError(ValueError):
-    """A file is not the image that its name says."""
+    """A file's content does not match the image format in its name."""
 
 
 def _work(seconds: float) -> None:

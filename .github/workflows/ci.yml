@@ -22,7 +22,7 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       image: debian:${{ matrix.debian }}
-      options: --privileged # tests mount file systems, and the next comment
+      options: --privileged # tests mount file systems, and a step below changes a kernel setting
     timeout-minutes: 350
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make python3

@@ -1,7 +1,7 @@
 # Publishes a version on PyPI when its tag is pushed: v0.1.0 for the version 0.1.0 of include/leveret/version.hpp.
 #
-# PyPI trusts this file instead of a password: its owner names the repository, `release.yml` and the environment `pypi`
-# once, at https://pypi.org/manage/account/publishing/. CONTRIBUTING.md has the steps.
+# PyPI trusts this workflow instead of a password. The project's owner registers the repository, `release.yml` and the
+# environment `pypi` once, at https://pypi.org/manage/account/publishing/. CONTRIBUTING.md has the steps.
 name: Release
 
 on:
@@ -46,7 +46,7 @@ jobs:
       name: pypi
       url: https://pypi.org/p/leveret
     permissions:
-      id-token: write # what PyPI's trusted publishing asks for
+      id-token: write # required by PyPI's trusted publishing
     steps:
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
