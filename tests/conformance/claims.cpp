@@ -1,4 +1,4 @@
-// Keys that messages claim: who gets one, and when it is free again.
+// Idempotency keys: which message reserves a key, and when the key is released.
 #include <algorithm>
 #include <chrono>
 #include <random>

@@ -1,4 +1,4 @@
-// Looking at messages, revising dead jobs, cancelled jobs, reports: what people and other processes ask for.
+// Requests from operators and other processes: viewing messages, revising dead jobs, cancelling jobs, and reports.
 #include <algorithm>
 #include <condition_variable>
 #include <memory>

@@ -1,4 +1,4 @@
-// Closing: what was under way, what was held, what is called afterwards.
+// Closing a transport: what happens to unfinished calls, to unsettled deliveries, and to later calls.
 #include <algorithm>
 
 #include "conformance/fixture.hpp"

@@ -1,4 +1,4 @@
-// Facts that all programs of a broker share, and which of them leads.
+// Facts (small named values that all programs of a broker share) and leader election.
 #include <algorithm>
 #include <memory>
 #include <optional>

@@ -1,8 +1,8 @@
-/// What a transport brings to be accepted: a broker or namespace of its own for each test, and the faults that can be
-/// done to its consumers. One harness_<transport>.cpp each; main.cpp lists them.
+/// What each transport must provide to run the suite: a separate broker or namespace for each test, and ways to inject
+/// faults into its consumers. Each transport has a harness_<transport>.cpp, and main.cpp lists them.
 ///
-/// A transport may promise less where transport.hpp leaves it the choice: `traits` says so, and the tests then hold it
-/// to what remains.
+/// Where transport.hpp allows a choice, a transport may guarantee less. It declares that in `traits`, and the tests
+/// check the remaining guarantees.
 #pragma once
 
 #include <chrono>

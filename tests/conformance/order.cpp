@@ -1,4 +1,4 @@
-// Ordered queues: one message out at a time, whoever consumes, and always the first one.
+// Ordered queues: only the first message is delivered, to one consumer at a time.
 #include <algorithm>
 #include <chrono>
 #include <thread>

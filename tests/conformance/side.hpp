@@ -1,6 +1,6 @@
-/// One side of a conversation with a broker, for tests: a loop, a transport on it, and calls that wait for their
-/// answers. It also holds every transport to three rules all the time: each callback is called exactly once, on the
-/// loop's thread, and not after the loop was drained.
+/// A test's connection to a broker: a loop, a transport on it, and calls that wait for their answers. It also checks
+/// three rules for every transport: each callback is called exactly once, on the loop's thread, and not after the loop
+/// was drained.
 #pragma once
 
 #include <atomic>

@@ -12,7 +12,7 @@ from faults.history import TICKS, TICKS_EVERY
 
 app = leveret.App()
 SLOW = 3_000
-"""One of so many jobs is slow, so that workers give back what waits behind it."""
+"""One in this many jobs is slow, so that workers return the jobs that wait behind it."""
 
 
 @app.task(name="note")

@@ -30,7 +30,7 @@ _PROXY = Path(__file__).resolve().parent.parent / "support/proxy.py"
 
 
 class FaultyBroker(ABC):
-    """A broker with faults of its own. `wait` is a time that the run's end cuts short."""
+    """A broker and the faults specific to it. A fault's `wait` sleeps, but returns early when the run ends."""
 
     heals_within: float
     """Seconds in which jobs must run again after a fault (I7)."""
@@ -38,16 +38,16 @@ class FaultyBroker(ABC):
     @property
     @abstractmethod
     def url(self) -> str:
-        """For the workers and producers."""
+        """The URL for workers and producers."""
 
     @property
     @abstractmethod
     def direct_url(self) -> str:
-        """For the checks at the end: past what disturbs the others."""
+        """The URL for the final checks, which bypasses any proxy."""
 
     @abstractmethod
     def faults(self) -> dict[str, tuple[float, Callable[[random.Random, Callable[[float], object]], None]]]:
-        """Return what can be done to it: name, weight, and what does it, which returns when it is over."""
+        """Return a weight and a function for each fault's name. The function returns when the fault is over."""
 
     def start(self) -> None:  # noqa: B027 - a file needs none of these
         """Start it."""
@@ -75,11 +75,11 @@ class FaultySqlite(FaultyBroker):
 
     @property
     def direct_url(self) -> str:
-        """The same."""
+        """The same as `url`."""
         return self.url
 
     def faults(self) -> dict[str, tuple[float, Callable[[random.Random, Callable[[float], object]], None]]]:
-        """Return what another program, or a person, does to a file."""
+        """Return the faults that another program or a person can cause in the file."""
         return {
             "sidecar lost": (0.5, self._lose_sidecar),
             "long reader": (1.0, self._read),
@@ -104,7 +104,7 @@ class FaultySqlite(FaultyBroker):
         self._run("write", chance.uniform(0.05, 0.5))
 
     def integrity(self) -> str:
-        """Return what SQLite says of the file: "ok"."""
+        """Return the result of SQLite's integrity check: "ok" if the file is intact."""
         db = sqlite3.connect(self._file)
         try:
             found: str = db.execute("PRAGMA integrity_check").fetchone()[0]
@@ -139,12 +139,12 @@ class FaultyRabbit(FaultyBroker):
 
     @property
     def url(self) -> str:
-        """Through the proxy."""
+        """The node's URL through the proxy."""
         return f"amqp://guest:guest@127.0.0.1:{self._port}/"
 
     @property
     def direct_url(self) -> str:
-        """Past it."""
+        """The node's URL without the proxy."""
         return self._node.url
 
     def tell(self, command: str) -> None:
@@ -159,7 +159,7 @@ class FaultyRabbit(FaultyBroker):
         assert answer.startswith("ok"), f"the proxy answered {answer!r} to {command!r}"
 
     def faults(self) -> dict[str, tuple[float, Callable[[random.Random, Callable[[float], object]], None]]]:
-        """Return what happens to networks and servers."""
+        """Return the network and server faults."""
         return {
             "connections reset": (3.0, lambda _chance, _wait: self.tell("reset")),
             "connections closed": (1.0, lambda _chance, _wait: self.tell("close")),
@@ -206,7 +206,7 @@ class FaultyRabbit(FaultyBroker):
             self._node.ctl("set_vm_memory_high_watermark", "absolute", "1500MB")
 
     def heal(self) -> None:
-        """Let the server go on and the proxy pass."""
+        """Resume the server and let the proxy forward again."""
         if self._paused:
             self._node.resume()
             self._paused = False

@@ -1,4 +1,4 @@
-"""Who plays in a fault run: workers and producers that are started again whenever they end."""
+"""The processes of a fault run: workers and producers that are restarted whenever they exit."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ __all__ = ["Actor", "children_of"]
 
 TESTS = Path(__file__).resolve().parent.parent
 _AGAIN = 0.2
-"""Seconds before what ended is started again: nothing hammers a broker that is away."""
+"""Seconds before a process is restarted, so that it does not hammer a broker that is down."""
 
 
 def children_of(pid: int) -> list[int]:
@@ -34,7 +34,7 @@ class Actor:
     """A process that is started again when it ends, until `retire`."""
 
     def __init__(self, command: Callable[[], list[str]], log: Path) -> None:
-        """Start it in the folder of `log`, where what it prints goes; `command` is asked anew for each start."""
+        """Start it in the directory of `log`, which gets its output. `command` is called again for each start."""
         self._command = command
         self._log = log
         self._lock = threading.Lock()
@@ -65,7 +65,7 @@ class Actor:
         return process.pid if process is not None and process.poll() is None else None
 
     def signal(self, number: signal.Signals) -> bool:
-        """Send it a signal; False: nothing runs right now."""
+        """Send it a signal. Return False if it is not running."""
         pid = self.pid
         if pid is None:
             return False
@@ -76,7 +76,7 @@ class Actor:
         return True
 
     def retire(self, patience: float) -> bool:
-        """End it for good by SIGTERM. False: it had to be killed."""
+        """Stop it for good with SIGTERM. Return False if it had to be killed."""
         with self._lock:
             self._retired.set()
         self.signal(signal.SIGCONT)

@@ -1,9 +1,13 @@
-"""Decides whether a run with faults kept its promises: what was accepted, and what became of it.
+"""Checks that a fault run kept Leveret's guarantees, by comparing the accepted jobs with what happened to them.
 
-After Jepsen's total-queue checker, with the invariants of this project: every accepted job ran or is dead (I1), nothing
-ran that nobody sent, and how often a job ran again (I5); first runs in send order where an order was promised (I4).
-A schedule sends one job for each of its times, and another worker takes it over soon. Who asked for it hears of the
-end of each job, and a job that may crash once starts once.
+It is modelled on Jepsen's total-queue checker, with the invariants of this project:
+
+- Every accepted job ran or is dead (I1), and no job ran that was not sent.
+- Repeated runs of a job are counted (I5).
+- Where an order was promised, jobs first ran in the order sent (I4).
+- A schedule sends one job for each tick, and another worker takes it over soon after a fault.
+- An application that asks for notices gets one for each finished job.
+- A job with `max_crashes=1` starts at most once.
 """
 
 from __future__ import annotations
@@ -40,20 +44,20 @@ class Verdict:
     lost: list[int] = field(default_factory=list)
     """Accepted jobs that neither ran nor are dead."""
     unexpected: list[int] = field(default_factory=list)
-    """Jobs that ran, or are dead, though nobody sent them, or their sender was told that they were not sent."""
+    """Jobs that ran or are dead, although they were never sent or their send had failed for certain."""
     misordered: list[int] = field(default_factory=list)
-    """Accepted jobs that ran for the first time after a later one that they were to come before had."""
+    """Accepted jobs whose first run came after that of a later job with the same ordering key."""
     duplicates: list[int] = field(default_factory=list)
     """Positions, in the effects, of runs that were not the first of their job."""
 
     @property
     def good(self) -> bool:
-        """Whether nothing is lost, unexpected or out of order. How many duplicates are too many is another matter."""
+        """Whether no job is lost, unexpected or out of order. Duplicates are not judged here."""
         return not (self.lost or self.unexpected or self.misordered)
 
 
 class _Senders:
-    """What the senders of all jobs were told, a byte a job."""
+    """The outcome of each job's send, in one byte per job."""
 
     def __init__(self, events: Iterable[Event]) -> None:
         self.states: dict[int, bytearray] = {}
@@ -100,11 +104,11 @@ def check(
     """Compare what producers noted with what ran.
 
     Args:
-        events: Of all producers.
+        events: The events of all producers.
         effects: What handlers noted.
         dead: Numbers of the jobs on record as dead.
-        order: Gives a job's key by its number: the first runs of a key's accepted jobs must be in the order of their
-            numbers. None: it has no key.
+        order: Returns the ordering key for a job's number, or None if the job has no key. Accepted jobs with the same
+            key must first run in the order of their numbers.
     """
     senders = _Senders(events)
     verdict = Verdict()
@@ -147,7 +151,7 @@ class TickVerdict:
     again: list[int] = field(default_factory=list)
     """Ticks whose job ran again though nothing had been broken."""
     silent: list[int] = field(default_factory=list)
-    """Ticks after which too long none ran, though nothing had been broken."""
+    """Ticks that were followed by too long a gap, although nothing was broken."""
 
     @property
     def good(self) -> bool:
@@ -161,12 +165,12 @@ def check_ticks(
     """Check what the jobs of a schedule noted. Times are in milliseconds since 1970.
 
     Args:
-        runs: Of one schedule, in any order.
+        runs: The runs of one schedule, in any order.
         every: Milliseconds between its ticks.
-        broken: From when to when something was broken, in order. A job that had run may run again from the first time
-            on: jobs that take their process down come from then on, too.
-        late: Milliseconds after which ticks run again once nothing is broken: another worker takes over, and runs the
-            latest tick that was missed.
+        broken: The start and end of each fault, in order. After the first fault has started, any job may run again,
+            because from then on producers also send jobs that crash their process.
+        late: Milliseconds within which ticks must resume after a fault. Another worker takes over, and runs the latest
+            tick that was missed.
     """
     found = TickVerdict()
     by_tick: dict[int, list[TickRun]] = {}
@@ -199,11 +203,11 @@ class EndVerdict:
     """What was found about the ends of jobs, by their ids."""
 
     unheard: list[str] = field(default_factory=list)
-    """Jobs whose end nobody heard of."""
+    """Jobs whose end was never reported to the application."""
     unexpected: list[str] = field(default_factory=list)
-    """Jobs whose end was heard of though nobody sent them."""
+    """Jobs whose end was reported although they were never sent."""
     started_twice: list[str] = field(default_factory=list)
-    """Jobs that started more than once though they may crash but once."""
+    """Jobs with `max_crashes=1` that started more than once."""
 
     @property
     def good(self) -> bool:
@@ -214,12 +218,12 @@ class EndVerdict:
 def check_ends(
     sent: Iterable[str], once: Iterable[str], heard: Iterable[tuple[str, str]], started: Iterable[tuple[str, str]]
 ) -> EndVerdict:
-    """Compare the jobs that were sent, all of which have ended, with what the application heard.
+    """Compare the jobs that were sent, all of which have finished, with the ends reported to the application.
 
     Args:
         sent: The ids of all jobs.
-        once: Those of the jobs that may crash but once.
-        heard: A job's id and its end, for each call.
+        once: The ids of the jobs with `max_crashes=1`.
+        heard: A job's id and final state, for each call of `ended`.
         started: A job's id, for each start.
     """
     ends, jobs = {job for job, _ in heard}, set(sent)

@@ -1,4 +1,4 @@
-"""Lets the tests here import what stands beside them."""
+"""Lets the tests in this directory import the helper modules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An application that hears of the end of each of its jobs, and one task that must never start twice."""
+"""An application that is notified when each of its jobs finishes, with one task that must never start twice."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ HEARD, STARTED = "heard", "started"
 
 
 def note(name: str, text: str) -> None:
-    """Append a line by one write. What a killed process left of its last line stays a line of its own."""
+    """Append a line in one write. An incomplete line from a killed process stays a separate line."""
     file = os.open(name, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
     try:
         os.write(file, f"\n{text}\n".encode())
@@ -24,14 +24,14 @@ def note(name: str, text: str) -> None:
 
 
 class Hears(leveret.Middleware):
-    """Notes each end. The first time that a job is dead it is replayed, which only one on record can be."""
+    """Records each end. Replays a job the first time it is dead, which works only if its dead record is stored."""
 
     def ended(self, job: leveret.EndedJob) -> None:
         """Note it."""
         first = Path(f"replayed-{job.id.replace('/', '-')}")
         if job.task == "fails" and not first.exists():
             if app.client().replay(QUEUE, [job.id], False) == 0:  # noqa: FBT003 - by position alone
-                # RabbitMQ shows dead jobs to one program at a time. One that is not on record is never heard of.
+                # RabbitMQ shows dead jobs to one program at a time. Without a record, the end is never noted.
                 raise LookupError(job.id)
             first.touch()
         note(HEARD, f"{job.id} {job.state}")
@@ -67,7 +67,7 @@ def hangs(_n: int) -> None:
 
 @app.task(queue=QUEUE, expires=0.001)
 def expires(_n: int) -> None:
-    """Be too late, most often."""
+    """Usually expire before starting."""
 
 
 @app.task(queue=QUEUE, max_crashes=1)

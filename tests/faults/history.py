@@ -1,11 +1,11 @@
 """What producers and handlers leave behind in a run with faults, and how it is read back.
 
-A job is known by its number: the producer's index times `NUMBERS`, and a sequence from 0. A producer notes in a file of
-its own, one line by one write, when it begins to send (`invoke`) and what came of it: `ok` (durable), `fail` (certainly
-not sent) or `unknown`. The handler appends a line to one file for each attempt, before it returns. Both survive
-`kill -9` of whoever wrote them, up to the line being written.
+A job's number is the producer's index times `NUMBERS`, plus a sequence number from 0. Each producer has its own file.
+It writes a line when it begins to send (`invoke`), and another with the outcome: `ok` (durable), `fail` (certainly not
+sent) or `unknown`. Each line is one write. Handlers append a line to a shared file for each attempt, before they
+return. Both kinds of file survive `kill -9` of the writer, except for the line being written.
 
-An odd index stands for a producer's jobs with keys.
+Jobs with ordering keys have an odd index.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ __all__ = [
 ]
 
 NUMBERS = 1_000_000_000
-"""Numbers that one producer has."""
+"""How many job numbers each producer has."""
 KEYS = 40
 """Keys that one producer uses: more than there are queues for them, so that some share one."""
 TICKS = "ticks"
@@ -47,7 +47,7 @@ TICKS_EVERY = 500
 
 
 def key_of(number: int) -> int | None:
-    """Return the key of a job; None: it has none."""
+    """Return the ordering key of a job, or None if it has none."""
     index, sequence = divmod(number, NUMBERS)
     return index * KEYS + sequence % KEYS if index % 2 == 1 else None
 
@@ -88,11 +88,11 @@ class Effects:
     """What handlers noted, in the order written: parallel arrays."""
 
     numbers: array[int] = field(default_factory=lambda: array("q"))
-    """Of the jobs."""
+    """The jobs' numbers."""
     places: array[int] = field(default_factory=lambda: array("q"))
     """Where each line begins in the file."""
     workers: array[int] = field(default_factory=lambda: array("q"))
-    """The process ids of who ran them."""
+    """The ids of the processes that ran the jobs."""
 
 
 _FIELDS = 4
@@ -102,7 +102,7 @@ _TICK_FIELDS = 3
 def read_effects(path: Path) -> Effects:
     """Read the handlers' file; lines are `number job_id retry_count process_id`.
 
-    A worker that is killed amid its write leaves the first part of a line: a run that nobody has seen.
+    A worker that is killed during a write leaves an incomplete line. That run is not counted.
     """
     found = Effects()
     place = 0

@@ -2,8 +2,8 @@
 
     python -m faults.producer URL QUEUE EFFECTS LOG INDEX SEED RATE CALM_OVER
 
-Batches of all sizes, some of them with keys, one job at a time from several threads, and, once there is a file
-CALM_OVER, a job now and then that takes its process down. INDEX is even; the next one is that of the jobs with keys.
+It sends batches of all sizes, some with ordering keys, and single jobs from several threads. Once the file CALM_OVER
+exists, it sometimes sends a job that crashes its process. INDEX is even; jobs with ordering keys use INDEX + 1.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 
 THREADS = 4
 CRASHES = 1 / 500
-"""How many of the single jobs take their process down."""
+"""The fraction of single jobs that crash their process."""
 SHARDS = 3
 """Queues that the native jobs without keys are spread over."""
 PYTHON_QUEUE = "-python"
-"""What the queue of the Python handlers ends with."""
+"""The suffix of the queue for Python handlers."""
 
 
 def key(_path: str, n: int) -> int:
@@ -63,7 +63,7 @@ class Producer:
 
         self.effect, self.crash, self.note = effect, crash, note
 
-        # The same handler: one app has but one task of a name.
+        # The same handler in a second app, because task names are unique within an app.
         @self.ordered_app.native(name="effect", queue=queue, ignore_result=True, ordered=True, key=key)
         def keyed(path: str, n: int) -> int:
             raise NotImplementedError
@@ -71,7 +71,7 @@ class Producer:
         self.keyed = keyed
 
     def close(self) -> None:
-        """Wait for what is under way."""
+        """Wait for unfinished sends."""
         self.app.close(20)
         self.ordered_app.close(20)
 
@@ -142,7 +142,7 @@ def main() -> None:
             calm = not Path(calm_over).exists()
             producer.send_at_once(number, [not calm and chance.random() < CRASHES for _ in range(count)])
             number += count
-        # Not faster than asked for: a backlog would hide how fast a fault is got over. Lost time is not made up for.
+        # Keep to the rate and never catch up: a backlog would hide how quickly workers recover from a fault.
         due = max(due + count / float(rate), time.monotonic())
         stop.wait(due - time.monotonic())
     producer.close()

@@ -2,10 +2,10 @@
 
     python tests/faults/run.py [sqlite] [rabbitmq] [--seconds 40] [--seed N] [--every 0.4] [--rate 40000] [--json]
 
-Without a broker's name: both, one after the other. Prints one table for each: the faults, how often each was
-injected, what was accepted until the next one, what of that was lost, runs of jobs that had run before, and how long it
-took until jobs ran again. The exit code is 1 if a promise was broken. The seed decides which faults come when, and what
-the producers send; what falls together with what is the machine's affair.
+Without a broker's name, it runs both, one after the other. It prints a table for each broker, with a row for each
+fault: how often it was injected, how many jobs were accepted until the next fault, how many of those were lost, how
+many runs were repeats, and how long it took until jobs ran again. The exit code is 1 if a guarantee was broken. The
+seed decides the faults, their times and what the producers send. Which events coincide depends on the machine.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ PLUGIN = Path(__file__).resolve().parent.parent / "system/plugins/effects.cpp"
 ORDERED = [f"{QUEUE}.ordered.{shard}" for shard in range(16)]
 SUSPECTS = [QUEUE + ".suspects", QUEUE + PYTHON_QUEUE + ".suspects"]
 GROUPS = [[QUEUE], [QUEUE + PYTHON_QUEUE], *([queue] for queue in SUSPECTS), ORDERED]
-"""What is asked for together is there together."""
+"""One `leveret queues` call asks for each group, so either all queues of a group exist or none does."""
 LAST_RETRY = 12
 """Seconds in which every retry is due: the third waits up to 4 s, in steps of RabbitMQ's delays."""
 APPS = "faults.apps:app"
@@ -62,7 +62,7 @@ CALM_ROW = "(calm)"
 TAKEOVER = 5.0
 """Seconds in which another worker takes over the schedules."""
 LEAST_FAULTS = 6
-"""A run goes on until there were so many: one that restarts a server may take as long as a short run."""
+"""A run continues until this many faults were injected. One server restart may take as long as a short run."""
 WINDOW_JOBS = 64 * 60
 """Jobs that one worker may have started and not settled: 64 messages of 2 KiB."""
 
@@ -74,7 +74,7 @@ class Injected:
     name: str
     began: float
     place: int
-    """How long the handlers' file was."""
+    """The size of the handlers' file when the fault began."""
     over: float = 0.0
     back: float | None = None
     """Seconds from its end until jobs ran again."""
@@ -95,7 +95,7 @@ class Run:
     """One run."""
 
     def __init__(self, broker: FaultyBroker, folder: Path, plugin: Path, arguments: argparse.Namespace) -> None:
-        """Make it; `go` does it."""
+        """Prepare the run; `go` starts it."""
         self._broker = broker
         self._folder = folder
         self._plugin = plugin
@@ -108,12 +108,12 @@ class Run:
         self._workers: list[Actor] = []
         self._producers: list[Actor] = []
         self._calm_over = folder / "calm-over"
-        """There from the first fault on."""
+        """This file exists from the first fault on."""
         self._indexes = iter(range(1, 1_000_000))
         self.injected: list[Injected] = []
         self.notes: list[str] = []
 
-    # The cast
+    # Workers and producers
 
     def _worker(self, number: int) -> Actor:
         words = [str(LEVERET), "worker", "--url", self._broker.url, "--queue", QUEUE, "--grace", "5"]
@@ -204,7 +204,7 @@ class Run:
     ) -> None:
         fault = Injected(name, time.monotonic(), self._effects.stat().st_size)
         self.injected.append(fault)
-        self._calm_over.touch()  # behind the fault's place: no job breaks anything before
+        self._calm_over.touch()  # after the fault's place is recorded, so that no job crashes before that place
         print(f"{fault.began:.2f} {name}", file=sys.stderr, flush=True)
         do(chance, self._ended.wait)
         over = fault.over = time.monotonic()
@@ -212,7 +212,7 @@ class Run:
             fault.back = time.monotonic() - over
 
     def _end_schedule(self) -> None:
-        """Wait until a tick of after the last fault has run; then pause the schedule, so that the queues get empty."""
+        """Wait until a tick later than the last fault has run, then pause the schedule so that the queues can drain."""
         healed, deadline = time.time() * 1000, time.monotonic() + 120
         while not any(run.tick > healed for run in read_ticks(self._folder / TICKS)):
             if time.monotonic() > deadline:
@@ -230,7 +230,7 @@ class Run:
         return True
 
     def _ask(self, *words: str) -> dict[str, Any] | None:
-        """Return what the command line answers; None: there is no such queue."""
+        """Return the JSON output of a `leveret` command, or None if it failed, as it does for a missing queue."""
         command = [LEVERET, *words, "--url", self._broker.direct_url, "--json"]
         done = subprocess.run(command, check=False, capture_output=True, text=True)
         if done.returncode == 0:
@@ -241,7 +241,7 @@ class Run:
         return None
 
     def _drain(self) -> None:
-        """Wait until every queue is empty: a queue of RabbitMQ says nothing of retries that are not due yet."""
+        """Wait until every queue stays empty. RabbitMQ does not count retries that are not due yet."""
         deadline = time.monotonic() + 300
         empty = 0
         while empty < (2 if isinstance(self._broker, FaultySqlite) else LAST_RETRY):
@@ -276,7 +276,7 @@ class Run:
         return [event for path in self._folder.glob("log*") for event in read_log(path)]
 
     def judge(self) -> tuple[Verdict, dict[str, Row]]:
-        """Check the promises; what is broken is in `notes`."""
+        """Check the guarantees, and add each violation to `notes`."""
         effects, events = read_effects(self._effects), self.events()
         verdict = check(events, effects, self.dead(), order=key_of)
         rows = self._rows(verdict, effects, events)
@@ -398,7 +398,7 @@ def parse(words: list[str] | None = None) -> argparse.Namespace:
 
 
 def one(name: str, arguments: argparse.Namespace) -> dict[str, Any]:
-    """Do one run; return what came of it."""
+    """Do one run and return its results."""
     folder = Path(tempfile.mkdtemp(prefix="leveret-faults-"))
     again = f"python tests/faults/run.py {name} --seconds {arguments.seconds:g} --seed {arguments.seed}"
     again += f" --every {arguments.every:g} --rate {arguments.rate:g}"

@@ -1,4 +1,4 @@
-"""Applications hear of the end of every job while workers are killed, and `max_crashes=1` never starts a job twice."""
+"""While workers are killed, every job's end is still reported, and `max_crashes=1` never starts a job twice."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ WORKERS = 2
 
 
 def send(round_: int) -> tuple[list[str], list[str]]:
-    """Send jobs that end in all ways; return their ids, and those of the jobs that may start but once."""
+    """Send jobs that end in every possible way. Return all ids, and the ids of the jobs that may start only once."""
     counts = {ending.works: 40, ending.fails: 3, ending.crashes: 1, ending.hangs: 1, ending.expires: 3}
     sent = [task.send(round_ * 100 + n).id for task, count in counts.items() for n in range(count)]
     once = [ending.once.send(round_ * 100 + n).id for n in range(20)]
@@ -63,7 +63,7 @@ def test_every_end_is_heard_and_what_may_crash_once_starts_once(
                     with suppress(ProcessLookupError):  # it has ended by itself
                         os.kill(chance.choice(victims), signal.SIGKILL)
 
-            # A replay that finds the record in other hands is tried again, after up to 5 minutes.
+            # If another program holds the dead record, the replay is tried again after up to 5 minutes.
             until(lambda: not verdict().unheard, "every end is heard of", patience=900)
     finally:
         for worker in workers:

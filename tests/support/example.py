@@ -20,10 +20,10 @@ PATIENCE = 120.0
 
 
 class Example:
-    """One folder of examples/, and the environment that its requirements.txt and Leveret's wheel make."""
+    """One directory of examples/, with a virtual environment built from its requirements.txt and Leveret's wheel."""
 
     def __init__(self, name: str, folder: Path) -> None:
-        """Make the environment if it is not there, or of something else. `folder` is where its data goes."""
+        """Create the environment if it is missing or out of date. The example's data goes into `folder`."""
         self.source = ROOT / "examples" / name
         self.folder = folder
         self.bin = ENVIRONMENTS / name / "bin"
@@ -59,7 +59,7 @@ class Example:
 
     @contextmanager
     def running(self, *command: str | Path, ready: str, **environment: str) -> Iterator[subprocess.Popen[str]]:
-        """Run a program beside the test, from the line that says `ready`; SIGTERM at the end, and exit code 0."""
+        """Start a program and wait until it prints `ready`. Afterwards, send SIGTERM and check that it exits."""
         process = subprocess.Popen(
             [self.bin / command[0], *command[1:]],
             cwd=self.source,

@@ -1,7 +1,7 @@
-"""Opens a SQLite file with Python's own module and another with Leveret; says which libsqlite3 this process maps.
+"""Opens one SQLite file with Python's sqlite3 and another with Leveret, and prints each libsqlite3 that is loaded.
 
-Exit code 1 unless it is one: two copies in a process break each other's locks, since closing a file frees the POSIX
-locks of both.
+Exits with code 1 unless there is exactly one. Two copies in a process break each other's locks, because closing a file
+releases the POSIX locks of both.
 """
 
 import re

@@ -1,6 +1,6 @@
 """Runs the code of a page of the guide, in the order in which a reader meets it, in a folder of its own.
 
-The language of a block and its title say what becomes of it:
+A block's language and title decide what is done with it:
 
 | block | what is done |
 | --- | --- |
@@ -12,7 +12,7 @@ The language of a block and its title say what becomes of it:
 | `cpp` | must compile |
 | `json`, `toml`, `ini` | must be well-formed |
 
-A block behind `<!-- not run: WHY -->` is left alone. So is any other language; a block without a language is an error.
+A block after `<!-- not run: WHY -->` is skipped, and so is any other language. A block without a language is an error.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class PageError(Exception):
 
 
 class Page:
-    """Runs a page's blocks one after the other; its terminals end with the block of `with`."""
+    """Runs a page's blocks in order. Its terminals are stopped at the end of the `with` block."""
 
     def __init__(self, path: Path, folder: Path) -> None:
         """Prepare to run in a folder, which should be empty."""
@@ -178,7 +178,7 @@ class Page:
             self._fail(block, str(error))
 
     def _end(self, block: Block, process: subprocess.Popen[bytes]) -> None:
-        # The page may have ended while it still starts.
+        # The process may still be starting when the page ends.
         deadline = time.monotonic() + PATIENCE
         while process.poll() is None and not catches_sigterm(process.pid) and time.monotonic() < deadline:
             time.sleep(0.02)

@@ -8,17 +8,17 @@ import socket
 __all__ = ["TOOLS_PORTS", "free_port"]
 
 _PORTS = range(20_000, 32_000)
-"""Below those that the kernel gives to clients, so that no connection takes one before its server listens."""
+"""Below the ports that the kernel gives to clients, so that no connection takes a port before its server listens."""
 TOOLS_PORTS = range(32_000, 32_768)
-"""For programs that take the first free one of a range themselves."""
+"""For programs that pick the first free port of a range themselves."""
 
 
 def free_port() -> int:
-    """Gives a TCP port of 127.0.0.1 that nobody listens on. It is given to no other process while this one lives."""
+    """Returns a free TCP port of 127.0.0.1. No other process gets it from this function until this process exits."""
     chance = random.SystemRandom()
     while True:
         port = chance.choice(_PORTS)
-        # A name that no file has: it is this process's until it ends, however it does.
+        # An abstract socket name reserves the port. The kernel releases the name however this process exits.
         claim = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         try:
             claim.bind(f"\0leveret-tests-port-{port}")

@@ -35,7 +35,7 @@ def leveret(
 
 
 def until(condition: Callable[[], bool], what: str, patience: float = PATIENCE) -> None:
-    """Wait until a condition of the outside world holds."""
+    """Poll until `condition` is true; fail after `patience` seconds."""
     deadline = time.monotonic() + patience
     while not condition():
         assert time.monotonic() < deadline, f"not within {patience} s: {what}"
@@ -68,8 +68,8 @@ class Broker:
         """Return what has run so far, in the order written."""
         with contextlib.suppress(FileNotFoundError):
             written = self.effects_file.read_text()
-            # A reader may see the first page of a write before its second: the last line counts once it ends.
-            # One that was killed may leave the first part of its line.
+            # A reader may see only the first page of a write, so the last line counts only once it has its newline.
+            # A killed worker may leave an incomplete line.
             parts = [line.split() for line in written[: written.rfind("\n") + 1].splitlines()]
             whole = [part for part in parts if len(part) == len(Effect._fields)]
             return [Effect(int(n), job, int(retries), int(pid)) for n, job, retries, pid in whole]
@@ -86,15 +86,15 @@ class Broker:
         return records
 
     def stats(self, queue: str = "") -> dict[str, Any]:
-        """Return what the command line says of the queue, or of another one."""
+        """Return what `leveret queues` reports for this queue, or for `queue` if given."""
         answer = leveret("queues", queue or self.queue, "--url", self.url, "--json")
         found: list[dict[str, Any]] = json.loads(answer.stdout)["queues"]
         return found[0]
 
     def wait_returned(self, *queues: str) -> None:
-        """Wait until the broker has noticed that no worker is there: what the last one held has come back by then.
+        """Wait until the broker counts no consumers. By then the last worker's messages are back in the queues.
 
-        A burst that starts earlier may find its queues empty, and end.
+        A burst worker that starts earlier may find its queues empty and exit.
         """
         names = queues or (self.queue,)
         until(lambda: all(self.stats(name)["consumers"] == 0 for name in names), f"no worker of {names} is left")
@@ -152,7 +152,7 @@ class Worker:
             self._changed.notify_all()
 
     def wait_log(self, text: str, after: int = 0) -> None:
-        """Wait until a line of the log, behind so many others, has this text in it."""
+        """Wait until a log line contains `text`, ignoring the first `after` lines."""
 
         def seen() -> bool:
             return any(text in line for line in self.log[after:])
@@ -176,7 +176,7 @@ class Worker:
         self.process.wait()
 
     def wait(self, expect: int = 0) -> str:
-        """Wait for its end, check the exit code, return its standard output."""
+        """Wait until it exits, check the exit code, and return its standard output."""
         assert self.process.stdout is not None
         code = self.process.wait(PATIENCE * 2)
         self._reader.join(PATIENCE)
@@ -185,7 +185,7 @@ class Worker:
         return out
 
     def summary(self, expect: int = 0) -> dict[str, Any]:
-        """Wait for its end and return its JSON summary."""
+        """Wait until it exits and return its JSON summary."""
         counts: dict[str, Any] = json.loads(self.wait(expect).splitlines()[-1])
         return counts
 

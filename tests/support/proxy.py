@@ -5,8 +5,8 @@ As a program it prints the port it listens on, then takes one command a line on 
     python3 tests/support/proxy.py TARGET_PORT
 
 ``pass``            forward both ways (the state at the start); bytes held back by a black hole go on
-``blackhole up``    what clients send is swallowed no more than read: nothing reaches the target, nobody is told
-``blackhole down``  likewise for what the target sends
+``blackhole up``    hold back what clients send: nothing reaches the target, and neither side gets an error
+``blackhole down``  the same for what the target sends
 ``blackhole both``  both: a half-open connection, as after a pulled cable
 ``reset``           end all connections with RST
 ``close``           end all connections with FIN
@@ -64,7 +64,7 @@ class Proxy:
             event.set()
 
     def blackhole(self, way: str) -> None:
-        """Forwards nothing ``up`` (client to target), ``down``, or ``both``, and tells nobody."""
+        """Silently stops forwarding ``up`` (client to target), ``down``, or ``both``."""
         for name, event in self._open.items():
             if way in (name, "both"):
                 event.clear()
@@ -109,7 +109,7 @@ class Proxy:
             asyncio.create_task(self._forward(link, reader, up_writer, "up")),
             asyncio.create_task(self._forward(link, up_reader, writer, "down")),
         ]
-        # Cancelled when the program ends: nobody is to be told.
+        # The wait is cancelled when the program exits, which is not an error.
         with contextlib.suppress(asyncio.CancelledError):
             await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
         for way in ways:
@@ -134,7 +134,7 @@ class Proxy:
                 link.left -= len(data)
             writer.write(data)
             await writer.drain()
-        # The end of a stream is news too: a black hole swallows it.
+        # A black hole also holds back the end of the stream.
         await gate.wait()
 
 

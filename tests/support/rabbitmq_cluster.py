@@ -34,12 +34,12 @@ class RabbitCluster:
         return f"amqp://guest:guest@{','.join(f'127.0.0.1:{node.port}' for node in self.nodes)}/?heartbeat=2"
 
     def start(self) -> None:
-        """Start the nodes, one after the other, and have the defaults spread queues."""
+        """Start the nodes one after the other."""
         for node in self.nodes:
             node.start()
 
     def stop(self) -> None:
-        """End all; the first last, whose epmd serves all."""
+        """Stop all nodes. The first node stops last, because the others use its epmd."""
         for node in reversed(self.nodes):
             node.stop()
 
@@ -48,20 +48,20 @@ class RabbitCluster:
         return [other for other in self.nodes if other is not node]
 
     def leader_of(self, queue: str, asked: RabbitNode | None = None) -> RabbitNode:
-        """Return the node that leads a quorum queue of vhost /, as a node sees it (the first, unless said)."""
+        """Return the leader of a quorum queue in vhost /, as seen by the node `asked` (default: the first node)."""
         lookup = f'{{ok, Q}} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"{queue}">>)), '
         said = (asked or self.nodes[0]).ctl("eval", lookup + "{_, Node} = amqqueue:get_pid(Q), Node.")
         name = re.sub(r"[\s']", "", said)
         return next(node for node in self.nodes if node.name == name)
 
     def cut_off(self, node: RabbitNode) -> None:
-        """Part a node from the two others as a broken network would; its clients still reach it."""
+        """Disconnect a node from the other two, as a network partition would. Its clients still reach it."""
         others = [other.name for other in self.others(node)]
         node.ctl("eval", "".join(f"erlang:set_cookie('{name}', cut_off), " for name in others) + "ok.")
         node.ctl("eval", "".join(f"erlang:disconnect_node('{name}'), " for name in others) + "ok.")
 
     def join_again(self, node: RabbitNode) -> None:
-        """Mend what `cut_off` broke."""
+        """Undo `cut_off`."""
         others = [other.name for other in self.others(node)]
         node.ctl("eval", "".join(f"erlang:set_cookie('{name}', erlang:get_cookie()), " for name in others) + "ok.")
 

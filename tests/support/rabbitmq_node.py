@@ -38,7 +38,7 @@ from urllib.parse import quote
 if TYPE_CHECKING:
     from types import FrameType, TracebackType
 
-# As a program it is no part of a package.
+# When this file runs as a program, it is not part of a package.
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.support.ports import TOOLS_PORTS, free_port
@@ -104,7 +104,7 @@ class RabbitNode:
     Args:
         config: more lines for ``rabbitmq.conf``.
         plugins: names of plugins to enable.
-        joins: a node that runs; this one joins its cluster at its first start, and must be stopped before it.
+        joins: a running node whose cluster this node joins at its first start. Stop this node first.
 
     Raises:
         FileNotFoundError: from ``start``, when RabbitMQ is not installed.
@@ -160,7 +160,7 @@ class RabbitNode:
             (self._home / "rabbitmq.conf").write_text(
                 f"listeners.tcp.1 = 127.0.0.1:{self.port}\n"
                 "loopback_users.guest = true\n"
-                # Else each login looks up the machine's name: seconds, where neither /etc/hosts nor a server knows it.
+                # Otherwise each login looks up the host name, which takes seconds if /etc/hosts and DNS lack it.
                 f"cluster_name = {(self._joins or self).name}\n"
                 "vm_memory_high_watermark.absolute = 1500MB\n"
                 "disk_free_limit.absolute = 50MB\n"
@@ -173,7 +173,7 @@ class RabbitNode:
                         "cluster_formation.peer_discovery_backend = classic_config\n"
                         f"cluster_formation.classic_config.nodes.1 = {self._joins.name}\n"
                     )
-        # epmd is started first and by itself: started by the node it would outlive it as a daemon of unknown pid.
+        # Start epmd separately. If the node started it, epmd would outlive the node as a daemon with an unknown pid.
         self._start_epmd()
         log = (self._home / "console.log").open("ab")
         self._process = subprocess.Popen(
@@ -197,15 +197,15 @@ class RabbitNode:
             time.sleep(0.1)
 
     def kill(self) -> None:
-        """Ends the node like a power cut (SIGKILL). What it had confirmed is there after ``start``."""
+        """Kills the node (SIGKILL), like a power cut. Confirmed messages are still there after ``start``."""
         self._end(signal.SIGKILL)
 
     def stop_node(self) -> None:
-        """Ends the node in good order and keeps what it stored, for ``start``."""
+        """Stops the node cleanly and keeps its data for the next ``start``."""
         self._end(signal.SIGTERM)
 
     def restart(self) -> None:
-        """Stops in good order and starts again."""
+        """Stops the node cleanly and starts it again."""
         self.stop_node()
         self.start()
 
@@ -218,10 +218,10 @@ class RabbitNode:
         os.kill(self.pid, signal.SIGCONT)
 
     def ctl(self, *words: str) -> str:
-        """Runs ``rabbitmqctl`` on this node and gives its standard output.
+        """Runs ``rabbitmqctl`` on this node and returns its standard output.
 
-        That takes 1 s of the processor, which is 50 s on a loaded machine. What tests do most often takes 20 ms: the
-        node evaluates it without ``rabbitmqctl``.
+        That takes 1 s of processor time, or 50 s on a loaded machine. So the node evaluates ``eval``, ``add_vhost`` and
+        ``set_permissions -p`` without ``rabbitmqctl``, which takes 20 ms.
 
         Raises:
             RuntimeError: the command failed; holds what it printed.
@@ -313,7 +313,7 @@ class RabbitNode:
             "RABBITMQ_NODENAME": self.name,
             "RABBITMQ_USE_LONGNAME": "true",
             "RABBITMQ_DIST_PORT": str(self._dist_port),
-            # rabbitmqctl listens too. By default all that run on a machine share eleven ports, and clients take some.
+            # rabbitmqctl listens too. By default all its instances share eleven ports, and clients may take some.
             "RABBITMQ_CTL_DIST_PORT_MIN": str(TOOLS_PORTS.start),
             "RABBITMQ_CTL_DIST_PORT_MAX": str(TOOLS_PORTS.stop - 1),
             "RABBITMQ_NODE_PORT": str(self.port),
@@ -341,7 +341,7 @@ class RabbitNode:
         )
         self._epmd_pid = process.pid
         self._epmd = process
-        # A node that finds none starts one of its own.
+        # Wait for epmd: a node that does not find it starts its own.
         deadline = time.monotonic() + EPMD_TIMEOUT
         while process.poll() is None and time.monotonic() < deadline:
             with socket.socket() as probe:
@@ -371,7 +371,7 @@ class RabbitNode:
 
 
 def _binary(text: str) -> str:
-    """Writes a text as Erlang does."""
+    """Formats a text as an Erlang binary."""
     return f"<<{','.join(map(str, text.encode()))}>>"
 
 

@@ -34,17 +34,17 @@ from typing import TYPE_CHECKING, Self
 if TYPE_CHECKING:
     from types import FrameType, TracebackType
 
-# As a program it is no part of a package.
+# When this file runs as a program, it is not part of a package.
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.support.ports import free_port
 
 START_TIMEOUT = 600.0
-"""Seconds. A server starts in some hundredths of one on an idle machine."""
+"""Seconds. On an idle machine, a server starts in a few hundredths of a second."""
 
 
 class RedisServer:
-    """One private Redis server. What it answered survives a crash: it writes its log before it answers.
+    """One private Redis server. Acknowledged writes survive a crash, because it writes its log before it answers.
 
     Args:
         config: more lines for the server's configuration.
@@ -108,11 +108,11 @@ class RedisServer:
             time.sleep(0.01)
 
     def kill(self) -> None:
-        """Ends the server like a crash (SIGKILL). What it had answered is there after ``start``."""
+        """Kills the server (SIGKILL), like a crash. Acknowledged writes are still there after ``start``."""
         self._end(signal.SIGKILL)
 
     def stop_server(self) -> None:
-        """Ends the server in good order and keeps what it stored, for ``start``."""
+        """Stops the server cleanly and keeps its data for the next ``start``."""
         self._end(signal.SIGTERM)
 
     def pause(self) -> None:
@@ -124,7 +124,7 @@ class RedisServer:
         os.kill(self._running().pid, signal.SIGCONT)
 
     def cli(self, *words: str) -> str:
-        """Has the server run a command and gives what redis-cli prints of its answer.
+        """Runs a command on the server and returns the answer as redis-cli prints it.
 
         Raises:
             RuntimeError: the server refused it, or did not answer.

@@ -12,7 +12,7 @@ ANNOTATIONS = frozenset({"$schema", "$defs", "title", "description"})
 
 
 def is_of_type(value: Any, name: str) -> bool:
-    """Say whether a value is of a JSON Schema type; 1.0 is an integer to it, and true is no number."""
+    """Return whether a value has a JSON Schema type. 1.0 counts as an integer, and true is not a number."""
     if isinstance(value, bool):
         return name == "boolean"
     if isinstance(value, float):

@@ -14,7 +14,7 @@ namespace {
 
 constexpr std::size_t kSector = 512;
 
-/// One failure less to come; true: this one fails.
+/// Uses up one of the remaining failures. Returns true if this call must fail.
 bool take_one(std::atomic<int>& left) {
   int now = left.load();
   while (now > 0 && !left.compare_exchange_weak(now, now - 1)) {
@@ -36,7 +36,7 @@ const char* suffix_of(tapped file) {
 
 }  // namespace
 
-/// An open file: SQLite's base, what is ours, and behind it in the same memory the system's own file.
+/// An open file: SQLite's base struct, our fields, and then the real VFS's file in the same allocation.
 struct tap_file {
   sqlite3_file base;
   disk_tap* tap;
@@ -169,7 +169,7 @@ struct disk_tap::shim {
         file->tap->on_log_lock(file->connection, slot, count, phase);
       }
     };
-    // After it is given back: who waits for that gets it. The next one may be told that it has it first.
+    // gave_back is reported after the unlock, so the next owner's `has` may be reported before it.
     if (taking) tell(lock_phase::wants);
     const int code = file->real->pMethods->xShmLock(file->real, slot, count, flags);
     if (!taking) {
@@ -298,7 +298,7 @@ void disk_after::settle_removals(file& f, std::size_t before) {
 void disk_after::add(const disk_event& e, std::size_t at) {
   file& f = files_[e.file];
   if (e.what == disk_event::kind::failed_sync) {
-    // Linux takes what it could not write for written: later syncs say nothing of it. Whether it is there nobody knows.
+    // Linux marks failed writes as clean, so later syncs do not report them. They may or may not be on the disk.
     const auto begun = std::remove_if(f.unsynced_events.begin(), f.unsynced_events.end(),
                                       [&](const pending& p) { return p.at < e.covers; });
     f.unsynced_events.erase(begun, f.unsynced_events.end());
@@ -315,7 +315,7 @@ void disk_after::add(const disk_event& e, std::size_t at) {
     return;
   }
   ++syncs_;
-  // With the first sync of a file that it made, SQLite syncs the folder too: what was removed before is gone for good.
+  // SQLite also syncs the directory at the first sync of a file that it created, so earlier removals become durable.
   if (!f.durable) {
     for (auto& [what, other] : files_) settle_removals(other, e.covers);
   }

@@ -1,8 +1,8 @@
-/// A SQLite VFS over the system's that sees, records and breaks what SQLite does to one database: the default of this
-/// process while it lives. Every call goes on to the real file, fsync too.
+/// A SQLite VFS that wraps the system's VFS to observe, record and fail SQLite's operations on one database. It is the
+/// process's default VFS while it exists. Every call is passed on to the real file, including fsync.
 ///
-/// Made before the first connection is opened, and ended after the last one is closed. Only the file, its log and its
-/// rollback journal are recorded: the shared memory beside them does not outlive a power cut.
+/// Create it before the first connection opens, and destroy it after the last one closes. It records only the database
+/// file, its log and its rollback journal, because the shared memory file does not survive a power cut.
 #pragma once
 
 #include <atomic>
@@ -19,7 +19,7 @@
 
 namespace leveret::test {
 
-/// Where a connection is with a lock of the log's index.
+/// A connection's progress with a lock on the log's index.
 enum class lock_phase { wants, has, gave_back };
 
 enum class tapped { database, log, journal };
@@ -43,22 +43,22 @@ class disk_tap {
 
   // The recording. Any thread.
   void record(bool on);
-  /// The number of events so far: what was done before this call is before this position.
+  /// The number of events so far. Everything done before this call has a lower position.
   [[nodiscard]] std::size_t position() const;
-  /// After the last connection was closed.
+  /// Call this only after the last connection was closed.
   [[nodiscard]] const std::vector<disk_event>& events() const { return events_; }
 
   // Faults, to be set at any time.
-  /// fsync does nothing and says that it did.
+  /// fsync does nothing and reports success.
   std::atomic<bool> lie_about_syncs{false};
-  /// The next so many syncs (writes) of the log fail with EIO; -1: all.
+  /// How many of the next syncs (or writes) of the log fail with EIO. -1 means all.
   std::atomic<int> failing_log_syncs{0};
   std::atomic<int> failing_log_writes{0};
   std::atomic<int> failing_database_syncs{0};
   std::atomic<int> failing_database_writes{0};
 
-  // Hooks, to be set before a connection is opened. On the thread that uses it, with the connection's own number.
-  /// An exclusive lock of the log's index, by SQLite's slots: 0 is to write, 1 is to checkpoint.
+  // Hooks. Set them before a connection is opened. They run on the connection's thread and get its number.
+  /// Called for exclusive locks on the log's index. SQLite uses slot 0 for writing and slot 1 for checkpoints.
   std::function<void(int connection, int slot, int count, lock_phase phase)> on_log_lock;
   /// A connection found that others had changed the file, and holds its own copy of the log's header from here on.
   std::function<void(int connection)> on_header_read;
@@ -77,7 +77,7 @@ class disk_tap {
   std::atomic<int> connections_{0};
 };
 
-/// What would be on the disk if the power went after some of the events.
+/// The contents of the disk after a power cut that follows the events added so far.
 class disk_after {
  public:
   enum class unsynced {
@@ -110,7 +110,7 @@ class disk_after {
   std::size_t syncs_ = 0;
 };
 
-/// Writes the files of a database beside each other; removes those that are not there.
+/// Writes the files of a database into one directory, and removes those that are missing from `files`.
 void put_files(const std::string& database, const std::map<tapped, std::string>& files);
 
 }  // namespace leveret::test

@@ -1,10 +1,10 @@
-/// What senseless calls say.
+/// Gets the error message of a call with invalid arguments.
 #pragma once
 
 #include <stdexcept>
 #include <string>
 
-/// The text of the std::invalid_argument that `f` throws; empty: it throws none.
+/// Returns the text of the std::invalid_argument that `f` throws, or an empty string if it does not throw.
 template <class F>
 std::string invalid(F&& f) {
   try {

@@ -18,7 +18,7 @@ namespace leveret::testing_support {
 program::program(const std::vector<std::string>& arguments) : what_(arguments.at(1)) {
   int to[2];
   int from[2];
-  // A socket: to write to one whose reader has ended is an error, not the signal that ends who writes.
+  // A socket, so that writing after the reader has exited gives an error instead of SIGPIPE.
   if (::socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, to) != 0 || ::pipe2(from, O_CLOEXEC) != 0) {
     throw std::runtime_error("no pipe for " + what_);
   }
@@ -74,7 +74,7 @@ std::string program::command(const std::string& line) {
 }
 
 int free_port() {
-  // Each lives as long as this process: a port is claimed as long as who asked for it (ports.py).
+  // These programs live as long as this process, because a port is reserved only until its program exits (ports.py).
   static std::vector<std::unique_ptr<program>> claims;
   claims.push_back(std::make_unique<program>(std::vector<std::string>{
       "python3", "-c",

@@ -1,5 +1,5 @@
-/// A child process that is spoken to by lines: a test's private broker, a proxy. It ends when its standard input
-/// closes, which happens at the latest when the test's process ends, however it ends.
+/// A child process that takes commands line by line, such as a test's private broker or a proxy. It exits when its
+/// standard input closes, which happens at the latest when the test's process exits or is killed.
 #pragma once
 
 #include <sys/types.h>
@@ -19,9 +19,9 @@ class program {
   program(const program&) = delete;
   program& operator=(const program&) = delete;
 
-  /// The next line it prints; throws std::runtime_error at its end.
+  /// Returns the next line it prints. Throws std::runtime_error at the end of its output.
   std::string read_line();
-  /// Sends a line and gives the answer behind "ok"; throws std::runtime_error for any other answer.
+  /// Sends a line and returns the text after "ok". Throws std::runtime_error for any other answer.
   std::string command(const std::string& line);
 
  private:
@@ -54,7 +54,7 @@ class rabbitmq_node {
   std::unique_ptr<program> process_;
 };
 
-/// A private Redis server: tests/support/redis_server.py says its commands.
+/// A private Redis server. tests/support/redis_server.py lists its commands.
 class redis_server {
  public:
   /// Starts it, with more lines of configuration.
@@ -68,7 +68,7 @@ class redis_server {
   std::string url_;
 };
 
-/// tests/support/proxy.py before `port`.
+/// Runs tests/support/proxy.py in front of `port`.
 class proxy {
  public:
   explicit proxy(int port);

@@ -71,7 +71,7 @@ class stage {
     return (this->*found->second)(words);
   }
 
-  /// Then it must end by _exit: what was the parent's is not to be destroyed, nor taken for leaked.
+  /// A forked puppet must exit with _exit, so that the parent's objects are neither destroyed nor reported as leaks.
   [[nodiscard]] bool forked() const { return forked_; }
 
  private:
@@ -199,7 +199,7 @@ class stage {
       write_file("/proc/self/uid_map", "0 " + std::to_string(user) + " 1");
       write_file("/proc/self/gid_map", "0 " + std::to_string(group) + " 1");
     }
-    // Below a chroot the root need not be a mount (EINVAL), and its own mounts are its maker's business.
+    // In a chroot, the root may not be a mount point (EINVAL). Mounts inside it are left to the chroot's creator.
     if (::mount("none", "/", nullptr, MS_REC | MS_PRIVATE, nullptr) != 0 && errno != EINVAL) system_error("mount");
     return "ok";
   }
@@ -292,7 +292,7 @@ std::optional<int> run_puppet(int argc, char** argv) {
 puppet::puppet(const std::string& fault_point) {
   int in[2];
   int out[2];
-  // A socket: to write to one whose reader has ended is an error, not the signal that ends who writes.
+  // A socket, so that writing after the reader has exited gives an error instead of SIGPIPE.
   if (::socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, in) != 0) system_error("socketpair");
   if (::pipe2(out, O_CLOEXEC) != 0) system_error("pipe");
   std::vector<std::string> texts;

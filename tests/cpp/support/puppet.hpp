@@ -1,5 +1,5 @@
-/// Another process with a transport, which does as it is told and to which faults can be done. It is this test program,
-/// executed again (a forked child must not touch what its parent opened): the program's main calls `run_puppet` first.
+/// A second process with a transport. Tests send it commands and inject faults into it. It is this test program,
+/// executed again because a forked child must not touch what its parent opened. main must call `run_puppet` first.
 #pragma once
 
 #include <sys/types.h>
@@ -59,7 +59,7 @@ class puppet {
   void signal(int number);
   /// Waits until it stopped itself or was stopped.
   void wait_stopped();
-  /// Waits until it ended; its signal, or 0.
+  /// Waits until it exits. Returns the signal that killed it, or 0.
   int wait_ended();
   [[nodiscard]] pid_t pid() const { return pid_; }
 

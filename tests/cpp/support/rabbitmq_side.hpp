@@ -58,7 +58,7 @@ T wait(std::future<T>&& f, const char* what) {
   return f.get();
 }
 
-/// Soon connected again. A busy machine may keep a side or the broker silent for seconds, which is no loss.
+/// Limits that reconnect quickly. Timeouts are long, because a busy machine may stall either end for seconds.
 inline limits quick() {
   limits lim;
   lim.reconnect_max = 300ms;
@@ -67,7 +67,7 @@ inline limits quick() {
   return lim;
 }
 
-/// Waits for what is no event; a pause keeps it from taking the core of those who make it come true.
+/// Polls a condition that has no event. Sleeps between checks to leave the processor to other threads.
 inline bool becomes(const std::function<bool()>& good) {
   const auto until = std::chrono::steady_clock::now() + kPatience;
   while (!good()) {
@@ -219,7 +219,7 @@ class consumer {
     std::unique_lock lock(state_->mutex);
     wait_for(lock, [&] { return state_->settled >= count; }, "settlements");
   }
-  /// As long as deliveries come, however many.
+  /// Waits until all `ids` have arrived. The timeout restarts as long as deliveries keep coming.
   void wait_ids(std::set<std::string> ids) {
     std::unique_lock lock(state_->mutex);
     std::size_t looked = 0;

@@ -1,4 +1,4 @@
-/// What chunks say of each job.
+/// Reads each job's outcome from result chunks.
 #pragma once
 
 #include <cstdint>
@@ -6,7 +6,7 @@
 #include <string>
 #include <string_view>
 
-/// Calls `each(line, outcome)` for every job: `"result":4}`, also of a run of them, or `"state":…}`.
+/// Calls `each(line, outcome)` for every job, also inside runs of results. `outcome` is `"result":4}` or `"state":…}`.
 template <class Each>
 void for_each_outcome(const std::string& data, Each each) {
   constexpr std::string_view kStart = R"({"line":)";

@@ -39,7 +39,7 @@ class session {
   core::transport& transport() { return *transport_; }
   core::thread_loop& loop() { return loop_; }
 
-  /// Calls `start` with a callback, waits until it is called, gives what it was called with.
+  /// Calls `start` with a callback, waits until the callback is called, and returns its arguments.
   template <class... T, class F>
   std::tuple<T...> wait(F start) {
     auto promise = std::make_shared<std::promise<std::tuple<T...>>>();
@@ -111,7 +111,7 @@ class session {
     return found;
   }
   void close(std::chrono::milliseconds grace = kPatience) { transport_->close(loop_.now() + grace); }
-  /// Ends it without a close; callbacks have run when it returns.
+  /// Destroys the transport without closing it. All callbacks have run when this returns.
   void destroy() {
     transport_.reset();
     loop_.stop();

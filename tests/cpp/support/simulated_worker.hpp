@@ -36,7 +36,7 @@ class dice {
   explicit dice(std::uint64_t seed) : engine_(seed) {}
   /// 0 … n - 1.
   std::uint64_t below(std::uint64_t n) { return engine_() % n; }
-  /// True in `percent` of 100.
+  /// True with a probability of `percent` in 100.
   bool chance(std::uint64_t percent) { return below(100) < percent; }
   std::uint64_t bits() { return engine_(); }
 
@@ -78,7 +78,7 @@ class no_log final : public log_sink {
   void log(leveret_log_level, std::string_view, std::string_view, std::string_view) override {}
 };
 
-// ---- a worker as a process: all of it goes at a kill ----
+// ---- a worker as a process: a kill destroys all of it ----
 
 // Threads are timers: a line is taken, its time passes, then its handler runs.
 class timed_pool final : public pool {
@@ -259,7 +259,7 @@ struct worker_process {
     ++j.faults;
     lose_memory_deliveries(broker.inner());
   }
-  /// As SIGTERM: what runs may end within the grace.
+  /// Stops as at SIGTERM: running jobs may finish within `grace`.
   void stop(milliseconds grace) {
     if (gone || leaving) return;
     leaving = true;
@@ -314,7 +314,7 @@ inline void faulty_transport::settle(std::vector<settlement> settlements,
   if (process_.d.chance(process_.settle_percent)) {
     fault = static_cast<decltype(fault)>(1 + process_.d.below(4));
   }
-  // Nobody knows then whether a delivery was made smaller: it is given back.
+  // After a fault it is unknown whether a delivery was made smaller, so it is returned to the queue.
   for (const settlement& s : settlements) {
     if (fault != fine && !s.final && !s.publish.empty()) process_.j.may_repeat += process_.threads->started[s.token];
   }

@@ -34,7 +34,7 @@ inline std::string shown(const std::vector<core::result_chunk>& chunks) {
   return out;
 }
 
-/// A busy machine may keep a store from answering for seconds.
+/// Limits with long timeouts, because a busy machine may keep a store from answering for seconds.
 inline core::limits patient() {
   core::limits lim;
   lim.connect_timeout = std::chrono::seconds(60);
