@@ -1,7 +1,7 @@
 """A worker's process that runs handlers: `leveret worker` starts it, with the descriptors to talk through.
 
-It imports what it is told to, and nothing is run before that succeeded: a mistake in an app ends it with exit code 2,
-and one paragraph on standard error.
+It runs nothing before it has imported all apps and plugins. A mistake in an app makes it exit with code 2 and write
+one paragraph to standard error.
 """
 
 from __future__ import annotations
@@ -37,22 +37,22 @@ def command(  # noqa: PLR0913 - each is named at the call
     one_url: bool,
     schedules_to: str = "",
 ) -> list[str]:
-    """Return what starts such a process.
+    """Return the command line that starts such a process.
 
     Args:
         targets: Apps (`module:name`) and plugins (files).
-        concurrency: How many coroutines run at once in it, at most.
+        concurrency: The most coroutines that run in it at the same time.
         log_level: As `leveret worker` takes it.
         log_format: Likewise.
         one_url: Apps send to `LEVERET_URL`, whatever url they were made with.
-        schedules_to: Where to say that an app has schedules: see schedules/supervisor.py. Empty: nobody asks.
+        schedules_to: The address to notify if an app has schedules (schedules/supervisor.py). Empty: do not notify.
     """
     from leveret import _core
 
     words = [sys.executable, "-m", "leveret._child", "--concurrency", str(concurrency)]
     words += ["--log-level", log_level, "--log-format", log_format]
     words += ["--one-url"] * one_url + [f"--schedules-to={schedules_to}"]
-    # This process loads no app, so `opentelemetry-instrument` has loaded it.
+    # This process loads no app, so only `opentelemetry-instrument` can have imported the module.
     words += ["--instrumented"] * ("leveret.otel" in sys.modules)
     for each in targets:
         # Processes that start later have the same plugins, also if their files are built again.
@@ -101,7 +101,7 @@ def _serve(arguments: argparse.Namespace) -> None:
     from leveret.registry import ordered_queues
 
     _core.follow_parent(arguments.memory)  # also while an app's import takes long
-    # Else asyncio.run would take SIGINT for its own, which is the worker's.
+    # Otherwise asyncio.run would handle SIGINT, which is meant for the worker.
     signal.signal(signal.SIGINT, lambda _number, _frame: None)
     output: Any = sys.stdout
     output.reconfigure(line_buffering=True)  # through a pipe too, as a container's output is

@@ -30,7 +30,7 @@ def seconds(value: float | timedelta, name: str) -> float:
 
 
 def _total_seconds(value: Any, name: str) -> float:
-    from datetime import timedelta  # not at the top: `import leveret` comes here
+    from datetime import timedelta  # not at the top: `import leveret` imports this module
 
     if not isinstance(value, timedelta):
         raise TypeError(f"{name} must be a number of seconds or a timedelta, not {type(value).__name__}")

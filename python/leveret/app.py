@@ -149,7 +149,7 @@ class App(Registry):
                 after the first, and returns the seconds to wait. By default the worker's limit applies, from 1 s on.
 
                 `retry_on`, `reject_on`: an exception class or a tuple of them. With `retry_on` only these are retried;
-                `reject_on` makes the job dead at once.
+                `reject_on` makes the job dead immediately.
 
                 `schedule`: when its jobs are sent by themselves: `cron(…)` or `every(…)`, or a list of them.
 
@@ -167,8 +167,8 @@ class App(Registry):
                 they are sent, as without annotations.
 
         Raises:
-            TypeError: For what is no plain function, or a setting that there is none.
-            ValueError: For a setting that makes no sense; for a second task of the name: the text says where both are.
+            TypeError: If the function is not a plain function, or a setting is unknown.
+            ValueError: If a setting is invalid, or another task has the name. The message says where both tasks are.
         """
         if function is None:
             return partial(self._declare, Task, name, settings)
@@ -191,8 +191,8 @@ class App(Registry):
                 as in `task`.
 
         Raises:
-            TypeError: For what is no plain function, or a setting that there is none.
-            ValueError: For a setting that makes no sense; for a second task of the name: the text says where both are.
+            TypeError: If the function is not a plain function, or a setting is unknown.
+            ValueError: If a setting is invalid, or another task has the name. The message says where both tasks are.
         """
         if function is None:
             return partial(self._declare, NativeTask, name, settings)
@@ -216,7 +216,7 @@ class App(Registry):
             job: What `task.args(…)` returns.
 
         Raises:
-            TypeError, ValueError: For what makes no sense.
+            TypeError, ValueError: If an argument is invalid.
         """
         from leveret.schedules.definition import check
 

@@ -318,7 +318,7 @@ class Pump:
         for (_, message), (client, outcomes) in awaited.items():
             try:
                 asked = outcomes.source(message)[0] if client is None else client
-            except Exception as error:  # noqa: BLE001 - it is for those who wait
+            except Exception as error:  # noqa: BLE001 - passed to the waiting callers
                 outcomes.kept.fail_waiters(message, error)
                 continue
             clients.setdefault(id(asked), (asked, []))[1].append((outcomes, message))

@@ -89,7 +89,7 @@ class Connection:
 
     def client(self) -> Client:
         """Return the connection, and connect first if necessary. For this package's own use."""
-        if _process != os.getpid():  # not by a call: each send passes here
+        if _process != os.getpid():  # checked inline, because every send runs this
             _after_fork_in_child()
         client = self._client
         if client is not None:

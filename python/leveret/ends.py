@@ -1,7 +1,7 @@
-"""Telling middleware of jobs that have ended.
+"""Tells middleware about finished jobs.
 
-Whatever ends jobs publishes notices in the same transaction: jobs of the task `leveret.ended`, each for up to 128 jobs
-that ended together. A worker of the application runs them here.
+Every transaction that finishes jobs also publishes notices: jobs of the task `leveret.ended`, each for up to 128 jobs
+that finished together. A worker of the application runs them here.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ __all__ = ["ENDED_TASK", "ended_task"]
 ENDED_TASK = "leveret.ended"
 
 _MOST_RETRIES = 30
-"""With these delays, about an hour: as long as the application's database may be away."""
+"""With these delays the retries last about an hour, to outlast an outage of the application's database."""
 _DELAYS = (1.0, 300.0)
 _LONGEST = 0.1
-"""Seconds after which the other jobs of a notice go on as notices of their own, so that all threads share them."""
+"""Seconds after which the remaining jobs of a notice become separate notices, so that all threads share them."""
 
 
 class _Entry(msgspec.Struct, gc=False, omit_defaults=True):
-    """What a notice tells of one job; or of several that succeeded at their first attempt, in lists of equal length."""
+    """One job of a notice; or several that succeeded at their first attempt, in lists of equal length."""
 
     line: int = 0
     state: str = "succeeded"
@@ -61,7 +61,7 @@ class _Entry(msgspec.Struct, gc=False, omit_defaults=True):
     results: msgspec.Raw = msgspec.Raw()
     jobs: msgspec.Raw = msgspec.Raw()
     read: Any = None
-    """What of `job` or `jobs` was read, as a list."""
+    """The decoded `job` or `jobs`, as a list."""
     values: Any = None
     """`result` or `results` as a list, once it was asked for."""
 
@@ -106,26 +106,26 @@ class _About(NamedTuple):
     """What is known of a task whose jobs have ended."""
 
     tell: Callable[[EndedJob], None]
-    """The application's functions that hear of it."""
+    """Calls the application's `ended` methods."""
     app: Any
     results: ChunkReader
     returns: Any
     parameters: Sequence[Parameter]
     by_place: Sequence[Callable[[Any], Any]]
-    """The decoders of the parameters that may be given by place."""
+    """The decoders of the parameters that may be given by position."""
 
 
 class _Ended(EndedJob, msgspec.Struct, gc=False):
-    """A job of a notice as middleware gets it. Most of it is made when it is asked for."""
+    """A job of a notice as middleware gets it. Most attributes are computed on first use."""
 
     notice: _Notice
     about: _About
     entry: _Entry
     place: int
-    """Of the job in its entry."""
+    """The job's index in its entry."""
     state: str  # pyright: ignore[reportIncompatibleVariableOverride] - only to type checkers a tuple
     known: Any = None
-    """What was made before, by name."""
+    """The attributes computed so far, by name."""
 
     @property
     def line(self) -> int:
@@ -201,14 +201,14 @@ class _Ended(EndedJob, msgspec.Struct, gc=False):
     def _arguments(self, sent: JobLine) -> tuple[tuple[Any, ...], dict[str, Any]]:
         args, by_place = sent.args or [], self.about.by_place
         if sent.kwargs is None and sent.value_types is None and len(args) <= len(by_place):
-            try:  # what nearly all jobs are, in a third of the time
+            try:  # the usual case, in a third of the time
                 return tuple([read(each) for read, each in zip(by_place, args, strict=False)]), {}
             except Exception:  # noqa: BLE001, S110 - a type's own code may raise anything; what does not fit is read below
                 pass
         return arguments(sent, self.about.parameters)
 
     def _outcomes(self) -> Outcomes:
-        # Not by `app.job`, which refuses brokers that keep no results: the notice has all there is to know.
+        # Not through `app.job`, which refuses brokers that keep no results. The notice has all the data.
         notice, about = self.notice, self.about
         client = about.app.client()
         kept = client.capabilities()["fetch"]
@@ -287,7 +287,7 @@ def ended_task(apps: Iterable[Registry], parameters: Mapping[str, Sequence[Param
             raise each_alone(notice, list(left))
 
     def each_alone(notice: _Notice, jobs: list[_Ended]) -> RetryAfter:
-        """Return what has a worker run a notice for each of these jobs. There they fail or take long by themselves."""
+        """Return an exception that splits these jobs into one notice each, so that no job delays the others."""
         left = msgspec.structs.replace(notice, jobs=[job.entry.alone(job.place) for job in jobs])
         return RetryAfter(0, made.args(msgspec.json.decode(msgspec.json.encode(left))), charged=False)
 
@@ -303,7 +303,7 @@ def _tell(functions: Iterable[Callable[[EndedJob], None]], job: EndedJob) -> Non
     for function in functions:
         try:
             function(job)
-        except Exception as error:  # noqa: BLE001 - the others hear of the job all the same
+        except Exception as error:  # noqa: BLE001 - the other functions are still called
             failures.append(error)
     if len(failures) == 1:
         raise failures[0]

@@ -1,4 +1,4 @@
-"""Finds jobs at a broker: those that wait, run or are dead, by what is known of them.
+"""Finds waiting, running and dead jobs at a broker by a filter.
 
 A search among many jobs ends soon and says what it left out. The command line and the dashboard share it.
 """
@@ -37,24 +37,24 @@ __all__ = [
 ]
 
 STATES = {"queued": "ready", "scheduled": "delayed", "running": "running", "dead": "dead"}
-"""The states of jobs, each with what the statistics of queues call it."""
+"""The states of jobs, each with its name in the statistics of queues."""
 
 _PAGE = 100
 _MANY = 1000
 """Messages of a page that is only searched."""
 _RECORDS = 2000
 _AT_LEAST = 20_000
-"""Jobs that are looked at in any case: what a small broker has is found on a busy machine too."""
+"""The fewest jobs to examine before giving up, so that a small broker is searched fully even on a busy machine."""
 
 Found = dict[str, Any]
 
 
 class Filter(NamedTuple):
-    """Which jobs are meant: those that fit all that is given."""
+    """Selects the jobs that match all given fields."""
 
     queues: Sequence[str] = ()
     states: Sequence[str] = ()
-    """Of `STATES`."""
+    """Keys of `STATES`."""
     tasks: Sequence[str] = ()
     reasons: Sequence[str] = ()
     """Why they are dead."""
@@ -64,11 +64,11 @@ class Filter(NamedTuple):
     newer: int | None = None
     """Milliseconds since 1970. Dead jobs count from when they died, others from when they were sent."""
     older: int | None = None
-    """The same: what came later does not fit."""
+    """Like `newer`, but later jobs do not match."""
 
     @property
     def all(self) -> bool:
-        """Whether every job fits, in the queues and states that are meant."""
+        """Whether every job in the selected queues and states matches."""
         return not (self.tasks or self.reasons or self.error or self.ids or self.newer or self.older is not None)
 
     @property
@@ -77,7 +77,7 @@ class Filter(NamedTuple):
         return frozenset(self.ids) | {f"{each}/1" for each in self.ids if "/" not in each}
 
     def fits(self, job: Found) -> bool:
-        """Tell whether a job is meant. One whose time is not known is neither newer nor older than anything."""
+        """Tell whether a job matches. A job with an unknown time is neither newer nor older than any time."""
         if (self.tasks and job["task"] not in self.tasks) or (self.ids and job["id"] not in self.spelled):
             return False
         if self.reasons and job.get("reason") not in self.reasons:
@@ -90,11 +90,11 @@ class Filter(NamedTuple):
         return at is not None and (self.newer or 0) <= at and (self.older is None or at <= self.older)
 
     def fits_record(self, record: Found) -> bool:
-        """Tell whether a dead record is meant."""
+        """Tell whether a dead record matches."""
         return self.fits({**record, "errors": record["attempts"], "time": died(record)})
 
     def may_fit_record(self, text: str) -> bool:
-        """Tell whether a dead record may be meant by its text alone: reading all of it costs much more."""
+        """Tell from its text alone whether a dead record may match. Parsing it costs much more."""
         return all(
             any(member(name, value) in text for value in values)
             for name, values in (("id", self.spelled), ("task", self.tasks), ("reason", self.reasons))
@@ -102,7 +102,7 @@ class Filter(NamedTuple):
         ) and (member("", self.error)[4:-1].lower() in text.lower() if self.error else True)
 
     def may_fit_message(self, message: Found) -> bool:
-        """Tell whether a message may have a job that is meant: whoever wrote it may have escaped any character."""
+        """Tell whether a message may contain a matching job. Its sender may have escaped any character."""
         data = message["data"]
         if self.reasons or (self.error and b'"errors"' not in data):
             return False
@@ -126,9 +126,9 @@ class Search:
     """Ends a search that finds nothing for a while, and notes what was left out."""
 
     def __init__(self, patience: float) -> None:
-        """Begin to look."""
+        """Start the search."""
         self.left_out: list[dict[str, Any]] = []
-        """Of which queues and states something was left out, why (`limit` or `time`), and how far the look went."""
+        """The queues and states that were not fully searched, why (`limit` or `time`), and how far the search got."""
         self.place: _Place | None = None
         """Where a later search can go on."""
         self.patience = patience
@@ -141,10 +141,10 @@ class Search:
         return self._looked_at >= _AT_LEAST and time.monotonic() - self._found > self.patience
 
     def through(self, queue: str, state: str, of: int | None, items: Iterator[Any]) -> Iterator[Any]:
-        """Give the items on until the look is over.
+        """Yield the items until the search is over.
 
         Args:
-            queue: What is looked through.
+            queue: The queue that is searched.
             state: The state of its jobs.
             of: How many items there are.
             items: Messages, or dead jobs.
@@ -163,7 +163,7 @@ class Search:
         self._looked_at += jobs
 
     def found(self) -> None:
-        """Note that something was found: the look may go on."""
+        """Note that something was found, so that the search continues."""
         self._found = time.monotonic()
         self._looked_at = 0
 
@@ -179,12 +179,12 @@ class _Place(NamedTuple):
     queue: str
     cursor: str = ""
     message: str = ""
-    """The message behind the cursor whose first `line` lines were given, if it is still there."""
+    """The message after the cursor whose first `line` lines were already returned, if it still exists."""
     line: int = 0
 
 
 def find_jobs(client: Client, meant: Filter, limit: int = 100, after: str = "", patience: float = 1.0) -> Page:
-    """Return the jobs that are meant: waiting and running ones as they will run, then dead ones, the newest first.
+    """Return the matching jobs: waiting and running ones in the order they run, then dead ones, newest first.
 
     Args:
         client: The connection.
@@ -231,8 +231,8 @@ def _read_place(text: str) -> _Place:
 def _sources(
     client: Client, stats: list[dict[str, Any]], states: Sequence[str], at: _Place | None
 ) -> Iterator[tuple[str, list[dict[str, Any]]]]:
-    """Give what is searched one after another: a state, and queues. Begin with that of a place."""
-    joined = client.capabilities()["list_queues"]  # whose dead jobs are numbered across all queues
+    """Yield each state with its queues in search order, starting with those of `at`."""
+    joined = client.capabilities()["list_queues"]  # such brokers number dead jobs across all queues
     found = [
         (state, queues)
         for state in states
@@ -246,14 +246,14 @@ def _sources(
 def search_jobs(
     client: Client, state: str, queues: list[dict[str, Any]], meant: Filter, search: Search
 ) -> Iterator[Found]:
-    """Give the jobs of queues in one state that are meant, until the search is over. It begins at `search.place`.
+    """Yield the matching jobs of queues in one state, from `search.place` until the search is over.
 
     Args:
         client: The connection.
         state: One of `STATES`.
         queues: Their statistics. Several only for dead jobs, of brokers that list their queues.
         meant: Which jobs; its queues and states are not looked at.
-        search: What knows when to end, and hears what was left out.
+        search: Decides when to stop, and records what was left out.
     """
     queues = [stats for stats in queues if has_some(client, stats, STATES[state])]
     if not queues:
@@ -282,7 +282,7 @@ def _number(record: tuple[str, str]) -> int:
 
 
 def _meant_in(found: Iterator[Found], meant: Filter, search: Search, at: _Place) -> Iterator[Found]:
-    """Give the jobs that are meant of messages behind a place."""
+    """Yield the matching jobs of the messages after a place."""
     for message in found:
         search.count(message["jobs"] - 1)
         done = at.line if message["id"] == at.message else 0
@@ -312,7 +312,7 @@ def _page(client: Client, jobs: list[Found], place: _Place | None, meant: Filter
 
 
 def messages(client: Client, queue: str, state: str, cursor: str = "", page: int = _PAGE) -> Iterator[Found]:
-    """Give the messages of a queue in a state, page by page."""
+    """Yield the messages of a queue in a state, page by page."""
     more = True
     while more:
         entries, more = client.browse(queue, STATES[state], "", cursor, page)
@@ -323,9 +323,9 @@ def messages(client: Client, queue: str, state: str, cursor: str = "", page: int
 
 
 def records(client: Client, queue: str, cursor: str = "", page: int = _RECORDS) -> Iterator[tuple[str, str]]:
-    """Give the dead records of a queue behind a cursor, page by page, each with its own cursor.
+    """Yield the dead records of a queue after a cursor, page by page, each with its own cursor.
 
-    They are the oldest first; behind "-" and its cursors, which RabbitMQ does not have, the newest.
+    The oldest come first. After "-" and its cursors, which RabbitMQ does not support, the newest come first.
     """
     more = True
     while more:
@@ -337,7 +337,7 @@ def records(client: Client, queue: str, cursor: str = "", page: int = _RECORDS) 
 
 
 def jobs_in(message: Found, queue: str, state: str) -> Iterator[tuple[int, Found]]:
-    """Give the jobs of a message with the numbers of their lines."""
+    """Yield the jobs of a message with the numbers of their lines."""
     for number, line in enumerate(message["data"].split(b"\n"), 1):
         if not line.strip():
             continue
@@ -391,7 +391,7 @@ def died(record: Found) -> int | None:
 def member(name: str, value: str) -> str:
     """Return a member of a JSON object as Leveret writes it. A text without it does not have the member.
 
-    Nothing, which every text has, for a value that may be written in several ways.
+    Return "", which every text contains, for a value that may be written in several ways.
     """
     return f'"{name}":{json.dumps(value, ensure_ascii=False)}' if value.isprintable() else ""
 

@@ -1,4 +1,4 @@
-"""Reads the dead jobs of many queues soon: RabbitMQ takes as long for many at once as for one."""
+"""Reads ahead the dead jobs of many queues: on RabbitMQ, reading many at the same time takes as long as reading one."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ _AT_ONCE = 16
 
 
 def ahead(client: Client, queues: Sequence[dict[str, Any]]) -> Client:
-    """Return a client that reads the first dead jobs of several queues at once, when those of one are asked for.
+    """Return a client that reads the first dead jobs of several queues in parallel when asked for one queue's.
 
     Args:
-        client: The connection. It is returned itself if its broker reads them in no time.
+        client: The connection. It is returned unchanged if its broker reads dead jobs quickly.
         queues: The statistics of the queues, in the order in which they will be read.
     """
     if client.capabilities()["list_queues"]:
@@ -59,7 +59,7 @@ class _Ahead:
             except Exception as error:  # noqa: BLE001 - raised when the page is asked for
                 self._found[name] = error
 
-        # Not a pool: Python would wait for its threads at the end, though the broker may not answer.
+        # Not a pool: Python would wait for its threads at exit, and the broker may never answer.
         threads = [threading.Thread(target=read, args=(name,), daemon=True) for name in names]
         for thread in threads:
             thread.start()

@@ -1,4 +1,4 @@
-"""Counts, replays and drops the dead jobs that a filter means."""
+"""Counts, replays and drops the dead jobs that match a filter."""
 
 from __future__ import annotations
 
@@ -58,12 +58,12 @@ def dead_ids(client: Client, meant: Filter) -> dict[str, list[str]]:
 
 
 def _queues(client: Client, meant: Filter) -> list[dict[str, Any]]:
-    names = [name.removesuffix(".suspects") for name in meant.queues]  # whose dead jobs are the queue's own
+    names = [name.removesuffix(".suspects") for name in meant.queues]  # their dead jobs are in the main queue
     return [stats for stats in known_queues(client, names) if has_some(client, stats, "dead")]
 
 
 def meant_records(client: Client, queue: str, meant: Filter) -> Iterator[dict[str, Any]]:
-    """Give the dead records of a queue that are meant, oldest first."""
+    """Yield the matching dead records of a queue, oldest first."""
     for _, text in records(client, queue):
         if meant.may_fit_record(text):
             record = msgspec.json.decode(text)

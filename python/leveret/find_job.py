@@ -26,12 +26,12 @@ if TYPE_CHECKING:
 __all__ = ["cancellable", "find_job", "locate"]
 
 _WAITING = ("scheduled", "queued", "running")
-"""In the order in which a message goes through them, so that one that moves meanwhile is not missed."""
+"""In the order in which a message passes through them, so that a message that moves during the search is found."""
 _CLOCKS = 60_000
 """Milliseconds that the clocks of programs may differ by."""
 _MOST_SEARCHED = 10_000
 _MOST_BYTES = 64 << 20
-"""How many messages, and how much of them, are looked through for a job whose id is its own."""
+"""The most messages and bytes that are searched for a job with an id of its own."""
 
 Found = dict[str, Any]
 
@@ -67,10 +67,10 @@ def locate(
         client: The connection.
         id_: The job's id.
         queue: Its queue, if that is known.
-        sure: Also look for dead jobs in queues that have none by their statistics. Those of RabbitMQ may be late for a
-            moment, and each such look costs some tenths of a second.
+        sure: Also look for dead jobs in queues whose statistics show none. RabbitMQ's statistics may lag for a moment,
+            and each such look takes a few tenths of a second.
     """
-    # The broker has an id that the application chose as order-17/1, and those of other programs as they are.
+    # The broker stores an id that the application chose as order-17/1, and ids of other programs unchanged.
     for spelled in [id_] if _place(id_)[0] else [f"{id_}/1", id_]:
         end = _end(client, spelled)
         if end is not None and end["state"] not in {"dead", REPLAYED}:
@@ -78,16 +78,16 @@ def locate(
         queues = _queues(client, queue)
         if not sure:
             queues = [stats for stats in queues if client.capabilities()["list_queues"] or stats["dead"]]
-        # A dead one may have been put back.
+        # A dead job may have been replayed.
         job, message = next(_candidates(client, spelled, queues), (None, None))
-        found = job or _end(client, spelled)  # it may have ended meanwhile
+        found = job or _end(client, spelled)  # it may have finished during the search
         if found is not None:
             return found, message
     return None, None
 
 
 def cancellable(client: Client, id_: str) -> str:
-    """Return the id by which the broker can cancel a job: one of its own is not known there.
+    """Return the id by which the broker can cancel a job. The broker does not know a job's own id.
 
     Raises:
         ValueError: If there is none.
@@ -134,18 +134,18 @@ def _end_of(row: Row[Any]) -> Found:
 
 
 def _candidates(client: Client, id_: str, queues: list[dict[str, Any]]) -> Iterator[tuple[Found, Found | None]]:
-    """Give the job from every place where it may be, the likeliest first, with the message that it is in."""
+    """Yield the job from every place where it may be, the likeliest first, with the message that it is in."""
     live = client.capabilities()["browse_live"]
     message, _ = _place(id_)
-    if live and message:  # in its first message it is found at once
+    if live and message:  # it is found immediately if it is still in its first message
         yield from _by_message(client, queues, message, id_)
     yield from ((job, None) for job in _dead(client, queues, id_))
-    if live:  # after a failed attempt it is in another message, in a line that says its id
+    if live:  # after a failed attempt it is in another message, whose line has its id
         yield from _by_message(client, queues, id_, id_) if message else _by_line(client, id_)
 
 
 def _queues(client: Client, queue: str | None) -> list[dict[str, Any]]:
-    """Return the statistics of all queues, those of the job's first."""
+    """Return the statistics of all queues, with the job's queue first."""
     every = known_queues(client)
     if queue is None:
         return every
@@ -160,10 +160,10 @@ def _queues(client: Client, queue: str | None) -> list[dict[str, Any]]:
 def _by_message(
     client: Client, queues: list[dict[str, Any]], sought: str, id_: str
 ) -> Iterator[tuple[Found, Found | None]]:
-    """Look for a message by its id, or by that of a job that a line of it says."""
+    """Look for a message by its id, or by the job id in one of its lines."""
     for stats in queues:
         for state in _WAITING:
-            # What has become due is ready, but counted as delayed until a worker looks.
+            # A due message is ready, but counted as delayed until a worker checks the queue.
             if has_some(client, stats, STATES[state]) or (state == "queued" and stats["delayed"]):
                 for message in client.browse(stats["queue"], STATES[state], sought, "", 1)[0]:
                     found = (job for _, job in jobs_in(message, stats["queue"], state) if job["id"] == id_)
@@ -190,7 +190,7 @@ def _by_line(client: Client, id_: str) -> Iterator[tuple[Found, Found]]:
 
 
 def _dead(client: Client, queues: list[dict[str, Any]], id_: str) -> Iterator[Found]:
-    """Give the job from the dead ones: the newest first where the broker can, back to when it was sent."""
+    """Yield the job if it is dead. Search newest first where the broker can, back to when the job was sent."""
     part = member("id", id_)
     newest = client.capabilities()["list_queues"]
     since = (sent(id_) or 0) - _CLOCKS

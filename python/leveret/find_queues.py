@@ -35,10 +35,10 @@ __all__ = [
 ]
 
 PART = re.compile(r"\.(?:shard\.\d+|ordered\.(?:\d+|\*)|priority\.(?:high|low)|suspects)$")
-"""What the names of queues end with that belong to another one, and are paused with it."""
+"""The suffixes of queues that belong to another queue and are paused with it."""
 
 NOTICES = "leveret.ended."
-"""What the names of queues begin with in which an application hears of its ended jobs. People send nothing there."""
+"""The prefix of the queues that carry an application's notices of finished jobs. Users send nothing there."""
 
 _NAMED = 10
 """Queues named in an error."""
@@ -46,7 +46,7 @@ _NAMED = 10
 _SOON, _AGAIN = 5.0, 60.0
 """Seconds after which RabbitMQ is asked again for a queue that was not there, and for a part of one."""
 _missing: dict[tuple[str, str], float] = {}
-"""When that was, by broker and queue."""
+"""When each queue was last found missing, by broker and queue."""
 
 
 def known_queues(client: Client, named: Iterable[str] = ()) -> list[dict[str, Any]]:
@@ -70,9 +70,9 @@ def known_queues(client: Client, named: Iterable[str] = ()) -> list[dict[str, An
 
 
 def _maybe(client: Client, name: str, again: float = _AGAIN) -> list[dict[str, Any]]:
-    """Return the statistics of a queue that may not be there, which is nothing to tell anybody.
+    """Return the statistics of a queue, or an empty list if it does not exist.
 
-    RabbitMQ writes an error to its log for each such question, so it is asked again only after so many seconds.
+    RabbitMQ logs an error for each request for a missing queue, so the request is repeated only after `again` seconds.
     """
     asked = (client.where(), name)
     now = time.monotonic()
@@ -89,10 +89,10 @@ def _maybe(client: Client, name: str, again: float = _AGAIN) -> list[dict[str, A
 def has_some(client: Client, queue: dict[str, Any], count: str) -> bool:
     """Tell by a queue's statistics whether it may have jobs in a state."""
     if count == "dead" and queue["queue"].endswith((".priority.high", ".priority.low")):
-        return False  # they are in the queue's own
+        return False  # they are in the main queue
     if queue[count] != 0:
         return True
-    # RabbitMQ's may be zero for a moment. A look there takes some tenths of a second: too long for 16 ordered queues.
+    # RabbitMQ's count may briefly be zero. Checking takes a few tenths of a second: too long for 16 ordered queues.
     return not client.capabilities()["list_queues"] and not PART.search(queue["queue"])
 
 
@@ -136,14 +136,14 @@ def shards(client: Client, name: str) -> list[str]:
 def prioritized(client: Client, name: str) -> list[str]:
     """Return the queues in which the urgent and the unimportant jobs of a queue wait, if there are any.
 
-    Their dead jobs are in the queue's own.
+    Their dead jobs are in the main queue.
     """
     return [stats["queue"] for priority in ("high", "low") for stats in _maybe(client, f"{name}.priority.{priority}")]
 
 
 def _all_beside(client: Client, name: str) -> list[dict[str, Any]]:
     """Return the statistics of all other queues that belong to a queue."""
-    # Their dead jobs are in the queue's own.
+    # Their dead jobs are in the main queue.
     urgent = [{**stats, "dead": 0} for one in prioritized(client, name) for stats in client.stats(one)]
     return [*urgent, *beside(client, name)]
 
@@ -161,7 +161,7 @@ def family(client: Client, name: str) -> list[str]:
 def beside(client: Client, name: str) -> list[dict[str, Any]]:
     """Return the statistics of the other queues that belong to a queue: its shards and its ordered queues.
 
-    Shards have numbers without gaps. Of the ordered queues a worker has made all, or there are none.
+    Shards are numbered without gaps. A worker creates either all ordered queues or none.
     """
     found = [stats for one in shards(client, name)[1:] for stats in client.stats(one)]
     for shard in range(_core.ordered_shards):

@@ -262,7 +262,7 @@ class Handlers:
         self._stack = ExitStack()
         self._handlers: list[Handler] = []
         self.ended_queues: list[str] = []
-        """The queues in which the apps hear of jobs that have ended, those of whole apps first."""
+        """The queues that carry the apps' notices of finished jobs, those of whole apps first."""
 
     def __enter__(self) -> Self:
         """Enter the lifespans and compile the tasks. Each job starts with the context variables that lifespans set."""

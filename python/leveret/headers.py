@@ -34,7 +34,7 @@ def headers_field(headers: Mapping[str, Any]) -> str:
     """Return the member of a job's line that has the headers, with a comma before it. Empty if there are none."""
     if not headers:
         return ""
-    import msgspec  # not at the top: `import leveret` comes here
+    import msgspec  # not at the top: `import leveret` imports this module
 
     return ',"headers":' + msgspec.json.encode(dict(headers)).decode()
 

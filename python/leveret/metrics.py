@@ -1,4 +1,4 @@
-"""What `/metrics` of a worker says, as text for Prometheus: of its own jobs, and of all queues if it leads in that.
+"""A worker's `/metrics` for Prometheus: metrics of its own jobs, and of all queues if it is the metrics leader.
 
 Series that count start at 0, since `increase()` in Prometheus misses one that appears with 1. No label has a job's id,
 an argument, an error or a host: each of their values would be a series of its own.
@@ -24,7 +24,7 @@ OPEN_METRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 _ENDS = ("succeeded", "dead", "expired", "cancelled")
 _BROKERS = {"amqp": "rabbitmq", "amqps": "rabbitmq"}
 _NOTICES = "leveret.ended"
-"""The task by which middleware hears of ended jobs, and how its queues begin: they are not users' jobs."""
+"""The task that tells middleware of finished jobs, and the prefix of its queues. These are not users' jobs."""
 _ESCAPED = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 
 
@@ -36,7 +36,7 @@ class Family(NamedTuple):
     kind: Literal["counter", "gauge", "histogram"]
     about: str
     samples: Sequence[tuple[str, Mapping[str, str], float]]
-    """What the name ends with, the labels, the value."""
+    """The suffix of the name, the labels and the value."""
 
 
 def written(families: Iterable[Family], *, open_metrics: bool = False, comment: str = "") -> str:

@@ -1,7 +1,7 @@
 """Metrics of queues, workers and schedules. They are the same for all workers, so one of them reads them: the leader.
 
-Only workers whose `/metrics` is read want to lead. A worker that stops leading, or cannot read the queues, has no
-series of them: old values would look like a backlog that stays.
+Only workers whose `/metrics` is read try to become the leader. A worker that stops leading, or cannot read the queues,
+reports no series for them: old values would look like a lasting backlog.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Watch:
         self._found: tuple[Rows, str] = [], ""
 
     def look(self, url: str, names: Iterable[str]) -> tuple[Rows, str]:
-        """Return the metrics, and why there are none if so.
+        """Return the metrics, and the reason if there are none.
 
         Args:
             url: The broker's.
@@ -68,7 +68,7 @@ class Watch:
             return self._found
 
     def _run(self, url: str) -> None:
-        """Lead if nobody else does, and answer requests, until none has come for some minutes."""
+        """Become the leader if there is none, and answer requests until none has come for a few minutes."""
         connection = Connection(url, publish_deadline=None, batch_bytes=None, linger=None, results=None)
         reader: Reader | None = None
         try:
@@ -105,7 +105,7 @@ class Watch:
 
 
 def _leads(client: Client) -> bool:
-    """Tell whether this process leads. Where the broker knows no leader, each one does."""
+    """Tell whether this process leads. If the broker does not support leaders, every process leads."""
     try:
         return client.lead(_ROLE)
     except Unsupported:
@@ -160,7 +160,7 @@ class Reader:
 
 
 class _Worker(Struct):
-    """What counts of a worker's report."""
+    """The fields of a worker's report that the metrics need."""
 
     state: str
     queues: list[str]

@@ -1,4 +1,4 @@
-"""`Middleware`: what an application does around each of its jobs."""
+"""`Middleware`: application code that runs around each job."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Outgoing:
     queue: str
     task: str
 
-    def __init__(  # noqa: PLR0913, PLR0917 - what there is to know of a job
+    def __init__(  # noqa: PLR0913, PLR0917 - the fields of a job
         self,
         id: str | None,  # noqa: A002 - the word for it everywhere else
         task: str,
@@ -61,7 +61,7 @@ class Outgoing:
         kwargs: dict[str, Any],
         headers: dict[str, Any],
     ) -> None:
-        """Made by `send`; not by hand."""
+        """Created by `send`. Do not create it yourself."""
         put = object.__setattr__
         put(self, "task", task)
         put(self, "queue", queue)
@@ -197,7 +197,7 @@ def _check_methods(middleware: Middleware | Callable[..., Any]) -> None:
     """Raise TypeError for middleware of which a method, or all of it, would never run."""
     if not isinstance(middleware, Middleware):
         return
-    from inspect import iscoroutinefunction  # not at the top: `import leveret` comes here
+    from inspect import iscoroutinefunction  # not at the top: `import leveret` imports this module
 
     kind = type(middleware)
     own = [name for name in _METHODS if getattr(kind, name) is not getattr(Middleware, name)]
@@ -213,7 +213,7 @@ def _check_methods(middleware: Middleware | Callable[..., Any]) -> None:
 
 
 def middleware_of(task: Any) -> list[Any]:
-    """Return what runs around the jobs of a task: the middleware of its app, then its own."""
+    """Return the middleware of a task: its app's, then its own."""
     app = task.app
     return [*(() if app is None else app.middleware), *getattr(task, "middleware", ())]
 
@@ -223,7 +223,7 @@ class _App(Protocol):
 
 
 def ended_queue(around: _App | Iterable[Middleware | Callable[..., Any]]) -> str | None:
-    """Return the queue in which workers hear of jobs that have ended. For this package's own use.
+    """Return the queue that carries the notices of finished jobs. For this package's own use.
 
     It has the name of the application's outermost package, so that programs with different parts of an application
     find the same one.
@@ -252,7 +252,7 @@ def importable(module: str) -> str:
         return str(spec.name.removesuffix(".__main__"))
     if file is None:
         return module
-    from pathlib import Path  # not at the top: `import leveret` comes here
+    from pathlib import Path  # not at the top: `import leveret` imports this module
 
     path = Path(file).resolve()
     names = [path.stem]

@@ -94,7 +94,7 @@ def _given(
     function: Callable[..., Any] | None, writer: LineWriter, args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> list[Any]:
     """Return the arguments of a job as JSON, in the same form whether they were given by name or by position."""
-    line = writer.line(args, kwargs)  # what is wrong with them is said by the signature
+    line = writer.line(args, kwargs)  # the signature reports invalid arguments
     if function is not None:
         from leveret.annotations import signature_of
 
@@ -106,7 +106,7 @@ def _given(
 
 
 def _arguments(line: bytes) -> list[Any]:
-    import json  # not at the top, as hashlib: `import leveret` comes here
+    import json  # not at the top, like hashlib: `import leveret` imports this module
 
     job = json.loads(line)
     return [job.get("args", []), job.get("kwargs", {})]

@@ -132,7 +132,7 @@ def _traced_async(send: Callable[..., Any], tracer: Tracer) -> Callable[..., Any
     @wraps(send)
     async def traced(self: Sender[Any, Any], *args: Any, **kwargs: Any) -> Any:
         if self.app is not None and self.app.eager:
-            return await send(self, *args, **kwargs)  # by `send`
+            return await send(self, *args, **kwargs)  # this calls `send`, which writes the span
         with _sending(tracer, self) as span:
             sent = await send(_carrying(self, span.get_span_context()), *args, **kwargs)
             span.set_attribute("messaging.message.id", sent.id)
@@ -232,7 +232,7 @@ class _Attempts(Middleware):
         try:
             yield
         except RetryAfter as asked:
-            # The handler wants to run again, which is not a failure. What made it ask may be one.
+            # The handler asks for a retry, which is not a failure. The exception that caused it may be one.
             if asked.__cause__ is not None:
                 span.record_exception(asked.__cause__)
             raise

@@ -26,7 +26,7 @@ class QueueInfo(NamedTuple):
     ready_jobs: int | None
     """Jobs that wait."""
     delayed: int | None
-    """Messages whose time has not come."""
+    """Messages that are not due yet."""
     running: int | None
     """Messages that workers have."""
     dead: int | None
@@ -35,7 +35,7 @@ class QueueInfo(NamedTuple):
     """Workers that take from it."""
     paused: bool
     paused_until: datetime | None
-    """When it goes on by itself, in UTC."""
+    """When it resumes automatically, in UTC."""
 
 
 class RunningJob(NamedTuple):

@@ -31,7 +31,7 @@ Parameter = tuple[str, str, int, typing.Callable[[bytes], Any], bool]
 
 
 class JobLine(msgspec.Struct):
-    """What a job carries, as its line has it. A field that is null is one that is not there."""
+    """The fields of a job's line. A null field is the same as a missing one."""
 
     args: list[msgspec.Raw] | None = None
     kwargs: dict[str, msgspec.Raw] | None = None

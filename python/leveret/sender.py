@@ -563,7 +563,7 @@ class Sender(Generic[P, C]):
         if self.native or "<locals>" not in self.function.__qualname__ or "leveret.worker" in sys.modules:
             return
         if app is not None and not app.broker_url().startswith("memory:"):
-            import logging  # not at the top: `import leveret` comes here
+            import logging  # not at the top: `import leveret` imports this module
 
             logging.getLogger("leveret").warning(
                 'the task "%s" is defined inside a function. Workers do not have it, unless that function is called '

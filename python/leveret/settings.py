@@ -80,7 +80,7 @@ class Settings(NamedTuple):
         return new._replace(queue=_core.ordered_queue(self.queue, self.key_of(task)(args, kwargs)), shards=1)
 
     def writer(self, compiled: Compiled, ended: str = "") -> LineWriter:
-        """Return the object that writes jobs as JSON. `ended` is the queue that hears of their ends."""
+        """Return the object that writes jobs as JSON. `ended` is the queue for notices that they finished."""
         from leveret import _core
 
         fields = {
@@ -213,7 +213,7 @@ def check_id(chosen: Any) -> str:
 
 def id_field(chosen: Any) -> str:
     """Return the member of a job's line with the id that the application chose, and a comma before it."""
-    import json  # not at the top: `import leveret` comes here
+    import json  # not at the top: `import leveret` imports this module
 
     from leveret import _core
 

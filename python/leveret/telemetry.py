@@ -116,7 +116,7 @@ class NativeAttempt:
         self.one = headers_field(one).partition(":")[2]
         """The headers of jobs that the handler sends one by one, as JSON."""
         self.many = headers_field(many).partition(":")[2]
-        """Those of jobs that it sends in a batch."""
+        """The headers of jobs that the handler sends in a batch."""
 
     def end(self, outcome: int, text: str, cancelled: bool, stopping: bool) -> None:  # noqa: FBT001 - as above
         """Leave the middleware."""

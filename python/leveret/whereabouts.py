@@ -65,7 +65,7 @@ def missing(client: Client, queue: str, job: str) -> str:
                 f"{where}: the broker has no trace of the job; it was never sent there, or its result was not kept or "
                 "has expired"
             )
-    except Exception as error:  # noqa: BLE001 - said instead
+    except Exception as error:  # noqa: BLE001 - the error goes into the text
         return f"{where}: {error}"
     return where + _workers(client, queue) if queue else where
 
@@ -74,7 +74,7 @@ def _workers(client: Client, queue: str) -> str:
     """Return how many workers take jobs of a queue, if the broker can tell."""
     try:
         stats = client.stats(queue)
-    except Exception as error:  # noqa: BLE001 - said instead
+    except Exception as error:  # noqa: BLE001 - the error goes into the text
         return f'; cannot find out whether a worker takes jobs of queue "{queue}": {error}'
     consumers = stats[0]["consumers"] if stats else None
     if consumers is None:
@@ -100,7 +100,7 @@ def _others(client: Client) -> str:
 
 def _reports(client: Client) -> list[dict[str, Any]]:
     """Return the latest reports of workers that have not stopped."""
-    import msgspec  # not at the top: `import leveret` comes here
+    import msgspec  # not at the top: `import leveret` imports this module
 
     reports = [msgspec.json.decode(text, type=dict[str, Any]) for _, _, text in client.known("worker", "")]
     return [report for report in reports if report["state"] != "stopped"]

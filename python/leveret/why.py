@@ -55,9 +55,9 @@ _KNOWN = 15
 _RETURNED = 30
 """Seconds after which the jobs of a worker that has stopped start elsewhere, at the latest."""
 _SOON = 120
-"""Seconds for which a time is told as the time until then."""
+"""A time up to this many seconds ahead is shown as a duration."""
 _SAMPLE = 20
-"""Messages at the front of a queue whose tasks stand for those of all."""
+"""How many messages at the front of a queue are taken as a sample of its tasks."""
 _SHORT = 0.1
 _NAMED = 3
 """Workers or queues that are named in a sentence."""
@@ -67,16 +67,16 @@ _ORDERED = re.compile(r"\.ordered\.\d+$")
 
 
 class _Look(NamedTuple):
-    """What a sentence is made of."""
+    """The facts from which a sentence is built."""
 
     client: Client
     job: dict[str, Any]
     message: dict[str, Any]
-    """That the job is in."""
+    """The message that contains the job."""
     name: str
     """The queue as people write it."""
     stats: dict[str, Any]
-    """Of the broker's queue."""
+    """The statistics of the broker's queue."""
     workers: list[dict[str, Any]]
 
     @property
@@ -150,7 +150,7 @@ def _of_missing(client: Client) -> str:
 
 
 def _of_unseen(client: Client, queue: str | None, running: list[dict[str, Any]]) -> str:
-    """Say what can be said where the broker does not show single jobs: how it is with the queues."""
+    """Describe the state of the queues, for brokers that do not show single jobs."""
     begin = "RabbitMQ does not show single waiting jobs."
     waiting: Counter[str] = Counter()
     consumers: Counter[str] = Counter()
@@ -163,7 +163,7 @@ def _of_unseen(client: Client, queue: str | None, running: list[dict[str, Any]])
         return f'{begin} There is no queue "{queue}": no job was sent there.'
     paused = paused_queues(client)
     shown = [name for name, messages in waiting.items() if messages or name in paused or queue]
-    # Where something is wrong comes first.
+    # Queues with a problem come first.
     shown.sort(key=lambda name: (name not in paused, consumers[name] > 0, -waiting[name]))
     said = [
         f'The queue "{name}" has {_many(waiting[name], "waiting message")}, and '

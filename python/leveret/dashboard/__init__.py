@@ -43,13 +43,13 @@ def site(  # noqa: PLR0913 - each is named at the call
         user: A function that gets the WSGI environment of each request, and returns the user's name, or None to refuse.
             Without it only this machine gets answers.
         read_only: Refuse all changes.
-        hide: The names of arguments, of fields in them, and of headers that nobody sees: `["password", "token"]`.
+        hide: The names of arguments, of fields in them, and of headers to hide: `["password", "token"]`.
         allow_hosts: The names under which your site is reached, such as `jobs.example.com`. It always answers to
             addresses and `localhost`.
         history: The file for the history. By default one for each broker in the user's state directory.
 
     Raises:
-        ValueError: If the history cannot be opened, or a name makes no sense.
+        ValueError: If the history cannot be opened, or a name is invalid.
     """
     from leveret.dashboard.application import Site
     from leveret.dashboard.history import open_history
@@ -80,7 +80,7 @@ def serve(app: App, *, host: str = "127.0.0.1", port: int = 8580, **settings: An
         settings: As `site` takes them.
 
     Raises:
-        ValueError: If it cannot listen there, or a setting makes no sense.
+        ValueError: If it cannot listen there, or a setting is invalid.
     """
     from leveret.dashboard.server import Server
 

@@ -1,4 +1,4 @@
-"""What the page changes: one function for each `act/NAME`. Each change is logged with who made it."""
+"""The page's actions: one function for each `act/NAME`. Each change is logged with its user."""
 
 from __future__ import annotations
 
@@ -47,10 +47,10 @@ class Actions:
             "resume": self._resume,
             "schedule": self._schedule,
         }
-        """What there is, and the function that does it: it gets the body of the request, and who sent it."""
+        """The function for each action. It gets the body of the request and the user's name."""
 
     def _count(self, body: dict[str, Any], _who: str) -> dict[str, Any]:
-        """Count what a change would mean. Its time goes into the change, which leaves out what comes later."""
+        """Count the jobs that a change would affect. The change gets the returned time and skips later jobs."""
         if body.get("action") not in {"replay", "drop"}:
             raise ValueError('cannot count: "action" must be replay or drop')
         until = now_ms()
@@ -115,7 +115,7 @@ class _Dead(msgspec.Struct):
 
 
 def _dead(body: dict[str, Any], until: int) -> Filter:
-    """Return which dead jobs a request means: those that were there at a time."""
+    """Return the filter for a request's dead jobs, limited to those that were dead at the given time."""
     try:
         asked = msgspec.convert(body, _Dead)
     except msgspec.ValidationError as error:
@@ -127,7 +127,7 @@ def _dead(body: dict[str, Any], until: int) -> Filter:
 
 
 def _words(meant: Filter) -> str:
-    """Return for the log which jobs a filter means."""
+    """Describe a filter for the log."""
     ids = list(meant.ids)
     chosen = ", ".join(ids[:_LOGGED]) + (f" and {len(ids) - _LOGGED:,} more" if len(ids) > _LOGGED else "")
     fields = {

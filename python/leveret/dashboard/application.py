@@ -44,7 +44,7 @@ _log = logging.getLogger("leveret.dashboard")
 
 
 class Answer(NamedTuple):
-    """What a request gets."""
+    """The response to a request."""
 
     status: int
     type: str
@@ -70,10 +70,10 @@ class Site:
         Args:
             app: The app whose broker is shown.
             history: Where sums are kept.
-            user: Says who sends a request; None for nobody, who has to log in. It may refuse, too.
+            user: Returns the user of a request, or None if the sender has to log in. It may also refuse.
             hosts: The names under which it answers.
             read_only: Refuse all changes.
-            hide: The names of arguments that nobody sees.
+            hide: The names of arguments to hide.
         """
         self._app = app
         self._history = history
@@ -87,7 +87,7 @@ class Site:
         self._begin()
 
     def _begin(self) -> None:
-        """Make what has locks and threads."""
+        """Create the parts that have locks and threads."""
         self._broker = Broker(self._app)
         self._watch = Watch(self._broker, self._history)
         self._data = Data(self._broker, self._watch, self._history)
@@ -165,7 +165,7 @@ class Site:
         return Answer(200, _TYPES.get(Path(file).suffix, "application/octet-stream"), (_PAGE / file).read_bytes())
 
     def _check_user(self, environ: WSGIEnvironment) -> str:
-        """Return who sends a request. Refuse somebody who has to log in."""
+        """Return the user of a request. Refuse a request without one."""
         user = self._user(environ)
         if user is None:
             if isinstance(self._user, Login):
@@ -184,7 +184,7 @@ class Site:
         )
 
     def _encode(self, answer: dict[str, Any]) -> bytes:
-        """Return what leaves the server."""
+        """Return an answer as JSON, with arguments hidden and shortened."""
         return json.dumps(shorten(self._hiding.answer(answer)), ensure_ascii=False, separators=(",", ":")).encode(
             errors="replace"
         )

@@ -1,4 +1,4 @@
-"""Which jobs a request means: the filter in a page's address, and in the body of an action."""
+"""Parses the job filter in a page's address or in the body of an action."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _UNITS = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 
 def time_of(text: str, now: int) -> int:
-    """Return when a duration began that ends now, in milliseconds since 1970: 90s, 15m, 2h, 3d, 1w.
+    """Return the time that lies a duration (90s, 15m, 2h, 3d, 1w) before now, in milliseconds since 1970.
 
     Raises:
         ValueError: If it is not a duration.
@@ -40,7 +40,7 @@ def filter_of(given: Mapping[str, Any], now: int, ids: Sequence[str] = ()) -> Fi
         ids: The jobs that were chosen, if not all.
 
     Raises:
-        ValueError: For an unknown field, or a value that makes no sense.
+        ValueError: For an unknown field or an invalid value.
     """
     fields: dict[str, str] = {}
     for name, value in given.items():

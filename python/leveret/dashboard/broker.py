@@ -1,4 +1,4 @@
-"""The dashboard's way to the broker: each question has a time limit, so that a lost broker holds up no page."""
+"""The dashboard's access to the broker. Each request has a time limit, so that a lost broker blocks no page."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ __all__ = ["Broker"]
 T = TypeVar("T")
 
 _AT_ONCE = 8
-"""Questions that may be open. A broker that does not answer must not collect threads."""
+"""The most open requests, so that threads do not pile up while the broker does not answer."""
 
 _DEADLINE = 30.0
 _BATCH = 64 << 10
 _AWAY = ("connecting", "failed")
 """States of a connection that was lost."""
 _SHORT = 0.5
-"""Seconds that a question may take then."""
+"""Seconds that a request may take while the connection is lost."""
 
 
 class Broker:
@@ -71,7 +71,7 @@ class Broker:
                 self._places.release()
                 done.set()
 
-        # Not a thread of a pool: Python would wait for those at its end.
+        # Not a pool thread, because Python waits for those at exit.
         thread = threading.Thread(target=run, name="leveret-dashboard-question", daemon=True)
         self._threads.add(thread)
         thread.start()
@@ -83,7 +83,7 @@ class Broker:
         return answer
 
     def ask_apart(self, question: Callable[[Client], T], patience: float) -> T:
-        """Do the same on a connection of its own, for what takes long: those on the first one would wait behind it."""
+        """Like `ask`, but on a separate connection, so that a slow request does not delay the others."""
         url = self.app.broker_url()
         if url.startswith("memory:"):
             return self.ask(question, patience)
@@ -110,7 +110,7 @@ class Broker:
             thread.join(max(0.0, deadline - time.monotonic()))
 
     def _state(self) -> tuple[str, str]:
-        """Return how the connection is, and details for people."""
+        """Return the state of the connection, and readable details."""
         connected = self.app.connected
         return connected.health() if connected is not None else ("", "")
 

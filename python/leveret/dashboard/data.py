@@ -52,7 +52,7 @@ class Data:
             "job": self._job,
             "schedules": self._schedules,
         }
-        """What there is, and the function that answers it from the query."""
+        """The function for each name. It gets the query."""
 
     def _overview(self, query: dict[str, str]) -> dict[str, Any]:
         span = SPANS.get(query.get("span") or "hour")
@@ -83,7 +83,7 @@ class Data:
         after = query.pop("after", "")
         meant = filter_of(query, now_ms())
         page = self._broker.ask(lambda client: find_jobs(client, meant, _PAGE, after, _PATIENCE))
-        self._watch.asked.update(meant.queues)  # they are there
+        self._watch.asked.update(meant.queues)  # the search has shown that they exist
         count = {"count": len(page.jobs), "more": page.next is not None}
         return {"jobs": [_row(job) for job in page.jobs], "found": count, "searched": page.searched, "next": page.next}
 
@@ -115,7 +115,7 @@ class Data:
 
 
 def _row(job: dict[str, Any]) -> dict[str, Any]:
-    """Return a job for a list. Its arguments go on the way out, when what is hidden has been found in them."""
+    """Return a job for a list. Its arguments are shortened later, after hidden values were found in them."""
     errors = job["errors"]
     error = job.get("error") or (errors[-1].get("error") if errors else None)
     return {

@@ -1,4 +1,4 @@
-"""What goes wrong in a request, with the HTTP status that says so."""
+"""Errors of requests, each with its HTTP status."""
 
 from __future__ import annotations
 

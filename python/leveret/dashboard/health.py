@@ -10,15 +10,15 @@ if TYPE_CHECKING:
 __all__ = ["Late", "Recent", "health", "jobs_now"]
 
 _LONG_WAIT = 300.0
-"""Seconds after which it is a problem that a queue's oldest job waits."""
+"""It is a problem if a queue's oldest job has waited for this many seconds."""
 _LATE = 60_000
 """Milliseconds after which a schedule is late. The next worker takes over within seconds."""
 _MANY = 0.25
 """The share of failed attempts that is always a problem."""
 _SOME = 0.05
-"""The share that is one if it has doubled."""
+"""The share of failed attempts that is a problem if it has doubled."""
 _FEW = 10
-"""Failures from which on a doubled share is no chance."""
+"""With fewer failures than this, a doubled share may be chance."""
 _SAID = 3
 """Problems that are described; the others are counted."""
 

@@ -58,7 +58,7 @@ class Hiding:
         return _without(shown, secrets) if secrets else shown
 
     def _arguments(self, job: dict[str, Any], secrets: set[str]) -> Any:
-        """Return a job's arguments: an array, or an object if all have names; both are an array that ends with one."""
+        """Return a job's arguments: an array (positional), an object (named), or an array ending in one (both)."""
         values = job["arguments"]
         if not _is(values, list):
             return self._fields(values, secrets)
@@ -85,7 +85,7 @@ class Hiding:
                 names += [name] * count
             elif parameter.kind not in {Parameter.KEYWORD_ONLY, Parameter.VAR_KEYWORD}:
                 names.append(name)
-        # The last value may be the object with the named ones.
+        # The last value may be the object with the keyword arguments.
         return [*names[:count], *[""] * (count - len(names))]
 
     def _fields(self, value: Any, secrets: set[str]) -> Any:

@@ -1,4 +1,4 @@
-"""What the dashboard remembers: sums of what workers measured, in a SQLite file of its own.
+"""The dashboard's history: sums of what workers measured, in a SQLite file of its own.
 
 Workers report totals since their start. The file has each worker's last report, so that a report that was missed, a
 restart of the dashboard, and several dashboards on one file all count each job once. Sums are kept for each minute, for
@@ -119,7 +119,7 @@ def _percentiles(classes: Sequence[int]) -> dict[str, float | None]:
 
 
 def open_history(path: str | PathLike[str] | None, url: str) -> History:
-    """Open the file of a path, or by default one for each broker in the user's directory for what programs remember.
+    """Open the history at a path; by default, the broker's own file in the user's state directory.
 
     Without such a directory, and for brokers that end with the program, the history is in memory.
 
@@ -140,7 +140,7 @@ def open_history(path: str | PathLike[str] | None, url: str) -> History:
 
 
 def _remove_old(folder: Path) -> None:
-    """Remove the histories of brokers that no dashboard has shown for so long that nothing in them counts."""
+    """Remove the history files that have been unused for so long that all their data has expired."""
     for file in folder.glob("dashboard-*.db*"):
         with suppress(OSError):
             if time.time() - file.stat().st_mtime > max(_KEPT.values()) / 1000:
@@ -422,7 +422,7 @@ _NOTHING: dict[str, Any] = {"tasks": {}, "queues": {}, "failures": []}
 
 
 def _of_users(sums: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-    """Return the sums of tasks or queues by name, without those by which applications hear of ended jobs."""
+    """Return the sums of tasks or queues by name, without those that carry notices of finished jobs."""
     return [(name, each) for name, each in sums.items() if not name.startswith("leveret.ended")]
 
 

@@ -1,4 +1,4 @@
-"""Who looks: the user of a session, or the one that a proxy or the surrounding site names."""
+"""Identifies the user: by a session, or by the name that a proxy or the surrounding site gives."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Login:
         self._paying: set[str] = set()
 
     def _digest(self, user: str, password: str) -> bytes:
-        """Return something as long for every password, which does not tell it."""
+        """Return a digest that has the same length for every password and does not reveal it."""
         return hmac.digest(self._key, f"{user}\0{password}".encode(errors="replace"), "sha256")
 
     def __call__(self, environ: WSGIEnvironment) -> str | None:
@@ -109,24 +109,24 @@ class Login:
         return self._header(environ, "") + "; Max-Age=0"
 
     def _header(self, environ: WSGIEnvironment, token: str) -> str:
-        # The path is that of all: behind a proxy with a prefix, this program does not know its own.
+        # The path is /, because behind a proxy with a prefix this program does not know its own path.
         tls = "https" in {environ.get("wsgi.url_scheme"), environ.get("HTTP_X_FORWARDED_PROTO")}
         return f"{self._cookie}={token}; Path=/; HttpOnly; SameSite=Strict{'; Secure' if tls else ''}"
 
 
 def _sender(environ: WSGIEnvironment) -> str:
-    """Return who sends a request: of those that came through a proxy on this machine, what that says."""
+    """Return the client's address. Behind a proxy on this machine, return the address that the proxy reports."""
     address: str = environ.get("REMOTE_ADDR", "")
     forwarded: str = environ.get("HTTP_X_FORWARDED_FOR", "")
     return forwarded.rpartition(",")[2].strip() if forwarded and is_loopback(address) else address
 
 
 def by_proxy(header: str, proxies: Iterable[str]) -> Callable[[WSGIEnvironment], str | None]:
-    """Return what takes the user's name from a header that a proxy sets.
+    """Return a function that takes the user's name from a header that a proxy sets.
 
     Args:
         header: Its name: X-Forwarded-User.
-        proxies: The addresses of the proxies. Others may write what they like.
+        proxies: The addresses of the proxies. Requests from other addresses are refused: they could forge the header.
     """
     name = f"HTTP_{header.upper().replace('-', '_')}"
     trusted = frozenset(proxies)
@@ -141,7 +141,7 @@ def by_proxy(header: str, proxies: Iterable[str]) -> Callable[[WSGIEnvironment],
 
 
 def local_only(environ: WSGIEnvironment) -> str:
-    """Let in whoever is at this machine."""
+    """Allow every request from this machine, and refuse all others."""
     if not is_local(environ):
         raise Refused(
             403,

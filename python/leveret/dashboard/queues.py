@@ -19,7 +19,7 @@ __all__ = ["Queues"]
 
 _COUNTS = ("ready", "ready_jobs", "delayed", "running", "dead")
 _DEAD_ELSEWHERE = (".priority.high", ".priority.low", ".suspects")
-"""What the names of parts end with whose dead jobs are in the queue's own."""
+"""The suffixes of the parts whose dead jobs are stored with the main queue."""
 _SOON, _AGAIN = 2.0, 60.0
 """Seconds after which RabbitMQ is asked again for a queue that was not there: first soon, since a new user sends the
 first job in these minutes, then ever later, since RabbitMQ logs each such question."""
@@ -29,7 +29,7 @@ class Queues:
     """Reads the queues again and again. One thread at a time may use it."""
 
     def __init__(self) -> None:
-        """Know no queue."""
+        """Start without any known queue."""
         self._asked: dict[str, tuple[float, float]] = {}
         """When to ask a broker that cannot list its queues for a queue and its parts, and how long to wait then."""
         self._parts: dict[str, list[str]] = {}

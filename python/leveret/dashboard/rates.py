@@ -9,7 +9,7 @@ __all__ = ["Rates", "waiting_jobs"]
 
 _LONGEST = 60_000
 _SHORTEST = 4000
-"""Milliseconds between two looks that are compared. Workers report every 5 seconds."""
+"""Milliseconds between two samples that are compared. Workers report every 5 seconds."""
 
 
 class _Look(NamedTuple):
@@ -23,14 +23,14 @@ class _Look(NamedTuple):
 
 
 class Rates:
-    """Compares looks. One thread at a time may use it."""
+    """Compares samples. One thread at a time may use it."""
 
     def __init__(self) -> None:
-        """Begin without a look."""
+        """Start without any sample."""
         self._looks: deque[_Look] = deque()
 
     def add(self, workers: list[dict[str, Any]], queues: list[dict[str, Any]], now: int) -> None:
-        """Write `jobs_per_s` into workers, and `in_per_s` and `out_per_s` into queues; None if nobody can tell yet."""
+        """Write `jobs_per_s` into workers, and `in_per_s` and `out_per_s` into queues; None if not known yet."""
         look = _Look(
             now,
             {each["key"]: each["succeeded"] + each["dead"] + each["cancelled"] for each in workers},
@@ -48,7 +48,7 @@ class Rates:
             if first is not None:
                 worker["jobs_per_s"] = _rate(look.ended[key] - first.ended[key], now - first.time)
         if workers and not any(worker["measures"] for worker in workers):
-            return  # they are older than these counts
+            return  # workers of older versions do not report these counts
         began = {worker["key"]: worker["started"] for worker in workers}
         for queue in queues:
             name = queue["queue"]

@@ -1,4 +1,4 @@
-"""Which requests are answered at all: by `Host`, by where an action comes from, and what browsers are told."""
+"""Checks the `Host` of requests and the origin of actions, and defines the security headers for browsers."""
 
 from __future__ import annotations
 

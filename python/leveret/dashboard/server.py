@@ -65,7 +65,7 @@ class Server:
     def wait(self) -> None:
         """Return when the server has ended."""
         while self._thread.is_alive():
-            self._thread.join(_LOOK)  # Python sees signals between two of these
+            self._thread.join(_LOOK)  # Python handles signals between two joins
 
     def close(self) -> None:
         """Stop serving, and collecting the history. The app stays open if another `with` block uses it."""

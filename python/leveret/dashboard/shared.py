@@ -1,6 +1,6 @@
-"""Answers that all viewers share: each is found out at most every 2 seconds, and only while somebody asks.
+"""Answers that all viewers share. Each is computed on demand, at most every 2 seconds.
 
-An answer that took long counts for longer, so that an open page takes a small part of the broker's time at most.
+A slow answer is cached longer, so that an open page takes at most a small part of the broker's time.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ T = TypeVar("T")
 
 _SECONDS = 2.0
 _SHARE = 10
-"""How many times as long as it took to find out an answer counts."""
+"""An answer is cached for at least this many times as long as it took to compute."""
 _MOST = 64
 """Answers that are kept: viewers may have many filters."""
 
 
 class Shared(Generic[T]):
-    """One answer. A failure counts like an answer, so that a broker in trouble is not asked more often."""
+    """One cached answer. Failures are cached too, so that a broker in trouble is not asked more often."""
 
     def __init__(self, read: Callable[[], T]) -> None:
         """Make it.
 
         Args:
-            read: Finds it out.
+            read: Computes the answer.
         """
         self._read = read
         self._lock = threading.Lock()
@@ -41,15 +41,15 @@ class Shared(Generic[T]):
         self._failed: Exception | None = None
 
     def get(self) -> T:
-        """Return it. Those who ask while it is found out wait for that."""
+        """Return the answer. Callers wait while another thread computes it."""
         with self._lock:
             if time.monotonic() >= self._until:
                 changes, begun = self._changes, time.monotonic()
                 try:
                     self._found, self._failed = self._read(), None
-                except Exception as error:  # noqa: BLE001 - raised below, for each who asks
+                except Exception as error:  # noqa: BLE001 - raised below, for each caller
                     self._failed = error
-                # What changed while it was found out may be missing in it.
+                # Changes made during the read may be missing from the answer.
                 now = time.monotonic()
                 cost = 0.0 if self._failed is not None else _SHARE * (now - begun)  # a broker may be back soon
                 self._until = now + max(_SECONDS, cost) if changes == self._changes else 0.0
@@ -59,7 +59,7 @@ class Shared(Generic[T]):
             return found
 
     def forget(self) -> None:
-        """Find it out again for the next who asks, because something has changed."""
+        """Discard the cached answer, because something has changed."""
         self._changes += 1
         self._until = 0.0
 
@@ -73,7 +73,7 @@ class SharedAnswers(Generic[T]):
         self._answers: OrderedDict[Hashable, Shared[T]] = OrderedDict()
 
     def get(self, question: Hashable, read: Callable[[], T]) -> T:
-        """Return the answer to a question, which `read` finds out."""
+        """Return the answer to a question, which `read` computes."""
         with self._lock:
             answer = self._answers.setdefault(question, Shared(read))
             self._answers.move_to_end(question)
@@ -82,6 +82,6 @@ class SharedAnswers(Generic[T]):
         return answer.get()
 
     def forget(self) -> None:
-        """Find out everything again, because somebody has changed something."""
+        """Discard all cached answers, because something has changed."""
         with self._lock:
             self._answers.clear()

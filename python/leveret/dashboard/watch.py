@@ -30,7 +30,7 @@ _log = logging.getLogger("leveret.dashboard")
 
 
 class Seen(NamedTuple):
-    """What a look at the broker has found."""
+    """A snapshot of the broker."""
 
     time: int
     queues: list[dict[str, Any]]
@@ -39,7 +39,7 @@ class Seen(NamedTuple):
 
 
 class Watch:
-    """Looks while somebody asks, and collects the history from `start` to `stop`."""
+    """Reads the broker on demand, and collects the history from `start` to `stop`."""
 
     def __init__(self, broker: Broker, history: History) -> None:
         """Prepare."""
@@ -49,19 +49,19 @@ class Watch:
         self._queues = Queues()
         self._schedules: LateSchedules | None = None
         self.asked: set[str] = set()
-        """Queues that somebody has looked for by name."""
+        """Queues that a viewer has searched by name."""
         self._shared = Shared(lambda: broker.ask(self._look))
         self.latest = Seen(0, [], [], [])
-        """The last look that succeeded."""
+        """The last snapshot that was read successfully."""
         self._ended = threading.Event()
         self._thread: threading.Thread | None = None
 
     def now(self) -> Seen:
-        """Return how it is, at most 2 seconds old. Raises what asking the broker raises."""
+        """Return a snapshot, cached for 2 seconds, or longer if reading it was slow. Raises broker errors."""
         return self._shared.get()
 
     def forget(self) -> None:
-        """Look again for the next who asks."""
+        """Discard the cached snapshot."""
         self._shared.forget()
 
     def _look(self, client: Client) -> Seen:

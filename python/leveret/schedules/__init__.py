@@ -1,1 +1,1 @@
-"""Periodic tasks: when they are due, who sends them, and what is known of them."""
+"""Periodic tasks: when they are due, which worker sends them, and their stored state."""

@@ -1,6 +1,6 @@
 """The process in which `leveret worker` keeps schedules. It runs no handlers, so none can hold it up.
 
-It ends when its standard input does: then the worker is gone, however it ended.
+It exits when its standard input closes, which happens however the worker exits.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def main() -> int:
     parser.add_argument("--app", action="append", default=[])
     arguments = parser.parse_args()
     stopping = threading.Event()
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is the worker's
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the worker handles Ctrl-C
 
     def stop(*_: object) -> None:
         stopping.set()
@@ -63,7 +63,7 @@ def main() -> int:
 
 
 def _connect(apps: list[App], stopping: threading.Event) -> Keeper | None:
-    """Return what keeps the schedules, once the broker answers; None if there are none, or the worker ends."""
+    """Return the keeper, once the broker answers; None if there are no schedules or the worker exits."""
     from leveret.errors import Error
     from leveret.schedules.keeper import Keeper
 

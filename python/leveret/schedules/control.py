@@ -1,4 +1,4 @@
-"""Schedules while workers run: what `app.schedules` and `leveret schedules` do."""
+"""Reads and changes schedules while workers run, for `app.schedules` and `leveret schedules`."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Schedule(NamedTuple):
     left_out: dict[str, int]
     """How often it did not run, by reason: `running` (the last job still waited or ran), `missed`, `failed`."""
     why: str | None
-    """Why it did not run the last time that it did not."""
+    """Why it was skipped the last time."""
     why_at: datetime | None
 
 
@@ -105,12 +105,12 @@ class Schedules:
         """Add a schedule, or change the one that was added under this name. It stays until `remove`.
 
         Args:
-            name: The schedule's name. One of that name in the application's code stands back while this one is there.
+            name: The schedule's name. It overrides a schedule of that name in the application's code until removed.
             when: `cron(…)` or `every(…)`.
             job: What `task.args(…)` returns.
 
         Raises:
-            TypeError, ValueError: For what makes no sense.
+            TypeError, ValueError: If an argument is invalid.
         """
         self.store(define(name, when, job))
 
@@ -143,11 +143,11 @@ class Schedules:
                 f"there, or pause it: leveret schedules pause {name}"
             )
         known.groups.pop(_ADDED.removeprefix(GROUPS) + name)
-        left = () if name in known.in_force() else (PAUSES, RUNS)  # another one of this name begins afresh
+        left = () if name in known.in_force() else (PAUSES, RUNS)  # a later schedule of this name starts afresh
         client.set_facts([(kind + name, None) for kind in (_ADDED, *left)])
 
     def pause(self, name: str, /) -> None:
-        """Have a schedule send nothing until `resume`, also after deployments. Raises NotFound."""
+        """Pause a schedule until `resume`, even across deployments. Raises NotFound."""
         client = self._app.client()
         known = _read(client)
         _find(known, name)
@@ -156,7 +156,7 @@ class Schedules:
             client.set_facts([(PAUSES + name, msgspec.json.encode(Pause(now())))])
 
     def resume(self, name: str, /) -> None:
-        """Have a paused schedule go on with its next time. Raises NotFound."""
+        """Resume a paused schedule at its next time. Raises NotFound."""
         client = self._app.client()
         known = _read(client)
         _find(known, name)
@@ -218,7 +218,7 @@ def _read(client: Client) -> Known:
 
 
 def _find(known: Known, name: str) -> tuple[Definition, Group]:
-    """Return a schedule. Raises NotFound, which names one that is alike."""
+    """Return a schedule. Raises NotFound, which suggests a similar name."""
     chosen = known.in_force()
     if name not in chosen:
         raise NotFound(f'there is no schedule "{name}"{nearest(name, chosen) if chosen else "; there are none"}')
@@ -226,7 +226,7 @@ def _find(known: Known, name: str) -> tuple[Definition, Group]:
 
 
 def _states(client: Client, jobs: dict[str, str], chosen: dict[str, tuple[Definition, Group]]) -> dict[str, str]:
-    """Return what the last jobs came to, by schedule: as `Job.state()`."""
+    """Return the state of each schedule's last job, as `Job.state()` names it."""
     if not client.capabilities()["fetch"]:
         return {}
     states = ends_of(client, jobs.values())
@@ -236,7 +236,7 @@ def _states(client: Client, jobs: dict[str, str], chosen: dict[str, tuple[Defini
 
 
 def _without(known: Known, name: str, application: str) -> list[tuple[str, bytes | None]]:
-    """Return the facts that remove a schedule which stood in code, if no worker has it any more; else none."""
+    """Return the fact changes that remove a schedule declared in code; none if a worker still declares it."""
     changes: list[tuple[str, bytes | None]] = []
     for key, group in known.groups.items():
         left = [each for each in group.schedules if name not in {each.name, f"{application}.{each.name}"}]

@@ -54,7 +54,7 @@ _FIELDS: tuple[tuple[str, int, int, tuple[str, ...]], ...] = (
 
 
 class Cron(NamedTuple):
-    """Times by the clock on the wall, made by `cron`. Immutable."""
+    """Wall-clock times, made by `cron`. Immutable."""
 
     text: str
     tz: str = "UTC"
@@ -78,7 +78,7 @@ class Cron(NamedTuple):
 
 
 class Every(NamedTuple):
-    """Times at equal distances, made by `every`. Immutable."""
+    """Times at equal intervals, made by `every`. Immutable."""
 
     ms: int
     missed: int | None = None
@@ -95,7 +95,7 @@ class Every(NamedTuple):
         return (at - shift) // self.ms * self.ms + shift
 
     def __str__(self) -> str:
-        """Return it as people say it: every 20 s."""
+        """Return a readable form, such as "every 20 s"."""
         for size, unit in ((_DAY, "d"), (60 * _MINUTE, "h"), (_MINUTE, "min")):
             if self.ms % size == 0:
                 return f"every {self.ms // size} {unit}"
@@ -108,7 +108,7 @@ When: TypeAlias = Cron | Every
 def cron(
     text: str, *, tz: str | tzinfo = "UTC", missed: float | timedelta | None = None, overlap: bool = False
 ) -> Cron:
-    """Return times as cron has them: `cron("0 9 * * mon-fri", tz="Europe/Berlin")`.
+    """Return the times of a cron expression: `cron("0 9 * * mon-fri", tz="Europe/Berlin")`.
 
     The five fields are minute, hour, day of the month, month and day of the week (0 and 7 are Sunday). Each is `*`, a
     number, a range `1-5`, either of the latter two with a step, `*/15` or `8-18/2`, or several, with commas between.
@@ -150,7 +150,7 @@ def every(  # noqa: PLR0913 - each is named at the call
     missed: float | timedelta | None = None,
     overlap: bool = False,
 ) -> Every:
-    """Return times at equal distances: `every(seconds=20)`, `every(hours=1, minutes=30)`.
+    """Return times at equal intervals: `every(seconds=20)`, `every(hours=1, minutes=30)`.
 
     They lie on a fixed grid, whenever workers start, and each schedule has a place of its own on it: many that are due
     every hour are not due in the same second. Use `cron` for times of the clock, and for months.
@@ -165,7 +165,7 @@ def every(  # noqa: PLR0913 - each is named at the call
         overlap: As in `cron`.
 
     Raises:
-        TypeError, ValueError: If the time is not one, or too short.
+        TypeError, ValueError: If the interval is invalid or too short.
     """
     parts = (("seconds", seconds, 1), ("minutes", minutes, 60), ("hours", hours, 3600), ("days", days, 86_400))
     for name, value, _ in parts:
@@ -210,7 +210,7 @@ def _zone_name(tz: object) -> str:
 
 
 class _Fields(NamedTuple):
-    """An expression, read."""
+    """A parsed expression."""
 
     minutes: tuple[int, ...]
     hours: tuple[int, ...]
@@ -369,8 +369,8 @@ def _near_change(fields: _Fields, zone: ZoneInfo, day: date) -> list[int]:
     return sorted(found)
 
 
-def _instants(wall: datetime, real_time: bool) -> list[int]:  # noqa: FBT001 - of this module alone
-    """Return when a wall time comes: once, twice, or never."""
+def _instants(wall: datetime, real_time: bool) -> list[int]:  # noqa: FBT001 - private to this module
+    """Return the instants at which a wall time occurs: one, two, or none."""
     first, second = (wall.replace(fold=fold).utcoffset() or timedelta() for fold in (0, 1))
     naive = wall.replace(tzinfo=UTC)
     if first < second:  # the clock skips it

@@ -22,7 +22,7 @@ __all__ = ["OldDead"]
 
 _SHORTEST = 1000
 _LONGEST = 3_600_000
-"""Milliseconds between two looks, at most."""
+"""The most milliseconds between two checks."""
 _PAGE = 1000
 
 _log = logging.getLogger("leveret.schedules")
@@ -32,7 +32,7 @@ class OldDead:
     """The dead jobs of an app that are too old."""
 
     def __init__(self, app: Registry, keep_ms: int, client: Client) -> None:
-        """Make it, for an app that keeps dead jobs so long."""
+        """Create it for an app that keeps dead jobs for the given time."""
         self._app = app
         self._keep = keep_ms
         self._client = client
@@ -62,7 +62,7 @@ class OldDead:
         """Delete them; return how many there were."""
         count = 0
         for queue in sorted(self._queues()):
-            with suppress(NotFound):  # nobody has used it yet
+            with suppress(NotFound):  # the queue does not exist yet
                 old = list(self._old(queue, now - self._keep))
                 count += self._client.drop_dead(queue, old, False) if old else 0  # noqa: FBT003 - by its position alone
         return count
@@ -100,7 +100,7 @@ class OldDead:
 
 
 class _Report(msgspec.Struct):
-    """What a worker says of itself."""
+    """A worker's report."""
 
     queues: list[str] = []
 

@@ -1,9 +1,9 @@
-"""What applications declare: the schedules in their code and in their tables, stored for whoever leads.
+"""The schedules that applications declare in their code and in their tables, stored for the leading worker.
 
-Every worker stores what its version of the application declares, as one group, unless it is there. In a rolling
-deployment the group that was first there last counts, so that an old worker which restarts does not bring its own back.
-Workers note once a minute that their group is declared. One that none has declared for ten minutes goes, if workers of
-the application live: a night without workers forgets nothing.
+Every worker stores the schedules of its version of the application as one group, unless that group is already stored.
+In a rolling deployment the group that appeared last applies, so an old worker that restarts does not bring its
+schedules back. Workers record once a minute that they still declare their group. A group that no worker has declared
+for ten minutes is removed, but only while workers of the application run: a night without workers removes nothing.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from leveret.schedules.definition import Definition, Row
 
     _Known: TypeAlias = tuple[tuple[Any, ...] | None, Definition]
-    """What a schedule is compared by, and its definition."""
+    """A schedule's comparison key and its definition."""
 
 __all__ = ["Declared", "declared", "defined", "store_table"]
 
@@ -39,7 +39,7 @@ def declared(app: Registry) -> list[Definition]:
     """Return the schedules in an application's code.
 
     Raises:
-        TypeError, ValueError: If one makes no sense, or two have one name.
+        TypeError, ValueError: If a schedule is invalid, or two have the same name.
     """
     rows: list[Row] = list(app.scheduled.values())
     for task in app.load().values():
@@ -92,7 +92,7 @@ def _defined(name: str, when: When, job: Args[Any]) -> Definition:
 
 
 def _mark(when: When, job: Args[Any]) -> tuple[Any, ...] | None:
-    """Return what a row is compared by; None if it has values that may change or that equal others of another type."""
+    """Return a row's comparison key; None if its values may change or may equal values of another type."""
     if type(job) is not Args:
         return None
     values = (*job.positional, *job.keywords.values())
@@ -132,7 +132,7 @@ class Declared:
 
 
 def store_table(app: Registry, schedules: list[Definition], now: int, client: Client) -> None:
-    """Store the schedules of an application's own table in the place of those that are there."""
+    """Replace the stored schedules of an application's own table."""
     application = application_of(app)
     group = Group("table", application, now, schedules)
     client.set_facts([(f"{GROUPS}{application}/table", encode(group) if schedules else None)])

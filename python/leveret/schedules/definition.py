@@ -32,7 +32,7 @@ __all__ = [
 ]
 
 ANYBODYS = ""
-"""The application of schedules that any worker can keep."""
+"""The application name of schedules that any worker can send."""
 _MOST_NAME_BYTES = 200
 _PLAIN = 50_000
 """Bytes up to which definitions are stored as they are."""
@@ -59,11 +59,11 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
     once: _Claim | None = None
     """The key that the task's jobs hold while they wait or run."""
     application: str = ANYBODYS
-    """The application whose workers alone can send the job, since its middleware sees it before."""
+    """The application whose workers must send the job, because its middleware sees the job first."""
     ended: str = ""
-    """The queue in which the application hears of the job's end."""
+    """The queue that gets a notice when the job finishes."""
     max_crashes: int = 0
-    """After how many crashes the job is dead; 0: as the worker has it."""
+    """After how many crashes the job is dead; 0 uses the worker's setting."""
 
     @property
     def when(self) -> When:
@@ -87,12 +87,12 @@ class Group(msgspec.Struct, omit_defaults=True):
     """`code`, `table` or `added`."""
     application: str
     seen: int
-    """When it was first there, in milliseconds since 1970."""
+    """When it was first stored, in milliseconds since 1970."""
     schedules: list[Definition]
 
     @property
     def rank(self) -> tuple[int, int]:
-        """Return what decides between groups that define a schedule of the same name: the highest counts."""
+        """Return the group's rank. If several groups define a schedule of the same name, the highest wins."""
         return ("code", "table", "added").index(self.source), self.seen
 
 
@@ -138,7 +138,7 @@ def define(name: str, when: When, job: Args[Any]) -> Definition:
     """Return the definition of a schedule, as it is stored.
 
     Raises:
-        TypeError, ValueError: For what makes no sense; also as `send` for the arguments.
+        TypeError, ValueError: If the schedule is invalid, or `send` would reject the arguments.
     """
     check(name, when, job)
     sender: Any = job.sender
@@ -195,7 +195,7 @@ def encode(value: Any) -> bytes:
 
 
 def decode(data: bytes, kind: type[_T]) -> _T:
-    """Read a stored struct. Raises ValueError for what is none of that kind."""
+    """Read a stored struct. Raises ValueError if the data is not of that type."""
     try:
         return msgspec.json.decode(data if data.startswith(b"{") else zlib.decompress(data), type=kind)
     except zlib.error as error:

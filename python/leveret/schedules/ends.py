@@ -1,4 +1,4 @@
-"""What became of the jobs of schedules."""
+"""Finds the outcomes of the jobs of schedules."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ _LINES: Any = msgspec.json.Decoder(_End)
 def ends_of(client: Client, jobs: Collection[str]) -> dict[str, str]:
     """Return how jobs have ended, by their ids: as `Job.state()`. Those that wait or run are left out.
 
-    Others that share their messages may be there too. Without a store, only the program that sent the jobs can ask, and
-    hears of each end once.
+    The result may include other jobs of the same messages. Without a results store, only the program that sent the jobs
+    can ask, and it gets each outcome once.
     """
     messages = list({job.rpartition("/")[0] for job in jobs})
     keeps = client.capabilities()["fetch"]
@@ -55,7 +55,7 @@ def places_of(client: Client, jobs: Mapping[str, str], most: int) -> dict[str, s
     Args:
         client: The connection.
         jobs: The queue of each job.
-        most: How many messages are looked for, since each takes several questions. Jobs of others are left out.
+        most: How many messages to look up, since each takes several requests. Jobs in other messages are left out.
     """
     found: dict[str, str] = {}
     for job, queue in jobs.items():

@@ -1,4 +1,4 @@
-"""What people write who know the schedules of other programs, and what to write here. Only errors need it."""
+"""Hints for error messages: the schedule syntax of other programs, and what to write in Leveret instead."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _HABITS = (
 
 
 def remedy(text: str) -> str:
-    """Return what to write instead of an expression, or a part of it, to end an error with; "" if nothing is known."""
+    """Return a hint for the end of an error: what to write instead of an expression or a part of it; "" if none."""
     return next((f"; {instead}" for habit, instead in _HABITS if re.search(habit, text, re.IGNORECASE)), "")
 
 

@@ -1,4 +1,4 @@
-"""Keeps the schedules of a worker: asks to lead, and has the scheduler send what is due while it does."""
+"""Keeps the schedules of a worker: asks to become the leader, and runs the scheduler while it is the leader."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ __all__ = ["ROLE", "Keeper", "TestKeeper", "Thread", "keep"]
 
 ROLE = "schedules"
 _STEP = 1.0
-"""Seconds after which the clock, the lead and the facts are looked at again: clocks are set."""
+"""Seconds between two checks of the clock, the leadership and the facts. The clock may be set at any time."""
 _SURE = 1.6
-"""Seconds after its last question for which a leader has no successor, even if it was stopped."""
+"""Seconds after a leader's last request during which no other process can take over, even if the leader was stopped."""
 _TABLE_EVERY = 3.0
 _TABLE_LIMIT = 30.0
 
@@ -39,7 +39,7 @@ class Keeper:
     """Keeps the schedules of some apps, on the thread that calls `run`."""
 
     def __init__(self, apps: Sequence[Registry], client: Client) -> None:
-        """Read what the apps declare. Raises TypeError or ValueError if a schedule makes no sense."""
+        """Read what the apps declare. Raises TypeError or ValueError if a schedule is invalid."""
         self._client = client
         self._declared = [Declared(app) for app in apps]
         self._applications = [_Application(app, client) for app in apps]
@@ -50,13 +50,13 @@ class Keeper:
         self._trouble = ""
 
     def has_work(self) -> bool:
-        """Tell whether anything is scheduled: by these apps, or by anybody at the broker."""
+        """Tell whether these apps have anything scheduled, or the broker has any stored schedule."""
         if any(each.schedules for each in self._declared) or any(each.has_work() for each in self._applications):
             return True
         return any(name.startswith(GROUPS) for name, value, _ in self._client.facts(0)[2] if value is not None)
 
     def run(self, stopping: threading.Event) -> None:
-        """Keep the schedules until the event is set; then another worker takes over at once."""
+        """Keep the schedules until the event is set; then another worker takes over immediately."""
         try:
             while not stopping.is_set():
                 began = time.monotonic()
@@ -121,7 +121,7 @@ class Thread:
         self._thread.start()
 
     def stop(self) -> None:
-        """End it; another worker takes over at once."""
+        """Stop the thread; another worker takes over immediately."""
         self._stopping.set()
         self._thread.join()
 
@@ -136,7 +136,7 @@ class TestKeeper:
     """Keeps the schedules of an app in a test, whose clock is the engine's."""
 
     def __init__(self, app: Registry, now: int) -> None:
-        """Store what the app declares. Raises TypeError or ValueError if a schedule makes no sense."""
+        """Store what the app declares. Raises TypeError or ValueError if a schedule is invalid."""
         self._app = app
         self._scheduler = Scheduler("", line_of=lambda definition, tick: line_of(app, definition, tick))
         self._table: list[Definition] = []
@@ -161,7 +161,7 @@ class TestKeeper:
 
 
 class _Lead:
-    """Whether this process leads in something. Asked about once a second: who stops asking has lost it."""
+    """This process's leadership of a role. It is renewed about once a second, and lost if it is not renewed."""
 
     def __init__(self, client: Client, role: str) -> None:
         self._client = client
@@ -182,7 +182,7 @@ class _Lead:
         return self._holds
 
     def is_sure(self) -> bool:
-        """Tell whether nobody else can lead, if this process did when it asked."""
+        """Tell whether the leadership cannot have expired yet. True also if this process was not the leader."""
         return not self._holds or time.monotonic() - self._asked < _SURE
 
     def stop(self) -> None:
@@ -191,7 +191,7 @@ class _Lead:
 
 
 class _Application:
-    """What one worker of an application does at a time: it needs the application's code."""
+    """The work that needs an application's code. Only one of the application's workers does it at a time."""
 
     def __init__(self, app: Registry, client: Client) -> None:
         self.app = app
@@ -204,7 +204,7 @@ class _Application:
         return self._table is not None or self._dead is not None
 
     def look(self, now: int) -> bool:
-        """Do it, if this worker is the one; tell whether it is."""
+        """Do the work if this worker is the leader; return whether it is."""
         leads = self.lead.holds()
         if self._table is not None:
             self._table.look(now, leads=leads)
@@ -216,7 +216,7 @@ class _Application:
 class _Table:
     """The schedules that an application keeps in a table of its own.
 
-    The application's function runs on a thread, since it may hang. Then it is left alone, and called again.
+    The application's function runs on a thread, since it may hang. A call that hangs is abandoned and repeated.
     """
 
     def __init__(self, app: Registry, client: Client) -> None:
@@ -231,7 +231,7 @@ class _Table:
         self._trouble = ""
 
     def look(self, now: int, *, leads: bool) -> None:
-        """Store what has changed, and ask again after some seconds; forget it all if another worker does so."""
+        """Store changes, and reread the table after a few seconds. If another worker leads, drop the cached copy."""
         if not leads:
             self._stored = None
             return

@@ -1,4 +1,4 @@
-"""What the broker knows of schedules: facts, which every process can read and change.
+"""The state of schedules at the broker: facts, which every process can read and change.
 
 | fact | value |
 | --- | --- |
@@ -8,13 +8,13 @@
 | `schedules-witness` | a `Witness` |
 | `schedule-pause/NAME` | a `Pause` |
 | `purged/QUEUE` | when the waiting jobs of a queue were deleted, in milliseconds since 1970 |
-| `schedule-run/NAME` | a `State`: the last job that somebody had sent at once, and when, as `done` |
+| `schedule-run/NAME` | a `State`: the last job that was sent on request, with its time in `done` |
 | `schedule-ask/MESSAGE` | an `Ask`; MESSAGE is the id of the message that is to be sent |
 | `tick/NAME` | a `State` |
 | `ticks/APPLICATION/NUMBER` | the `States` of many schedules, which one write has changed |
 | `sending/APPLICATION` | the `Bursts` that are about to be sent |
 
-Of a schedule's states in `tick/` and `ticks/` the one that was written last counts.
+If a schedule has states in both `tick/` and `ticks/`, the one written last applies.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from leveret.schedules.definition import Definition
 
     _Chosen: TypeAlias = tuple[Definition, Group]
-    """A schedule that counts, and where it comes from."""
+    """An active schedule, and where it comes from."""
 
 __all__ = [
     "ALIVE",
@@ -59,7 +59,7 @@ __all__ = [
 ]
 
 FORGOTTEN = 600_000
-"""Milliseconds after which a schedule in code goes that no worker has any more."""
+"""Milliseconds after which a schedule in code is removed if no worker declares it any more."""
 GROUPS = "schedules/"
 ALIVE = "schedules-alive/"
 SEED = "schedules-seed"
@@ -75,7 +75,7 @@ _log = logging.getLogger("leveret.schedules")
 
 
 class Pause(msgspec.Struct, omit_defaults=True):
-    """When a schedule was paused. Ticks of that time were not missed."""
+    """When a schedule was paused. Ticks during a pause do not count as missed."""
 
     since: int
     until: int | None = None
@@ -89,7 +89,7 @@ class State(msgspec.Struct, omit_defaults=True):
     """What is known of a schedule's ticks."""
 
     when: str
-    """When it was due as this was written; ticks from before a change are not missed."""
+    """The schedule's timing when this state was written. Ticks from before a change do not count as missed."""
     next: int
     done: int = 0
     """The latest tick that was dealt with."""
@@ -100,18 +100,18 @@ class State(msgspec.Struct, omit_defaults=True):
     trying: int = 0
     """The tick whose job was about to be sent, if it holds its task's key."""
     tried: str = ""
-    """The id of that one."""
+    """The id of the job of `trying`."""
     left_out: dict[str, int] = {}
     """How many ticks were left out, by reason."""
     why: str = ""
-    """Why the latest of those was."""
+    """Why the latest of these ticks was left out."""
     why_at: int = 0
     open: int = 0
     """The first tick that was left out since the last job was sent."""
 
 
 class Witness(msgspec.Struct, omit_defaults=True):
-    """A job that has ended, so that the store must have its result: else the store has lost its results."""
+    """A finished job whose result must be in the store. If it is missing, the store has lost its results."""
 
     job: str = ""
     sent: int = 0
@@ -120,7 +120,7 @@ class Witness(msgspec.Struct, omit_defaults=True):
 
 
 class Ask(msgspec.Struct, omit_defaults=True):
-    """A program wants a schedule's job now, but cannot send it without the application's code."""
+    """A request to send a schedule's job now, from a program that lacks the application code needed to send it."""
 
     name: str
     tick: int
@@ -152,10 +152,10 @@ class Bursts(msgspec.Struct):
 
 
 class Known:
-    """The facts about schedules, read."""
+    """The parsed facts about schedules."""
 
     def __init__(self) -> None:
-        """Know nothing yet."""
+        """Start without any facts."""
         self.groups: dict[str, Group] = {}
         self.alive: dict[str, int] = {}
         self.seeds: dict[str, str] = {}
@@ -168,7 +168,7 @@ class Known:
         self.asks: dict[str, Ask] = {}
 
     def take(self, facts: Iterable[tuple[str, bytes | None, int]], *, but: Container[str] = ()) -> bool:
-        """Take over facts, but not those of the kinds `but`; tell whether definitions are among them."""
+        """Apply facts, except those of the kinds in `but`; return whether definitions are among them."""
         kinds: dict[str, tuple[dict[str, Any], Callable[[bytes], Any]]] = {
             GROUPS: (self.groups, lambda data: decode(data, Group)),
             ALIVE: (self.alive, int),
@@ -199,10 +199,10 @@ class Known:
         return defined
 
     def in_force(self) -> dict[str, _Chosen]:
-        """Return the schedules that count, by name, each with where it comes from.
+        """Return the active schedules by name, each with the group that it comes from.
 
-        Of those that have one name the newest counts. But if applications send their jobs to different queues, these
-        are different schedules: all of them count, and all but the first have the application's name before their own.
+        If several have the same name, the newest applies. But if their applications send the jobs to different queues,
+        all of them apply, and all but the first get the application's name as a prefix.
         """
         found: dict[str, _Chosen] = {}
         shared: dict[str, list[_Chosen]] = {}
@@ -227,7 +227,7 @@ class Known:
 
 
 def _told_apart(name: str, chosen: list[_Chosen]) -> dict[str, _Chosen]:
-    """Return schedules of several applications that have one name, by names that differ. The newest comes last."""
+    """Give distinct names to schedules of several applications that share a name. `chosen` has the newest last."""
     newest = {group.application: (definition, group) for definition, group in chosen}
     by_queue = {each[0].queue: each for each in sorted(newest.values(), key=lambda each: each[1].rank)}
     first, *others = sorted(by_queue.values(), key=lambda each: each[1].application)

@@ -1,4 +1,4 @@
-"""Since when schedules have been late: for metrics, which ask again and again."""
+"""Measures how long schedules have been late, for metrics that are read repeatedly."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 __all__ = ["LateSchedules"]
 
 _MOST_LOOKS = 100
-"""Messages that are looked for at the broker at a time, since each takes several questions."""
+"""How many messages are looked up at the broker at a time, since each takes several requests."""
 
 
 class LateSchedules:

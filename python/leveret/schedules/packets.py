@@ -1,4 +1,4 @@
-"""How the jobs of schedules travel: alone, or together where many are due at once.
+"""Packs the jobs of schedules into messages: one each, or several if many are due at the same time.
 
 A message costs the broker and the workers far more than another job in it. So if more than a hundred jobs are due at
 one time, they share about a hundred messages, which is enough to keep all workers busy.
@@ -24,17 +24,17 @@ if TYPE_CHECKING:
     from leveret.schedules.known import State
 
     _Route: TypeAlias = tuple[str, str, int, str, int, bool]
-    """What jobs of one message have in common, as their definitions name it."""
+    """The fields of their definitions that the jobs of one message have in common."""
 
 __all__ = ["Entry", "Packet", "Sending", "by_name", "pack"]
 
 _MESSAGES = 100
 _MOST_BYTES = 64 << 10
-"""Of a message with several jobs."""
+"""The size limit of a message with several jobs."""
 
 
 class Entry:
-    """A schedule in force."""
+    """An active schedule."""
 
     __slots__ = ("asked", "definition", "due", "following", "runs", "shift", "state", "when")
 
@@ -82,7 +82,7 @@ class Packet(NamedTuple):
 
     @property
     def burst(self) -> Burst:
-        """Return what a new leader must know of it."""
+        """Return the record that a new leader needs to send this message again."""
         return Burst(self.message, self.jobs[0].tick, [each.entry.definition.name for each in self.jobs])
 
 
@@ -122,7 +122,7 @@ def pack(sending: Iterable[Sending], noted: Mapping[str, Burst]) -> list[Packet]
 
 
 def _share_out(jobs: list[Sending]) -> list[Packet]:
-    """Put jobs that could all share one message into about a hundred."""
+    """Spread jobs that could all share one message over about a hundred messages."""
     most = -(-len(jobs) // _MESSAGES)
     parts: list[list[Sending]] = []
     size = 0

@@ -29,7 +29,7 @@ class PausedQueue(msgspec.Struct):
 
 
 def pause(client: Client, queue: str, until: datetime | None = None) -> None:
-    """Pause a queue. Raises TypeError or ValueError for a queue or a time that makes no sense."""
+    """Pause a queue. Raises TypeError or ValueError for an invalid queue or time."""
     from leveret import _core
 
     _core.check_queue_name(queue)
@@ -41,7 +41,7 @@ def pause(client: Client, queue: str, until: datetime | None = None) -> None:
 
 
 def resume(client: Client, queue: str) -> None:
-    """Have workers take from a queue again. One that is not paused stays as it is."""
+    """Resume a paused queue. Does nothing if the queue is not paused."""
     from leveret import _core
 
     _core.check_queue_name(queue)

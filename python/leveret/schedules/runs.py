@@ -1,4 +1,4 @@
-"""Sends the job of a schedule when somebody wants it now.
+"""Sends the job of a schedule immediately, on request.
 
 Any program can do that, unless the application's middleware sees each job before it is sent: this needs the
 application's code. A program without the code asks by a fact, and the worker that keeps the application's schedules
@@ -28,10 +28,10 @@ __all__ = ["answer", "ask", "send_now"]
 
 _HOUR = 3_600_000
 _PATIENCE = 10.0
-"""Seconds in which a worker that takes over answers too."""
+"""Seconds to wait for an answer: long enough for another worker to take over."""
 _LOOKS_EVERY = 0.05
 _OLD = 60_000
-"""Milliseconds after which nobody waits for an answer: the program that asked has died."""
+"""Milliseconds after which a request is abandoned: the program that made it has died."""
 
 
 def send_now(client: Client, definition: Definition, tick: int, message: str, seen: tuple[str, str]) -> str:
@@ -40,9 +40,9 @@ def send_now(client: Client, definition: Definition, tick: int, message: str, se
     Args:
         client: The connection.
         definition: The schedule.
-        tick: What the job takes for its time.
+        tick: The time that the job sees as its tick.
         message: The message's id. If it was sent before, it is not sent again, where the broker has keys.
-        seen: The job as middleware wants it sent, and the id that it chose; empty where it has no wish.
+        seen: The job as middleware wants it sent, and the id that it chose; empty for the defaults.
 
     Raises:
         leveret.Error: As `send`.

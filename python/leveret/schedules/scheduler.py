@@ -1,7 +1,7 @@
 """The scheduler: sends the jobs of schedules that are due. It has no thread and no clock of its own.
 
-Who leads calls `step` with the time; it says when it wants to be called next. What must outlive a leader stands in the
-broker's facts (known.py).
+The leader calls `step` with the current time, and `step` returns when to call it next. State that must outlive a
+leader is stored in the broker's facts (known.py).
 
 A tick is recorded after its job was sent. If the leader dies in between, the next one sends the job again, and the
 broker finds the first by its key (packets.py). A job that holds its task's own key instead is noted before it is sent,
@@ -56,17 +56,17 @@ _MINUTE = 60_000
 _HOUR = 3_600_000
 _DAY = 86_400_000
 _ALIVE = 3 * _MINUTE
-"""Milliseconds for which a worker lives that has noted so."""
+"""Milliseconds for which a worker counts as alive after it last declared its schedules."""
 _TAKEOVER = 10_000
-"""Milliseconds that a tick may be late without having been missed: another worker took over."""
+"""Milliseconds that a tick may be late without counting as missed, so that another worker can take over."""
 _MOST_ASKS = 10
-"""Messages that are looked for at the broker in a step, since each takes several questions."""
+"""How many messages are looked up at the broker in a step, since each takes several requests."""
 _AT_ONCE = 2_000
 """Messages that are on their way to the broker at a time."""
 _TOGETHER = 10_000
-"""States in a fact: the broker's limit allows four times as many."""
+"""The most states in one fact. The broker's limit allows four times as many."""
 _MANY = 200
-"""Changed states that are recorded together with all others."""
+"""If more states than this have changed, all states are recorded together."""
 _MOST_NAMES = 3
 
 _log = logging.getLogger("leveret.schedules")
@@ -83,7 +83,7 @@ class Scheduler:
         leads: Callable[[], bool] = lambda: True,
         earlier: Scheduler | None = None,
     ) -> None:
-        """Make one that knows nothing yet.
+        """Create a scheduler that has not read any facts yet.
 
         Args:
             seed: Moves the times of `every`. By default the broker's own.
@@ -91,7 +91,7 @@ class Scheduler:
             line_of: Gives the job of an application for a tick as its middleware wants it sent, and the id that it
                 chose, if any.
             leads: Tells whether it is certain that no other worker keeps them.
-            earlier: The last one of this process. It may know of jobs that run, where results come to their sender.
+            earlier: This process's previous scheduler. Without a results store, only it knows which jobs still run.
         """
         self._seed = seed
         self._of = of
@@ -112,14 +112,14 @@ class Scheduler:
         """The messages that are being sent, or were as the last leader died, by the names of their schedules."""
         self._earlier: dict[str, Entry] = {}
         self.came: set[str] = set()
-        """The last jobs that have ended, where results come here."""
+        """The schedules' last jobs that have finished. Used only without a results store."""
         self.open: dict[str, int] = {}
-        """Of how many jobs of a message no result has come yet, where results come here."""
+        """How many jobs of each message have no result yet. Used only without a results store."""
         if earlier is not None:
             self._earlier, self.came, self.open = earlier.entries, earlier.came, earlier.open
 
     def __len__(self) -> int:
-        """Return how many schedules are in force."""
+        """Return how many schedules are active."""
         return len(self.entries)
 
     def step(self, now: int, client: Client) -> int | None:
@@ -144,7 +144,7 @@ class Scheduler:
             at, name = heapq.heappop(self._heap)
             entry = self.entries.get(name)
             if entry is not None and entry.due == at:
-                entry.due = now + _SECOND  # unless it is dealt with, it comes again
+                entry.due = now + _SECOND  # it is due again unless this step handles it
                 due.append(entry)
         done = True
         try:
@@ -161,7 +161,7 @@ class Scheduler:
     # What is known
 
     def _read(self, now: int, client: Client) -> None:
-        """Take over what changed in the facts."""
+        """Apply the changes in the facts."""
         first = self._revision == 0
         self._began = self._began or now
         self._revision, everything, facts = client.facts(self._revision)
@@ -169,7 +169,7 @@ class Scheduler:
             states = self._known.states
             self._known = Known()
             self._known.states = states
-        # The leader alone writes states.
+        # Only the leader writes states.
         defined = self._known.take(facts, but=() if first else (TICKS, STATES, BURSTS))
         if first:
             found = {name: each for name, each in self._known.bursts.items() if self._of is None or name in self._of}
@@ -193,7 +193,7 @@ class Scheduler:
             self._earlier = {}
 
     def _define(self, wanted: dict[str, tuple[Definition, Group]], now: int) -> None:
-        """Put these schedules into force, and no others."""
+        """Make exactly these schedules active."""
         for name in self.entries.keys() - wanted.keys():
             del self.entries[name]
         for name, (definition, group) in wanted.items():
@@ -218,9 +218,9 @@ class Scheduler:
             heapq.heappush(self._heap, (entry.due, name))
 
     def _forget(self, now: int, client: Client) -> None:
-        """Remove schedules that stood in code, when no worker has had them there for ten minutes.
+        """Remove schedules declared in code when no worker has declared them for ten minutes.
 
-        Only while other workers of that application live, and not by what happened before this process led.
+        This happens only while workers of that application run. Time before this process became leader does not count.
         """
         if self._forgets_at == 0 or now < self._forgets_at - FORGOTTEN:
             self._forgets_at = now + FORGOTTEN
@@ -245,7 +245,7 @@ class Scheduler:
         text = str(definition.when)
         if isinstance(when, Unknown):
             return _unknown(state or State(text, 0), definition, when.text, now)
-        if state is not None and state.next == NEVER:  # the last leader did not know when
+        if state is not None and state.next == NEVER:  # the last leader could not compute the next time
             return msgspec.structs.replace(state, when=text, next=when.following(now, shift), open=0)
         if state is None:
             return State(text, when.following(min(group.seen, now), shift))
@@ -269,7 +269,7 @@ class Scheduler:
         heapq.heapify(self._heap)
 
     def _save(self, client: Client) -> None:
-        """Record what became of ticks. What can't be recorded now is recorded by a later step."""
+        """Record the outcomes of ticks. If that fails, a later step records them."""
         if not self._unsaved:
             return
         gone = self._unsaved - self.entries.keys()
@@ -322,7 +322,7 @@ class Scheduler:
         if any(each.noted for each in packets):
             self._note(packets, client)
             if not self._leads():
-                return False  # they stay due; whoever leads sends them
+                return False  # they stay due; the current leader sends them
         if packets:
             self._send(packets, now, client)
         return True
@@ -338,7 +338,7 @@ class Scheduler:
         self._unsaved.add(entry.definition.name)
 
     def _running(self, entries: list[Entry], now: int, client: Client) -> dict[str, str]:
-        """Return which schedules have a job that still waits or runs, by name, and what to say of it."""
+        """Return the names of the schedules whose job still waits or runs, each with the reason to record."""
         last = [entry for entry in entries if entry.runs]
         ended = self._ended(last, now, client)
         by_hand = self._run_by_hand([entry.definition for entry in entries], now, client)
@@ -346,7 +346,7 @@ class Scheduler:
         return found | {entry.definition.name: "running" for entry in last if entry.definition.name not in ended}
 
     def _ended(self, entries: list[Entry], now: int, client: Client) -> set[str]:
-        """Return the names of those whose last job neither waits nor runs."""
+        """Return the names of the schedules whose last job neither waits nor runs."""
         if not entries:
             return set()
         jobs = {entry.state.job: entry for entry in entries}
@@ -356,7 +356,7 @@ class Scheduler:
         witness = self._known.witness.get("") or Witness(lost=self._began)
         found = set(ends_of(client, [*jobs, witness.job])) if keeps else self._results(jobs, client)
         lost = 0
-        if keeps and not can["browse_live"]:  # nobody but the store knows that a job has ended
+        if keeps and not can["browse_live"]:  # only the store shows that a job has finished
             ended = {job: entry.state.last for job, entry in jobs.items() if job in found}
             lost = self._check_store(witness, ended, now, client, there=witness.job in found).lost
         names: set[str] = set()
@@ -375,7 +375,7 @@ class Scheduler:
         return names
 
     def _run_by_hand(self, definitions: list[Definition], now: int, client: Client) -> set[str]:
-        """Return the names of those whose job of `leveret schedules run` waits or runs, if the broker can tell."""
+        """Return the schedules whose job from `leveret schedules run` waits or runs, if the broker can tell."""
         runs = self._known.runs
         jobs = {runs[each.name].job: each for each in definitions if each.name in runs}
         if not jobs or not client.capabilities()["fetch"]:
@@ -395,7 +395,7 @@ class Scheduler:
         return names
 
     def _check_store(self, known: Witness, ended: dict[str, int], now: int, client: Client, *, there: bool) -> Witness:
-        """Find out whether the store has lost its results, or is another one. Else schedules would wait for them.
+        """Detect a store that has lost its results or was replaced, so that schedules do not wait for those results.
 
         Args:
             known: A job whose result the store had.
@@ -419,7 +419,7 @@ class Scheduler:
         return witness
 
     def _results(self, jobs: Collection[str], client: Client) -> set[str]:
-        """Return which jobs have ended, where results come here, each once, and not to a store."""
+        """Return the finished jobs if there is no store. Each result then comes to this process exactly once."""
         for job in ends_of(client, jobs).keys() - self.came:
             self.came.add(job)
             message = job.rpartition("/")[0]
@@ -487,7 +487,7 @@ class Scheduler:
         failed: Exception | None = None
 
         def take(most: int) -> None:
-            """Wait until at most so many are on their way."""
+            """Wait until at most `most` messages are unconfirmed."""
             nonlocal on_their_way, failed
             while on_their_way > most:
                 answered.poll()
@@ -538,7 +538,7 @@ class Scheduler:
             self._leave_out(each.entry, each.tick, "failed", f"failed: {error}")
 
     def _arrived(self, packet: Packet, existing: str) -> None:
-        """Note that a message is at the broker. `existing`: another one is there instead, which has its key."""
+        """Record that a message is at the broker. `existing` is the id of an earlier message with its key, if any."""
         first = packet.jobs[0]
         if packet.noted:
             for line, each in enumerate(packet.jobs, 1):

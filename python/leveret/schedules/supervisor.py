@@ -1,7 +1,7 @@
 """Starts the process that keeps a worker's schedules, starts it again if it dies, and ends it with the worker.
 
-The worker itself does not load its apps: the processes that run handlers do, and say here if an app has schedules. So
-nothing is started for a worker without them.
+The worker itself does not load its apps. The processes that run handlers do, and they notify this module if an app has
+schedules. So no process is started for a worker without schedules.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ _NOTHING = 3
 """The exit code if nothing is scheduled any more."""
 _LOOKS_EVERY = 2.0
 _FIRST_WAIT = 1.0
-"""Seconds before a process that died is started again; each further time twice as long."""
+"""Seconds before a process that died is restarted. The wait doubles each time."""
 _LONGEST_WAIT = 30.0
 _STEADY = 60.0
-"""Seconds of life after which a death counts as the first one."""
+"""If the process ran for this many seconds, the wait before a restart is reset."""
 _GRACE = 5.0
 
 
 def say_so(address: str) -> None:
-    """Say that an app has schedules, to the supervisor at that address."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender, suppress(OSError):  # the worker may just end
+    """Notify the supervisor at `address` that an app has schedules."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender, suppress(OSError):  # the worker may be exiting
         sender.sendto(b"1", socket.MSG_DONTWAIT, bytes.fromhex(address))
 
 
@@ -61,7 +61,7 @@ class KeepingSchedules:
 
     @property
     def address(self) -> str:
-        """Where to say that an app has schedules."""
+        """The address to pass to `say_so`."""
         name: bytes = self._told.getsockname()
         return name.hex()
 
@@ -93,7 +93,7 @@ class KeepingSchedules:
             with self._lock:
                 if self._stopping.is_set():
                     return
-                # It reads its input until this process ends, by whatever death.
+                # It reads its input, which closes however this process exits.
                 self._process = subprocess.Popen(self._words, stdin=subprocess.PIPE)  # noqa: S603 - our own program
             began = time.monotonic()
             code = self._process.wait()
@@ -104,10 +104,10 @@ class KeepingSchedules:
             self._stopping.wait(wait)
 
     def _are_there(self) -> bool:
-        """Wait some seconds for a word from the handlers' processes; then look whether somebody has added schedules."""
+        """Wait two seconds for a notification from a handler process; then check the broker for added schedules."""
         try:
             return bool(self._told.recv(1))
         except TimeoutError:
             from leveret import _core
 
-            return _core.running_worker_has_fact("schedules/")  # known.py; the worker does not load what reads them
+            return _core.running_worker_has_fact("schedules/")  # see known.py, which the worker does not import

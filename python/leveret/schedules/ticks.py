@@ -25,7 +25,7 @@ def message_id(schedule: str, tick: int, *, fresh: bool = False) -> str:
     Args:
         schedule: The schedule's name.
         tick: The tick's time.
-        fresh: Return another id each time. By default a tick has one, whoever sends its job.
+        fresh: Return a new id each time. By default every worker gets the same id for a tick.
     """
     if fresh:
         name = getrandbits(_NAMED)

@@ -1,4 +1,4 @@
-"""Schedules whose times this machine cannot find. Another one may have stored them, which knows a newer time zone."""
+"""Schedules whose times this machine cannot compute, for example because it lacks a newer time zone."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ NEVER = 253_402_300_799_000
 
 
 class Unknown(Cron):
-    """Stands in for such a schedule, so that all others go on. Its `text` says what is wrong."""
+    """A placeholder for such a schedule, so that all others keep running. Its `text` says what is wrong."""
 
     __slots__ = ()
 
     def following(self, after: int, shift: int = 0) -> int:
-        """Return a time that does not come."""
+        """Return a time that is never reached."""
         del after, shift
         return NEVER
 
