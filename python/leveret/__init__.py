@@ -88,7 +88,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:
-    """Return what most programs do not need when they begin: `cron`, `every`, and the version from the C++ headers."""
+    """Load names that most programs do not need at startup: `cron`, `every`, and the version from the C++ headers."""
     if name in {"cron", "every"}:
         from leveret.schedules import cron
 

@@ -1,4 +1,4 @@
-"""The time. A test engine has one of its own, and lets everything here follow it while it runs."""
+"""The current time. While a test engine runs, its clock replaces the real one."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def now() -> int:
 
 @contextmanager
 def told_by(engine: Callable[[], int]) -> Generator[None]:
-    """Have `now` return the time of a test engine while a `with` block runs."""
+    """Make `now` return the time of a test engine while a `with` block runs."""
     _engines.append(engine)
     try:
         yield

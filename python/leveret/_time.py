@@ -1,4 +1,4 @@
-"""Durations as people write them, seconds or a timedelta, and as they read them."""
+"""Converts durations (seconds or a timedelta) and points in time, and formats durations for people."""
 
 from __future__ import annotations
 

@@ -89,13 +89,13 @@ class App(Registry):
             lifespan: A function that is called with the app in each worker process before the first job. It returns a
                 context manager, sync or async, which is left when the worker stops. Use it for connections, for
                 example. Each job starts with the context variables that it has set.
-            middleware: Objects of `leveret.Middleware`, which do something around each job: when it is sent, around
+            middleware: Objects of `leveret.Middleware`, which run code around each job: when it is sent, around
                 each attempt, and after its end. A function works too: it is called with the `CurrentJob` before each
                 attempt of a Python task, and returns a context manager. The first one is the outermost. If one
                 suppresses an exception, the job succeeds without a result.
-            schedules: For schedules that the application keeps in a table of its own: a function that gives
-                `(name, when, task.args(…))` for each. A worker calls it every 3 seconds, and its last answer holds
-                while it raises.
+            schedules: For schedules that the application keeps in a table of its own: a function that returns
+                `(name, when, task.args(…))` for each. A worker calls it every 3 seconds. If it raises, the worker
+                keeps the last list.
             defaults: Settings for all tasks and for `send_task`, such as `{"hard_limit": 600, "expires": 3600}`.
                 A task's own setting wins. With `{"typed": False}` annotations do not count, see `task`.
             full_names: Name tasks `module.function` instead of `function`, because several modules have functions of
@@ -151,14 +151,14 @@ class App(Registry):
                 `retry_on`, `reject_on`: an exception class or a tuple of them. With `retry_on` only these are retried;
                 `reject_on` makes the job dead immediately.
 
-                `schedule`: when its jobs are sent by themselves: `cron(…)` or `every(…)`, or a list of them.
+                `schedule`: when its jobs are sent automatically: `cron(…)` or `every(…)`, or a list of them.
 
                 `soft_limit`: seconds, or a timedelta, after which `SoftTimeLimit` is raised in the handler.
-                `hard_limit`: after which the process that runs it is ended, and the job is charged.
+                `hard_limit`: after which the process that runs it is killed. The attempt counts as failed.
                 `idle_limit`: the same, for the time without `set_progress`.
                 `memory_limit`: the same, for the memory of the process: bytes, or a text like `"500MB"`.
 
-                `max_crashes`: how often a job may take its process down, by default 3 times. With 1 it never starts
+                `max_crashes`: how often a job may crash its process, by default 3 times. With 1 it never starts
                 twice, whatever happens.
 
                 `middleware`: objects of `leveret.Middleware` for this task, inside those of the app.
@@ -205,7 +205,7 @@ class App(Registry):
         return made
 
     def schedule(self, name: str, when: When, job: Args[Any], /) -> None:
-        """Have a job sent again and again: `app.schedule("reminders", cron("@daily"), remind.args("all"))`.
+        """Send a job periodically: `app.schedule("reminders", cron("@daily"), remind.args("all"))`.
 
         For code that runs when the application is imported: workers that import it keep the schedule. To change
         schedules while workers run, use `app.schedules`.
@@ -233,18 +233,18 @@ class App(Registry):
         return Schedules(self)
 
     def pause(self, queue: str, *, until: datetime | None = None) -> None:
-        """Have all workers stop taking jobs from a queue, within a second. Sends go on, and running jobs finish.
+        """Stop all workers from taking a queue's jobs, within a second. Sending still works, and running jobs finish.
 
         Args:
             queue: The queue.
-            until: When it goes on by itself: a datetime with a time zone. By default when `resume` is called.
+            until: When the queue resumes: a datetime with a time zone. By default when `resume` is called.
         """
         from leveret.schedules.queues import pause
 
         pause(self.client(), queue, until)
 
     def resume(self, queue: str) -> None:
-        """Have workers take jobs from a paused queue again."""
+        """Let workers take jobs from a paused queue again."""
         from leveret.schedules.queues import resume
 
         resume(self.client(), queue)
@@ -364,7 +364,7 @@ class App(Registry):
         return made
 
     def sender(self, name: str) -> Sender[..., Any]:
-        """Return the task of this name, or what sends jobs by the name alone. For this package's own use."""
+        """Return the task of this name, or a sender that needs only the name. For this package's own use."""
         known: Any = self.tasks.get(name)
         return known or unknown_task(self, name)
 

@@ -176,7 +176,7 @@ class Kept:
 
 
 def fetch(client: Client, places: Iterable[tuple[R, int]], seconds: float | None) -> list[tuple[R, int]]:
-    """Request the outcomes of many messages at once, and store them in the records.
+    """Request the outcomes of many messages together, and store them in the records.
 
     Args:
         client: The connection to ask.

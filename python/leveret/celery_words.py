@@ -1,4 +1,4 @@
-"""What to write for words of Celery: the remedy in errors about settings and methods that there are none."""
+"""Leveret's equivalents of Celery's settings and methods, for error messages about unknown names."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def method_instead_of(name: str, task: str) -> str:
 
 
 def instead_of(unknown: Iterable[str], known: Collection[str]) -> str:
-    """Return what to write instead of settings that there are none."""
+    """Return what to write instead of unknown settings."""
     remedies = {name: _INSTEAD.get(name) or nearest(name, known).removeprefix("; ") for name in sorted(unknown)}
     if len(remedies) == 1:
         return "".join(remedies.values())

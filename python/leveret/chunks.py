@@ -65,7 +65,7 @@ class ChunkReader:
         Args:
             chunk: Lines of a program that may have written anything: invalid lines are left out and logged.
             jobs: How many jobs the message has; further lines are ignored.
-            outcomes: What is added to. A `result` that is a `msgspec.Raw` is not of the type that was asked for.
+            outcomes: The dict to add to. A `result` that is a `msgspec.Raw` is not of the type that was asked for.
             replays: Note dead jobs that were put back into their queue as `replayed`. Only for chunks in the order in
                 which they were stored: a store has them so, while what is pushed may come twice.
         """

@@ -265,7 +265,7 @@ def lookup(name: str, project: Mapping[str, Any] | None = None) -> Setting:
         project: What `from_project` returned; looked up by default.
 
     Raises:
-        ValueError: For a senseless value.
+        ValueError: If the value is invalid.
     """
     key = KEYS[name]
     said = os.environ.get(key.variable)
@@ -285,7 +285,7 @@ def settings() -> list[Setting]:
 
 
 def unknown_variables() -> list[tuple[str, str]]:
-    """Return variables of the environment that begin like ours and mean nothing, each with what to say about it."""
+    """Return the unknown environment variables that begin with `LEVERET_`, each with a message about it."""
     known = {key.variable for key in KEYS.values()}
     return [
         (name, f"there is no setting of the variable {name}{nearest(name, known)}")
@@ -295,13 +295,13 @@ def unknown_variables() -> list[tuple[str, str]]:
 
 
 def url(said: str | None = None) -> str:
-    """Return the broker's url.
+    """Return the broker's URL.
 
     Args:
-        said: What the program gives; looked up without it.
+        said: The URL that the program passed. By default the configured one.
 
     Raises:
-        ValueError: For a senseless configuration, or a path that is not UTF-8: other programs could not be told of it.
+        ValueError: If the configuration is invalid, or a path is not UTF-8 and so cannot be passed to other programs.
     """
     try:
         found = said or lookup("url").value

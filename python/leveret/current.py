@@ -61,7 +61,7 @@ class CurrentJob:
         headers: bytes | None = None,
         last_attempt: bool = False,  # noqa: FBT001, FBT002 - the extension module calls it
     ) -> None:
-        """Made by `current_job`; not by hand."""
+        """Called by `current_job`. Do not call it directly."""
         self._id = id
         self.task = task
         self.queue = queue
@@ -82,7 +82,7 @@ class CurrentJob:
 
     @property
     def headers(self) -> dict[str, Any]:
-        """The values that the sender gave the job to carry, by name: see `Middleware.sending`."""
+        """The values that the sender attached to the job, by name. See `Middleware.sending`."""
         if self._headers is None:
             from msgspec import json
 
@@ -91,7 +91,7 @@ class CurrentJob:
 
     @property
     def tick(self) -> datetime | None:
-        """The time that its schedule meant, in UTC, however late it runs; None if no schedule sent it."""
+        """The time for which the job was scheduled, in UTC, even if it runs late. None if no schedule sent it."""
         from leveret.schedules.ticks import TICK, tick_of
 
         tick = tick_of(self.id) or self.headers.get(TICK)

@@ -177,7 +177,7 @@ def configure(task: Any, app: Any) -> None:
     name = given["name"]
     if name is None:
         name = function.__name__
-        if app is not None and app.full_names and not native:  # C++ knows no modules
+        if app is not None and app.full_names and not native:  # C++ tasks have no module
             name = f"{importable(function.__module__)}.{name}"
     if not name or len(name.encode("utf-8", "surrogatepass")) > MOST_NAME_BYTES:
         raise ValueError(f"cannot make a task named {name!r}: a name must have 1 to {MOST_NAME_BYTES} bytes")

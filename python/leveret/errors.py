@@ -78,4 +78,4 @@ class SendManyError(Error):
 
 
 for _error in __all__:
-    globals()[_error].__module__ = __name__  # by which tracebacks and pickles name them
+    globals()[_error].__module__ = __name__  # tracebacks and pickles use this module name

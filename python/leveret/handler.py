@@ -57,7 +57,7 @@ _log = logging.getLogger("leveret.worker")
 _Next = tuple[bool, tuple[str, str, str] | None]
 """Whether an attempt that is followed by another is counted, and the next one's args, kwargs and value_types."""
 Verdict = tuple[int, str, int, _Next | None]
-"""The outcome, its text, the delay until the next attempt in milliseconds, and what else is said of that."""
+"""The outcome, its text, the delay until the next attempt in milliseconds, and that attempt's details."""
 Told = typing.Callable[["Handler", BaseException, Verdict, bool], Verdict]
 
 
@@ -119,7 +119,7 @@ class Handler:
         self.signature = json.dumps(_signature(task), ensure_ascii=False)
 
     def _around(self, function: Callable[..., Any], soft_limit_ms: int | None) -> Callable[..., Any]:
-        """Return the function with its time limit, inside the middleware of its app, its own, and what watches jobs."""
+        """Return the function wrapped in its time limit, the app's and the task's middleware, and the job observers."""
         if soft_limit_ms is not None:
             from leveret.limits import limited
 
@@ -285,7 +285,7 @@ class Handlers:
         return self
 
     def _hear_of_ends(self, context: Context) -> None:
-        """Add the task that tells middleware of ended jobs, if there is any that wants to know."""
+        """Add the task that notifies middleware of finished jobs, if any middleware needs these notices."""
         around: list[Any] = [app.middleware for app in self._apps]
         around += [middleware_of(task) for app in self._apps for task in app.tasks.values()]
         queues = dict.fromkeys(filter(None, map(ended_queue, around)))

@@ -22,7 +22,7 @@ def checked_headers(headers: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return a copy of headers that can be sent.
 
     Raises:
-        TypeError: If a name is not a str, or a value is not JSON's.
+        TypeError: If a name is not a str, or a value is not a JSON value.
         ValueError: If a value cannot be sent exactly, such as NaN.
     """
     if not hasattr(headers, "items"):

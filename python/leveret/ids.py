@@ -16,7 +16,7 @@ _MOST_LINES = 1_048_576
 _IN_URL = re.compile(r"([0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12})\.([1-9][0-9]*)")
 """Message ids of other programs may have dots themselves."""
 _MADE = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
-"""How the message ids begin that Leveret makes."""
+"""The start of the message ids that Leveret generates."""
 _CHOSEN = re.compile(r"[^\x00-\x20\x7f/\"\\]{1,250}")
 
 

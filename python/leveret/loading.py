@@ -27,7 +27,7 @@ def load_app(target: str) -> App:
     """Import an app.
 
     Args:
-        target: `module:name`, found from the working folder, then where Python looks.
+        target: `module:name`, searched in the working directory, then on Python's path.
 
     Raises:
         ValueError: If it can't be imported, or is not an app. The text has the end of the traceback and the path tried.
@@ -56,13 +56,13 @@ def load_app(target: str) -> App:
 def source_folder(target: str) -> Path:
     """Return the folder that an app's module is imported from: the project's. Nothing is imported.
 
-    Of a package that is installed it is the package's own folder, since its neighbours are other projects.
+    For an installed package it is the package's own folder, because the parent folder contains other projects.
 
     Args:
         target: As `load_app` takes it.
 
     Raises:
-        ValueError: If there is no such module. Of a module in packages only the outermost is looked for.
+        ValueError: If there is no such module. For a dotted name, only the top-level package is checked.
     """
     module, _ = _parts(target)
     here = _look_here()

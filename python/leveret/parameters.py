@@ -52,8 +52,8 @@ def parameters_of(function: Callable[..., Any], task: str, *, typed: bool = True
 def arguments(line: JobLine, parameters: Sequence[Parameter]) -> tuple[tuple[Any, ...], dict[str, Any]]:
     """Return a job's arguments as its handler gets them.
 
-    What does not fit, or has no parameter, stays plain JSON: such jobs are sent and end too. Without `parameters`, all
-    of it does.
+    An argument with a wrong type or without a parameter stays plain JSON, because such jobs are also sent and
+    finish. Without `parameters`, all arguments stay plain JSON.
     """
     places = [each for each in parameters if each[0] in {"positional_only", "positional"}]
     names = {each[1]: each for each in parameters if each[0] in {"positional", "keyword_only"}}

@@ -1,4 +1,4 @@
-"""The pytest plugin: the fixture `leveret_engine`. The package's entry point names it; imports nothing before use."""
+"""The pytest plugin: the fixture `leveret_engine`. Loaded by an entry point; its imports are lazy."""
 
 from __future__ import annotations
 

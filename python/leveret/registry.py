@@ -46,12 +46,12 @@ class Registry(SendingConnection):
             raise TypeError(f"include must be a list of modules or their names, not {include!r}; write [{include!r}]")
         self._include = list(include)
         self.lifespan = lifespan
-        """What runs around a worker process's life. For this package's own use."""
+        """The context that a worker process enters at its start. For this package's own use."""
         try:
             self.middleware = checked_middleware(middleware)
         except TypeError as error:
             raise TypeError(f"cannot create an app: {error}") from None
-        """What runs around each job. For this package's own use."""
+        """The middleware that runs around each job. For this package's own use."""
         self.defaults = check_defaults(defaults or {})
         """The settings of tasks that have none of their own. For this package's own use."""
         self.full_names = full_names
@@ -89,7 +89,7 @@ class Registry(SendingConnection):
 
         Raises:
             ImportError: Or whatever importing them raises.
-            ValueError: If two tasks have one name, or one is another app's.
+            ValueError: If two tasks have one name, or a task belongs to another app.
         """
         from importlib import import_module
 
@@ -108,7 +108,7 @@ class Registry(SendingConnection):
         return bool(self.rows or self.scheduled or any(task.schedule for task in self.load().values()))
 
     def _bind(self, module: str) -> None:
-        """Make the tasks that a module declared without an app this one's."""
+        """Add the tasks that a module declared without an app to this app."""
         tasks = shared_tasks(module)
         for task in tasks:
             if task.app is self:
@@ -117,7 +117,7 @@ class Registry(SendingConnection):
             configure(task, self)
             known = self.tasks.get(task.name)
             if known is not None and known not in tasks and known.function.__module__ == module:
-                del self.tasks[task.name]  # of the module as it was before it was imported again
+                del self.tasks[task.name]  # left from an earlier import of the module
             self._add(task)
 
 

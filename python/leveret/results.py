@@ -88,7 +88,7 @@ class Outcomes:
         """Tell the connection to drop the results of these jobs, because no `Job` refers to them any more."""
         if not self.wanted or self._stored or is_finalizing():
             return
-        with suppress(Exception):  # closed, or the parent process's: then nothing comes
+        with suppress(Exception):  # a closed or inherited connection receives no results
             self._client.forget_results([message for message, _ in self.messages])
 
     @property
@@ -209,7 +209,7 @@ class Outcomes:
         return {line: found.get(line, row) if self.may_pass(message, row) else row for line, row in rows.items()}
 
     def may_pass(self, message: int, row: Row[Any]) -> bool:
-        """Tell whether another outcome may follow: a dead job can be replayed, and an id that was chosen used again.
+        """Return whether another outcome may follow: a dead job can be replayed, and a chosen id can be reused.
 
         For this package's own use.
         """
@@ -317,7 +317,7 @@ class Outcomes:
                 return row
             raise ResultTimeout(await asyncio.to_thread(self.timeout_text, message, line, timeout or 0)) from None
 
-    # Looking
+    # Reading outcomes
 
     def value(self, message: int, line: int, row: Row[Any]) -> Any:
         """Return the result of an outcome, or raise its `JobFailed`."""
@@ -390,7 +390,7 @@ class Outcomes:
                 self.kept.recent.remove(part)
             self.kept.given.add(message)
 
-    # Saying
+    # Error messages
 
     def check_wanted(self, message: int, line: int) -> None:
         """Raise Unsupported if the jobs were sent with `ignore_result=True`."""

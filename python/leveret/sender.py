@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     _Route: TypeAlias = tuple[SendingConnection, LineWriter, Any, bool, str, int, bool, int]
     """App, writer, type of results, whether all jobs go alike, and of the settings: queue, delay in ms, whether results
-    are wanted, shards. A tuple, since each look at an attribute of the settings costs as much as this whole."""
+    are wanted, shards. A tuple, because reading one attribute of the settings costs as much as unpacking it all."""
 
 __all__ = ["Args", "Sender"]
 
@@ -50,7 +50,7 @@ class Args(Generic[P]):
         sender: Sender[P, Any] | None = None,
         fields: str = "",
     ) -> None:
-        """Made by `task.args`; not by hand."""
+        """Called by `task.args`. Do not call it directly."""
         self.positional = positional
         self.keywords = keywords
         self.sender = sender
@@ -59,7 +59,7 @@ class Args(Generic[P]):
 
 
 def _raising(error: BaseException) -> Iterator[Args[Any]]:
-    """Return jobs of which reading the first one raises an error."""
+    """Return an iterator that raises an error when its first job is read."""
 
     def fail(_: None) -> Args[Any]:
         raise error
@@ -91,7 +91,7 @@ class Sender(Generic[P, C]):
         self.name = name
         """The task's name."""
         self.middleware: tuple[Any, ...] = ()
-        """What runs around the task's jobs, inside the app's middleware. For this package's own use."""
+        """The task's middleware, which runs inside the app's. For this package's own use."""
         self._sending: list[Any] = []
         """The middleware that wants to see each job before it is sent."""
         self.typed = True
@@ -119,7 +119,7 @@ class Sender(Generic[P, C]):
         if app is None:
             module = self.function.__module__
             remedy = f'write App(include=["{module}"])'
-            if module == "__main__":  # which is another program in a worker
+            if module == "__main__":  # in a worker, `__main__` is another program
                 remedy = "declare it with @app.task, or move it to a module of its own and include that in an app"
             raise Unsupported(f'cannot send "{self.name}": no app includes it; {remedy}')
         return app
@@ -203,7 +203,7 @@ class Sender(Generic[P, C]):
             retry_count: How many attempts count as failed already, from 0. For a handler that sends retries of itself.
             max_crashes: As in `app.task`, for these jobs.
             priority: `high`, `normal` or `low`: which of the waiting jobs workers take first. Even while many of high
-                priority wait, one job in ten is another one.
+                priority wait, one job in ten has a lower priority.
 
         Raises:
             TypeError: If a value has the wrong type.
@@ -433,7 +433,7 @@ class Sender(Generic[P, C]):
         """Run `Middleware.sending` for a job that is about to be sent. For this package's own use.
 
         Returns:
-            What it made of the job, with headers that can be sent. None if no middleware defines `sending`.
+            The changed job, with headers that can be sent. None if no middleware defines `sending`.
         """
         if self._route is None:
             self._find_route()
@@ -451,7 +451,7 @@ class Sender(Generic[P, C]):
         return job
 
     def address(self) -> tuple[str, int]:
-        """Return the queue that hears of the jobs' ends, or an empty text, and how often they may crash; 0: as usual.
+        """Return the queue for notices of finished jobs (empty if none), and the crash limit (0 for the default).
 
         For this package's own use.
         """
@@ -540,7 +540,7 @@ class Sender(Generic[P, C]):
         return Args(one.args, one.kwargs, None, one.fields)
 
     def compiled(self) -> Compiled:
-        """Return the signature, compiled at the first use: annotations may name what is defined after the task.
+        """Return the signature, compiled at the first use: annotations may name types defined after the task.
 
         For this package's own use.
         """

@@ -31,7 +31,7 @@ _ON_THEIR_WAY = 256
 class Sends:
     """The jobs that an app sends one by one. Thread-safe.
 
-    Jobs that are sent at the same time share messages. What comes back for a message comes once, so their `Job`s share
+    Jobs that are sent at the same time share messages. A message's results arrive only once, so their `Job`s share
     one record of it, which is kept here until each of them has its own `Job`.
     """
 
@@ -54,7 +54,7 @@ class Sends:
         line: int,
         jobs: int,
     ) -> Job[Any]:
-        """Return the `Job` for one line of a message with `jobs` jobs. `line` counts from 1. Call it once a line.
+        """Return the `Job` for one line of a message with `jobs` jobs. `line` counts from 1. Call it once per line.
 
         `jobs` is 0 for a job that was there already: its outcome is looked up.
         """
@@ -180,7 +180,7 @@ class SendingConnection(Connection):
     sends: Sends
     """The jobs that were sent one by one. For this package's own use."""
     middleware: tuple[Any, ...] = ()
-    """What runs around each job. For this package's own use."""
+    """The middleware that runs around each job. For this package's own use."""
 
     def _begin(self) -> None:
         super()._begin()
@@ -188,7 +188,7 @@ class SendingConnection(Connection):
 
 
 class _Includes(Protocol):
-    """What an app is to a task that has none yet."""
+    """The part of an app that a task without an app needs."""
 
     def load(self) -> object: ...
 
@@ -198,7 +198,7 @@ including: weakref.WeakSet[_Includes] = weakref.WeakSet()
 
 
 def load_all() -> None:
-    """Load what the apps of this process include, so that a task of `leveret.task` finds its own."""
+    """Import the modules that this process's apps include, so that a task of `leveret.task` finds its app."""
     for app in list(including):
         app.load()
 
@@ -210,7 +210,7 @@ def send_once(
 
     Returns:
         (message id, 1) of each job before the first that was not accepted, what publishing failed with, what `jobs`
-        raised, and how many behind the first that was not accepted were.
+        raised, and how many later jobs were accepted.
     """
     from leveret import _core
 

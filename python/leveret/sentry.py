@@ -23,7 +23,7 @@ _FLUSH = 4.0
 
 
 def flush_events() -> None:
-    """Send what the SDK has kept."""
+    """Send the events that the SDK has buffered."""
     sentry_sdk.flush(_FLUSH)
 
 
@@ -31,7 +31,7 @@ class Failures(Middleware):
     """Captures the exception that ends a job. What a handler sets in Sentry's scope does not reach the next job."""
 
     def __init__(self, policy: Policy) -> None:
-        """Make it for the tasks of a policy, which says what is retried."""
+        """Create it for a policy, which decides which exceptions are retried."""
         self._policy = policy
 
     @contextmanager
@@ -65,7 +65,7 @@ class Failures(Middleware):
 
 
 def _about(job: CurrentJob) -> dict[str, Any]:
-    """Return what an event says of its job. Arguments may be personal data, so the user must have allowed them."""
+    """Return the job's details for an event. Arguments may be personal data, so the user must have allowed them."""
     about = {"task": job.task, "id": job.id, "queue": job.queue, "failed_attempts": job.retry_count + 1}
     if sentry_sdk.get_client().options.get("send_default_pii"):
         about |= {"args": job.args, "kwargs": job.kwargs}

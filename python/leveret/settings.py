@@ -48,13 +48,13 @@ class Settings(NamedTuple):
     at_ms: int | None = None
     """When workers may start the jobs, in milliseconds since 1970. Replaces `delay_ms`."""
     hard_limit_ms: int | None = None
-    """Of native tasks, and of single sends. Python workers know the limits of their tasks."""
+    """Set for native tasks and single sends. Python workers read the limits from their own tasks."""
     soft_limit_ms: int | None = None
     """As `hard_limit_ms`."""
     retry_count: int = 0
     """For a handler that sends a retry of itself."""
     max_crashes: int = 0
-    """How often a job may take its process down. 0: as often as the worker says."""
+    """How often a job may crash its process. 0 uses the worker's limit."""
     id: str | None = None
     """The id that the application chose for one job."""
     priority: Priority = "normal"
@@ -166,7 +166,7 @@ class Settings(NamedTuple):
         priority: Priority | None = None,
     ) -> Settings:
         """Return these settings with the arguments that are not None. Raises TypeError or ValueError for wrong ones."""
-        level: Any = priority  # Celery's are numbers
+        level: Any = priority  # Celery's priorities are numbers
         if level is not None and not isinstance(level, str):
             raise TypeError(f'priority must be "high", "normal" or "low", not {level!r}')
         new = self._located(queue, key, ordered=ordered, shards=shards)

@@ -1,8 +1,8 @@
 """Runs the jobs of a program in its tests: with the real engine, in the test's own process, on a clock that it moves.
 
 Nothing is simulated. Jobs are encoded, published to a broker in memory, decoded, bound to their signatures, retried and
-finished as in production. But they run only during `run_until_idle` and `advance`, one at a time and in order, and time
-stands still in between.
+finished as in production. But they run only during `run_until_idle` and `advance`, one at a time and in order, and
+no time passes in between.
 
 Example:
     >>> import leveret
@@ -62,7 +62,7 @@ __all__ = ["Engine", "SentJob"]
 
 _numbers = count(1)
 _started: list[Engine] = []
-"""The engine that runs. There is only one clock."""
+"""The running engine. There is only one clock."""
 
 
 class SentJob(NamedTuple):
@@ -286,7 +286,7 @@ class Engine:
         """Run the jobs that were just sent. Handlers may call this, and their jobs then run inside of them."""
         worker = self._worker
         if worker is None or threading.get_ident() != self._thread:
-            return  # of a coroutine or another thread: it runs at the test's next call
+            return  # a job from a coroutine or another thread runs at the test's next call
         before, self._runs = self._runs, True
         self._raised = None
         try:
@@ -316,7 +316,7 @@ class Engine:
         charged = following is None or following[0]
         if outcome == REJECTED or (last_attempt and charged):
             self._raised = error
-            if asked:  # which a handler that sent this job must not raise in turn
+            if asked:  # the handler that sent this job must not raise it too
                 self._raised = RuntimeError(f'"{handler.name}" asked for another attempt after its last one: {error}')
         return outcome, text, 0, following
 

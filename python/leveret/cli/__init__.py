@@ -52,7 +52,7 @@ class Commands(click.Group):
     """The commands; a module is loaded when its command is called, so that `leveret --help` is quick."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Return the names, in the order of a newcomer's need."""
+        """Return the names, in the order in which a new user needs them."""
         del ctx
         return list(COMMANDS)
 
@@ -146,7 +146,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
 
 
 def _open_standard_files() -> None:
-    """Open nothing in place of the standard files that the caller closed.
+    """Open /dev/null in place of the standard files that the caller closed.
 
     Otherwise the next opened file, such as a database, gets the number of standard output, and the printed text.
     """
@@ -176,7 +176,7 @@ def _run(words: list[str], rest: list[str]) -> int:
     except Exception as error:
         found = _exit_code(error)
         if found is None:
-            raise  # a mistake of ours: its traceback is what we need to know
+            raise  # a bug in Leveret, so show the traceback
         return _complain(name, str(error), found)
     return code if isinstance(code, int) else 0
 

@@ -1,4 +1,4 @@
-"""What other users of the machine see of this program's arguments."""
+"""Hides passwords in this program's arguments from other users of the machine."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ _PASSWORD = re.compile(
 
 
 def hide_passwords() -> None:
-    """Overwrite passwords of urls where `ps` reads them, in the memory that the kernel gave the arguments in.
+    """Overwrite the passwords of URLs in this process's argument memory, which `ps` reads.
 
-    It says nothing where that can't be done; the moment before the program ran is not hidden.
+    Failures are ignored. The passwords are visible until this function has run.
     """
     with suppress(OSError, ValueError, IndexError):
         # The fields of /proc/PID/stat behind the name, which may hold anything; see proc(5): arg_start is the 48th.

@@ -1,6 +1,6 @@
 """`leveret bench --python`: what Python costs, side by side in one run.
 
-Every row is measured in each round, so that rows that are compared had the same minute of the machine. A worker is
+Every row is measured in each round, so that rows that are compared run under similar machine load. A worker is
 a real `leveret worker` in a process of its own; a row counts only if that settled every job and left the queue empty.
 """
 
@@ -45,7 +45,7 @@ COROUTINES_PER_JOB = 10
 SENDS_PER_JOB = 1_000
 NATIVE_JOBS = 4
 TURNS = 4
-"""In a round, of sends and of writes to the disk: what others do to the disk lasts longer than one."""
+"""How often sends and disk writes alternate in a round. Disk load from other programs outlasts one turn."""
 
 
 class NotMeasured(Exception):  # noqa: N818 - no error of the program's: a row says it
@@ -78,7 +78,7 @@ class Row:
         other = next((row for row in rows if row.name == self.against and row.why is None), None)
         ratio = None
         if measured and other is not None:
-            # Of each turn: what others took from the machine then, they took from both.
+            # Compare turn by turn, because load from other programs then affects both rows.
             ratio = statistics.median(mine / its for mine, its in zip(self.values, other.values, strict=True))
         reached = median if self.against is None else ratio
         return {
@@ -107,7 +107,7 @@ def run(
 
     Args:
         url: A broker that other processes can reach.
-        named: Whether somebody chose it.
+        named: Whether the user chose the URL.
         jobs: Of no-op handlers in each round; the other rows have a part or a multiple of it.
         rounds: How often each row is measured.
         threads: Of the workers that run C++ handlers.
@@ -205,7 +205,7 @@ class _Bench:
             yield ("import", "help"), _start_ms
 
     def step(self, names: Sequence[str], measure: Callable[[str], float]) -> None:
-        """Measure rows that belong together, but those that could not be in an earlier round."""
+        """Measure rows that belong together, except those that could not be measured in an earlier round."""
         for row in map(self.rows.__getitem__, names):
             if row.why is None:
                 try:
@@ -302,7 +302,7 @@ class _Bench:
 
 
 class _queue:  # noqa: N801 - used as a function
-    """Has the queue there, and empty, at both ends of a block."""
+    """Make sure that the queue exists and is empty before and after a `with` block."""
 
     def __init__(self, broker: Any) -> None:
         self._broker = broker
@@ -321,7 +321,7 @@ def problem(counts: dict[str, Any], stats: dict[str, Any], number: int) -> str |
 
     Args:
         counts: The worker's summary.
-        stats: Of the queue, behind it.
+        stats: The queue's statistics after the run.
         number: The jobs that were sent.
     """
     ended = {name: counts[name] for name in ("retried", "dead", "expired", "cancelled", "returned") if counts[name]}
@@ -355,7 +355,7 @@ def _fsync_seconds(folder: Path, number: int, *, in_place: bool) -> float:
 
 
 def _at_once(work: Callable[[int], None], each: int) -> float:
-    """Return the seconds that all threads took together; they begin when all are there."""
+    """Return the seconds that all threads took together; they start when all are ready."""
     start = threading.Barrier(SENDERS + 1)
 
     def one() -> None:
@@ -390,7 +390,7 @@ def _output(*words: str) -> str:
 
 
 def machine(folder: Path | None) -> dict[str, Any]:
-    """Return what the figures are of.
+    """Return a description of the machine that was measured.
 
     Args:
         folder: Where the SQLite file is.

@@ -1,4 +1,4 @@
-"""What `leveret bench --python` has a worker run: tasks that cost nothing but their being run."""
+"""The tasks of `leveret bench --python`. They do no work, so only the overhead is measured."""
 
 from __future__ import annotations
 

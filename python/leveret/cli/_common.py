@@ -107,7 +107,7 @@ class Names(click.types.StringParamType):
 
 
 def queue_options(function: F) -> F:
-    """Add QUEUE… and --queue, which say the same."""
+    """Add QUEUE… and --queue, which are equivalent."""
     function = click.argument("names", nargs=-1, metavar="[QUEUE]...")(function)
     return click.option(
         "--queue", "queues", multiple=True, metavar="QUEUE", help="The same as QUEUE; can be repeated."
@@ -297,7 +297,7 @@ class Progress:
             self._bars.stop()
 
     def over(self, items: Iterator[Any], total: int, what: str) -> Iterator[Any]:
-        """Give the items on, and move a bar."""
+        """Yield the items, and advance a bar."""
         if self._bars is None:
             yield from items
             return
@@ -311,7 +311,7 @@ class Progress:
         self._bars.update(bar, completed=done)
 
     def report(self, what: str) -> Callable[[int, int], None]:
-        """Return what moves a bar: it takes how much is done of how much."""
+        """Return a function that updates a bar. It takes the completed amount and the total."""
         if self._bars is None:
             return lambda _done, _total: None
         bars = self._bars

@@ -1,4 +1,4 @@
-"""What of RabbitMQ's queues is policy: which, for which version, which of them apply, and the two ways to make them."""
+"""RabbitMQ policies for Leveret's queues: those that each version needs, which apply, and how to create them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _WITH_CONSUMER_TIMEOUT = (3, 12)
 _PRIORITY = 10
 """Of Leveret's policies, unless others need a higher one. Policies for all queues mostly have 0 or 1."""
 _LEAST_DELIVERIES = 1000
-"""Leveret's own delivery limit. A smaller one has jobs dead, and dead jobs deleted, by being looked at."""
+"""Leveret's own delivery limit. With a smaller one, inspecting jobs makes them dead and deletes dead ones."""
 _LEAST_TIMEOUT = 1_800_000
 """Milliseconds: RabbitMQ's default of consumer-timeout."""
 _HARM_TO_JOBS = {
@@ -59,7 +59,7 @@ class Policy:
     """Names of queues that it is for: examples of each kind."""
 
     def matches(self, queue: str) -> bool:
-        """Tell whether it is for a queue. One whose pattern only Erlang can read is taken to be."""
+        """Return whether the policy matches a queue. A pattern that only Erlang can parse counts as a match."""
         if self.apply_to not in _OF_QUEUES:
             return False
         try:
@@ -106,14 +106,14 @@ def rivals(policy: Policy, found: Iterable[Policy]) -> list[Policy]:
 
 
 def winning(policy: Policy, found: Sequence[Policy]) -> Policy:
-    """Return a policy with a priority by which it applies, whatever else is there."""
+    """Return the policy with a priority high enough to override the other policies."""
     least = max([_PRIORITY, *(one.priority + 1 for one in rivals(policy, found))])
     there = [one.priority for one in found if one.name == policy.name]
     return replace(policy, priority=max([least, *there]))
 
 
 def harm(policy: Policy, queue: str) -> list[str]:
-    """Return what a policy does to a queue of Leveret's that loses or repeats jobs, a clause each."""
+    """Return the ways in which a policy makes a Leveret queue lose or repeat jobs, one clause for each."""
     told = _HARM_TO_DEAD_JOBS if queue.endswith(".dead") else _HARM_TO_JOBS
     if queue.startswith("leveret.delay."):
         told = {**told, "message-ttl": "shortens longer delays"}

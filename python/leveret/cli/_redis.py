@@ -18,7 +18,7 @@ _TIMEOUT = 3.0
 
 
 def ask(url: str, commands: list[list[str]]) -> list[str]:
-    """Have the server of a url run commands; return an answer each. A refusal begins with "-".
+    """Run commands on the server of a URL, and return one answer for each. A refusal begins with "-".
 
     Raises OSError if the server can't be reached or does not speak Redis's protocol.
     """

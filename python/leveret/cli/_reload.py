@@ -1,7 +1,7 @@
 """`leveret worker --reload`: a supervisor that starts the worker again when its sources have changed.
 
 The worker is a process of its own, with the arguments of the command; this one watches files, and signals. Everything
-is decided on its main thread, which sleeps until a signal, a change, or a word from the worker wakes it.
+is decided on its main thread, which sleeps until a signal, a change, or a worker's message wakes it.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ def _words(context: click.Context) -> list[str]:
 
 
 class _Notifications:
-    """What the worker tells systemd (sd_notify(3)), which listens to this process alone: passed on, and looked at."""
+    """Reads and forwards the worker's notifications (sd_notify(3)), because systemd accepts only this process's."""
 
     def __init__(self) -> None:
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -101,16 +101,16 @@ class _Notifications:
         usec = os.environ.get("WATCHDOG_USEC", "")
         watched = bool(self._systemd) and usec.isdecimal() and pid in {"", str(os.getpid())}
         self.interval = int(usec) / 2e6 if watched else None
-        """Seconds after which systemd wants to hear from us."""
+        """Seconds between watchdog notifications: half of systemd's timeout. None without a watchdog."""
 
     def environment(self) -> dict[str, str]:
-        """Return the variables of a worker that is to talk to us."""
+        """Return the environment variables that make a worker send its notifications to this process."""
         name: bytes = self.socket.getsockname()
         found = {"NOTIFY_SOCKET": "@" + name[1:].decode()}
         return found if self.interval is None else {**found, "WATCHDOG_USEC": str(int(self.interval * 2e6))}
 
     def take(self) -> list[bytes]:
-        """Return what has come."""
+        """Return the notifications that have arrived."""
         found: list[bytes] = []
         with suppress(BlockingIOError):
             while True:
@@ -122,7 +122,7 @@ class _Notifications:
         if self._systemd:
             address = "\0" + self._systemd[1:] if self._systemd.startswith("@") else self._systemd
             with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as out:
-                # Its queue may be as short as ten messages. One that is said again soon need not wait for a place.
+                # Its queue may be as short as ten messages. A message that is repeated soon need not wait for room.
                 out.settimeout(0 if message == _ALIVE else _TELL_PATIENCE)
                 out.connect(address)
                 out.send(message)
@@ -152,7 +152,7 @@ class _Supervisor:
         """How many signals have asked this process to stop."""
 
     def run(self) -> int:
-        """Do it all; return the exit code."""
+        """Supervise the worker, and return the exit code."""
         with self._signals(), self._watcher:
             try:
                 return self._supervise()
@@ -192,7 +192,7 @@ class _Supervisor:
             forget_compiled([*changed, *self._watcher.take()])
 
     def _start(self) -> subprocess.Popen[bytes]:
-        self._notifications.take()  # the last words of the one before
+        self._notifications.take()  # drop the previous worker's last notifications
         self._ready = False
         self._worker = subprocess.Popen(  # noqa: S603 - this program itself
             self._command,
@@ -203,7 +203,7 @@ class _Supervisor:
         return self._worker
 
     def _stop(self, worker: subprocess.Popen[bytes]) -> int:
-        """Stop a worker and return its exit code; a second request to stop, to us, reaches it as its second signal."""
+        """Stop a worker and return its exit code; a second stop request is forwarded as a second signal."""
         began = time.monotonic()
         told = 1
         worker.terminate()
@@ -225,7 +225,7 @@ class _Supervisor:
         """Return the exit code of a worker that has ended, as a shell gives it."""
         self._worker = None
         code = worker.wait()
-        self._hear()  # its last words: it may have ended before we looked
+        self._hear()  # it may have exited before its last notifications were read
         if code >= 0:
             return code
         with suppress(ProcessLookupError):
@@ -251,7 +251,7 @@ class _Supervisor:
             self._wait(None)
 
     def _wait(self, seconds: float | None) -> None:
-        """Sleep until something happens, and look at what the worker says."""
+        """Sleep until something happens, and read the worker's notifications."""
         interval = None if self._ready else self._notifications.interval
         if interval is not None:
             # This process answers the watchdog until a worker is ready: an error in the sources must not get it killed.
@@ -277,13 +277,13 @@ class _Supervisor:
 
     @contextmanager
     def _signals(self) -> Generator[None]:
-        """Have signals wake us; explicitly, for background jobs of shells begin with SIGINT ignored."""
+        """Make signals wake this process. Set handlers explicitly: a shell's background jobs ignore SIGINT."""
 
         def ask(_number: int, _frame: object) -> None:
             self._asked += 1
 
         def noted(_number: int, _frame: object) -> None:
-            """Nothing: the signal woke us, and the worker is looked at."""
+            """Do nothing. The signal only wakes the main thread, which then checks the worker."""
 
         before = {number: signal.signal(number, ask) for number in (signal.SIGINT, signal.SIGTERM)}
         before[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, noted)

@@ -16,7 +16,7 @@ _PR_SET_PDEATHSIG = 1
 
 def main() -> NoReturn:
     """Run it. The arguments: the supervisor's process id, then those of `leveret worker`."""
-    # SIGTERM, not SIGKILL: also then running jobs may end, and the others are given back.
+    # SIGTERM, not SIGKILL: running jobs may still finish, and the others return to the queue.
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM))
     if os.getppid() != int(sys.argv[1]):
         sys.exit(0)  # it ended before it could have been noticed

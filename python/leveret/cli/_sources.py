@@ -85,7 +85,7 @@ def sources(targets: Sequence[str], folders: Sequence[str]) -> Sources:
 def forget_compiled(paths: Iterable[str]) -> None:
     """Remove what Python compiled of source files.
 
-    It takes a file for unchanged that has the size and the second of before: two quick edits may.
+    Python treats a file as unchanged if its size and modification second are the same, as after two quick edits.
     """
     for path in paths:
         with suppress(OSError, NotImplementedError):

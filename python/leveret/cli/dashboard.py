@@ -113,7 +113,7 @@ def _visitors(
     *,
     cookie: str,
 ) -> Callable[[WSGIEnvironment], str | None] | None:
-    """Return what knows who sends a request. None: only this machine can, and nobody needs to log in."""
+    """Return the function that identifies users. None if only this machine can connect and no login is needed."""
     from leveret.dashboard.login import Login, by_proxy
     from leveret.dashboard.security import is_loopback
 
@@ -136,7 +136,7 @@ def _visitors(
 
 
 def _check_broker(url: str, *, must_exist: bool) -> None:
-    """Raise ValueError for a broker that has nothing to show. One that is away may come back.
+    """Raise ValueError for a broker that has nothing to show. An unreachable broker is accepted: it may come back.
 
     An app's SQLite file may be made later. Without an app, a missing one is probably another directory's.
     """

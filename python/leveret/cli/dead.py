@@ -120,7 +120,7 @@ def _change(
     yes: bool,
     do: Callable[[Client, str, list[str], bool], int],
 ) -> tuple[int, int]:
-    """Count the dead jobs that are meant, ask, and do it; return how many were meant and how many it was done to."""
+    """Count the selected dead jobs, ask, and change them. Return how many were selected and how many changed."""
     from leveret import _core
     from leveret.errors import NotFound
 

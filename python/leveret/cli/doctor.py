@@ -29,7 +29,7 @@ FAILED = "failed"
 _TIMEOUT = 3.0
 _LARGEST_FRAME = 1 << 20
 _MOST_BYTES = 32 << 20
-"""Of a SQLite file that is read to its end without being asked to: a second's work, about."""
+"""The largest SQLite file that is read completely by default. That takes about a second."""
 _FEW_LEFT = 10
 """Queues or connections: each program that sends jobs needs a queue for its results and two connections."""
 _RAM_ONLY = {"tmpfs", "ramfs"}
@@ -276,7 +276,7 @@ def broker_status(url: str) -> tuple[str, str]:
 
 
 def permission_status(url: str, queues: Sequence[str]) -> tuple[str, str]:
-    """Try what producers and workers do with queues, on others that have these names and an ending."""
+    """Try what producers and workers do with queues, on test queues with the same names plus a suffix."""
     broker = _common.client(url)
     try:
         for queue in queues:
@@ -365,7 +365,7 @@ def server_version(host: str, port: int, *, secure: bool) -> str:
         with socket.create_connection((host, port), timeout=_TIMEOUT) as plain:
             connection = plain
             if secure:
-                # Only what the server says of itself is read: whom it proves to be is checked where jobs are sent.
+                # This reads only the server's greeting. Its certificate is checked by the connections that send jobs.
                 context = ssl.create_default_context()
                 context.check_hostname = False
                 context.verify_mode = ssl.CERT_NONE

@@ -208,7 +208,7 @@ def retry(jobs: tuple[str, ...], queue: str, every: bool, url: str | None, as_js
 
 
 def _fate(broker: Client, id_: str) -> str:
-    """Say what comes of a job that could not be cancelled at once."""
+    """Describe what happens to a job that could not be cancelled immediately."""
     from leveret.errors import NotFound
 
     state = None

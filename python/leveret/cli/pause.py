@@ -28,7 +28,7 @@ def command(queue: str, until: str | None, url: str | None, as_json: bool) -> No
     pause(broker, queue, end)
     try:
         stats_of(broker, queue)
-    except NotFound as error:  # perhaps a slip of the pen
+    except NotFound as error:  # perhaps a typo
         print(f"leveret pause: the pause holds for jobs to come: {error}", file=sys.stderr)
     if as_json:
         _common.emit({"url": _common.shown_url(url), "paused": queue, "until": end and end.isoformat()})

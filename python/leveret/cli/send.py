@@ -230,9 +230,9 @@ def app_of(target: str | None, url: str | None, *, look: bool) -> App | None:
     """Return the app that may have the task. None if no app is named and there is no tasks.py here.
 
     Args:
-        target: What --app says.
-        url: What --url says: it counts more than the app's own.
-        look: Whether to look for one that nobody named.
+        target: The value of --app.
+        url: The value of --url, which overrides the app's URL.
+        look: Whether to search for an app if none is named.
     """
     if target is None:
         file = Path("tasks.py")
@@ -250,7 +250,7 @@ def app_of(target: str | None, url: str | None, *, look: bool) -> App | None:
 
 
 def queue_of(broker: Client, task: str) -> str:
-    """Return the queue of a task that no app here has: as the workers report that have it, else that of C++ tasks.
+    """Return the queue of a task that no local app has: the one its workers report, or else the C++ tasks' queue.
 
     Raises:
         ValueError: If these workers take jobs of several queues.
@@ -466,7 +466,7 @@ def blocks(file: IO[bytes], source: str, end: int) -> Iterator[tuple[bytes, int]
     """Give the file's lines in blocks, with their number, checked and ready to be sent.
 
     Args:
-        file: Where it stands.
+        file: Read from its current position.
         source: Its name, for messages.
         end: Stop there: what was appended since the first reading was not checked.
 
@@ -496,7 +496,7 @@ def blocks(file: IO[bytes], source: str, end: int) -> Iterator[tuple[bytes, int]
 
 
 def _misspelt(unknown: list[str], fields: list[str]) -> str:
-    """Say which members of a line no job has, and what to write instead."""
+    """Name the unknown members of a line, and what to write instead."""
     from difflib import get_close_matches
 
     options = {each.name for each in command.params} - {"source", "target", "task", "arguments", "wait", "as_json"}

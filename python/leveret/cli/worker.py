@@ -236,7 +236,7 @@ def command(
 
         serve(health)
     own = [] if pool == "processes" else list(targets)
-    # Without --url an app's own counts; the processes know it.
+    # Without --url the app's own URL applies, and the worker processes read it from the app.
     given = click.get_current_context().get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE
     broker = _common.shared_url(url) if given or not apps else ""
     if broker:
