@@ -1,4 +1,4 @@
-"""Producers and workers at work while what they stand on breaks, and a checker at the end.
+"""Runs producers and workers, breaks them and their broker, and then checks what happened to each job.
 
     python tests/faults/run.py [sqlite] [rabbitmq] [--seconds 40] [--seed N] [--every 0.4] [--rate 40000] [--json]
 

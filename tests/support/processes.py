@@ -171,7 +171,7 @@ class Worker:
         self.process.send_signal(number)
 
     def kill(self) -> None:
-        """End it as a power cut would."""
+        """End it with SIGKILL."""
         self.process.kill()
         self.process.wait()
 
