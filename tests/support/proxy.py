@@ -16,6 +16,7 @@ As a program it prints the port it listens on, then takes one command a line on 
 ``accept``          accept again
 ``count``           answers ``ok N``: how many connections are open
 ``cuts``            answers ``ok N``: how many connections were ended by ``cut`` or ``cut-next``
+``passed TEXT``     answers ``ok N``: how many open connections have TEXT in the last 64 KiB sent to their client
 ``quit``
 
 It ends when its standard input closes. Standard library only.
@@ -92,6 +93,10 @@ class Proxy:
         """How many connections are open."""
         return len(self._links)
 
+    def passed(self, text: bytes) -> int:
+        """How many open connections have ``text`` in the last 64 KiB that they sent to their client."""
+        return sum(text in link.last_down for link in self._links)
+
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if self._refusing:
             _end(writer, reset=True)
@@ -133,6 +138,8 @@ class Proxy:
                     return
                 link.left -= len(data)
             writer.write(data)
+            if way == "down":
+                link.last_down = (link.last_down + data)[-CHUNK:]
             await writer.drain()
         # A black hole also holds back the end of the stream.
         await gate.wait()
@@ -141,6 +148,7 @@ class Proxy:
 class _Link:
     def __init__(self, client: asyncio.StreamWriter, target: asyncio.StreamWriter) -> None:
         self.left: int | None = None
+        self.last_down = b""
         self._client = client
         self._target = target
 
@@ -166,10 +174,8 @@ def _obey(proxy: Proxy, words: list[str]) -> str:
             proxy.pass_all()
         case ["blackhole", ("up" | "down" | "both") as way]:
             proxy.blackhole(way)
-        case ["reset"]:
-            proxy.end_all(reset=True)
-        case ["close"]:
-            proxy.end_all(reset=False)
+        case [("reset" | "close") as how]:
+            proxy.end_all(reset=how == "reset")
         case ["cut", size]:
             proxy.cut_after(int(size))
         case ["cut-next", count, size]:
@@ -180,6 +186,8 @@ def _obey(proxy: Proxy, words: list[str]) -> str:
             proxy.refuse(refusing=False)
         case [("count" | "cuts") as what]:
             return f"ok {getattr(proxy, what)}"
+        case ["passed", text]:
+            return f"ok {proxy.passed(text.encode())}"
         case _:
             return "failed: unknown command " + " ".join(words)
     return "ok"

@@ -76,6 +76,8 @@ class proxy {
   void command(const std::string& line) { (void)process_.command(line); }
   [[nodiscard]] int cuts() { return std::stoi(process_.command("cuts")); }
   [[nodiscard]] int count() { return std::stoi(process_.command("count")); }
+  /// Whether an open connection has recently passed this word to its client.
+  [[nodiscard]] bool passed(const std::string& word) { return std::stoi(process_.command("passed " + word)) > 0; }
 
  private:
   program process_;

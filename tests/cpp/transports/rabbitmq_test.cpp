@@ -674,6 +674,9 @@ TEST(rabbitmq_faults, what_was_lost_before_the_worker_had_it_was_not_returned) {
   consumer c(p, queue, {10, 1'000});  // there is room for one, and the broker sends two
   EXPECT_EQ(c.next().msg.id, sent.front().id);
   for (int round = 0; round < 3; ++round) {
+    // The transport knows only of messages that it has read. The answer to `stats` follows the second one on the wire.
+    ASSERT_TRUE(becomes([&] { return way.passed(sent[1].id); }));
+    ASSERT_FALSE(p.stats(queue).second.has_value());
     way.command("reset");
     const delivery again = c.next();
     EXPECT_EQ(again.msg.id, sent.front().id);
