@@ -38,8 +38,9 @@ SIMDJSON, SQLITE = "simdjson", "SQLite alone"
 
 
 @functools.cache
+@functools.cache
 def codec() -> str:
-    """Build the program that reads lines as a worker does; return its path."""
+    """Build the program that reads lines as a worker does, once a run; return its path."""
     program = ROOT / "build/bench/codec"
     program.parent.mkdir(parents=True, exist_ok=True)
     sources = [
