@@ -20,7 +20,7 @@ demo: setup ## send 10,000 jobs from Python through a SQLite file, run them in C
 test: ## set up and run the main tests: 9 to 15 minutes; STAGES="python cpp" runs only those stages
 	@$(PYTHON) scripts/test $(STAGES)
 
-test-more: ## run the long tests, broker faults, sanitizers and make check: about 40 minutes
+test-more: ## run the long tests, broker faults, sanitizers and make check: 40 to 60 minutes
 	@$(PYTHON) scripts/test --more
 
 cpp-test: ## run one C++ test program in a development build: T=sqlite_test ARGS="--gtest_filter=sqlite.*"
