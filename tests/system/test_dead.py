@@ -40,7 +40,7 @@ def test_dead_jobs_are_chosen_by_task_reason_and_age(failed: Broker) -> None:
     assert numbers(failed, "--reason", "exception", "--newer", "1h") == [1, 2, 3]
     assert numbers(failed, "--reason", "exception", "--reason", "bad_arguments", "--newer", "2.5d") == [1, 2, 3, 4, 5]
     assert numbers(failed, "--older", "10m") == []
-    for _ in range(50 if failed.url.startswith("amqp") else 1):  # each look counts as a delivery on RabbitMQ
+    for _ in range(50):  # each look counts as a delivery on RabbitMQ
         leveret("dead", "list", "--queue", failed.queue, "--url", failed.url)
     assert numbers(failed) == [1, 2, 3, 4, 5]
     assert "duration" in dead(failed, "list", "--older", "soon", expect=2)["error"]
