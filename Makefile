@@ -17,7 +17,7 @@ setup: ## install missing packages, create .venv and build
 demo: setup ## send 10,000 jobs from Python through a SQLite file, run them in C++ and check every result
 	@.venv/bin/leveret demo $(ARGS)
 
-test: ## set up and run the main tests: 9 to 15 minutes; STAGES="python cpp" runs only those stages
+test: ## set up and run the main tests: 9 to 18 minutes; STAGES="python cpp" runs only those stages
 	@$(PYTHON) scripts/test $(STAGES)
 
 test-more: ## run the long tests, broker faults, sanitizers and make check: 40 to 60 minutes
