@@ -33,8 +33,7 @@ def test_a_project_compiles_leveret_as_a_part_of_itself_and_runs_elsewhere(tmp_p
     assert found in listed.read_text()
     listed.write_text(listed.read_text().replace(found, added))
 
-    # The library is compiled without optimization, which saves minutes. Other tests use the optimized one.
-    run("cmake", "-B", "build", "-G", "Ninja", "-DCMAKE_BUILD_TYPE=Debug", "-DCMAKE_CXX_FLAGS_DEBUG=-O0", cwd=project)
+    run("cmake", "-B", "build", "-G", "Ninja", cwd=project)
     run("cmake", "--build", "build", cwd=project)
     run("ctest", "--test-dir", "build", "--output-on-failure", cwd=project)
     run("cmake", "--install", "build", "--prefix", tmp_path / "dist", cwd=project)
