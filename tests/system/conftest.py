@@ -52,6 +52,7 @@ LONG = {
     "runs the whole guide": ("test_every_block_of_the_page_does_what_it_says",),
     "starts many workers or senders, or kills them again and again": (
         "test_dead",
+        "test_dead_at_once",
         "test_shards",
         "test_signing",
         "test_a_key_until_the_end_is_free_when_the_job_has_ended",

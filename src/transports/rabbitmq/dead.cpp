@@ -1,4 +1,5 @@
-// Lists and revises dead jobs. Listing gets all messages, and returns them at the end by closing the channel.
+// Lists and revises dead jobs. Listing gets all messages, and returns them at the end by closing the channel. One
+// operation at a time does so (dead_lock.cpp).
 //
 // Each listing counts as a delivery. Leveret sets the delivery limit of a dead queue to a million. But an operator's
 // policy with a lower limit wins, the broker does not tell the limit, and deletes messages that exceed it. So no
@@ -37,7 +38,6 @@ struct listing {
   std::size_t seen = 0;   // records
   std::size_t asked = 0;  // gets without an answer
   std::size_t held = 0;   // messages
-  int looks = 0;          // checks whether the messages are back
   bool empty = false;
   bool worn = false;           // a message was returned before
   std::vector<incoming> kept;  // all messages that the listing has
@@ -129,7 +129,11 @@ void add_message(listing& l, const incoming& message) {
 }
 
 // Without a dead queue there are no dead jobs, if the queue itself exists.
-void without_dead_queue(operation& op, const listing_ptr& l) {
+void cannot_read(operation& op, const listing_ptr& l, const call_result& why) {
+  if (why.code != AMQP_NOT_FOUND) {
+    op.refuse(errc::refused, why);
+    return;
+  }
   op.fresh_channel();
   declaration d = declaration::passive(l->queue);
   op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, l](const call_result& r) {
@@ -142,18 +146,30 @@ void without_dead_queue(operation& op, const listing_ptr& l) {
   });
 }
 
-// The broker returns the messages of a closed channel a little after its answer. The next listing must find all of
-// them.
-void answer_when_back(operation& op, const listing_ptr& l) {
-  op.count(dead_queue(l->queue), [&op, l](const call_result& r, const queue_counts& found) {
-    const bool back = !r.done() || found.messages >= l->held;
-    if (back || ++l->looks > kLooks) {  // another program may have some
+// The broker returns the messages of a closed channel a little after its answer. Until then it counts the channel as a
+// consumer.
+void finish_when_back(operation& op, const std::string& queue, std::size_t held, int looks,
+                      const std::function<void()>& then) {
+  op.count(dead_queue(queue), [&op, queue, held, looks, then](const call_result& r, const queue_counts& found) {
+    const bool back = !r.done() || (found.messages >= held && found.consumers == 0);
+    if (back || looks == kLooks) {  // a program that takes no lock may have some
       op.finish();
-      l->then(std::move(l->page), {});
+      then();
       return;
     }
-    op.later(kLookAgain, [l](operation& same) { answer_when_back(same, l); });
+    op.later(kLookAgain, [=](operation& same) { finish_when_back(same, queue, held, looks + 1, then); });
   });
+}
+
+// Returns `held` messages to their places, and ends the operation. The next one that gets the lock finds all of them.
+void give_back(operation& op, const std::string& queue, std::size_t held, const std::function<void()>& then) {
+  if (held == 0) {
+    op.finish();
+    then();
+    return;
+  }
+  op.fresh_channel();
+  finish_when_back(op, queue, held, 0, then);
 }
 
 bool is_worn(const incoming& message) { return message.props.delivery_count > 0; }
@@ -170,11 +186,7 @@ void get_more(operation& op, const listing_ptr& l) {
     op.call(AMQP_BASIC_GET_METHOD, &method, [&op, l](const call_result& r) {
       --l->asked;
       if (!r.done()) {
-        if (r.code == AMQP_NOT_FOUND) {
-          without_dead_queue(op, l);
-        } else {
-          op.refuse(errc::refused, r);
-        }
+        cannot_read(op, l, r);
         return;
       }
       if (r.message != nullptr) {
@@ -192,8 +204,7 @@ void get_more(operation& op, const listing_ptr& l) {
   if (l->asked == 0 && l->worn) {
     renew(op, l);
   } else if (l->asked == 0) {
-    op.fresh_channel();  // closing the old one returns all messages to their places
-    answer_when_back(op, l);
+    give_back(op, l->queue, l->held, [l] { l->then(std::move(l->page), {}); });
   }
 }
 
@@ -206,6 +217,7 @@ struct revision {
   std::uint64_t left = 0;      // dead jobs that were removed
   std::uint64_t messages = 0;  // still to check; messages that arrive meanwhile are not included
   std::deque<incoming> held;   // to check before those
+  std::size_t unchanged = 0;   // messages to return at the end
   bool renewing = false;       // also publishes again what stays
   // Collects the replacements of several messages, so that they wait for confirmations only once.
   std::size_t asked = 0;  // gets without an answer
@@ -222,8 +234,7 @@ using revision_ptr = std::shared_ptr<revision>;
 constexpr std::size_t kRevisedBytes = 1u << 20;
 
 void finish_revision(operation& op, const revision_ptr& r) {
-  op.finish();  // closes the channel, which returns what stays to its place
-  r->then(r->left, {});
+  give_back(op, r->queue, r->unchanged, [r] { r->then(r->left, {}); });
 }
 
 void revise_message(const revision_ptr& r, const incoming& got) {
@@ -244,7 +255,10 @@ void revise_message(const revision_ptr& r, const incoming& got) {
     if (fate.publish) instead.push_back(std::move(*fate.publish));
   }
   r->renewing = r->renewing || is_worn(got);  // and all messages behind it, to keep the order
-  if (leaving == 0 && !r->renewing) return;   // it stays unchanged
+  if (leaving == 0 && !r->renewing) {
+    ++r->unchanged;
+    return;
+  }
   r->leaving += leaving;
   r->bytes += got.data.size();
   r->tags.push_back(got.tag);
@@ -343,10 +357,10 @@ void revise_dead_queue(operations& ops, const std::string& queue, dead_decision 
       "change the dead jobs of \"" + queue + "\"",
       [r](operation& op) {
         op.needs("read");
-        op.count(dead_queue(r->queue), [&op, r](const call_result& answer, const queue_counts& found) {
+        op.count_dead_alone(dead_queue(r->queue), [&op, r](const call_result& answer, const queue_counts& found) {
           if (answer.done()) {
             // After a lost connection, everything that was collected comes again.
-            r->asked = r->bytes = 0;
+            r->asked = r->bytes = r->unchanged = 0;
             r->leaving = 0;
             r->instead.clear();
             r->stay.clear();
@@ -398,12 +412,13 @@ void browse_dead_queue(operations& ops, const std::string& queue, const std::str
         op.needs("read");
         l->seen = 0;
         l->asked = l->held = 0;
-        l->looks = 0;
         l->empty = false;
         l->worn = false;
         l->kept.clear();
         l->page = {};
-        get_more(op, l);
+        op.count_dead_alone(dead_queue(l->queue), [&op, l](const call_result& r, const queue_counts&) {
+          r.done() ? get_more(op, l) : cannot_read(op, l, r);
+        });
       },
       [l](failure why) { l->then({}, std::move(why)); });
 }

@@ -7,12 +7,15 @@ namespace leveret::core::rabbitmq {
 // ---- the machinery ----
 
 void operation::call(amqp_method_number_t id, void* method, step then) {
-  if (ended_ || !channel_) return;
-  channel_->call(id, method,
-                 [self = shared_from_this(), attempt = attempt_, then = std::move(then)](const call_result& r) {
-                   if (self->ended_ || self->attempt_ != attempt || r.how == call_result::kind::lost) return;
-                   then(r);
-                 });
+  call_on(channel_, id, method, std::move(then));
+}
+
+void operation::call_on(const std::shared_ptr<channel>& on, amqp_method_number_t id, void* method, step then) {
+  if (ended_ || !on) return;
+  on->call(id, method, [self = shared_from_this(), attempt = attempt_, then = std::move(then)](const call_result& r) {
+    if (self->ended_ || self->attempt_ != attempt || r.how == call_result::kind::lost) return;
+    then(r);
+  });
 }
 
 void operation::count(const std::string& queue, on_counts then) {
@@ -28,11 +31,15 @@ void operation::publish(const std::string& queue) {
 void operation::fresh_channel() {
   ++attempt_;  // ignores late answers of the old channel
   if (channel_) channel_->close();
+  channel_ = open_channel();
+}
+
+std::shared_ptr<channel> operation::open_channel() {
   connection* const c = owner_->link_.up();
-  channel_ = c != nullptr ? c->open_channel() : nullptr;
-  if (c != nullptr && !channel_) {
-    fail({errc::broker_unavailable, "cannot " + what_ + ": no channel of the connection is free"});
-  }
+  if (c == nullptr) return nullptr;
+  std::shared_ptr<channel> opened = c->open_channel();
+  if (!opened) fail({errc::broker_unavailable, "cannot " + what_ + ": no channel of the connection is free"});
+  return opened;
 }
 
 void operation::refuse(errc code, const call_result& answer, const std::string& remedy) {
@@ -71,7 +78,8 @@ void operation::finish() {
   ended_ = true;
   owner_->reactor_.cancel(timer_);
   if (channel_) channel_->close();
-  channel_ = nullptr;
+  if (lock_) lock_->close();
+  channel_ = lock_ = nullptr;
   // `begin_` owns the function that is running now.
   owner_->reactor_.at_round_end([self] {
     self->begin_ = nullptr;
@@ -107,8 +115,9 @@ void operations::run(std::string what, std::function<void(operation&)> begin_op,
 
 void operations::start_timer(const std::shared_ptr<operation>& op) {
   op->timer_ = reactor_.after(kOperationTimeout, [this, op] {
-    const std::string why = link_.up() == nullptr ? "there is no connection (" + link_.detail() + ")"
-                                                  : std::string("the broker did not answer");
+    std::string why = "the broker did not answer";
+    if (op->locked_out_) why = "another program lists or changes these dead jobs; try again when it has finished";
+    if (link_.up() == nullptr) why = "there is no connection (" + link_.detail() + ")";
     op->fail({errc::broker_unavailable,
               "cannot " + op->what_ + " within " + std::to_string(kOperationTimeout.count()) + " s: " + why});
   });
@@ -116,7 +125,8 @@ void operations::start_timer(const std::shared_ptr<operation>& op) {
 
 void operations::begin(const std::shared_ptr<operation>& op) {
   if (op->ended_) return;
-  op->channel_ = nullptr;
+  op->channel_ = op->lock_ = nullptr;
+  op->locked_out_ = false;
   op->fresh_channel();
   if (!op->ended_) op->begin_(*op);
 }
@@ -295,6 +305,43 @@ void declare_queue(operations& ops, const std::string& queue, std::int64_t reply
 
 // ---- count and purge ----
 
+namespace {
+
+/// How long a count waits for a program that has dead jobs. A long replay must not hold up those who watch it.
+constexpr std::chrono::seconds kCountPatience{1};
+
+// The broker does not count the messages that a listing has at the moment.
+void count_dead(operation& op, const std::string& dead, const std::shared_ptr<queue_stats>& stats,
+                const std::function<void(operation&)>& then) {
+  op.count(dead, [&op, dead, stats, then](const call_result& r, const queue_counts& found) {
+    if (r.done()) stats->dead = found.messages;
+    if (found.consumers == 0) return then(op);
+    op.later(kCountPatience, then);
+    op.lock_dead(dead, [&op, dead, stats, then] {
+      op.count(dead, [&op, stats, then](const call_result& again, const queue_counts& all) {
+        if (again.done()) stats->dead = all.messages;
+        then(op);
+      });
+    });
+  });
+}
+
+void purge(operation& op, const std::string& queue, std::function<void(std::uint64_t)> then) {
+  amqp_queue_purge_t method{};
+  method.queue = as_bytes(queue);
+  op.call(AMQP_QUEUE_PURGE_METHOD, &method, [&op, then = std::move(then)](const call_result& r) {
+    if (!r.done()) {
+      op.refuse(r.code == AMQP_NOT_FOUND ? errc::not_found : errc::refused, r);
+      return;
+    }
+    const std::uint64_t count = static_cast<const amqp_queue_purge_ok_t*>(r.method->decoded)->message_count;
+    op.finish();
+    then(count);
+  });
+}
+
+}  // namespace
+
 void count_queue(operations& ops, const std::string& queue, std::function<void(queue_stats, maybe_failure)> then) {
   const auto stats = std::make_shared<queue_stats>();
   const auto answer = std::make_shared<decltype(then)>(std::move(then));
@@ -315,9 +362,8 @@ void count_queue(operations& ops, const std::string& queue, std::function<void(q
             (*answer)(*stats, {});
             return;
           }
-          op.count(dead_queue(queue), [&op, stats, answer](const call_result& d2, const queue_counts& dead) {
-            if (d2.done()) stats->dead = dead.messages;
-            op.finish();
+          count_dead(op, dead_queue(queue), stats, [stats, answer](operation& same) {
+            same.finish();
             (*answer)(*stats, {});
           });
         });
@@ -331,16 +377,11 @@ void purge_queue(operations& ops, const std::string& queue, std::function<void(s
       "purge queue \"" + queue + "\"",
       [queue, answer](operation& op) {
         op.needs("read");
-        amqp_queue_purge_t method{};
-        method.queue = as_bytes(queue);
-        op.call(AMQP_QUEUE_PURGE_METHOD, &method, [&op, answer](const call_result& r) {
-          if (!r.done()) {
-            op.refuse(r.code == AMQP_NOT_FOUND ? errc::not_found : errc::refused, r);
-            return;
-          }
-          const std::uint64_t count = static_cast<const amqp_queue_purge_ok_t*>(r.method->decoded)->message_count;
-          op.finish();
-          (*answer)(count, {});
+        const auto done = [answer](std::uint64_t count) { (*answer)(count, {}); };
+        if (!is_dead_queue(queue)) return purge(op, queue, done);
+        op.count_dead_alone(queue, [&op, queue, done](const call_result& r, const queue_counts&) {
+          if (!r.done()) return op.refuse(r.code == AMQP_NOT_FOUND ? errc::not_found : errc::refused, r);
+          purge(op, queue, done);
         });
       },
       [answer](failure why) { (*answer)(0, std::move(why)); });

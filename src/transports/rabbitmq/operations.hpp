@@ -31,6 +31,11 @@ class operation final : public std::enable_shared_from_this<operation> {
   void call(amqp_method_number_t id, void* method, step then);
   /// As `call`, for the numbers of messages and consumers of a queue.
   void count(const std::string& queue, on_counts then);
+  /// Calls `then` when the operation has the lock of the dead queue `dead`. It keeps the lock until it ends or starts
+  /// again. See dead_lock.cpp.
+  void lock_dead(const std::string& dead, std::function<void()> then);
+  /// As `count`, for a dead queue. If the queue has messages, the operation takes its lock first.
+  void count_dead_alone(const std::string& dead, on_counts then);
   /// Acknowledges a message from basic.get.
   void ack(std::uint64_t tag) {
     if (!ended_ && channel_) channel_->ack(tag, false);
@@ -55,12 +60,19 @@ class operation final : public std::enable_shared_from_this<operation> {
 
  private:
   friend class operations;
+  class locking;
+  void call_on(const std::shared_ptr<channel>& on, amqp_method_number_t id, void* method, step then);
+  /// Returns null without a connection, or if the operation fails because no channel is free.
+  [[nodiscard]] std::shared_ptr<channel> open_channel();
+
   operations* owner_ = nullptr;
   std::string what_;
   const char* permission_ = "configure and the read";
   std::function<void(operation&)> begin_;
   std::function<void(failure)> on_fail_;
   std::shared_ptr<channel> channel_;
+  std::shared_ptr<channel> lock_;
+  bool locked_out_ = false;  // waits for a lock that another operation has
   std::uint64_t attempt_ = 0;
   bool ended_ = false;
   reactor::timer_id timer_ = 0;

@@ -20,6 +20,8 @@ std::string running_queue(std::string_view queue, std::uint64_t worker) {
   return std::string(kRunningPrefix).append(id).append(".").append(queue);
 }
 
+std::string lock_queue(std::string_view dead) { return std::string(kLockPrefix).append(without_dead(dead)); }
+
 bool has_dead_queue(std::string_view queue) {
   return !is_dead_queue(queue) && !is_ordered_members_queue(queue) && !begins_with(queue, kReplyPrefix) &&
          !begins_with(queue, kRunningPrefix);
@@ -51,10 +53,14 @@ amqp_queue_declare_t* declaration::method() {
     return &method_;
   }
   method_.durable = 1;
-  arguments_.text("x-queue-type", kind_ == kind::reply && number_ <= kShortReply.count() ? "classic" : "quorum");
+  const bool classic = kind_ == kind::lock || (kind_ == kind::reply && number_ <= kShortReply.count());
+  arguments_.text("x-queue-type", classic ? "classic" : "quorum");
   switch (kind_) {
     case kind::passive:
     case kind::members:
+      break;
+    case kind::lock:
+      arguments_.integer("x-expires", kLockExpires);
       break;
     case kind::dead:
       arguments_.integer("x-delivery-limit", kDeadDeliveryLimit);

@@ -43,6 +43,8 @@ inline constexpr const char* kRunningPrefix = "leveret.running.";
 inline constexpr std::int64_t kRunningKept = 10'000;
 inline constexpr std::int64_t kRunningExpires = 3'600'000;
 inline constexpr std::int64_t kRunningLongest = 30LL * 86'400'000;
+inline constexpr const char* kLockPrefix = "leveret.lock.";
+inline constexpr std::int64_t kLockExpires = 5'000;  ///< milliseconds for which an unused lock's queue stays
 inline constexpr const char* kReplyPrefix = "leveret.reply.";
 /// A reply queue that waits for its program for a shorter time than this is a classic one; see replies::make.
 inline constexpr std::chrono::milliseconds kShortReply{120'000};
@@ -50,6 +52,8 @@ inline constexpr std::int64_t kReplyBytes = 1 << 30;  ///< beyond this, the olde
 
 /// The queue for the running jobs of a worker from `queue` (consumer_running.cpp).
 [[nodiscard]] std::string running_queue(std::string_view queue, std::uint64_t worker);
+/// The queue that is the lock of a dead queue (dead_lock.cpp).
+[[nodiscard]] std::string lock_queue(std::string_view dead);
 /// Whether the queue has a dead queue, as queues for jobs do.
 [[nodiscard]] bool has_dead_queue(std::string_view queue);
 [[nodiscard]] std::string delay_name(std::uint32_t level);
@@ -64,12 +68,13 @@ class declaration {
   /// Declares a queue for jobs, dead jobs or replies, depending on its name.
   [[nodiscard]] static declaration full(std::string queue, std::int64_t reply_expires_ms);
   [[nodiscard]] static declaration level(std::uint32_t level);
+  [[nodiscard]] static declaration lock(std::string queue) { return {kind::lock, std::move(queue), 0}; }
 
   /// Valid as long as this object, and until the next call.
   [[nodiscard]] amqp_queue_declare_t* method();
 
  private:
-  enum class kind { passive, work, members, dead, reply, level, running };
+  enum class kind { passive, work, members, dead, reply, level, running, lock };
   declaration(kind k, std::string queue, std::int64_t number) : kind_(k), queue_(std::move(queue)), number_(number) {}
 
   kind kind_;
