@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING
 import leveret
 import pika
 import pytest
+from leveret.dashboard.broker import Broker
+from leveret.dashboard.errors import Refused
 from support.processes import PATIENCE, until
 
 if TYPE_CHECKING:
@@ -66,6 +68,17 @@ def watched(url: str, queue: str) -> Iterator[list[list[str]]]:
         finally:
             enough.set()
             watching.result()
+
+
+@contextlib.contextmanager
+def kept(node: RabbitNode, queue: str) -> Iterator[None]:
+    """Another program has the lock and one message of the dead queue, as during a long replay."""
+    with pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", node.port, heartbeat=0)) as other:
+        channel, lock = other.channel(), f"leveret.lock.{queue}"
+        channel.queue_declare(lock, durable=True, arguments={"x-queue-type": "classic", "x-expires": 5000})
+        channel.basic_consume(lock, lambda *_: None)
+        channel.basic_get(f"{queue}.dead")
+        yield
 
 
 def wait_for_a_listing(client: Client, queue: str) -> None:
@@ -133,16 +146,25 @@ def test_a_program_that_keeps_the_jobs_is_named_and_its_end_frees_them(
 ) -> None:
     ids = fail(node.url, queue)
     assert listed(client, queue) == ids
-    with pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", node.port, heartbeat=0)) as other:
-        channel, lock = other.channel(), f"leveret.lock.{queue}"
-        channel.queue_declare(lock, durable=True, arguments={"x-queue-type": "classic", "x-expires": 5000})
-        channel.basic_consume(lock, lambda *_: None)
-        channel.basic_get(f"{queue}.dead")
+    with kept(node, queue):
         assert client.stats(queue)[0]["dead"] == JOBS - 1
         with pytest.raises(leveret.BrokerUnavailable, match="another program lists or changes these dead jobs; try"):
             client.replay(queue, [], all=True)
     until(lambda: client.stats(queue)[0]["dead"] == JOBS, "the broker has the message back")
     assert client.replay(queue, [], all=True) == JOBS
+
+
+def test_the_dashboard_answers_other_questions_while_its_searches_wait(node: RabbitNode, queue: str) -> None:
+    ids = fail(node.url, queue)
+    with leveret.App(node.url) as app:
+        assert listed(app.client(), queue) == ids
+        broker = Broker(app, patience=0.1)
+        with kept(node, queue):
+            for _ in range(10):
+                with pytest.raises(Refused, match="a search waits while another program lists or changes"):
+                    broker.search(lambda client: listed(client, queue))
+            assert broker.ask(lambda client: client.where(), 10) == app.client().where()
+    broker.close()
 
 
 def test_dead_jobs_are_listed_and_dropped_if_no_queue_is_left_for_the_lock(node: RabbitNode, queue: str) -> None:

@@ -19,7 +19,7 @@ __all__ = ["Broker"]
 T = TypeVar("T")
 
 _AT_ONCE = 8
-"""The most open requests, so that threads do not pile up while the broker does not answer."""
+"""The most open requests, and the most open searches, so that threads do not pile up while no answer comes."""
 
 _DEADLINE = 30.0
 _BATCH = 64 << 10
@@ -42,6 +42,7 @@ class Broker:
         self.app = app
         self._patience = patience
         self._places = threading.BoundedSemaphore(_AT_ONCE)
+        self._searches = threading.BoundedSemaphore(_AT_ONCE)
         self._threads: set[threading.Thread] = set()
         self._apart: set[Client] = set()
 
@@ -51,12 +52,18 @@ class Broker:
         Raises:
             Refused: If the broker does not answer in time.
         """
-        limit = self._patience if patience is None else patience
+        return self._ask(question, self._patience if patience is None else patience, self._places)
+
+    def search(self, question: Callable[[Client], T]) -> T:
+        """Like `ask`, for a question about jobs. It may wait for a long replay, so it has a limit of its own."""
+        return self._ask(question, self._patience, self._searches)
+
+    def _ask(self, question: Callable[[Client], T], limit: float, places: threading.BoundedSemaphore) -> T:
         if self._state()[0] in _AWAY:
             limit = min(limit, _SHORT)  # it connects again by itself
         deadline = time.monotonic() + limit
-        if not self._places.acquire(timeout=limit):
-            raise self._too_long(limit)
+        if not places.acquire(timeout=limit):
+            raise self._too_long(limit, searching=places is self._searches)
         done = threading.Event()
         found: list[Any] = []
         failed: list[BaseException] = []
@@ -68,7 +75,7 @@ class Broker:
                 failed.append(error)
             finally:
                 self._threads.discard(thread)
-                self._places.release()
+                places.release()
                 done.set()
 
         # Not a pool thread, because Python waits for those at exit.
@@ -76,7 +83,7 @@ class Broker:
         self._threads.add(thread)
         thread.start()
         if not done.wait(max(0.0, deadline - time.monotonic())):
-            raise self._too_long(limit)
+            raise self._too_long(limit, searching=places is self._searches)
         if failed:
             raise failed[0]
         answer: T = found[0]
@@ -114,7 +121,9 @@ class Broker:
         connected = self.app.connected
         return connected.health() if connected is not None else ("", "")
 
-    def _too_long(self, limit: float) -> Refused:
+    def _too_long(self, limit: float, *, searching: bool) -> Refused:
         state, detail = self._state()
         why = "" if state == "connected" else f": {detail or 'it is not connected yet'}"
+        if searching and not why and self.app.url.startswith("amqp"):
+            why = "; a search waits while another program lists or changes the same dead jobs"
         return Refused(503, f"the broker {self.app.url} did not answer within {limit:g} s{why}")

@@ -82,7 +82,7 @@ class Data:
     def _jobs(self, query: dict[str, str]) -> dict[str, Any]:
         after = query.pop("after", "")
         meant = filter_of(query, now_ms())
-        page = self._broker.ask(lambda client: find_jobs(client, meant, _PAGE, after, _PATIENCE))
+        page = self._broker.search(lambda client: find_jobs(client, meant, _PAGE, after, _PATIENCE))
         self._watch.asked.update(meant.queues)  # the search has shown that they exist
         count = {"count": len(page.jobs), "more": page.next is not None}
         return {"jobs": [_row(job) for job in page.jobs], "found": count, "searched": page.searched, "next": page.next}
@@ -96,7 +96,7 @@ class Data:
             job = find_job(client, id_, queue)
             return {**job, "why": None if job["state"] == "succeeded" else why(client, id_, queue)}
 
-        job = self._broker.ask(ask)
+        job = self._broker.search(ask)
         found: Any = job.pop("errors", None) or job.pop("attempts", None)
         errors: list[Any] = found or []
         if job.get("queue"):
