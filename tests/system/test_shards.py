@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from collections import Counter
 from typing import TYPE_CHECKING, Any
@@ -64,8 +65,10 @@ def test_a_worker_that_came_first_hears_of_them(broker: Broker, effects: Path) -
         assert sorted(more.results(timeout=PATIENCE)) == list(range(JOBS, 2 * JOBS))
         assert list(waiting(broker)) == names(broker, SHARDS + 3)
         counts = worker.stop()
-        heard = [line for line in worker.log if " shards " in line]
-        assert len(heard) == 2, worker.log
+        heard = [int(found[1]) for line in worker.log if (found := re.search(r" has (\d+) shards;", line))]
+        # It may look while the sender declares the new shards, and then reports a number in between too.
+        assert (heard[0], heard[-1]) == (SHARDS, SHARDS + 3), worker.log
+        assert heard == sorted(set(heard)), worker.log
     assert counts["succeeded"] == 2 * JOBS
     assert broker.times_run() == Counter(range(2 * JOBS))
 
