@@ -231,3 +231,22 @@ def test_schedules_can_be_switched_off(tmp_path: Path, off: list[str], monkeypat
         assert keeper_of(worker) == []
         worker.terminate()
     assert not (tmp_path / "ticks").exists()
+
+
+def test_a_keeper_is_started_again_also_if_its_exit_code_is_lost(tmp_path: Path) -> None:
+    """The worker's pool may reap the keeper with the processes that it adopts. Ignoring SIGCHLD has the same effect."""
+    (tmp_path / "beat.py").write_text(
+        "import os, signal\nopen('starts', 'a').write('.')\nos.kill(os.getpid(), signal.SIGKILL)\n"
+    )
+    program = (
+        "import signal, sys\n"
+        "from leveret.schedules.supervisor import KeepingSchedules, say_so\n"
+        "signal.signal(signal.SIGCHLD, signal.SIG_IGN)\n"
+        "with KeepingSchedules(['beat:app'], log_level='info', log_format='text', one_url=False) as keeping:\n"
+        "    say_so(keeping.address)\n"
+        "    sys.stdin.read()\n"
+    )
+    starts = tmp_path / "starts"
+    with subprocess.Popen([sys.executable, "-c", program], cwd=tmp_path, stdin=subprocess.PIPE) as worker:
+        until(lambda: starts.exists() and len(starts.read_text()) > 1, "the keeper starts again")
+    assert worker.returncode == 0

@@ -6,6 +6,7 @@ schedules. So no process is started for a worker without schedules.
 
 from __future__ import annotations
 
+import os
 import socket
 import subprocess
 import sys
@@ -42,6 +43,19 @@ def say_so(address: str) -> None:
 def wait_after(lived: float, last: float) -> float:
     """Return how long to wait before the next start, by how long the process lived and the last wait, in seconds."""
     return _FIRST_WAIT if lived >= _STEADY else min(max(_FIRST_WAIT, 2 * last), _LONGEST_WAIT)
+
+
+def _exit_code(process: subprocess.Popen[bytes]) -> int | None:
+    """Wait for a process to end. Return None if its exit code is lost, for which `Popen.wait` would return 0.
+
+    The worker's pool may reap the process first, along with those that it has adopted (src/pools/children.cpp).
+    """
+    try:
+        code = os.waitstatus_to_exitcode(os.waitpid(process.pid, 0)[1])
+    except ChildProcessError:
+        code = None
+    process.returncode = code or 0  # so that Python does not wait for it again
+    return code
 
 
 class KeepingSchedules:
@@ -96,7 +110,7 @@ class KeepingSchedules:
                 # It reads its input, which closes however this process exits.
                 self._process = subprocess.Popen(self._words, stdin=subprocess.PIPE)  # noqa: S603 - our own program
             began = time.monotonic()
-            code = self._process.wait()
+            code = _exit_code(self._process)
             if code in _FINISHED:
                 return
             there = code != _NOTHING
