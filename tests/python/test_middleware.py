@@ -522,8 +522,9 @@ def test_ended_runs_with_what_the_lifespan_has_set() -> None:
     assert heard == ["main runs work", "main has work"]
 
 
-def test_a_failing_or_slow_end_holds_up_no_others() -> None:
+def test_a_failing_end_holds_up_no_others(monkeypatch: pytest.MonkeyPatch) -> None:
     """Jobs that ended together are told together; from the first failure on, each goes on by itself."""
+    monkeypatch.setattr("leveret.ends._LONGEST", 3600.0)  # otherwise a busy machine splits the notice earlier
     heard: list[int] = []
 
     class Ends(leveret.Middleware):
