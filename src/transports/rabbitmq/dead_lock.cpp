@@ -80,7 +80,7 @@ void operation::lock_dead(const std::string& dead, std::function<void()> then) {
   std::make_shared<locking>(shared_from_this(), lock_queue(dead), std::move(then))->look();
 }
 
-void operation::count_dead_alone(const std::string& dead, on_counts then) {
+void operation::count_dead_alone(const std::string& dead, const on_counts& then) {
   count(dead, [this, dead, then](const call_result& r, const queue_counts& found) {
     // A channel that has got a message counts as a consumer, so such a queue is really empty.
     if (!r.done() || (found.messages == 0 && found.consumers == 0)) return then(r, found);

@@ -35,7 +35,7 @@ class operation final : public std::enable_shared_from_this<operation> {
   /// again. See dead_lock.cpp.
   void lock_dead(const std::string& dead, std::function<void()> then);
   /// As `count`, for a dead queue. If the queue has messages, the operation takes its lock first.
-  void count_dead_alone(const std::string& dead, on_counts then);
+  void count_dead_alone(const std::string& dead, const on_counts& then);
   /// Acknowledges a message from basic.get.
   void ack(std::uint64_t tag) {
     if (!ended_ && channel_) channel_->ack(tag, false);
