@@ -142,7 +142,7 @@ const parameter_in* binder::find(std::string_view name, std::size_t& position) c
 PyObject* binder::make_typed(const parameter_in& p, const leveret_argument& value, const char* list,
                              const nb::object& place) {
   try {
-    const nb::module_ typed = nb::module_::import_("leveret.typed");
+    const nb::module_ typed = nb::module_::import_("leveret._types.type_tags");
     if (!types_.is_valid()) {
       const std::string json = core::to_json(*job_.value_types);
       types_ = typed.attr("parse")(nb::bytes(json.data(), json.size()));

@@ -32,7 +32,7 @@ struct python_handler {
   nb::object function;
   nb::object failed;       ///< callable(exception, retry_count, last_attempt) -> (outcome, text, delay in ms, next)
   nb::object mismatch;     ///< callable(exception) -> (path, text)
-  nb::object to_builtins;  ///< leveret.encoding.to_builtins
+  nb::object to_builtins;  ///< leveret._types.encoding.to_builtins
   nb::object result_types = nb::none();  ///< as encoder::write_result takes it
   nb::object spawn;      ///< of a coroutine function: callable(coroutine, context, pending); otherwise None
   nb::object context;    ///< a contextvars.Context, copied for each attempt

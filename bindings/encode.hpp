@@ -3,7 +3,7 @@
 ///
 /// Exact int, float, str, bool, None, list, tuple and dict are written here. All other types (subclasses, dataclasses,
 /// msgspec and attrs classes, datetime, UUID, Decimal, Enum, bytes, sets, numpy scalars) are converted by
-/// leveret.encoding.to_builtins first, and then written and checked in the same way.
+/// leveret._types.encoding.to_builtins first, and then written and checked in the same way.
 #pragma once
 
 #include <string>
@@ -24,7 +24,7 @@ struct encode_failure {
 
 class encoder {
  public:
-  /// `to_builtins` is leveret.encoding.to_builtins. It must exist as long as the encoder.
+  /// `to_builtins` is leveret._types.encoding.to_builtins. It must exist as long as the encoder.
   explicit encoder(core::text_buffer& out, PyObject* to_builtins) : out_(out), to_builtins_(to_builtins) {}
 
   /// Writes `value`. `depth` is the depth of `value` if it is a container (the job object has depth 1). Returns false
@@ -38,8 +38,9 @@ class encoder {
   /// Writes a str with quotes.
   [[nodiscard]] bool write_string(PyObject* value);
 
-  /// Writes the result of a job, with its type if JSON has none for it. `types` is leveret.typed.written_type, called
-  /// with the value if it may have such a type. None: the type is not needed. With a type, the text is
+  /// Writes the result of a job, with its type if JSON has none for it. `types` is
+  /// leveret._types.type_tags.written_type, called with the value if it may have such a type. None: the type is not
+  /// needed. With a type, the text is
   /// `{,"value_type":…,"result":…}`, which is not JSON, but `append_result` accepts it.
   [[nodiscard]] bool write_result(PyObject* value, std::size_t depth, PyObject* types);
 

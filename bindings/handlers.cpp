@@ -1,10 +1,10 @@
 /// Runs an attempt of a Python task: reads the arguments from the parsed line, calls the function, and turns its result
 /// or exception into an outcome. Values of type int, float, str, bool and None are converted here if the annotation
-/// allows them. msgspec converts all others from JSON (leveret.handler).
+/// allows them. msgspec converts all others from JSON (leveret._handlers.handler).
 ///
 /// Threads: `call` runs on pool threads, inside `python_context`, which takes the GIL once for several jobs. The
-/// attempt of a coroutine function is deferred: the coroutine runs on the event loop of leveret.handler, and its
-/// outcome comes back through `PendingJob`, on the loop's thread.
+/// attempt of a coroutine function is deferred: the coroutine runs on the event loop of leveret._handlers.handler, and
+/// its outcome comes back through `PendingJob`, on the loop's thread.
 #include "handlers.hpp"
 
 #include <nanobind/stl/string.h>
@@ -146,7 +146,7 @@ std::pair<nb::object, nb::object> arguments_of(const running_job& job) {
   return {args, kwargs};
 }
 
-/// The values for leveret.current.CurrentJob.
+/// The values for leveret._tasks.current_job.CurrentJob.
 nb::tuple facts_of(running_job& job) {
   const leveret_call& frame = *job.frame;
   if (!job.flag) {
@@ -272,7 +272,7 @@ leveret_outcome succeed(const python_handler& handler, leveret_call* frame, PyOb
 
 // ---- coroutines ----
 
-/// A deferred attempt, which the event loop of leveret.handler ends.
+/// A deferred attempt, which the event loop of leveret._handlers.handler ends.
 class pending_job {
  public:
   pending_job(const python_handler& handler, const leveret_call& frame, std::shared_ptr<stop_flag> flag)
@@ -419,7 +419,7 @@ void destroy_handler(void* state) {
   delete static_cast<python_handler*>(state);
 }
 
-// ---- called by leveret.handler ----
+// ---- called by leveret._handlers.handler ----
 
 parameter_in make_parameter(nb::handle described) {
   parameter_in p;

@@ -7,8 +7,9 @@
 
 namespace leveret::bindings {
 
-/// Registers `handlers`, an iterable of leveret.handler.Handler. The registry keeps their compiled form. Call it with
-/// the GIL. Throws std::invalid_argument for a task that the registry refuses, and Python errors for invalid objects.
+/// Registers `handlers`, an iterable of leveret._handlers.handler.Handler. The registry keeps their compiled form. Call
+/// it with the GIL. Throws std::invalid_argument for a task that the registry refuses, and Python errors for invalid
+/// objects.
 void add_handlers(nb::handle handlers, core::registry& into);
 
 }  // namespace leveret::bindings

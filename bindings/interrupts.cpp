@@ -97,9 +97,9 @@ void interrupt_job(std::string_view job_id) {
     outlive_python([&job] {
       const nb::gil_scoped_acquire held;
       try {
-        nb::module_::import_("leveret.limits").attr("cancel")(job);
+        nb::module_::import_("leveret._handlers.interrupts").attr("cancel")(job);
       } catch (nb::python_error& error) {
-        error.discard_as_unraisable("leveret.limits.cancel");
+        error.discard_as_unraisable("leveret._handlers.interrupts.cancel");
       }
     });
   }).detach();

@@ -1,6 +1,6 @@
 /// Raises exceptions in running Python handlers, for time limits and cancelled jobs. This code knows which thread runs
-/// which job, so that an exception never reaches the thread's next job. python/leveret/limits.py decides when to raise
-/// what. Call all functions with the interpreter's lock.
+/// which job, so that an exception never reaches the thread's next job. python/leveret/_handlers/interrupts.py decides
+/// when to raise what. Call all functions with the interpreter's lock.
 #pragma once
 
 #include <string_view>
@@ -42,7 +42,8 @@ inline interruptible_thread& this_interruptible() {
   return thread;
 }
 
-/// Makes `leveret.limits` raise JobCancelled in the job's handler, on a separate thread. Any thread, without the lock.
+/// Makes `leveret._handlers.interrupts` raise JobCancelled in the job's handler, on a separate thread. Any thread,
+/// without the lock.
 void interrupt_job(std::string_view job_id);
 
 void init_interrupts(nb::module_& m);

@@ -1,4 +1,4 @@
-/// The process of a worker that runs handlers (pools/child.hpp), for the program `python -m leveret._child`.
+/// The process of a worker that runs handlers (pools/child.hpp), for the program `python -m leveret._programs.child`.
 #include <nanobind/stl/pair.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/vector.h>

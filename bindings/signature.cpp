@@ -245,7 +245,7 @@ bool line_writer::write_keywords(call& c) const {
 }
 
 void init_signature(nb::module_& m) {
-  nb::class_<signature>(m, "Signature", "A task's signature, compiled by leveret.signature.")
+  nb::class_<signature>(m, "Signature", "A task's signature, compiled by leveret._types.signature.")
       .def(
           "__init__",
           [](signature* self, const std::string& task, bool native, const nb::object& to_builtins) {

@@ -23,8 +23,9 @@ struct parameter {
   std::string name;
   nb::object name_object;  ///< interned str
   std::uint8_t mask = 0;
-  nb::object check;  ///< callable(bytes) -> None or the error (leveret.signature); None: any value
-  nb::object types;  ///< leveret.typed.written_type for types that the annotation leaves open; None: there are none
+  nb::object check;  ///< callable(bytes) -> None or the error (leveret._types.signature); None: any value
+  nb::object
+      types;  ///< leveret._types.type_tags.written_type for types that the annotation leaves open; None: there are none
   bool required = true;
   std::string default_json;  ///< of a native task: written if a call omits the argument
 };
@@ -37,7 +38,7 @@ struct signature {
   std::vector<parameter> keyword_only;
   std::optional<parameter> var_positional;
   std::optional<parameter> var_keyword;
-  nb::object to_builtins;  ///< leveret.encoding.to_builtins
+  nb::object to_builtins;  ///< leveret._types.encoding.to_builtins
 };
 
 /// Writes the lines of a task's jobs. Two threads must not use it at the same time. The GIL ensures that, and each call

@@ -1,4 +1,4 @@
-/// C++ tasks whose attempts Python code watches, for traces and Sentry (leveret.telemetry).
+/// C++ tasks whose attempts Python code watches, for traces and Sentry (leveret._handlers.observers).
 #pragma once
 
 #include "bindings.hpp"
@@ -6,9 +6,9 @@
 
 namespace leveret::bindings {
 
-/// Calls `begin(id, task, queue, retry_count, headers, last_attempt)`, which returns a leveret.telemetry.NativeAttempt,
-/// before each attempt of the tasks that `tasks` has so far. Call it with the GIL. Each attempt then takes the GIL
-/// twice.
+/// Calls `begin(id, task, queue, retry_count, headers, last_attempt)`, which returns a
+/// leveret._handlers.observers.NativeAttempt, before each attempt of the tasks that `tasks` has so far. Call it with
+/// the GIL. Each attempt then takes the GIL twice.
 void watch_tasks(core::registry& tasks, const nb::object& begin);
 
 }  // namespace leveret::bindings

@@ -52,9 +52,9 @@ TOKENS = [
 
 def contract() -> ModuleType:
     """Load the decoder by its path: it needs nothing else of the package, built or not."""
-    spec = importlib.util.spec_from_file_location("leveret_contract", ROOT / "python/leveret/contract.py")
+    spec = importlib.util.spec_from_file_location("leveret_contract", ROOT / "python/leveret/_types/reference_codec.py")
     if spec is None or spec.loader is None:
-        raise ImportError("cannot load python/leveret/contract.py: no loader for it")
+        raise ImportError("cannot load python/leveret/_types/reference_codec.py: no loader for it")
     module = importlib.util.module_from_spec(spec)
     sys.modules[spec.name] = module
     spec.loader.exec_module(module)

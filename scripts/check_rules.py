@@ -13,11 +13,12 @@ import re
 import subprocess
 import sys
 from collections import defaultdict
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Container, Iterator
 
 ROOT = Path(__file__).resolve().parent.parent
 CPP = (".cpp", ".hpp", ".h")
@@ -52,42 +53,23 @@ ROOMS = {
     "entry": "base net message codec transports sending handlers pools worker",
 }
 
-# The modules of python/leveret, from the ground up. Each may import only those in the lines above its own, for type
-# checkers too. The command line is not listed: it may import all modules, and none may import it.
-MODULES = """
-_clock
-_errors _time annotations config contract encoding failures fits ids schedules.habits waiting words
-schedules.supervisor schedules.ticks
-celery_words coroutines current decoding headers keys schedules.cron schedules.queues whereabouts
-find_queues limits logs once schedules.ends schedules.unknown shapes
-find_ahead
-find overview typed
-chunks signature
-arrivals find_dead find_job parameters settings
-connection why
-results
-job
-collect errors middleware
-sends sentry
-sender telemetry
-tasks
-around schedules.definition
-declare schedules.known
-registry schedules.late schedules.packets schedules.runs
-ends
-handler otel schedules.dead schedules.declared schedules.outgoing schedules.scheduler
-schedules.control
-schedules.keeper
-worker
+# The folders and top-level modules of python/leveret, lowest layer first. Each may import itself and the lines before
+# its own, for type checkers too.
+LAYERS = """
+_core _moved
+_base _types
+_options
+_jobs
+errors
+_tasks
+_admin _handlers logs
+otel schedules
+_monitoring worker
 app testing
-loading pytest_plugin
-_child schedules.__main__
-dashboard.errors dashboard.health dashboard.queues dashboard.shared
-dashboard.broker dashboard.hiding dashboard.history dashboard.rates dashboard.security metrics_queues
-dashboard.asked dashboard.login dashboard.watch metrics
-dashboard.actions dashboard.data health
-dashboard.application
-dashboard.server
+__init__
+_programs dashboard pytest_plugin
+cli
+__main__
 """
 
 # The headers of C++17's standard library, and the C ones that the C ABI needs.
@@ -201,31 +183,42 @@ def rooms(sources: list[str]) -> Iterator[Breach]:
                 yield Breach(name, number, "rooms", f"{room} may not include {other}, only {ROOMS[room] or 'itself'}")
 
 
-def imports(name: str) -> Iterator[tuple[int, str]]:
-    """Yield line number and name of each module of the package that a Python file may import."""
+def imports(name: str, modules: Container[str]) -> Iterator[tuple[int, str]]:
+    """Yield line number and name of each of `modules` that a Python file imports."""
     for node in ast.walk(ast.parse((ROOT / name).read_text())):
         if isinstance(node, ast.Import):
-            yield from ((node.lineno, alias.name) for alias in node.names)
-        elif isinstance(node, ast.ImportFrom):
-            yield node.lineno, str(node.module)
-            yield from ((node.lineno, f"{node.module}.{alias.name}") for alias in node.names)
+            yield from ((node.lineno, alias.name) for alias in node.names if alias.name in modules)
+        elif isinstance(node, ast.ImportFrom) and node.module in modules:
+            for alias in node.names:
+                inner = f"{node.module}.{alias.name}"
+                yield node.lineno, inner if inner in modules else str(node.module)
 
 
-def modules(files: list[str]) -> Iterator[Breach]:
-    """Check that a module of the Python package imports only modules listed above it in MODULES."""
-    rows = {f"leveret.{module}": row for row, line in enumerate(MODULES.splitlines()) for module in line.split()}
-    for name in files:
-        module = name.removeprefix("python/").removesuffix(".py").replace("/", ".")
-        if not name.startswith("python/leveret/") or name.startswith("python/leveret/cli/") or not name.endswith(".py"):
+def layers(files: list[str]) -> Iterator[Breach]:
+    """Check that the Python package imports only in the order of LAYERS, and has no circle of imports."""
+    rows = {part: row for row, line in enumerate(LAYERS.splitlines()) for part in line.split()}
+    modules = {
+        ".".join(Path(name).with_suffix("").parts[1:]).removesuffix(".__init__"): name
+        for name in files
+        if name.startswith("python/leveret/") and name.endswith((".py", ".pyi"))
+    }
+    parts = {module: Path(Path(name).parts[2]).stem for module, name in modules.items()}
+    inner: dict[str, set[str]] = defaultdict(set)
+    for module, name in modules.items():
+        part = parts[module]
+        if part not in rows:
+            yield Breach(name, 1, "layers", f"{part} is missing in LAYERS of scripts/check_rules.py")
             continue
-        if module not in rows:
-            if not name.endswith(("leveret/__main__.py", "__init__.py")):
-                yield Breach(name, 1, "modules", f"{module} is missing in MODULES of scripts/check_rules.py")
-            continue
-        for number, other in imports(name):
-            if rows.get(other, -1) >= rows[module] or other.startswith("leveret.cli"):
-                text = f"{module} may not import {other}: MODULES does not have it above"
-                yield Breach(name, number, "modules", text)
+        for number, other in imports(name, modules):
+            if parts[other] == part:
+                inner[module].add(other)
+            elif rows.get(parts[other], -1) >= rows[part]:
+                yield Breach(name, number, "layers", f"{part} may not import {other}: it is not in a lower layer")
+    try:
+        TopologicalSorter(inner).prepare()
+    except CycleError as error:
+        circle: list[str] = error.args[1]
+        yield Breach(modules[circle[0]], 1, "layers", f"a circle of imports: {', '.join(reversed(circle))}")
 
 
 def core_without_python(sources: list[str]) -> Iterator[Breach]:
@@ -316,7 +309,7 @@ def main() -> int:
     breaches: list[Breach] = []
     for of_sources in (third_parties, rooms, core_without_python, public_headers, quiet_core, short_files):
         breaches += of_sources(sources)
-    for of_files in (modules, machine_paths, no_skips, document_paths):
+    for of_files in (layers, machine_paths, no_skips, document_paths):
         breaches += of_files(files)
     for breach in sorted(breaches):
         print(f"{breach.file}:{breach.line}: {breach.rule}: {breach.text}")

@@ -13,9 +13,13 @@ Example:
 
 from typing import TYPE_CHECKING, Any
 
+from leveret import _moved
+from leveret._jobs.job import Ended, Job, Jobs, Progress
+from leveret._tasks.current_job import CurrentJob, current_job
+from leveret._tasks.declare import native, task
+from leveret._tasks.middleware import EndedJob, Middleware, Outgoing
+from leveret._tasks.task import Args, NativeTask, Sender, Task
 from leveret.app import App
-from leveret.current import CurrentJob, current_job
-from leveret.declare import native, task
 from leveret.errors import (
     BrokerUnavailable,
     Closed,
@@ -37,12 +41,9 @@ from leveret.errors import (
     TimedOut,
     Unsupported,
 )
-from leveret.job import Ended, Job, Jobs, Progress
-from leveret.middleware import EndedJob, Middleware, Outgoing
-from leveret.tasks import Args, NativeTask, Sender, Task
 
 if TYPE_CHECKING:
-    from leveret.schedules.cron import cron, every
+    from leveret._tasks.cron import cron, every
 
 __version__: str
 
@@ -90,11 +91,15 @@ __all__ = [
 def __getattr__(name: str) -> Any:
     """Load names that most programs do not need at startup: `cron`, `every`, and the version from the C++ headers."""
     if name in {"cron", "every"}:
-        from leveret.schedules import cron
+        from leveret._tasks import cron
 
         return getattr(cron, name)
     if name == "__version__":
         from leveret import _core
 
         return _core.version
+    if f"leveret.{name}" in _moved.MOVED:  # `import leveret` was enough to use `leveret.job.Job`
+        from importlib import import_module
+
+        return import_module(f"leveret.{name}")
     raise AttributeError(f"module 'leveret' has no attribute {name!r}")

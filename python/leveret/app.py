@@ -5,14 +5,14 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, overload
 
-from leveret._errors import Unsupported
-from leveret._time import seconds
-from leveret.declare import declare, unknown_task
-from leveret.ids import split_id
-from leveret.job import Ended, Job, outcomes_of
-from leveret.registry import Registry
-from leveret.tasks import NativeTask, Task
-from leveret.waiting import refuse_in_loop
+from leveret._base.blocking import refuse_in_loop
+from leveret._base.durations import seconds
+from leveret._base.errors import Unsupported
+from leveret._base.job_ids import split_id
+from leveret._jobs.job import Ended, Job, outcomes_of
+from leveret._tasks.declare import declare, unknown_task
+from leveret._tasks.registry import Registry
+from leveret._tasks.task import NativeTask, Task
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
@@ -22,18 +22,18 @@ if TYPE_CHECKING:
     from types import ModuleType
     from typing import Unpack
 
+    from leveret._admin.info import QueueInfo, WorkerInfo
     from leveret._core import Client
-    from leveret.current import CurrentJob
-    from leveret.declare import NativeDecorator, NativeSettings, TaskDecorator, TaskSettings
-    from leveret.middleware import Middleware
-    from leveret.once import UniqueUntil
-    from leveret.overview import QueueInfo, WorkerInfo
-    from leveret.results import Outcomes
+    from leveret._jobs.outcomes import Outcomes
+    from leveret._options.idempotency import UniqueUntil
+    from leveret._options.settings import Priority, Settings
+    from leveret._tasks.cron import When
+    from leveret._tasks.current_job import CurrentJob
+    from leveret._tasks.declare import NativeDecorator, NativeSettings, TaskDecorator, TaskSettings
+    from leveret._tasks.middleware import Middleware
+    from leveret._tasks.schedule import Row
+    from leveret._tasks.sender import Args, C, P, R, Sender
     from leveret.schedules.control import Schedules
-    from leveret.schedules.cron import When
-    from leveret.schedules.definition import Row
-    from leveret.sender import Args, C, P, R, Sender
-    from leveret.settings import Priority, Settings
     from leveret.worker import Worker
 
 __all__ = ["App"]
@@ -218,7 +218,7 @@ class App(Registry):
         Raises:
             TypeError, ValueError: If an argument is invalid.
         """
-        from leveret.schedules.definition import check
+        from leveret._tasks.schedule import check
 
         check(name, when, job)
         if name in self.scheduled:
@@ -239,13 +239,13 @@ class App(Registry):
             queue: The queue.
             until: When the queue resumes: a datetime with a time zone. By default when `resume` is called.
         """
-        from leveret.schedules.queues import pause
+        from leveret._admin.pauses import pause
 
         pause(self.client(), queue, until)
 
     def resume(self, queue: str) -> None:
         """Let workers take jobs from a paused queue again."""
-        from leveret.schedules.queues import resume
+        from leveret._admin.pauses import resume
 
         resume(self.client(), queue)
 
@@ -254,7 +254,7 @@ class App(Registry):
 
         RabbitMQ cannot list its queues. There you get those of the app's tasks.
         """
-        from leveret.overview import queues
+        from leveret._admin.info import queues
 
         names = {"default", "native"} | {task.settings.queue for task in self.load().values()}
         return queues(self.client(), sorted(names))
@@ -264,7 +264,7 @@ class App(Registry):
 
         Workers report every 5 seconds.
         """
-        from leveret.overview import workers
+        from leveret._admin.info import workers
 
         return workers(self.client())
 
@@ -394,7 +394,7 @@ class App(Registry):
                 f"cannot look up job {id!r}: {client.where()} sends results only to the program that sent the job; "
                 'keep them in a store: App(results="redis://…") or App(results="sqlite:///…"), also for the workers'
             )
-        from leveret.results import Outcomes
+        from leveret._jobs.outcomes import Outcomes
 
         returns = Any if task is None else task.compiled().returns
         name, queue = ("", "") if task is None else (task.name, "")
@@ -414,14 +414,14 @@ class App(Registry):
             Unsupported: If a job was sent with `ignore_result=True`.
             RuntimeError: In a thread that runs an event loop. Use `results_async` there.
         """
-        from leveret.collect import in_order
+        from leveret._jobs.collect import in_order
 
         refuse_in_loop("async for ended in app.results_async(jobs)")
         return in_order(jobs, self.patience(None if timeout is None else seconds(timeout, "timeout")))
 
     def as_completed(self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None) -> Iterator[Ended[R]]:
         """Do what `results` does, but yield each job as soon as it has finished. `jobs` is read completely first."""
-        from leveret.collect import as_completed
+        from leveret._jobs.collect import as_completed
 
         refuse_in_loop("async for ended in app.as_completed_async(jobs)")
         return as_completed(jobs, self.patience(None if timeout is None else seconds(timeout, "timeout")))
@@ -430,7 +430,7 @@ class App(Registry):
         self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None
     ) -> AsyncIterator[Ended[R]]:
         """Do what `results` does, without blocking the event loop."""
-        from leveret.collect import in_order_async
+        from leveret._jobs.collect import in_order_async
 
         return in_order_async(jobs, self.patience(None if timeout is None else seconds(timeout, "timeout")))
 
@@ -438,7 +438,7 @@ class App(Registry):
         self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None
     ) -> AsyncIterator[Ended[R]]:
         """Do what `as_completed` does, without blocking the event loop."""
-        from leveret.collect import as_completed_async
+        from leveret._jobs.collect import as_completed_async
 
         return as_completed_async(jobs, self.patience(None if timeout is None else seconds(timeout, "timeout")))
 
@@ -490,7 +490,7 @@ class App(Registry):
         *,
         stored: bool = False,
     ) -> Outcomes:
-        """Return the record of a send, as `leveret.job.outcomes_of`. For this package's own use."""
+        """Return the record of a send, as `leveret._jobs.job.outcomes_of`. For this package's own use."""
         return outcomes_of(self, client, task, settings, returns, messages, stored=stored)
 
     def __repr__(self) -> str:

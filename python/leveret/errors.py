@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from leveret._errors import (
+from leveret._base.errors import (
     BrokerUnavailable,
     Closed,
     Error,
@@ -30,7 +30,7 @@ from leveret._errors import (
 )
 
 if TYPE_CHECKING:
-    from leveret.job import Jobs
+    from leveret._jobs.job import Jobs
 
 __all__ = [
     "BrokerUnavailable",

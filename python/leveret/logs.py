@@ -20,8 +20,8 @@ import time
 from functools import wraps
 from typing import TYPE_CHECKING, Any
 
-from leveret.current import current
-from leveret.waiting import wait
+from leveret._base.blocking import wait
+from leveret._tasks.current_job import current
 
 if TYPE_CHECKING:
     from typing import TextIO

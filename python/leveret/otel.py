@@ -15,10 +15,10 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.trace import SpanContext, SpanKind, StatusCode, TraceState
 
 from leveret import _core
-from leveret._errors import RetryAfter
-from leveret.middleware import Middleware
-from leveret.sender import Sender
-from leveret.telemetry import flushes, watching
+from leveret._base.errors import RetryAfter
+from leveret._handlers.observers import flushes, watching
+from leveret._tasks.middleware import Middleware
+from leveret._tasks.sender import Sender
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from opentelemetry.context import Context
     from opentelemetry.trace import Span, Tracer, TracerProvider
 
-    from leveret.current import CurrentJob
+    from leveret._tasks.current_job import CurrentJob
 
 __all__ = ["Instrumentor", "instrument", "uninstrument"]
 

@@ -37,13 +37,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from leveret._clock import told_by
-from leveret._time import milliseconds, moment
-from leveret.contract import decode_line, split_lines
-from leveret.ends import ENDED_TASK
+from leveret._base.clock import told_by
+from leveret._base.durations import milliseconds, moment
+from leveret._handlers.ended_hooks import ENDED_TASK
+from leveret._handlers.handler import REJECTED, RETRY_AFTER, Handlers
+from leveret._types.arguments import JobLine, arguments
+from leveret._types.reference_codec import decode_line, split_lines
 from leveret.errors import Reject, RetryAfter
-from leveret.handler import REJECTED, RETRY_AFTER, Handlers
-from leveret.parameters import JobLine, arguments
 from leveret.worker import WorkerCounts
 
 if TYPE_CHECKING:
@@ -53,10 +53,10 @@ if TYPE_CHECKING:
     from typing import Self
 
     from leveret import _core
-    from leveret.handler import Handler, Verdict
-    from leveret.registry import Registry
-    from leveret.schedules.keeper import TestKeeper
-    from leveret.tasks import Sender
+    from leveret._handlers.handler import Handler, Verdict
+    from leveret._tasks.registry import Registry
+    from leveret._tasks.task import Sender
+    from leveret.schedules.leader import TestKeeper
 
 __all__ = ["Engine", "SentJob"]
 
@@ -165,8 +165,8 @@ class Engine:
             ValueError: If there is no task to run, or another engine of this process is running.
         """
         from leveret import _core
-        from leveret.registry import ordered_queues
-        from leveret.schedules.keeper import TestKeeper
+        from leveret._tasks.registry import ordered_queues
+        from leveret.schedules.leader import TestKeeper
 
         if _started:
             raise ValueError("cannot start this engine: another one runs; leave its with block first")
@@ -265,7 +265,7 @@ class Engine:
     @contextmanager
     def _sending_eagerly(self) -> Generator[None]:
         """Run the app's jobs where they are sent."""
-        from leveret import waiting as module
+        from leveret._base import blocking as module
 
         app: Any = self._app
         waiting: Any = module

@@ -7,7 +7,7 @@ import os
 import threading
 from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._time import seconds
+from leveret._base.durations import seconds
 from leveret.errors import ResultTimeout
 
 if TYPE_CHECKING:
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from typing import Self
 
     from leveret import _core
-    from leveret.handler import Handlers
+    from leveret._handlers.handler import Handlers
+    from leveret._tasks.registry import Registry
     from leveret.logs import LogPump
-    from leveret.registry import Registry
-    from leveret.schedules.keeper import Thread
+    from leveret.schedules.leader import Thread
 
 __all__ = ["Worker", "WorkerCounts"]
 
@@ -109,9 +109,9 @@ class Worker:
 
     def _start(self, *, burst: bool) -> _core.Worker:
         from leveret import _core
-        from leveret.handler import Handlers
+        from leveret._handlers.handler import Handlers
+        from leveret._tasks.registry import ordered_queues
         from leveret.logs import LogPump
-        from leveret.registry import ordered_queues
 
         after_fork()
         with self._lock:
@@ -149,11 +149,11 @@ class Worker:
 
     def look_for_schedules(self) -> None:
         """Start a thread for the schedules, if there are any. For this package's own use."""
-        from leveret.config import lookup
+        from leveret._base.config import lookup
 
         with self._lock:
             if self._schedules is None and self._core is not None and lookup("schedules").value:
-                from leveret.schedules.keeper import keep
+                from leveret.schedules.leader import keep
 
                 self._schedules = keep(self.app)
 

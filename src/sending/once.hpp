@@ -1,6 +1,6 @@
 /// The idempotency keys of jobs (claim.hpp), as every sender makes them. Pure functions.
 ///
-/// `python/leveret/once.py` does the same in Python. contracts/README.md defines the form.
+/// `python/leveret/_options/idempotency.py` does the same in Python. contracts/README.md defines the form.
 #pragma once
 
 #include <chrono>

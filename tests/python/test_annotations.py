@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from leveret.annotations import hints_of, signature_of
+from leveret._types.annotations import hints_of, signature_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -13,7 +13,7 @@ from leveret import _core
 
 HEAVY = (
     *("asyncio", "dataclasses", "datetime", "hashlib", "inspect", "json", "logging", "pathlib", "traceback"),
-    *("click", "msgspec", "rich", "leveret._core", "leveret.cli", "leveret.collect", "leveret.results"),
+    *("click", "msgspec", "rich", "leveret._core", "leveret.cli", "leveret._jobs.collect", "leveret._jobs.outcomes"),
 )
 
 
@@ -34,7 +34,7 @@ def run(script: str, *words: str, cwd: Path | None = None, **environment: str) -
 
 def test_importing_the_package_loads_nothing_heavy() -> None:
     loaded = run("import sys, leveret; print(*sys.modules)").split()
-    assert "leveret.tasks" in loaded
+    assert "leveret._tasks.task" in loaded
     assert set(HEAVY).isdisjoint(loaded)
 
 

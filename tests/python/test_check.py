@@ -118,14 +118,20 @@ PLANTS = {
         "rules", "src/worker/planted.cpp", '#include "tracker.hpp"\n', ("rooms", "path from src/")
     ),
     "a source without a room": Plant("rules", "src/planted.cpp", "int x;\n", ("rooms", "in no room")),
-    "a Python module imports one below it": Plant(
+    "a Python folder imports a higher layer": Plant(
         "rules",
-        "python/leveret/keys.py",
+        "python/leveret/_options/keys.py|python/leveret/app.py",
         "if TYPE_CHECKING:\n    from leveret.app import App\n",
-        ("modules", "leveret.keys may not import leveret.app"),
+        ("layers", "_options may not import leveret.app"),
+    ),
+    "a circle in a Python folder": Plant(
+        "rules",
+        "python/leveret/_jobs/one.py|python/leveret/_jobs/two.py",
+        "import leveret._jobs.one\n",
+        ("layers", "a circle of imports: leveret._jobs.one"),
     ),
     "a Python module without a place": Plant(
-        "rules", "python/leveret/planted.py", '"""Planted."""\n', ("modules", "leveret.planted is missing")
+        "rules", "python/leveret/planted.py", '"""Planted."""\n', ("layers", "planted is missing")
     ),
     "Python in the core": Plant("rules", "src/planted.cpp", "#include <Python.h>\n", ("no-python-in-core",)),
     "Python in a public header": Plant(

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from leveret.chunks import ChunkReader
+from leveret._jobs.result_chunks import ChunkReader
 from support.schema import Schema
 
 MOST_LINES = 1_048_576

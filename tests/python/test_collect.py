@@ -7,7 +7,7 @@ import sys
 import threading
 from typing import Any
 
-from leveret.collect import Arrivals
+from leveret._jobs.collect import Arrivals
 
 
 def test_no_arrival_stays_behind_whoever_tells_of_it_meanwhile() -> None:

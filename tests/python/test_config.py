@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import leveret
 import pytest
-from leveret import config
+from leveret._base import config
 from leveret.cli import COMMANDS
 
 if TYPE_CHECKING:

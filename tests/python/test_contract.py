@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from leveret.contract import MAX_LINE_BYTES, Refused, decode_line, signature, split_lines
-from leveret.once import Once
+from leveret._options.idempotency import Once
+from leveret._types.reference_codec import MAX_LINE_BYTES, Refused, decode_line, signature, split_lines
 from support.schema import Schema
 
 CONTRACTS = Path(__file__).resolve().parents[2] / "contracts"

@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
-from leveret.schedules.cron import cron, every
+from leveret._tasks.cron import cron, every
 
 CASES = list(
     csv.DictReader(Path(__file__).with_name("cron_cases.tsv").read_text(encoding="utf-8").splitlines(), delimiter="\t")

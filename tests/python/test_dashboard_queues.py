@@ -6,8 +6,8 @@ import time
 from typing import TYPE_CHECKING, Any
 
 import leveret
-from leveret.dashboard.queues import Queues
-from leveret.find_queues import known_queues
+from leveret._admin.queue_totals import Queues
+from leveret._admin.queues import known_queues
 
 if TYPE_CHECKING:
     import pytest

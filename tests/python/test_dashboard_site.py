@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from leveret.dashboard.application import Site
+    from leveret.dashboard.wsgi import Site
 
 CANARY = "canary-of-no-number"
 

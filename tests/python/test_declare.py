@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 import pytest
-from leveret.settings import NO_POLICY, Policy
+from leveret._options.settings import NO_POLICY, Policy
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

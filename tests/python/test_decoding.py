@@ -12,8 +12,8 @@ from typing import Annotated, Any, Literal, Self
 
 import msgspec
 import pytest
-from leveret.decoding import decode_hook, mismatch, readable
-from leveret.encoding import to_builtins
+from leveret._types.decoding import decode_hook, mismatch, readable
+from leveret._types.encoding import to_builtins
 
 
 @dataclasses.dataclass

@@ -15,8 +15,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from leveret import _core
-from leveret.encoding import to_builtins
-from leveret.signature import any_signature
+from leveret._types.encoding import to_builtins
+from leveret._types.signature import any_signature
 
 _SIGNATURE = _core.Signature("t", native=False, to_builtins=to_builtins)
 _SIGNATURE.add("var_positional", "args", 0, None, required=False, default=None)

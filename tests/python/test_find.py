@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 import pytest
-from leveret.find import Filter, find_jobs, records
-from leveret.find_ahead import ahead
-from leveret.find_dead import count_dead, drop_dead, replay_dead
+from leveret._admin.dead_jobs import count_dead, drop_dead, replay_dead
+from leveret._admin.read_ahead import ahead
+from leveret._admin.search import Filter, find_jobs, records
 from support.processes import until
 
 if TYPE_CHECKING:

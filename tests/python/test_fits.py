@@ -8,8 +8,8 @@ from typing import Any, Literal, NamedTuple, NotRequired, Optional, TypedDict
 
 import msgspec
 import pytest
-from leveret.fits import fits, misfits
-from leveret.words import type_words
+from leveret._types.compatibility import fits, misfits
+from leveret._types.names import type_words
 
 
 class Color(enum.Enum):

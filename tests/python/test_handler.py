@@ -19,8 +19,8 @@ import leveret
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from leveret.handler import delay_of
-from leveret.settings import Policy
+from leveret._handlers.handler import delay_of
+from leveret._options.settings import Policy
 from leveret.testing import Engine
 from leveret.worker import WorkerCounts
 
@@ -163,7 +163,7 @@ def test_an_annotation_that_can_not_be_read_is_warned_of_once(
 
 
 def test_values_beyond_the_annotations_come_as_they_are(app: leveret.App) -> None:
-    def anything(a, b: Any, *, c: object = None) -> Any:  # type: ignore[no-untyped-def] # noqa: ANN001
+    def anything(a, b: Any, *, c: object = None) -> Any:  # type: ignore[no-untyped-def]
         return [a, b, c]
 
     values = [2**64 - 1, {"x": [None, True, 1.5, "s"]}]

@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from leveret.headers import checked_headers, headers_field
+from leveret._options.headers import checked_headers, headers_field
 
 _TEXTS = st.text(st.characters(exclude_categories=["Cs"]))
 _NUMBERS = st.integers(-(2**63), 2**64 - 1) | st.floats(allow_nan=False, allow_infinity=False)

@@ -254,7 +254,7 @@ def test_a_loop_and_a_thread_may_wait_for_one_message(task: Task, work: Callable
 
 
 def test_sending_in_an_event_loop_warns_once(app: leveret.App, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("leveret.waiting._warned", False)
+    monkeypatch.setattr("leveret._base.blocking._warned", False)
 
     @app.task
     def add(x: int, y: int) -> int:

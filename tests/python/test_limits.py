@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 import pytest
-from leveret import limits
-from leveret.limits import limited
+from leveret._handlers import interrupts as limits
+from leveret._handlers.interrupts import limited
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

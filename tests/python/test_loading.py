@@ -6,7 +6,7 @@ import sys
 from typing import TYPE_CHECKING
 
 import pytest
-from leveret.loading import source_folder
+from leveret._programs.loading import source_folder
 
 if TYPE_CHECKING:
     from pathlib import Path

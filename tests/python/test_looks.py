@@ -10,7 +10,7 @@ from typing import Any
 
 import leveret
 import pytest
-from leveret.find import Search
+from leveret._admin.search import Search
 from support.processes import until
 
 

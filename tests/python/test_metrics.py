@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 import leveret
 import pytest
 from leveret import _core
-from leveret.metrics import Family, of_worker, written
-from leveret.metrics_queues import Reader
+from leveret._monitoring.broker_metrics import Reader
+from leveret._monitoring.metrics import Family, of_worker, written
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as read_open_metrics
 from prometheus_client.parser import text_string_to_metric_families as read_text
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 import pytest
-from leveret.middleware import ended_queue
+from leveret._tasks.middleware import ended_queue
 from leveret.testing import Engine
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 _MIDDLEWARE = """
 import leveret
-from leveret.middleware import ended_queue
+from leveret._tasks.middleware import ended_queue
 
 class Rows(leveret.Middleware):
     def ended(self, job): ...
@@ -58,7 +58,7 @@ def test_the_queue_of_ends_is_the_same_however_a_program_is_started(
         ran = subprocess.run([sys.executable, *words], cwd=tmp_path, capture_output=True, text=True, check=True)
         return ran.stdout.strip()
 
-    worker = f"import {imported} as m, leveret.middleware as f; print(f.ended_queue(m.app))"
+    worker = f"import {imported} as m, leveret._tasks.middleware as f; print(f.ended_queue(m.app))"
     assert run(*program) == "leveret.ended.shop"
     assert run("-c", worker) == "leveret.ended.shop"
 
@@ -524,7 +524,9 @@ def test_ended_runs_with_what_the_lifespan_has_set() -> None:
 
 def test_a_failing_end_holds_up_no_others(monkeypatch: pytest.MonkeyPatch) -> None:
     """Jobs that ended together are told together; from the first failure on, each goes on by itself."""
-    monkeypatch.setattr("leveret.ends._LONGEST", 3600.0)  # otherwise a busy machine splits the notice earlier
+    monkeypatch.setattr(
+        "leveret._handlers.ended_hooks._LONGEST", 3600.0
+    )  # otherwise a busy machine splits the notice earlier
     heard: list[int] = []
 
     class Ends(leveret.Middleware):
@@ -555,7 +557,7 @@ def test_a_failing_end_holds_up_no_others(monkeypatch: pytest.MonkeyPatch) -> No
 @pytest.mark.parametrize("longest", [0.0, 3600.0])
 def test_each_end_is_told_once_in_a_context_of_its_own(longest: float, monkeypatch: pytest.MonkeyPatch) -> None:
     """When the time for a notice is over, its other jobs go on as notices of their own."""
-    monkeypatch.setattr("leveret.ends._LONGEST", longest)
+    monkeypatch.setattr("leveret._handlers.ended_hooks._LONGEST", longest)
     tenant: ContextVar[str] = ContextVar("tenant", default="")
     heard: list[tuple[Any, ...]] = []
     notices: set[str] = set()

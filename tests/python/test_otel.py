@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import leveret
 import pytest
 from leveret import otel
-from leveret.sender import Sender
+from leveret._tasks.sender import Sender
 from leveret.testing import Engine
 from opentelemetry import baggage, context, trace
 from opentelemetry.sdk.trace import TracerProvider

@@ -15,7 +15,7 @@ import leveret
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from leveret.middleware import Middleware, Outgoing
+from leveret._tasks.middleware import Middleware, Outgoing
 from leveret.testing import Engine
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 import pytest
-from leveret.chunks import ChunkReader
+from leveret._jobs.result_chunks import ChunkReader
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -123,7 +123,7 @@ def test_jobs_of_one_message_that_are_looked_up_come_as_they_end_and_are_read_to
 def test_what_has_ended_is_not_held_up_by_thousands_before_it(
     app: leveret.App, tasks: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("leveret.collect._AT_ONCE", 2)
+    monkeypatch.setattr("leveret._jobs.collect._AT_ONCE", 2)
     waiting = [tasks["half"].options(delay=600).send(n) for n in range(3)]
     pushed, looked_up = tasks["half"].send(2), app.job(tasks["half"].send(4).id)
     finish(app)

@@ -12,15 +12,15 @@ import leveret
 import msgspec
 import pytest
 from leveret import cron, every
-from leveret.contract import decode_line
+from leveret._base.tick_ids import message_id, tick_of
+from leveret._tasks.schedule import Group, define, encode
+from leveret._types.reference_codec import decode_line
 from leveret.errors import NotFound
-from leveret.schedules import keeper
+from leveret.schedules import leader as keeper
 from leveret.schedules.declared import Declared, defined, store_table
-from leveret.schedules.definition import Group, define, encode
-from leveret.schedules.known import TICKS
-from leveret.schedules.late import LateSchedules
+from leveret.schedules.lateness import LateSchedules
 from leveret.schedules.scheduler import Scheduler
-from leveret.schedules.ticks import message_id, tick_of
+from leveret.schedules.state import TICKS
 from leveret.testing import Engine
 
 SECOND = 1000

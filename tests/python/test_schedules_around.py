@@ -10,12 +10,12 @@ from typing import Any
 import leveret
 import pytest
 from leveret import cron
-from leveret.contract import decode_line
-from leveret.schedules.dead import OldDead
+from leveret._admin.retention import OldDead
+from leveret._tasks.schedule import application_of
+from leveret._types.reference_codec import decode_line
 from leveret.schedules.declared import Declared
-from leveret.schedules.definition import application_of
-from leveret.schedules.keeper import Keeper
-from leveret.schedules.outgoing import line_of
+from leveret.schedules.leader import Keeper
+from leveret.schedules.middleware import line_of
 from leveret.schedules.scheduler import Scheduler
 from leveret.testing import Engine
 

@@ -10,12 +10,12 @@ from itertools import count
 import leveret
 import pytest
 from leveret import cron, every
+from leveret._tasks.schedule import define
 from leveret.errors import NotFound
-from leveret.schedules import runs
+from leveret.schedules import run_now as runs
 from leveret.schedules.declared import Declared
-from leveret.schedules.definition import define
-from leveret.schedules.late import LateSchedules
-from leveret.schedules.outgoing import line_of
+from leveret.schedules.lateness import LateSchedules
+from leveret.schedules.middleware import line_of
 from leveret.schedules.scheduler import Scheduler
 from leveret.testing import Engine
 

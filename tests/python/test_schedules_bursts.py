@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any
 import leveret
 import pytest
 from leveret import _core, cron
+from leveret._admin.pauses import PURGED
 from leveret.errors import BrokerUnavailable, NotFound
 from leveret.schedules import scheduler
 from leveret.schedules.declared import Declared
-from leveret.schedules.known import STATES, TICKS, Known
-from leveret.schedules.queues import PURGED
 from leveret.schedules.scheduler import Scheduler
+from leveret.schedules.state import STATES, TICKS, Known
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import leveret
 import pytest
 from leveret import cron
+from leveret._tasks.schedule import define_line
 from leveret.cli import main
-from leveret.schedules.definition import define_line
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import msgspec
 import pytest
 from leveret import _core
-from leveret.signature import compile_signature
+from leveret._types.signature import compile_signature
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -18,11 +18,11 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from leveret import _core
-from leveret.contract import decode_line
-from leveret.shapes import keeps_types
-from leveret.signature import any_signature, compile_signature
+from leveret._types.reference_codec import decode_line
+from leveret._types.signature import any_signature, compile_signature
+from leveret._types.type_tags import restored, written_type
+from leveret._types.untyped_parts import keeps_types
 from leveret.testing import Engine
-from leveret.typed import restored, written_type
 
 ZONE = ZoneInfo("Europe/Berlin")
 FIRST = dt.datetime(2, 1, 1)  # noqa: DTZ001 - hypothesis adds the zones
@@ -80,7 +80,7 @@ def _arrived(*values: Any) -> list[Any]:
     got: list[Any] = []
 
     @app.task
-    def take(x) -> None:  # type: ignore[no-untyped-def]  # noqa: ANN001 - what is tested
+    def take(x) -> None:  # type: ignore[no-untyped-def]
         got.append(x)
 
     with Engine(app) as engine:
@@ -269,11 +269,11 @@ def test_results_keep_their_types_too() -> None:
     app = leveret.App("memory://results")
 
     @app.task
-    def give(x):  # type: ignore[no-untyped-def]  # noqa: ANN001, ANN202 - what is tested
+    def give(x):  # type: ignore[no-untyped-def]
         return x
 
     @app.task
-    async def give_later(x):  # type: ignore[no-untyped-def]  # noqa: ANN001, ANN202 - the same
+    async def give_later(x):  # type: ignore[no-untyped-def]
         return x
 
     due = dt.date(2026, 1, 2)

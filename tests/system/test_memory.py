@@ -10,7 +10,7 @@ import pytest
 from support.processes import PATIENCE, Broker
 
 if TYPE_CHECKING:
-    from leveret.settings import Priority
+    from leveret._options.settings import Priority
 
 APPS = Path(__file__).resolve().parent / "apps"
 LARGEST = 1 << 20

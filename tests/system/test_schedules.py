@@ -203,7 +203,14 @@ def test_a_worker_starts_a_process_for_schedules_when_there_are_some(tmp_path: P
 
 def test_schedules_begin_once_the_broker_can_be_used(tmp_path: Path) -> None:
     site = Site(Broker(f"sqlite:///{tmp_path}/later/queue.db", "jobs", tmp_path), APP)
-    words = [sys.executable, "-m", "leveret.schedules", "--log-level=info", "--log-format=text", "--app=beat:app"]
+    words = [
+        sys.executable,
+        "-m",
+        "leveret._programs.scheduler",
+        "--log-level=info",
+        "--log-format=text",
+        "--app=beat:app",
+    ]
     environment = {**os.environ, "LEVERET_URL": site.broker.url}
     log = tmp_path / "log"
     with (

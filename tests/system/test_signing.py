@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import leveret as package
 import pika
 import pytest
-from leveret.contract import signature
+from leveret._types.reference_codec import signature
 from support.processes import PATIENCE, Broker, leveret, until
 
 if TYPE_CHECKING:

@@ -106,7 +106,12 @@ def _run(folder: Path, *words: str | Path, environment: dict[str, str] | None = 
 
 def test_no_span_is_lost_when_a_worker_replaces_its_processes_and_stops(tmp_path: Path) -> None:
     (tmp_path / "traced.py").write_text(_TRACED)
-    _run(tmp_path, sys.executable, "-c", "import traced; traced.count.send(5); traced.leveret.telemetry.flush()")
+    _run(
+        tmp_path,
+        sys.executable,
+        "-c",
+        "import traced; traced.count.send(5); from leveret._handlers import observers; observers.flush()",
+    )
     with Worker("traced:app", "--burst", "--max-jobs-per-child", "2", banner=False, cwd=tmp_path) as worker:
         assert worker.summary()["succeeded"] == 6
     spans = [json.loads(line) for line in (tmp_path / "spans").read_text().splitlines()]
@@ -121,7 +126,7 @@ def test_attempts_of_cpp_tasks_have_spans(tmp_path: Path) -> None:
     (tmp_path / "native.cpp").write_text(_NATIVE)
     leveret("build", "native.cpp", cwd=tmp_path)
     send = "import traced; halve = traced.app.sender('halve').options(queue='native'); halve.send(2); halve.send(3)"
-    _run(tmp_path, sys.executable, "-c", f"{send}; traced.leveret.telemetry.flush()")
+    _run(tmp_path, sys.executable, "-c", f"{send}; from leveret._handlers import observers; observers.flush()")
     words = ["native.so", "--burst", "--queue", "native", "--queue", "default"]
     with Worker("traced:app", *words, banner=False, cwd=tmp_path) as worker:
         assert worker.summary()["dead"] == 1
@@ -139,7 +144,7 @@ def test_jobs_that_cpp_handlers_send_continue_the_trace_and_those_of_a_batch_lin
     (tmp_path / "native.cpp").write_text(_NATIVE)
     leveret("build", "native.cpp", cwd=tmp_path)
     send = "import traced; traced.app.sender('relay').options(queue='native').send()"
-    _run(tmp_path, sys.executable, "-c", f"{send}; traced.leveret.telemetry.flush()")
+    _run(tmp_path, sys.executable, "-c", f"{send}; from leveret._handlers import observers; observers.flush()")
     with Worker("native.so", "traced:app", "--burst", banner=False, cwd=tmp_path) as worker:
         assert worker.summary()["succeeded"] == 4
     spans = [json.loads(line) for line in (tmp_path / "spans").read_text().splitlines()]

@@ -62,7 +62,7 @@ class Commands(click.Group):
             return None
         command: click.Command = import_module(f"leveret.cli.{cmd_name}").command
         if _settings_of(command) and "--help" not in sys.argv:
-            from leveret.config import from_project
+            from leveret._base.config import from_project
 
             project = from_project()
             ctx.default_map = {cmd_name: _defaults(command, project)} if project else None

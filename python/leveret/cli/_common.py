@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from leveret import config
+from leveret._base import config
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -192,7 +192,7 @@ def pause_text(stats: dict[str, Any]) -> str:
 
 def job_ids(_context: click.Context, _parameter: click.Parameter, value: Any) -> Any:
     """Return ids of jobs as Leveret writes them: those out of URLs have no slash."""
-    from leveret.ids import with_slash
+    from leveret._base.job_ids import with_slash
 
     return with_slash(value) if isinstance(value, str) else tuple(map(with_slash, value))
 
@@ -233,14 +233,14 @@ def short_name(worker: str) -> str:
 
 def queue_names(worker: dict[str, Any]) -> str:
     """Return the queues that a worker reads, as people write them."""
-    from leveret.find_queues import PART
+    from leveret._admin.queues import PART
 
     return ", ".join(dict.fromkeys(PART.sub("", queue) for queue in worker["queues"]))
 
 
 def in_table(queues: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the queues that a table shows: those that belong to another one only if something is in them."""
-    from leveret.find_queues import PART
+    from leveret._admin.queues import PART
 
     counts = ("ready", "delayed", "running", "dead")
     return [stats for stats in queues if any(stats[name] for name in counts) or not PART.search(stats["queue"])]

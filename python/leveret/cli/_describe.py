@@ -16,8 +16,8 @@ __all__ = ["describe"]
 def describe(targets: Sequence[str], *, as_json: bool) -> int:
     """Print the tasks of apps and plugins; as JSON in the form that standalone C++ workers print."""
     from leveret import _core
-    from leveret.handler import described
-    from leveret.loading import is_app, load_app
+    from leveret._handlers.handler import described
+    from leveret._programs.loading import is_app, load_app
 
     plugins = [target for target in targets if not is_app(target)]
     tasks: list[dict[str, Any]] = [

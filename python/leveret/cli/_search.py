@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from leveret._admin.search import Filter
 from leveret.cli import _common
-from leveret.find import Filter
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from leveret.find import Search
+    from leveret._admin.search import Search
 
 __all__ = ["filter_options", "patience_option", "say"]
 

@@ -10,7 +10,7 @@ from importlib.util import cache_from_source
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from leveret.loading import is_app, source_folder
+from leveret._programs.loading import is_app, source_folder
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from leveret import find_queues
+from leveret._admin import queues as find_queues
 from leveret.cli import _common
 from leveret.cli.demo import demo_plugin, rate, throwaway_url
 

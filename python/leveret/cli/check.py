@@ -13,8 +13,8 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
+    from leveret._tasks.task import NativeTask
     from leveret.app import App
-    from leveret.tasks import NativeTask
 
 __all__ = ["command"]
 
@@ -37,7 +37,7 @@ def command(targets: tuple[str, ...], as_json: bool) -> int:
     is 1 if there is one.
     """
     from leveret import _core
-    from leveret.loading import is_app, load_app
+    from leveret._programs.loading import is_app, load_app
 
     apps = [load_app(target) for target in targets if is_app(target)]
     plugins = [target for target in targets if not is_app(target)]
@@ -57,7 +57,7 @@ def command(targets: tuple[str, ...], as_json: bool) -> int:
 
 def _problems(app: App, registered: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Give (task, what is wrong) of an app's tasks."""
-    from leveret.tasks import Task
+    from leveret._tasks.task import Task
 
     for name, task in sorted(app.load().items()):
         native = registered.get(name)
@@ -73,9 +73,9 @@ def _problems(app: App, registered: Mapping[str, Any]) -> Iterator[tuple[str, st
 
 def _differences(task: NativeTask[..., Any], native: Mapping[str, Any]) -> Iterator[str]:
     """Give what is different between a declaration and its C++ function."""
-    from leveret.fits import misfits
-    from leveret.signature import hints_of
-    from leveret.words import type_words
+    from leveret._types.compatibility import misfits
+    from leveret._types.names import type_words
+    from leveret._types.signature import hints_of
 
     if task.queue != native["queue"]:
         yield f'Python sends it to the queue "{task.queue}", but its worker reads "{native["queue"]}" by default'
@@ -98,7 +98,7 @@ def _differences(task: NativeTask[..., Any], native: Mapping[str, Any]) -> Itera
 
 
 def _differences_of_arguments(given: Sequence[_Parameter], taken: Sequence[dict[str, Any]]) -> Iterator[str]:
-    from leveret.fits import misfits
+    from leveret._types.compatibility import misfits
 
     positional = [each for each in given if not each.by_name]
     if len(positional) > len(taken):
@@ -118,7 +118,7 @@ def _differences_of_arguments(given: Sequence[_Parameter], taken: Sequence[dict[
 
 
 def _parameters(task: NativeTask[..., Any], hints: Mapping[str, Any]) -> Iterator[_Parameter]:
-    from leveret.words import type_words
+    from leveret._types.names import type_words
 
     for name, parameter in inspect.signature(task.function).parameters.items():
         if parameter.kind in {inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD}:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from leveret import config
+from leveret._base import config
 from leveret.cli import _common
 
 if TYPE_CHECKING:

@@ -69,9 +69,9 @@ def command(
     With APP (module:name) it shows the broker of that app. Elsewhere than on this machine it needs a login.
     """
     from leveret import logs
+    from leveret._programs.loading import load_app
     from leveret.app import App
     from leveret.dashboard import serve
-    from leveret.loading import load_app
 
     who = _visitors(host, user, password_file, proxy_user_header, proxies, cookie=f"leveret-{port}")
     if target is None:

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from leveret._admin.dead_jobs import dead_ids, meant_records
+from leveret._admin.queues import family, has_some, known_queues
+from leveret._admin.read_ahead import ahead
+from leveret._admin.search import Filter, Search, records
 from leveret.cli import _common, _search
-from leveret.find import Filter, Search, records
-from leveret.find_ahead import ahead
-from leveret.find_dead import dead_ids, meant_records
-from leveret.find_queues import family, has_some, known_queues
 
 if TYPE_CHECKING:
     from collections.abc import Callable

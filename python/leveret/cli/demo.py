@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from collections.abc import Generator
     from pathlib import Path
 
+    from leveret._jobs.job import Jobs
     from leveret.app import App
-    from leveret.job import Jobs
 
 __all__ = ["command", "demo_plugin", "reference", "throwaway_url"]
 

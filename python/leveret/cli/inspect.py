@@ -6,9 +6,9 @@ import time
 
 import click
 
-from leveret._time import duration
+from leveret._admin.queues import workers
+from leveret._base.durations import duration
 from leveret.cli import _common
-from leveret.find_queues import workers
 
 __all__ = ["command"]
 

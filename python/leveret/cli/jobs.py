@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from leveret._admin.lookup import cancellable, find_job
+from leveret._admin.queues import family, known_queues
+from leveret._admin.read_ahead import ahead
+from leveret._admin.search import STATES, Filter, Search, search_jobs
 from leveret.cli import _common, _search
-from leveret.find import STATES, Filter, Search, search_jobs
-from leveret.find_ahead import ahead
-from leveret.find_job import cancellable, find_job
-from leveret.find_queues import family, known_queues
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -140,7 +140,7 @@ def _readable(job: dict[str, Any], name: str, value: Any) -> Iterator[tuple[str,
 @_common.as_json
 def tell_why(job: str, queue: str | None, url: str | None, as_json: bool) -> None:
     """Say why the job with the id JOB waits or did not run, and what to do about it."""
-    from leveret.why import why
+    from leveret._admin.diagnose import why
 
     broker = _common.client(url, must_exist=True)
     reason = why(broker, job, queue)

@@ -18,10 +18,10 @@ __all__ = ["command"]
 @_common.as_json
 def command(queue: str, until: str | None, url: str | None, as_json: bool) -> None:
     """Have all workers stop taking jobs from QUEUE, within a second. Sends go on, and running jobs finish."""
+    from leveret._admin.pauses import pause
+    from leveret._admin.queues import stats_of
     from leveret.cli.send import point_in_time
     from leveret.errors import NotFound
-    from leveret.find_queues import stats_of
-    from leveret.schedules.queues import pause
 
     broker = _common.client(url, must_exist=True)
     end = None if until is None else point_in_time(until)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from leveret import find_queues
+from leveret._admin import queues as find_queues
 from leveret.cli import _common
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ def command(
                 "terminal: add --yes."
             )
         click.confirm(f"Delete {what} of {', '.join(wanted)} at {broker.where()}?", abort=True, err=True)
-    from leveret.schedules.queues import note_purged
+    from leveret._admin.pauses import note_purged
 
     if dead:
         removed = {name: sum(broker.purge(f"{one}.dead") for one in shards[name]) for name in wanted}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
+from leveret._admin.queues import known_queues, with_pauses
 from leveret.cli import _common
-from leveret.find_queues import known_queues, with_pauses
 
 __all__ = ["command"]
 

@@ -15,7 +15,7 @@ __all__ = ["command"]
 @_common.as_json
 def command(queue: str, url: str | None, as_json: bool) -> None:
     """Have workers take jobs from a paused QUEUE again."""
-    from leveret.schedules.queues import paused_queues, resume
+    from leveret._admin.pauses import paused_queues, resume
 
     broker = _common.client(url, must_exist=True)
     was_paused = queue in paused_queues(broker)

@@ -39,8 +39,8 @@ def command(words: Sequence[str], kwargs: str | None, dead: str | None, url: str
     ends the process. Jobs that the handler sends by the APP go nowhere. Only --dead reads a broker, and changes nothing
     there.
     """
-    from leveret.ids import split_id
-    from leveret.loading import is_app, load_app
+    from leveret._base.job_ids import split_id
+    from leveret._programs.loading import is_app, load_app
 
     count = next((i for i, word in enumerate(words) if not _is_target(word)), len(words))
     targets, rest = words[:count], words[count:]
@@ -65,7 +65,7 @@ def command(words: Sequence[str], kwargs: str | None, dead: str | None, url: str
 
 
 def _is_target(word: str) -> bool:
-    from leveret.loading import is_app
+    from leveret._programs.loading import is_app
 
     # Not a plugin, but loading a source file says what to do with it.
     return word.endswith((".so", ".cpp", ".cc", ".cxx", ".py")) or "/" in word or is_app(word)
@@ -97,8 +97,8 @@ def _line_of(body: bytes) -> dict[str, Any]:
 
 def _dead_body(job: str, url: str | None) -> bytes:
     """Return the text of a dead job. Raises NotFound."""
+    from leveret._admin.queues import known_queues
     from leveret.errors import NotFound
-    from leveret.find_queues import known_queues
 
     broker = _common.client(url, must_exist=True)
     try:

@@ -15,9 +15,9 @@ if TYPE_CHECKING:
     from collections.abc import Generator
     from datetime import datetime
 
+    from leveret._tasks.cron import When
     from leveret.app import App
     from leveret.schedules.control import Schedule
-    from leveret.schedules.cron import When
 
 __all__ = ["command"]
 
@@ -104,7 +104,7 @@ def _row(schedule: Schedule) -> list[str | None]:
 
 def _when(text: str, tz: str | None) -> When:
     """Read WHEN: a cron expression, or a time such as 20s."""
-    from leveret.schedules.cron import cron, every
+    from leveret._tasks.cron import cron, every
 
     found = re.fullmatch(r"(?:every )?\s*([0-9]+(?:\.[0-9]+)?)\s*(s|min|m|h|d)", text.strip())
     if found is None and len(text.split()) < _LEAST_WORDS and not text.startswith("@"):
@@ -156,9 +156,9 @@ def _add(
     import msgspec
 
     from leveret import _core
+    from leveret._tasks.schedule import define, define_line
     from leveret.app import App
     from leveret.cli.send import app_of, job_line, queue_of
-    from leveret.schedules.definition import define, define_line
 
     due = _when(when, tz)
     line = job_line(task, arguments, None, kwargs)

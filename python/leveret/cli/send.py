@@ -16,17 +16,17 @@ from zoneinfo import ZoneInfo
 
 import click
 
+from leveret._base.config import encoding_of
+from leveret._options.idempotency import Once
 from leveret.cli import _common
-from leveret.config import encoding_of
-from leveret.once import Once
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from leveret._core import Client
+    from leveret._jobs.job import Job
+    from leveret._tasks.task import Settings
     from leveret.app import App
-    from leveret.job import Job
-    from leveret.tasks import Settings
 
 __all__ = ["app_of", "command", "point_in_time", "queue_of"]
 
@@ -171,7 +171,7 @@ def command(
     ARGS_JSON is an array of arguments, or an object of named arguments. The job is stored when the command returns.
     """
     from leveret import _core
-    from leveret.tasks import Settings
+    from leveret._tasks.task import Settings
 
     _core.check_queue_name(queue or _DEFAULT_QUEUE)
     if (task is None) == (source is None):
@@ -239,7 +239,7 @@ def app_of(target: str | None, url: str | None, *, look: bool) -> App | None:
         if not look or not file.is_file() or b"leveret" not in file.read_bytes():
             return None
         target = "tasks:app"
-    from leveret.loading import load_app
+    from leveret._programs.loading import load_app
 
     app = load_app(target)
     if url is not None:
@@ -255,7 +255,7 @@ def queue_of(broker: Client, task: str) -> str:
     Raises:
         ValueError: If these workers take jobs of several queues.
     """
-    from leveret.find_queues import workers
+    from leveret._admin.queues import workers
 
     queues: set[str] = set()
     with contextlib.suppress(Exception):  # only a hint; the send itself reports errors of the broker
@@ -321,7 +321,7 @@ def _send_line(app: App, task: str, line: bytes, settings: Settings) -> tuple[Jo
 
 def _tell(app: App, job: Job[Any], jobs: int | None, queue: str, wait: float | None, *, as_json: bool) -> None:
     """Print what was sent, and with --wait its result."""
-    from leveret.encoding import to_builtins
+    from leveret._types.encoding import to_builtins
 
     said: dict[str, Any] = {"url": app.url, "queue": queue, "jobs": jobs, "id": job.id}
     if wait is not None:
@@ -475,7 +475,7 @@ def blocks(file: IO[bytes], source: str, end: int) -> Iterator[tuple[bytes, int]
             which and why.
     """
     from leveret import _core
-    from leveret.contract import OPTIONAL
+    from leveret._types.reference_codec import OPTIONAL
 
     fields = ["task", "retry_count", *OPTIONAL]
     before = 0

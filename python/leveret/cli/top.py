@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from leveret._time import duration
+from leveret._admin.queues import known_queues, with_pauses, workers
+from leveret._base.durations import duration
 from leveret.cli import _common
-from leveret.find_queues import known_queues, with_pauses, workers
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

@@ -214,8 +214,9 @@ def command(
         from leveret.cli import _describe
 
         return _describe.describe(targets, as_json=as_json)
-    from leveret import _child, _core
-    from leveret.loading import is_app
+    from leveret import _core
+    from leveret._programs import child as _child
+    from leveret._programs.loading import is_app
 
     apps = [target for target in targets if is_app(target)]
     if pool == "threads" and apps:
@@ -232,7 +233,7 @@ def command(
             click.get_current_context(), reload_dirs, grace=grace, log_level=log_level, log_format=log_format
         )
     if health:
-        from leveret.health import serve
+        from leveret._monitoring.server import serve
 
         serve(health)
     own = [] if pool == "processes" else list(targets)

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from wsgiref.types import WSGIEnvironment
 
     from leveret.app import App
-    from leveret.dashboard.application import Site
     from leveret.dashboard.server import Server
+    from leveret.dashboard.wsgi import Site
 
 __all__ = ["serve", "site"]
 
@@ -51,10 +51,10 @@ def site(  # noqa: PLR0913 - each is named at the call
     Raises:
         ValueError: If the history cannot be opened, or a name is invalid.
     """
-    from leveret.dashboard.application import Site
     from leveret.dashboard.history import open_history
     from leveret.dashboard.login import local_only
     from leveret.dashboard.security import Hosts
+    from leveret.dashboard.wsgi import Site
 
     if isinstance(hide, str) or isinstance(allow_hosts, str):
         raise TypeError("hide and allow_hosts must be lists of names, not a str")

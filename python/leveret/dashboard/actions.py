@@ -8,19 +8,19 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from leveret.dashboard.asked import filter_of
+from leveret._admin.dead_jobs import count_dead, drop_dead, replay_dead
+from leveret._admin.lookup import cancellable
+from leveret._admin.pauses import pause, resume
+from leveret._base.job_ids import with_slash
+from leveret.dashboard.filters import filter_of
 from leveret.dashboard.history import now_ms
-from leveret.find_dead import count_dead, drop_dead, replay_dead
-from leveret.find_job import cancellable
-from leveret.ids import with_slash
-from leveret.schedules.queues import pause, resume
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from leveret._admin.search import Filter
     from leveret._core import Client
     from leveret.dashboard.broker import Broker
-    from leveret.find import Filter
 
 __all__ = ["Actions"]
 

@@ -6,15 +6,15 @@ import json
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from leveret.dashboard.asked import STATES, filter_of
+from leveret._admin.diagnose import why
+from leveret._admin.lookup import find_job
+from leveret._admin.queues import PART
+from leveret._admin.search import find_jobs, sent
+from leveret._base.job_ids import shown_id, with_slash
 from leveret.dashboard.errors import status_of
+from leveret.dashboard.filters import STATES, filter_of
 from leveret.dashboard.health import health
 from leveret.dashboard.history import SPANS, now_ms
-from leveret.find import find_jobs, sent
-from leveret.find_job import find_job
-from leveret.find_queues import PART
-from leveret.ids import shown_id, with_slash
-from leveret.why import why
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.history import History
-    from leveret.dashboard.watch import Watch
+    from leveret.dashboard.poller import Watch
     from leveret.schedules.control import Schedule
 
 __all__ = ["Data", "shorten"]

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from typing import Self
 
-    from leveret.dashboard.application import Site
+    from leveret.dashboard.wsgi import Site
 
 __all__ = ["Server"]
 

@@ -8,26 +8,26 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from leveret._clock import now
-from leveret._time import moment
-from leveret.config import nearest
+from leveret._base.clock import now
+from leveret._base.config import nearest
+from leveret._base.durations import moment
+from leveret._base.job_ids import shown_id
+from leveret._base.tick_ids import message_id
+from leveret._tasks.schedule import Group, define, encode
 from leveret.errors import NotFound
-from leveret.ids import shown_id
-from leveret.schedules.definition import Group, define, encode
-from leveret.schedules.ends import ends_of, places_of
-from leveret.schedules.known import FORGOTTEN, GROUPS, PAUSES, RUNS, Known, Pause
-from leveret.schedules.outgoing import line_of
-from leveret.schedules.runs import ask, send_now
-from leveret.schedules.ticks import message_id
-from leveret.schedules.unknown import NEVER
+from leveret.schedules.middleware import line_of
+from leveret.schedules.outcomes import ends_of, places_of
+from leveret.schedules.run_now import ask, send_now
+from leveret.schedules.state import FORGOTTEN, GROUPS, PAUSES, RUNS, Known, Pause
+from leveret.schedules.unknown_zones import NEVER
 
 if TYPE_CHECKING:
     from leveret._core import Client
-    from leveret.job import Job
-    from leveret.registry import Registry
-    from leveret.schedules.cron import When
-    from leveret.schedules.definition import Definition
-    from leveret.tasks import Args
+    from leveret._jobs.job import Job
+    from leveret._tasks.cron import When
+    from leveret._tasks.registry import Registry
+    from leveret._tasks.schedule import Definition
+    from leveret._tasks.task import Args
 
 __all__ = ["Schedule", "Schedules"]
 
@@ -188,7 +188,7 @@ class Schedules:
         else:
             seen = line_of(self._app, definition, tick) if definition.application else ("", "")
             job = send_now(client, definition, tick, message_id(name, tick, fresh=True), seen)
-        from leveret.results import Outcomes
+        from leveret._jobs.outcomes import Outcomes
 
         task = self._app.tasks.get(definition.task)
         returns = Any if task is None else task.compiled().returns
@@ -197,7 +197,7 @@ class Schedules:
         record = Outcomes(
             self._app, client, definition.task, definition.queue, returns, [(message, 1)], wanted=True, stored=stored
         )
-        from leveret.job import Job
+        from leveret._jobs.job import Job
 
         return Job(record, 0, 1)
 

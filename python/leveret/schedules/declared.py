@@ -13,18 +13,18 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from leveret.schedules.definition import Group, application_of, define, encode
-from leveret.schedules.known import ALIVE, GROUPS
-from leveret.tasks import Args
+from leveret._tasks.schedule import Group, application_of, define, encode
+from leveret._tasks.task import Args
+from leveret.schedules.state import ALIVE, GROUPS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from typing import TypeAlias
 
     from leveret._core import Client
-    from leveret.registry import Registry
-    from leveret.schedules.cron import When
-    from leveret.schedules.definition import Definition, Row
+    from leveret._tasks.cron import When
+    from leveret._tasks.registry import Registry
+    from leveret._tasks.schedule import Definition, Row
 
     _Known: TypeAlias = tuple[tuple[Any, ...] | None, Definition]
     """A schedule's comparison key and its definition."""

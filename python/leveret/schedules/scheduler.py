@@ -18,10 +18,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from leveret._base.tick_ids import message_id, shift_of
+from leveret._tasks.schedule import encode
 from leveret.errors import BrokerUnavailable, PublishUnknown
-from leveret.schedules.definition import encode
-from leveret.schedules.ends import ends_of, places_of
-from leveret.schedules.known import (
+from leveret.schedules.batches import Entry, Packet, Sending, by_name, pack
+from leveret.schedules.outcomes import ends_of, places_of
+from leveret.schedules.run_now import answer
+from leveret.schedules.state import (
     ALIVE,
     BURSTS,
     FORGOTTEN,
@@ -36,18 +39,15 @@ from leveret.schedules.known import (
     States,
     Witness,
 )
-from leveret.schedules.packets import Entry, Packet, Sending, by_name, pack
-from leveret.schedules.runs import answer
-from leveret.schedules.ticks import message_id, shift_of
-from leveret.schedules.unknown import NEVER, Unknown, known_or_not
+from leveret.schedules.unknown_zones import NEVER, Unknown, known_or_not
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from leveret._core import Client
-    from leveret.schedules.cron import When
-    from leveret.schedules.definition import Definition, Group
-    from leveret.schedules.known import Burst
+    from leveret._tasks.cron import When
+    from leveret._tasks.schedule import Definition, Group
+    from leveret.schedules.state import Burst
 
 __all__ = ["Scheduler"]
 

@@ -63,7 +63,15 @@ class KeepingSchedules:
 
     def __init__(self, apps: Sequence[str], *, log_level: str, log_format: str, one_url: bool) -> None:
         """Make it, for apps that are given as `module:name`."""
-        self._words = [sys.executable, "-m", "leveret.schedules", "--log-level", log_level, "--log-format", log_format]
+        self._words = [
+            sys.executable,
+            "-m",
+            "leveret._programs.scheduler",
+            "--log-level",
+            log_level,
+            "--log-format",
+            log_format,
+        ]
         self._words += ["--one-url"] * one_url + [f"--app={app}" for app in apps]
         self._told = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._told.bind(b"")  # the kernel finds a name that no file has

@@ -1,0 +1,67 @@
+"""Reads ahead the dead jobs of many queues: on RabbitMQ, reading many at the same time takes as long as reading one."""
+
+from __future__ import annotations
+
+import threading
+from typing import TYPE_CHECKING, Any, cast
+
+from leveret._admin.queues import has_some
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from leveret._core import Client
+
+__all__ = ["ahead"]
+
+_AT_ONCE = 16
+
+
+def ahead(client: Client, queues: Sequence[dict[str, Any]]) -> Client:
+    """Return a client that reads the first dead jobs of several queues in parallel when asked for one queue's.
+
+    Args:
+        client: The connection. It is returned unchanged if its broker reads dead jobs quickly.
+        queues: The statistics of the queues, in the order in which they will be read.
+    """
+    if client.capabilities()["list_queues"]:
+        return client
+    return cast("Client", _Ahead(client, [stats["queue"] for stats in queues if has_some(client, stats, "dead")]))
+
+
+class _Ahead:
+    """Does what a client does. One thread at a time may use it."""
+
+    def __init__(self, client: Client, names: list[str]) -> None:
+        self._client = client
+        self._names = names
+        self._found: dict[str, Any] = {}
+        """The first pages that were read and not asked for yet, or why one could not be read."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._client, name)
+
+    def dead(self, queue: str, cursor: str, limit: int) -> Any:
+        """Return a page of dead records, as `Client.dead` does."""
+        if not cursor and queue in self._names and queue not in self._found:
+            at = self._names.index(queue)
+            self._read(self._names[at : at + _AT_ONCE], limit)
+            del self._names[: at + _AT_ONCE]
+        found = None if cursor else self._found.pop(queue, None)
+        if isinstance(found, Exception):
+            raise found
+        return self._client.dead(queue, cursor, limit) if found is None else found
+
+    def _read(self, names: list[str], limit: int) -> None:
+        def read(name: str) -> None:
+            try:
+                self._found[name] = self._client.dead(name, "", limit)
+            except Exception as error:  # noqa: BLE001 - raised when the page is asked for
+                self._found[name] = error
+
+        # Not a pool: Python would wait for its threads at exit, and the broker may never answer.
+        threads = [threading.Thread(target=read, args=(name,), daemon=True) for name in names]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()

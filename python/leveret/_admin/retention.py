@@ -1,0 +1,128 @@
+"""Deletes the dead jobs that an application keeps no longer: `App(keep_dead=timedelta(days=30))`."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from contextlib import suppress
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from leveret.errors import Closed, Error, NotFound
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from leveret._core import Client
+    from leveret._tasks.registry import Registry
+
+__all__ = ["OldDead"]
+
+_SHORTEST = 1000
+_LONGEST = 3_600_000
+"""The most milliseconds between two checks."""
+_PAGE = 1000
+
+_log = logging.getLogger("leveret.schedules")
+
+
+class OldDead:
+    """The dead jobs of an app that are too old."""
+
+    def __init__(self, app: Registry, keep_ms: int, client: Client) -> None:
+        """Create it for an app that keeps dead jobs for the given time."""
+        self._app = app
+        self._keep = keep_ms
+        self._client = client
+        self._next = 0
+        self._thread: threading.Thread | None = None
+
+    def look(self, now: int) -> None:
+        """Delete them now and then, on a thread: it may take longer than a schedule can wait."""
+        if self._next - _LONGEST <= now < self._next or (self._thread is not None and self._thread.is_alive()):
+            return
+        self._next = now + min(max(self._keep // 10, _SHORTEST), _LONGEST)
+        self._thread = threading.Thread(target=self._drop, args=(now,), name="leveret-old-dead", daemon=True)
+        self._thread.start()
+
+    def _drop(self, now: int) -> None:
+        try:
+            count = self.drop(now)
+        except Closed:
+            return
+        except Error as error:
+            _log.warning("cannot delete old dead jobs: %s; trying again later", error)
+            return
+        if count:
+            _log.info("deleted %d dead jobs that were older than %s", count, timedelta(milliseconds=self._keep))
+
+    def drop(self, now: int) -> int:
+        """Delete them; return how many there were."""
+        count = 0
+        for queue in sorted(self._queues()):
+            with suppress(NotFound):  # the queue does not exist yet
+                old = list(self._old(queue, now - self._keep))
+                count += self._client.drop_dead(queue, old, False) if old else 0  # noqa: FBT003 - by its position alone
+        return count
+
+    def _queues(self) -> set[str]:
+        """Return the queues that may have some. Where the broker can't list them: the app's, and those of workers."""
+        if self._client.capabilities()["list_queues"]:
+            return {stats["queue"] for stats in self._client.stats("") if stats["dead"]}
+        from leveret import _core
+
+        found: set[str] = set()
+        for settings in {task.settings.queue: task.settings for task in self._app.load().values()}.values():
+            found.update(_core.shard_queue(settings.queue, shard) for shard in range(settings.shards))
+            if settings.ordered:
+                found.update(f"{settings.queue}.ordered.{shard}" for shard in range(_core.ordered_shards))
+        for _, _, report in self._client.known("worker", ""):
+            found.update(msgspec.json.decode(report, type=_Report).queues)
+        return found
+
+    def _old(self, queue: str, before: int) -> Iterator[str]:
+        """Give the ids of the app's jobs in a queue that died before a time.
+
+        They are listed in the order in which they died. One without a time is at least as old as the next one with one.
+        """
+        tasks = self._app.load()
+        queues = {task.queue for task in tasks.values()}
+        cursor, more = "", True
+        while more:
+            entries, more = self._client.dead(queue, cursor, _PAGE)
+            records = [msgspec.json.decode(text, type=_Record) for _, text in entries]
+            old = max((place for place, each in enumerate(records, 1) if each.time < before), default=0)
+            yield from (each.id for each in records[:old] if each.task in tasks or each.queue in queues)
+            more = more and old > 0
+            cursor = entries[-1][0] if entries else ""
+
+
+class _Report(msgspec.Struct):
+    """A worker's report."""
+
+    queues: list[str] = []
+
+
+class _Attempt(msgspec.Struct):
+    """A failed attempt of a dead job."""
+
+    time: datetime
+
+
+class _Record(msgspec.Struct):
+    """A dead job."""
+
+    id: str
+    task: str
+    queue: str
+    attempts: list[_Attempt] = []
+    died: int | None = None
+
+    @property
+    def time(self) -> float:
+        """When it died, in milliseconds since 1970; infinite if an older worker kept it that never ran it."""
+        if self.died is not None:
+            return self.died
+        return self.attempts[-1].time.timestamp() * 1000 if self.attempts else float("inf")

@@ -1,0 +1,1 @@
+"""What knows nothing of tasks: errors, time, ids and configuration."""

@@ -1,0 +1,62 @@
+"""Leveret's equivalents of Celery's settings and methods, for error messages about unknown names."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from leveret._base.config import nearest
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+__all__ = ["instead_of", "method_instead_of"]
+
+_INSTEAD = {
+    "acks_late": "leave it out, since all jobs are acknowledged late; for jobs that must not run twice, use "
+    "max_crashes=1",
+    "autoretry_for": "use retry_on",
+    "base": "use middleware",
+    "bind": "leave it out, and call leveret.current_job() in the function",
+    "default_retry_delay": "use backoff",
+    "dont_autoretry_for": "use reject_on",
+    "rate_limit": "Leveret has no rate limits",
+    "reject_on_worker_lost": "leave it out, since such jobs run again; to prevent that, use max_crashes=1",
+    "retry_backoff": "use backoff",
+    "retry_backoff_max": "use backoff=(first, longest)",
+    "retry_jitter": "leave it out, since delays are always random",
+    "retry_kwargs": "use max_retries and backoff",
+    "routing_key": "use queue",
+    "serializer": "leave it out, since arguments travel as JSON and keep their types",
+    "soft_time_limit": "use soft_limit",
+    "throws": "use reject_on",
+    "time_limit": "use hard_limit",
+    "track_started": "leave it out, since job.state() says whether a job runs",
+}
+
+
+_METHODS = {
+    "apply": "call the task like a function, or test with leveret.testing.Engine(app, eager=True)",
+    "apply_async": "write {0}.options(delay=..., queue=...).send(...)",
+    "chunks": "write {0}.send_many(...)",
+    "delay": "write {0}.send(...)",
+    "map": "write {0}.send_many(...)",
+    "request": "write leveret.current_job()",
+    "retry": "write raise leveret.RetryAfter(seconds)",
+    "s": "for send_many and schedules write {0}.args(...); a handler sends the next job itself",
+    "update_state": "write leveret.current_job().set_progress(...)",
+}
+_METHODS.update({"si": _METHODS["s"], "signature": _METHODS["s"], "subtask": _METHODS["s"]})
+
+
+def method_instead_of(name: str, task: str) -> str:
+    """Return what to write instead of an attribute of Celery's tasks, after a semicolon. Empty for other names."""
+    remedy = _METHODS.get(name)
+    return "" if remedy is None else f"; {remedy.format(task)}"
+
+
+def instead_of(unknown: Iterable[str], known: Collection[str]) -> str:
+    """Return what to write instead of unknown settings."""
+    remedies = {name: _INSTEAD.get(name) or nearest(name, known).removeprefix("; ") for name in sorted(unknown)}
+    if len(remedies) == 1:
+        return "".join(remedies.values())
+    return "; ".join(f"{name}: {remedy}" for name, remedy in remedies.items())

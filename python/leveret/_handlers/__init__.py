@@ -1,0 +1,1 @@
+"""How a worker process runs a Python task."""

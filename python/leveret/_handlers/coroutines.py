@@ -1,0 +1,173 @@
+"""The event loop on which a worker process runs its coroutines."""
+
+from __future__ import annotations
+
+import asyncio
+from _queue import SimpleQueue  # the one in `queue` may be for green threads
+from collections import deque
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+from weakref import WeakSet
+
+from leveret._base.blocking import new_lock, start_thread
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+    from contextvars import Context
+
+    from leveret._core import PendingJob
+
+__all__ = ["Coroutines", "cancel_coroutines"]
+
+_PATIENCE = 1.0
+"""Seconds that cancelled coroutines get to finish."""
+
+
+class Coroutines:
+    """The event loop for all coroutine tasks of a process. It runs on its own thread, which starts at the first use."""
+
+    def __init__(self, concurrency: int) -> None:
+        """Create it. At most `concurrency` coroutines of jobs run at the same time."""
+        self._room: SimpleQueue[None] = SimpleQueue()
+        """One entry for each coroutine that may start: a semaphore that costs a tenth of `threading.Semaphore`."""
+        for _ in range(concurrency):
+            self._room.put(None)
+        self._lock = new_lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._thread: Any = None
+        self._waiting: deque[tuple[Coroutine[Any, Any, Any], Context, PendingJob]] = deque()
+        self._woken = False
+        self._running: dict[asyncio.Task[None], Context] = {}
+        self._stopped = False
+        self._ended = False
+        _loops.add(self)
+
+    def spawn(self, coroutine: Coroutine[Any, Any, Any], context: Context, pending: PendingJob) -> None:
+        """Run a job's coroutine, and wait for room first. Pool threads call this, many at the same time.
+
+        The event loop is woken once for all coroutines that were added before it runs. After `stop` no coroutine starts
+        any more, and another worker runs the job.
+        """
+        self._room.get()
+        if self._stopped:
+            coroutine.close()
+            self._room.put(None)  # for the next thread that waits
+            return
+        loop = self._started()
+        self._waiting.append((coroutine, context, pending))
+        with self._lock:
+            wake, self._woken = not self._woken, True
+        if wake:
+            loop.call_soon_threadsafe(self._begin)
+
+    def _begin(self) -> None:
+        """Start the waiting coroutines. Called in the event loop."""
+        with self._lock:
+            self._woken = False
+        while self._waiting:
+            coroutine, context, pending = self._waiting.popleft()
+            task = asyncio.get_running_loop().create_task(self._finish(coroutine, pending), context=context)
+            self._running[task] = context
+
+    async def _finish(self, coroutine: Coroutine[Any, Any, Any], pending: PendingJob) -> None:
+        """Run a coroutine, and report its result or its exception."""
+        try:
+            try:
+                result = await coroutine
+            except BaseException as error:  # noqa: BLE001 - SystemExit and its like end the job, not the worker
+                pending.failed(error)
+            else:
+                pending.succeeded(result)
+        finally:
+            # A callback of the task would need one more turn of the loop for each job.
+            task = asyncio.current_task()
+            if task is not None:
+                self._running.pop(task, None)
+            self._room.put(None)
+
+    def cancel(self, which: Callable[[Context], bool]) -> None:
+        """Cancel the coroutines whose contexts `which` returns True for, once each. Called by other threads."""
+
+        def begin() -> None:
+            for task, context in self._running.items():
+                if not task.cancelling() and which(context):
+                    task.get_loop().call_soon(task.cancel)  # after its first step, so that it can clean up
+
+        loop = self._loop
+        if loop is not None:
+            with suppress(RuntimeError):  # it was closed
+                loop.call_soon_threadsafe(begin)
+
+    def run(self, function: Callable[[], Coroutine[Any, Any, Any]], context: Context) -> Any:
+        """Run a coroutine function in the event loop, and wait for it. Called by other threads."""
+        loop = self._started()
+        done: deque[asyncio.Task[Any]] = deque()
+        ended = new_lock()
+        ended.acquire()
+
+        def begin() -> None:
+            task = loop.create_task(function(), context=context)
+            done.append(task)
+            task.add_done_callback(lambda _task: ended.release())
+
+        loop.call_soon_threadsafe(begin)
+        ended.acquire()
+        return done[0].result()
+
+    def _started(self) -> asyncio.AbstractEventLoop:
+        """Return the event loop, and start it first if necessary."""
+        loop = self._loop
+        if loop is not None:
+            return loop
+        with self._lock:
+            if self._loop is None:
+                self._loop = asyncio.new_event_loop()
+                self._thread = start_thread(partial(self._serve, self._loop), "leveret-coroutines")
+            return self._loop
+
+    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        asyncio.set_event_loop(loop)
+        while not self._ended:
+            # SystemExit and KeyboardInterrupt in a task also arrive here, after the code that awaits the task has got
+            # them. A handler may also stop the loop. Neither affects the other jobs.
+            with suppress(BaseException):
+                loop.run_forever()
+        loop.close()
+
+    def stop(self) -> None:
+        """Cancel the remaining coroutines and stop the loop. Idempotent. Do not call it in the loop.
+
+        A coroutine that does not finish within a second, or blocks the loop with a call, is abandoned together with the
+        loop, in the same way as a thread that runs a function.
+        """
+        self._stopped = True
+        with self._lock:
+            loop, self._loop = self._loop, None
+            thread, self._thread = self._thread, None
+        if loop is None or thread is None:
+            return
+        asyncio.run_coroutine_threadsafe(self._cancel(), loop)
+        thread.join(_PATIENCE)
+
+    async def _cancel(self) -> None:
+        """Cancel the coroutines, wait until they have finished, and stop the loop."""
+        while self._waiting:
+            self._waiting.popleft()[0].close()  # deleting its PendingJob reports the failure
+        tasks = list(self._running)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        loop = asyncio.get_running_loop()
+        await loop.shutdown_asyncgens()
+        self._ended = True
+        loop.stop()
+
+
+_loops: WeakSet[Coroutines] = WeakSet()
+
+
+def cancel_coroutines(which: Callable[[Context], bool]) -> None:
+    """Cancel the coroutines of jobs whose contexts `which` returns True for, in all event loops of this process."""
+    for each in list(_loops):
+        each.cancel(which)

@@ -1,0 +1,337 @@
+"""Python tasks in workers. Each is compiled once per process, and then called by the extension module for each job.
+
+`bindings/handlers.cpp` reads arguments whose annotation is int, float, str, bool or None, calls the function and writes
+the result. What is here runs once per task, or for values that need msgspec, for failures, and for coroutines.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+import logging
+import os
+import random
+import sys
+import traceback
+import typing
+from contextlib import ExitStack, suppress
+from contextvars import Context, copy_context
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import msgspec
+
+from leveret._base.durations import milliseconds
+from leveret._base.errors import Reject, RetryAfter
+from leveret._handlers.coroutines import Coroutines
+from leveret._handlers.ended_hooks import ended_task
+from leveret._handlers.middleware_chain import surrounded
+from leveret._handlers.observers import native_watchers, watchers
+from leveret._handlers.tracebacks import LONGEST_MESSAGE, LONGEST_TEXT, because, cut, headline, text_of
+from leveret._tasks.current_job import CurrentJob, current
+from leveret._tasks.middleware import ended_queue, middleware_of
+from leveret._tasks.task import Task
+from leveret._types.annotations import hints_of, signature_of
+from leveret._types.arguments import parameters_of, readable_or_any
+from leveret._types.decoding import mismatch
+from leveret._types.encoding import to_builtins
+from leveret._types.names import type_words
+from leveret._types.type_tags import written_result
+from leveret._types.untyped_parts import keeps_types
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+    from typing import Self
+
+    from leveret._options.settings import Policy
+    from leveret._tasks.registry import Registry
+
+__all__ = ["FAILED", "REJECTED", "RETRY_AFTER", "Handler", "Handlers", "Told", "Verdict"]
+
+# leveret_outcome of leveret/abi.h.
+FAILED = 1
+REJECTED = 2
+RETRY_AFTER = 3
+
+_log = logging.getLogger("leveret.worker")
+
+_Next = tuple[bool, tuple[str, str, str] | None]
+"""Whether an attempt that is followed by another is counted, and the next one's args, kwargs and value_types."""
+Verdict = tuple[int, str, int, _Next | None]
+"""The outcome, its text, the delay until the next attempt in milliseconds, and that attempt's details."""
+Told = typing.Callable[["Handler", BaseException, Verdict, bool], Verdict]
+
+
+class Handler:
+    """A compiled task. `bindings/handlers.cpp` reads its attributes."""
+
+    current = current
+    describe = CurrentJob
+    to_builtins = staticmethod(to_builtins)
+
+    @staticmethod
+    def end_child(error: BaseException | None) -> NoReturn:
+        """Exit this process: a child that a handler forked, and that returned from the handler."""
+        code: Any = 0
+        if isinstance(error, SystemExit):
+            code = error.code if isinstance(error.code, int) else int(error.code is not None)
+        elif error is not None:
+            code = 1
+            traceback.print_exception(error)
+        for stream in (sys.stdout, sys.stderr):
+            with suppress(Exception):  # the stream is closed
+                stream.flush()
+        os._exit(code)
+
+    def __init__(
+        self,
+        task: Task[..., Any],
+        *,
+        context: Context,
+        coroutines: Coroutines | None,
+        told: Told | None = None,
+    ) -> None:
+        """Compile a task.
+
+        Args:
+            task: The task.
+            context: The context variables at the start of each attempt.
+            coroutines: Runs the task's coroutines. None if the task is a plain function.
+            told: Called with the handler, each exception that an attempt raises, the verdict on it, and whether no
+                retries are left. It returns the verdict that counts.
+        """
+        self._told = told
+        self.name = task.name
+        self.queue = task.queue
+        self.place = task.place
+        self.max_retries = -1 if task.settings.max_retries is None else task.settings.max_retries
+        self.hard_limit_ms = task.policy.hard_limit_ms or 0
+        self.context = context
+        self.spawn = None if coroutines is None else coroutines.spawn
+        self._task = task
+        self.function = self._around(task.function, task.policy.soft_limit_ms)
+        self._policy = task.policy
+        typed = task.policy.typed
+        self.parameters = parameters_of(task.function, task.name, typed=typed)
+        returns = hints_of(task.function).get("return", Any) if typed else Any
+        self.result_types = written_result if keeps_types(returns) else None
+        if returns is not typing.NoReturn and returns is not typing.Never:
+            readable_or_any(returns, "the result", task.name)
+        self.signature = json.dumps(_signature(task), ensure_ascii=False)
+
+    def _around(self, function: Callable[..., Any], soft_limit_ms: int | None) -> Callable[..., Any]:
+        """Return the function wrapped in its time limit, the app's and the task's middleware, and the job observers."""
+        if soft_limit_ms is not None:
+            from leveret._handlers.interrupts import limited
+
+            function = limited(function, soft_limit_ms / 1000)
+        return surrounded(function, [*watchers(self._task.policy), *middleware_of(self._task)])
+
+    def limit(self, soft_limit_ms: int) -> Callable[..., Any]:
+        """Return what to call for a job that has a soft limit of its own."""
+        return self._around(self._task.function, soft_limit_ms)
+
+    @staticmethod
+    def mismatch(error: BaseException) -> tuple[str, str]:
+        """Return why a value could not be converted, as (path inside the value, text)."""
+        if isinstance(error, msgspec.ValidationError):
+            return mismatch(error)
+        return "", cut(f"{type(error).__name__}: {error}", LONGEST_MESSAGE)
+
+    def failed(self, error: BaseException, retry_count: int, last_attempt: bool) -> Verdict:  # noqa: FBT001 - the extension module calls it
+        """Return the verdict on an attempt that raised `error`."""
+        verdict = self._judged(error, retry_count)
+        return verdict if self._told is None else self._told(self, error, verdict, last_attempt)
+
+    def _judged(self, error: BaseException, retry_count: int) -> Verdict:
+        policy = self._policy
+        if isinstance(error, Reject):
+            return REJECTED, cut(str(error) or "rejected", LONGEST_TEXT), 0, None
+        if isinstance(error, RetryAfter):
+            try:
+                return self._again(error)
+            except (TypeError, ValueError) as wrong:
+                error = wrong.with_traceback(error.__traceback__)  # where the handler asked for it
+        text = text_of(error)
+        if policy.rejects(error):
+            return REJECTED, text, 0, None
+        if policy.backoff is None:
+            return FAILED, text, 0, None
+        try:
+            return RETRY_AFTER, text, delay_of(policy, retry_count + 1), None
+        except Exception as wrong:  # noqa: BLE001 - the task's own function
+            _log.warning(
+                'cannot use the backoff of "%s" after failure %d, so the worker\'s applies: %s; correct the function',
+                self.name,
+                retry_count + 1,
+                headline(wrong),
+            )
+            return FAILED, text, 0, None
+
+    def _again(self, asked: RetryAfter) -> Verdict:
+        """Return the verdict on a handler that asks for another attempt. Raises as `send` for its arguments."""
+        delay = milliseconds(asked.delay, "delay")
+        given: Any = asked.job
+        arguments = None
+        if given is not None:
+            if given.sender is None or given.sender.name != self.name:
+                other = "an unknown task" if given.sender is None else f'"{given.sender.name}"'
+                raise ValueError(
+                    f'cannot retry "{self.name}" with arguments of {other}: pass {self.name}.args(...), or send the '
+                    "other task's job and return"
+                )
+            if given.sender.has_options:
+                raise ValueError(
+                    f'cannot retry "{self.name}" with other options, since a job keeps its queue, headers and limits: '
+                    f"pass {self.name}.args(...), or send a new job by {self.name}.options(...).send(...) and return"
+                )
+            from leveret import _core
+
+            writer = _core.LineWriter(given.sender.compiled().native)
+            line = msgspec.json.decode(writer.line(given.positional, given.keywords), type=_Arguments)
+            arguments = bytes(line.args).decode(), bytes(line.kwargs).decode(), bytes(line.value_types).decode()
+        again = None if asked.charged and arguments is None else (asked.charged, arguments)
+        return RETRY_AFTER, cut(because(asked), LONGEST_TEXT), delay, again
+
+
+class _Arguments(msgspec.Struct):
+    """The arguments in a job's line."""
+
+    args: msgspec.Raw = msgspec.Raw(b"[]")
+    kwargs: msgspec.Raw = msgspec.Raw(b"{}")
+    value_types: msgspec.Raw = msgspec.Raw()
+
+
+def _signature(task: Task[..., Any]) -> dict[str, Any]:
+    """Return a task's signature in the same form as for C++ tasks."""
+    hints = hints_of(task.function)
+    arguments = [
+        {
+            "name": name,
+            "type": type_words(hints.get(name, Any)),
+            "required": parameter.default is inspect.Parameter.empty
+            and parameter.kind not in {inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD},
+        }
+        for name, parameter in signature_of(task.function).parameters.items()
+    ]
+    return {"args": arguments, "returns": type_words(hints.get("return", Any))}
+
+
+def described(app: Registry) -> list[dict[str, Any]]:
+    """Return an app's Python tasks as `leveret worker --describe` prints them."""
+    return [
+        {
+            "task": task.name,
+            "queue": task.queue,
+            "max_retries": task.settings.max_retries,
+            "signature": _signature(task),
+        }
+        for task in app.load().values()
+        if isinstance(task, Task)
+    ]
+
+
+def delay_of(policy: Policy, failures: int) -> int:
+    """Return the delay in milliseconds that a task's own backoff gives after this many failures."""
+    backoff = policy.backoff
+    if callable(backoff):
+        return milliseconds(backoff(failures), "what backoff returned")
+    base, cap = typing.cast("tuple[float, float]", backoff)
+    longest = min(cap, base * 2.0 ** min(failures - 1, 64))
+    # A random delay, as in the workers' own backoff, so that jobs that failed together are not retried together.
+    return round(random.uniform(0, longest) * 1000)  # noqa: S311 - no secret
+
+
+class Handlers:
+    """The compiled Python tasks of all apps in one worker process.
+
+    Use it in a `with` block, which enters the apps' lifespans and leaves them at its end. Iterating yields the
+    handlers, for the extension module.
+    """
+
+    def __init__(self, apps: Iterable[Registry], *, concurrency: int = 100, told: Told | None = None) -> None:
+        """Create it. Nothing is compiled yet.
+
+        Args:
+            apps: The apps whose tasks are run.
+            concurrency: How many coroutines may run at the same time.
+            told: As for `Handler`. Called in the attempt's thread.
+        """
+        self._told = told
+        self._apps = list(apps)
+        self._coroutines = Coroutines(concurrency)
+        self._stack = ExitStack()
+        self._handlers: list[Handler] = []
+        self.ended_queues: list[str] = []
+        """The queues that carry the apps' notices of finished jobs, those of whole apps first."""
+
+    def __enter__(self) -> Self:
+        """Enter the lifespans and compile the tasks. Each job starts with the context variables that lifespans set."""
+        context = copy_context()
+        with ExitStack() as stack:
+            for app in self._apps:
+                app.hold()
+                stack.callback(app.hold, -1)
+            stack.callback(self._coroutines.stop)
+            for app in self._apps:
+                if app.lifespan is not None:
+                    self._enter(app, context, stack)
+            for app in self._apps:
+                for task in app.load().values():
+                    if isinstance(task, Task):
+                        coroutines = self._coroutines if inspect.iscoroutinefunction(task.function) else None
+                        self._handlers.append(Handler(task, context=context, coroutines=coroutines, told=self._told))
+            self._hear_of_ends(context)
+            self._stack = stack.pop_all()
+        return self
+
+    def _hear_of_ends(self, context: Context) -> None:
+        """Add the task that notifies middleware of finished jobs, if any middleware needs these notices."""
+        around: list[Any] = [app.middleware for app in self._apps]
+        around += [middleware_of(task) for app in self._apps for task in app.tasks.values()]
+        queues = dict.fromkeys(filter(None, map(ended_queue, around)))
+        if queues:
+            self.ended_queues = list(queues)
+            task = ended_task(
+                self._apps, {handler.name: handler.parameters for handler in self._handlers}, self.ended_queues[0]
+            )
+            self._handlers.append(Handler(task, context=context, coroutines=None, told=self._told))
+
+    def _enter(self, app: Registry, context: Context, stack: ExitStack) -> None:
+        """Enter one app's lifespan. An asynchronous one runs in the event loop of the coroutines."""
+        made = context.run(app.lifespan, app) if app.lifespan is not None else None
+        if hasattr(made, "__aenter__"):
+            lifespan = typing.cast("typing.AsyncContextManager[Any]", made)
+            self._coroutines.run(lifespan.__aenter__, context)
+            stack.callback(self._coroutines.run, lambda: lifespan.__aexit__(None, None, None), context)
+        elif hasattr(made, "__enter__"):
+            entered = typing.cast("typing.ContextManager[Any]", made)
+            context.run(entered.__enter__)
+            stack.callback(context.run, entered.__exit__, None, None, None)
+        else:
+            raise TypeError(
+                f"cannot start a worker: the lifespan of {app!r} returned {type(made).__name__}, not a context "
+                "manager; decorate it with contextlib.contextmanager or contextlib.asynccontextmanager"
+            )
+
+    def __exit__(self, *_error: object) -> None:
+        """Leave the lifespans and stop the event loop."""
+        self._stack.close()
+        self._handlers.clear()
+
+    def __iter__(self) -> Iterator[Handler]:
+        """Yield the compiled handlers."""
+        return iter(self._handlers)
+
+    def __len__(self) -> int:
+        """Return the number of handlers."""
+        return len(self._handlers)
+
+    @property
+    def begin_native(self) -> Callable[..., Any] | None:
+        """What watches the C++ tasks of this process. `bindings/handlers.cpp` reads it."""
+        return native_watchers()
+
+    @property
+    def has_coroutines(self) -> bool:
+        """Whether a handler is a coroutine function."""
+        return any(handler.spawn is not None for handler in self._handlers)

@@ -1,0 +1,72 @@
+"""Failures for Sentry: if a worker process has loaded Sentry's SDK, it gets the last failure of each job."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+import sentry_sdk
+
+from leveret._base.errors import Reject, RetryAfter
+from leveret._tasks.middleware import Middleware
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+    from leveret._options.settings import Policy
+    from leveret._tasks.current_job import CurrentJob
+
+__all__ = ["Failures", "flush_events"]
+
+_FLUSH = 4.0
+"""Seconds. A worker that stops waits 5 s for its processes."""
+
+
+def flush_events() -> None:
+    """Send the events that the SDK has buffered."""
+    sentry_sdk.flush(_FLUSH)
+
+
+class Failures(Middleware):
+    """Captures the exception that ends a job. What a handler sets in Sentry's scope does not reach the next job."""
+
+    def __init__(self, policy: Policy) -> None:
+        """Create it for a policy, which decides which exceptions are retried."""
+        self._policy = policy
+
+    @contextmanager
+    def running(self, job: CurrentJob) -> Generator[None]:
+        """Run an attempt in a scope of its own."""
+        if not sentry_sdk.get_client().is_active():
+            yield
+            return
+        with sentry_sdk.isolation_scope() as scope:
+            scope.clear_breadcrumbs()
+            scope.set_transaction_name(job.task, source="task")
+            scope.set_tag("leveret.task", job.task)
+            scope.set_tag("leveret.job", job.id)
+            try:
+                yield
+            except BaseException as error:
+                if self._ends(job, error):
+                    scope.set_context("leveret", _about(job))
+                    sentry_sdk.capture_exception(error)
+                raise
+
+    def _ends(self, job: CurrentJob, error: BaseException) -> bool:
+        """Tell whether the job is dead after this exception."""
+        if job.cancelled:
+            return False
+        if isinstance(error, Reject):
+            return True
+        if isinstance(error, RetryAfter):
+            return error.charged and job.last_attempt and not job.stopping
+        return job.last_attempt or self._policy.rejects(error)
+
+
+def _about(job: CurrentJob) -> dict[str, Any]:
+    """Return the job's details for an event. Arguments may be personal data, so the user must have allowed them."""
+    about = {"task": job.task, "id": job.id, "queue": job.queue, "failed_attempts": job.retry_count + 1}
+    if sentry_sdk.get_client().options.get("send_default_pii"):
+        about |= {"args": job.args, "kwargs": job.kwargs}
+    return about

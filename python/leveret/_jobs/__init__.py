@@ -1,0 +1,1 @@
+"""Jobs that were sent: the connection, their state and their results."""

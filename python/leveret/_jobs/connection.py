@@ -1,0 +1,242 @@
+"""An app's connection to its broker: how it is opened, closed, and handled when the process forks."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import sys
+import threading
+import weakref
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from leveret._base import config
+from leveret._base.durations import seconds
+from leveret._base.errors import Closed
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+    from datetime import timedelta
+    from typing import Self
+
+    from leveret._core import Client
+    from leveret._jobs.receiver import Kept, Pump
+
+__all__ = ["Connection"]
+
+_LARGEST_MESSAGE = 1 << 20
+_LONGEST_LINGER = 1.0
+_GRACE = 5.0
+"""Seconds that `close` waits for messages that are being published."""
+
+
+class Connection:
+    """The base of `App` that connects to the broker. It connects at the first use. Any thread may use it."""
+
+    eager = False
+    """Whether a test runs each job inside its send. For leveret.testing."""
+    engine_thread = 0
+    """The thread in which a test runs the jobs when it wants to. 0: there is none. For leveret.testing."""
+
+    def patience(self, timeout: float | None) -> float | None:
+        """Return how long to wait for results. Not at all in a test's thread, where no job runs meanwhile.
+
+        For this package's own use.
+        """
+        return 0.0 if self.engine_thread and self.engine_thread == threading.get_ident() else timeout
+
+    def __init__(
+        self,
+        url: str | None,
+        *,
+        publish_deadline: float | timedelta | None,
+        batch_bytes: int | None,
+        linger: float | timedelta | None,
+        results: str | None,
+    ) -> None:
+        """Check the settings, which `App` describes. Does not connect."""
+        self._url = url
+        self._results: str | None = results
+        self._publish_deadline = None if publish_deadline is None else seconds(publish_deadline, "publish_deadline")
+        if batch_bytes is not None and not 1 <= batch_bytes <= _LARGEST_MESSAGE:
+            raise ValueError(f"batch_bytes must be from 1 to {_LARGEST_MESSAGE}, not {batch_bytes}")
+        self._batch_bytes = batch_bytes
+        self._linger = None if linger is None else seconds(linger, "linger")
+        if self._linger is not None and self._linger > _LONGEST_LINGER:
+            raise ValueError(f"linger must be at most {_LONGEST_LINGER:g} second, not {self._linger:g}")
+        self._closed = False
+        self._record: bool = False
+        self.generation = 0
+        """Counts the connections. Results are pushed only for jobs of the current one. For this package's own use."""
+        self._begin()
+        _connections.add(self)
+
+    def _begin(self) -> None:
+        """Start without a connection: in a new app, and in a child process after a fork."""
+        self._lock = threading.Lock()
+        self._client: Client | None = None
+        self._pump: Pump | None = None
+        self._uses = 0  # `with` blocks and running workers
+        self.looked_up: weakref.WeakValueDictionary[tuple[str, int], Kept] = weakref.WeakValueDictionary()
+        """What jobs of one message share when they are looked up one by one, by message id and result type."""
+
+    @property
+    def url(self) -> str:
+        """The broker's URL for logs and messages, without the password."""
+        from leveret import _core
+
+        return _core.display_url(self.broker_url())
+
+    def client(self) -> Client:
+        """Return the connection, and connect first if necessary. For this package's own use."""
+        if _process != os.getpid():  # checked inline, because every send runs this
+            _after_fork_in_child()
+        client = self._client
+        if client is not None:
+            return client
+        with self._lock:
+            if self._closed:
+                raise Closed(
+                    f"cannot use the app for {self.url}: it was closed; create another, or use it in a block: with app:"
+                )
+            if self._client is None:
+                from leveret import _core
+
+                deadline, size, linger = self._publish_deadline, self._batch_bytes, self._linger
+                self._client = _core.Client(
+                    self.broker_url(),
+                    config.lookup("publish_deadline").value if deadline is None else deadline,
+                    config.lookup("batch_bytes").value if size is None else size,
+                    config.lookup("linger").value if linger is None else linger,
+                    record=self._record,
+                )
+            return self._client
+
+    @contextmanager
+    def redirected(self, url: str) -> Generator[None]:
+        """Send to another broker inside a `with` block, and record the messages. For `leveret.testing`."""
+        before = self._url, self._results, self._closed, self._record
+        self.close(0)
+        self._url, self._results, self._closed, self._record = url, None, False, True
+        try:
+            yield
+        finally:
+            self.close(0)
+            self._url, self._results, self._closed, self._record = before
+
+    def send_to(self, url: str) -> None:
+        """Send to another broker from now on. Workers call this with their own. For this package's own use."""
+        self.close(0)
+        self._url, self._results, self._closed = url, None, False
+
+    def broker_url(self) -> str:
+        """Return the broker's URL with its password. For this package's own use."""
+        url = config.url(self._url)
+        if self._results is None or "results=" in url.partition("?")[2]:
+            return url
+        from urllib.parse import quote
+
+        return f"{url}{'&' if '?' in url else '?'}results={quote(self._results, safe='/:')}"
+
+    @property
+    def connected(self) -> Client | None:
+        """The connection, or None if it is not open. For this package's own use."""
+        _notice_fork()
+        return self._client
+
+    @property
+    def pump(self) -> Pump:
+        """The thread that fetches results for event loops. For this package's own use."""
+        with self._lock:
+            if self._pump is None:
+                from leveret._jobs.receiver import Pump
+
+                self._pump = Pump()
+            return self._pump
+
+    def close(self, grace: float | timedelta = _GRACE) -> None:
+        """Close the connection. Threads that wait for a result get `Closed`. Closing twice is allowed.
+
+        Args:
+            grace: Seconds or a timedelta to wait for messages that are being published.
+        """
+        limit = seconds(grace, "grace")
+        _notice_fork()
+        with self._lock:
+            client = self._taken()
+        if client is not None:
+            client.close(limit)
+
+    def _taken(self) -> Client | None:
+        """Mark the app as closed, and return the connection so that the caller can close it. Needs the lock."""
+        client, self._client = self._client, None
+        self._pump = None
+        self._closed = True
+        self.generation += 1
+        return client
+
+    def __enter__(self) -> Self:
+        """Use the app in a `with` block. A closed app can be used again this way."""
+        _notice_fork()
+        with self._lock:
+            self._closed = False
+            self._uses += 1
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        """Close the connection, unless another `with` block or a worker of this process still uses the app."""
+        _notice_fork()
+        with self._lock:
+            self._uses = max(0, self._uses - 1)  # a child of fork may leave its parent's block
+            client = None if self._uses > 0 else self._taken()
+        if client is not None:
+            client.close(_GRACE)
+
+    def hold(self, workers: int = 1) -> None:
+        """Count a worker that starts, or stops (-1). `with` blocks do not close its app. For this package's own use."""
+        with self._lock:
+            self._uses += workers
+
+    def leave_to_parent(self) -> None:
+        """Forget the connection in a child process after a fork. For this package's own use.
+
+        The child does not have the parent's threads, and must not use its sockets and locks.
+        """
+        client = self._client
+        self._begin()
+        self.generation += 1
+        if client is not None:
+            client.abandon()
+
+
+_connections: weakref.WeakSet[Connection] = weakref.WeakSet()
+_process = os.getpid()
+"""The process that opened the connections. Each use compares it, because uWSGI forks without Python's hooks."""
+
+
+def _notice_fork() -> None:
+    if _process != os.getpid():
+        _after_fork_in_child()
+
+
+def _after_fork_in_child() -> None:
+    global _process  # noqa: PLW0603 - there is one
+    _process = os.getpid()
+    workers: Any = sys.modules.get("leveret.worker")
+    if hasattr(workers, "after_fork"):
+        workers.after_fork()
+    for connection in list(_connections):
+        connection.leave_to_parent()
+
+
+def _close_all() -> None:
+    """Stop the threads of workers and connections before the interpreter shuts down."""
+    workers = sys.modules.get("leveret.worker")
+    if workers is not None:
+        workers.stop_all()
+    for connection in list(_connections):
+        connection.close()
+
+
+os.register_at_fork(after_in_child=_after_fork_in_child)
+atexit.register(_close_all)

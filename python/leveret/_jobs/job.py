@@ -1,0 +1,406 @@
+"""Jobs that a program has sent: their state, their results, and how to cancel them."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Sequence
+from itertools import accumulate
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, overload
+
+from leveret._base.blocking import refuse_in_loop
+from leveret._base.durations import seconds
+from leveret._base.errors import JobFailed, ResultMismatch
+from leveret._base.job_ids import Ids, in_url, shown_id
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Generator, Iterator
+    from datetime import timedelta
+
+    from leveret._core import Client
+    from leveret._jobs.connection import Connection
+    from leveret._jobs.outcomes import Outcomes
+    from leveret._options.settings import Settings
+
+    Sent = tuple[Connection, Client, str, Settings, Any, str, int]
+    """The arguments of `outcomes_of`, with the id of one message and its number of jobs."""
+
+__all__ = ["Ended", "Job", "Jobs", "Progress", "outcomes_of"]
+
+R = TypeVar("R")
+C = TypeVar("C", covariant=True)  # noqa: PLC0105 - the name says what it is elsewhere
+
+
+_CANCELLED_AT_ONCE = 1000
+
+
+_record_type: type[Outcomes] | None = None
+
+
+def outcomes_of(  # noqa: PLR0913, PLR0917 - what a send knows
+    app: Connection,
+    client: Client,
+    task: str,
+    settings: Settings,
+    returns: Any,
+    messages: list[tuple[str, int]],
+    *,
+    stored: bool = False,
+) -> Outcomes:
+    """Return the record of a send. With `stored` its results are looked up in the store, not pushed to this program."""
+    global _record_type  # noqa: PLW0603 - an import that finds its module there costs as much as the record
+    record = _record_type
+    if record is None:
+        from leveret._jobs.outcomes import Outcomes
+
+        record = _record_type = Outcomes
+    # A job that was sent before with the same idempotency key may be in another queue.
+    queue = "" if stored else settings.queue
+    return record(app, client, task, queue, returns, messages, wanted=settings.want_results, stored=stored)
+
+
+class Progress(NamedTuple):
+    """How far a job is, as its handler reported it."""
+
+    progress: float | None
+    """From 0 to 1, or None if it is not known."""
+    text: str
+    """A text for people."""
+
+
+class Job(Generic[C]):
+    """A job that was sent. Any thread may use it.
+
+    `job.result()` waits for its result. In a coroutine write `await job`.
+    """
+
+    __slots__ = ("_line", "_message", "_record")
+
+    def __init__(self, record: Outcomes | Sent, message: int, line: int) -> None:
+        """Called by `send`."""
+        self._record = record
+        self._message = message
+        self._line = line
+
+    @property
+    def _outcomes(self) -> Outcomes:
+        record = self._record
+        if isinstance(record, tuple):
+            app, client, task, settings, returns, message, jobs = record
+            record = self._record = outcomes_of(app, client, task, settings, returns, [(message, jobs)])
+        return record
+
+    @property
+    def id(self) -> str:
+        """The job's id: `<message id>/<line>`, which is never used again, or the one that you chose in `options`."""
+        return shown_id(self.full_id)
+
+    @property
+    def full_id(self) -> str:
+        """The id as the broker has it. For this package's own use."""
+        record = self._record
+        if isinstance(record, tuple):
+            return f"{record[5]}/{self._line}"
+        return record.job_id(self._message, self._line)
+
+    @property
+    def url_id(self) -> str:
+        """The id without a slash, for URLs like `/jobs/{id}`. `app.job` and all commands accept both forms."""
+        return in_url(self.id)
+
+    @property
+    def task(self) -> str:
+        """The task's name."""
+        return self._outcomes.task
+
+    @property
+    def queue(self) -> str:
+        """The queue that the job was sent to."""
+        return self._outcomes.queue
+
+    @property
+    def place(self) -> tuple[Outcomes, int, int]:
+        """Its record, the message there, and its line in the message. For this package's own use."""
+        return self._outcomes, self._message, self._line
+
+    def state(self) -> str:
+        """Ask the broker for the job's state, without waiting for the job.
+
+        Returns:
+            `scheduled`, `queued` or `running`. `running` means that a worker has received the job's message.
+            `succeeded`, `dead`, `expired` or `cancelled` after the job has finished.
+            `pending` if it has not finished and the broker cannot tell more. RabbitMQ cannot, but a job is `running`
+            there once its worker has reported it, which workers do every 5 s.
+            `unknown` if the broker has no trace of it: it was never sent there, or its result is not kept any more.
+            For a dead job that was replayed, its state since then.
+
+        Raises:
+            Unsupported: If the job was sent with `ignore_result=True`.
+        """
+        self._outcomes.check_wanted(self._message, self._line)
+        return self._outcomes.state(self._message, self._line)
+
+    def result(self, timeout: float | timedelta | None = None) -> C:
+        """Wait until the job has finished, and return its result.
+
+        Args:
+            timeout: Seconds or a timedelta. None waits forever.
+
+        Raises:
+            JobFailed: If the job finished without a result: `JobDead`, `JobExpired` or `JobCancelled`.
+            ResultTimeout: If the job did not finish in time. It may still finish later.
+            ResultMismatch: If the result does not have the return type of the task's signature.
+            Unsupported: If the job was sent with `ignore_result=True`.
+            RuntimeError: In a thread that runs an event loop, which this would block. Write `await job` there.
+        """
+        limit = None if timeout is None else seconds(timeout, "timeout")
+        refuse_in_loop("await job")
+        row = self._outcomes.wait(self._message, self._line, limit)
+        result: C = self._outcomes.value(self._message, self._line, row)
+        return result
+
+    async def result_async(self, timeout: float | timedelta | None = None) -> C:  # noqa: ASYNC109 - as result's
+        """Do what `result` does, without blocking the event loop."""
+        limit = None if timeout is None else seconds(timeout, "timeout")
+        row = await self._outcomes.wait_async(self._message, self._line, limit)
+        result: C = self._outcomes.value(self._message, self._line, row)
+        return result
+
+    def cancel(self, *, terminate: bool = False) -> bool:
+        """Cancel the job: no worker starts it any more, and `result()` raises `JobCancelled`.
+
+        If the job is running, its handler sees `current_job().cancelled` and decides what to do. The cancellation is
+        stored when this returns. On RabbitMQ the job stays in its queue until a worker receives and drops it.
+
+        Args:
+            terminate: If the job is running, raise `JobCancelled` in its handler, and kill its process 5 seconds later
+                if it still runs. Other jobs of that process have one second to finish then, otherwise they run again.
+                Workers with `--pool threads` cannot do this: they log a warning, and only set
+                `current_job().cancelled`.
+
+        Returns:
+            True if the job was waiting and is cancelled now. False if workers were notified instead: they cancel the
+            job unless it has started. A job that has finished does not change.
+
+        Raises:
+            BrokerUnavailable: If the broker cannot be reached.
+            Closed: If the app was closed.
+        """
+        return self._outcomes.app.client().cancel([self.full_id], terminate)[0]
+
+    async def cancel_async(self, *, terminate: bool = False) -> bool:
+        """Do what `cancel` does, without blocking the event loop."""
+        import asyncio
+
+        return await asyncio.to_thread(self.cancel, terminate=terminate)
+
+    def progress(self) -> Progress | None:
+        """Ask the broker for the latest `current_job().set_progress` of the job's handler. None if there is none.
+
+        On RabbitMQ only the program that sent the job gets it, and only if it did not turn off results. The first call
+        may come too early there and return None.
+
+        Raises:
+            BrokerUnavailable: If the broker cannot be reached.
+            Closed: If the app was closed.
+        """
+        told = self._outcomes.app.client().progress(self.full_id)
+        if not told:
+            return None
+        from msgspec import json
+
+        fields = json.decode(told, type=dict[str, Any])
+        return Progress(fields.get("progress"), fields.get("text", ""))
+
+    async def progress_async(self) -> Progress | None:
+        """Do what `progress` does, without blocking the event loop."""
+        import asyncio
+
+        return await asyncio.to_thread(self.progress)
+
+    def __await__(self) -> Generator[Any, None, C]:
+        """Wait for the result without a timeout."""
+        return self.result_async().__await__()
+
+    def __repr__(self) -> str:
+        """Return the task and the id."""
+        return f"<Job {self.task} {self.id}>"
+
+
+class Ended(NamedTuple, Generic[R]):
+    """A job that has finished. If it failed, `failure` has the error that `job.result()` would raise."""
+
+    job: Job[R]
+    state: str
+    """succeeded, dead, expired or cancelled."""
+    result: R | None
+    """What the handler returned. None if the job failed."""
+    failure: JobFailed | ResultMismatch | None
+    """None if the job succeeded and its result has the return type of the task's signature."""
+
+
+class Jobs(Sequence[Job[C]]):
+    """The jobs of one `send_many`, in the order sent.
+
+    It stores an id and a count for each message, not for each job. Jobs with ordering keys take eight bytes each.
+    """
+
+    __slots__ = ("_ends", "_outcomes", "_places")
+
+    def __init__(self, outcomes: Outcomes, places: bytes | None = None) -> None:
+        """Called by `send_many`."""
+        self._outcomes = outcomes
+        self._ends = list(accumulate(jobs for _, jobs in outcomes.messages))
+        self._places = None if places is None else memoryview(places).cast("I")
+        """For jobs with ordering keys, which are spread over messages: the message and the line of each job."""
+
+    @property
+    def messages(self) -> list[tuple[str, int]]:
+        """The id and the number of jobs of each message."""
+        return list(self._outcomes.messages)
+
+    @property
+    def ids(self) -> Sequence[str]:
+        """The ids of the jobs. Each is created when it is read."""
+        return Ids(self)
+
+    def __len__(self) -> int:
+        """Return the number of jobs."""
+        if self._places is not None:
+            return len(self._places) // 2
+        return self._ends[-1] if self._ends else 0
+
+    @overload
+    def __getitem__(self, index: int, /) -> Job[C]: ...
+    @overload
+    def __getitem__(self, index: slice, /) -> list[Job[C]]: ...
+    def __getitem__(self, index: int | slice, /) -> Job[C] | list[Job[C]]:
+        """Return a job, or the jobs of a slice."""
+        if isinstance(index, slice):
+            return [self[i] for i in range(*index.indices(len(self)))]
+        position = index + len(self) if index < 0 else index
+        if not 0 <= position < len(self):
+            raise IndexError(f"cannot get job {index}: {len(self)} jobs were sent, counted from 0")
+        if self._places is not None:
+            return Job(self._outcomes, self._places[2 * position], self._places[2 * position + 1])
+        message = bisect_right(self._ends, position)
+        before = self._ends[message - 1] if message else 0
+        return Job(self._outcomes, message, position - before + 1)
+
+    def __iter__(self) -> Iterator[Job[C]]:
+        """Iterate over the jobs in the order sent."""
+        if self._places is not None:
+            for message, line, _ in self._walk():
+                yield Job(self._outcomes, message, line)
+            return
+        for message, (_, jobs) in enumerate(self._outcomes.messages):
+            for line in range(1, jobs + 1):
+                yield Job(self._outcomes, message, line)
+
+    def _walk(self) -> Iterator[tuple[int, int, bool]]:
+        """Yield message and line of each job with an ordering key, and whether it is the last of its message."""
+        places = self._places or memoryview(b"").cast("I")
+        left = Counter(places[::2])
+        for at in range(0, len(places), 2):
+            message, line = places[at], places[at + 1]
+            left[message] -= 1
+            yield message, line, left[message] == 0
+
+    def cancel(self, *, terminate: bool = False) -> int:
+        """Cancel all jobs, as `Job.cancel` does, and return how many were waiting and are cancelled now.
+
+        They are cancelled in steps of 1,000. After an error, some may be cancelled already.
+        """
+        client = self._outcomes.app.client()
+        return sum(
+            sum(client.cancel([job.full_id for job in self[at : at + _CANCELLED_AT_ONCE]], terminate))
+            for at in range(0, len(self), _CANCELLED_AT_ONCE)
+        )
+
+    async def cancel_async(self, *, terminate: bool = False) -> int:
+        """Do what `cancel` does, without blocking the event loop."""
+        import asyncio
+
+        return await asyncio.to_thread(self.cancel, terminate=terminate)
+
+    @overload
+    def results(self, timeout: float | timedelta | None = None) -> Iterator[C]: ...
+    @overload
+    def results(
+        self, timeout: float | timedelta | None = None, *, return_exceptions: Literal[True]
+    ) -> Iterator[C | JobFailed | ResultMismatch]: ...
+    def results(self, timeout: float | timedelta | None = None, *, return_exceptions: bool = False) -> Iterator[Any]:
+        """Wait for the results and yield them in the order sent. Results that were yielded are dropped from memory.
+
+        Args:
+            timeout: Seconds or a timedelta for all results together. None waits forever.
+            return_exceptions: Yield a `JobFailed` or `ResultMismatch` in place of the result instead of raising it.
+
+        Raises:
+            JobFailed: At the first job that finished without a result, unless `return_exceptions` is set.
+            ResultMismatch: At the first result with a wrong type, unless `return_exceptions` is set.
+            ResultTimeout: If a job did not finish in time.
+            Unsupported: If the jobs were sent with `ignore_result=True`.
+            RuntimeError: In a thread that runs an event loop. Use `results_async` there.
+        """
+        limit = None if timeout is None else seconds(timeout, "timeout")
+        refuse_in_loop("async for result in jobs.results_async()")
+        return self._stream(limit, return_exceptions=return_exceptions)
+
+    def _stream(self, limit: float | None, *, return_exceptions: bool) -> Iterator[Any]:
+        outcomes = self._outcomes
+        walk = None if self._places is None else self._walk()
+        for message, line, row in outcomes.stream(limit, walk):
+            try:
+                result = outcomes.value(message, line, row)
+            except (JobFailed, ResultMismatch) as error:
+                if not return_exceptions:
+                    raise
+                result = error.with_traceback(None)
+            yield result
+
+    @overload
+    def results_async(self, timeout: float | timedelta | None = None) -> AsyncIterator[C]: ...
+    @overload
+    def results_async(
+        self, timeout: float | timedelta | None = None, *, return_exceptions: Literal[True]
+    ) -> AsyncIterator[C | JobFailed | ResultMismatch]: ...
+    def results_async(
+        self,
+        timeout: float | timedelta | None = None,
+        *,
+        return_exceptions: bool = False,
+    ) -> AsyncIterator[Any]:
+        """Do what `results` does, without blocking the event loop."""
+        limit = None if timeout is None else seconds(timeout, "timeout")
+        return self._stream_async(limit, return_exceptions=return_exceptions)
+
+    async def _stream_async(self, limit: float | None, *, return_exceptions: bool) -> AsyncIterator[Any]:
+        import asyncio
+
+        outcomes = self._outcomes
+        loop = asyncio.get_running_loop()
+        deadline = None if limit is None else loop.time() + limit
+        for message, line, last in self._walk() if self._places is not None else _in_messages(outcomes):
+            left = None if deadline is None else max(0.0, deadline - loop.time())
+            row = await outcomes.wait_async(message, line, left)
+            try:
+                result = outcomes.value(message, line, row)
+            except (JobFailed, ResultMismatch) as error:
+                if not return_exceptions:
+                    raise
+                result = error.with_traceback(None)
+            yield result
+            if last:
+                outcomes.forget(message)
+
+    def __repr__(self) -> str:
+        """Return the task and the number of jobs."""
+        return f"<Jobs {self._outcomes.task} x{len(self)}>"
+
+
+def _in_messages(outcomes: Outcomes) -> Iterator[tuple[int, int, bool]]:
+    """Yield what `Jobs._walk` yields, for jobs without ordering keys."""
+    for message, (_, jobs) in enumerate(outcomes.messages):
+        for line in range(1, jobs + 1):
+            yield message, line, line == jobs

@@ -1,0 +1,419 @@
+"""The outcomes of the jobs of one send. They are fetched from the broker on demand, and shared by its `Job`s."""
+
+from __future__ import annotations
+
+import math
+import time
+from contextlib import suppress
+from sys import is_finalizing
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from leveret._base.blocking import tell_of_wait, wait
+from leveret._base.errors import (
+    Error,
+    JobCancelled,
+    JobDead,
+    JobExpired,
+    JobFailed,
+    ResultMismatch,
+    ResultTimeout,
+    Unsupported,
+)
+from leveret._base.job_ids import is_made, shown_id
+from leveret._jobs.receiver import LOOK_AGAIN, Kept, fetch
+from leveret._jobs.result_chunks import ChunkReader, Row
+from leveret._jobs.state import REPLAYED, is_reported, missing, whereabouts
+from leveret._types.decoding import decode_hook, mismatch
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Iterable, Iterator
+
+    from leveret._core import Client
+    from leveret._jobs.connection import Connection
+    from leveret._jobs.receiver import Waiter
+
+__all__ = ["Outcomes"]
+
+_SHARED_WAIT = 0.5
+"""Seconds after which a waiting thread checks whether another thread or an event loop received its result."""
+_TOLD_AFTER = 1.0
+"""Seconds after which a warning is logged if a handler waits here."""
+
+
+class Outcomes:
+    """The outcomes of the jobs of one send. Thread-safe.
+
+    The results of a message are requested when one of them is needed, and kept in `Kept`. `stream` drops the results
+    that it has yielded.
+    """
+
+    def __init__(  # noqa: PLR0913, PLR0917 - what a send knows
+        self,
+        app: Connection,
+        client: Client,
+        task: str,
+        queue: str,
+        returns: Any,
+        messages: list[tuple[str, int]],
+        *,
+        wanted: bool,
+        stored: bool = False,
+    ) -> None:
+        """Create the record of a send.
+
+        Args:
+            app: The app that sent the jobs.
+            client: The connection that they were sent over. The broker pushes their results to it.
+            task: The task's name, for error messages.
+            queue: The queue's name, for error messages.
+            returns: The type of a result.
+            messages: The id and the number of jobs of each message, in order.
+            wanted: Whether the jobs were sent with results turned on.
+            stored: Look up results in the store instead of waiting until they are pushed.
+        """
+        self.app = app
+        self.task = task
+        self.queue = queue
+        self.messages = messages
+        self.wanted = wanted
+        self._client = client
+        self._stored = stored
+        self._returns = returns
+        self._generation = app.generation
+
+    def __del__(self) -> None:
+        """Tell the connection to drop the results of these jobs, because no `Job` refers to them any more."""
+        if not self.wanted or self._stored or is_finalizing():
+            return
+        with suppress(Exception):  # a closed or inherited connection receives no results
+            self._client.forget_results([message for message, _ in self.messages])
+
+    @property
+    def kept(self) -> Kept:
+        """The results that have arrived. Created at the first request, because most sends are never asked for results.
+
+        Jobs of one message that are looked up one by one share it, so that each chunk is parsed only once.
+        """
+        kept: Kept | None = self.__dict__.get("_asked")
+        if kept is not None:
+            return kept
+        kept = Kept(self.messages, self._returns)
+        if self._stored and len(self.messages) == 1:
+            kept = self.app.looked_up.setdefault((self.messages[0][0], id(self._returns)), kept)
+        # No lock is needed, because setdefault is atomic.
+        shared: Kept = self.__dict__.setdefault("_asked", kept)
+        return shared
+
+    def job_id(self, message: int, line: int) -> str:
+        """Return a job's id. `message` counts from 0, `line` from 1."""
+        return f"{self.messages[message][0]}/{line}"
+
+    # Waiting
+
+    def wait(self, message: int, line: int, timeout: float | None) -> Row[Any]:
+        """Wait for the outcome of one job for up to `timeout` seconds, and return it.
+
+        Raises:
+            ResultTimeout: If the job did not finish in time.
+            Unsupported: If the job was sent with `ignore_result=True`.
+        """
+        self.check_wanted(message, line)
+        timeout = self.app.patience(timeout)
+        deadline = None if timeout is None else time.monotonic() + timeout
+        self.kept.notice_fork()
+        replayed = False
+        told_at = time.monotonic() + _TOLD_AFTER
+        while True:
+            left = _SHARED_WAIT if deadline is None else min(deadline - time.monotonic(), _SHARED_WAIT)
+            with self.kept.changed:
+                row = self.kept.find(message, line)
+                part = self.kept.part(message)
+                if row is None or replayed:
+                    if left <= 0:
+                        break
+                    replayed = False
+                    if part.taking:
+                        # Another thread is requesting this message, and wakes this one.
+                        self.kept.changed.wait(left)
+                        continue
+                    part.taking = True
+                    row = None
+            if row is not None:
+                row = self.latest(message, {line: row})[line]
+                if row.state != REPLAYED:
+                    return row
+                replayed = True
+                continue
+            try:
+                chunks = self._take(message, left)
+            finally:
+                with self.kept.changed:
+                    part.taking = False
+                    self.kept.changed.notify_all()
+            self.kept.store(message, chunks)
+            if time.monotonic() > told_at:
+                told_at = math.inf
+                tell_of_wait(self.task)
+        row = self.look(message, line)
+        if row is not None:
+            return row
+        raise ResultTimeout(self.timeout_text(message, line, timeout or 0))
+
+    def look(self, message: int, line: int) -> Row[Any] | None:
+        """Return the outcome of one job if it has arrived or is in the broker's store, otherwise None.
+
+        The store is asked too, because the outcome may still be on its way to this program.
+        """
+        self.kept.notice_fork()
+        with self.kept.changed:
+            row = self.kept.find(message, line)
+        if row is None:
+            self._ask(message)
+            with self.kept.changed:
+                row = self.kept.find(message, line)
+        if row is not None:
+            row = self.latest(message, {line: row})[line]
+        return None if row is None or row.state == REPLAYED else row
+
+    def _ask(self, message: int) -> None:
+        """Fetch the outcomes of a message that have arrived at this connection or are in the broker's store."""
+        if self.app.client().capabilities()["fetch"]:
+            fetch(self.app.client(), [(self, message)], None)
+        elif self._is_pushed(message):
+            with self.kept.changed:  # a thread that waits for this message must get it itself
+                if self.kept.part(message).taking:
+                    return
+            fetch(self._client, [(self, message)], 0)
+
+    def latest(self, message: int, rows: dict[int, Row[Any]]) -> dict[int, Row[Any]]:
+        """Return the current outcomes of a message's jobs. A dead job may have been replayed and then succeeded.
+
+        A job that was replayed and has not finished since is `replayed`. So is a job whose id was used again. The
+        broker is asked if that may be so. If it cannot be reached, the known outcomes are returned.
+        """
+        if not any(self.may_pass(message, row) for row in rows.values()):
+            return rows
+        found: dict[int, Row[Any]] = {}
+        with suppress(Error):
+            client = self.app.client()
+            if client.capabilities()["fetch"]:
+                reader = ChunkReader(self._returns)
+                for _, _, _, chunk in client.fetch_results([self.messages[message][0]]):
+                    reader.read(chunk, max(rows), found, replays=True)
+            else:
+                self._ask(message)
+                found = dict(self.known(message, rows))
+        return {line: found.get(line, row) if self.may_pass(message, row) else row for line, row in rows.items()}
+
+    def may_pass(self, message: int, row: Row[Any]) -> bool:
+        """Return whether another outcome may follow: a dead job can be replayed, and a chosen id can be reused.
+
+        For this package's own use.
+        """
+        return row.state == "dead" or not is_made(self.messages[message][0])
+
+    def state(self, message: int, line: int) -> str:
+        """Return a job's state, as `Job.state` describes it."""
+        row = self.look(message, line)
+        if row is not None:
+            return row.state
+        client, job = self.app.client(), self.job_id(message, line)
+        state = whereabouts(client, self.queue, job)
+        if state == "pending" and is_reported(client, job):
+            state = "running"
+        row = (
+            self.look(message, line) if state in {"pending", "unknown"} else None
+        )  # it may have finished since the first look
+        return state if row is None else row.state
+
+    def known(self, message: int, lines: Iterable[int]) -> list[tuple[int, Row[Any]]]:
+        """Return the lines whose outcomes have arrived, each with its outcome."""
+        kept = self.kept
+        kept.notice_fork()
+        with kept.changed:
+            found = [(line, kept.find(message, line)) for line in lines]
+        return [(line, row) for line, row in found if row is not None]
+
+    def source(self, message: int) -> tuple[Client, bool]:
+        """Return the connection that has a message's outcomes, and whether they must be looked up in the store."""
+        self.kept.notice_fork()
+        stored = self._is_stored(message)
+        return (self.app.client() if stored else self._client), stored
+
+    def _take(self, message: int, seconds: float) -> list[bytes]:
+        """Wait up to `seconds` for outcomes of one message, and return the new ones."""
+        ids = [self.messages[message][0]]
+        if not self._is_stored(message):
+            return [chunk for _, _, _, chunk in wait(lambda limit: self._client.take_results(ids, limit), seconds)]
+        # The store returns everything that it has each time, so known chunks are left out.
+        chunks = self.kept.unknown(message, [chunk for _, _, _, chunk in self.app.client().fetch_results(ids)])
+        if not chunks:
+            time.sleep(min(seconds, LOOK_AGAIN))
+        return chunks
+
+    def _is_pushed(self, message: int) -> bool:
+        """Return whether the broker still pushes these results to this program."""
+        return not self._stored and self._generation == self.app.generation and message not in self.kept.given
+
+    def _is_stored(self, message: int) -> bool:
+        """Return whether results must be looked up in the store. Raises Unsupported if there is none."""
+        if self._stored or self._is_pushed(message):
+            return self._stored
+        client = self.app.client()
+        if not client.capabilities()["fetch"]:
+            gone = (
+                "results() has returned it already"
+                if message in self.kept.given
+                else "the connection that it was sent over is closed"
+            )
+            raise Unsupported(
+                f'cannot get the result of a job of "{self.task}": {gone}, and {client.where()} does not keep results; '
+                "read it earlier, or keep results in a store: App(results=...)"
+            )
+        return True
+
+    def expect(self, message: int, line: int, waiter: Waiter) -> Row[Any] | None:
+        """Return one job's outcome if it has arrived. Otherwise pass it to `waiter` when it arrives.
+
+        With line 0, `waiter` is an `Arrivals`, which is notified of everything that arrives for the message.
+        """
+        import asyncio
+
+        self.kept.notice_fork()
+        with self.kept.changed:
+            row = self.kept.find(message, line) if line else None
+            if row is not None:
+                return row
+            self.kept.part(message).waiters.append((line, asyncio.get_running_loop(), waiter))
+            pushed = self._is_pushed(message)
+        self.app.pump.add(self._client if pushed else None, self, message)
+        return None
+
+    async def wait_async(self, message: int, line: int, timeout: float | None) -> Row[Any]:  # noqa: ASYNC109 - the API's word
+        """Do what `wait` does, without blocking the event loop."""
+        import asyncio
+
+        self.check_wanted(message, line)
+        timeout = self.app.patience(timeout)
+        future: asyncio.Future[Row[Any]] = asyncio.get_running_loop().create_future()
+        row = self.expect(message, line, future)
+        if row is not None and not self.may_pass(message, row):
+            return row
+        try:
+            async with asyncio.timeout(timeout):
+                row = row or await future
+                while self.may_pass(message, row):
+                    latest = (await asyncio.to_thread(self.latest, message, {line: row}))[line]
+                    if latest.state != REPLAYED:
+                        return latest
+                    await asyncio.sleep(LOOK_AGAIN)
+                return row
+        except TimeoutError:
+            row = await asyncio.to_thread(self.look, message, line)
+            if row is not None:
+                return row
+            raise ResultTimeout(await asyncio.to_thread(self.timeout_text, message, line, timeout or 0)) from None
+
+    # Reading outcomes
+
+    def value(self, message: int, line: int, row: Row[Any]) -> Any:
+        """Return the result of an outcome, or raise its `JobFailed`."""
+        if row.state == "succeeded":
+            result = row.result
+            if type(result) is msgspec.Raw:
+                return self._converted(message, line, result)
+            return result
+        raise self.failure(message, line, row)
+
+    def _converted(self, message: int, line: int, raw: msgspec.Raw) -> Any:
+        try:
+            return msgspec.json.decode(raw, type=self._returns, dec_hook=decode_hook)
+        except Exception as error:  # noqa: BLE001 - a type's own code may raise anything
+            path, text = mismatch(error)
+            raise ResultMismatch(
+                f'the result of job "{shown_id(self.job_id(message, line))}" '
+                f'does not have the return type of "{self.task}": '
+                f"result{path}: {text}; correct the annotation or the worker's task"
+            ) from None
+
+    def failure(self, message: int, line: int, row: Row[Any]) -> JobFailed:
+        """Return the error for a job that did not succeed."""
+        job = shown_id(self.job_id(message, line))
+        attempts = f"after {row.attempts} attempt{'s' * (row.attempts != 1)}"
+        if row.state == "expired":
+            how = f" {attempts}, the last of which failed: {row.error}" if row.attempts else " before a worker took it"
+            return JobExpired(f"{self.named(job)} expired{how}", job, self.task)
+        if row.state == "cancelled":
+            return JobCancelled(f"{self.named(job)} was cancelled", job, self.task)
+        text = f"{self.named(job)} is dead {attempts}: {row.reason}"
+        if row.error:
+            text += f": {row.error}"
+        return JobDead(text, job, self.task, row.reason, row.error, row.attempts)
+
+    def stream(
+        self, timeout: float | None, places: Iterator[tuple[int, int, bool]] | None = None
+    ) -> Iterator[tuple[int, int, Row[Any]]]:
+        """Yield message, line and outcome of every job in order. Drop the outcomes of each message after its last job.
+
+        Args:
+            timeout: Seconds for all jobs together.
+            places: The order: for each job its message, its line, and whether it is the last one of the message.
+        """
+        self.kept.notice_fork()
+        deadline = None if timeout is None else time.monotonic() + timeout
+        if places is not None:
+            for message, line, last in places:
+                left = None if deadline is None else max(0.0, deadline - time.monotonic())
+                yield message, line, self.wait(message, line, left)
+                if last:
+                    self.forget(message)
+            return
+        for message, (_, jobs) in enumerate(self.messages):
+            part = self.kept.part(message)
+            rows = part.rows
+            for line in range(1, jobs + 1):
+                row = rows.get(line)
+                if row is None:
+                    row = self.wait(message, line, None if deadline is None else max(0.0, deadline - time.monotonic()))
+                    rows = part.rows
+                yield message, line, row
+            self.forget(message)
+
+    def forget(self, message: int) -> None:
+        """Drop a message's outcomes, because all were returned."""
+        with self.kept.changed:
+            part = self.kept.parts.pop(message, None)
+            if part is not None and part in self.kept.recent:
+                self.kept.recent.remove(part)
+            self.kept.given.add(message)
+
+    # Error messages
+
+    def check_wanted(self, message: int, line: int) -> None:
+        """Raise Unsupported if the jobs were sent with `ignore_result=True`."""
+        if not self.wanted:
+            raise Unsupported(
+                f"cannot get the result of {self.named(self.job_id(message, line))}: it was sent with "
+                "ignore_result=True; send it without that option"
+            )
+
+    def timeout_text(self, message: int, line: int, timeout: float) -> str:
+        """Return the message of a `ResultTimeout`."""
+        job = self.job_id(message, line)
+        if self.app.engine_thread:
+            return (
+                f"no result of {self.named(job)}: it has not run yet, since a test engine runs jobs one at a time, "
+                "when the test calls run_until_idle() or advance()"
+            )
+        head = f"no result of {self.named(job)} within {timeout:g} s"
+        try:
+            return head + missing(self.app.client(), self.queue, job)
+        except Exception as error:  # noqa: BLE001 - said instead
+            return f"{head}: {error}"
+
+    def named(self, job: str) -> str:
+        """Return how error messages name a job. The task is not known if another program sent the job."""
+        return f'job "{shown_id(job)}" ("{self.task}")' if self.task else f'job "{shown_id(job)}"'

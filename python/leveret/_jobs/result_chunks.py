@@ -1,0 +1,119 @@
+"""Parsing results. `contracts/README.md` describes their format: lines of JSON, each for one or more jobs."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from typing import Any, Generic, TypeVar, cast
+
+import msgspec
+
+from leveret._jobs.state import REPLAYED
+from leveret._types.decoding import decode_hook
+
+__all__ = ["ChunkReader", "Row"]
+
+T = TypeVar("T")
+
+_PASSING = ("dead", REPLAYED)
+"""States that a later outcome replaces, because a dead job can be replayed."""
+
+_log = logging.getLogger("leveret.results")
+
+_MOST_LINES = 1_048_576
+"""The most jobs of a message. Outcomes of later lines are ignored."""
+
+
+class Row(msgspec.Struct, Generic[T], gc=False):
+    """One line of a chunk."""
+
+    line: int
+    """Counts from 1."""
+    result: T | msgspec.UnsetType = msgspec.UNSET
+    count: int = 1
+    """How many lines have this outcome, starting with `line`."""
+    results: list[T] | None = None
+    """The results of this line and the following ones. Callers never get such a row."""
+    value_type: Any = None
+    """The Python type of the result if JSON does not have it. `contracts/README.md` describes the format."""
+    state: str = "succeeded"
+    reason: str = ""
+    error: str = ""
+    attempts: int = 0
+
+
+_ROW: Any = Row
+"""`Row` for subscripts that type checkers cannot know."""
+_RAW = msgspec.json.Decoder(Row[msgspec.Raw])
+
+
+class ChunkReader:
+    """Parses results of one type. Thread-safe."""
+
+    def __init__(self, returns: Any) -> None:
+        """Create it for a return annotation. If msgspec cannot read the annotation, results stay plain JSON."""
+        self._returns = returns
+        try:
+            self._decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(_ROW[returns], dec_hook=decode_hook)
+        except Exception:  # noqa: BLE001 - as above
+            self._returns = Any
+            self._decoder = msgspec.json.Decoder(Row[Any])
+
+    def read(self, chunk: bytes, jobs: int, outcomes: dict[int, Row[Any]], *, replays: bool = False) -> None:
+        """Add the outcomes of a message's jobs by their lines; those that are known stay, unless they are `dead`.
+
+        Args:
+            chunk: Lines of a program that may have written anything: invalid lines are left out and logged.
+            jobs: How many jobs the message has; further lines are ignored.
+            outcomes: The dict to add to. A `result` that is a `msgspec.Raw` is not of the type that was asked for.
+            replays: Note dead jobs that were put back into their queue as `replayed`. Only for chunks in the order in
+                which they were stored: a store has them so, while what is pushed may come twice.
+        """
+        # This runs for each job, so it is written without function calls.
+        for row in self._rows(chunk):
+            if row.results is not None:
+                for line, result in enumerate(row.results, row.line):
+                    one = Row(line, result)
+                    known = outcomes.setdefault(line, one)
+                    if known is not one and known.state in _PASSING:
+                        outcomes[line] = one
+            elif replays and row.state == REPLAYED:
+                outcomes[row.line] = row
+            elif row.result is not msgspec.UNSET or row.state != "succeeded":
+                if row.value_type is not None and type(row.result) is not msgspec.Raw:
+                    self._restore(row)
+                for line in range(max(row.line, 1), min(row.line + row.count, jobs + 1, _MOST_LINES + 1)):
+                    known = outcomes.setdefault(line, row)
+                    if known is not row and known.state in _PASSING:
+                        outcomes[line] = row
+            else:
+                _log.warning(
+                    "ignored an empty result for line %d; the program that wrote it must send a result or a state",
+                    row.line,
+                )
+
+    def _restore(self, row: Row[Any]) -> None:
+        """Convert a result to the type that the handler returned, if the annotation does not give one."""
+        from leveret._types.encoding import to_builtins
+        from leveret._types.type_tags import restored
+
+        with suppress(Exception):  # another program may have written anything; then the result stays plain JSON
+            row.result = restored(to_builtins(row.result), row.value_type, self._returns)
+
+    def _rows(self, chunk: bytes) -> list[Row[Any]]:
+        try:
+            return self._decoder.decode_lines(chunk)
+        except Exception:  # noqa: BLE001 - a type's own code may raise anything
+            # One result has a wrong type. Only its job must fail.
+            return [row for text in chunk.split(b"\n") if text and (row := self._row(text)) is not None]
+
+    def _row(self, text: bytes) -> Row[Any] | None:
+        with suppress(Exception):
+            return cast("Row[Any]", self._decoder.decode(text))
+        try:
+            return _RAW.decode(text)
+        except Exception as error:  # noqa: BLE001 - RecursionError, too
+            _log.warning(
+                "ignored a result that cannot be parsed: %s: %r; correct the program that wrote it", error, text[:200]
+            )
+            return None

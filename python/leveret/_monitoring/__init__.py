@@ -1,0 +1,1 @@
+"""A worker's HTTP endpoints: health checks and Prometheus."""

@@ -1,0 +1,166 @@
+"""Metrics of queues, workers and schedules. They are the same for all workers, so one of them reads them: the leader.
+
+Only workers whose `/metrics` is read try to become the leader. A worker that stops leading, or cannot read the queues,
+reports no series for them: old values would look like a lasting backlog.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from msgspec import Struct, json
+
+from leveret._base.errors import Closed, Error, Unsupported
+from leveret._jobs.connection import Connection
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from leveret._core import Client
+
+    Rows: TypeAlias = list[tuple[Any, ...]]
+    """The arguments of `leveret._monitoring.metrics.Family`."""
+
+__all__ = ["Reader", "Watch"]
+
+_ROLE = "metrics"
+_STEP = 1.0
+"""Seconds after which a leader must ask again."""
+_PATIENCE = 2.0
+"""Seconds that an answer may take. Prometheus waits for 10."""
+_UNREAD = 180.0
+"""Seconds without a request after which another worker may lead."""
+
+
+class Watch:
+    """Reads the queues when `/metrics` is asked for, on a thread of its own: the broker may hang."""
+
+    def __init__(self) -> None:
+        """Make it. Nothing runs before the first request."""
+        self._changed = threading.Condition()
+        self._thread: threading.Thread | None = None
+        self._asked = self._answered = 0
+        self._last = 0.0
+        """When the last request came."""
+        self._names: frozenset[str] = frozenset()
+        self._found: tuple[Rows, str] = [], ""
+
+    def look(self, url: str, names: Iterable[str]) -> tuple[Rows, str]:
+        """Return the metrics, and the reason if there are none.
+
+        Args:
+            url: The broker's.
+            names: Queues to look at where the broker cannot list its own.
+        """
+        with self._changed:
+            self._names = frozenset(names)
+            self._last = time.monotonic()
+            self._asked += 1
+            ticket = self._asked
+            if self._thread is None or not self._thread.is_alive():
+                self._thread = threading.Thread(target=self._run, args=(url,), name="leveret-metrics", daemon=True)
+                self._thread.start()
+            self._changed.notify_all()
+            if not self._changed.wait_for(lambda: self._answered >= ticket, _PATIENCE):
+                return [], f"no metrics of queues: the broker did not answer within {_PATIENCE:g} s"
+            return self._found
+
+    def _run(self, url: str) -> None:
+        """Become the leader if there is none, and answer requests until none has come for a few minutes."""
+        connection = Connection(url, publish_deadline=None, batch_bytes=None, linger=None, results=None)
+        reader: Reader | None = None
+        try:
+            while True:
+                began = time.monotonic()
+                with self._changed:
+                    if began - self._last > _UNREAD:
+                        self._thread = None
+                        break
+                    asked, names = self._asked, self._names
+                found: tuple[Rows, str] = [], ""
+                try:
+                    client = connection.client()
+                    if not _leads(client):
+                        found = [], "no metrics of queues: another worker has them"
+                    elif asked > self._answered:
+                        reader = reader or Reader(client)
+                        found = reader.read(names), ""
+                except Closed:
+                    raise
+                except Error as error:
+                    found = [], f"no metrics of queues: {' '.join(str(error).split())}"
+                with self._changed:
+                    if asked > self._answered:
+                        self._found, self._answered = found, asked
+                        self._changed.notify_all()
+                    left = _STEP - (time.monotonic() - began)
+                    self._changed.wait_for(lambda: self._asked > self._answered, max(0.0, left))
+            connection.client().stop_leading(_ROLE)
+        except Error:
+            pass  # the process exits, or another worker leads some seconds later
+        finally:
+            connection.close(0)
+
+
+def _leads(client: Client) -> bool:
+    """Tell whether this process leads. If the broker does not support leaders, every process leads."""
+    try:
+        return client.lead(_ROLE)
+    except Unsupported:
+        return True
+
+
+class Reader:
+    """Reads what the broker knows of queues, workers and schedules. One thread at a time may use it."""
+
+    def __init__(self, client: Client) -> None:
+        """Make it for a connection. Reads nothing yet."""
+        from leveret._admin.queue_totals import Queues
+        from leveret.schedules.lateness import LateSchedules
+
+        self._client = client
+        self._queues = Queues()
+        self._schedules = LateSchedules(client)
+
+    def read(self, names: Iterable[str]) -> Rows:
+        """Return the metrics.
+
+        Args:
+            names: Queues to look at where the broker cannot list its own.
+
+        Raises:
+            leveret.Error: If the broker does not answer.
+        """
+        workers = [json.decode(text, type=_Worker) for _, _, text in self._client.known("worker", "")]
+        live = [worker for worker in workers if worker.state != "stopped"]
+        found = self._queues.rows(self._client, {*names, *(queue for worker in live for queue in worker.queues)})
+
+        def series(key: str, **labels: str) -> list[tuple[str, dict[str, str], float]]:
+            """Return a series for each queue of which the broker can tell this."""
+            return [("", {"queue": row["queue"], **labels}, row[key]) for row in found if row[key] is not None]
+
+        for row in found:
+            row["oldest_s"] = 0 if row["ready"] == 0 else row["oldest_s"]
+            row["paused"] = int(row["paused"])
+        states = ("ready", "delayed", "running", "dead")
+        messages = [sample for state in states for sample in series(state, state=state)]
+        jobs = series("ready_jobs", state="ready") + series("dead", state="dead")
+        late = [("", {"schedule": name}, seconds) for name, seconds in self._schedules.seconds().items()]
+        return [
+            ("leveret_queue_messages", "gauge", "Messages of a queue. One has one job or many.", messages),
+            ("leveret_queue_jobs", "gauge", "Jobs of a queue.", jobs),
+            ("leveret_queue_oldest_seconds", "gauge", "How long the oldest job has waited.", series("oldest_s")),
+            ("leveret_queue_paused", "gauge", "1 while a queue is paused.", series("paused")),
+            ("leveret_queue_consumers", "gauge", "Workers that take from a queue.", series("consumers")),
+            ("leveret_workers", "gauge", "Workers that live.", [("", {}, len(live))]),
+            ("leveret_schedule_late_seconds", "gauge", "Since when a schedule's run is due; 0 if none is.", late),
+        ]
+
+
+class _Worker(Struct):
+    """The fields of a worker's report that the metrics need."""
+
+    state: str
+    queues: list[str]

@@ -1,0 +1,83 @@
+"""Answers health checks and Prometheus over HTTP: `leveret worker --health 127.0.0.1:8080`.
+
+`/livez` returns 200 while the worker's event loop responds. Handlers do not run on that loop, so busy ones do not
+affect it. `/readyz` returns 200 while the worker is connected and reads all of its queues. Otherwise both return 503.
+The body is `{"ok": …, "detail": …}`. `/metrics` returns what leveret/_monitoring/metrics.py writes.
+"""
+
+from __future__ import annotations
+
+import json
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+
+__all__ = ["parse_address", "serve"]
+
+_PATIENCE = 1.0
+"""Seconds in which the loop must respond."""
+_MOST_PORT = 65_535
+
+
+def parse_address(text: str) -> tuple[str, int]:
+    """Return the host and port of `HOST:PORT`, `[HOST]:PORT` or `:PORT`. The last one means all addresses.
+
+    Raises:
+        ValueError: If it is none of these.
+    """
+    host, colon, port = text.rpartition(":")
+    if not colon or not port.isdecimal() or int(port) > _MOST_PORT:
+        raise ValueError(f"cannot serve health at {text!r}: an address is HOST:PORT, like 127.0.0.1:8080, or :PORT")
+    return host.strip("[]"), int(port)
+
+
+class _Handler(BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        """Answer a health check."""
+        from leveret import _core
+
+        path = self.path.partition("?")[0]
+        if path not in {"/livez", "/readyz", "/metrics"}:
+            self._answer(404, ok=False, detail="there are /livez, /readyz and /metrics")
+            return
+        live, ready, detail = _core.running_worker(_PATIENCE) or (True, False, "the worker is starting, or has stopped")
+        if path == "/metrics":
+            from leveret._monitoring.metrics import answer
+
+            self._send(200, *answer(self.headers.get("Accept", ""), ready=ready))
+            return
+        ok = live if path == "/livez" else ready
+        self._answer(200 if ok else 503, ok=ok, detail="" if ok else detail)
+
+    def _answer(self, code: int, *, ok: bool, detail: str) -> None:
+        self._send(code, "application/json", json.dumps({"ok": ok, "detail": detail}).encode())
+
+    def _send(self, code: int, kind: str, body: bytes) -> None:
+        self.send_response(code)
+        self.send_header("Content-Type", kind)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the base class calls it so
+        """Log nothing, because checks come every few seconds."""
+        del format, args
+
+
+def serve(address: str) -> ThreadingHTTPServer:
+    """Answer health checks on threads of this process until it exits.
+
+    Args:
+        address: See `parse_address`.
+
+    Raises:
+        ValueError: If the address is invalid, or the server cannot listen on it.
+    """
+    host, port = parse_address(address)
+    try:
+        server = ThreadingHTTPServer((host, port), _Handler)
+    except OSError as error:
+        raise ValueError(f"cannot serve health at {address}: {error.strerror or error}") from None
+    server.daemon_threads = True
+    threading.Thread(target=server.serve_forever, name="leveret-health", daemon=True).start()
+    return server

@@ -1,0 +1,1 @@
+"""The processes that `leveret worker` starts, and how they find an app."""

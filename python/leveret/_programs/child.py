@@ -1,0 +1,174 @@
+"""A worker's process that runs handlers: `leveret worker` starts it, with the descriptors to talk through.
+
+It runs nothing before it has imported all apps and plugins. A mistake in an app makes it exit with code 2 and write
+one paragraph to standard error.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import sys
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from leveret._base.blocking import is_green
+from leveret._handlers.observers import flush
+from leveret._programs.loading import is_app, load_app
+from leveret._tasks.task import Task
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from leveret._tasks.registry import Registry
+
+__all__ = ["command", "main"]
+
+_SET_UP = 2
+
+
+def command(  # noqa: PLR0913 - each is named at the call
+    targets: Sequence[str],
+    *,
+    concurrency: int,
+    log_level: str,
+    log_format: str,
+    one_url: bool,
+    schedules_to: str = "",
+) -> list[str]:
+    """Return the command line that starts such a process.
+
+    Args:
+        targets: Apps (`module:name`) and plugins (files).
+        concurrency: The most coroutines that run in it at the same time.
+        log_level: As `leveret worker` takes it.
+        log_format: Likewise.
+        one_url: Apps send to `LEVERET_URL`, whatever url they were made with.
+        schedules_to: The address to notify if an app has schedules (schedules/supervisor.py). Empty: do not notify.
+    """
+    from leveret import _core
+
+    words = [sys.executable, "-m", "leveret._programs.child", "--concurrency", str(concurrency)]
+    words += ["--log-level", log_level, "--log-format", log_format]
+    words += ["--one-url"] * one_url + [f"--schedules-to={schedules_to}"]
+    # This process loads no app, so only `opentelemetry-instrument` can have imported the module.
+    words += ["--instrumented"] * ("leveret.otel" in sys.modules)
+    for each in targets:
+        # Processes that start later have the same plugins, also if their files are built again.
+        words += [f"--app={each}"] if is_app(each) else [f"--plugin={each}", f"--kept={_core.keep_plugin(each)}"]
+    return words
+
+
+def _limits_of(app: Registry) -> str:
+    """Return the memory and idle limits of tasks, a line for each, as src/pools/line_limits.hpp reads them."""
+    return "".join(
+        f"{task.policy.memory_limit or 0} {task.policy.idle_limit_ms or 0} {task.name}\n"
+        for task in app.load().values()
+        if isinstance(task, Task) and (task.policy.memory_limit or task.policy.idle_limit_ms)
+    )
+
+
+def _start_once(apps: Sequence[Registry]) -> list[str]:
+    """Return the queues of tasks whose jobs no fault may start twice."""
+    tasks = [task for app in apps for task in app.load().values() if isinstance(task, Task)]
+    return sorted({task.settings.queue for task in tasks if task.settings.max_crashes == 1})
+
+
+def _instrument() -> None:
+    """Set up OpenTelemetry as `opentelemetry-instrument` did in the worker. Its older versions leave that to us."""
+    if "leveret.otel" not in sys.modules:
+        import_module("opentelemetry.instrumentation.auto_instrumentation.sitecustomize")
+
+
+def _tell_of_schedules(arguments: argparse.Namespace, apps: Sequence[Registry]) -> None:
+    """Tell the worker that it has schedules to keep. A mistake in one ends the worker, like others in an app."""
+    from leveret.schedules.supervisor import say_so
+
+    if arguments.child == 0:
+        from leveret.schedules.declared import declared
+
+        for app in apps:
+            declared(app)
+    say_so(arguments.schedules_to)
+
+
+def _serve(arguments: argparse.Namespace) -> None:
+    """Load everything, and run handlers until the worker ends."""
+    from leveret import _core
+    from leveret._handlers.handler import Handlers
+    from leveret._tasks.registry import ordered_queues
+    from leveret.logs import configure, give_way
+
+    _core.follow_parent(arguments.memory)  # also while an app's import takes long
+    # Otherwise asyncio.run would handle SIGINT, which is meant for the worker.
+    signal.signal(signal.SIGINT, lambda _number, _frame: None)
+    output: Any = sys.stdout
+    output.reconfigure(line_buffering=True)  # through a pipe too, as a container's output is
+    give_way(configure(arguments.log_level, arguments.log_format))
+    if arguments.instrumented:
+        _instrument()
+    apps = [load_app(target) for target in arguments.app]
+    for app in apps if arguments.one_url else ():
+        app.send_to(os.environ["LEVERET_URL"])
+    if arguments.schedules_to and any(app.has_schedules() for app in apps):
+        _tell_of_schedules(arguments, apps)
+    with Handlers(apps, concurrency=arguments.concurrency) as handlers:
+        child = _core.PoolChild(
+            arguments.memory,
+            arguments.news,
+            arguments.child,
+            list(zip(arguments.plugin, arguments.kept, strict=True)),
+            handlers,
+            arguments.log_level,
+            arguments.log_format,
+        )
+        urls = sorted({app.broker_url() for app in apps})
+        if len(urls) == 1:
+            child.tell("url", urls[0])
+            os.environ["LEVERET_URL"] = urls[0]  # for the producers of plugins
+        for fact, queues in (
+            ("ordered", ordered_queues(*apps)),
+            ("ended", getattr(handlers, "ended_queues", ())),
+            ("start_once", _start_once(apps)),
+        ):
+            if queues:
+                child.tell(fact, ",".join(queues))
+        if limits := "".join(_limits_of(app) for app in apps):
+            child.tell("limits", limits)
+        if handlers.has_coroutines:
+            child.tell("defers", "yes")
+        if child.alone and not is_green():
+            from leveret._handlers.interrupts import interrupt_by_signal
+
+            interrupt_by_signal()
+        child.serve()
+        del child
+    flush()
+
+
+def main() -> NoReturn:
+    """Run the process."""
+    parser = argparse.ArgumentParser(prog="leveret worker")
+    for name in ("memory", "news", "child", "concurrency"):
+        parser.add_argument(f"--{name}", type=int, required=True)
+    parser.add_argument("--one-url", action="store_true")
+    parser.add_argument("--instrumented", action="store_true")
+    parser.add_argument("--schedules-to", default="")
+    parser.add_argument("--log-level", required=True)
+    parser.add_argument("--log-format", required=True)
+    parser.add_argument("--app", action="append", default=[])
+    parser.add_argument("--plugin", action="append", default=[])
+    parser.add_argument("--kept", action="append", default=[])
+    arguments = parser.parse_args()
+    try:
+        _serve(arguments)
+    except (ValueError, TypeError, ImportError) as error:
+        print(f"leveret worker: {error}", file=sys.stderr)  # noqa: T201 - a program that talks to people
+        sys.stderr.flush()
+        os._exit(_SET_UP)
+    sys.exit(0)
+
+
+if __name__ == "__main__":
+    main()

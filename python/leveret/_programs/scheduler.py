@@ -1,0 +1,90 @@
+"""The process in which `leveret worker` keeps schedules. It runs no handlers, so none can hold it up.
+
+It exits when its standard input closes, which happens however the worker exits.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import os
+import signal
+import sys
+import threading
+from typing import TYPE_CHECKING
+
+from leveret._programs.loading import load_app
+
+if TYPE_CHECKING:
+    from leveret.app import App
+    from leveret.schedules.leader import Keeper
+
+NOTHING = 3
+"""The exit code if nothing is scheduled."""
+_SET_UP = 2
+_AGAIN = 1.0
+"""Seconds after which a broker that did not answer is asked again."""
+
+_log = logging.getLogger("leveret.schedules")
+
+
+def main() -> int:
+    """Keep the schedules of apps until the worker ends."""
+    parser = argparse.ArgumentParser(prog="leveret worker")
+    parser.add_argument("--one-url", action="store_true")
+    parser.add_argument("--log-level", required=True)
+    parser.add_argument("--log-format", required=True)
+    parser.add_argument("--app", action="append", default=[])
+    arguments = parser.parse_args()
+    stopping = threading.Event()
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the worker handles Ctrl-C
+
+    def stop(*_: object) -> None:
+        stopping.set()
+
+    signal.signal(signal.SIGTERM, stop)
+    threading.Thread(target=_follow_worker, args=(stopping,), daemon=True).start()
+
+    from leveret.logs import configure
+
+    configure(arguments.log_level, arguments.log_format)
+    try:
+        apps = [load_app(target) for target in arguments.app]
+        for app in apps if arguments.one_url else ():
+            app.send_to(os.environ["LEVERET_URL"])
+        keeper = _connect(apps, stopping)
+    except (TypeError, ValueError, ImportError) as error:
+        print(f"leveret worker: {error}", file=sys.stderr)  # noqa: T201 - a program that talks to people
+        return _SET_UP
+    if keeper is None:
+        return 0 if stopping.is_set() else NOTHING
+    keeper.run(stopping)
+    return 0
+
+
+def _connect(apps: list[App], stopping: threading.Event) -> Keeper | None:
+    """Return the keeper, once the broker answers; None if there are no schedules or the worker exits."""
+    from leveret.errors import Error
+    from leveret.schedules.leader import Keeper
+
+    trouble = ""
+    while True:
+        try:
+            keeper = Keeper(apps, apps[0].client())
+            return keeper if keeper.has_work() else None
+        except Error as error:
+            if stopping.wait(_AGAIN):  # the worker could not connect either, and has said so
+                return None
+            if trouble != str(error):
+                trouble = str(error)
+                _log.warning("cannot keep the schedules: %s; trying again", error)
+
+
+def _follow_worker(stopping: threading.Event) -> None:
+    while os.read(0, 1):
+        pass
+    stopping.set()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

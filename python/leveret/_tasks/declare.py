@@ -1,0 +1,314 @@
+"""How functions become tasks: the checks of `app.task` and `leveret.task`, and the tasks that no app has yet."""
+
+from __future__ import annotations
+
+import threading
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar, cast, overload
+
+from leveret._base.durations import milliseconds
+from leveret._options.idempotency import Once
+from leveret._options.keys import declared_key
+from leveret._options.settings import Policy, Settings
+from leveret._tasks.middleware import Middleware, checked_middleware, importable, that_define
+from leveret._tasks.sender import Sender
+from leveret._tasks.task import NativeTask, Task
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+    from contextlib import AbstractContextManager
+    from datetime import timedelta
+    from typing import Unpack
+
+    from leveret._options.idempotency import UniqueUntil
+    from leveret._options.settings import Backoff, Priority
+    from leveret._tasks.cron import When
+    from leveret._tasks.current_job import CurrentJob
+    from leveret._tasks.publishing import SendingConnection
+    from leveret._tasks.sender import P
+
+__all__ = ["MOST_NAME_BYTES", "NativeDecorator", "NativeSettings", "TaskDecorator", "TaskSettings", "declare"]
+
+C = TypeVar("C")
+
+MOST_NAME_BYTES = 255
+
+_SENDING = (
+    "queue",
+    "shards",
+    "max_retries",
+    "deadline",
+    "expires",
+    "ignore_result",
+    "ordered",
+    "idempotency_window",
+    "unique_until",
+    "max_crashes",
+    "priority",
+)
+_RUNNING = (
+    "backoff",
+    "retry_on",
+    "reject_on",
+    "soft_limit",
+    "hard_limit",
+    "memory_limit",
+    "idle_limit",
+    "typed",
+)
+_OF_NATIVE = ("hard_limit", "typed")
+"""The settings of `_RUNNING` that native tasks have too."""
+_OF_ONE = ("ordered",)
+"""Settings that cannot be set for all tasks together."""
+
+
+class NativeSettings(TypedDict, total=False):
+    """The settings of `app.native`: how jobs are sent."""
+
+    queue: str | None
+    shards: int | None
+    max_retries: int | None
+    deadline: float | timedelta | None
+    expires: float | timedelta | None
+    ignore_result: bool | None
+    ordered: bool | None
+    key: str | Callable[..., str | int] | None
+    idempotency_key: str | Callable[..., str | int] | None
+    idempotency_window: float | timedelta | None
+    unique_until: UniqueUntil | None
+    hard_limit: float | timedelta | None
+    max_crashes: int | None
+    priority: Priority | None
+    typed: bool | None
+    middleware: Sequence[Middleware | Callable[[CurrentJob], AbstractContextManager[Any]]] | None
+    schedule: When | Sequence[When] | None
+
+
+class TaskSettings(NativeSettings, total=False):
+    """The settings of `app.task`: how jobs are sent, and how a Python worker runs them."""
+
+    backoff: Backoff | None
+    retry_on: type[BaseException] | tuple[type[BaseException], ...] | None
+    reject_on: type[BaseException] | tuple[type[BaseException], ...] | None
+    soft_limit: float | timedelta | None
+    memory_limit: int | str | None
+    idle_limit: float | timedelta | None
+
+
+class TaskDecorator(Protocol):
+    """What `app.task(…)` returns."""
+
+    def __call__(self, function: Callable[P, C], /) -> Task[P, C]:
+        """Make the task."""
+        ...
+
+
+class NativeDecorator(Protocol):
+    """What `app.native(…)` returns."""
+
+    def __call__(self, function: Callable[P, C], /) -> NativeTask[P, C]:
+        """Make the task."""
+        ...
+
+
+def declare(kind: Any, app: SendingConnection | None, name: str | None, given: Mapping[str, Any], function: Any) -> Any:
+    """Make a function a task of `kind` (Task or NativeTask), and check everything that can be checked now.
+
+    Raises:
+        TypeError: If it is not a plain function, or if a setting does not exist.
+        ValueError: If the name or a setting is invalid.
+    """
+    if isinstance(function, (Task, NativeTask)):
+        raise TypeError(f'cannot make a task of "{function.name}": it is a task already; decorate the plain function')
+    code = getattr(function, "__code__", None)
+    if isinstance(function, (staticmethod, classmethod)) or code is None:
+        raise TypeError(f"cannot make a task of {function!r}: it is not a function; use def, async def or lambda")
+    owner = function.__qualname__.rpartition(".")[0]
+    if (owner and not owner.endswith("<locals>")) or hasattr(function, "__self__"):
+        raise TypeError(
+            f'cannot make a task of "{function.__qualname__}": it is a method, and its object cannot be sent; '
+            "use a function outside the class, and pass the data as arguments"
+        )
+    native = issubclass(kind, NativeTask)
+    shown = name or function.__name__
+    known = {*_SENDING, *(_OF_NATIVE if native else _RUNNING), "key", "idempotency_key", "schedule", "middleware"}
+    if unknown := given.keys() - known:
+        from leveret._base.celery_hints import instead_of
+
+        raise TypeError(
+            f'cannot make "{shown}" a task: there is no setting {", ".join(sorted(unknown))}; '
+            + instead_of(unknown, known)
+        )
+    place = f"{code.co_filename}:{code.co_firstlineno}"
+    made = kind(app, function, shown, Settings(""), place)
+    made.given = {"name": name, **given}
+    try:
+        made.middleware = checked_middleware(given.get("middleware") or ())
+    except TypeError as error:
+        raise TypeError(f'cannot make "{shown}" a task: {error}') from None
+    if native:
+        _check_native(shown, made.middleware)
+    configure(made, app)
+    if given.get("schedule") is not None:
+        from leveret._tasks.schedule import due
+
+        made.schedule = due(given["schedule"], function, made.name)
+    return made
+
+
+def _check_native(name: str, middleware: tuple[Any, ...]) -> None:
+    """Raise TypeError for middleware that would never do anything for a C++ task, such as a lock."""
+    for each in middleware:
+        if each not in that_define("sending", middleware) and each not in that_define("ended", middleware):
+            shown = type(each).__name__ if isinstance(each, Middleware) else getattr(each, "__name__", repr(each))
+            raise TypeError(
+                f'cannot make "{name}" a task: {shown} runs around Python handlers, and this task is in C++; do the '
+                "same in the C++ function, or define sending or ended"
+            )
+
+
+def configure(task: Any, app: Any) -> None:
+    """Set a task's name and settings: its own ones, or else the app's. For this package's own use.
+
+    Raises:
+        ValueError: If the name or a setting is invalid.
+    """
+    given, function, native = task.given, task.function, task.native
+    name = given["name"]
+    if name is None:
+        name = function.__name__
+        if app is not None and app.full_names and not native:  # C++ tasks have no module
+            name = f"{importable(function.__module__)}.{name}"
+    if not name or len(name.encode("utf-8", "surrogatepass")) > MOST_NAME_BYTES:
+        raise ValueError(f"cannot make a task named {name!r}: a name must have 1 to {MOST_NAME_BYTES} bytes")
+    own = {key: value for key, value in given.items() if value is not None}
+    try:
+        given = own if app is None else _merged(app.defaults, own)
+        settings = Settings("native" if native else "default").changed(**{key: given.get(key) for key in _SENDING})
+        settings = _keyed(settings, given, function, name)
+        policy = Policy.of(**{key: given.get(key) for key in (_OF_NATIVE if native else _RUNNING)})
+    except (TypeError, ValueError) as error:
+        raise type(error)(f'cannot make "{name}" a task: {error}') from None
+    if native:
+        settings = settings._replace(hard_limit_ms=policy.hard_limit_ms)
+    task.policy = policy
+    task.typed = policy.typed
+    task.settle(name, settings)
+
+
+def _merged(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the app's defaults with a task's own settings. Drops a default that contradicts one of the task's."""
+    given = {**defaults, **own}
+    if own.get("ordered") and "priority" not in own:
+        given.pop("priority", None)
+    limits = {"soft_limit", "hard_limit"}
+    if len(limits & own.keys()) == 1 and limits <= given.keys():
+        soft, hard = (milliseconds(given[limit], limit) for limit in ("soft_limit", "hard_limit"))
+        if soft >= hard:
+            del given[(limits - own.keys()).pop()]
+    return given
+
+
+def check_defaults(defaults: Mapping[str, Any]) -> dict[str, Any]:
+    """Return settings for all tasks of an app. Raises TypeError or ValueError for wrong ones."""
+    if not hasattr(defaults, "keys"):
+        raise TypeError(f"cannot create an app: defaults must be a dict of settings, not {type(defaults).__name__}")
+    known = {*_SENDING, *_RUNNING}.difference(_OF_ONE)
+    if unknown := defaults.keys() - known:
+        from leveret._base.celery_hints import instead_of
+
+        raise TypeError(
+            f"cannot create an app: defaults has no setting {', '.join(sorted(unknown))}; {instead_of(unknown, known)}"
+        )
+    try:
+        Settings("default").changed(**{key: defaults.get(key) for key in _SENDING})
+        Policy.of(**{key: defaults.get(key) for key in _RUNNING})
+    except (TypeError, ValueError) as error:
+        raise type(error)(f"cannot create an app: defaults: {error}") from None
+    return {key: value for key, value in defaults.items() if value is not None}
+
+
+def unknown_task(app: Any, name: Any) -> Sender[..., Any]:
+    """Return the sender for a task of which only the name is known, with the app's defaults.
+
+    Raises:
+        TypeError, ValueError: If it cannot be a task's name.
+    """
+    if not isinstance(name, str):
+        remedy = f"; write {name.name}.send(...)" if isinstance(name, Sender) else ""
+        raise TypeError(f"cannot send a job by {name!r}: a task's name must be a str{remedy}")
+    if not name or len(name.encode("utf-8", "surrogatepass")) > MOST_NAME_BYTES:
+        raise ValueError(f"cannot send a task named {name!r}: a name must have 1 to {MOST_NAME_BYTES} bytes")
+    from leveret._types.signature import any_signature
+
+    limits = ("soft_limit", "hard_limit")
+    settings = Settings("native").changed(**{key: app.defaults.get(key) for key in (*_SENDING, *limits)})
+    sender: Sender[..., Any] = Sender(app, cast("Any", None), name, settings)
+    sender.compile_as(any_signature(name))
+    return sender
+
+
+def _keyed(settings: Settings, given: Mapping[str, Any], function: Any, name: str) -> Settings:
+    """Return the settings with the declared keys. Raises TypeError or ValueError for wrong ones."""
+    if given.get("key") is not None:
+        if not settings.ordered:
+            raise ValueError("key= is only for ordered tasks: add ordered=True, or leave out key=")
+        settings = settings._replace(key=declared_key(given["key"], function, name))
+    if given.get("idempotency_key") is not None:
+        key = declared_key(given["idempotency_key"], function, name, "idempotency_key")
+        settings = settings._replace(once=(settings.once or Once())._replace(key=key))
+    return settings
+
+
+_lock = threading.Lock()
+_shared: dict[str, list[Task[..., Any] | NativeTask[..., Any]]] = {}
+
+
+def shared_tasks(module: str) -> list[Task[..., Any] | NativeTask[..., Any]]:
+    """Return the tasks that a module declared without an app. For this package's own use."""
+    with _lock:
+        return list(_shared.get(module, ()))
+
+
+def _share(kind: Any, name: str | None, given: Mapping[str, Any], function: Any) -> Any:
+    made = declare(kind, None, name, given, function)
+    with _lock:
+        tasks = _shared.setdefault(function.__module__, [])
+        # A module that is imported again, or reloaded, declares its tasks again.
+        module = function.__globals__
+        tasks[:] = [task for task in tasks if task.function.__globals__ is module and task.place != made.place]
+        tasks.append(made)
+    return made
+
+
+@overload
+def task(function: Callable[P, C], /) -> Task[P, C]: ...
+@overload
+def task(*, name: str | None = None, **settings: Unpack[TaskSettings]) -> TaskDecorator: ...
+def task(function: Any = None, /, *, name: str | None = None, **settings: Any) -> Any:
+    """Make a Python function a task, like `App.task`, in a module that does not import the app.
+
+    The app gets the task by `App(include=[…])`.
+
+    Example:
+        >>> import leveret
+        >>> @leveret.task
+        ... def add(x: int, y: int) -> int:
+        ...     return x + y
+        >>> app = leveret.App("memory://", include=[__name__])
+        >>> job = add.send(2, 3)
+    """
+    if function is None:
+        return partial(_share, Task, name, settings)
+    return _share(Task, name, settings, function)
+
+
+@overload
+def native(function: Callable[P, C], /) -> NativeTask[P, C]: ...
+@overload
+def native(*, name: str | None = None, **settings: Unpack[NativeSettings]) -> NativeDecorator: ...
+def native(function: Any = None, /, *, name: str | None = None, **settings: Any) -> Any:
+    """Declare a task whose code is in C++, like `App.native`, in a module that does not import the app."""
+    if function is None:
+        return partial(_share, NativeTask, name, settings)
+    return _share(NativeTask, name, settings, function)

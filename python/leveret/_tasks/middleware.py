@@ -1,0 +1,275 @@
+"""`Middleware`: application code that runs around each job."""
+
+from __future__ import annotations
+
+import re
+import sys
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Any, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+    from contextlib import AbstractContextManager
+    from datetime import datetime
+
+    from leveret._jobs.job import Ended
+    from leveret._tasks.current_job import CurrentJob
+
+    _Ended = Ended[Any]
+else:
+    _Ended = object
+
+__all__ = [
+    "EndedJob",
+    "Middleware",
+    "Outgoing",
+    "checked_middleware",
+    "ended_queue",
+    "importable",
+    "middleware_of",
+    "outermost_package",
+    "that_define",
+]
+
+
+class Outgoing:
+    """A job that is about to be sent. `Middleware.sending` may change its headers, and give it an id.
+
+    Attributes:
+        id: The id that the application gives the job. None: Leveret makes one.
+        task: The name of its task.
+        queue: The queue that it goes to.
+        args: The positional arguments, as they were given.
+        kwargs: The keyword arguments, as they were given.
+        headers: Values that travel with the job, by name. The handler reads them in `current_job().headers`.
+    """
+
+    __slots__ = ("args", "headers", "id", "kwargs", "queue", "task")
+    args: tuple[Any, ...]
+    headers: dict[str, Any]
+    id: str | None
+    kwargs: dict[str, Any]
+    queue: str
+    task: str
+
+    def __init__(  # noqa: PLR0913, PLR0917 - the fields of a job
+        self,
+        id: str | None,  # noqa: A002 - the word for it everywhere else
+        task: str,
+        queue: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        headers: dict[str, Any],
+    ) -> None:
+        """Created by `send`. Do not create it yourself."""
+        put = object.__setattr__
+        put(self, "task", task)
+        put(self, "queue", queue)
+        put(self, "args", args)
+        put(self, "kwargs", kwargs)
+        self.id = id
+        self.headers = headers
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        """Set the id or the headers. Raises AttributeError for the rest, which would have no effect."""
+        if name not in {"headers", "id"}:
+            raise AttributeError(
+                f"cannot set job.{name} in Middleware.sending: it can only give a job headers and an id; choose the "
+                "rest where the job is sent"
+            )
+        object.__setattr__(self, name, value)
+
+    def __repr__(self) -> str:
+        """Return the task and its queue."""
+        return f"<Outgoing {self.task} to {self.queue}>"
+
+
+class EndedJob(_Ended):
+    """A job that has finished, as `Middleware.ended` gets it: in the program's own types, whoever sent it.
+
+    It also has `job`, `state`, `result` and `failure`, as `leveret.Ended` has them.
+    """
+
+    __slots__ = ()
+    if TYPE_CHECKING:  # leveret._handlers.ended_hooks has them
+
+        @property
+        def id(self) -> str:
+            """The job's id."""
+            ...
+
+        @property
+        def task(self) -> str:
+            """The name of its task."""
+            ...
+
+        @property
+        def queue(self) -> str:
+            """The queue that it came from."""
+            ...
+
+        @property
+        def args(self) -> tuple[Any, ...]:
+            """Its positional arguments."""
+            ...
+
+        @property
+        def kwargs(self) -> dict[str, Any]:
+            """Its keyword arguments."""
+            ...
+
+        @property
+        def headers(self) -> dict[str, Any]:
+            """Its headers."""
+            ...
+
+        @property
+        def started(self) -> datetime | None:
+            """When its last attempt began, in UTC. None if it never ran, or if its worker was killed."""
+            ...
+
+        @property
+        def ended(self) -> datetime:
+            """When it ended, in UTC."""
+            ...
+
+    def __repr__(self) -> str:
+        """Return the task, the id and how it ended."""
+        return f"<EndedJob {self.task} {self.id} {self.state}>"
+
+
+class Middleware:
+    """The base of classes that do something around each job. Define the methods that you need.
+
+    Pass objects of it to `App(middleware=[…])` for all tasks, or to `@app.task(middleware=[…])` for one.
+    """
+
+    def sending(self, job: Outgoing) -> None:
+        """Run in the program that sends a job, once, before it is stored. An exception makes the send fail."""
+
+    def running(self, job: CurrentJob) -> AbstractContextManager[Any]:  # noqa: ARG002 - for subclasses
+        """Return a context manager that is entered before each attempt and left after it."""
+        return nullcontext()
+
+    def ended(self, job: EndedJob) -> None:
+        """Run in a worker after a job has ended for good, however it ended. If it raises, it is tried again."""
+
+
+def that_define(method: str, middleware: Iterable[Middleware | Callable[..., Any]]) -> list[Any]:
+    """Return the middleware that has a method of its own: sending, running or ended. For this package's own use.
+
+    Raises:
+        TypeError: If a class was given instead of an object of it.
+    """
+    own = getattr(Middleware, method)
+    found: list[Any] = []
+    for each in middleware:
+        if isinstance(each, type) and issubclass(each, Middleware):
+            raise TypeError(f"cannot use the class {each.__name__} as middleware: write {each.__name__}()")
+        if isinstance(each, Middleware) and getattr(type(each), method) is not own:
+            found.append(each)
+    return found
+
+
+def checked_middleware(given: Any) -> tuple[Any, ...]:
+    """Return what an app or a task has as its middleware. For this package's own use.
+
+    Raises:
+        TypeError: If it is not a list, or has something else in it than objects of `Middleware` and functions.
+    """
+    if isinstance(given, Middleware) or not hasattr(given, "__iter__"):
+        raise TypeError(f"middleware must be a list, such as [Tenant()], not {given!r}")
+    around: tuple[Any, ...] = tuple(given)
+    for each in around:
+        if isinstance(each, type) or not (callable(each) or isinstance(each, Middleware)):
+            raise TypeError(
+                f"middleware must be objects of leveret.Middleware or functions, not {each!r}"
+                + (f"; write {each.__name__}()" if isinstance(each, type) else "")
+            )
+        _check_methods(each)
+    return around
+
+
+_METHODS = ("sending", "running", "ended")
+
+
+def _check_methods(middleware: Middleware | Callable[..., Any]) -> None:
+    """Raise TypeError for middleware of which a method, or all of it, would never run."""
+    if not isinstance(middleware, Middleware):
+        return
+    from inspect import iscoroutinefunction  # not at the top: `import leveret` imports this module
+
+    kind = type(middleware)
+    own = [name for name in _METHODS if getattr(kind, name) is not getattr(Middleware, name)]
+    for name in own:
+        if iscoroutinefunction(getattr(kind, name)):
+            remedy = ", and asyncio.run(...) in it" if name == "ended" else ""
+            raise TypeError(f"{kind.__name__}.{name} would never run, because it is async; write def{remedy}")
+    others = sorted(name for name in vars(kind) if name[0] != "_" and name not in _METHODS)
+    if others and not own:
+        raise TypeError(
+            f"{kind.__name__} would do nothing: it has {', '.join(others)}, but none of {', '.join(_METHODS)}"
+        )
+
+
+def middleware_of(task: Any) -> list[Any]:
+    """Return the middleware of a task: its app's, then its own."""
+    app = task.app
+    return [*(() if app is None else app.middleware), *getattr(task, "middleware", ())]
+
+
+class _App(Protocol):
+    middleware: Iterable[Middleware | Callable[..., Any]]
+
+
+def ended_queue(around: _App | Iterable[Middleware | Callable[..., Any]]) -> str | None:
+    """Return the queue that carries the notices of finished jobs. For this package's own use.
+
+    It has the name of the application's outermost package, so that programs with different parts of an application
+    find the same one.
+
+    Args:
+        around: An app, or the middleware of a job: the app's, then its task's.
+
+    Returns:
+        None if none of it defines `ended`.
+    """
+    middleware: Any = getattr(around, "middleware", around)
+    listening = that_define("ended", middleware)
+    if not listening:
+        return None
+    package = outermost_package(type(listening[0]).__module__)
+    return "leveret.ended." + re.sub(r"[^A-Za-z0-9_-]", lambda found: f"-{ord(found[0]):x}", package)
+
+
+def importable(module: str) -> str:
+    """Return the name by which other programs import a module: that of `__main__` is its file's."""
+    if module != "__main__":
+        return module
+    main = sys.modules[module]
+    spec, file = getattr(main, "__spec__", None), getattr(main, "__file__", None)
+    if spec is not None:
+        return str(spec.name.removesuffix(".__main__"))
+    if file is None:
+        return module
+    from pathlib import Path  # not at the top: `import leveret` imports this module
+
+    path = Path(file).resolve()
+    names = [path.stem]
+    while (path := path.parent).joinpath("__init__.py").exists():
+        names.insert(0, path.name)
+    return ".".join(names)
+
+
+def outermost_package(module: str) -> str:
+    """Return the outermost package of a module, or the module's own name if it is in none.
+
+    Directories without an `__init__.py` do not count: whether they are part of the name depends on where a program was
+    started.
+    """
+    names = importable(module).split(".")
+    for number in range(1, len(names)):
+        package = sys.modules.get(".".join(names[:number]))
+        if package is None or getattr(package, "__file__", None) is not None:
+            return names[number - 1]
+    return names[-1]

@@ -1,0 +1,265 @@
+"""Sending single jobs: which message each job is in, and how coroutines wait for the broker's answer."""
+
+from __future__ import annotations
+
+import select
+import threading
+import weakref
+from typing import TYPE_CHECKING, Any, Protocol
+
+from leveret._jobs.connection import Connection
+from leveret._jobs.job import Job, outcomes_of
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Iterator
+    from typing import TypeAlias
+
+    from leveret._core import Client
+    from leveret._jobs.job import Sent
+    from leveret._jobs.outcomes import Outcomes
+    from leveret._options.settings import OneSend, Settings
+
+    _Expected: TypeAlias = "tuple[asyncio.Future[Job[Any]], SendingConnection, Client, str, Settings, Any]"
+    """The future of a send, and the arguments of its `Job`."""
+
+__all__ = ["SendingConnection", "Sends", "including", "load_all", "send_once"]
+
+_ON_THEIR_WAY = 256
+
+
+class Sends:
+    """The jobs that an app sends one by one. Thread-safe.
+
+    Jobs that are sent at the same time share messages. A message's results arrive only once, so their `Job`s share
+    one record of it, which is kept here until each of them has its own `Job`.
+    """
+
+    def __init__(self) -> None:
+        """Create it without jobs."""
+        self._lock = threading.Lock()
+        self.shared: dict[str, tuple[Outcomes, int]] = {}
+        """By message id: the record, and how many of its jobs have a `Job` already."""
+        self._loops: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, LoopSends] = weakref.WeakKeyDictionary()
+        self._last: LoopSends | None = None
+
+    def job(  # noqa: PLR0913, PLR0917 - what a send knows
+        self,
+        app: SendingConnection,
+        client: Client,
+        task: str,
+        settings: Settings,
+        returns: Any,
+        message: str,
+        line: int,
+        jobs: int,
+    ) -> Job[Any]:
+        """Return the `Job` for one line of a message with `jobs` jobs. `line` counts from 1. Call it once per line.
+
+        `jobs` is 0 for a job that was there already: its outcome is looked up.
+        """
+        if jobs == 0:
+            return Job(outcomes_of(app, client, task, settings, returns, [(message, 1)], stored=True), 0, line)
+        if not settings.want_results:  # its record is created when the job is first asked for something
+            return Job((app, client, task, settings, returns, message, jobs), 0, line)
+        if jobs == 1:
+            return Job(outcomes_of(app, client, task, settings, returns, [(message, jobs)]), 0, line)
+        with self._lock:
+            known = self.shared.get(message)
+            outcomes, told = known or (outcomes_of(app, client, task, settings, returns, [(message, jobs)]), 0)
+            if told + 1 == jobs:
+                self.shared.pop(message, None)
+            else:
+                self.shared[message] = (outcomes, told + 1)
+        return Job(outcomes, 0, line)
+
+    def of_loop(self) -> LoopSends:
+        """Return the sends of the running event loop."""
+        import asyncio
+
+        loop = asyncio.get_running_loop()
+        sends = self._last  # the dictionary would cost a tenth of a send
+        if sends is None or sends.loop() is not loop:
+            sends = self._loops.get(loop)
+            if sends is None:
+                # Unanswered futures would keep a closed loop in memory.
+                for closed in [each for each in list(self._loops) if each.is_closed()]:
+                    self._loops.pop(closed, None)
+                sends = self._loops[loop] = LoopSends(loop)
+            self._last = sends
+        return sends
+
+
+class LoopSends:
+    """The sends of one event loop that wait for an answer. Only that loop's thread uses it."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        import asyncio
+
+        from leveret import _core
+
+        self.loop = weakref.ref(loop)
+        """Weak, so that this object does not keep the loop in memory."""
+        self.queue = _core.SentQueue()
+        self._expected: dict[int, _Expected] = {}
+        self.connecting = 0
+        """How many sends wait for the connection."""
+        self._connect = asyncio.Lock()
+        self._last = 0
+        loop.add_reader(self.queue.fileno(), self._take)
+
+    async def connect(self, app: SendingConnection) -> Client:
+        """Connect without blocking the loop, and return the connection. Sends continue in the order of their calls."""
+        import asyncio
+
+        self.connecting += 1
+        try:
+            async with self._connect:  # fair
+                client = app.connected
+                return await asyncio.to_thread(app.client) if client is None else client
+        finally:
+            self.connecting -= 1
+
+    def send(  # noqa: PLR0913, PLR0917 - as `job`
+        self,
+        app: SendingConnection,
+        client: Client,
+        one: OneSend,
+        task: str,
+        settings: Settings,
+        returns: Any,
+    ) -> asyncio.Future[Job[Any]]:
+        """Send one job. The future returns its `Job` when the broker has stored it. Raises as `Sender.send`."""
+        loop = self.loop()
+        assert loop is not None  # noqa: S101 - for the type checker: it runs
+        future: asyncio.Future[Job[Any]] = loop.create_future()
+        self._last = ticket = self._last + 1
+        self._expected[ticket] = (future, app, client, task, settings, returns)
+        try:
+            client.send_soon(
+                one.writer,
+                one.args,
+                one.kwargs,
+                one.queue,
+                one.delay_ms,
+                settings.want_results,
+                self.queue,
+                ticket,
+                one.claim,
+                one.shards,
+                one.fields,
+                one.chosen_id,
+            )
+        except BaseException:
+            del self._expected[ticket]
+            raise
+        return future
+
+    def _take(self) -> None:
+        sent: Sent | None = None  # shared by jobs of a message that were sent without results
+        for ticket, message, line, jobs, error in self.queue.take():
+            future, app, client, task, settings, returns = self._expected.pop(ticket)
+            if error is not None:
+                if not future.done():
+                    future.set_exception(error)
+                continue
+            # Also if the future was cancelled, because `job` must be called for each job of a message.
+            if jobs == 0 or settings.want_results:
+                job: Job[Any] = app.sends.job(app, client, task, settings, returns, message, line, jobs)
+            else:
+                if sent is None or sent[5] != message or sent[2] != task:
+                    sent = (app, client, task, settings, returns, message, jobs)
+                job = Job(sent, 0, line)
+            if not future.done():
+                future.set_result(job)
+
+
+class SendingConnection(Connection):
+    """The base of `App` that sends single jobs over its connection."""
+
+    sends: Sends
+    """The jobs that were sent one by one. For this package's own use."""
+    middleware: tuple[Any, ...] = ()
+    """The middleware that runs around each job. For this package's own use."""
+
+    def _begin(self) -> None:
+        super()._begin()
+        self.sends = Sends()
+
+
+class _Includes(Protocol):
+    """The part of an app that a task without an app needs."""
+
+    def load(self) -> object: ...
+
+
+including: weakref.WeakSet[_Includes] = weakref.WeakSet()
+"""The apps of this process. For this package's own use."""
+
+
+def load_all() -> None:
+    """Import the modules that this process's apps include, so that a task of `leveret.task` finds its app."""
+    for app in list(including):
+        app.load()
+
+
+def send_once(
+    client: Client, jobs: Iterator[OneSend], *, want_results: bool
+) -> tuple[list[tuple[str, int]], Exception | None, BaseException | None, int]:
+    """Send jobs with idempotency keys, each in its own message, with up to 256 of them unanswered at a time.
+
+    Returns:
+        (message id, 1) of each job before the first that was not accepted, what publishing failed with, what `jobs`
+        raised, and how many later jobs were accepted.
+    """
+    from leveret import _core
+
+    queue = _core.SentQueue()
+    answered = select.poll()  # select() does not accept descriptors above 1023
+    answered.register(queue, select.POLLIN)
+    answers: dict[int, tuple[str, Exception | None]] = {}
+    sent = 0
+    failed: Exception | None = None
+    raised: BaseException | None = None
+
+    def take(most: int) -> None:
+        """Wait until at most `most` messages are unanswered."""
+        nonlocal failed
+        while sent - len(answers) > most:
+            answered.poll()
+            for ticket, message, _line, jobs_there, error in queue.take():
+                answers[ticket] = (message, error)
+                failed = failed or error
+                if error is None and jobs_there != 0 and want_results:
+                    client.forget_results([message])  # their results are looked up, as for jobs that were sent before
+
+    try:
+        for job in jobs:
+            take(_ON_THEIR_WAY - 1)
+            if failed is not None:
+                break
+            client.send_soon(
+                job.writer,
+                job.args,
+                job.kwargs,
+                job.queue,
+                job.delay_ms,
+                want_results,
+                queue,
+                sent,
+                job.claim,
+                job.shards,
+                job.fields,
+                job.chosen_id,
+            )
+            sent += 1
+    except BaseException as error:  # noqa: BLE001 - the caller tells what was sent before it
+        raised = error
+    take(0)
+    accepted: list[tuple[str, int]] = []
+    while len(accepted) < sent and answers[len(accepted)][1] is None:
+        accepted.append((answers[len(accepted)][0], 1))
+    if failed is not None:
+        failed = answers[len(accepted)][1]
+    behind = sum(1 for ticket, (_, error) in answers.items() if error is None and ticket >= len(accepted))
+    return accepted, failed, raised, behind

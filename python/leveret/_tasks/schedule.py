@@ -1,0 +1,202 @@
+"""What a schedule is: when, and which job. It is stored, so that a worker can send the job without the task's code."""
+
+from __future__ import annotations
+
+import zlib
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+
+import msgspec
+
+from leveret._tasks.cron import Cron, Every
+from leveret._tasks.middleware import outermost_package, that_define
+
+if TYPE_CHECKING:
+    from leveret._tasks.cron import When
+    from leveret._tasks.task import Args
+
+    Row: TypeAlias = tuple[str, When, Args[Any]]
+    """A schedule as programs give it: its name, when it is due, its job."""
+
+__all__ = [
+    "ANYBODYS",
+    "Definition",
+    "Group",
+    "Row",
+    "application_of",
+    "check",
+    "decode",
+    "define",
+    "define_line",
+    "due",
+    "encode",
+]
+
+ANYBODYS = ""
+"""The application name of schedules that any worker can send."""
+_MOST_NAME_BYTES = 200
+_PLAIN = 50_000
+"""Bytes up to which definitions are stored as they are."""
+
+_Claim: TypeAlias = tuple[str, int, int]
+_T = TypeVar("_T")
+
+
+class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A schedule as it is stored."""
+
+    name: str
+    task: str
+    queue: str
+    line: str
+    """The job, without its line feed."""
+    cron: str = ""
+    tz: str = "UTC"
+    every: int = 0
+    missed: int | None = None
+    overlap: bool = False
+    expires_ms: int | None = None
+    shards: int = 1
+    once: _Claim | None = None
+    """The key that the task's jobs hold while they wait or run."""
+    application: str = ANYBODYS
+    """The application whose workers must send the job, because its middleware sees the job first."""
+    ended: str = ""
+    """The queue that gets a notice when the job finishes."""
+    max_crashes: int = 0
+    """After how many crashes the job is dead; 0 uses the worker's setting."""
+
+    @property
+    def when(self) -> When:
+        """Return when it is due."""
+        if self.every:
+            return Every(self.every, self.missed, self.overlap)
+        return Cron(self.cron, self.tz, self.missed, self.overlap)
+
+    def body(self, now: int, line: str = "") -> bytes:
+        """Return the job as it is sent at that time: its line, or another one."""
+        line = line or self.line
+        if self.expires_ms is None:
+            return f"{line}\n".encode()
+        return f'{{"expires_at":{now + self.expires_ms},{line[1:]}\n'.encode()
+
+
+class Group(msgspec.Struct, omit_defaults=True):
+    """Schedules that come and go together: those of one version of an application, of its table, or one alone."""
+
+    source: str
+    """`code`, `table` or `added`."""
+    application: str
+    seen: int
+    """When it was first stored, in milliseconds since 1970."""
+    schedules: list[Definition]
+
+    @property
+    def rank(self) -> tuple[int, int]:
+        """Return the group's rank. If several groups define a schedule of the same name, the highest wins."""
+        return ("code", "table", "added").index(self.source), self.seen
+
+
+def due(given: Any, function: Any, task: str) -> tuple[When, ...]:
+    """Return when a task is due by its setting `schedule`. Raises TypeError if it is not a schedule."""
+    from leveret._types.annotations import signature_of
+
+    found: tuple[Any, ...] = tuple(given) if type(given) in {list, tuple} else (given,)
+    for when in found:
+        if not isinstance(when, (Cron, Every)):
+            raise TypeError(f'schedule must be cron("0 9 * * *") or every(seconds=20), or a list of them, not {when!r}')
+    try:
+        signature_of(function).bind()
+    except TypeError as error:
+        raise TypeError(
+            f"its schedule gives it no arguments, but there is a {error}; give the parameter a default, or write "
+            f'app.schedule("{task}", when, {task}.args(...))'
+        ) from None
+    return found
+
+
+def application_of(app: Any) -> str:
+    """Return what an application is called among schedules: its outermost package."""
+    functions = [task.function for task in app.tasks.values()] + ([app.rows] if app.rows else [])
+    return outermost_package(str(getattr(functions[0], "__module__", ""))) if functions else ANYBODYS
+
+
+def check(name: Any, when: Any, job: Any) -> None:
+    """Check a schedule as far as it can be while the application is still being imported. Raises as `define`."""
+    if type(name) is not str:
+        raise TypeError(f"a schedule's name must be a text, not {name!r}")
+    if not name or len(name.encode("utf-8", "surrogatepass")) > _MOST_NAME_BYTES:
+        raise ValueError(f"a schedule's name must have 1 to {_MOST_NAME_BYTES} bytes, not {name!r}")
+    if not isinstance(when, (Cron, Every)):
+        raise TypeError(
+            f'cannot schedule "{name}": it must be due by cron("0 9 * * *") or every(seconds=20), not {when!r}'
+        )
+    if type(job) is not bytes and getattr(job, "sender", None) is None:
+        raise TypeError(f'cannot schedule "{name}": its job must be made by task.args(...), not {job!r}')
+
+
+def define(name: str, when: When, job: Args[Any]) -> Definition:
+    """Return the definition of a schedule, as it is stored.
+
+    Raises:
+        TypeError, ValueError: If the schedule is invalid, or `send` would reject the arguments.
+    """
+    check(name, when, job)
+    sender: Any = job.sender
+    settings = sender.settings.placed(sender.name, job.positional, job.keywords)
+    if settings.delay_ms:
+        raise ValueError(f'cannot schedule "{name}": its job has a delay; leave out delay= and at=')
+    if settings.id is not None:
+        raise ValueError(
+            f'cannot schedule "{name}": its jobs cannot all have the id "{settings.id}"; leave out id=, or give '
+            "each job an id in Middleware.sending"
+        )
+    if settings.once is not None and settings.once.constant and settings.once.until is None:
+        raise ValueError(
+            f'cannot schedule "{name}": all of its jobs would have one idempotency key, and only the first would run; '
+            'leave out idempotency_key=, or add unique_until="end"'
+        )
+    writer = settings._replace(expires_ms=None).writer(sender.compiled())
+    once = None
+    if settings.once is not None and settings.once.until is not None:
+        once = settings.once.claim(sender.name, sender.function, writer, job.positional, job.keywords)
+    ended, max_crashes = sender.address()
+    seen = that_define("sending", [*sender.app.middleware, *sender.middleware])
+    return Definition(
+        name=name,
+        task=sender.name,
+        queue=settings.queue,
+        line=writer.line(job.positional, job.keywords).decode().rstrip("\n"),
+        expires_ms=settings.expires_ms,
+        shards=settings.shards,
+        once=once,
+        application=application_of(sender.app) if seen else ANYBODYS,
+        ended=ended,
+        max_crashes=max_crashes,
+        **_due(when),
+    )
+
+
+def define_line(name: str, when: When, task: str, queue: str, line: bytes) -> Definition:
+    """Return the definition of a schedule whose job is given by its line. Raises as `define`."""
+    check(name, when, line)
+    return Definition(name=name, task=task, queue=queue, line=line.decode(), **_due(when))
+
+
+def _due(when: When) -> dict[str, Any]:
+    """Return the fields of a definition that say when it is due."""
+    place = {"every": when.ms} if isinstance(when, Every) else {"cron": when.text, "tz": when.tz}
+    return {**place, "missed": when.missed, "overlap": when.overlap}
+
+
+def encode(value: Any) -> bytes:
+    """Return a struct as it is stored: as JSON, compressed if it is long."""
+    text = msgspec.json.encode(value)
+    return text if len(text) <= _PLAIN else zlib.compress(text, 1)
+
+
+def decode(data: bytes, kind: type[_T]) -> _T:
+    """Read a stored struct. Raises ValueError if the data is not of that type."""
+    try:
+        return msgspec.json.decode(data if data.startswith(b"{") else zlib.decompress(data), type=kind)
+    except zlib.error as error:
+        raise ValueError(str(error)) from error

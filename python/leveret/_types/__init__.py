@@ -1,0 +1,1 @@
+"""How annotated values become JSON, and back."""

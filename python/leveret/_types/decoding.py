@@ -1,0 +1,237 @@
+"""Reads JSON as the types of annotations, including types that msgspec does not support."""
+
+from __future__ import annotations
+
+import dataclasses
+import decimal
+import enum
+import functools
+import inspect
+import re
+import types
+import typing
+from collections import abc
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from leveret._types.encoding import is_text, to_builtins
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+__all__ = ["UNIONS", "decode_hook", "meaning", "mismatch", "readable"]
+
+UNIONS = {typing.Union, types.UnionType}
+
+_PLACE = re.compile(r" - at `(?:key` in `)?\$(.*?)`(?= - at `|$)", re.DOTALL)
+_LOOSE = (int, float, decimal.Decimal, str, bytes, dict, abc.Mapping, Any, object)
+"""Types that also accept the JSON of other types. The ones that accept most come last."""
+_LONGEST_REASON = 200
+"""The most characters of the reason why one member does not fit. It may contain those of nested unions."""
+_PLAIN: tuple[Any, ...] = (str, int, float)
+_ITERABLES: dict[Any, Any] = {abc.Iterable: list, abc.Iterator: iter}
+
+
+_Hook = typing.Callable[[Any, Any], Any]
+
+
+class _Custom(type):
+    """The class of types that `decode_hook` reads with `read`, which gets a value and the hook for its parts."""
+
+    read: Callable[[Any, _Hook], Any]
+    meaning: Any
+    """The annotation that it replaces."""
+
+    def __instancecheck__(cls, _value: object) -> bool:
+        """Return True, so that msgspec accepts the value."""
+        return True
+
+
+def readable(annotation: Any, known: dict[Any, Any] | None = None) -> Any:
+    """Return the annotation if msgspec can read it, or else an equivalent one for msgspec and `decode_hook`.
+
+    Args:
+        annotation: A type, resolved.
+        known: For recursive calls, because classes may contain themselves.
+
+    Raises:
+        TypeError: If there is no equivalent. Resolving the annotations of a class may also raise other errors.
+    """
+    known = {} if known is None else known
+    origin, members = typing.get_origin(annotation), typing.get_args(annotation)
+    try:
+        msgspec.json.Decoder(annotation)
+    except TypeError:
+        if isinstance(annotation, type) and dataclasses.is_dataclass(annotation):
+            return known[annotation] if annotation in known else _fields_apart(annotation, known)
+        if isinstance(annotation, type) and issubclass(annotation, enum.Enum):
+            return _custom(annotation.__name__, functools.partial(_read_member, annotation), annotation)
+        if origin is typing.Annotated:
+            return typing.Annotated[(readable(members[0], known), *members[1:])]
+        if origin is typing.Literal or not members:
+            raise
+        found = tuple(each if each is Ellipsis else readable(each, known) for each in members)
+        if origin in UNIONS:
+            return _one_of(found, annotation)
+        if found == members:
+            raise
+        return origin[found]
+    return annotation
+
+
+def meaning(annotation: Any) -> Any:
+    """Return the annotation from which `readable` made `annotation`."""
+    return annotation.meaning if isinstance(annotation, _Custom) else annotation
+
+
+def _read_member(kind: type[enum.Enum], form: Any, _hook: _Hook) -> Any:
+    return _member(kind, form)
+
+
+def _member(kind: type[enum.Enum], form: Any) -> Any:
+    """Return the member of an enum for a JSON value."""
+    member = _members(kind).get(msgspec.json.encode(form))
+    if member is None and issubclass(kind, enum.Flag):
+        return kind(form)  # several of its members
+    if member is None:
+        raise ValueError(f"invalid value of {kind.__name__}: {form!r}")
+    return member
+
+
+@functools.lru_cache
+def _members(kind: type[enum.Enum]) -> dict[bytes, enum.Enum]:
+    return {msgspec.json.encode(to_builtins(each), enc_hook=to_builtins): each for each in kind}
+
+
+def _one_of(members: Iterable[Any], meant: Any) -> _Custom:
+    """Return the reader for a union whose members msgspec cannot distinguish. It tries the strictest member first."""
+    named = [(getattr(each, "__name__", str(each)), each) for each in sorted(members, key=_looseness)]
+
+    def read(given: Any, hook: _Hook) -> Any:
+        fitting: list[Any] = []
+        why: list[tuple[str, Exception]] = []
+        for name, member in named:
+            try:
+                value = _converted(given, member, hook)
+            except RecursionError:
+                raise  # no member is at fault
+            except Exception as error:  # noqa: BLE001 - a type's own code may raise anything
+                why.append((name, error))
+                continue
+            if not issubclass(type(given), dict):
+                return value
+            fitting.append(value)
+        if not fitting:
+            texts = ("{}{}: {}".format(name, *mismatch(error)) for name, error in why)
+            raise ValueError(f"none of its types fits: {'; '.join(each[:_LONGEST_REASON] for each in texts)}")
+        # Classes ignore unknown fields, so the right one is the one that keeps most of them.
+        return max(fitting, key=lambda value: _kept(value, given)) if len(fitting) > 1 else fitting[0]
+
+    return _custom(" | ".join(name for name, _ in named), read, meant)
+
+
+def _kept(value: Any, given: dict[str, Any]) -> int:
+    """Return how many members of an object the value kept that was made from it."""
+    with suppress(Exception):  # it may have no JSON form
+        return len(given.keys() & to_builtins(value).keys())
+    return 0
+
+
+def _looseness(member: Any) -> int:
+    origin: Any = typing.get_origin(member)
+    kind = member if origin is None else origin
+    return _LOOSE.index(kind) + 1 if kind in _LOOSE else 0
+
+
+def _fields_apart(kind: type[Any], known: dict[Any, Any]) -> _Custom:
+    """Return the reader for a dataclass. It uses a msgspec structure with the same fields and readable types."""
+    custom = known[kind] = _custom(kind.__name__, None, kind)
+    hints = typing.get_type_hints(kind, include_extras=True)
+    fields: list[Any] = []
+    for field in dataclasses.fields(kind):
+        required = field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING
+        if field.init:
+            fields.append((field.name, readable(hints[field.name], known), *([] if required else [msgspec.UNSET])))
+    structure = msgspec.defstruct(kind.__name__, fields, kw_only=True)
+
+    def read(given: Any, hook: _Hook) -> Any:
+        values = msgspec.structs.asdict(_converted(given, structure, hook))
+        return kind(**{name: value for name, value in values.items() if value is not msgspec.UNSET})
+
+    custom.read = read
+    return custom
+
+
+def _custom(name: str, read: Any, meant: Any) -> _Custom:
+    return _Custom(name, (), {"read": read, "meaning": meant})
+
+
+def _converted(value: Any, annotation: Any, hook: _Hook) -> Any:
+    return msgspec.convert(value, annotation, dec_hook=hook, str_keys=True)
+
+
+def decode_hook(kind: Any, value: Any, read: dict[Any, Any] | None = None) -> Any:
+    """Read a type that msgspec does not support: one that `readable` made, subclasses of plain types, numpy, pydantic.
+
+    Args:
+        kind: The type.
+        value: Plain JSON types.
+        read: For recursive calls: the results and errors for parts of the value. Without them, each level of nested
+            unions would double the time.
+    """
+    validate: Any = getattr(kind, "model_validate_json", None)
+    if validate is not None:
+        # In the same way as pydantic reads JSON. Its ValidationError is a ValueError, to which msgspec adds a path.
+        return validate(msgspec.json.encode(value), **_names(kind))
+    read = {} if read is None else read
+    key = kind, id(value)
+    if key not in read:
+        hook = functools.partial(decode_hook, read=read)
+        try:
+            read[key] = kind.read(value, hook) if isinstance(kind, _Custom) else _decoded(kind, value, hook)
+        except msgspec.ValidationError as error:
+            read[key] = ValueError(str(error))  # msgspec adds the outer path
+        except Exception as error:  # noqa: BLE001 - a type's own code may raise anything
+            read[key] = error
+    if isinstance(read[key], Exception):
+        raise read[key]
+    return read[key]
+
+
+def _decoded(annotation: Any, value: Any, hook: _Hook) -> Any:
+    origin: Any = typing.get_origin(annotation)
+    if origin in _ITERABLES:
+        rows = _converted(value, readable(types.GenericAlias(list, typing.get_args(annotation))), hook)
+        return _ITERABLES[origin](rows)
+    if not isinstance(annotation, type):
+        return value
+    kind: Any = annotation
+    if issubclass(kind, enum.Enum):
+        return _member(kind, value)
+    for plain in _PLAIN:
+        if issubclass(kind, plain):
+            return kind(msgspec.convert(value, plain))
+    if is_text(kind):
+        return kind(msgspec.convert(value, str))
+    return kind(value) if kind.__module__ == "numpy" else value
+
+
+@functools.lru_cache
+def _names(model: Any) -> dict[str, bool]:
+    """Return the option that makes pydantic 2.11 and later accept a model's fields by name too."""
+    known = inspect.signature(model.model_validate_json).parameters
+    return {"by_alias": True, "by_name": True} if "by_name" in known else {}
+
+
+def mismatch(error: Exception) -> tuple[str, str]:
+    """Return msgspec's error as (path behind the value, text): ("[1].x", "expected int, got str").
+
+    An error from a type's own code has no path: ("", "KeyError: 'USD'").
+    """
+    if not isinstance(error, msgspec.ValidationError):
+        return "", f"{type(error).__name__}: {error}"
+    path = "".join(reversed(_PLACE.findall(str(error))))  # inner ones come first
+    text = " ".join(_PLACE.sub("", str(error)).replace("`", "").replace("...", "").split())
+    return path, text[:1].lower() + text[1:]

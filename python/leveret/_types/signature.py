@@ -1,0 +1,125 @@
+"""A task's signature, read at its first use and compiled for the extension module.
+
+The number, names and types of arguments are checked before a job is sent. A value whose exact type is in the annotation
+(int, float, str, bool, None and unions of them) is checked in C++. Any other value is written as JSON, and msgspec
+reads it back as the annotation, as a worker will do.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import typing
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from leveret import _core
+from leveret._types.annotations import hints_of, signature_of
+from leveret._types.decoding import UNIONS, decode_hook, mismatch, readable
+from leveret._types.encoding import to_builtins
+from leveret._types.type_tags import written_type
+from leveret._types.untyped_parts import keeps_types
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = [
+    "KINDS",
+    "Compiled",
+    "any_signature",
+    "compile_signature",
+    "hints_of",
+    "is_hashable",
+]
+
+_Check = typing.Callable[[bytes], "tuple[str, str] | None"]
+_Types = typing.Callable[[Any], "str | None"]
+
+# The exact types that need no further check, as bits for signature.hpp. For type checkers, an int is also a float.
+_MASKS: dict[object, int] = {int: 1, float: 2 | 1, str: 4, bool: 8, None: 16, type(None): 16}
+KINDS = {
+    inspect.Parameter.POSITIONAL_ONLY: "positional_only",
+    inspect.Parameter.POSITIONAL_OR_KEYWORD: "positional",
+    inspect.Parameter.KEYWORD_ONLY: "keyword_only",
+    inspect.Parameter.VAR_POSITIONAL: "var_positional",
+    inspect.Parameter.VAR_KEYWORD: "var_keyword",
+}
+
+
+class Compiled(typing.NamedTuple):
+    """What a task needs from its signature."""
+
+    native: _core.Signature
+    returns: Any
+    """The type of the result. Any if the signature does not have one."""
+
+
+def compile_signature(function: Callable[..., Any], task: str, *, native: bool, typed: bool = True) -> Compiled:
+    """Compile the signature of `function` for the task with this name.
+
+    Args:
+        function: The decorated function.
+        task: The task's name.
+        native: A C++ handler runs it, so names and defaults are converted to positions here.
+        typed: Whether to use the annotations.
+
+    Raises:
+        ValueError: If a default of a native task cannot be sent.
+    """
+    compiled = _core.Signature(task, native, to_builtins)
+    hints = hints_of(function) if typed else {}
+    for name, parameter in signature_of(function).parameters.items():
+        required = parameter.default is inspect.Parameter.empty
+        mask, check, types = _checks(hints.get(name, Any))
+        default = None if required else parameter.default
+        try:
+            compiled.add(KINDS[parameter.kind], name, mask, check, required, default, None if native else types)
+        except ValueError as error:
+            raise ValueError(f'cannot use "{task}" as a task: {error}') from None
+    returns = hints.get("return")
+    try:
+        returns = Any if returns is None or returns is type(None) else readable(returns)
+    except Exception:  # noqa: BLE001 - results are the JSON as it is; a Python worker says so
+        returns = Any
+    return Compiled(compiled, returns)
+
+
+def any_signature(task: str) -> Compiled:
+    """Return the signature for a task of which only the name is known. It accepts any arguments."""
+    compiled = _core.Signature(task, False, to_builtins)  # noqa: FBT003 - positional in the extension module
+    compiled.add("var_positional", "args", 0, None, False, None, written_type)  # noqa: FBT003
+    compiled.add("var_keyword", "kwargs", 0, None, False, None, written_type)  # noqa: FBT003
+    return Compiled(compiled, Any)
+
+
+def _checks(annotation: Any) -> tuple[int, _Check | None, _Types | None]:
+    """Return the mask of exact types that fit, the check for other values, and the function that finds their types."""
+    if annotation is Any or annotation is object or annotation is inspect.Parameter.empty:
+        return 0, None, written_type
+    mask = 0
+    for member in typing.get_args(annotation) if typing.get_origin(annotation) in UNIONS else (annotation,):
+        # msgspec checks other members. They neither add nor remove an exact type.
+        mask |= _MASKS.get(member, 0) if is_hashable(member) else 0
+    try:
+        decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(readable(annotation), dec_hook=decode_hook)
+    except Exception:  # noqa: BLE001 - an annotation that can't be read checks nothing
+        return 0, None, written_type
+
+    def check(data: bytes) -> tuple[str, str] | None:
+        try:
+            decoder.decode(data)
+        except msgspec.ValidationError as error:
+            return mismatch(error)
+        return None
+
+    return mask, check, functools.partial(written_type, annotation=annotation) if keeps_types(annotation) else None
+
+
+def is_hashable(value: object) -> bool:
+    """Return whether the value can be a dict's key. An Annotated type that contains lists cannot."""
+    try:
+        hash(value)
+    except TypeError:
+        return False
+    return True

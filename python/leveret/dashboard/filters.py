@@ -1,0 +1,65 @@
+"""Parses the job filter in a page's address or in the body of an action."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any
+
+from leveret._admin.search import Filter
+from leveret._base.job_ids import with_slash
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+__all__ = ["STATES", "filter_of", "time_of"]
+
+STATES = {"queued": "queued", "delayed": "scheduled", "running": "running", "dead": "dead"}
+"""The states on the page, and what they are called elsewhere."""
+_FIELDS = ("state", "queue", "task", "reason", "error", "newer", "older", "id")
+_UNITS = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
+
+
+def time_of(text: str, now: int) -> int:
+    """Return the time that lies a duration (90s, 15m, 2h, 3d, 1w) before now, in milliseconds since 1970.
+
+    Raises:
+        ValueError: If it is not a duration.
+    """
+    found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,9})?)\s*(s|m|min|h|d|w)", text.strip())
+    if found is None:
+        raise ValueError(f"invalid duration {text!r}: use 90s, 15m, 2h or 3d")
+    return now - round(float(found[1]) * _UNITS[found[2]] * 1000)
+
+
+def filter_of(given: Mapping[str, Any], now: int, ids: Sequence[str] = ()) -> Filter:
+    """Return the filter of a request. Empty fields do not count.
+
+    Args:
+        given: Its fields.
+        now: The time from which durations are counted, in milliseconds since 1970.
+        ids: The jobs that were chosen, if not all.
+
+    Raises:
+        ValueError: For an unknown field or an invalid value.
+    """
+    fields: dict[str, str] = {}
+    for name, value in given.items():
+        if name not in _FIELDS or not isinstance(value, (str, type(None))):
+            raise ValueError(f"cannot filter by {name}={value!r}: there are {', '.join(_FIELDS)}, each a text")
+        if value:
+            fields[name] = value
+    states = fields.get("state", "").split(",") if "state" in fields else []
+    for state in states:
+        if state not in STATES and state not in STATES.values():
+            raise ValueError(f"there are no jobs that are {state!r}; a job is {', '.join(STATES)}")
+    chosen = [*ids, *([fields["id"]] if "id" in fields else [])]
+    return Filter(
+        queues=[fields["queue"]] if "queue" in fields else [],
+        states=[STATES.get(state, state) for state in states],
+        tasks=[fields["task"]] if "task" in fields else [],
+        reasons=[fields["reason"]] if "reason" in fields else [],
+        error=fields.get("error", ""),
+        ids=[with_slash(each) for each in chosen],
+        newer=time_of(fields["newer"], now) if "newer" in fields else None,
+        older=time_of(fields["older"], now) if "older" in fields else None,
+    )

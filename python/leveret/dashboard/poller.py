@@ -1,0 +1,139 @@
+"""Looks at the broker: once for all viewers, at most every 2 seconds, and every 5 seconds for the history."""
+
+from __future__ import annotations
+
+import json
+import logging
+import sqlite3
+import threading
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from leveret._admin.queue_totals import Queues
+from leveret._admin.queues import PART
+from leveret.dashboard.cache import Shared
+from leveret.dashboard.errors import status_of
+from leveret.dashboard.health import Late, jobs_now
+from leveret.dashboard.history import now_ms
+from leveret.dashboard.rates import Rates
+from leveret.schedules.lateness import LateSchedules
+
+if TYPE_CHECKING:
+    from leveret._core import Client
+    from leveret.dashboard.broker import Broker
+    from leveret.dashboard.history import History
+
+__all__ = ["Seen", "Watch"]
+
+_EVERY = 5.0
+"""Seconds: as often as workers report."""
+_log = logging.getLogger("leveret.dashboard")
+
+
+class Seen(NamedTuple):
+    """A snapshot of the broker."""
+
+    time: int
+    queues: list[dict[str, Any]]
+    workers: list[dict[str, Any]]
+    late: list[Late]
+
+
+class Watch:
+    """Reads the broker on demand, and collects the history from `start` to `stop`."""
+
+    def __init__(self, broker: Broker, history: History) -> None:
+        """Prepare."""
+        self._broker = broker
+        self._history = history
+        self._rates = Rates()
+        self._queues = Queues()
+        self._schedules: LateSchedules | None = None
+        self.asked: set[str] = set()
+        """Queues that a viewer has searched by name."""
+        self._shared = Shared(lambda: broker.ask(self._look))
+        self.latest = Seen(0, [], [], [])
+        """The last snapshot that was read successfully."""
+        self._ended = threading.Event()
+        self._thread: threading.Thread | None = None
+
+    def now(self) -> Seen:
+        """Return a snapshot, cached for 2 seconds, or longer if reading it was slow. Raises broker errors."""
+        return self._shared.get()
+
+    def forget(self) -> None:
+        """Discard the cached snapshot."""
+        self._shared.forget()
+
+    def _look(self, client: Client) -> Seen:
+        found = _reports(client)
+        rows = self._queues.rows(client, self._names(found))
+        now = now_ms()
+        self._rates.add(found, rows, now)
+        self._history.add(found, sum(map(jobs_now, rows)), now)
+        workers = [
+            {name: value for name, value in each.items() if name not in {"key", "measures"}}
+            | {"queues": list(dict.fromkeys(PART.sub("", queue) for queue in each["queues"]))}
+            for each in found
+            if each["state"] != "stopped"
+        ]
+        self.latest = Seen(now, rows, workers, self._late(client, now))
+        return self.latest
+
+    def _names(self, found: list[dict[str, Any]]) -> set[str]:
+        """Return the queues that are known of, for brokers that cannot list theirs."""
+        tasks = {task.settings.queue for task in self._broker.app.tasks.values()}
+        known = {} if self._schedules is None else self._schedules.known.in_force()
+        schedules = {definition.queue for definition, _ in known.values()}
+        return (
+            {"default", "native"}
+            | self.asked
+            | tasks
+            | schedules
+            | {queue for worker in found for queue in worker["queues"]}
+        )
+
+    def _late(self, client: Client, now: int) -> list[Late]:
+        """Return the schedules whose job should have run and has not."""
+        if not client.capabilities().get("facts"):
+            return []
+        if self._schedules is None or self._schedules.client is not client:
+            self._schedules = LateSchedules(client)
+        seconds = self._schedules.seconds(now / 1000)
+        return [Late(name, now - int(late * 1000)) for name, late in seconds.items() if late]
+
+    def start(self) -> None:
+        """Collect the history on a thread of its own."""
+        self._ended.clear()
+        self._thread = threading.Thread(target=self._collect, name="leveret-dashboard-history", daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """End the thread."""
+        self._ended.set()
+        if self._thread is not None:
+            self._thread.join()
+
+    def _collect(self) -> None:
+        failed = ""
+        while not self._ended.is_set():
+            try:
+                self._shared.get()
+                failed = ""
+            except Exception as error:  # noqa: BLE001 - the next look may succeed
+                text = f"cannot look at the broker: {error}"
+                if text != failed:
+                    expected = status_of(error) is not None or isinstance(error, sqlite3.Error)
+                    _log.warning("%s", text, exc_info=None if expected else error)
+                failed = text
+            self._ended.wait(_EVERY)
+
+
+def _reports(client: Client) -> list[dict[str, Any]]:
+    """Return what workers reported lately, by name. Those that have just stopped are among them."""
+    now = now_ms()
+    found: list[dict[str, Any]] = []
+    for key, reported, text in client.known("worker", ""):
+        worker: dict[str, Any] = json.loads(text)
+        facts = {"key": key, "reported": reported, "reported_s": max(0.0, (now - reported) / 1000), "jobs_per_s": None}
+        found.append({"measures": None, **worker, **facts})
+    return sorted(found, key=lambda worker: str(worker["name"]))

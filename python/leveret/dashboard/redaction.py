@@ -1,0 +1,145 @@
+"""Hides arguments by their names. Every answer of the dashboard passes `Hiding.answer`."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from leveret._tasks.registry import Registry
+
+__all__ = ["HIDDEN", "Hiding"]
+
+HIDDEN = "(hidden)"
+_CONTENT = ("headers", "result", "progress")
+"""Fields of a job in which the user's names may be, in addition to its arguments."""
+_TEXTS = ("error", "traceback", "why")
+"""Fields of a job and its attempts whose text may have an argument."""
+_SHORT = 4
+"""Characters up to which a hidden value is searched for in texts as a whole word only: `7` is in many words."""
+
+
+class Hiding:
+    """Knows which names are hidden. Upper and lower case are the same."""
+
+    def __init__(self, names: Iterable[str], app: Registry) -> None:
+        """Make it.
+
+        Args:
+            names: The names of arguments, of fields in them, and of headers.
+            app: Knows the names of the arguments that jobs have by position.
+        """
+        self._names = frozenset(name.strip().casefold() for name in names if name.strip())
+        self._app = app
+
+    def answer(self, value: Any) -> Any:
+        """Return an answer without hidden arguments, wherever jobs and errors are in it."""
+        return self._any(value) if self._names else value
+
+    def _any(self, value: Any) -> Any:
+        if not _is(value, dict):
+            return _inside(value, lambda _, inner: self._any(inner))
+        if "arguments" in value:
+            return self._job(value)
+        # The arguments are not at hand, and the text of an error may have any of them.
+        texts = _TEXTS if "attempts" in value else ("error",)
+        shown = _inside(value, lambda name, inner: _type_of(inner) if name in texts else self._any(inner))
+        return {**shown, "search": shown["error"].removesuffix(HIDDEN)} if "search" in shown else shown
+
+    def _job(self, job: dict[str, Any]) -> dict[str, Any]:
+        secrets: set[str] = set()
+        shown = {**job, "arguments": self._arguments(job, secrets)}
+        for name in _CONTENT:
+            if name in job:
+                shown[name] = self._fields(job[name], secrets)
+        return _without(shown, secrets) if secrets else shown
+
+    def _arguments(self, job: dict[str, Any], secrets: set[str]) -> Any:
+        """Return a job's arguments: an array (positional), an object (named), or an array ending in one (both)."""
+        values = job["arguments"]
+        if not _is(values, list):
+            return self._fields(values, secrets)
+        names = self._parameters(str(job.get("task")), len(values))
+        return [
+            self._hide(value, secrets)
+            if name is None or name.casefold() in self._names
+            else self._fields(value, secrets)
+            for name, value in zip(names, values, strict=True)
+        ]
+
+    def _parameters(self, task: str, count: int) -> list[str | None]:
+        """Return the names of a task's first parameters; None for unknown ones, whose values are hidden."""
+        known = self._app.tasks.get(task)
+        if known is None:
+            return [None] * count
+        from inspect import Parameter
+
+        from leveret._types.annotations import signature_of
+
+        names: list[str | None] = []
+        for name, parameter in signature_of(known.function).parameters.items():
+            if parameter.kind is Parameter.VAR_POSITIONAL:
+                names += [name] * count
+            elif parameter.kind not in {Parameter.KEYWORD_ONLY, Parameter.VAR_KEYWORD}:
+                names.append(name)
+        # The last value may be the object with the keyword arguments.
+        return [*names[:count], *[""] * (count - len(names))]
+
+    def _fields(self, value: Any, secrets: set[str]) -> Any:
+        """Return a value without the fields whose names are hidden, at any depth."""
+
+        def shown(name: str, inner: Any) -> Any:
+            return self._hide(inner, secrets) if name.casefold() in self._names else self._fields(inner, secrets)
+
+        return _inside(value, shown)
+
+    def _hide(self, value: Any, secrets: set[str]) -> str:
+        """Note the texts and numbers in a hidden value."""
+        if isinstance(value, (dict, list)):
+            _inside(value, lambda _, inner: self._hide(inner, secrets))
+        elif value is not None and not isinstance(value, bool) and str(value).strip():
+            secrets.add(str(value))
+        return HIDDEN
+
+
+def _inside(value: Any, change: Callable[[str, Any], Any]) -> Any:
+    """Return an object or an array with its values changed, and anything else as it is.
+
+    Args:
+        value: Read from JSON.
+        change: Gets a value, and before it its name in the object; empty in an array.
+    """
+    if _is(value, dict):
+        return {name: change(name, inner) for name, inner in value.items()}
+    return [change("", inner) for inner in value] if _is(value, list) else value
+
+
+def _is(value: Any, kind: type) -> bool:
+    """Return whether a value is of a type. Its parts stay of any type for type checkers, unlike after isinstance."""
+    return isinstance(value, kind)
+
+
+def _type_of(error: Any) -> Any:
+    """Return the type that the text of an error begins with."""
+    if not isinstance(error, str):
+        return error
+    found = re.match(r"[\w.]+(?=:|$)", error)
+    return f"{found[0]}: {HIDDEN}" if found else HIDDEN
+
+
+def _without(value: Any, secrets: set[str]) -> Any:
+    """Return a value whose texts do not contain the secrets, as they are or as Python and JSON write them."""
+    spelled = {text for each in secrets for text in (each, repr(each)[1:-1], json.dumps(each)[1:-1])}
+    parts = [
+        re.escape(each) if len(each) > _SHORT else rf"(?<!\w){re.escape(each)}(?!\w)"
+        for each in sorted(spelled, key=len, reverse=True)
+    ]
+    pattern = re.compile("|".join(parts))
+
+    def clean(_: str, value: Any) -> Any:
+        return pattern.sub(HIDDEN, value) if isinstance(value, str) else _inside(value, clean)
+
+    return clean("", value)
