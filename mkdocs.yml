@@ -1,4 +1,4 @@
-# The guide: `make docs` builds it into build/site. tests/system/test_docs.py runs the code of every page.
+# The guide: `make docs` builds it into build/site. tests/system/project/test_docs.py runs the code of every page.
 site_name: Leveret
 site_description: Distributed task execution for Python and C++
 docs_dir: docs

@@ -1,5 +1,5 @@
-// The golden vectors of contracts/vectors, which tests/python/test_contract.py asserts too. They are read by the codec
-// itself, as foreign objects.
+// The golden vectors of contracts/vectors, which tests/python/types/test_contract.py asserts too. They are read by the
+// codec itself, as foreign objects.
 #include <gtest/gtest.h>
 
 #include <fstream>

@@ -1,4 +1,5 @@
-// Tasks of each kind that test_cpp_results.py and test_run.py send: values that JSON has no type for, and ways to end.
+// Tasks of each kind that cpp/test_results.py and cli/test_run.py send: values that JSON has no type for, and ways to
+// end.
 #include <chrono>
 #include <cstddef>
 #include <filesystem>

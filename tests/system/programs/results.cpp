@@ -1,4 +1,4 @@
-// Waits for results in each way that leveret/job.hpp has. Prints one line for each, which test_cpp_results.py reads.
+// Waits for results in each way that leveret/job.hpp has. Prints one line for each, which cpp/test_results.py reads.
 #include <sys/wait.h>
 #include <unistd.h>
 

@@ -1,0 +1,34 @@
+"""Paused queues in tests of an application; tests/system/admin/test_pauses.py has real workers."""
+
+from __future__ import annotations
+
+import json
+import time
+
+import leveret
+from leveret.testing import Engine
+
+
+def test_an_engine_sees_pauses_and_its_clock_ends_them() -> None:
+    app = leveret.App()
+    ran: list[int] = []
+
+    @app.task
+    def note(n: int) -> None:
+        ran.append(n)
+
+    with Engine(app) as engine:
+        client = app.client()
+        note.send(1)
+        client.set_facts([("pause/default", json.dumps({"until": None, "since": 0}).encode())])
+        assert engine.run_until_idle().succeeded == 0
+        assert engine.advance(3600).succeeded == 0
+        client.set_facts([("pause/default", None)])
+        assert engine.run_until_idle().succeeded == 1
+
+        soon = int((time.time() + 3600 + 60) * 1000)  # the engine's clock has gone an hour ahead
+        client.set_facts([("pause/default", json.dumps({"until": soon, "since": 0}).encode())])
+        note.send(2)
+        assert engine.advance(30).succeeded == 0
+        assert engine.advance(60).succeeded == 1
+    assert ran == [1, 2]
