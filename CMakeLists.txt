@@ -49,8 +49,7 @@ target_compile_options(leveret_warnings INTERFACE -Wall -Wextra -Wconversion -We
 
 # The core is everything except the user interfaces. This static library is linked into the extension module, the shared
 # library and the tests.
-file(GLOB LEVERET_SOURCES CONFIGURE_DEPENDS
-  src/*.cpp src/*/*.cpp src/transports/*/*.cpp)
+file(GLOB_RECURSE LEVERET_SOURCES CONFIGURE_DEPENDS src/*.cpp)
 # Some sources have fault points, where tests stop or kill the process. Only test builds enable them. These sources are
 # compiled separately, so that the rest is identical in both builds and ccache can share it.
 set(LEVERET_POINTED_SOURCES)

@@ -1,5 +1,5 @@
 /// Checks, copies and recovers SQLite files.
-#include "transports/sqlite/upkeep.hpp"
+#include "transports/sqlite/repair/upkeep.hpp"
 
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/vector.h>

@@ -25,9 +25,11 @@ endforeach()
 # The fuzzed sources are compiled again with coverage instrumentation. Each target links only the objects it needs.
 if(CMAKE_CXX_COMPILER_ID MATCHES "Clang")
   set(LEVERET_FUZZ_OPTIONS -fsanitize=fuzzer,address,undefined -fno-sanitize-recover=all)
-  file(GLOB LEVERET_FUZZED_SOURCES CONFIGURE_DEPENDS src/codec/*.cpp src/message/*.cpp src/transports/sqlite/*.cpp)
+  file(GLOB_RECURSE LEVERET_FUZZED_SOURCES CONFIGURE_DEPENDS
+    src/codec/*.cpp src/message/*.cpp src/transports/sqlite/*.cpp)
   list(APPEND LEVERET_FUZZED_SOURCES
-    src/transports/rabbitmq/wire.cpp src/transports/replayed.cpp src/transports/cancelled.cpp src/worker/redelivery.cpp)
+    src/transports/rabbitmq/amqp/wire.cpp src/transports/replayed.cpp src/transports/cancelled.cpp
+    src/worker/redelivery.cpp)
   add_library(leveret_fuzzed STATIC EXCLUDE_FROM_ALL ${LEVERET_FUZZED_SOURCES})
   target_include_directories(leveret_fuzzed PUBLIC src include)
   target_link_libraries(leveret_fuzzed

@@ -6,7 +6,7 @@
 set(LEVERET_LONG_FOLDERS src/transports/rabbitmq src/transports/sqlite src/entry src/pools src/worker src/codec)
 # Compiled with -O1, which takes half the time. This code runs at most once per message or single send.
 set(LEVERET_COLD_FOLDERS bindings src/entry src/net src/transports src/transports/memory src/transports/rabbitmq
-  src/transports/redis src/transports/sqlite)
+  src/transports/sqlite src/transports/stores)
 # These run for each job, and are compiled separately from the rest of their directory. GCC stops inlining once a file
 # has grown by a certain percentage. In a whole directory, other code uses up that budget, and `send_many` takes 25%
 # longer.
@@ -22,6 +22,7 @@ function(leveret_join list)
   foreach(source IN LISTS ${list})
     file(RELATIVE_PATH path "${PROJECT_SOURCE_DIR}" "${source}")
     get_filename_component(folder "${path}" DIRECTORY)
+    string(REGEX REPLACE "^(src/transports/[^/]+)/.*" "\\1" folder "${folder}")  # with its subfolders
     if(path IN_LIST LEVERET_HOT_SOURCES)
       string(APPEND folder "/hot")
     endif()

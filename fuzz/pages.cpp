@@ -4,7 +4,7 @@
 ///
 /// The input is a file's bytes: a size of four bytes, the database of that size, and its write-ahead log. Every page is
 /// read and every row taken as `recover` takes it.
-#include "transports/sqlite/pages.hpp"
+#include "transports/sqlite/repair/pages.hpp"
 
 #include <fcntl.h>
 #include <sys/mman.h>
@@ -14,7 +14,7 @@
 #include <leveret/error.hpp>
 #include <string>
 
-#include "transports/sqlite/salvage.hpp"
+#include "transports/sqlite/repair/salvage.hpp"
 
 namespace {
 

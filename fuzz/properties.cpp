@@ -8,7 +8,7 @@
 #include <cstdlib>
 #include <string>
 
-#include "transports/rabbitmq/wire.hpp"
+#include "transports/rabbitmq/amqp/wire.hpp"
 #include "worker/redelivery.hpp"
 
 namespace {

@@ -16,9 +16,9 @@
 #include <string>
 
 #include "codec/codec.hpp"
-#include "transports/sqlite/bell.hpp"
-#include "transports/sqlite/database.hpp"
-#include "transports/sqlite/store.hpp"
+#include "transports/sqlite/file/bell.hpp"
+#include "transports/sqlite/file/database.hpp"
+#include "transports/sqlite/store/store.hpp"
 #include "worker/redelivery.hpp"
 
 namespace {

@@ -15,9 +15,9 @@
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "transports/forwarding_transport.hpp"
-#include "transports/redis/url.hpp"
 #include "transports/replayed.hpp"
 #include "transports/store_claims.hpp"
+#include "transports/stores/redis/url.hpp"
 
 namespace leveret::core {
 namespace {

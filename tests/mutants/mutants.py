@@ -180,7 +180,7 @@ MUTANTS = (
     ),
     Mutant(
         "moderation although the broker waits for acknowledgements",
-        "src/transports/rabbitmq/moderation.hpp",
+        "src/transports/rabbitmq/consuming/moderation.hpp",
         "unsettled <= prefetch / 2;",
         "unsettled <= prefetch;",
         "rabbitmq_parts_test",
@@ -210,7 +210,7 @@ MUTANTS = (
     ),
     Mutant(
         "SQLite: fencing ignored",
-        "src/transports/sqlite/store.cpp",
+        "src/transports/sqlite/store/store.cpp",
         "  if (drop_lease_.run(owner, l.msg, l.number) == 0) return false;\n  drop_body_",
         "  drop_lease_.run(owner, l.msg, l.number);\n  drop_body_",
         "sqlite_test",
@@ -218,14 +218,14 @@ MUTANTS = (
     ),
     Mutant(
         "SQLite: a lease never expires",
-        "src/transports/sqlite/observer.cpp",
+        "src/transports/sqlite/writer/observer.cpp",
         "how == life::dead || s.lasted() >= patience(row, how, db)",
         "how == life::dead",
         "sqlite_processes_test",
     ),
     Mutant(
         "SQLite: queue order swapped",
-        "src/transports/sqlite/schema.hpp",
+        "src/transports/sqlite/file/schema.hpp",
         "FROM ready WHERE queue = ?1 ORDER BY seq LIMIT ?2",
         "FROM ready WHERE queue = ?1 ORDER BY seq DESC LIMIT ?2",
         "conformance_test",
@@ -233,7 +233,7 @@ MUTANTS = (
     ),
     Mutant(
         "SQLite: a release is charged",
-        "src/transports/sqlite/transaction.cpp",
+        "src/transports/sqlite/writer/transaction.cpp",
         "store_.give_back(owner_, found->second.l, false);",
         "store_.give_back(owner_, found->second.l, true);",
         "conformance_test",
@@ -241,7 +241,7 @@ MUTANTS = (
     ),
     Mutant(
         "SQLite: results in no transaction",
-        "src/transports/sqlite/transaction.cpp",
+        "src/transports/sqlite/writer/transaction.cpp",
         "  for (const result_chunk& r : s.results) store_.add_result(r, now);\n",
         "",
         "conformance_test",
@@ -249,7 +249,7 @@ MUTANTS = (
     ),
     Mutant(
         "RabbitMQ: published without mandatory",
-        "src/transports/rabbitmq/wire.cpp",
+        "src/transports/rabbitmq/amqp/wire.cpp",
         "  *at++ = 1;\n  *at++ = kFrameEnd;\n  frame_head(at, AMQP_FRAME_HEADER",
         "  *at++ = 0;\n  *at++ = kFrameEnd;\n  frame_head(at, AMQP_FRAME_HEADER",
         "conformance_test",
@@ -257,7 +257,7 @@ MUTANTS = (
     ),
     Mutant(
         "RabbitMQ: confirm taken for granted",
-        "src/transports/rabbitmq/publisher.cpp",
+        "src/transports/rabbitmq/publishing/publisher.cpp",
         "    next.sent = true;\n",
         "    next.sent = true;\n"
         "    publish_end granted;\n"
@@ -267,14 +267,14 @@ MUTANTS = (
     ),
     Mutant(
         "RabbitMQ: a nack taken for a confirm",
-        "src/transports/rabbitmq/publisher.cpp",
+        "src/transports/rabbitmq/publishing/publisher.cpp",
         "  if (!acked) {\n",
         "  if (!acked && message.index > 1'000'000) {\n",
         "rabbitmq_test",
     ),
     Mutant(
         "RabbitMQ: acknowledged before what takes its place is confirmed",
-        "src/transports/rabbitmq/sender.cpp",
+        "src/transports/rabbitmq/publishing/sender.cpp",
         "  send(s.publish, group, 0, true);\n  std::vector<outgoing> now = one->others;",
         "  if (one->final) consumers_.finish(one->token, [](bool) {});\n"
         "  send(s.publish, group, 0, true);\n  std::vector<outgoing> now = one->others;",
@@ -282,7 +282,7 @@ MUTANTS = (
     ),
     Mutant(
         "RabbitMQ: what was not confirmed is not sent again",
-        "src/transports/rabbitmq/publisher.cpp",
+        "src/transports/rabbitmq/publishing/publisher.cpp",
         "    if (s->open && !s->message.group->ended(s->message.index)) ready_.push_front(std::move(s->message));\n",
         "",
         "rabbitmq_test",
@@ -317,7 +317,7 @@ MUTANTS = (
     ),
     Mutant(
         "SQLite: an ordered queue claimed while a message of it is out",
-        "src/transports/sqlite/store.cpp",
+        "src/transports/sqlite/store/store.cpp",
         "  if (ordered_.count(queue) == 0) return false;\n",
         "  if (ordered_.count(queue) < 2) return false;\n",
         "conformance_test",
@@ -325,7 +325,7 @@ MUTANTS = (
     ),
     Mutant(
         "RabbitMQ: who leaves an ordered queue acknowledges before the cancel",
-        "src/transports/rabbitmq/consumer.cpp",
+        "src/transports/rabbitmq/consuming/consumer.cpp",
         "  remove(found);\n  if (st->leaving) {\n",
         "  remove(found);\n  if (st->leaving) flush(st);\n  if (st->leaving) {\n",
         "conformance_test",
@@ -333,7 +333,7 @@ MUTANTS = (
     ),
     Mutant(
         "a key that a job holds given to another",
-        "src/transports/sqlite/store_claims.cpp",
+        "src/transports/sqlite/store/store_claims.cpp",
         "if (job == c->job && !has_chosen_id(m)) return std::nullopt;",
         "return std::nullopt;",
         "conformance_test",
@@ -365,7 +365,7 @@ MUTANTS = (
     ),
     Mutant(
         "SQLite: what a sender's thread was lent for is left undone",
-        "src/transports/sqlite/writer.cpp",
+        "src/transports/sqlite/writer/writer.cpp",
         "    if (inbox_.empty()) return;\n  }\n  const signals_blocked",
         "    return;\n  }\n  const signals_blocked",
         "sqlite_lending_test",

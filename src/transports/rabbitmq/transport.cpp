@@ -21,16 +21,16 @@
 #include <utility>
 
 #include "message/queue_names.hpp"
-#include "transports/rabbitmq/consumer.hpp"
-#include "transports/rabbitmq/control.hpp"
-#include "transports/rabbitmq/facts.hpp"
-#include "transports/rabbitmq/leaders.hpp"
-#include "transports/rabbitmq/link.hpp"
-#include "transports/rabbitmq/operations.hpp"
-#include "transports/rabbitmq/publisher.hpp"
-#include "transports/rabbitmq/replies.hpp"
-#include "transports/rabbitmq/sender.hpp"
-#include "transports/rabbitmq/url.hpp"
+#include "transports/rabbitmq/amqp/link.hpp"
+#include "transports/rabbitmq/amqp/url.hpp"
+#include "transports/rabbitmq/consuming/consumer.hpp"
+#include "transports/rabbitmq/consuming/replies.hpp"
+#include "transports/rabbitmq/operations/operations.hpp"
+#include "transports/rabbitmq/publishing/publisher.hpp"
+#include "transports/rabbitmq/publishing/sender.hpp"
+#include "transports/rabbitmq/streams/control.hpp"
+#include "transports/rabbitmq/streams/facts.hpp"
+#include "transports/rabbitmq/streams/leaders.hpp"
 
 namespace leveret::core {
 namespace rabbitmq {

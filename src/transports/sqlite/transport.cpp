@@ -9,9 +9,9 @@
 #include <utility>
 
 #include "message/queue_names.hpp"
-#include "transports/sqlite/fork.hpp"
-#include "transports/sqlite/operations.hpp"
-#include "transports/sqlite/writer.hpp"
+#include "transports/sqlite/file/fork.hpp"
+#include "transports/sqlite/writer/operations.hpp"
+#include "transports/sqlite/writer/writer.hpp"
 
 namespace leveret::core {
 

@@ -12,13 +12,13 @@
 
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
-#include "transports/rabbitmq/ack_window.hpp"
-#include "transports/rabbitmq/fitting.hpp"
-#include "transports/rabbitmq/link.hpp"
-#include "transports/rabbitmq/moderation.hpp"
-#include "transports/rabbitmq/topology.hpp"
-#include "transports/rabbitmq/url.hpp"
-#include "transports/rabbitmq/wire.hpp"
+#include "transports/rabbitmq/amqp/link.hpp"
+#include "transports/rabbitmq/amqp/url.hpp"
+#include "transports/rabbitmq/amqp/wire.hpp"
+#include "transports/rabbitmq/consuming/ack_window.hpp"
+#include "transports/rabbitmq/consuming/moderation.hpp"
+#include "transports/rabbitmq/operations/topology.hpp"
+#include "transports/rabbitmq/publishing/fitting.hpp"
 
 namespace leveret::core::rabbitmq {
 namespace {

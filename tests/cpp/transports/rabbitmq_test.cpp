@@ -27,9 +27,9 @@
 #include "cpp/support/rabbitmq_side.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
-#include "transports/rabbitmq/connection.hpp"
-#include "transports/rabbitmq/operations.hpp"
-#include "transports/rabbitmq/topology.hpp"
+#include "transports/rabbitmq/amqp/connection.hpp"
+#include "transports/rabbitmq/operations/operations.hpp"
+#include "transports/rabbitmq/operations/topology.hpp"
 #include "transports/transport.hpp"
 
 namespace leveret::core {

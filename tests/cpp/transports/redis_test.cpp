@@ -15,9 +15,9 @@
 #include "cpp/support/folder.hpp"
 #include "cpp/support/program.hpp"
 #include "cpp/support/store.hpp"
-#include "transports/redis/explain.hpp"
-#include "transports/redis/url.hpp"
 #include "transports/results_store.hpp"
+#include "transports/stores/redis/explain.hpp"
+#include "transports/stores/redis/url.hpp"
 
 namespace leveret::core {
 namespace {

@@ -19,7 +19,7 @@
 #include "cpp/support/disk_tap.hpp"
 #include "cpp/support/folder.hpp"
 #include "cpp/support/session.hpp"
-#include "transports/sqlite/database.hpp"
+#include "transports/sqlite/file/database.hpp"
 
 namespace leveret::core {
 namespace {

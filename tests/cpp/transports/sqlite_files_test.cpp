@@ -13,8 +13,8 @@
 #include "cpp/support/folder.hpp"
 #include "cpp/support/puppet.hpp"
 #include "cpp/support/session.hpp"
-#include "transports/sqlite/database.hpp"
-#include "transports/sqlite/location.hpp"
+#include "transports/sqlite/file/database.hpp"
+#include "transports/sqlite/file/location.hpp"
 
 namespace leveret::core {
 namespace {

@@ -13,8 +13,8 @@
 #include "cpp/support/disk_tap.hpp"
 #include "cpp/support/folder.hpp"
 #include "cpp/support/session.hpp"
-#include "transports/sqlite/database.hpp"
-#include "transports/sqlite/schema.hpp"
+#include "transports/sqlite/file/database.hpp"
+#include "transports/sqlite/file/schema.hpp"
 
 namespace leveret::core {
 namespace {

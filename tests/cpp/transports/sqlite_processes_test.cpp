@@ -15,7 +15,7 @@
 #include "cpp/support/folder.hpp"
 #include "cpp/support/puppet.hpp"
 #include "cpp/support/session.hpp"
-#include "transports/sqlite/database.hpp"
+#include "transports/sqlite/file/database.hpp"
 
 namespace leveret::core {
 namespace {

@@ -10,8 +10,8 @@
 
 #include "cpp/support/folder.hpp"
 #include "cpp/support/session.hpp"
-#include "transports/sqlite/schema.hpp"
-#include "transports/sqlite/upkeep.hpp"
+#include "transports/sqlite/file/schema.hpp"
+#include "transports/sqlite/repair/upkeep.hpp"
 
 namespace leveret::core {
 namespace {

@@ -16,10 +16,10 @@
 #include "cpp/support/puppet.hpp"
 #include "cpp/support/session.hpp"
 #include "message/claim.hpp"
-#include "transports/sqlite/database.hpp"
-#include "transports/sqlite/pages.hpp"
-#include "transports/sqlite/schema.hpp"
-#include "transports/sqlite/upkeep.hpp"
+#include "transports/sqlite/file/database.hpp"
+#include "transports/sqlite/file/schema.hpp"
+#include "transports/sqlite/repair/pages.hpp"
+#include "transports/sqlite/repair/upkeep.hpp"
 
 namespace leveret::core {
 namespace {

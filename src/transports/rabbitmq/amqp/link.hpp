@@ -1,0 +1,88 @@
+/// A connection that reconnects. It connects at the first use, and again after a loss. If the URL has several servers,
+/// it tries them in its own random order, so that clients spread over them. After a round without success it pauses,
+/// with full jitter. Used on the I/O thread only.
+///
+/// A server that is cut off from its cluster may still accept clients without being able to serve them. With Khepri,
+/// the default since RabbitMQ 4.2, nothing pauses such a server. So if the users of a link get no answers, the link
+/// moves to another server.
+#pragma once
+
+#include <functional>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "message/ids.hpp"
+#include "transports/rabbitmq/amqp/connection.hpp"
+
+namespace leveret::core::rabbitmq {
+
+class link {
+ public:
+  /// A user of the link. Users are called in the order in which they were added.
+  struct user {
+    std::function<void()> on_up;
+    std::function<void(const failure&)> on_down;
+    /// Called once per heartbeat interval while connected. Returns whether the broker has answered none of this user's
+    /// requests since the last call. May be null.
+    std::function<bool()> is_stuck;
+  };
+
+  link(reactor& r, std::vector<endpoint> servers, const limits& lim, random_source random, std::string purpose);
+
+  void add(user u) { users_.push_back(std::move(u)); }
+  /// Connects if there is no connection, and reconnects until `close`.
+  void need();
+  /// Calls `then` once, after the first attempt with each server, with the errors or none.
+  void on_first(std::function<void(maybe_failure)> then) { on_first_ = std::move(then); }
+  /// Called whenever `state` or `detail` has changed.
+  void on_change(std::function<void()> then) { on_change_ = std::move(then); }
+
+  /// Null while there is no connection.
+  [[nodiscard]] connection* up() const noexcept { return up_ ? connection_.get() : nullptr; }
+  [[nodiscard]] bool blocked() const noexcept { return blocked_; }
+  /// Why it is not connected or is blocked, for people.
+  [[nodiscard]] const std::string& detail() const noexcept { return detail_; }
+  [[nodiscard]] bool needed() const noexcept { return needed_; }
+  [[nodiscard]] bool ended() const noexcept { return closing_ && !connection_; }
+  [[nodiscard]] const std::string& server() const noexcept { return server_; }
+
+  /// Closes the connection at the end of the round, and tries the URL's next server. Returns false if the URL has no
+  /// other one.
+  bool leave(const std::string& why);
+
+  /// Closes the connection and stays closed. `ended` becomes true.
+  void close();
+  void cut();
+
+ private:
+  void connect();
+  void watch();
+  void lost(failure why);
+  void changed() {
+    if (on_change_) on_change_();
+  }
+
+  reactor& reactor_;
+  std::vector<endpoint> servers_;
+  std::size_t at_ = 0;
+  std::size_t tried_ = 0;  // servers in a row that could not be reached
+  std::string problems_;   // their errors
+  const limits limits_;
+  const random_source random_;
+  const std::string purpose_;
+  std::vector<user> users_;
+  std::function<void(maybe_failure)> on_first_;
+  std::function<void()> on_change_;
+  std::shared_ptr<connection> connection_;
+  bool needed_ = false;
+  bool up_ = false;
+  bool blocked_ = false;
+  bool closing_ = false;
+  std::uint32_t failures_ = 0;
+  std::string detail_;
+  std::string server_;
+  reactor::timer_id timer_ = 0;  // for the timeout of an attempt, the next attempt, or the next check of the users
+};
+
+}  // namespace leveret::core::rabbitmq

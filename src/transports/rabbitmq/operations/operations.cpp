@@ -1,0 +1,438 @@
+#include "transports/rabbitmq/operations/operations.hpp"
+
+#include "message/queue_names.hpp"
+
+namespace leveret::core::rabbitmq {
+
+// ---- the machinery ----
+
+void operation::call(amqp_method_number_t id, void* method, step then) {
+  call_on(channel_, id, method, std::move(then));
+}
+
+void operation::call_on(const std::shared_ptr<channel>& on, amqp_method_number_t id, void* method, step then) {
+  if (ended_ || !on) return;
+  on->call(id, method, [self = shared_from_this(), attempt = attempt_, then = std::move(then)](const call_result& r) {
+    if (self->ended_ || self->attempt_ != attempt || r.how == call_result::kind::lost) return;
+    then(r);
+  });
+}
+
+void operation::count(const std::string& queue, on_counts then) {
+  ask_counts([self = shared_from_this()](amqp_method_number_t id, void* method,
+                                         on_reply reply) { self->call(id, method, std::move(reply)); },
+             queue, std::move(then));
+}
+
+void operation::publish(const std::string& queue) {
+  if (!ended_ && channel_) (void)channel_->publish("", queue, {}, body(""));
+}
+
+void operation::fresh_channel() {
+  ++attempt_;  // ignores late answers of the old channel
+  if (channel_) channel_->close();
+  channel_ = open_channel();
+}
+
+std::shared_ptr<channel> operation::open_channel() {
+  connection* const c = owner_->link_.up();
+  if (c == nullptr) return nullptr;
+  std::shared_ptr<channel> opened = c->open_channel();
+  if (!opened) fail({errc::broker_unavailable, "cannot " + what_ + ": no channel of the connection is free"});
+  return opened;
+}
+
+void operation::refuse(errc code, const call_result& answer, const std::string& remedy) {
+  const std::string allow =
+      is_queue_limit(answer)
+          ? "delete queues that nobody uses (rabbitmqctl list_queues -p VHOST name messages consumers), or raise the "
+            "limit: rabbitmqctl set_vhost_limits -p VHOST '{\"max-queues\": N}'"
+          : access_remedy(answer.code, answer.text, permission_);
+  const std::string& advice = allow.empty() ? remedy : allow;
+  fail({code, "cannot " + what_ + ": " + answer.text + " (" + std::to_string(answer.code) + ")" +
+                  (advice.empty() ? "" : "; " + advice)});
+}
+
+void operation::fail(failure why) {
+  if (ended_) return;
+  const auto then = std::move(on_fail_);
+  finish();
+  if (then) then(std::move(why));
+}
+
+void operation::progressed() {
+  if (ended_) return;
+  owner_->reactor_.cancel(timer_);
+  owner_->start_timer(shared_from_this());
+}
+
+void operation::later(std::chrono::milliseconds delay, std::function<void(operation&)> then) {
+  owner_->reactor_.after(delay, [self = shared_from_this(), attempt = attempt_, then = std::move(then)] {
+    if (!self->ended_ && self->attempt_ == attempt) then(*self);
+  });
+}
+
+void operation::finish() {
+  if (ended_) return;
+  const auto self = shared_from_this();
+  ended_ = true;
+  owner_->reactor_.cancel(timer_);
+  if (channel_) channel_->close();
+  if (lock_) lock_->close();
+  channel_ = lock_ = nullptr;
+  // `begin_` owns the function that is running now.
+  owner_->reactor_.at_round_end([self] {
+    self->begin_ = nullptr;
+    self->on_fail_ = nullptr;
+  });
+  owner_->running_.erase(self);
+}
+
+operations::operations(reactor& r, link& l) : reactor_(r), link_(l) {
+  link::user u;
+  u.on_up = [this] {
+    const auto running = running_;
+    for (const auto& op : running) begin(op);
+  };
+  link_.add(std::move(u));
+}
+
+void operations::run(std::string what, std::function<void(operation&)> begin_op, std::function<void(failure)> on_fail) {
+  const auto op = std::make_shared<operation>();
+  op->owner_ = this;
+  op->what_ = std::move(what);
+  op->begin_ = std::move(begin_op);
+  op->on_fail_ = std::move(on_fail);
+  if (closed_) {
+    op->on_fail_({errc::closed, "cannot " + op->what_ + ": closed"});
+    return;
+  }
+  running_.insert(op);
+  start_timer(op);
+  link_.need();
+  if (link_.up() != nullptr) begin(op);
+}
+
+void operations::start_timer(const std::shared_ptr<operation>& op) {
+  op->timer_ = reactor_.after(kOperationTimeout, [this, op] {
+    std::string why = "the broker did not answer";
+    if (op->locked_out_) why = "another program lists or changes these dead jobs; try again when it has finished";
+    if (link_.up() == nullptr) why = "there is no connection (" + link_.detail() + ")";
+    op->fail({errc::broker_unavailable,
+              "cannot " + op->what_ + " within " + std::to_string(kOperationTimeout.count()) + " s: " + why});
+  });
+}
+
+void operations::begin(const std::shared_ptr<operation>& op) {
+  if (op->ended_) return;
+  op->channel_ = op->lock_ = nullptr;
+  op->locked_out_ = false;
+  op->fresh_channel();
+  if (!op->ended_) op->begin_(*op);
+}
+
+void operations::close() {
+  closed_ = true;
+  const auto running = running_;
+  for (const auto& op : running) op->fail({errc::closed, "cannot " + op->what_ + ": closed"});
+}
+
+// ---- declare ----
+
+bool is_queue_limit(const call_result& answer) {
+  return answer.code == AMQP_PRECONDITION_FAILED && answer.text.find("queue limit") != std::string::npos;
+}
+
+namespace {
+
+/// Whether the queue exists, perhaps with other arguments.
+bool is_there(const call_result& r) { return r.done() || (r.code == AMQP_PRECONDITION_FAILED && !is_queue_limit(r)); }
+
+struct declare_state {
+  std::string queue;
+  std::int64_t expires;
+  bool create;
+  found_queue found;
+  std::function<void(found_queue, maybe_failure)> then;
+};
+using declaring = std::shared_ptr<declare_state>;
+
+void declare_done(operation& op, const declaring& s) {
+  op.finish();
+  s->then(s->found, {});
+}
+
+void declare_exchange(operation& op, const std::string& name, const char* type, operation::step then) {
+  table arguments;
+  if (name == kDelayOut) arguments.text("alternate-exchange", kLost);
+  amqp_exchange_declare_t method{};
+  method.exchange = as_bytes(name);
+  method.type = as_bytes(type);
+  method.durable = 1;
+  method.arguments = arguments.raw();
+  op.call(AMQP_EXCHANGE_DECLARE_METHOD, &method, std::move(then));
+}
+
+void bind_queue(operation& op, const std::string& queue, const std::string& exchange, const std::string& key,
+                operation::step then) {
+  amqp_queue_bind_t method{};
+  method.queue = as_bytes(queue);
+  method.exchange = as_bytes(exchange);
+  method.routing_key = as_bytes(key);
+  op.call(AMQP_QUEUE_BIND_METHOD, &method, std::move(then));
+}
+
+// If a queue was deleted and declared again, delayed messages for it may still exist, and its old binding is gone. An
+// error here is ignored, because declare_delay also binds the queue and reports the problem.
+void bind_to_delays(operation& op, const declaring& s) {
+  if (!has_dead_queue(s->queue) || !takes_delays(s->queue)) {
+    declare_done(op, s);
+    return;
+  }
+  declare_exchange(op, kDelayOut, "topic", [&op, s](const call_result& r) {
+    if (!r.done()) {
+      declare_done(op, s);
+      return;
+    }
+    bind_queue(op, s->queue, kDelayOut, destination_pattern(s->queue),
+               [&op, s](const call_result&) { declare_done(op, s); });
+  });
+}
+
+// A dead queue that exists with other arguments is used unchanged, like every queue.
+void declare_dead(operation& op, const declaring& s, std::function<void(operation&)> next) {
+  if (!has_dead_queue(s->queue)) {
+    next(op);
+    return;
+  }
+  declaration d = declaration::full(dead_queue(s->queue), s->expires);
+  op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, next = std::move(next)](const call_result& r) {
+    if (!is_there(r)) {
+      op.refuse(errc::refused, r, "the user of the url needs permission to configure queues");
+      return;
+    }
+    if (!r.done()) op.fresh_channel();
+    next(op);
+  });
+}
+
+void create_queue(operation& op, const declaring& s) {
+  declare_dead(op, s, [s](operation& same) {
+    declaration d = declaration::full(s->queue, s->expires);
+    same.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&same, s](const call_result& r) {
+      if (r.done()) {
+        bind_to_delays(same, s);
+      } else if (is_there(r)) {
+        // Another program has declared the queue in the meantime.
+        s->found.ours = false;
+        declare_done(same, s);
+      } else {
+        same.refuse(errc::refused, r, "the user of the url needs permission to configure queues");
+      }
+    });
+  });
+}
+
+// Checks whether a queue of another program is a classic one, which does not count deliveries. The broker names the
+// first argument that differs: "inequivalent arg 'x-queue-type' for queue …: received 'classic' but current is
+// 'quorum'", or "but current is none" if the type was not given. If it names another argument first, the type stays
+// unknown; see consumers::make_delivery.
+void look_for_classic(operation& op, const declaring& s) {
+  table arguments;
+  arguments.text("x-queue-type", "classic");
+  amqp_queue_declare_t method{};
+  method.queue = as_bytes(s->queue);
+  method.durable = 1;
+  method.arguments = arguments.raw();
+  op.call(AMQP_QUEUE_DECLARE_METHOD, &method, [&op, s](const call_result& r) {
+    const std::string_view text = r.text;
+    const bool of_type = text.find("'x-queue-type'") != std::string_view::npos;
+    const bool of_durability =
+        text.find("'durable'") != std::string_view::npos || text.find("'exclusive'") != std::string_view::npos ||
+        text.find("'auto_delete'") != std::string_view::npos;  // a quorum queue is always durable and shared
+    s->found.classic =
+        r.done() || of_durability ||
+        (of_type && text.find("'quorum'") == std::string_view::npos && text.find("'stream'") == std::string_view::npos);
+    declare_done(op, s);
+  });
+}
+
+// The queue exists. Compares it with Leveret's declaration: the broker closes the channel if they differ, and changes
+// nothing.
+void compare_queue(operation& op, const declaring& s) {
+  declaration d = declaration::full(s->queue, s->expires);
+  op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, s](const call_result& r) {
+    if (r.done()) {
+      declare_dead(op, s, [s](operation& same) { declare_done(same, s); });
+      return;
+    }
+    s->found.ours = false;
+    if (r.code == AMQP_NOT_FOUND) {  // deleted in the meantime
+      op.fresh_channel();
+      create_queue(op, s);
+      return;
+    }
+    op.fresh_channel();
+    look_for_classic(op, s);
+  });
+}
+
+}  // namespace
+
+void declare_queue(operations& ops, const std::string& queue, std::int64_t reply_expires_ms, bool create,
+                   std::function<void(found_queue, maybe_failure)> then) {
+  const auto s = std::make_shared<declare_state>(declare_state{queue, reply_expires_ms, create, {}, std::move(then)});
+  ops.run(
+      std::string(create ? "declare" : "consume") + " queue \"" + queue + "\"",
+      [s](operation& op) {
+        s->found = {};
+        declaration d = declaration::passive(s->queue);
+        op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, s](const call_result& r) {
+          if (r.done()) {
+            compare_queue(op, s);
+          } else if (r.code != AMQP_NOT_FOUND) {
+            op.refuse(errc::refused, r);
+          } else if (!s->create) {
+            op.refuse(errc::not_found, r, "declare the queue first");
+          } else {
+            op.fresh_channel();
+            create_queue(op, s);
+          }
+        });
+      },
+      [s](failure why) { s->then({}, std::move(why)); });
+}
+
+// ---- count and purge ----
+
+namespace {
+
+/// How long a count waits for a program that has dead jobs. A long replay must not hold up those who watch it.
+constexpr std::chrono::seconds kCountPatience{1};
+
+// The broker does not count the messages that a listing has at the moment.
+void count_dead(operation& op, const std::string& dead, const std::shared_ptr<queue_stats>& stats,
+                const std::function<void(operation&)>& then) {
+  op.count(dead, [&op, dead, stats, then](const call_result& r, const queue_counts& found) {
+    if (r.done()) stats->dead = found.messages;
+    if (found.consumers == 0) return then(op);
+    op.later(kCountPatience, then);
+    op.lock_dead(dead, [&op, dead, stats, then] {
+      op.count(dead, [&op, stats, then](const call_result& again, const queue_counts& all) {
+        if (again.done()) stats->dead = all.messages;
+        then(op);
+      });
+    });
+  });
+}
+
+void purge(operation& op, const std::string& queue, std::function<void(std::uint64_t)> then) {
+  amqp_queue_purge_t method{};
+  method.queue = as_bytes(queue);
+  op.call(AMQP_QUEUE_PURGE_METHOD, &method, [&op, then = std::move(then)](const call_result& r) {
+    if (!r.done()) {
+      op.refuse(r.code == AMQP_NOT_FOUND ? errc::not_found : errc::refused, r);
+      return;
+    }
+    const std::uint64_t count = static_cast<const amqp_queue_purge_ok_t*>(r.method->decoded)->message_count;
+    op.finish();
+    then(count);
+  });
+}
+
+}  // namespace
+
+void count_queue(operations& ops, const std::string& queue, std::function<void(queue_stats, maybe_failure)> then) {
+  const auto stats = std::make_shared<queue_stats>();
+  const auto answer = std::make_shared<decltype(then)>(std::move(then));
+  ops.run(
+      "count queue \"" + queue + "\"",
+      [queue, stats, answer](operation& op) {
+        *stats = {};
+        stats->queue = queue;
+        op.count(queue, [&op, queue, stats, answer](const call_result& r, const queue_counts& found) {
+          if (!r.done()) {
+            op.refuse(r.code == AMQP_NOT_FOUND ? errc::not_found : errc::refused, r);
+            return;
+          }
+          stats->ready = found.messages;
+          stats->consumers = found.consumers;
+          if (is_dead_queue(queue)) {
+            op.finish();
+            (*answer)(*stats, {});
+            return;
+          }
+          count_dead(op, dead_queue(queue), stats, [stats, answer](operation& same) {
+            same.finish();
+            (*answer)(*stats, {});
+          });
+        });
+      },
+      [answer](failure why) { (*answer)({}, std::move(why)); });
+}
+
+void purge_queue(operations& ops, const std::string& queue, std::function<void(std::uint64_t, maybe_failure)> then) {
+  const auto answer = std::make_shared<decltype(then)>(std::move(then));
+  ops.run(
+      "purge queue \"" + queue + "\"",
+      [queue, answer](operation& op) {
+        op.needs("read");
+        const auto done = [answer](std::uint64_t count) { (*answer)(count, {}); };
+        if (!is_dead_queue(queue)) return purge(op, queue, done);
+        op.count_dead_alone(queue, [&op, queue, done](const call_result& r, const queue_counts&) {
+          if (!r.done()) return op.refuse(r.code == AMQP_NOT_FOUND ? errc::not_found : errc::refused, r);
+          purge(op, queue, done);
+        });
+      },
+      [answer](failure why) { (*answer)(0, std::move(why)); });
+}
+
+// ---- delay levels ----
+
+void declare_delay(operations& ops, const std::string& queue, std::uint32_t from, std::uint32_t level,
+                   std::function<void(maybe_failure)> then) {
+  const auto answer = std::make_shared<decltype(then)>(std::move(then));
+  ops.run(
+      "delay messages for queue \"" + queue + "\"",
+      [queue, from, level, answer](operation& op) {
+        op.needs("configure, the write and the read");
+        const auto declared = [&op](const call_result& r) {
+          if (!r.done()) op.refuse(errc::refused, r, "the exchanges and queues leveret.delay.* are Leveret's own");
+        };
+        // Sent without waiting, lowest level first, so that the target of each level exists.
+        if (from == 0) {
+          declare_exchange(op, kLost, "fanout", declared);
+          for (const std::string& name : {dead_queue(kLost), std::string(kLost)}) {
+            declaration d = declaration::full(name, 0);
+            op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), declared);
+          }
+          bind_queue(op, kLost, kLost, {}, declared);
+          declare_exchange(op, kDelayOut, "topic", declared);
+        }
+        for (std::uint32_t k = from; k <= level; ++k) {
+          const std::string name = delay_name(k);
+          const std::string below = k == 0 ? kDelayOut : delay_name(k - 1);
+          declare_exchange(op, name, "topic", declared);
+          declaration d = declaration::level(k);
+          op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), declared);
+          bind_queue(op, name, name, level_pattern(k, true), declared);
+          const std::string unset = level_pattern(k, false);
+          amqp_exchange_bind_t past{};
+          past.destination = as_bytes(below);
+          past.source = as_bytes(name);
+          past.routing_key = as_bytes(unset);
+          op.call(AMQP_EXCHANGE_BIND_METHOD, &past, declared);
+        }
+        bind_queue(op, queue, kDelayOut, destination_pattern(queue), [&op, answer](const call_result& r) {
+          if (!r.done()) {
+            op.refuse(r.code == AMQP_NOT_FOUND ? errc::not_found : errc::refused, r, "declare the queue first");
+            return;
+          }
+          op.finish();
+          (*answer)({});
+        });
+      },
+      [answer](failure why) { (*answer)(std::move(why)); });
+}
+
+}  // namespace leveret::core::rabbitmq

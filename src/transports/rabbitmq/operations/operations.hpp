@@ -1,0 +1,134 @@
+/// Operations of the broker other than publishing and consuming: declare, count, purge, list dead jobs. Each operation
+/// has its own channel on the consuming connection, because a broker with too little memory stops reading the
+/// publishing one. After a lost connection the operation starts again. It ends if it makes no progress for
+/// kOperationTimeout.
+#pragma once
+
+#include <functional>
+#include <map>
+#include <memory>
+#include <set>
+#include <string>
+#include <vector>
+
+#include "transports/rabbitmq/amqp/link.hpp"
+#include "transports/rabbitmq/operations/queue_counts.hpp"
+#include "transports/rabbitmq/operations/topology.hpp"
+
+namespace leveret::core::rabbitmq {
+
+inline constexpr std::chrono::seconds kOperationTimeout{30};
+
+class operations;
+
+/// A running operation.
+class operation final : public std::enable_shared_from_this<operation> {
+ public:
+  using step = std::function<void(const call_result&)>;
+
+  /// Calls a method on the operation's channel. `then` is not called if the connection is lost, because the operation
+  /// starts again.
+  void call(amqp_method_number_t id, void* method, step then);
+  /// As `call`, for the numbers of messages and consumers of a queue.
+  void count(const std::string& queue, on_counts then);
+  /// Calls `then` when the operation has the lock of the dead queue `dead`. It keeps the lock until it ends or starts
+  /// again. See dead_lock.cpp.
+  void lock_dead(const std::string& dead, std::function<void()> then);
+  /// As `count`, for a dead queue. If the queue has messages, the operation takes its lock first.
+  void count_dead_alone(const std::string& dead, const on_counts& then);
+  /// Acknowledges a message from basic.get.
+  void ack(std::uint64_t tag) {
+    if (!ended_ && channel_) channel_->ack(tag, false);
+  }
+  /// Publishes an empty message through the default exchange.
+  void publish(const std::string& queue);
+  /// Opens a new channel, because the broker closes the channel with each refusal.
+  void fresh_channel();
+  /// The permission that later calls need.
+  void needs(const char* permission) { permission_ = permission; }
+  /// Ends the operation with an error from the broker. `remedy` may be empty.
+  void refuse(errc code, const call_result& answer, const std::string& remedy = {});
+  void fail(failure why);
+  /// Restarts the timeout, because the broker is answering. For operations whose duration depends on the length of the
+  /// queue.
+  void progressed();
+  /// Calls `then` after `delay`, unless the operation has ended or started again.
+  void later(std::chrono::milliseconds delay, std::function<void(operation&)> then);
+  /// Ends the operation successfully, after the owner has passed on the result.
+  void finish();
+  [[nodiscard]] bool ended() const noexcept { return ended_; }
+
+ private:
+  friend class operations;
+  class locking;
+  void call_on(const std::shared_ptr<channel>& on, amqp_method_number_t id, void* method, step then);
+  /// Returns null without a connection, or if the operation fails because no channel is free.
+  [[nodiscard]] std::shared_ptr<channel> open_channel();
+
+  operations* owner_ = nullptr;
+  std::string what_;
+  const char* permission_ = "configure and the read";
+  std::function<void(operation&)> begin_;
+  std::function<void(failure)> on_fail_;
+  std::shared_ptr<channel> channel_;
+  std::shared_ptr<channel> lock_;
+  bool locked_out_ = false;  // waits for a lock that another operation has
+  std::uint64_t attempt_ = 0;
+  bool ended_ = false;
+  reactor::timer_id timer_ = 0;
+};
+
+class operations {
+ public:
+  operations(reactor& r, link& l);
+  /// `what` describes the operation in errors: `declare queue "x"`. `begin` is called at each start, and must finally
+  /// call `finish`, `refuse` or `fail` of the operation. `on_fail` is called at most once.
+  void run(std::string what, std::function<void(operation&)> begin, std::function<void(failure)> on_fail);
+  [[nodiscard]] bool idle() const noexcept { return running_.empty(); }
+  void close();
+
+ private:
+  friend class operation;
+  void begin(const std::shared_ptr<operation>& op);
+  void start_timer(const std::shared_ptr<operation>& op);
+
+  reactor& reactor_;
+  link& link_;
+  std::set<std::shared_ptr<operation>> running_;
+  bool closed_ = false;
+};
+
+/// Whether a declaration was refused because there are too many queues. The broker uses the same code for a queue that
+/// exists with other arguments.
+[[nodiscard]] bool is_queue_limit(const call_result& answer);
+
+/// The properties of an existing queue.
+struct found_queue {
+  bool ours = true;      ///< exactly as Leveret declares it
+  bool classic = false;  ///< known not to count deliveries
+};
+
+/// Makes sure that `queue` and its dead queue exist. Without `create`, a missing queue leads to not_found.
+void declare_queue(operations& ops, const std::string& queue, std::int64_t reply_expires_ms, bool create,
+                   std::function<void(found_queue, maybe_failure)> then);
+void count_queue(operations& ops, const std::string& queue, std::function<void(queue_stats, maybe_failure)> then);
+void purge_queue(operations& ops, const std::string& queue, std::function<void(std::uint64_t, maybe_failure)> then);
+/// Tries what workers and clients do with `queue`, on a queue with that name and an ending. Only this connection can
+/// use it, and it disappears with the connection. errc::refused names the missing permission. See access.cpp.
+void check_queue_access(operations& ops, const std::string& queue, const std::string& ending,
+                        std::function<void(maybe_failure)> then);
+/// Declares the levels up to `level`, and binds `queue` behind them. `from`: the first level that may not exist yet.
+void declare_delay(operations& ops, const std::string& queue, std::uint32_t from, std::uint32_t level,
+                   std::function<void(maybe_failure)> then);
+/// Publishes the replacement for the dead jobs of a message (new messages, and the records that stay). Calls back when
+/// everything is confirmed; then the message is acknowledged.
+using replace_dead =
+    std::function<void(std::vector<message>, std::vector<dead_job>, std::function<void(maybe_failure)>)>;
+/// Lists dead records of `queue`, which is the name of the base queue. See dead.cpp.
+void browse_dead_queue(operations& ops, const std::string& queue, const std::string& cursor, std::size_t limit,
+                       replace_dead replace, std::function<void(browse_page, maybe_failure)> then);
+/// Revises the dead jobs of `queue`.
+void revise_dead_queue(operations& ops, const std::string& queue, dead_decision decide, replace_dead replace,
+                       std::function<void(std::uint64_t, maybe_failure)> then);
+
+}  // namespace leveret::core::rabbitmq

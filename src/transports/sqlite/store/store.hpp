@@ -1,0 +1,295 @@
+/// The database's content in terms of the transport interface. Each function is a step of a transaction that `writer`
+/// begins and commits. One thread. Throws database_error.
+#pragma once
+
+#include <chrono>
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <random>
+#include <string>
+#include <unordered_map>
+#include <unordered_set>
+#include <utility>
+#include <vector>
+
+#include "message/message.hpp"
+#include "transports/sqlite/file/bell.hpp"
+#include "transports/sqlite/file/database.hpp"
+#include "transports/sqlite/file/location.hpp"
+#include "transports/transport.hpp"
+
+namespace leveret::core::sqlite {
+
+using queue_key = std::int64_t;
+using message_key = std::int64_t;
+using owner_key = std::int64_t;
+
+/// The largest count of returns that a delivery can have.
+inline constexpr std::int64_t kMaxReturns = INT32_MAX;
+
+/// A row of `leased`, with everything that is needed to return the message without reading the database.
+struct lease {
+  message_key msg = 0;
+  std::int64_t number = 0;  ///< the fencing token
+  queue_key queue = 0;
+  std::int64_t seq = 0;
+  std::int64_t jobs = 0;
+  std::int64_t bytes = 0;
+  std::int64_t returns = 0;
+};
+
+struct store_options {
+  std::chrono::milliseconds lease{30'000};
+  std::chrono::seconds result_ttl{86'400};
+  std::uint64_t result_cap_bytes = 1ull << 30;
+  std::string client_name;
+  std::uint64_t seed = 0;
+  int patience_ms = 5000;  ///< for other processes while opening the file
+};
+
+/// Another transport with leases or subscriptions.
+struct owner_row {
+  owner_key owner = 0;
+  std::string boot;
+  seat_identity seat;
+  std::chrono::milliseconds lease{0};
+};
+
+/// The remaining work of a purge, which runs in steps.
+struct purge_state {
+  queue_key queue = 0;
+  bool dead = false;
+  std::int64_t ready_up_to = -1;  ///< messages that are published during the purge stay
+  bool ready_done = false;
+  std::int64_t delayed_due = INT64_MIN;
+  std::int64_t delayed_msg = INT64_MIN;
+  std::int64_t delayed_up_to = -1;  ///< messages with higher keys are newer than the purge
+  std::uint64_t removed = 0;
+};
+
+/// A walk through the dead jobs of a queue, in steps.
+struct revise_state {
+  queue_key queue = 0;
+  std::int64_t after = 0;
+  std::int64_t up_to = -1;  ///< jobs that die during the walk stay
+  std::uint64_t left = 0;   ///< how many were removed
+};
+
+/// The start of a page of messages: behind these values in its table.
+struct browse_place {
+  std::int64_t first = INT64_MIN;
+  std::int64_t second = INT64_MIN;
+};
+
+/// The interest of transports that watch for cancelled jobs. No reply address has this name.
+inline constexpr const char* kCancelledBell = "leveret.cancelled";
+
+/// Decodes the BLOB of `body.headers`.
+[[nodiscard]] std::vector<header> decode_headers(std::string_view blob);
+
+class store {
+ public:
+  store(const location& at, store_options options);
+
+  /// Closes the connections. Call nothing else afterwards.
+  void close() noexcept;
+
+  // Transactions.
+  /// BEGIN IMMEDIATE. `full`: the commit survives a power cut. Returns false if another connection has the lock.
+  [[nodiscard]] bool begin(bool full);
+  void commit();
+  void rollback() noexcept;
+  /// Whether the commit of the running transaction will survive a power cut, or that of the last one did.
+  [[nodiscard]] bool synced() const noexcept { return synced_; }
+  /// Whether the last failure came from COMMIT itself. Then the changes may reappear after a crash.
+  [[nodiscard]] bool failed_in_commit() const noexcept { return committing_; }
+  /// The interests for which the committed transaction must ring.
+  [[nodiscard]] std::uint64_t rings() const noexcept { return rings_; }
+  [[nodiscard]] std::uint64_t take_rings() noexcept { return std::exchange(rings_, 0); }
+  void begin_read();
+  void end_read() noexcept;
+  /// Copies the log to the file if it has reached a threshold. Call it while this process has its turn and no
+  /// transaction.
+  void checkpoint_if_needed();
+  /// The same without a threshold. Never throws.
+  void try_checkpoint() noexcept;
+  /// Copies the whole log to the file and empties it. Returns false if another connection is writing or reading; then
+  /// try again.
+  [[nodiscard]] bool empty_log() noexcept;
+  /// Whether that may take seconds, because readers have prevented complete checkpoints for a long time.
+  [[nodiscard]] bool has_long_log() const noexcept;
+  /// In a transaction: how much may be written to the log and the file, so that the disk still has space for what ends
+  /// jobs. Does not include what the transaction itself will write to the log. Costs some system calls.
+  [[nodiscard]] std::uint64_t room();
+
+  // Queues.
+  [[nodiscard]] std::optional<queue_key> find_queue(const std::string& name);
+  queue_key declare(const std::string& name);
+
+  // Messages.
+  /// Ignores a message whose id already exists: it was sent again because its outcome was unknown.
+  void publish(const message& m, queue_key queue, unix_ms now);
+  /// Moves up to `limit` due messages to their queues. Returns their number.
+  std::size_t move_due(unix_ms now, std::size_t limit);
+  [[nodiscard]] std::optional<unix_ms> first_due();
+  /// Whether a message can be leased.
+  [[nodiscard]] bool has_ready(queue_key queue);
+  /// Leases messages from the head of the queue: up to `messages`, with up to `bytes` in total. `one_at_least`: the
+  /// first one whatever its size. `more`: there were others. From an ordered queue it leases one message, and none
+  /// while any consumer has one.
+  [[nodiscard]] std::vector<lease> lease_messages(owner_key owner, queue_key queue, std::size_t messages,
+                                                  std::uint64_t bytes, bool one_at_least, bool& more);
+  [[nodiscard]] bool holds(owner_key owner, const lease& l);
+  /// Deletes the message. Returns false if the lease does not exist any more (fenced).
+  [[nodiscard]] bool end(owner_key owner, const lease& l);
+  /// Replaces the leased message with `m`. It stays leased. Returns false if the lease is lost.
+  [[nodiscard]] bool replace(owner_key owner, lease& l, const message& m);
+  /// Returns the message to its old place. `charge`: counts as a crash. Returns false if fenced.
+  bool give_back(owner_key owner, const lease& l, bool charge);
+  /// Reads the messages of leases from their bodies, in a read transaction.
+  [[nodiscard]] std::vector<message> read_bodies(const std::vector<lease>& leases);
+
+  // Results and dead jobs.
+  void add_result(const result_chunk& r, unix_ms now);
+  /// Drops results that have expired or exceed the size limit, oldest first, in limited steps. Returns true if there
+  /// may be more.
+  bool trim_results(unix_ms now, std::size_t limit);
+  [[nodiscard]] bool results_to_trim(unix_ms now);
+  void add_dead(const dead_job& job);
+  /// Results for an address behind `cursor`, up to about `bytes`. Moves the cursor.
+  [[nodiscard]] std::vector<result_chunk> results_for(const std::string& reply, std::int64_t& cursor, std::size_t limit,
+                                                      std::size_t bytes);
+  [[nodiscard]] std::vector<result_chunk> results_of(const std::string& message_id);
+  /// Dead jobs behind `after`. If it is negative: in front of that number, newest first.
+  [[nodiscard]] browse_page dead_page(queue_key queue, const std::string& name, std::int64_t after, std::size_t limit);
+  /// The dead job with that id, as a page with one entry.
+  browse_page dead_job_of(queue_key queue, const std::string& name, const std::string& id);
+
+  // Idempotency keys (store_claims.cpp).
+  /// Reserves the key that a message claims. If another job has the key, returns that job.
+  [[nodiscard]] std::optional<std::string> find_other_holder(const message& m, unix_ms now);
+  void release_key(const claimed_key& k);
+  /// As transport::exchange.
+  [[nodiscard]] std::string exchange(const exchanged_value& what, unix_ms now);
+
+  // Facts and leaders (store_facts.cpp).
+  void set_facts(const std::vector<fact>& changes);
+  /// In a read transaction.
+  [[nodiscard]] changed_facts facts_after(std::int64_t after);
+  [[nodiscard]] std::optional<seat_identity> leader(const std::string& role);
+  void set_leader(const std::string& role, const seat_identity& seat);
+  /// Has no effect if another transport leads.
+  void drop_leader(const std::string& role, const seat_identity& seat);
+
+  // Owners.
+  [[nodiscard]] owner_key add_owner(const seat_identity& seat);
+  void move_owner(owner_key owner, const seat_identity& seat);
+  [[nodiscard]] bool has_owner(owner_key owner);
+  [[nodiscard]] std::vector<owner_row> owners();
+  /// Returns all messages that it has, and deletes it. `charge`: its process died or was stopped. Returns the number of
+  /// messages.
+  std::size_t remove_owner(owner_key owner, bool charge);
+  void set_consumers(owner_key owner, queue_key queue, std::int64_t count);
+  /// Identifies this boot of the machine, or of the container if it has its own boot id.
+  [[nodiscard]] const std::string& boot() const noexcept { return boot_; }
+
+  // Looking.
+  /// An empty name means all queues. `here` shows which consumers are alive.
+  [[nodiscard]] std::vector<queue_stats> stats(const std::string& name, const seat& here);
+  /// The number of living consumers of each queue that has any.
+  [[nodiscard]] std::map<queue_key, std::uint64_t> live_consumers(const seat& here);
+
+  // Purging.
+  /// One limited step. Returns false at the end.
+  [[nodiscard]] bool purge_step(purge_state& p);
+
+  // Queries and changes by people (store_control.cpp).
+  /// One limited step. Returns false at the end.
+  [[nodiscard]] bool revise_step(revise_state& r, const std::string& name, const dead_decision& decide, unix_ms now);
+  [[nodiscard]] cancel_outcome cancel(const cancellation& job, unix_ms now);
+  /// Cancelled jobs behind `cursor`, at most `limit`. Moves the cursor.
+  [[nodiscard]] std::vector<cancelled_job> cancelled_after(std::int64_t& cursor, std::size_t limit);
+  void set_report(const report& r, unix_ms now);
+  [[nodiscard]] std::vector<report> reports(const std::string& kind, const std::string& id, unix_ms now);
+  /// Drops expired cancellations and reports.
+  void trim_control(unix_ms now);
+  /// In a read transaction.
+  [[nodiscard]] message_page browse(const browse_query& query, queue_key queue, const browse_place& after, unix_ms now,
+                                    std::size_t bytes, const seat& here);
+
+ private:
+  /// Adds the fields of `browsed_message` that are set for a message that was queried by its id.
+  void describe(browsed_message& found, message_key msg, queue_key queue, message_state state, const seat& here);
+
+  struct tally {
+    std::int64_t ready = 0;
+    std::int64_t ready_jobs = 0;
+    std::int64_t delayed = 0;
+    std::int64_t running = 0;
+    std::int64_t dead = 0;
+  };
+
+  /// Secures everything that was committed before an fsync failed. Returns false if another connection is reading or
+  /// writing; then try again.
+  [[nodiscard]] bool renew_log();
+  void load_state();
+  std::int64_t next_seq();
+  /// The last number that any process has used. Every later number, of any process, is greater.
+  std::int64_t last_seq();
+  void reserve();
+  void return_row(const lease& l, bool charge);
+  void know(const std::string& name, queue_key queue);
+  [[nodiscard]] bool is_held_back(queue_key queue);
+  /// Call this before deleting the body of a message that did not run.
+  void release_key_of(message_key msg);
+  bool remove_waiting(message_key msg, queue_key queue, unix_ms due, std::int64_t jobs);
+
+  connection db_;
+  connection second_;
+  store_options options_;
+  std::string boot_;
+  durability durability_;
+  std::mt19937_64 random_;
+  bool synced_ = true;  // the current value of PRAGMA synchronous
+  bool committing_ = false;
+  bool log_doubtful_ = false;  // an fsync has failed, and the log was not renewed since
+  int checkpointed_at_ = 0;
+  std::int64_t page_size_ = 4096;
+  std::int64_t checkpoint_bytes_ = 0;
+  std::string path_;
+  std::uint64_t rings_ = 0;
+
+  // Changes that the running transaction writes at its end.
+  bool state_loaded_ = false;
+  bool state_changed_ = false;
+  // This store may use the numbers above seq_ up to seq_end_, as long as the file also has seq_end_. -1: none.
+  std::int64_t seq_ = -1;
+  std::int64_t seq_end_ = -1;
+  std::int64_t result_bytes_ = 0;
+  std::map<queue_key, tally> tallies_;
+  std::vector<std::string> declared_;
+
+  std::unordered_map<std::string, queue_key> queues_;  // never removed, because queues are not removed
+  std::unordered_set<queue_key> ordered_;              // the ordered ones of them
+
+  std::vector<statement*> statements_;  // all statements below
+  statement begin_, commit_, begin_read_, end_read_;
+  statement load_state_, save_state_, find_queue_, add_queue_, count_;
+  statement add_body_, add_ready_, add_delayed_, first_due_, due_, drop_delayed_, first_ready_, ready_, drop_ready_,
+      running_;
+  statement add_lease_, has_lease_, drop_lease_, leases_of_, drop_lease_of_, drop_body_, body_;
+  statement add_result_, results_for_, results_of_, oldest_results_, drop_result_;
+  statement add_dead_, dead_, oldest_dead_, drop_dead_, ready_up_to_, delayed_after_;
+  statement add_owner_, move_owner_, has_owner_, drop_owner_, owners_, set_consumer_, drop_consumer_;
+  statement drop_consumers_of_, consumers_, all_queues_, one_queue_;
+  statement where_is_, is_leased_, ready_place_, ready_search_, drop_one_ready_, add_cancelled_, cancelled_after_;
+  statement trim_cancelled_, set_report_, reports_, one_report_, trim_reports_, ready_after_, delayed_of_;
+  statement leased_after_, queue_name_;
+  statement holder_, add_claim_, change_claim_, drop_claim_, trim_claims_, headers_;
+  statement set_fact_, has_fact_, facts_after_, last_fact_, forgotten_fact_, removed_fact_, forget_facts_;
+  statement leader_, set_leader_, drop_leader_;
+};
+
+}  // namespace leveret::core::sqlite
