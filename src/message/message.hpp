@@ -61,8 +61,8 @@ struct delivery {
   delivery_token token = 0;
   message msg;
   std::optional<refused_delivery> refused;  ///< if set, do not trust the content; see signing.hpp
-  /// How often this message was delivered before without being settled or released. -1: the broker does not count. On
-  /// RabbitMQ a clean return counts too.
+  /// How often this message was delivered before without being settled or released. -1: the broker does not count. With
+  /// `capabilities::release_counts_as_return`, a release counts too.
   std::int32_t returns = 0;
   bool redelivered = false;
 };

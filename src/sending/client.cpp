@@ -24,7 +24,7 @@ client::client(const std::string& url, client_options options) : state_(std::mak
   state_->broker = open_transport(url, state_->events, state_->options.lim);
   const capabilities can = state_->broker->get_capabilities();
   state_->keeps_results = can.fetch;
-  state_->makes_queue = !can.job_reports;
+  state_->makes_queue = can.reply_queues;
 }
 
 client::~client() { close(std::chrono::milliseconds(0)); }

@@ -40,6 +40,24 @@ struct capabilities {
   bool exactly_one_end = false;
   bool claims = false;  ///< messages can claim keys (claim.hpp)
   bool facts = false;   ///< facts are stored, and each role has one leader
+
+  // How the broker behaves. Each is independent of the others.
+
+  /// Requests cross a network, so workers ask the broker less often.
+  bool remote = false;
+  /// The broker sends each consumer up to `window::most` messages in advance, and chooses the consumer itself. A new
+  /// `most` needs a new consumer, and a consumer with a window of 0 is not counted in `queue_stats::consumers`. False:
+  /// consumers take messages when their window has room.
+  bool pushes_messages = false;
+  /// `release` increases `delivery::returns`, as a crash does.
+  bool release_counts_as_return = false;
+  /// A settlement that is not final replaces the content of its delivery in one transaction, and the message keeps its
+  /// place and its returns. False: the replacement is a new message.
+  bool replaces_in_place = false;
+  /// The broker takes back a delivery that a live consumer keeps for too long (RabbitMQ's consumer_timeout).
+  bool delivery_timeout = false;
+  /// A reply address is a queue of one client, which expires unless the client watches it.
+  bool reply_queues = false;
 };
 
 enum class health_state { connected, connecting, blocked, failed, closed };
@@ -289,7 +307,7 @@ class transport {
   /// too: its first message replaces the content of the delivery, which stays with the consumer, and the others are
   /// published.
   virtual void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) = 0;
-  /// Returns deliveries to their places in the queue. This does not count as an attempt, if the broker allows it.
+  /// Returns deliveries to their places in the queue. See `capabilities::release_counts_as_return`.
   virtual void release(std::vector<delivery_token> tokens, done then) = 0;
 
   /// Passes on result chunks for the address `reply`, starting with those that are already stored. Results that no

@@ -236,7 +236,7 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   s.decisions = std::make_unique<tracker>(*s.broker, s.events, *s.runs, std::move(settings),
                                           seeded_random(options.seed), log, s.running.stopping);
   s.paused = std::make_unique<pauses>(*s.broker, s.events,
-                                      [&s](const std::set<std::string>& queues) { s.decisions->hold(queues); });
+                                      [&s](const std::set<std::string>& queues) { s.decisions->set_paused(queues); });
   s.paused->on_priorities([&s](std::set<std::string> queues) { s.decisions->find_priorities(std::move(queues)); });
   s.broker->watch_cancelled([&s](cancelled_job job) { s.jobs.cancelled.add(std::move(job.id)); },
                             [](const maybe_failure&) {});

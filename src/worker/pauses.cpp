@@ -103,34 +103,34 @@ void pauses::apply() {
 
 // ---- how a tracker follows pauses ----
 
-bool tracker::is_held(const consumed_queue& queue) const {
-  if (held_.empty()) return false;
-  return held_.count(known_name(queue.shard_of == nullptr ? queue.name : queue.shard_of->name)) != 0;
+bool tracker::is_paused(const consumed_queue& queue) const {
+  if (paused_.empty()) return false;
+  return paused_.count(known_name(queue.shard_of == nullptr ? queue.name : queue.shard_of->name)) != 0;
 }
 
-void tracker::hold(std::set<std::string> queues) {
-  const std::set<std::string> before = std::exchange(held_, std::move(queues));
+void tracker::set_paused(std::set<std::string> queues) {
+  const std::set<std::string> before = std::exchange(paused_, std::move(queues));
   if (stopping_) return;
   std::set<std::string> ours;
   for (const std::string& queue : settings_.queues) ours.insert(known_name(queue));
   for (const std::string& queue : ours) {
-    const bool holds = held_.count(queue) != 0;
-    if (holds == (before.count(queue) != 0)) continue;
-    if (holds) {
+    const bool paused = paused_.count(queue) != 0;
+    if (paused == (before.count(queue) != 0)) continue;
+    if (paused) {
       log_.log(LEVERET_INFO, "queue_paused", {},
                "\"" + queue + "\" is paused" + (settings_.burst ? ": this burst leaves its jobs there" : ""));
     } else {
       log_.log(LEVERET_INFO, "queue_resumed", {}, "\"" + queue + "\" goes on");
     }
   }
-  if (!starting_ && !queues_.empty()) follow_holds();  // otherwise `start` does it at its end
+  if (!starting_ && !queues_.empty()) follow_pauses();  // otherwise `start` does it at its end
 }
 
-void tracker::follow_holds() {
+void tracker::follow_pauses() {
   std::size_t i = 0;
   while (i < queues_.size()) {  // more may be added meanwhile
     consumed_queue& queue = *queues_[i++];
-    if (!is_held(queue)) {
+    if (!is_paused(queue)) {
       if (queue.subscription == 0) consume(queue);
     } else if (queue.subscription != 0) {
       leave(queue);
@@ -139,10 +139,10 @@ void tracker::follow_holds() {
   schedule_burst_check();
 }
 
-// Returns a message that was on its way. If RabbitMQ has counted a return of the message, it is published again
-// instead, because the next return would look like a crash.
-void tracker::give_back_held(consumed_queue& queue, const delivery& d) {
-  if (!far_ || queue.ordered || (d.returns <= 0 && !starts_once(d.msg))) {
+// Returns a message that was on its way. If a release counts as a return and the message already has one, it is
+// published again instead, because the next return would look like a crash.
+void tracker::give_back(consumed_queue& queue, const delivery& d) {
+  if (!broker_.release_counts_as_return || queue.ordered || (d.returns <= 0 && !starts_once(d.msg))) {
     release(d.token);
     return;
   }
@@ -157,7 +157,7 @@ void tracker::leave(consumed_queue& queue) {
     if (queue.subscription != left) return;  // it has ended in the meantime
     queue.subscription = 0;
     if (subscribed_ > 0) --subscribed_;
-    if (!stopping_ && !is_held(queue)) consume(queue);
+    if (!stopping_ && !is_paused(queue)) consume(queue);
     check_drained();
   });
   while (!queue.behind.empty()) {

@@ -21,11 +21,13 @@ void charge_crashes(message& m, std::int32_t crashes) {
   m.headers.push_back({kHeaderCrashes, std::to_string(crashes)});
 }
 
-redelivery_action on_return(const delivery& d, bool suspects, bool isolate, std::int32_t max_crashes, bool far) {
+redelivery_action on_return(const delivery& d, bool suspects, bool isolate, std::int32_t max_crashes,
+                            bool marks_begin) {
   max_crashes = max_crashes_of(d.msg.headers, max_crashes);
   if (max_crashes == 1 && starts_once(d.msg)) {
     const bool returned = d.returns > 0 || (d.returns < 0 && d.redelivered);
-    const bool noted = !far && d.msg.jobs <= 1;  // only for jobs with a message of their own, which these should have
+    // Only jobs with a message of their own are marked, and these should have one.
+    const bool noted = marks_begin && d.msg.jobs <= 1;
     if (d.msg.find_header(kHeaderBegun) != nullptr || (returned && !noted)) return redelivery_action::dead_crashed;
   }
   if (!suspects) {

@@ -30,9 +30,9 @@ inline constexpr const char* kSuspectSingle = "single";
 void charge_crashes(message& m, std::int32_t crashes);
 
 /// `suspects`: the delivery came from a suspects queue. `isolate`: the queue has one, because Leveret declared it.
-/// `max_crashes`: the worker's limit, which a message can override. `far`: the broker cannot mark a message when its
-/// job begins.
+/// `max_crashes`: the worker's limit, which a message can override. `marks_begin`: workers mark a message when its
+/// job begins, which needs `capabilities::replaces_in_place`.
 [[nodiscard]] redelivery_action on_return(const delivery& d, bool suspects, bool isolate, std::int32_t max_crashes,
-                                          bool far = false);
+                                          bool marks_begin = true);
 
 }  // namespace leveret::core

@@ -21,12 +21,12 @@ void tracker::tick_threads() {
   const bool free = pool_.has_free_thread();
   const std::uint64_t ran = free ? 0 : running_now();
   const bool stuck = !free && !active_.empty() && std::exchange(ran_, ran) == ran;
-  if (free || active_.empty()) resume();
+  if (free || active_.empty()) unthrottle();
   bool again = !free && !stuck;
   for (const auto& queue : queues_) {
     if (queue->ordered || queue->subscription == 0) continue;
     if (stuck) {
-      pause(*queue);
+      throttle(*queue);
     } else if (adapt(*queue, free)) {
       again = true;
     }
@@ -38,8 +38,8 @@ void tracker::tick_threads() {
     again = again || (stuck && a.running->lines() > 1);
     if (a.lost || a.shared || a.queue->ordered || !a.running->has_unstarted()) continue;
     again = true;
-    // If the queue is paused, messages that have just arrived are returned too.
-    if (loop_.now() - a.since < patience_ && !a.queue->paused) continue;
+    // If the queue is throttled, messages that have just arrived are returned too.
+    if (loop_.now() - a.since < patience_ && !a.queue->throttled) continue;
     const auto of =
         std::find_if(waiting.begin(), waiting.end(), [&a = a](const auto& w) { return w.first == a.queue; });
     if (of == waiting.end()) {
@@ -49,8 +49,8 @@ void tracker::tick_threads() {
     }
   }
   for (const auto& [queue, since] : waiting) offer(*queue, loop_.now() - since);
-  // The queue is paused and no job runs, because the message whose end would resume it was returned.
-  if (again || (paused_ > 0 && !stuck)) watch_threads();
+  // The queue is throttled and no job runs, because the message whose end would unthrottle it was returned.
+  if (again || (throttled_ > 0 && !stuck)) watch_threads();
 }
 
 std::uint64_t tracker::running_now() const {
@@ -63,41 +63,41 @@ std::uint64_t tracker::running_now() const {
   return all;
 }
 
-// For a near broker, gives up the unused part of the window, so that idle workers get the next messages. A far broker
-// distributes messages itself, and each new window would need a new consumer.
+// Gives up the unused part of the window, so that idle workers get the next messages. Not if the broker pushes
+// messages: it distributes them itself, and each new window would need a new consumer.
 bool tracker::adapt(consumed_queue& queue, bool free) {
-  if (queue.suspects || queue.paused) return false;
+  if (queue.suspects || queue.throttled) return false;
   bool changed = false;
   // Nothing is known of the pace before a message has finished.
   const std::uint32_t pace = queue.last_settled == loop::clock::time_point{} ? 0 : queue.size.pace();
-  if (far_ && ((free && queue.held >= queue.most) || pace / 2 >= queue.most)) {
+  if (broker_.pushes_messages && ((free && queue.held >= queue.most) || pace / 2 >= queue.most)) {
     const std::uint32_t most = std::min(std::max(2 * queue.most, pace), settings_.most.messages);
     changed = std::exchange(queue.most, most) != most;
   }
   if (free && queue.held >= queue.size.size()) {
     changed = queue.size.too_few() || changed;
-  } else if (!far_) {
+  } else if (!broker_.pushes_messages) {
     changed = queue.size.unused(std::max(queue.peak, queue.held));
   }
   if (changed) resize(queue);
   return changed;
 }
 
-// Not for a far broker: messages that it has already sent would wait unseen, so they come here and are returned. Not
-// for queues with different priorities: a thread that becomes free chooses among the jobs that are here.
-void tracker::pause(consumed_queue& queue) {
-  if (far_ || queue.paused || queue.held >= window_of(queue).messages) return;
+// Not if the broker pushes messages: those that it has already sent would wait unseen, so they come here and are
+// returned. Not for queues with different priorities: a thread that becomes free chooses among the jobs that are here.
+void tracker::throttle(consumed_queue& queue) {
+  if (broker_.pushes_messages || queue.throttled || queue.held >= window_of(queue).messages) return;
   if (has_rivals(queue)) return;
-  queue.paused = true;
-  ++paused_;
+  queue.throttled = true;
+  ++throttled_;
   resize(queue);
 }
 
-void tracker::resume() {
-  if (paused_ == 0) return;
-  paused_ = 0;
+void tracker::unthrottle() {
+  if (throttled_ == 0) return;
+  throttled_ = 0;
   for (const auto& queue : queues_) {
-    if (std::exchange(queue->paused, false)) resize(*queue);
+    if (std::exchange(queue->throttled, false)) resize(*queue);
   }
 }
 
@@ -108,9 +108,9 @@ void tracker::offer(consumed_queue& queue, loop::clock::duration waited) {
     queue.offering = false;
     if (stopping_ || why || found.empty()) return;
     const bool none_ready = found.front().ready == 0;
-    // RabbitMQ does not count a worker that takes no more messages.
-    const bool others = found.front().consumers.value_or(1) > (far_ && queue.paused ? 0u : 1u);
-    if (far_ && waited >= settings_.most_waiting) {
+    // A broker that pushes messages does not count a worker that takes no more messages.
+    const bool others = found.front().consumers.value_or(1) > (broker_.pushes_messages && queue.throttled ? 0u : 1u);
+    if (broker_.delivery_timeout && waited >= settings_.most_waiting) {
       share(queue, none_ready);
     } else if (others && none_ready) {
       share_if_none_waits(queue, 0);
@@ -131,11 +131,11 @@ bool tracker::has_rivals(const consumed_queue& queue) const noexcept {
                      [&](const auto& each) { return goes_before(queue, *each) || goes_before(*each, queue); });
 }
 
-// A worker with room takes ready messages of any priority. So if any are ready, no worker has room. A far broker gives
-// a job only to workers that take more, and the last one keeps it.
+// A worker with room takes ready messages of any priority. So if any are ready, no worker has room. A broker that
+// pushes messages gives a job only to workers that take more, and the last one keeps it.
 void tracker::share_if_none_waits(consumed_queue& queue, std::size_t next) {
-  while (next < queues_.size() && (is_held(*queues_[next]) || !goes_before(queue, *queues_[next]))) ++next;
-  if (far_ || next >= queues_.size()) {
+  while (next < queues_.size() && (is_paused(*queues_[next]) || !goes_before(queue, *queues_[next]))) ++next;
+  if (broker_.pushes_messages || next >= queues_.size()) {
     share(queue, true);
     return;
   }
@@ -159,12 +159,12 @@ void tracker::share(consumed_queue& queue, bool republish) {
   if (tokens.empty()) return;
   // Starts with the last one, because RabbitMQ puts each released message in front.
   std::sort(tokens.rbegin(), tokens.rend());
-  if (far_) {
+  if (broker_.pushes_messages) {
     queue.most = std::min(queue.most, std::max(running, 1u));
   } else {
     (void)queue.size.too_many(running);
   }
-  if (!std::exchange(queue.paused, true)) ++paused_;
+  if (!std::exchange(queue.throttled, true)) ++throttled_;
   watch_threads();
   resize(queue);
   log_.log(LEVERET_DEBUG, "messages_shared", {},
@@ -180,8 +180,9 @@ void tracker::give_back_unstarted(delivery_token token, bool republish) {
   }
   a.shared = true;
   const delivery& what = a.running->what();
-  a.republish = far_ && (republish || what.returns > 0 || survived_.count(what.msg.id) != 0 || starts_once(what.msg));
-  if (far_ && !a.republish) ++survived_[what.msg.id];  // returned, but not because of a crash
+  a.republish = broker_.release_counts_as_return &&
+                (republish || what.returns > 0 || survived_.count(what.msg.id) != 0 || starts_once(what.msg));
+  if (broker_.release_counts_as_return && !a.republish) ++survived_[what.msg.id];  // this return is not a crash
   split(token);
 }
 
@@ -201,7 +202,7 @@ void tracker::split(delivery_token token) {
   p.plan = plan_part(*w, running, settings_.settling, loop_.wall(), random_, returner_, jobs_per_part(a));
   // The rest of the message returns to its queue only if this worker is lost, and then as a message without earlier
   // returns.
-  if (far_) charge_crashes(p.plan.what.publish.front(), crashes_of(w->what()) + 1);
+  if (!broker_.replaces_in_place) charge_crashes(p.plan.what.publish.front(), crashes_of(w->what()) + 1);
   std::move(a.unstored.begin(), a.unstored.end(), std::back_inserter(p.plan.what.results));
   a.unstored.clear();
   ++a.flushing;

@@ -24,8 +24,8 @@ tracker::tracker(transport& t, loop& l, pool& p, tracker_settings settings, rand
       random_(std::move(random)),
       log_(log),
       stopping_flag_(stopping),
-      far_(!t.get_capabilities().exactly_one_end),
-      patience_(far_ ? settings_.far_patience : settings_.patience),
+      broker_(t.get_capabilities()),
+      patience_(broker_.remote ? settings_.remote_patience : settings_.patience),
       settled_ids_(settings_.deduplication) {}
 
 std::vector<running_job> tracker::running(std::size_t most) {
@@ -61,11 +61,11 @@ void tracker::on_delivery(consumed_queue& queue, delivery&& d) {
   faults::hit(faults::point::after_delivery);
   if (deliveries_++ == 0) first_delivery_ = loop_.now();
   if (stopping_) {
-    starts_once(d.msg) ? give_back_held(queue, d) : release(d.token);
+    starts_once(d.msg) ? give_back(queue, d) : release(d.token);
     return;
   }
-  if (is_held(queue)) {
-    give_back_held(queue, d);
+  if (is_paused(queue)) {
+    give_back(queue, d);
     return;
   }
   hear_of_ends(d, settings_.settling.ended_queue);
@@ -92,7 +92,8 @@ void tracker::on_delivery(consumed_queue& queue, delivery&& d) {
   if (!starts_once(d.msg)) forgive(d);
   if (d.returns > 0 || (d.returns < 0 && d.redelivered)) unclean(queue);
 
-  const redelivery_action action = on_return(d, queue.suspects, queue.isolate, settings_.max_crashes, far_);
+  const redelivery_action action =
+      on_return(d, queue.suspects, queue.isolate, settings_.max_crashes, broker_.replaces_in_place);
   if (action == redelivery_action::run) {
     run(queue, std::move(d));
     return;
@@ -145,7 +146,8 @@ void tracker::run(consumed_queue& queue, delivery&& d) {
   a.running = std::move(w);
   a.queue = &queue;
   a.since = loop_.now();
-  a.republish = far_ && starts_once(a.running->what().msg);  // a return would count as its start
+  // A return would count as its start.
+  a.republish = broker_.release_counts_as_return && starts_once(a.running->what().msg);
   queue.peak = std::max(queue.peak, ++queue.held);
   if (a.running->wants_results() && a.running->lines() > 1 && !results_timer_) {
     results_timer_ = true;
@@ -156,21 +158,21 @@ void tracker::run(consumed_queue& queue, delivery&& d) {
 
 std::shared_ptr<work> tracker::start(consumed_queue& queue, delivery&& d) {
   const auto then = [this](const std::shared_ptr<work>& ended) { on_ended(ended); };
-  if (const std::optional<claim> held = claim_of(d.msg); held && held->until != held_until::window) {
-    if (!transport_.get_capabilities().claims) {
+  if (const std::optional<claim> claimed = claim_of(d.msg); claimed && claimed->until != held_until::window) {
+    if (!broker_.claims) {
       if (!std::exchange(keys_stay_logged_, true)) {
         log_.log(
-            LEVERET_WARNING, "keys_stay", held->job,
+            LEVERET_WARNING, "keys_stay", claimed->job,
             "a job that is unique until it starts or ends came from a sender with a store, and this worker has none: "
             "keys stay until their windows end; give the worker the sender's results= too");
       }
-    } else if (held->until == held_until::start && split_lines(d.msg.data.view()).size() == 2) {
-      const auto key = [this, token = d.token, key = claimed_key{held->key, held->job}](
+    } else if (claimed->until == held_until::start && split_lines(d.msg.data.view()).size() == 2) {
+      const auto key = [this, token = d.token, key = claimed_key{claimed->key, claimed->job}](
                            const std::function<void(bool)>& let) { release_key(token, key, let); };
       return claimed_work::run(std::move(d), pool_, loop_, key, then);
     }
   }
-  if (!far_ && starts_once(d.msg) && split_lines(d.msg.data.view()).size() == 2) {
+  if (broker_.replaces_in_place && starts_once(d.msg) && split_lines(d.msg.data.view()).size() == 2) {
     const auto note = [this, token = d.token](const std::function<void(bool)>& go) { note_begin(token, go); };
     return claimed_work::run(std::move(d), pool_, loop_, note, then);
   }
@@ -200,7 +202,7 @@ void tracker::release_key(delivery_token token, const claimed_key& key, const st
 // From here on the job may have begun, whatever happens to this worker.
 void tracker::note_begin(settlement& s) {
   const auto found = active_.find(s.token);
-  if (far_ || found == active_.end() || !starts_once(found->second.running->what().msg)) return;
+  if (!broker_.replaces_in_place || found == active_.end() || !starts_once(found->second.running->what().msg)) return;
   found->second.republish = true;  // if it does not begin after all, it continues without the mark
   message begun = found->second.running->what().msg;
   begun.headers.push_back({kHeaderBegun, "1"});
@@ -285,7 +287,7 @@ void tracker::schedule_burst_check() {
   if (!settings_.burst || burst_timer_ || stopping_ || !idle()) return;
   burst_timer_ = true;
   // RabbitMQ may count no messages for a moment after a queue has got another leader.
-  loop_.after(far_ ? settings_.far_burst_check : settings_.burst_check, [this] {
+  loop_.after(broker_.remote ? settings_.remote_burst_check : settings_.burst_check, [this] {
     burst_timer_ = false;
     check_burst();
   });
@@ -317,7 +319,7 @@ void tracker::check_burst() {
     schedule_burst_check();
   };
   for (const auto& queue : queues_) {
-    if (is_held(*queue)) {
+    if (is_paused(*queue)) {
       loop_.post([told] { told({queue_stats{}}, std::nullopt); });
     } else {
       transport_.stats(queue->name, told);

@@ -40,15 +40,14 @@ struct tracker_settings {
   std::int32_t max_crashes = 3;
   bool burst = false;
   std::chrono::milliseconds result_flush{50};
-  /// How long a job may wait here for a thread while another worker may have a free one. The second value is for a far
-  /// broker (see tracker::far_).
+  /// How long a job may wait here for a thread while another worker may have a free one. The second value is for a
+  /// remote broker.
   std::chrono::milliseconds patience{25};
-  std::chrono::milliseconds far_patience{200};
-  /// A far broker takes back messages that a worker keeps for too long (RabbitMQ's consumer_timeout), so no message
-  /// waits longer than this.
+  std::chrono::milliseconds remote_patience{200};
+  /// If the broker has a delivery timeout, no message waits here longer than this.
   std::chrono::milliseconds most_waiting{10'000};
   std::chrono::milliseconds burst_check{50};
-  std::chrono::milliseconds far_burst_check{250};
+  std::chrono::milliseconds remote_burst_check{250};
   std::chrono::milliseconds settle_retry{1'000};
   std::chrono::milliseconds look_again{1'000};  ///< for shards, after a message has reported more of them
   std::chrono::milliseconds ask_again{1'000};   ///< for the tasks of other workers
@@ -72,7 +71,7 @@ class tracker {
   void abandon();
   /// Takes nothing from these queues, and returns what has not started, until a call does not name them any more
   /// (pauses.cpp).
-  void hold(std::set<std::string> queues);
+  void set_paused(std::set<std::string> queues);
   /// These queues exist for jobs of high or low priority. Consumes those that belong to this worker's queues.
   void find_priorities(std::set<std::string> queues);
   /// Called on the loop when a burst's queues are empty and nothing runs. Then call stop().
@@ -90,10 +89,9 @@ class tracker {
   /// Whether every queue is subscribed. The transport reports lost connections.
   [[nodiscard]] bool consuming() const noexcept {
     return !stopping_ && !queues_.empty() && std::all_of(queues_.begin(), queues_.end(), [this](const auto& queue) {
-      return queue->subscription != 0 || is_held(*queue);
+      return queue->subscription != 0 || is_paused(*queue);
     });
   }
-  [[nodiscard]] std::size_t held() const noexcept { return active_.size() + settling_; }
 
  private:
   struct consumed_queue {
@@ -111,7 +109,7 @@ class tracker {
     std::uint32_t most = 1;  ///< see window
     std::uint32_t held = 0;  ///< messages that run, wait for a thread or are being settled
     std::uint32_t peak = 0;  ///< the highest number of them since the last check of the threads
-    bool paused = false;     ///< takes no more messages, because all threads are busy with slow jobs
+    bool throttled = false;  ///< takes no more messages, because all threads are busy with slow jobs
     bool offering = false;   ///< is asking whether other workers have room
     /// For an ordered queue: messages that came while lines of a lost delivery are still running here.
     std::deque<delivery> behind;
@@ -155,7 +153,7 @@ class tracker {
   void subscribe(consumed_queue& queue);
   void on_subscription_ended(consumed_queue& queue, const failure& why);
   [[nodiscard]] window window_of(const consumed_queue& queue) const;
-  /// How many messages a broker that is far away sends ahead at first.
+  /// How many messages a broker that pushes them may send in advance at first.
   [[nodiscard]] std::uint32_t first_most(const consumed_queue& queue) const;
   [[nodiscard]] static bool may_have_shards(const consumed_queue& queue) noexcept;
   /// The number of queues that share what is taken in advance.
@@ -167,10 +165,10 @@ class tracker {
   void look_for_shards(consumed_queue& queue);
 
   // Queues that are paused by users (pauses.cpp).
-  [[nodiscard]] bool is_held(const consumed_queue& queue) const;
-  void follow_holds();
+  [[nodiscard]] bool is_paused(const consumed_queue& queue) const;
+  void follow_pauses();
   void leave(consumed_queue& queue);
-  void give_back_held(consumed_queue& queue, const delivery& d);
+  void give_back(consumed_queue& queue, const delivery& d);
 
   /// What a message must have in common with an earlier one, in addition to its id, to count as its copy.
   [[nodiscard]] static std::size_t same_as(const consumed_queue& queue, const message& m);
@@ -201,8 +199,8 @@ class tracker {
   [[nodiscard]] std::uint64_t running_now() const;
   /// Returns true if its window has changed.
   bool adapt(consumed_queue& queue, bool free);
-  void pause(consumed_queue& queue);
-  void resume();
+  void throttle(consumed_queue& queue);
+  void unthrottle();
   void resize(const consumed_queue& queue);
   void offer(consumed_queue& queue, loop::clock::duration waited);
   void share(consumed_queue& queue, bool republish);
@@ -236,9 +234,7 @@ class tracker {
   line_returner returner_;
   line_reader reader_;
 
-  /// Messages and requests take time, and a released message counts as returned. Otherwise the broker is a file or in
-  /// this process.
-  const bool far_;
+  const capabilities broker_;
   const std::chrono::milliseconds patience_;
   std::vector<std::unique_ptr<consumed_queue>> queues_;
   std::unordered_map<delivery_token, active> active_;
@@ -255,13 +251,13 @@ class tracker {
   /// worker is alive.
   std::unordered_map<std::string, std::int32_t> survived_;
 
-  std::set<std::string> held_;        ///< paused queues, by the names that users know
+  std::set<std::string> paused_;      ///< paused queues, by the names that users know
   std::set<std::string> priorities_;  ///< queues of high or low priority, of any worker
   bool stopping_ = false;
   bool results_timer_ = false;
   bool threads_timer_ = false;
-  std::uint64_t ran_ = 0;   ///< `running_now` at the last check
-  std::size_t paused_ = 0;  ///< queues
+  std::uint64_t ran_ = 0;      ///< `running_now` at the last check
+  std::size_t throttled_ = 0;  ///< queues
   bool burst_timer_ = false;
   bool keys_stay_logged_ = false;
   bool tasks_asked_ = false;  ///< recently

@@ -16,7 +16,7 @@ void tracker::start(std::function<void(maybe_failure)> ready) {
   add_priorities();
   subscribe_next(0, [this, ready = std::move(ready)](maybe_failure why) {
     starting_ = false;
-    if (!why) follow_holds();
+    if (!why) follow_pauses();
     ready(std::move(why));
   });
 }
@@ -25,8 +25,9 @@ tracker::consumed_queue& tracker::add_queue(std::string name) {
   auto queue = std::make_unique<consumed_queue>();
   queue->name = std::move(name);
   queue->ordered = is_ordered(queue->name);
-  // Messages from a far broker wait here, where they are visible, and nowhere else.
-  queue->size = start_window(settings_.most.messages, far_ ? settings_.most.messages : pool_.threads(), patience_);
+  // Messages that a broker pushes wait here, where they are visible, and nowhere else.
+  queue->size = start_window(settings_.most.messages,
+                             broker_.pushes_messages ? settings_.most.messages : pool_.threads(), patience_);
   queue->most = settings_.most.messages;
   const bool first = std::find(settings_.first.begin(), settings_.first.end(), queue->name) != settings_.first.end();
   queue->priority = first ? job_priority::high : priority_of(queue->name);
@@ -158,7 +159,7 @@ void tracker::look_for_shards(consumed_queue& queue) {
 }
 
 window tracker::window_of(const consumed_queue& queue) const {
-  if (queue.suspects || queue.ordered) return {queue.paused ? 0u : 1u, settings_.most.bytes, 1};
+  if (queue.suspects || queue.ordered) return {queue.throttled ? 0u : 1u, settings_.most.bytes, 1};
   // A worker takes the same number of messages in advance, however many shards a queue has. The queues for its
   // priorities share the bytes too.
   const std::uint32_t shards = shards_of(queue);
@@ -167,10 +168,12 @@ window tracker::window_of(const consumed_queue& queue) const {
                                     [&](const auto& each) { return family_of(*each) == family_of(queue); });
   const std::uint32_t size = queue.size.size();
   std::uint32_t messages = std::max(size / shards, std::min(size, pool_.threads()));
-  // For a far broker, the window is large anyway. Otherwise all of these jobs may be running, and a free thread would
-  // find only jobs of other priorities.
-  if (!far_ && has_rivals(queue)) messages = std::min(messages + pool_.threads(), settings_.most.messages);
-  return {queue.paused ? 0 : messages,
+  // If the broker pushes messages, the window is large anyway. Otherwise all of these jobs may be running, and a free
+  // thread would find only jobs of other priorities.
+  if (!broker_.pushes_messages && has_rivals(queue)) {
+    messages = std::min(messages + pool_.threads(), settings_.most.messages);
+  }
+  return {queue.throttled ? 0 : messages,
           std::max<std::uint64_t>(settings_.most.bytes / static_cast<std::uint64_t>(family), 1), queue.most};
 }
 
@@ -187,8 +190,8 @@ void tracker::subscribe(consumed_queue& queue) {
   ++subscribed_;
 }
 
-// On a far broker, everything that was sent in advance counts as begun if the worker is killed. `adapt` allows more if
-// the jobs are quick.
+// Without `replaces_in_place`, everything that was pushed in advance counts as begun if the worker is killed. `adapt`
+// allows more if the jobs are quick.
 std::uint32_t tracker::first_most(const consumed_queue& queue) const {
   const std::string name = queue.shard_of == nullptr ? base_queue(queue.name) : queue.shard_of->name;
   const bool once =
@@ -202,12 +205,12 @@ tracker::consumed_queue* tracker::subscribe_declared(consumed_queue& queue, cons
   if (queue.shard_of != nullptr) queue.isolate = is.ours && queue.shard_of->isolate;  // with the suspects of that queue
   // A queue that was declared by others has no suspects queue. If the broker does not count deliveries, there is no
   // need for one.
-  if (is.ours && !queue.isolate && may_have_shards(queue) && transport_.get_capabilities().delivery_count) {
+  if (is.ours && !queue.isolate && may_have_shards(queue) && broker_.delivery_count) {
     queue.isolate = true;
     suspects = &add_queue(suspects_queue(base_queue(queue.name)));
     suspects->suspects = true;
   }
-  if (queue.subscription == 0 && !is_held(queue)) {
+  if (queue.subscription == 0 && !is_paused(queue)) {
     queue.most = first_most(queue);
     subscribe(queue);
   }
@@ -235,7 +238,7 @@ void tracker::on_subscription_ended(consumed_queue& queue, const failure& why) {
   }
   log_.log(LEVERET_ERROR, "subscription_ended", {}, why.text);
   loop_.after(std::chrono::seconds(1), [this, &queue] {
-    if (!stopping_ && queue.subscription == 0 && !is_held(queue)) consume(queue);
+    if (!stopping_ && queue.subscription == 0 && !is_paused(queue)) consume(queue);
   });
 }
 

@@ -26,8 +26,9 @@ void tracker::on_ended(const std::shared_ptr<work>& w) {
   --a.queue->held;
   // The threads of this message are free, unless others of its messages wait for them. Messages of other priorities
   // always wait, so they do not count.
-  if (paused_ > 0 && w->unstarted().size() < w->lines() && (active_.size() < pool_.threads() || has_rivals(*a.queue))) {
-    resume();
+  if (throttled_ > 0 && w->unstarted().size() < w->lines() &&
+      (active_.size() < pool_.threads() || has_rivals(*a.queue))) {
+    unthrottle();
   }
   if (a.lost) {
     run_behind(*a.queue);
@@ -35,7 +36,7 @@ void tracker::on_ended(const std::shared_ptr<work>& w) {
     schedule_burst_check();
     return;
   }
-  if (a.doubtful && !far_) {
+  if (a.doubtful && broker_.replaces_in_place) {
     release(token);
     return;
   }
@@ -46,8 +47,8 @@ void tracker::on_ended(const std::shared_ptr<work>& w) {
     // A returned suspect continues as a new message. Otherwise the next worker would see returns that do not count any
     // more.
     const bool suspect = a.queue->suspects && (crashes_of(w->what()) != 0 || w->what().redelivered);
-    // A far broker counts a release as a return, and a returned message may have begun.
-    if (!suspect && !a.republish && !(far_ && starts_once(w->what().msg))) {
+    // If a release counts as a return, the next worker must assume that the message has begun.
+    if (!suspect && !a.republish && !(broker_.release_counts_as_return && starts_once(w->what().msg))) {
       release(token);
       return;
     }
@@ -79,12 +80,7 @@ void tracker::ask_for_tasks() {
     if (why) return;
     std::string tasks;
     for (const report& each : workers) {
-      if (each.body.find(R"("state":"stopped")") != std::string::npos) continue;
-      const std::string_view begin = R"("tasks":")";
-      const std::size_t at = each.body.find(begin);
-      if (at == std::string::npos) continue;
-      const std::size_t from = at + begin.size();
-      tasks += (tasks.empty() ? "" : ", ") + each.body.substr(from, each.body.find('"', from) - from);
+      if (const auto known = tasks_of_live_worker(each.body)) tasks += (tasks.empty() ? "" : ", ") + *known;
     }
     settings_.settling.known_tasks = std::move(tasks);
   });
@@ -195,7 +191,7 @@ void tracker::on_settled(pending&& p, const settle_outcome& outcome, loop::clock
   if (p.lines == 0 || p.queue->suspects || p.queue->ordered || p.queue->subscription == 0) return;
   // One transaction settles many messages, so each gets its share of the time since the previous one.
   const loop::clock::duration took = (now - std::max(p.since, p.queue->last_settled)) / p.queue->together;
-  if (p.queue->size.settled(held, took) && !p.queue->paused) resize(*p.queue);
+  if (p.queue->size.settled(held, took) && !p.queue->throttled) resize(*p.queue);
 }
 
 void tracker::settle_again(pending&& p) {

@@ -305,7 +305,7 @@ void worker::start() {
                                           s.log, s.handlers->stopping());
 
   s.paused = std::make_unique<pauses>(*s.broker, s.events,
-                                      [&s](const std::set<std::string>& queues) { s.decisions->hold(queues); });
+                                      [&s](const std::set<std::string>& queues) { s.decisions->set_paused(queues); });
   s.paused->on_priorities([&s](std::set<std::string> queues) { s.decisions->find_priorities(std::move(queues)); });
 
   std::promise<maybe_failure> ready;

@@ -3,7 +3,9 @@
 #include <unistd.h>
 
 #include <leveret/version.hpp>
+#include <utility>
 
+#include "codec/scanner.hpp"
 #include "message/ids.hpp"
 
 namespace leveret::core {
@@ -63,6 +65,17 @@ std::string worker_report(const worker_facts& facts) {
   }
   out.end_object();
   return out.text();
+}
+
+std::optional<std::string> tasks_of_live_worker(std::string_view report) {
+  std::optional<std::string> tasks;
+  for (json::member_scanner members(report); members.next();) {
+    std::string text;
+    if (!json::unescape(members.raw_value(), text)) continue;
+    if (members.key() == "state" && text == "stopped") return std::nullopt;
+    if (members.key() == "tasks") tasks = std::move(text);
+  }
+  return tasks;
 }
 
 running_job line_reader::read(const std::string& message_id, std::string_view line, std::uint32_t index) {

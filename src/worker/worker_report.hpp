@@ -3,7 +3,9 @@
 
 #include <chrono>
 #include <cstdint>
+#include <optional>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include "base/loop.hpp"
@@ -40,6 +42,8 @@ struct worker_facts {
 
 /// A JSON object. docs/cli.md has its schema (`leveret inspect workers --json`).
 [[nodiscard]] std::string worker_report(const worker_facts& facts);
+/// The `tasks` of such a report. Nullopt if its worker has stopped, or if it has no such member.
+[[nodiscard]] std::optional<std::string> tasks_of_live_worker(std::string_view report);
 
 /// Reads a job's id and task from its line, for people, as far as possible.
 class line_reader {

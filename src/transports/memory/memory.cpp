@@ -68,7 +68,6 @@ class memory_transport final : public transport {
 
   [[nodiscard]] capabilities get_capabilities() const override {
     capabilities can;
-    can.delivery_count = true;
     can.fetch = true;
     can.list_queues = true;
     can.browse_live = true;
@@ -76,6 +75,7 @@ class memory_transport final : public transport {
     can.exactly_one_end = true;
     can.claims = true;
     can.facts = true;
+    can.replaces_in_place = true;
     return can;
   }
 

@@ -112,6 +112,11 @@ class rabbitmq_transport final : public transport {
   [[nodiscard]] capabilities get_capabilities() const override {
     capabilities can;
     can.facts = true;
+    can.remote = true;
+    can.pushes_messages = true;
+    can.release_counts_as_return = true;
+    can.delivery_timeout = true;
+    can.reply_queues = true;
     return can;
   }
   [[nodiscard]] std::string where() const override { return where_; }

@@ -34,6 +34,7 @@ class sqlite_transport final : public transport {
     c.exactly_one_end = true;
     c.claims = true;
     c.facts = true;
+    c.replaces_in_place = true;
     return c;
   }
   [[nodiscard]] health how_it_is() const override { return writer_.how_it_is(); }

@@ -6,6 +6,7 @@
 #include "worker/redelivery.hpp"
 #include "worker/settling.hpp"
 #include "worker/start_window.hpp"
+#include "worker/worker_report.hpp"
 
 using namespace leveret::core;
 using std::chrono::milliseconds;
@@ -76,8 +77,8 @@ TEST(redelivery, a_message_runs_in_place_twice_and_then_moves_to_the_suspects) {
 
 TEST(redelivery, a_job_that_may_start_once_is_dead_when_it_may_have_begun) {
   const header once{kHeaderMaxCrashes, "1"};
-  EXPECT_EQ(on_return(returned(0, {once}), false, true, 3, true), redelivery_action::run);
-  EXPECT_EQ(on_return(returned(1, {once}), false, true, 3, true), redelivery_action::dead_crashed);
+  EXPECT_EQ(on_return(returned(0, {once}), false, true, 3, false), redelivery_action::run);
+  EXPECT_EQ(on_return(returned(1, {once}), false, true, 3, false), redelivery_action::dead_crashed);
   // Where a worker notes that a job begins, one that came back without the note has not.
   EXPECT_EQ(on_return(returned(1, {once}), false, true, 3), redelivery_action::run);
   EXPECT_EQ(on_return(returned(1, {once, {kHeaderBegun, "1"}}), false, true, 3), redelivery_action::dead_crashed);
@@ -149,4 +150,20 @@ TEST(start_window, follows_what_the_threads_turn_out_to_run) {
   EXPECT_EQ(w.size(), 3u) << "jobs that keep their thread";
   EXPECT_TRUE(w.too_few());
   EXPECT_EQ(w.size(), 6u) << "jobs that leave it while they wait";
+}
+
+TEST(worker_report, gives_the_tasks_of_a_worker_until_it_has_stopped) {
+  worker_facts facts;
+  facts.tasks = R"(add, say "hi")";
+  facts.measures = R"({"state":"stopped","tasks":"other"})";
+  EXPECT_EQ(tasks_of_live_worker(worker_report(facts)), facts.tasks);
+  facts.stopped = true;
+  EXPECT_EQ(tasks_of_live_worker(worker_report(facts)), std::nullopt);
+}
+
+TEST(worker_report, is_read_as_json) {
+  EXPECT_EQ(tasks_of_live_worker(R"({ "pid": 7, "tasks": "add" })"), "add");
+  for (const char* none : {R"({"tasks":"add", "state": "stopped"})", R"({"tasks":7})", R"({"tasks":"ad)", "[]", ""}) {
+    EXPECT_EQ(tasks_of_live_worker(none), std::nullopt) << none;
+  }
 }
