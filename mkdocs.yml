@@ -1,4 +1,4 @@
-# The guide: `make docs` builds it into build/site. tests/system/project/test_docs.py runs the code of every page.
+# The manual: `make docs` builds it into build/site. tests/system/project/test_docs.py runs the code of every page.
 site_name: Leveret
 site_description: Distributed task execution for Python and C++
 docs_dir: docs
@@ -15,7 +15,24 @@ theme:
       scheme: slate
       toggle: { icon: material/weather-sunny, name: Light }
   features: [navigation.footer, content.code.copy, search.suggest]
-plugins: [search]
+plugins:
+  - search
+  - mkdocstrings: # python-api.md, from the source: nothing needs to be compiled
+      handlers:
+        python:
+          paths: [python]
+          options:
+            filters: public # what `__all__` lists, and no name with an underscore
+            inherited_members: true
+            members_order: source
+            merge_init_into_class: true
+            separate_signature: true
+            show_bases: false
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+            docstring_section_style: list
+hooks: [scripts/cpp_reference.py] # cpp-api.md
 markdown_extensions:
   - admonition
   - tables
@@ -54,6 +71,8 @@ nav:
       - Move from Celery: coming-from-celery.md
       - Examples: examples.md
   - Reference:
+      - python-api.md
+      - cpp-api.md
       - Command line: cli.md
       - Configuration: configuration.md
       - Types: types.md
