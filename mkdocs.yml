@@ -44,41 +44,55 @@ validation:
   links: { anchors: warn, absolute_links: warn }
 
 nav:
-  - Leveret: index.md
-  - Tutorial: tutorial.md
-  - How to:
-      - Write tasks: tasks.md
-      - Handle failures: failures.md
-      - Why does my job not run?: not-running.md
-      - Do something around each job: around-jobs.md
-      - Periodic tasks: periodic-tasks.md
-      - Get results: results.md
-      - Cancel jobs and show progress: cancel.md
-      - Keep jobs in order: order.md
-      - Prevent duplicate jobs: duplicates.md
-      - Run urgent jobs first: priorities.md
-      - Run workers: workers.md
-      - Write tasks in C++: cpp-handlers.md
-      - Leveret in a CMake project: cmake.md
-      - Test: testing.md
-      - Deploy: deployment.md
-      - Monitor: monitoring.md
-      - Run SQLite: sqlite.md
-      - Run RabbitMQ: operations.md
-      - See and control jobs in a browser: dashboard.md
-      - Secure: security.md
-      - Upgrade: upgrade.md
-      - Move from Celery: coming-from-celery.md
-      - Examples: examples.md
+  - index.md
+  - tutorial.md
+  - Tasks:
+      - Writing tasks: tasks.md
+      - states.md
+      - failures.md
+      - results.md
+      - cancellation.md
+      - middleware.md
+      - periodic-tasks.md
+      - priorities.md
+      - ordering.md
+      - duplicates.md
+      - types.md
+      - testing.md
+  - Workers:
+      - Running workers: workers.md
+      - queues.md
+      - logging.md
+      - dashboard.md
+      - troubleshooting.md
+  - Frameworks:
+      - django.md
+      - asyncio.md
+      - celery.md
+      - examples.md
+  - Production:
+      - guarantees.md
+      - deployment.md
+      - monitoring.md
+      - sqlite.md
+      - rabbitmq.md
+      - rabbitmq-clusters.md
+      - redis.md
+      - security.md
+      - upgrade.md
+      - performance.md
+      - benchmarks.md
+  - C++:
+      - cpp-tasks.md
+      - cpp-types.md
+      - cpp-sending.md
+      - cpp-building.md
+      - cmake.md
   - Reference:
       - python-api.md
       - cpp-api.md
-      - Command line: cli.md
-      - Configuration: configuration.md
-      - Types: types.md
-      - Errors and dead reasons: errors.md
-      - Limits: limits.md
-  - Background:
-      - Guarantees: guarantees.md
-      - Performance: performance.md
-      - Benchmark tables: benchmarks.md
+      - cli.md
+      - configuration.md
+      - errors.md
+      - limits.md
+      - glossary.md

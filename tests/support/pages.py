@@ -1,4 +1,4 @@
-"""Runs the code of a page of the guide, in the order in which a reader meets it, in a folder of its own.
+"""Runs the code of a page of the manual, in the order in which a reader meets it, in a folder of its own.
 
 A block's language and title decide what is done with it:
 
@@ -8,11 +8,15 @@ A block's language and title decide what is done with it:
 | `python` | run as a program; exit code 0 |
 | `console` | lines that begin with `$ ` are run by a shell; exit code 0. Others are what it may print |
 | `console`, `title="Terminal 2"` | the same, but it runs on until the page ends: then SIGTERM, and exit code 0 |
-| `text`, `title="Output"` | what the last program printed on standard output; `…` stands for anything |
+| `text`, `title="Output"` | what the last program printed on standard output |
 | `cpp` | must compile |
 | `json`, `toml`, `ini` | must be well-formed |
 
-A block after `<!-- not run: WHY -->` is skipped, and so is any other language. A block without a language is an error.
+Output is compared word by word. Job ids, the rules of tables and the folder, which pages call /srv/shop, may
+differ. So may the text that `<!-- varies: TEXT -->` before the block names.
+
+A block after `<!-- tested by FILE::TEST -->` is left to that test; only its file is written. A block after
+`<!-- not run: code of SYSTEM -->` is skipped, and so is any other language. A block without a language is an error.
 """
 
 from __future__ import annotations
@@ -34,7 +38,9 @@ if TYPE_CHECKING:
 
 PATIENCE = 240.0
 FENCE = re.compile(r"^( *)(`{3,})(.*)$")
-NOT_RUN = re.compile(r"^ *<!-- not run: .+ -->$")
+NOTE = re.compile(r"^ *<!-- ((?:not run:|tested by|varies:) .+) -->$")
+JOB_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+FOLDER = "/srv/shop"
 BIN = Path(sys.executable).parent
 
 
@@ -45,17 +51,24 @@ class Block(NamedTuple):
     language: str
     title: str
     text: str
-    run: bool
+    note: str
+    """The comment before it, or an empty text."""
+
+    @property
+    def run(self) -> bool:
+        """Whether the page's own test runs it."""
+        return not self.note.startswith(("not run:", "tested by"))
 
 
 def blocks(page: str) -> Iterator[Block]:
     """Yield the fenced blocks of a page."""
     lines = iter(enumerate(page.splitlines(), 1))
-    run = True
+    note = ""
     for number, line in lines:
         opening = FENCE.match(line)
         if not opening:
-            run = not NOT_RUN.match(line) and (run or bool(line.strip()))
+            if line.strip():
+                note = found[1] if (found := NOTE.match(line)) else ""
             continue
         indent, fence, info = opening.groups()
         inside = []
@@ -65,8 +78,21 @@ def blocks(page: str) -> Iterator[Block]:
             inside.append(text.removeprefix(indent))
         title = re.search(r'title="([^"]*)"', info)
         language = info.split()[0] if info.strip() else ""
-        yield Block(number, language, title[1] if title else "", "".join(f"{text}\n" for text in inside), run)
-        run = True
+        yield Block(number, language, title[1] if title else "", "".join(f"{text}\n" for text in inside), note)
+        note = ""
+
+
+def write_file(block: Block, folder: Path) -> None:
+    """Write a block to the file that its title names, if it does."""
+    if "." in block.title:
+        file = folder / block.title
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(block.text)
+
+
+def _words(output: str) -> str:
+    """Return output without what may differ from run to run."""
+    return " ".join(JOB_ID.sub("ID", output).replace("─", "").split())
 
 
 def catches_sigterm(pid: int) -> bool:
@@ -98,22 +124,21 @@ class Page:
             "COLUMNS": "120",
         }
 
-    def run(self) -> None:
-        """Run all blocks. Raises PageError for the first that fails."""
-        for block in blocks(self.path.read_text()):
-            if block.run:
-                self._do(block)
-                self.ran += 1
+    def run(self, *sequels: Path) -> None:
+        """Run all blocks, then those of the pages that continue this one. Raises PageError for the first that fails."""
+        for path in (self.path, *sequels):
+            self.path = path
+            for block in blocks(path.read_text()):
+                write_file(block, self.folder)
+                if block.run:
+                    self._do(block)
+                    self.ran += 1
         while self._terminals:
             self._end(*self._terminals.pop())
 
     def _do(self, block: Block) -> None:
         if not block.language:
             self._fail(block, "it has no language; console is for commands, text for what they print")
-        if "." in block.title:
-            file = self.folder / block.title
-            file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_text(block.text)
         if block.language == "console":
             self._console(block)
         elif block.language == "text" and block.title == "Output":
@@ -162,8 +187,9 @@ class Page:
             self._fail(block, f"exit code {answer.returncode}\n{answer.stdout}{answer.stderr}")
 
     def _compare(self, block: Block) -> None:
-        pattern = ".*".join(re.escape(part) for part in block.text.strip().split("…"))
-        if not re.fullmatch(pattern, self.output.strip(), re.DOTALL):
+        shown = _words(block.text.replace(FOLDER, str(self.folder)))
+        parts = shown.split(block.note.removeprefix("varies: ")) if block.note else [shown]
+        if not re.fullmatch(r"\S+".join(map(re.escape, parts)), _words(self.output)):
             self._fail(block, f"it was:\n{self.output}")
 
     def _parse(self, block: Block) -> None:

@@ -107,8 +107,8 @@ def test_what_is_left_of_a_virtual_hosts_limits_is_told(managed: Managed) -> Non
 
 
 def rights_of_the_guide() -> list[str]:
-    """Return the rights that docs/operations.md gives a user of Redis."""
-    [rights] = re.findall(r"redis-cli ACL SETUSER leveret on '>password' (.*)", (GUIDE / "operations.md").read_text())
+    """Return the rights that docs/redis.md gives a user of Redis."""
+    [rights] = re.findall(r"redis-cli ACL SETUSER leveret on '>password' (.*)", (GUIDE / "redis.md").read_text())
     return shlex.split(rights)
 
 

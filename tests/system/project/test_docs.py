@@ -1,4 +1,4 @@
-"""The guide: every block of every page is run, and the site has every page."""
+"""The manual: every block of every page is run, and the site has every page."""
 
 from __future__ import annotations
 
@@ -14,14 +14,36 @@ if TYPE_CHECKING:
 
 DOCS = ROOT / "docs"
 PAGES = sorted(DOCS.glob("*.md"))
+SEQUELS = {"cpp-tasks.md": [DOCS / "cpp-building.md", DOCS / "cpp-sending.md"]}
+"""Pages that use the files and the worker of another page."""
+FIRST_PAGES = [page for page in PAGES if not any(page in sequels for sequels in SEQUELS.values())]
+NOT_RUN = {"not run: it sets up the tests themselves", "not run: it measures for half an hour"}
+"""The only reasons not to run code of our own."""
 
 
 @pytest.mark.timeout(3600)  # a page has dozens of programs
-@pytest.mark.parametrize("page", [ROOT / "README.md", *PAGES], ids=lambda path: path.stem)
-@pytest.mark.long("runs the whole guide")
+@pytest.mark.parametrize("page", [ROOT / "README.md", *FIRST_PAGES], ids=lambda path: path.stem)
+@pytest.mark.long("runs the whole manual")
 def test_every_block_of_the_page_does_what_it_says(page: Path, tmp_path: Path) -> None:
     with Page(page, tmp_path) as reader:
-        reader.run()
+        reader.run(*SEQUELS.get(page.name, []))
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda path: path.stem)
+def test_code_that_the_page_does_not_run_has_a_test_or_belongs_to_another_system(page: Path) -> None:
+    for block in blocks(page.read_text()):
+        where = f"{page.name}:{block.line}"
+        if block.note.startswith("tested by "):
+            file, test = block.note.removeprefix("tested by ").split("::")
+            assert f"def {test}(" in (ROOT / file).read_text(), where
+        elif not block.run or block.language in ("sh", "bash"):
+            assert block.note.startswith("not run: code of ") or block.note in NOT_RUN, where
+
+
+def test_the_index_of_decisions_has_each_with_its_title() -> None:
+    listed = re.findall(r"^- \[(.+)\]\((.+)\)$", (DOCS / "adr/README.md").read_text(), re.MULTILINE)
+    titles = {page.name: page.read_text().splitlines()[0].removeprefix("# ") for page in DOCS.glob("adr/0*.md")}
+    assert sorted((name, title) for title, name in listed) == sorted(titles.items())
 
 
 def test_the_site_has_every_page_once() -> None:
@@ -49,6 +71,7 @@ def test_links_to_other_pages_lead_somewhere(page: Path) -> None:
         ("```console\n$ false\n$ true\n```", "exit code 1"),
         ("```console\nleveret doctor\n```", "begins with"),
         ('```python\nprint(1)\n```\n```text title="Output"\n2\n```', "it was:\n1"),
+        ('```python\nprint("1 MB")\n```\n<!-- varies: 2 -->\n```text title="Output"\n2 kB\n```', "it was:\n1 MB"),
         ("```cpp\nint f() { return }\n```", "expected primary-expression"),
         ("```json\n{,}\n```", "Expecting property name"),
         ("```toml\na = \n```", "Invalid value"),
@@ -78,7 +101,8 @@ def test_files_programs_and_terminals_work_together(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text(
         '1. A file:\n\n    ```python title="one.py"\n    word = "hare"\n    ```\n\n'
-        '```python\nimport one\nprint(one.word, 1.25)\n```\n```text title="Output"\nhare …\n```\n'
+        "```python\nimport one\nprint(one.word, 1.25)\n```\n<!-- varies: 2.5 -->\n"
+        '```text title="Output"\nhare 2.5\n```\n'
         '```console title="Terminal 1"\n'
         '$ python -c "import signal; signal.signal(15, lambda *_: exit(3)); signal.pause()"\n```\n'
         "<!-- not run: it would fail -->\n```python\nraise SystemExit(1)\n```\n"
