@@ -14,7 +14,7 @@ import json
 import click
 from leveret.cli import root
 
-MODULES = ("leveret", "leveret.testing", "leveret.logs", "leveret.errors")
+MODULES = ("leveret", "leveret.testing", "leveret.logs", "leveret.errors", "leveret.dashboard", "leveret.otel")
 POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 

@@ -1,48 +1,89 @@
 """Programs and data of earlier releases go on working: tests/released has a folder for each, named by its commit."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex
 import shutil
+import sqlite3
 import subprocess
 import sys
-from typing import TYPE_CHECKING
+import time
+import urllib.request
+import uuid
+from contextlib import closing
 
 import leveret as package
+import leveret.dashboard
+import pika
 import pytest
-from released import api
+from released import api, recording
+from support import processes
 from support.paths import ROOT
-from support.processes import LEVERET, PATIENCE, leveret
-
-if TYPE_CHECKING:
-    from pathlib import Path
+from support.processes import LEVERET, PATIENCE, until
 
 RELEASED = ROOT / "tests/released"
 RELEASES = sorted(folder.name for folder in RELEASED.iterdir() if (folder / "api.json").exists())
+FIRST = "e3af0a2"
+"""The first release has no dashboard history, no recording of RabbitMQ, and fewer C++ tasks."""
+CENTURY_MS = 36500 * 86_400_000
+FACTS = "leveret.facts"
+
+every_release = pytest.mark.parametrize("release", RELEASES)
+later_releases = pytest.mark.parametrize("release", [name for name in RELEASES if name != FIRST])
+plugin_and_program = pytest.mark.parametrize("how", ["plugin", "program"])
 
 
-@pytest.fixture(params=RELEASES)
-def release(request: pytest.FixtureRequest) -> Path:
-    name: str = request.param
-    return RELEASED / name
+def run_program(folder, url, *words):
+    """Run the read.py of a release."""
+    path = f"{LEVERET.parent}{os.pathsep}{os.environ['PATH']}"
+    environment = {**os.environ, "PATH": path, "RELEASED_URL": url}
+    command = [sys.executable, "read.py", *words]
+    read = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+    assert read.returncode == 0, read.stderr
 
 
-def build(release: Path, built: Path, *more: str) -> Path:
-    """Compile the release's C++ program with the release's own headers."""
-    command = ["g++", "-std=c++17", "-I", release / "include", release / "plugin.cpp", "-o", built, *more]
-    subprocess.run(command, check=True)
-    return built
+@pytest.fixture(scope="module")
+def cpp_worker(tmp_path_factory):
+    """A function that returns the command of a worker for a release's C++ source, compiled once with its headers."""
+    folder = tmp_path_factory.mktemp("released")
+
+    def command(release, how):
+        compiled, built = folder / f"{release}.o", folder / f"{release}-{how}"
+        if not compiled.exists():
+            source = ["-I", RELEASED / release / "include", RELEASED / release / "plugin.cpp"]
+            flags = ["-std=c++17", "-fPIC", "-fvisibility=hidden", "-c"]
+            subprocess.run(["g++", *flags, *source, "-o", compiled], check=True)
+        if how == "plugin":
+            subprocess.run(["g++", compiled, "-shared", "-o", f"{built}.so"], check=True)
+            return [LEVERET, "worker", f"{built}.so"]
+        libraries = shlex.split(processes.leveret("config", "--libs").stdout)
+        subprocess.run(["g++", compiled, "-o", built, *libraries], check=True)
+        return [built]
+
+    return command
 
 
-def test_a_release_is_kept() -> None:
-    assert "e3af0a2" in RELEASES
+def run_burst(worker, url):
+    command = [*worker, "--url", url, "--burst", "--threads", "2"]
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert ran.returncode == 0, ran.stderr
 
 
-def test_names_parameters_commands_and_options_are_there(release: Path) -> None:
+@pytest.fixture
+def vhost(node):
+    """The URL of an empty virtual host."""
+    name = f"released-{uuid.uuid4().hex[:12]}"
+    return node.add_vhost(name)
+
+
+def test_the_releases_are_kept() -> None:
+    assert {"e3af0a2", "9ff0434"} <= set(RELEASES)
+
+
+@every_release
+def test_names_parameters_commands_and_options_are_there(release) -> None:
     offered = {**api.of_python(), **api.of_commands()}
-    known = json.loads((release / "api.json").read_text())
+    known = json.loads((RELEASED / release / "api.json").read_text())
     missing = [name for name in known if name not in offered]
     changed = {name: api.broken(was, offered[name]) for name, was in known.items() if name in offered}
     assert (missing, {name: why for name, why in changed.items() if why}) == ([], {})
@@ -63,36 +104,107 @@ def test_a_call_that_was_right_and_is_not_is_noticed() -> None:
         assert api.broken(was, api.parameters(now)), now
 
 
-def test_stored_jobs_run_and_records_are_read(release: Path, tmp_path: Path) -> None:
-    for name in ("tasks.py", "read.py"):
-        shutil.copy(release / name, tmp_path)
-    shutil.copy(release / "jobs.sqlite", tmp_path / "jobs.db")
-    environment = {
-        **os.environ,
-        "PATH": f"{LEVERET.parent}{os.pathsep}{os.environ['PATH']}",
-        "RELEASED_URL": f"sqlite:///{tmp_path}/jobs.db",
-    }
-    command = [sys.executable, "read.py", release / "jobs.json"]
-    read = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
-    assert read.returncode == 0, read.stderr
+@every_release
+def test_stored_jobs_run_and_records_are_read(release, tmp_path) -> None:
+    for name in ("tasks.py", "read.py", "jobs.json"):
+        shutil.copy(RELEASED / release / name, tmp_path)
+    for file in (RELEASED / release).glob("*.sqlite"):
+        shutil.copy(file, tmp_path / f"{file.stem}.db")
+    with closing(sqlite3.connect(tmp_path / "jobs.db")) as db, db:
+        db.execute("UPDATE once SET expires = expires + ?", [CENTURY_MS])  # a chosen id is reserved for only 30 days
+    words = ["jobs.json"] if release == FIRST else ["jobs.db", "jobs.json"]
+    run_program(tmp_path, f"sqlite:///{tmp_path}/jobs.db", *words)
 
 
-@pytest.mark.parametrize("how", ["plugin", "program"])
-def test_cpp_that_was_built_with_the_headers_runs(release: Path, tmp_path: Path, how: str) -> None:
-    if how == "plugin":
-        built = build(release, tmp_path / "work.so", "-shared", "-fPIC", "-fvisibility=hidden")
-        worker = [LEVERET, "worker", built]
-    else:
-        built = build(release, tmp_path / "work", *shlex.split(leveret("config", "--libs").stdout))
-        worker = [built]
+@later_releases
+@pytest.mark.parametrize("span", ["hour", "day", "week"])
+def test_the_dashboard_shows_the_stored_history(release, span, tmp_path, monkeypatch) -> None:
+    history = shutil.copy(RELEASED / release / "history.sqlite", tmp_path / "history.db")
+    with closing(sqlite3.connect(history)) as db:
+        first, last = db.execute("SELECT min(time), max(time) FROM look WHERE width = 1").fetchone()
+    monkeypatch.setattr(time, "time_ns", lambda: (last + 60_000) * 1_000_000)  # old sums are not shown, and deleted
+    with (
+        package.App(f"sqlite:///{tmp_path}/empty.db") as app,
+        leveret.dashboard.serve(app, port=0, history=history) as page,
+        urllib.request.urlopen(f"{page.address}data/overview?span={span}") as answer,  # noqa: S310 - our own server
+    ):
+        shown = json.load(answer)
+    tasks = {each["task"]: (each["succeeded"], each["dead"]) for each in shown["tasks"]}
+    assert tasks == {"tasks.whose": (1, 0), "tasks.fail": (0, 1)}
+    assert all(each["run"]["p50"] > 0 for each in shown["tasks"])
+    assert [(each["queue"], each["p50"] > 0) for each in shown["waits"]] == [("default", True)]
+    dead = json.loads((RELEASED / release / "jobs.json").read_text())["dead"]
+    assert [(each["error"], each["job"]) for each in shown["failures"]] == [("ValueError: kept on record ü", dead)]
+    assert shown["since"] == first
+
+
+@later_releases
+def test_what_was_left_in_rabbitmq_is_found(release, vhost) -> None:
+    folder = RELEASED / release / "rabbitmq"
+    recording.restore(recording.load(folder), vhost)
+    run_program(folder, vhost)
+
+
+@later_releases
+def test_pauses_and_schedules_are_found_after_their_stream_has_lost_its_start(release, vhost) -> None:
+    folder = RELEASED / release / "rabbitmq"
+    lines = [line for line in recording.load(folder) if FACTS in line["fields"].values()]
+    lines[0]["fields"]["arguments"]["x-max-length-bytes"] = 2_000_000  # enough for the snapshot
+    recording.restore(lines, vhost)
+    with pika.BlockingConnection(pika.URLParameters(vhost)) as connection:
+        until(lambda: recording.read_stream(connection, FACTS)[0].headers["x-stream-offset"] > 0, "the start is lost")
+    run_program(folder, vhost, "facts")
+
+
+@every_release
+@plugin_and_program
+def test_cpp_that_was_built_with_the_headers_runs(release, how, cpp_worker, tmp_path) -> None:
     url = f"sqlite:///{tmp_path}/jobs.db"
     with package.App(url) as app:
         area = app.send_task("area", [{"x": 6, "y": 7}])
         shrink = app.send_task("shrink", ["a.png"], {"width": 20})
         refused = app.send_task("shrink", [""])
         infer = app.send_task("infer", [[1.5, 2.5]])
-        subprocess.run([*worker, "--url", url, "--burst"], check=True, capture_output=True, timeout=PATIENCE)
+        run_burst(cpp_worker(release, how), url)
         assert (area.result(timeout=PATIENCE), infer.result(timeout=PATIENCE)) == (42, 2)
         assert shrink.result(timeout=PATIENCE) == "a.png 20"
         with pytest.raises(package.JobDead, match="no path"):
             refused.result(timeout=PATIENCE)
+
+
+@later_releases
+@plugin_and_program
+def test_cpp_has_headers_retries_and_the_results_of_its_own_jobs(release, how, cpp_worker, tmp_path) -> None:
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    with package.App(url) as app:
+        tenth = app.send_task("tenth", [1])
+        later = app.send_task("later", ["2026-12-26T08:00:00Z", "PT90S"])
+        counted = app.send_task("count_up", [0])
+        missing = app.send_task("open_image", ["b.png"])
+        produced = app.send_task("produce", [url])
+        run_burst(cpp_worker(release, how), url)
+        assert [job.result(timeout=PATIENCE) for job in (tenth, later, counted)] == [0.1, "2026-12-26T08:01:30Z", 3]
+        with pytest.raises(package.JobDead, match="cannot open b") as dead:
+            missing.result(timeout=PATIENCE)
+        assert all(part in dead.value.error for part in ("no_such_image", "the disk is empty", "open_image"))
+        assert produced.result(timeout=PATIENCE) == {
+            "result": "ann, last attempt",
+            "state": "order-17 succeeded",
+            "found": "ann, last attempt",
+            "many": "456",
+            "waiting": "scheduled",
+            "cancelled": "cancelled",
+            "dead": "rejected 1 cannot open a.png",
+            "fake": "bob",
+        }
+
+
+@later_releases
+def test_the_hard_limit_of_a_cpp_task_is_enforced(release, cpp_worker, tmp_path) -> None:
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    with package.App(url) as app:
+        hung = app.send_task("hang")
+        run_burst(cpp_worker(release, "plugin"), url)  # a program ignores hard limits
+        with pytest.raises(package.JobDead) as dead:
+            hung.result(timeout=PATIENCE)
+        assert dead.value.reason == "time_limit"
