@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from leveret._admin.info import QueueInfo, WorkerInfo
     from leveret._core import Client
     from leveret._jobs.outcomes import Outcomes
-    from leveret._options.idempotency import UniqueUntil
-    from leveret._options.settings import Priority, Settings
+    from leveret._options.options import DefaultSettings, SendOptions
+    from leveret._options.settings import Settings
     from leveret._tasks.cron import When
     from leveret._tasks.current_job import CurrentJob
     from leveret._tasks.declare import NativeDecorator, NativeSettings, TaskDecorator, TaskSettings
@@ -63,7 +63,7 @@ class App(Registry):
         lifespan: Callable[[App], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]] | None = None,
         middleware: Sequence[Middleware | Callable[[CurrentJob], AbstractContextManager[Any]]] = (),
         schedules: Callable[[], Iterable[Row]] | None = None,
-        defaults: Mapping[str, Any] | None = None,
+        defaults: DefaultSettings | None = None,
         full_names: bool = False,
         keep_dead: float | timedelta | None = None,
     ) -> None:
@@ -97,7 +97,7 @@ class App(Registry):
                 `(name, when, task.args(…))` for each. A worker calls it every 3 seconds. If it raises, the worker
                 keeps the last list.
             defaults: Settings for all tasks and for `send_task`, such as `{"hard_limit": 600, "expires": 3600}`.
-                A task's own setting wins. With `{"typed": False}` annotations do not count, see `task`.
+                A task's own setting wins. `DefaultSettings` lists them.
             full_names: Name tasks `module.function` instead of `function`, because several modules have functions of
                 the same name. `name=` of a task still wins.
             keep_dead: Seconds or a timedelta after which workers delete dead jobs, since they hold arguments. By
@@ -128,43 +128,14 @@ class App(Registry):
     def task(self, function: Callable[P, C], /) -> Task[P, C]: ...
     @overload
     def task(self, /, *, name: str | None = None, **settings: Unpack[TaskSettings]) -> TaskDecorator: ...
-    def task(self, function: Any = None, /, *, name: str | None = None, **settings: Any) -> Any:
+    def task(self, function: Any = None, /, *, name: str | None = None, **settings: Unpack[TaskSettings]) -> Any:
         """Make a Python function a task: `@app.task` or `@app.task(queue="mail", max_retries=5)`.
 
         Args:
             function: The function, sync or async. It cannot be a method.
             name: The task's name, at most 255 bytes. By default the function's name.
-            settings: How jobs are sent, as in `options`: `queue` (by default `default`), `shards`, `max_retries`,
-                `deadline`, `expires`, `ignore_result`, `idempotency_window` and `unique_until`.
-
-                `ordered`, `key`: with `ordered=True`, jobs with the same key run one after another in the order sent,
-                with any number of workers. `key` is the name of a parameter, or a function that gets the arguments and
-                returns a str or an int.
-
-                `idempotency_key`: prevents duplicates of jobs with the same key. It is given like `key`.
-
-                `backoff`: how long a failed job waits for the next attempt. The wait is random, between 0 and a limit.
-                A number of seconds or a timedelta is the limit after the first failure. It doubles with each further
-                failure, up to 300 s, or up to the second value of a tuple. A function gets the number of failures, 1
-                after the first, and returns the seconds to wait. By default the worker's limit applies, from 1 s on.
-
-                `retry_on`, `reject_on`: an exception class or a tuple of them. With `retry_on` only these are retried;
-                `reject_on` makes the job dead immediately.
-
-                `schedule`: when its jobs are sent automatically: `cron(…)` or `every(…)`, or a list of them.
-
-                `soft_limit`: seconds, or a timedelta, after which `SoftTimeLimit` is raised in the handler.
-                `hard_limit`: after which the process that runs it is killed. The attempt counts as failed.
-                `idle_limit`: the same, for the time without `set_progress`.
-                `memory_limit`: the same, for the memory of the process: bytes, or a text like `"500MB"`.
-
-                `max_crashes`: how often a job may crash its process, by default 3 times. With 1 it never starts
-                twice, whatever happens.
-
-                `middleware`: objects of `leveret.Middleware` for this task, inside those of the app.
-
-                `typed`: with `False` annotations do not count. Arguments and results keep the types that they have when
-                they are sent, as without annotations.
+            **settings: How its jobs are sent and run: `queue`, `max_retries`, `backoff`, `hard_limit`, `schedule` and
+                the other keys of `TaskSettings`.
 
         Raises:
             TypeError: If the function is not a plain function, or a setting is unknown.
@@ -178,7 +149,7 @@ class App(Registry):
     def native(self, function: Callable[P, C], /) -> NativeTask[P, C]: ...
     @overload
     def native(self, /, *, name: str | None = None, **settings: Unpack[NativeSettings]) -> NativeDecorator: ...
-    def native(self, function: Any = None, /, *, name: str | None = None, **settings: Any) -> Any:
+    def native(self, function: Any = None, /, *, name: str | None = None, **settings: Unpack[NativeSettings]) -> Any:
         """Declare a task whose code is in C++. The function gives its signature. Its body never runs.
 
         The C++ function gets all arguments by position, including defaults.
@@ -186,9 +157,8 @@ class App(Registry):
         Args:
             function: The function whose signature is used. It cannot be a method.
             name: The task's name in C++. By default the function's name.
-            settings: How its jobs are sent, as in `options`: `queue` (`native` by default), `shards`, `max_retries`,
-                `deadline`, `expires`, `ignore_result`; `ordered`, `key`, `schedule`, `max_crashes` and `middleware`
-                as in `task`.
+            **settings: How its jobs are sent: `queue` (`native` by default), `max_retries`, `schedule` and the other
+                keys of `NativeSettings`.
 
         Raises:
             TypeError: If the function is not a plain function, or a setting is unknown.
@@ -268,30 +238,12 @@ class App(Registry):
 
         return workers(self.client())
 
-    def send_task(  # noqa: PLR0913 - the options of a send
+    def send_task(
         self,
         name: str,
         args: Sequence[Any] = (),
         kwargs: Mapping[str, Any] | None = None,
-        *,
-        queue: str | None = None,
-        shards: int | None = None,
-        max_retries: int | None = None,
-        delay: float | timedelta | None = None,
-        at: datetime | None = None,
-        deadline: float | timedelta | None = None,
-        expires: float | timedelta | None = None,
-        ignore_result: bool | None = None,
-        idempotency_key: str | int | None = None,
-        idempotency_window: float | timedelta | None = None,
-        unique_until: UniqueUntil | None = None,
-        headers: Mapping[str, Any] | None = None,
-        id: str | None = None,  # noqa: A002 - the word for it everywhere else
-        soft_limit: float | timedelta | None = None,
-        hard_limit: float | timedelta | None = None,
-        retry_count: int | None = None,
-        max_crashes: int | None = None,
-        priority: Priority | None = None,
+        **options: Unpack[SendOptions],
     ) -> Job[Any]:
         """Send a job by the name of its task, for tasks that this program does not define.
 
@@ -302,53 +254,17 @@ class App(Registry):
             name: The task's name.
             args: The positional arguments.
             kwargs: The keyword arguments.
-            queue: The queue. By default the task's own if the app has it, otherwise `native`, the queue of C++ tasks.
-            shards: As in `options`.
-            max_retries: As in `options`.
-            delay: As in `options`.
-            at: As in `options`.
-            deadline: As in `options`.
-            expires: As in `options`.
-            ignore_result: As in `options`.
-            idempotency_key: As in `options`.
-            idempotency_window: As in `options`.
-            unique_until: As in `options`.
-            headers: As in `options`.
-            id: As in `options`.
-            soft_limit: As in `options`.
-            hard_limit: As in `options`.
-            retry_count: As in `options`.
-            max_crashes: As in `options`.
-            priority: As in `options`.
+            **options: As in `task.options`. The queue is by default the task's own if the app has the task, otherwise
+                `native`, the queue of C++ tasks.
 
         Raises:
             TypeError, ValueError, BrokerUnavailable, PublishRefused, PublishUnknown, Unsupported, Closed: As in `send`.
         """
-        given: dict[str, Any] = {
-            "queue": queue,
-            "shards": shards,
-            "max_retries": max_retries,
-            "delay": delay,
-            "at": at,
-            "deadline": deadline,
-            "expires": expires,
-            "ignore_result": ignore_result,
-            "idempotency_key": idempotency_key,
-            "idempotency_window": idempotency_window,
-            "unique_until": unique_until,
-            "headers": headers,
-            "id": id,
-            "soft_limit": soft_limit,
-            "hard_limit": hard_limit,
-            "retry_count": retry_count,
-            "max_crashes": max_crashes,
-            "priority": priority,
-        }
         if isinstance(args, (str, bytes)) or not hasattr(args, "__iter__"):
             raise TypeError(f'cannot send "{name}": args must be a list or tuple, not {type(args).__name__}')
         if kwargs is not None and not hasattr(kwargs, "keys"):
             raise TypeError(f'cannot send "{name}": kwargs must be a dict, not {type(kwargs).__name__}')
-        job: Job[Any] = self.sender(name).options(**given).send(*args, **(kwargs or {}))
+        job: Job[Any] = self.sender(name).options(**options).send(*args, **(kwargs or {}))
         return job
 
     def args(self, name: str, /, *args: Any, **kwargs: Any) -> Args[...]:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, cast
 
-from leveret._base.durations import milliseconds
-from leveret._options.keys import constant_key
+from leveret._options.options import checked
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -13,10 +12,10 @@ if TYPE_CHECKING:
 
     from leveret._core import LineWriter
     from leveret._options.keys import KeyOf
+    from leveret._options.options import UniqueUntil
 
-__all__ = ["Claim", "Once", "UniqueUntil"]
+__all__ = ["Claim", "Once"]
 
-UniqueUntil: TypeAlias = Literal["start", "end"]
 Claim: TypeAlias = tuple[str, int, int]
 """The key as the broker stores it; what releases it (0: the window, 1: the start, 2: the end); the window in ms."""
 
@@ -49,18 +48,8 @@ class Once(NamedTuple):
         until: str | None,
     ) -> Once:
         """Return these settings with the arguments that are not None. Raises TypeError or ValueError for wrong ones."""
-        new = self
-        if key is not None:
-            new = new._replace(key=constant_key(key, "idempotency_key"), constant=True)
-        if window is not None:
-            new = new._replace(window_ms=milliseconds(window, "idempotency_window"))
-            if new.window_ms == 0:
-                raise ValueError("idempotency_window must be more than 0 seconds")
-        if until is not None:
-            if until not in {"start", "end"}:
-                raise ValueError(f'unique_until must be "start" or "end", not {until!r}')
-            new = new._replace(until=cast("UniqueUntil", until))
-        return new
+        fields = checked({"idempotency_key": key, "idempotency_window": window, "unique_until": until})
+        return self._replace(**fields, constant=self.constant or key is not None)
 
     def claim(
         self,

@@ -27,7 +27,7 @@ def _text(key: Any, what: str) -> str:
     return text
 
 
-def constant_key(key: str | int, what: str = "key") -> KeyOf:
+def constant_key(key: str | int, what: str) -> KeyOf:
     """Return a function that gives all jobs the same key. Raises TypeError or ValueError if it cannot be a key."""
     text = _text(key, what)
 

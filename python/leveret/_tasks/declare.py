@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar, cast, overl
 from leveret._base.durations import milliseconds
 from leveret._options.idempotency import Once
 from leveret._options.keys import declared_key
-from leveret._options.settings import Policy, Settings
+from leveret._options.options import CommonSettings, DefaultSettings, SendOptions, check_names, checked
+from leveret._options.settings import OF_POLICY, Policy, Settings
 from leveret._tasks.middleware import Middleware, checked_middleware, importable, that_define
 from leveret._tasks.sender import Sender
 from leveret._tasks.task import NativeTask, Task
@@ -17,11 +18,8 @@ from leveret._tasks.task import NativeTask, Task
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from contextlib import AbstractContextManager
-    from datetime import timedelta
     from typing import Unpack
 
-    from leveret._options.idempotency import UniqueUntil
-    from leveret._options.settings import Backoff, Priority
     from leveret._tasks.cron import When
     from leveret._tasks.current_job import CurrentJob
     from leveret._tasks.publishing import SendingConnection
@@ -33,66 +31,29 @@ C = TypeVar("C")
 
 MOST_NAME_BYTES = 255
 
-_SENDING = (
-    "queue",
-    "shards",
-    "max_retries",
-    "deadline",
-    "expires",
-    "ignore_result",
-    "ordered",
-    "idempotency_window",
-    "unique_until",
-    "max_crashes",
-    "priority",
-)
-_RUNNING = (
-    "backoff",
-    "retry_on",
-    "reject_on",
-    "soft_limit",
-    "hard_limit",
-    "memory_limit",
-    "idle_limit",
-    "typed",
-)
-_OF_NATIVE = ("hard_limit", "typed")
-"""The settings of `_RUNNING` that native tasks have too."""
-_OF_ONE = ("ordered",)
-"""Settings that cannot be set for all tasks together."""
 
+class _OwnSettings(TypedDict, total=False):
+    """What can be set only for one task. These are checked against its function, not by `CHECKS`."""
 
-class NativeSettings(TypedDict, total=False):
-    """The settings of `app.native`: how jobs are sent."""
-
-    queue: str | None
-    shards: int | None
-    max_retries: int | None
-    deadline: float | timedelta | None
-    expires: float | timedelta | None
-    ignore_result: bool | None
-    ordered: bool | None
     key: str | Callable[..., str | int] | None
+    """The ordering key of a job: the name of a parameter, or a function that gets the arguments and returns the key."""
     idempotency_key: str | Callable[..., str | int] | None
-    idempotency_window: float | timedelta | None
-    unique_until: UniqueUntil | None
-    hard_limit: float | timedelta | None
-    max_crashes: int | None
-    priority: Priority | None
-    typed: bool | None
+    """Prevents duplicates of jobs with the same key. It is given like `key`."""
     middleware: Sequence[Middleware | Callable[[CurrentJob], AbstractContextManager[Any]]] | None
+    """The middleware of this task. It runs inside the app's."""
     schedule: When | Sequence[When] | None
+    """When its jobs are sent automatically: `cron(…)` or `every(…)`, or a list of them."""
 
 
-class TaskSettings(NativeSettings, total=False):
-    """The settings of `app.task`: how jobs are sent, and how a Python worker runs them."""
+class NativeSettings(CommonSettings, _OwnSettings, total=False):
+    """The keyword arguments of `App.native` and `leveret.native`: how the jobs of a C++ task are sent."""
 
-    backoff: Backoff | None
-    retry_on: type[BaseException] | tuple[type[BaseException], ...] | None
-    reject_on: type[BaseException] | tuple[type[BaseException], ...] | None
-    soft_limit: float | timedelta | None
-    memory_limit: int | str | None
-    idle_limit: float | timedelta | None
+    ordered: bool | None
+    """With True, jobs with the same `key` run one after another in the order sent, with any number of workers."""
+
+
+class TaskSettings(NativeSettings, DefaultSettings, total=False):
+    """The keyword arguments of `App.task` and `leveret.task`: how jobs are sent, and how a Python worker runs them."""
 
 
 class TaskDecorator(Protocol):
@@ -131,14 +92,8 @@ def declare(kind: Any, app: SendingConnection | None, name: str | None, given: M
         )
     native = issubclass(kind, NativeTask)
     shown = name or function.__name__
-    known = {*_SENDING, *(_OF_NATIVE if native else _RUNNING), "key", "idempotency_key", "schedule", "middleware"}
-    if unknown := given.keys() - known:
-        from leveret._base.celery_hints import instead_of
-
-        raise TypeError(
-            f'cannot make "{shown}" a task: there is no setting {", ".join(sorted(unknown))}; '
-            + instead_of(unknown, known)
-        )
+    known = (NativeSettings if native else TaskSettings).__optional_keys__
+    check_names(given, known, f'cannot make "{shown}" a task: there is no setting')
     place = f"{code.co_filename}:{code.co_firstlineno}"
     made = kind(app, function, shown, Settings(""), place)
     made.given = {"name": name, **given}
@@ -184,16 +139,23 @@ def configure(task: Any, app: Any) -> None:
     own = {key: value for key, value in given.items() if value is not None}
     try:
         given = own if app is None else _merged(app.defaults, own)
-        settings = Settings("native" if native else "default").changed(**{key: given.get(key) for key in _SENDING})
+        settings, policy = _split(given, native=native)
         settings = _keyed(settings, given, function, name)
-        policy = Policy.of(**{key: given.get(key) for key in (_OF_NATIVE if native else _RUNNING)})
     except (TypeError, ValueError) as error:
         raise type(error)(f'cannot make "{name}" a task: {error}') from None
-    if native:
-        settings = settings._replace(hard_limit_ms=policy.hard_limit_ms)
     task.policy = policy
     task.typed = policy.typed
     task.settle(name, settings)
+
+
+def _split(given: Mapping[str, Any], *, native: bool) -> tuple[Settings, Policy]:
+    """Return how a task's jobs are sent and how they are run. Leaves out defaults that such a task cannot have."""
+    names = (NativeSettings if native else TaskSettings).__optional_keys__ - _OwnSettings.__optional_keys__
+    sending = {name: value for name, value in given.items() if name in names - OF_POLICY}
+    running = {name: value for name, value in given.items() if name in names & OF_POLICY}
+    if native:  # Python workers read the limit from their own task
+        sending["hard_limit"] = given.get("hard_limit")
+    return Settings("native" if native else "default").changed(**sending), Policy(**checked(running))
 
 
 def _merged(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
@@ -213,16 +175,9 @@ def check_defaults(defaults: Mapping[str, Any]) -> dict[str, Any]:
     """Return settings for all tasks of an app. Raises TypeError or ValueError for wrong ones."""
     if not hasattr(defaults, "keys"):
         raise TypeError(f"cannot create an app: defaults must be a dict of settings, not {type(defaults).__name__}")
-    known = {*_SENDING, *_RUNNING}.difference(_OF_ONE)
-    if unknown := defaults.keys() - known:
-        from leveret._base.celery_hints import instead_of
-
-        raise TypeError(
-            f"cannot create an app: defaults has no setting {', '.join(sorted(unknown))}; {instead_of(unknown, known)}"
-        )
+    check_names(defaults, DefaultSettings.__optional_keys__, "cannot create an app: defaults has no setting")
     try:
-        Settings("default").changed(**{key: defaults.get(key) for key in _SENDING})
-        Policy.of(**{key: defaults.get(key) for key in _RUNNING})
+        _split(defaults, native=False)
     except (TypeError, ValueError) as error:
         raise type(error)(f"cannot create an app: defaults: {error}") from None
     return {key: value for key, value in defaults.items() if value is not None}
@@ -241,8 +196,8 @@ def unknown_task(app: Any, name: Any) -> Sender[..., Any]:
         raise ValueError(f"cannot send a task named {name!r}: a name must have 1 to {MOST_NAME_BYTES} bytes")
     from leveret._types.signature import any_signature
 
-    limits = ("soft_limit", "hard_limit")
-    settings = Settings("native").changed(**{key: app.defaults.get(key) for key in (*_SENDING, *limits)})
+    options = {key: value for key, value in app.defaults.items() if key in SendOptions.__optional_keys__}
+    settings = Settings("native").changed(**options)
     sender: Sender[..., Any] = Sender(app, cast("Any", None), name, settings)
     sender.compile_as(any_signature(name))
     return sender
@@ -285,7 +240,7 @@ def _share(kind: Any, name: str | None, given: Mapping[str, Any], function: Any)
 def task(function: Callable[P, C], /) -> Task[P, C]: ...
 @overload
 def task(*, name: str | None = None, **settings: Unpack[TaskSettings]) -> TaskDecorator: ...
-def task(function: Any = None, /, *, name: str | None = None, **settings: Any) -> Any:
+def task(function: Any = None, /, *, name: str | None = None, **settings: Unpack[TaskSettings]) -> Any:
     """Make a Python function a task, like `App.task`, in a module that does not import the app.
 
     The app gets the task by `App(include=[…])`.
@@ -307,7 +262,7 @@ def task(function: Any = None, /, *, name: str | None = None, **settings: Any) -
 def native(function: Callable[P, C], /) -> NativeTask[P, C]: ...
 @overload
 def native(*, name: str | None = None, **settings: Unpack[NativeSettings]) -> NativeDecorator: ...
-def native(function: Any = None, /, *, name: str | None = None, **settings: Any) -> Any:
+def native(function: Any = None, /, *, name: str | None = None, **settings: Unpack[NativeSettings]) -> Any:
     """Declare a task whose code is in C++, like `App.native`, in a module that does not import the app."""
     if function is None:
         return partial(_share, NativeTask, name, settings)

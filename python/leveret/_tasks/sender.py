@@ -10,19 +10,19 @@ from leveret._base.blocking import warn_in_loop
 from leveret._base.errors import Unsupported
 from leveret._jobs.job import Job, Jobs, outcomes_of
 from leveret._options.headers import NO_HEADERS, checked_headers, headers_field
-from leveret._options.settings import OneSend, check_id, id_field
+from leveret._options.options import SendOptions, check_id, check_names, id_field
+from leveret._options.settings import OneSend
 from leveret._tasks.middleware import Outgoing, ended_queue, that_define
 from leveret._tasks.publishing import load_all
 from leveret.errors import SendManyError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
-    from datetime import datetime, timedelta
-    from typing import TypeAlias
+    from typing import TypeAlias, Unpack
 
     from leveret._core import LineWriter
-    from leveret._options.idempotency import Once, UniqueUntil
-    from leveret._options.settings import Priority, Settings
+    from leveret._options.idempotency import Once
+    from leveret._options.settings import Settings
     from leveret._tasks.publishing import SendingConnection
     from leveret._types.signature import Compiled
 
@@ -147,95 +147,20 @@ class Sender(Generic[P, C]):
         """Return the arguments of one job, for a schedule, or for `send_many` if jobs leave out or name arguments."""
         return Args(args, kwargs, self)
 
-    def options(  # noqa: PLR0913 - each is named at the call
-        self,
-        *,
-        queue: str | None = None,
-        shards: int | None = None,
-        max_retries: int | None = None,
-        delay: float | timedelta | None = None,
-        at: datetime | None = None,
-        deadline: float | timedelta | None = None,
-        expires: float | timedelta | None = None,
-        ignore_result: bool | None = None,
-        key: str | int | None = None,
-        idempotency_key: str | int | None = None,
-        idempotency_window: float | timedelta | None = None,
-        unique_until: UniqueUntil | None = None,
-        headers: Mapping[str, Any] | None = None,
-        id: str | None = None,  # noqa: A002 - the word for it everywhere else
-        soft_limit: float | timedelta | None = None,
-        hard_limit: float | timedelta | None = None,
-        retry_count: int | None = None,
-        max_crashes: int | None = None,
-        priority: Priority | None = None,
-    ) -> Sender[P, C]:
-        """Return a sender with other settings: `task.options(delay=60).send(…)`. None leaves a setting as it is.
+    def options(self, **options: Unpack[SendOptions]) -> Sender[P, C]:
+        """Return a sender with other options: `task.options(delay=60).send(…)`.
 
         Args:
-            queue: The queue to send to. Another queue has one shard, unless you pass `shards` too.
-            shards: How many queues at the broker the jobs are spread over, from 1 to 256, if one queue is too slow:
-                `QUEUE`, `QUEUE.shard.1` and so on. Workers find all of them. Jobs are in order only within a shard,
-                but jobs with the same ordering key always are.
-            max_retries: How often a failed job is retried. The default is the worker's, which is 3.
-            delay: Seconds or a timedelta until workers may start the jobs. RabbitMQ rounds it up to 32 ms.
-            at: The time at which workers may start the jobs, instead of `delay`: a datetime with a time zone. A time in
-                the past means now.
-            deadline: Seconds or a timedelta in which an attempt should finish. The handler can read it, and decides.
-            expires: Seconds or a timedelta after which no worker starts the jobs any more. `result()` of such a job
-                raises `JobExpired`.
-            ignore_result: Do not store results, which is cheaper. `result()` of these jobs raises `Unsupported`.
-            key: The ordering key of these jobs, instead of the declared one. Only for tasks with `ordered=True`.
-            idempotency_key: If a job of this task was sent with the same key within the window, `send` stores nothing
-                and returns that job. At most 255 bytes.
-            idempotency_window: Seconds or a timedelta for which a key is reserved after the send. By default one day.
-            unique_until: Release the key earlier: when a worker starts the job ("start"), or when the job has finished
-                ("end", after all retries). Without `idempotency_key`, jobs with the same arguments are duplicates.
-                The window still applies.
-            headers: Values that travel with the jobs, by name, such as `{"tenant": "ann"}`. They are JSON values. The
-                handler reads them in `current_job().headers`.
-            id: The id of one job, such as `order-17`, instead of one that Leveret makes. `app.job("order-17")` finds
-                the job. If a job with this id has not finished yet, `send` stores nothing and returns that job. On
-                RabbitMQ without `results=` it sends another one. At most 250 bytes, without white space, slashes and
-                quotes.
-            soft_limit: As in `app.task`, for these jobs.
-            hard_limit: As in `app.task`, for these jobs.
-            retry_count: How many attempts count as failed already, from 0. For a handler that sends retries of itself.
-            max_crashes: As in `app.task`, for these jobs.
-            priority: `high`, `normal` or `low`: which of the waiting jobs workers take first. Even while many of high
-                priority wait, one job in ten has a lower priority.
+            **options: How the jobs are sent: `queue`, `delay`, `priority`, `headers` and the other keys of
+                `SendOptions`. None leaves an option as it is.
 
         Raises:
-            TypeError: If a value has the wrong type.
+            TypeError: If an option is unknown, or a value has the wrong type.
             ValueError: If a value is out of range, such as a negative delay.
         """
-        given: dict[str, Any] = {
-            "queue": queue,
-            "shards": shards,
-            "max_retries": max_retries,
-            "delay": delay,
-            "at": at,
-            "deadline": deadline,
-            "expires": expires,
-            "ignore_result": ignore_result,
-            "key": key,
-            "idempotency_key": idempotency_key,
-            "idempotency_window": idempotency_window,
-            "unique_until": unique_until,
-            "headers": headers,
-            "id": id,
-            "soft_limit": soft_limit,
-            "hard_limit": hard_limit,
-            "retry_count": retry_count,
-            "max_crashes": max_crashes,
-            "priority": priority,
-        }
-        return self._with(given)
-
-    def _with(self, given: Mapping[str, Any]) -> Sender[P, C]:
-        """Return a sender with other options."""
         try:
-            settings = self.settings.changed(**given)
+            check_names(options, SendOptions.__optional_keys__, "there is no option")
+            settings = self.settings.changed(**options)
         except (TypeError, ValueError) as error:
             raise type(error)(f'cannot send "{self.name}" with these options: {error}') from None
         sender: Sender[P, C]
@@ -246,7 +171,7 @@ class Sender(Generic[P, C]):
         sender.middleware, sender.typed = self.middleware, self.typed
         sender._compiled = self._compiled
         if self.app is None:
-            self._derived.append((sender, given))
+            self._derived.append((sender, options))
         return sender
 
     def settle(self, name: str, settings: Settings) -> None:

@@ -11,7 +11,7 @@ from support.paths import APPS
 from support.processes import PATIENCE, Broker
 
 if TYPE_CHECKING:
-    from leveret._options.settings import Priority
+    from leveret._options.options import Priority
 
 
 pytestmark = pytest.mark.long("measures")
