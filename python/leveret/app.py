@@ -8,10 +8,14 @@ from typing import TYPE_CHECKING, Any, overload
 from leveret._base.blocking import refuse_in_loop
 from leveret._base.durations import seconds
 from leveret._base.errors import Unsupported
+from leveret._base.former_names import with_former_names
 from leveret._base.job_ids import split_id
-from leveret._jobs.job import Ended, Job, outcomes_of
-from leveret._tasks.declare import declare, unknown_task
-from leveret._tasks.registry import Registry
+from leveret._jobs.connection import GRACE
+from leveret._jobs.job import Ended, Job
+from leveret._tasks.middleware import checked_middleware
+from leveret._tasks.publishing import SendingConnection
+from leveret._tasks.registry import Registry, sender_of
+from leveret._tasks.spec import spec_of
 from leveret._tasks.task import NativeTask, Task
 
 if TYPE_CHECKING:
@@ -20,18 +24,14 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from os import PathLike
     from types import ModuleType
-    from typing import Unpack
+    from typing import Self, Unpack
 
     from leveret._admin.info import QueueInfo, WorkerInfo
-    from leveret._core import Client
-    from leveret._jobs.outcomes import Outcomes
     from leveret._options.options import DefaultSettings, SendOptions
-    from leveret._options.settings import Settings
     from leveret._tasks.cron import When
     from leveret._tasks.current_job import CurrentJob
     from leveret._tasks.declare import NativeDecorator, NativeSettings, TaskDecorator, TaskSettings
     from leveret._tasks.middleware import Middleware
-    from leveret._tasks.schedule import Row
     from leveret._tasks.sender import Args, C, P, R, Sender
     from leveret.schedules.control import Schedules
     from leveret.worker import Worker
@@ -39,7 +39,8 @@ if TYPE_CHECKING:
 __all__ = ["App"]
 
 
-class App(Registry):
+@with_former_names
+class App:
     """A broker and the tasks whose jobs are sent to it. It connects at the first use. Any thread may use it.
 
     Example:
@@ -62,7 +63,7 @@ class App(Registry):
         include: Sequence[str | ModuleType] = (),
         lifespan: Callable[[App], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]] | None = None,
         middleware: Sequence[Middleware | Callable[[CurrentJob], AbstractContextManager[Any]]] = (),
-        schedules: Callable[[], Iterable[Row]] | None = None,
+        schedules: Callable[[], Iterable[tuple[str, When, Args[Any]]]] | None = None,
         defaults: DefaultSettings | None = None,
         full_names: bool = False,
         keep_dead: float | timedelta | None = None,
@@ -107,22 +108,63 @@ class App(Registry):
             TypeError: If `include` is a str instead of a list, or `defaults` has an unknown setting.
             ValueError: If a number is out of range.
         """
-        super().__init__(
-            url,
-            publish_deadline=publish_deadline,
-            batch_bytes=batch_bytes,
-            linger=linger,
-            results=results,
+        self._connection = SendingConnection(
+            url, publish_deadline=publish_deadline, batch_bytes=batch_bytes, linger=linger, results=results
+        )
+        try:
+            self._connection.middleware = checked_middleware(middleware)
+        except TypeError as error:
+            raise TypeError(f"cannot create an app: {error}") from None
+        self._registry = Registry(
             include=include,
             lifespan=lifespan,
-            middleware=middleware,
             schedules=schedules,
             defaults=defaults,
             full_names=full_names,
             keep_dead=keep_dead,
         )
+        self._registry.begin(self)
+
+    # The connection
+
+    @property
+    def url(self) -> str:
+        """The broker's URL for logs and messages, without the password."""
+        return self._connection.url
+
+    def close(self, grace: float | timedelta = GRACE) -> None:
+        """Close the connection. Threads that wait for a result get `Closed`. Closing twice is allowed.
+
+        Args:
+            grace: Seconds or a timedelta to wait for messages that are being published. By default 5 seconds.
+        """
+        self._connection.close(grace)
+
+    def __enter__(self) -> Self:
+        """Use the app in a `with` block. A closed app can be used again this way."""
+        self._connection.__enter__()
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        """Close the connection, unless another `with` block or a worker of this process still uses the app."""
+        self._connection.__exit__()
 
     # Tasks
+
+    @property
+    def tasks(self) -> dict[str, Task[..., Any] | NativeTask[..., Any]]:
+        """The tasks by name. Those of the modules in `include` are there once they are loaded, see `load`."""
+        return self._registry.tasks
+
+    def load(self) -> dict[str, Task[..., Any] | NativeTask[..., Any]]:
+        """Import the modules of `include` that were named, and return all tasks by name.
+
+        Raises:
+            ImportError: Or whatever importing them raises.
+            ValueError: If two tasks have one name, or a task belongs to another app.
+        """
+        self._registry.load(self)
+        return self.tasks
 
     @overload
     def task(self, function: Callable[P, C], /) -> Task[P, C]: ...
@@ -142,8 +184,8 @@ class App(Registry):
             ValueError: If a setting is invalid, or another task has the name. The message says where both tasks are.
         """
         if function is None:
-            return partial(self._declare, Task, name, settings)
-        return self._declare(Task, name, settings, function)
+            return partial(self._registry.declare, self, Task, name, settings)
+        return self._registry.declare(self, Task, name, settings, function)
 
     @overload
     def native(self, function: Callable[P, C], /) -> NativeTask[P, C]: ...
@@ -165,14 +207,8 @@ class App(Registry):
             ValueError: If a setting is invalid, or another task has the name. The message says where both tasks are.
         """
         if function is None:
-            return partial(self._declare, NativeTask, name, settings)
-        return self._declare(NativeTask, name, settings, function)
-
-    def _declare(self, kind: Any, name: str | None, given: Mapping[str, Any], function: Any) -> Any:
-        """Create a task and add it to the app."""
-        made = declare(kind, self, name, given, function)
-        self._add(made)
-        return made
+            return partial(self._registry.declare, self, NativeTask, name, settings)
+        return self._registry.declare(self, NativeTask, name, settings, function)
 
     def schedule(self, name: str, when: When, job: Args[Any], /) -> None:
         """Send a job periodically: `app.schedule("reminders", cron("@daily"), remind.args("all"))`.
@@ -191,9 +227,9 @@ class App(Registry):
         from leveret._tasks.schedule import check
 
         check(name, when, job)
-        if name in self.scheduled:
+        if name in self._registry.scheduled:
             raise ValueError(f'cannot add a second schedule "{name}": give it another name')
-        self.scheduled[name] = (name, when, job)
+        self._registry.scheduled[name] = (name, when, job)
 
     @property
     def schedules(self) -> Schedules:
@@ -211,13 +247,13 @@ class App(Registry):
         """
         from leveret._admin.pauses import pause
 
-        pause(self.client(), queue, until)
+        pause(self._connection.client(), queue, until)
 
     def resume(self, queue: str) -> None:
         """Let workers take jobs from a paused queue again."""
         from leveret._admin.pauses import resume
 
-        resume(self.client(), queue)
+        resume(self._connection.client(), queue)
 
     def queues(self) -> list[QueueInfo]:
         """Ask the broker for its queues: what waits, runs and is dead in each, as `leveret queues` shows it.
@@ -226,8 +262,8 @@ class App(Registry):
         """
         from leveret._admin.info import queues
 
-        names = {"default", "native"} | {task.settings.queue for task in self.load().values()}
-        return queues(self.client(), sorted(names))
+        names = {"default", "native"} | {task.queue for task in self.load().values()}
+        return queues(self._connection.client(), sorted(names))
 
     def workers(self) -> list[WorkerInfo]:
         """Return the workers of this broker with what they run, as `leveret inspect workers` shows them.
@@ -236,7 +272,7 @@ class App(Registry):
         """
         from leveret._admin.info import workers
 
-        return workers(self.client())
+        return workers(self._connection.client())
 
     def send_task(
         self,
@@ -264,7 +300,7 @@ class App(Registry):
             raise TypeError(f'cannot send "{name}": args must be a list or tuple, not {type(args).__name__}')
         if kwargs is not None and not hasattr(kwargs, "keys"):
             raise TypeError(f'cannot send "{name}": kwargs must be a dict, not {type(kwargs).__name__}')
-        job: Job[Any] = self.sender(name).options(**options).send(*args, **(kwargs or {}))
+        job: Job[Any] = sender_of(self, name).options(**options).send(*args, **(kwargs or {}))
         return job
 
     def args(self, name: str, /, *args: Any, **kwargs: Any) -> Args[...]:
@@ -276,13 +312,8 @@ class App(Registry):
         Raises:
             TypeError, ValueError: If it cannot be a task's name.
         """
-        made: Args[...] = self.sender(name).args(*args, **kwargs)
+        made: Args[...] = sender_of(self, name).args(*args, **kwargs)
         return made
-
-    def sender(self, name: str) -> Sender[..., Any]:
-        """Return the task of this name, or a sender that needs only the name. For this package's own use."""
-        known: Any = self.tasks.get(name)
-        return known or unknown_task(self, name)
 
     # Jobs
 
@@ -304,7 +335,7 @@ class App(Registry):
             Unsupported: If the broker does not keep results for other programs, as RabbitMQ without `results=`.
         """
         message, line = split_id(id)
-        client = self.client()
+        client = self._connection.client()
         if not client.capabilities()["fetch"]:
             raise Unsupported(
                 f"cannot look up job {id!r}: {client.where()} sends results only to the program that sent the job; "
@@ -312,9 +343,10 @@ class App(Registry):
             )
         from leveret._jobs.outcomes import Outcomes
 
-        returns = Any if task is None else task.compiled().returns
+        returns = Any if task is None else spec_of(task).compiled().returns
         name, queue = ("", "") if task is None else (task.name, "")
-        return Job(Outcomes(self, client, name, queue, returns, [(message, line)], wanted=True, stored=True), 0, line)
+        record = Outcomes(self._connection, client, name, queue, returns, [(message, line)], wanted=True, stored=True)
+        return Job(record, 0, line)
 
     def results(self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None) -> Iterator[Ended[R]]:
         """Wait for many jobs and yield them in the given order. The broker is asked for all of them together.
@@ -333,14 +365,14 @@ class App(Registry):
         from leveret._jobs.collect import in_order
 
         refuse_in_loop("async for ended in app.results_async(jobs)")
-        return in_order(jobs, self.patience(None if timeout is None else seconds(timeout, "timeout")))
+        return in_order(jobs, self._patience(timeout))
 
     def as_completed(self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None) -> Iterator[Ended[R]]:
         """Do what `results` does, but yield each job as soon as it has finished. `jobs` is read completely first."""
         from leveret._jobs.collect import as_completed
 
         refuse_in_loop("async for ended in app.as_completed_async(jobs)")
-        return as_completed(jobs, self.patience(None if timeout is None else seconds(timeout, "timeout")))
+        return as_completed(jobs, self._patience(timeout))
 
     def results_async(
         self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None
@@ -348,7 +380,7 @@ class App(Registry):
         """Do what `results` does, without blocking the event loop."""
         from leveret._jobs.collect import in_order_async
 
-        return in_order_async(jobs, self.patience(None if timeout is None else seconds(timeout, "timeout")))
+        return in_order_async(jobs, self._patience(timeout))
 
     def as_completed_async(
         self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None
@@ -356,7 +388,10 @@ class App(Registry):
         """Do what `as_completed` does, without blocking the event loop."""
         from leveret._jobs.collect import as_completed_async
 
-        return as_completed_async(jobs, self.patience(None if timeout is None else seconds(timeout, "timeout")))
+        return as_completed_async(jobs, self._patience(timeout))
+
+    def _patience(self, timeout: float | timedelta | None) -> float | None:
+        return self._connection.patience(None if timeout is None else seconds(timeout, "timeout"))
 
     # Workers
 
@@ -395,19 +430,6 @@ class App(Registry):
             grace=grace,
             log_level=log_level,
         )
-
-    def outcomes(  # noqa: PLR0913 - what a send knows
-        self,
-        client: Client,
-        task: str,
-        settings: Settings,
-        returns: Any,
-        messages: list[tuple[str, int]],
-        *,
-        stored: bool = False,
-    ) -> Outcomes:
-        """Return the record of a send, as `leveret._jobs.job.outcomes_of`. For this package's own use."""
-        return outcomes_of(self, client, task, settings, returns, messages, stored=stored)
 
     def __repr__(self) -> str:
         """Return the URL without its password."""

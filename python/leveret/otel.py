@@ -18,7 +18,9 @@ from leveret import _core
 from leveret._base.errors import RetryAfter
 from leveret._handlers.observers import flushes, watching
 from leveret._tasks.middleware import Middleware
+from leveret._tasks.publishing import connection_of
 from leveret._tasks.sender import Sender
+from leveret._tasks.spec import spec_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
@@ -131,7 +133,7 @@ def _traced_async(send: Callable[..., Any], tracer: Tracer) -> Callable[..., Any
 
     @wraps(send)
     async def traced(self: Sender[Any, Any], *args: Any, **kwargs: Any) -> Any:
-        if self.app is not None and self.app.eager:
+        if self.app is not None and connection_of(self.app).eager:
             return await send(self, *args, **kwargs)  # this calls `send`, which writes the span
         with _sending(tracer, self) as span:
             sent = await send(_carrying(self, span.get_span_context()), *args, **kwargs)
@@ -163,8 +165,8 @@ def _carrying(sender: Sender[Any, Any], about: SpanContext) -> Sender[Any, Any]:
     if not about.is_valid:  # the SDK is not set up
         return sender
     if sender.app is not None:
-        sender.compiled()  # once, and not for each of the senders made here
-    headers = dict(sender.settings.headers)
+        spec_of(sender).compiled()  # once, and not for each of the senders made here
+    headers = dict(spec_of(sender).settings.headers)
     for name in propagate.get_global_textmap().fields:
         headers.pop(name, None)
     return sender.options(headers=headers | _headers_of(about))

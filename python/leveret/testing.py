@@ -41,6 +41,7 @@ from leveret._base.clock import told_by
 from leveret._base.durations import milliseconds, moment
 from leveret._handlers.ended_hooks import ENDED_TASK
 from leveret._handlers.handler import REJECTED, RETRY_AFTER, Handlers
+from leveret._tasks.publishing import connection_of
 from leveret._types.arguments import JobLine, arguments
 from leveret._types.reference_codec import decode_line, split_lines
 from leveret.errors import Reject, RetryAfter
@@ -54,7 +55,7 @@ if TYPE_CHECKING:
 
     from leveret import _core
     from leveret._handlers.handler import Handler, Verdict
-    from leveret._tasks.registry import Registry
+    from leveret._tasks.registry import AnyApp
     from leveret._tasks.task import Sender
     from leveret.schedules.leader import TestKeeper
 
@@ -113,7 +114,7 @@ class Engine:
 
     def __init__(  # noqa: PLR0913 - each is named at the call
         self,
-        app: Registry,
+        app: AnyApp,
         *,
         queues: Sequence[str] | None = None,
         plugins: Sequence[str | PathLike[str]] = (),
@@ -141,6 +142,7 @@ class Engine:
         self._eager = eager
         self._now = None if now is None else moment(now, "now")
         self._app = app
+        self._connection = connection_of(app)
         self._queues = list(queues or ())
         self._plugins = [str(plugin) for plugin in plugins]
         self._seed = seed
@@ -177,10 +179,10 @@ class Engine:
             )
         url = f"memory://leveret-testing-{next(_numbers)}"
         with ExitStack() as stack:
-            stack.enter_context(self._app.redirected(url))
+            stack.enter_context(self._connection.redirected(url))
             handlers = stack.enter_context(Handlers([self._app], concurrency=1, told=self._judge))
             self._parameters = {handler.name: handler.parameters for handler in handlers}
-            self._app.client()  # the broker exists only while a program is connected
+            self._connection.client()  # the broker exists only while a program is connected
             worker = _core.TestWorker(
                 url,
                 self._queues,
@@ -198,8 +200,8 @@ class Engine:
             if self._eager:
                 stack.enter_context(self._sending_eagerly())
             self._keeper = TestKeeper(self._app, worker.wall())
-            self._app.engine_thread = threading.get_ident()
-            stack.callback(setattr, self._app, "engine_thread", 0)
+            self._connection.engine_thread = threading.get_ident()
+            stack.callback(setattr, self._connection, "engine_thread", 0)
             _started.append(self)
             stack.callback(_started.clear)
             self._stack = stack.pop_all()
@@ -267,20 +269,20 @@ class Engine:
         """Run the app's jobs where they are sent."""
         from leveret._base import blocking as module
 
-        app: Any = self._app
+        connection: Any = self._connection
         waiting: Any = module
-        client = app.client()
+        client = connection.client()
         warned, waiting._warned = waiting._warned, True  # noqa: SLF001 - `send_async` blocks the loop here, as it should
         eager: Any = _EagerClient(client, self._run_sent)
-        app._client = eager  # noqa: SLF001 - the test's app
-        app.eager = True
+        connection._client = eager  # noqa: SLF001 - the test's connection
+        connection.eager = True
         try:
             yield
         finally:
-            app.eager = False
+            connection.eager = False
             waiting._warned = warned  # noqa: SLF001 - as above
-            if app._client is not None:  # noqa: SLF001 - as above
-                app._client = client  # noqa: SLF001 - as above
+            if connection._client is not None:  # noqa: SLF001 - as above
+                connection._client = client  # noqa: SLF001 - as above
 
     def _run_sent(self) -> None:
         """Run the jobs that were just sent. Handlers may call this, and their jobs then run inside of them."""
@@ -346,7 +348,7 @@ class Engine:
             task: Only those of this task, or of the task of this name.
         """
         self._running()
-        for message, queue, delay_ms, body in self._app.client().take_recorded():
+        for message, queue, delay_ms, body in self._connection.client().take_recorded():
             delay = timedelta(milliseconds=delay_ms)
             for number, line in enumerate(split_lines(body), 1):
                 job = decode_line(line)

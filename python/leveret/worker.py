@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import math
-import os
 import threading
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._base.durations import seconds
+from leveret._base.former_names import with_former_names
+from leveret._jobs.connection import RunningWorker, notice_fork, running_workers
+from leveret._tasks.publishing import connection_of
 from leveret.errors import ResultTimeout
 
 if TYPE_CHECKING:
@@ -19,8 +21,8 @@ if TYPE_CHECKING:
 
     from leveret import _core
     from leveret._handlers.handler import Handlers
-    from leveret._tasks.registry import Registry
-    from leveret.logs import LogPump
+    from leveret._handlers.worker_logs import LogPump
+    from leveret._tasks.registry import AnyApp
     from leveret.schedules.leader import Thread
 
 __all__ = ["Worker", "WorkerCounts"]
@@ -33,16 +35,20 @@ class WorkerCounts(NamedTuple):
     """The outcomes of the jobs that a worker ran."""
 
     succeeded: int
+    """Jobs whose handler returned."""
     retried: int
     """Attempts that failed and were followed by another."""
     dead: int
+    """Jobs that failed for good."""
     expired: int
+    """Not run, because they had expired."""
     cancelled: int
     """Not run, because of `job.cancel()`."""
     returned: int
     """Returned to the queue without running: the worker stopped, or did not know the task."""
 
 
+@with_former_names
 class Worker:
     """Runs an app's jobs on threads of this process: its Python tasks, and those of plugins.
 
@@ -63,7 +69,7 @@ class Worker:
 
     def __init__(  # noqa: PLR0913 - each is named at the call
         self,
-        app: Registry,
+        app: AnyApp,
         *,
         threads: int = 1,
         queues: Sequence[str] | None = None,
@@ -78,8 +84,7 @@ class Worker:
         for name, number, most in (("threads", threads, _MOST_THREADS), ("concurrency", concurrency, 1_000_000)):
             if type(number) is not int or not 1 <= number <= most:
                 raise ValueError(f"{name} must be from 1 to {most}, not {number!r}")
-        self.app = app
-        """The app whose jobs it runs. For this package's own use."""
+        self._app = app
         self._threads = threads
         self._queues = list(queues or ())
         self._plugins = [str(plugin) for plugin in plugins]
@@ -102,7 +107,7 @@ class Worker:
         """
         self._start(burst=False)
         try:
-            self.look_for_schedules()
+            self._look_for_schedules()
         except BaseException:
             self.stop(0)
             raise
@@ -110,27 +115,28 @@ class Worker:
     def _start(self, *, burst: bool) -> _core.Worker:
         from leveret import _core
         from leveret._handlers.handler import Handlers
+        from leveret._handlers.worker_logs import LogPump
         from leveret._tasks.registry import ordered_queues
-        from leveret.logs import LogPump
 
-        after_fork()
+        notice_fork()
         with self._lock:
             if self._core is not None:
-                raise RuntimeError(f"cannot start a worker of {self.app!r}: it runs already; stop it first")
-            handlers = Handlers([self.app], concurrency=self._concurrency)
+                raise RuntimeError(f"cannot start a worker of {self._app!r}: it runs already; stop it first")
+            connection = connection_of(self._app)
+            handlers = Handlers([self._app], concurrency=self._concurrency)
             handlers.__enter__()
             try:
-                self.app.client()  # memory:// exists only while a program is connected, and results may be read later
+                connection.client()  # memory:// exists only while a program is connected, and results may be read later
                 core = _core.Worker(
                     self._plugins,
-                    self.app.broker_url(),
+                    connection.broker_url(),
                     self._queues,
                     self._threads,
                     burst=burst,
                     log_level=self._log_level,
                     handlers=handlers,
                     keep_log=True,
-                    ordered_by_tasks=ordered_queues(self.app),
+                    ordered_by_tasks=ordered_queues(self._app),
                     first_queues=handlers.ended_queues,
                     ended_queue=next(iter(handlers.ended_queues), ""),
                 )
@@ -144,18 +150,20 @@ class Worker:
                 handlers.__exit__()
                 raise
             self._handlers, self._core, self._log = handlers, core, log
-            _running.add(self)
+            running_workers[self] = RunningWorker(
+                connection, self._look_for_schedules, self._leave_to_parent, self.stop
+            )
             return core
 
-    def look_for_schedules(self) -> None:
-        """Start a thread for the schedules, if there are any. For this package's own use."""
+    def _look_for_schedules(self) -> None:
+        """Start a thread for the schedules, if there are any."""
         from leveret._base.config import lookup
 
         with self._lock:
             if self._schedules is None and self._core is not None and lookup("schedules").value:
                 from leveret.schedules.leader import keep
 
-                self._schedules = keep(self.app)
+                self._schedules = keep(self._app)
 
     def stop(self, grace: float | timedelta | None = None) -> WorkerCounts:
         """Stop taking jobs, let running ones finish, return the others to the queue, and leave the lifespans.
@@ -168,11 +176,11 @@ class Worker:
             The outcomes since the start. All zero if the worker was not running.
         """
         limit = self._grace if grace is None else seconds(grace, "grace")
-        after_fork()
+        notice_fork()
         with self._lock:
             core, self._core = self._core, None
             handlers, self._handlers = self._handlers, None
-            _running.discard(self)
+            running_workers.pop(self, None)
             if core is None or handlers is None:
                 return WorkerCounts(0, 0, 0, 0, 0, 0)
             log, self._log = self._log, None
@@ -187,8 +195,8 @@ class Worker:
                     log.stop()
         return WorkerCounts(**{name: counts[name] for name in WorkerCounts._fields})
 
-    def leave_to_parent(self) -> None:
-        """Forget everything in a child process after a fork. For this package's own use."""
+    def _leave_to_parent(self) -> None:
+        """Forget everything in a child process after a fork."""
         self._lock = threading.Lock()
         core, self._core = self._core, None
         self._handlers = None
@@ -217,7 +225,7 @@ class Worker:
             counts = self.stop()
         if not finished:
             raise ResultTimeout(
-                f"the queues of {self.app!r} were not empty within {limit:g} s: {counts.succeeded} jobs succeeded, "
+                f"the queues of {self._app!r} were not empty within {limit:g} s: {counts.succeeded} jobs succeeded, "
                 f"{counts.dead} are dead, {counts.returned} were given back"
             )
         return counts
@@ -235,41 +243,4 @@ class Worker:
 
     def __repr__(self) -> str:
         """Return its app, and whether it runs."""
-        return f"<Worker of {self.app!r}, {'running' if self._core is not None else 'stopped'}>"
-
-
-_running: set[Worker] = set()
-"""Keeps workers to which the program has no reference. They run until the program ends."""
-_process = os.getpid()
-
-
-def after_fork() -> None:
-    """Forget the workers in a child process after a fork, because their threads belong to the parent.
-
-    For this package's own use. Called by Python's hook, and where workers are used, because uWSGI and other C programs
-    fork without the hook.
-    """
-    global _process  # noqa: PLW0603 - the hook's word
-    if _process == os.getpid():
-        return
-    _process = os.getpid()
-    for worker in list(_running):
-        worker.leave_to_parent()
-    _running.clear()
-
-
-os.register_at_fork(after_in_child=after_fork)
-
-
-def look_for_schedules(app: Registry) -> None:
-    """Let this process's workers of an app start the schedule that was added. For this package's own use."""
-    for worker in list(_running):
-        if worker.app is app:
-            worker.look_for_schedules()
-
-
-def stop_all() -> None:
-    """Stop the workers' threads before the interpreter ends. For this package's own use."""
-    after_fork()
-    for worker in list(_running):
-        worker.stop(0)
+        return f"<Worker of {self._app!r}, {'running' if self._core is not None else 'stopped'}>"

@@ -1,7 +1,4 @@
-"""Waiting that could block other work: in event loops, with green threads (gevent, eventlet), and in handlers.
-
-For this package's own use.
-"""
+"""Waiting that could block other work: in event loops, with green threads (gevent, eventlet), and in handlers."""
 
 from __future__ import annotations
 

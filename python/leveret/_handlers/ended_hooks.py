@@ -22,7 +22,9 @@ from leveret._jobs.job import Job
 from leveret._jobs.outcomes import Outcomes
 from leveret._jobs.result_chunks import ChunkReader, Row
 from leveret._options.settings import Policy, Settings
-from leveret._tasks.middleware import EndedJob, middleware_of, that_define
+from leveret._tasks.middleware import EndedJob, that_define
+from leveret._tasks.publishing import connection_of
+from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Task
 from leveret._types.arguments import JobLine, arguments
 from leveret.errors import JobFailed, ResultMismatch
@@ -30,7 +32,8 @@ from leveret.errors import JobFailed, ResultMismatch
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
-    from leveret._tasks.registry import Registry
+    from leveret._jobs.connection import Connection
+    from leveret._tasks.registry import AnyApp
     from leveret._types.arguments import Parameter
 
 
@@ -107,7 +110,7 @@ class _About(NamedTuple):
 
     tell: Callable[[EndedJob], None]
     """Calls the application's `ended` methods."""
-    app: Any
+    connection: Connection
     results: ChunkReader
     returns: Any
     parameters: Sequence[Parameter]
@@ -126,6 +129,11 @@ class _Ended(EndedJob, msgspec.Struct, gc=False):
     state: str  # pyright: ignore[reportIncompatibleVariableOverride] - only to type checkers a tuple
     known: Any = None
     """The attributes computed so far, by name."""
+
+    def __dir__(self) -> list[str]:
+        """List what `EndedJob` describes, without the fields that it is computed from."""
+        internal = {"about", "entry", "known", "line", "notice", "place"}
+        return [name for name in dir(type(self)) if name not in internal]
 
     @property
     def line(self) -> int:
@@ -210,10 +218,12 @@ class _Ended(EndedJob, msgspec.Struct, gc=False):
     def _outcomes(self) -> Outcomes:
         # Not through `app.job`, which refuses brokers that keep no results. The notice has all the data.
         notice, about = self.notice, self.about
-        client = about.app.client()
+        client = about.connection.client()
         kept = client.capabilities()["fetch"]
         messages = [(notice.message, self.line)]
-        return Outcomes(about.app, client, notice.task, notice.queue, about.returns, messages, wanted=kept, stored=kept)
+        return Outcomes(
+            about.connection, client, notice.task, notice.queue, about.returns, messages, wanted=kept, stored=kept
+        )
 
     def _outcome(self) -> tuple[Any, JobFailed | ResultMismatch | None]:
         entry, number = self.entry, self.line
@@ -237,7 +247,7 @@ class _Ended(EndedJob, msgspec.Struct, gc=False):
         return result, None
 
 
-def ended_task(apps: Iterable[Registry], parameters: Mapping[str, Sequence[Parameter]], queue: str) -> Task[..., Any]:
+def ended_task(apps: Iterable[AnyApp], parameters: Mapping[str, Sequence[Parameter]], queue: str) -> Task[..., Any]:
     """Return the task that tells the apps' middleware of ended jobs.
 
     Args:
@@ -246,21 +256,22 @@ def ended_task(apps: Iterable[Registry], parameters: Mapping[str, Sequence[Param
         queue: The queue of the notices.
     """
     apps = list(apps)
-    known: dict[str, Any] = {task.name: task for app in apps for task in app.tasks.values()}
+    known = {task.name: spec_of(task) for app in apps for task in app.tasks.values()}
+    of_apps = [each for app in apps for each in connection_of(app).middleware]
 
     @functools.cache
     def about(name: str) -> _About | None:
-        task = known.get(name)
+        spec = known.get(name)
         # A job of a task that only other programs have concerns each app that listens.
-        around = [each for app in apps for each in app.middleware] if task is None else middleware_of(task)
+        around = of_apps if spec is None else spec.all_middleware()
         functions = [each.ended for each in that_define("ended", around)]
         if not functions:
             return None
-        returns = Any if task is None else task.compiled().returns
+        returns = Any if spec is None else spec.compiled().returns
         taken = parameters.get(name, ())
         return _About(
             functions[0] if len(functions) == 1 else functools.partial(_tell, functions),
-            apps[0] if task is None else task.app,
+            connection_of(apps[0] if spec is None else spec.app),
             ChunkReader(returns),
             returns,
             taken,

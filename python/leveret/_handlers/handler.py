@@ -28,7 +28,10 @@ from leveret._handlers.middleware_chain import surrounded
 from leveret._handlers.observers import native_watchers, watchers
 from leveret._handlers.tracebacks import LONGEST_MESSAGE, LONGEST_TEXT, because, cut, headline, text_of
 from leveret._tasks.current_job import CurrentJob, current
-from leveret._tasks.middleware import ended_queue, middleware_of
+from leveret._tasks.middleware import ended_queue
+from leveret._tasks.publishing import connection_of
+from leveret._tasks.registry import registry_of
+from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Task
 from leveret._types.annotations import hints_of, signature_of
 from leveret._types.arguments import parameters_of, readable_or_any
@@ -43,7 +46,7 @@ if TYPE_CHECKING:
     from typing import Self
 
     from leveret._options.settings import Policy
-    from leveret._tasks.registry import Registry
+    from leveret._tasks.registry import AnyApp
 
 __all__ = ["FAILED", "REJECTED", "RETRY_AFTER", "Handler", "Handlers", "Told", "Verdict"]
 
@@ -100,19 +103,19 @@ class Handler:
                 retries are left. It returns the verdict that counts.
         """
         self._told = told
+        self._spec = spec = spec_of(task)
         self.name = task.name
         self.queue = task.queue
-        self.place = task.place
-        self.max_retries = -1 if task.settings.max_retries is None else task.settings.max_retries
-        self.hard_limit_ms = task.policy.hard_limit_ms or 0
+        self.place = spec.place
+        self.max_retries = -1 if spec.settings.max_retries is None else spec.settings.max_retries
+        self.hard_limit_ms = spec.policy.hard_limit_ms or 0
         self.context = context
         self.spawn = None if coroutines is None else coroutines.spawn
-        self._task = task
-        self.function = self._around(task.function, task.policy.soft_limit_ms)
-        self._policy = task.policy
-        typed = task.policy.typed
-        self.parameters = parameters_of(task.function, task.name, typed=typed)
-        returns = hints_of(task.function).get("return", Any) if typed else Any
+        self.function = self._around(spec.function, spec.policy.soft_limit_ms)
+        self._policy = spec.policy
+        typed = spec.policy.typed
+        self.parameters = parameters_of(spec.function, task.name, typed=typed)
+        returns = hints_of(spec.function).get("return", Any) if typed else Any
         self.result_types = written_result if keeps_types(returns) else None
         if returns is not typing.NoReturn and returns is not typing.Never:
             readable_or_any(returns, "the result", task.name)
@@ -124,11 +127,11 @@ class Handler:
             from leveret._handlers.interrupts import limited
 
             function = limited(function, soft_limit_ms / 1000)
-        return surrounded(function, [*watchers(self._task.policy), *middleware_of(self._task)])
+        return surrounded(function, [*watchers(self._spec.policy), *self._spec.all_middleware()])
 
     def limit(self, soft_limit_ms: int) -> Callable[..., Any]:
         """Return what to call for a job that has a soft limit of its own."""
-        return self._around(self._task.function, soft_limit_ms)
+        return self._around(self._spec.function, soft_limit_ms)
 
     @staticmethod
     def mismatch(error: BaseException) -> tuple[str, str]:
@@ -179,14 +182,14 @@ class Handler:
                     f'cannot retry "{self.name}" with arguments of {other}: pass {self.name}.args(...), or send the '
                     "other task's job and return"
                 )
-            if given.sender.has_options:
+            if spec_of(given.sender).has_options:
                 raise ValueError(
                     f'cannot retry "{self.name}" with other options, since a job keeps its queue, headers and limits: '
                     f"pass {self.name}.args(...), or send a new job by {self.name}.options(...).send(...) and return"
                 )
             from leveret import _core
 
-            writer = _core.LineWriter(given.sender.compiled().native)
+            writer = _core.LineWriter(spec_of(given.sender).compiled().native)
             line = msgspec.json.decode(writer.line(given.positional, given.keywords), type=_Arguments)
             arguments = bytes(line.args).decode(), bytes(line.kwargs).decode(), bytes(line.value_types).decode()
         again = None if asked.charged and arguments is None else (asked.charged, arguments)
@@ -203,7 +206,7 @@ class _Arguments(msgspec.Struct):
 
 def _signature(task: Task[..., Any]) -> dict[str, Any]:
     """Return a task's signature in the same form as for C++ tasks."""
-    hints = hints_of(task.function)
+    hints = hints_of(spec_of(task).function)
     arguments = [
         {
             "name": name,
@@ -211,18 +214,18 @@ def _signature(task: Task[..., Any]) -> dict[str, Any]:
             "required": parameter.default is inspect.Parameter.empty
             and parameter.kind not in {inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD},
         }
-        for name, parameter in signature_of(task.function).parameters.items()
+        for name, parameter in signature_of(spec_of(task).function).parameters.items()
     ]
     return {"args": arguments, "returns": type_words(hints.get("return", Any))}
 
 
-def described(app: Registry) -> list[dict[str, Any]]:
+def described(app: AnyApp) -> list[dict[str, Any]]:
     """Return an app's Python tasks as `leveret worker --describe` prints them."""
     return [
         {
             "task": task.name,
             "queue": task.queue,
-            "max_retries": task.settings.max_retries,
+            "max_retries": spec_of(task).settings.max_retries,
             "signature": _signature(task),
         }
         for task in app.load().values()
@@ -248,7 +251,7 @@ class Handlers:
     handlers, for the extension module.
     """
 
-    def __init__(self, apps: Iterable[Registry], *, concurrency: int = 100, told: Told | None = None) -> None:
+    def __init__(self, apps: Iterable[AnyApp], *, concurrency: int = 100, told: Told | None = None) -> None:
         """Create it. Nothing is compiled yet.
 
         Args:
@@ -269,16 +272,16 @@ class Handlers:
         context = copy_context()
         with ExitStack() as stack:
             for app in self._apps:
-                app.hold()
-                stack.callback(app.hold, -1)
+                connection_of(app).hold()
+                stack.callback(connection_of(app).hold, -1)
             stack.callback(self._coroutines.stop)
             for app in self._apps:
-                if app.lifespan is not None:
-                    self._enter(app, context, stack)
+                self._enter(app, context, stack)
             for app in self._apps:
                 for task in app.load().values():
                     if isinstance(task, Task):
-                        coroutines = self._coroutines if inspect.iscoroutinefunction(task.function) else None
+                        is_async = inspect.iscoroutinefunction(spec_of(task).function)
+                        coroutines = self._coroutines if is_async else None
                         self._handlers.append(Handler(task, context=context, coroutines=coroutines, told=self._told))
             self._hear_of_ends(context)
             self._stack = stack.pop_all()
@@ -286,8 +289,8 @@ class Handlers:
 
     def _hear_of_ends(self, context: Context) -> None:
         """Add the task that notifies middleware of finished jobs, if any middleware needs these notices."""
-        around: list[Any] = [app.middleware for app in self._apps]
-        around += [middleware_of(task) for app in self._apps for task in app.tasks.values()]
+        around: list[Any] = [connection_of(app).middleware for app in self._apps]
+        around += [spec_of(task).all_middleware() for app in self._apps for task in app.tasks.values()]
         queues = dict.fromkeys(filter(None, map(ended_queue, around)))
         if queues:
             self.ended_queues = list(queues)
@@ -296,9 +299,12 @@ class Handlers:
             )
             self._handlers.append(Handler(task, context=context, coroutines=None, told=self._told))
 
-    def _enter(self, app: Registry, context: Context, stack: ExitStack) -> None:
-        """Enter one app's lifespan. An asynchronous one runs in the event loop of the coroutines."""
-        made = context.run(app.lifespan, app) if app.lifespan is not None else None
+    def _enter(self, app: AnyApp, context: Context, stack: ExitStack) -> None:
+        """Enter one app's lifespan, if it has one. An asynchronous one runs in the event loop of the coroutines."""
+        function = registry_of(app).lifespan
+        if function is None:
+            return
+        made = context.run(function, app)
         if hasattr(made, "__aenter__"):
             lifespan = typing.cast("typing.AsyncContextManager[Any]", made)
             self._coroutines.run(lifespan.__aenter__, context)

@@ -8,7 +8,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from leveret._base.errors import ResultMismatch, ResultTimeout
-from leveret._jobs.job import Ended
+from leveret._jobs.job import Ended, place_of
 from leveret._jobs.receiver import LOOK_AGAIN, Arrivals, fetch
 from leveret._jobs.state import REPLAYED
 
@@ -64,7 +64,7 @@ class _Collector:
 
     def add(self, job: Job[Any]) -> None:
         """Add a job. Raises Unsupported if it was sent with `ignore_result=True`."""
-        outcomes, message, line = job.place
+        outcomes, message, line = place_of(job)
         outcomes.check_wanted(message, line)
         outcomes = self.readers.setdefault(outcomes.kept, outcomes)
         self.waiting.setdefault((outcomes, message), {}).setdefault(line, []).append(job)
@@ -135,7 +135,7 @@ class _Collector:
 
     def missing(self, seconds: float) -> ResultTimeout:
         """Return the error for the jobs that did not finish in time."""
-        outcomes, message, line = next(iter(next(iter(self.waiting.values())).values()))[0].place
+        outcomes, message, line = place_of(next(iter(next(iter(self.waiting.values())).values()))[0])
         text = outcomes.timeout_text(message, line, seconds)
         return ResultTimeout(
             text if self._count == 1 else f"{self._count} jobs have not finished, the first of them: {text}"
@@ -143,7 +143,7 @@ class _Collector:
 
 
 def _ended(job: Job[Any], row: Any) -> Ended[Any]:
-    outcomes, message, line = job.place
+    outcomes, message, line = place_of(job)
     if row.state != "succeeded":
         return Ended(job, row.state, None, outcomes.failure(message, line, row))
     try:

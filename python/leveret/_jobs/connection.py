@@ -4,34 +4,33 @@ from __future__ import annotations
 
 import atexit
 import os
-import sys
 import threading
 import weakref
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._base import config
 from leveret._base.durations import seconds
 from leveret._base.errors import Closed
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Callable, Generator
     from datetime import timedelta
     from typing import Self
 
     from leveret._core import Client
     from leveret._jobs.receiver import Kept, Pump
 
-__all__ = ["Connection"]
+__all__ = ["GRACE", "Connection", "RunningWorker", "notice_fork", "running_workers"]
 
 _LARGEST_MESSAGE = 1 << 20
 _LONGEST_LINGER = 1.0
-_GRACE = 5.0
+GRACE = 5.0
 """Seconds that `close` waits for messages that are being published."""
 
 
 class Connection:
-    """The base of `App` that connects to the broker. It connects at the first use. Any thread may use it."""
+    """An app's connection to its broker. It connects at the first use. Any thread may use it."""
 
     eager = False
     """Whether a test runs each job inside its send. For leveret.testing."""
@@ -39,10 +38,7 @@ class Connection:
     """The thread in which a test runs the jobs when it wants to. 0: there is none. For leveret.testing."""
 
     def patience(self, timeout: float | None) -> float | None:
-        """Return how long to wait for results. Not at all in a test's thread, where no job runs meanwhile.
-
-        For this package's own use.
-        """
+        """Return how long to wait for results. Not at all in a test's thread, where no job runs meanwhile."""
         return 0.0 if self.engine_thread and self.engine_thread == threading.get_ident() else timeout
 
     def __init__(
@@ -67,7 +63,7 @@ class Connection:
         self._closed = False
         self._record: bool = False
         self.generation = 0
-        """Counts the connections. Results are pushed only for jobs of the current one. For this package's own use."""
+        """Counts the connections. Results are pushed only for jobs of the current one."""
         self._begin()
         _connections.add(self)
 
@@ -88,7 +84,7 @@ class Connection:
         return _core.display_url(self.broker_url())
 
     def client(self) -> Client:
-        """Return the connection, and connect first if necessary. For this package's own use."""
+        """Return the connection, and connect first if necessary."""
         if _process != os.getpid():  # checked inline, because every send runs this
             _after_fork_in_child()
         client = self._client
@@ -125,12 +121,12 @@ class Connection:
             self._url, self._results, self._closed, self._record = before
 
     def send_to(self, url: str) -> None:
-        """Send to another broker from now on. Workers call this with their own. For this package's own use."""
+        """Send to another broker from now on. Workers call this with their own."""
         self.close(0)
         self._url, self._results, self._closed = url, None, False
 
     def broker_url(self) -> str:
-        """Return the broker's URL with its password. For this package's own use."""
+        """Return the broker's URL with its password."""
         url = config.url(self._url)
         if self._results is None or "results=" in url.partition("?")[2]:
             return url
@@ -140,13 +136,13 @@ class Connection:
 
     @property
     def connected(self) -> Client | None:
-        """The connection, or None if it is not open. For this package's own use."""
-        _notice_fork()
+        """The connection, or None if it is not open."""
+        notice_fork()
         return self._client
 
     @property
     def pump(self) -> Pump:
-        """The thread that fetches results for event loops. For this package's own use."""
+        """The thread that fetches results for event loops."""
         with self._lock:
             if self._pump is None:
                 from leveret._jobs.receiver import Pump
@@ -154,14 +150,10 @@ class Connection:
                 self._pump = Pump()
             return self._pump
 
-    def close(self, grace: float | timedelta = _GRACE) -> None:
-        """Close the connection. Threads that wait for a result get `Closed`. Closing twice is allowed.
-
-        Args:
-            grace: Seconds or a timedelta to wait for messages that are being published.
-        """
+    def close(self, grace: float | timedelta = GRACE) -> None:
+        """Do what `App.close` describes."""
         limit = seconds(grace, "grace")
-        _notice_fork()
+        notice_fork()
         with self._lock:
             client = self._taken()
         if client is not None:
@@ -177,7 +169,7 @@ class Connection:
 
     def __enter__(self) -> Self:
         """Use the app in a `with` block. A closed app can be used again this way."""
-        _notice_fork()
+        notice_fork()
         with self._lock:
             self._closed = False
             self._uses += 1
@@ -185,20 +177,20 @@ class Connection:
 
     def __exit__(self, *_error: object) -> None:
         """Close the connection, unless another `with` block or a worker of this process still uses the app."""
-        _notice_fork()
+        notice_fork()
         with self._lock:
             self._uses = max(0, self._uses - 1)  # a child of fork may leave its parent's block
             client = None if self._uses > 0 else self._taken()
         if client is not None:
-            client.close(_GRACE)
+            client.close(GRACE)
 
     def hold(self, workers: int = 1) -> None:
-        """Count a worker that starts, or stops (-1). `with` blocks do not close its app. For this package's own use."""
+        """Count a worker that starts, or stops (-1). `with` blocks do not close its app."""
         with self._lock:
             self._uses += workers
 
     def leave_to_parent(self) -> None:
-        """Forget the connection in a child process after a fork. For this package's own use.
+        """Forget the connection in a child process after a fork.
 
         The child does not have the parent's threads, and must not use its sockets and locks.
         """
@@ -209,12 +201,24 @@ class Connection:
             client.abandon()
 
 
+class RunningWorker(NamedTuple):
+    """What others may ask of a worker that runs in this process."""
+
+    connection: Connection
+    look_for_schedules: Callable[[], None]
+    leave_to_parent: Callable[[], None]
+    stop: Callable[[float], object]
+
+
+running_workers: dict[object, RunningWorker] = {}
+"""By `Worker`. Keeps workers to which the program has no reference: they run until the program ends."""
 _connections: weakref.WeakSet[Connection] = weakref.WeakSet()
 _process = os.getpid()
 """The process that opened the connections. Each use compares it, because uWSGI forks without Python's hooks."""
 
 
-def _notice_fork() -> None:
+def notice_fork() -> None:
+    """Forget the parent's workers and connections if this process was forked without Python's hooks."""
     if _process != os.getpid():
         _after_fork_in_child()
 
@@ -222,18 +226,18 @@ def _notice_fork() -> None:
 def _after_fork_in_child() -> None:
     global _process  # noqa: PLW0603 - there is one
     _process = os.getpid()
-    workers: Any = sys.modules.get("leveret.worker")
-    if hasattr(workers, "after_fork"):
-        workers.after_fork()
+    for worker in list(running_workers.values()):
+        worker.leave_to_parent()
+    running_workers.clear()
     for connection in list(_connections):
         connection.leave_to_parent()
 
 
 def _close_all() -> None:
     """Stop the threads of workers and connections before the interpreter shuts down."""
-    workers = sys.modules.get("leveret.worker")
-    if workers is not None:
-        workers.stop_all()
+    notice_fork()
+    for worker in list(running_workers.values()):
+        worker.stop(0)
     for connection in list(_connections):
         connection.close()
 

@@ -6,15 +6,17 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import Sequence
 from itertools import accumulate
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, overload
 
 from leveret._base.blocking import refuse_in_loop
 from leveret._base.durations import seconds
 from leveret._base.errors import JobFailed, ResultMismatch
+from leveret._base.former_names import with_former_names
 from leveret._base.job_ids import Ids, in_url, shown_id
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Generator, Iterator
+    from collections.abc import AsyncIterator, Callable, Generator, Iterator
     from datetime import timedelta
 
     from leveret._core import Client
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
     Sent = tuple[Connection, Client, str, Settings, Any, str, int]
     """The arguments of `outcomes_of`, with the id of one message and its number of jobs."""
 
-__all__ = ["Ended", "Job", "Jobs", "Progress", "outcomes_of"]
+__all__ = ["Ended", "Job", "Jobs", "Progress", "outcomes_of", "place_of"]
 
 R = TypeVar("R")
 C = TypeVar("C", covariant=True)  # noqa: PLC0105 - the name says what it is elsewhere
@@ -38,7 +40,7 @@ _record_type: type[Outcomes] | None = None
 
 
 def outcomes_of(  # noqa: PLR0913, PLR0917 - what a send knows
-    app: Connection,
+    connection: Connection,
     client: Client,
     task: str,
     settings: Settings,
@@ -56,7 +58,7 @@ def outcomes_of(  # noqa: PLR0913, PLR0917 - what a send knows
         record = _record_type = Outcomes
     # A job that was sent before with the same idempotency key may be in another queue.
     queue = "" if stored else settings.queue
-    return record(app, client, task, queue, returns, messages, wanted=settings.want_results, stored=stored)
+    return record(connection, client, task, queue, returns, messages, wanted=settings.want_results, stored=stored)
 
 
 class Progress(NamedTuple):
@@ -68,6 +70,7 @@ class Progress(NamedTuple):
     """A text for people."""
 
 
+@with_former_names
 class Job(Generic[C]):
     """A job that was sent. Any thread may use it.
 
@@ -86,18 +89,18 @@ class Job(Generic[C]):
     def _outcomes(self) -> Outcomes:
         record = self._record
         if isinstance(record, tuple):
-            app, client, task, settings, returns, message, jobs = record
-            record = self._record = outcomes_of(app, client, task, settings, returns, [(message, jobs)])
+            connection, client, task, settings, returns, message, jobs = record
+            record = self._record = outcomes_of(connection, client, task, settings, returns, [(message, jobs)])
         return record
 
     @property
     def id(self) -> str:
         """The job's id: `<message id>/<line>`, which is never used again, or the one that you chose in `options`."""
-        return shown_id(self.full_id)
+        return shown_id(self._full_id)
 
     @property
-    def full_id(self) -> str:
-        """The id as the broker has it. For this package's own use."""
+    def _full_id(self) -> str:
+        """The id as the broker has it."""
         record = self._record
         if isinstance(record, tuple):
             return f"{record[5]}/{self._line}"
@@ -119,8 +122,7 @@ class Job(Generic[C]):
         return self._outcomes.queue
 
     @property
-    def place(self) -> tuple[Outcomes, int, int]:
-        """Its record, the message there, and its line in the message. For this package's own use."""
+    def _place(self) -> tuple[Outcomes, int, int]:
         return self._outcomes, self._message, self._line
 
     def state(self) -> str:
@@ -186,7 +188,7 @@ class Job(Generic[C]):
             BrokerUnavailable: If the broker cannot be reached.
             Closed: If the app was closed.
         """
-        return self._outcomes.app.client().cancel([self.full_id], terminate)[0]
+        return self._outcomes.connection.client().cancel([self._full_id], terminate)[0]
 
     async def cancel_async(self, *, terminate: bool = False) -> bool:
         """Do what `cancel` does, without blocking the event loop."""
@@ -204,7 +206,7 @@ class Job(Generic[C]):
             BrokerUnavailable: If the broker cannot be reached.
             Closed: If the app was closed.
         """
-        told = self._outcomes.app.client().progress(self.full_id)
+        told = self._outcomes.connection.client().progress(self._full_id)
         if not told:
             return None
         from msgspec import json
@@ -225,6 +227,10 @@ class Job(Generic[C]):
     def __repr__(self) -> str:
         """Return the task and the id."""
         return f"<Job {self.task} {self.id}>"
+
+
+place_of: Callable[[Job[Any]], tuple[Outcomes, int, int]] = attrgetter("_place")
+"""Returns a job's record, its message there, and its line in the message."""
 
 
 class Ended(NamedTuple, Generic[R]):
@@ -311,11 +317,12 @@ class Jobs(Sequence[Job[C]]):
 
         They are cancelled in steps of 1,000. After an error, some may be cancelled already.
         """
-        client = self._outcomes.app.client()
-        return sum(
-            sum(client.cancel([job.full_id for job in self[at : at + _CANCELLED_AT_ONCE]], terminate))
-            for at in range(0, len(self), _CANCELLED_AT_ONCE)
-        )
+        client = self._outcomes.connection.client()
+        cancelled = 0
+        for at in range(0, len(self), _CANCELLED_AT_ONCE):
+            places = map(place_of, self[at : at + _CANCELLED_AT_ONCE])
+            cancelled += sum(client.cancel([each.job_id(message, line) for each, message, line in places], terminate))
+        return cancelled
 
     async def cancel_async(self, *, terminate: bool = False) -> int:
         """Do what `cancel` does, without blocking the event loop."""

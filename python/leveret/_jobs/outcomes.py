@@ -52,7 +52,7 @@ class Outcomes:
 
     def __init__(  # noqa: PLR0913, PLR0917 - what a send knows
         self,
-        app: Connection,
+        connection: Connection,
         client: Client,
         task: str,
         queue: str,
@@ -65,8 +65,8 @@ class Outcomes:
         """Create the record of a send.
 
         Args:
-            app: The app that sent the jobs.
-            client: The connection that they were sent over. The broker pushes their results to it.
+            connection: That of the app that sent the jobs.
+            client: The client that they were sent over. The broker pushes their results to it.
             task: The task's name, for error messages.
             queue: The queue's name, for error messages.
             returns: The type of a result.
@@ -74,7 +74,7 @@ class Outcomes:
             wanted: Whether the jobs were sent with results turned on.
             stored: Look up results in the store instead of waiting until they are pushed.
         """
-        self.app = app
+        self.connection = connection
         self.task = task
         self.queue = queue
         self.messages = messages
@@ -82,7 +82,7 @@ class Outcomes:
         self._client = client
         self._stored = stored
         self._returns = returns
-        self._generation = app.generation
+        self._generation = connection.generation
 
     def __del__(self) -> None:
         """Tell the connection to drop the results of these jobs, because no `Job` refers to them any more."""
@@ -102,7 +102,7 @@ class Outcomes:
             return kept
         kept = Kept(self.messages, self._returns)
         if self._stored and len(self.messages) == 1:
-            kept = self.app.looked_up.setdefault((self.messages[0][0], id(self._returns)), kept)
+            kept = self.connection.looked_up.setdefault((self.messages[0][0], id(self._returns)), kept)
         # No lock is needed, because setdefault is atomic.
         shared: Kept = self.__dict__.setdefault("_asked", kept)
         return shared
@@ -121,7 +121,7 @@ class Outcomes:
             Unsupported: If the job was sent with `ignore_result=True`.
         """
         self.check_wanted(message, line)
-        timeout = self.app.patience(timeout)
+        timeout = self.connection.patience(timeout)
         deadline = None if timeout is None else time.monotonic() + timeout
         self.kept.notice_fork()
         replayed = False
@@ -180,8 +180,8 @@ class Outcomes:
 
     def _ask(self, message: int) -> None:
         """Fetch the outcomes of a message that have arrived at this connection or are in the broker's store."""
-        if self.app.client().capabilities()["fetch"]:
-            fetch(self.app.client(), [(self, message)], None)
+        if self.connection.client().capabilities()["fetch"]:
+            fetch(self.connection.client(), [(self, message)], None)
         elif self._is_pushed(message):
             with self.kept.changed:  # a thread that waits for this message must get it itself
                 if self.kept.part(message).taking:
@@ -198,7 +198,7 @@ class Outcomes:
             return rows
         found: dict[int, Row[Any]] = {}
         with suppress(Error):
-            client = self.app.client()
+            client = self.connection.client()
             if client.capabilities()["fetch"]:
                 reader = ChunkReader(self._returns)
                 for _, _, _, chunk in client.fetch_results([self.messages[message][0]]):
@@ -209,10 +209,7 @@ class Outcomes:
         return {line: found.get(line, row) if self.may_pass(message, row) else row for line, row in rows.items()}
 
     def may_pass(self, message: int, row: Row[Any]) -> bool:
-        """Return whether another outcome may follow: a dead job can be replayed, and a chosen id can be reused.
-
-        For this package's own use.
-        """
+        """Return whether another outcome may follow: a dead job can be replayed, and a chosen id can be reused."""
         return row.state == "dead" or not is_made(self.messages[message][0])
 
     def state(self, message: int, line: int) -> str:
@@ -220,7 +217,7 @@ class Outcomes:
         row = self.look(message, line)
         if row is not None:
             return row.state
-        client, job = self.app.client(), self.job_id(message, line)
+        client, job = self.connection.client(), self.job_id(message, line)
         state = whereabouts(client, self.queue, job)
         if state == "pending" and is_reported(client, job):
             state = "running"
@@ -241,7 +238,7 @@ class Outcomes:
         """Return the connection that has a message's outcomes, and whether they must be looked up in the store."""
         self.kept.notice_fork()
         stored = self._is_stored(message)
-        return (self.app.client() if stored else self._client), stored
+        return (self.connection.client() if stored else self._client), stored
 
     def _take(self, message: int, seconds: float) -> list[bytes]:
         """Wait up to `seconds` for outcomes of one message, and return the new ones."""
@@ -249,20 +246,20 @@ class Outcomes:
         if not self._is_stored(message):
             return [chunk for _, _, _, chunk in wait(lambda limit: self._client.take_results(ids, limit), seconds)]
         # The store returns everything that it has each time, so known chunks are left out.
-        chunks = self.kept.unknown(message, [chunk for _, _, _, chunk in self.app.client().fetch_results(ids)])
+        chunks = self.kept.unknown(message, [chunk for _, _, _, chunk in self.connection.client().fetch_results(ids)])
         if not chunks:
             time.sleep(min(seconds, LOOK_AGAIN))
         return chunks
 
     def _is_pushed(self, message: int) -> bool:
         """Return whether the broker still pushes these results to this program."""
-        return not self._stored and self._generation == self.app.generation and message not in self.kept.given
+        return not self._stored and self._generation == self.connection.generation and message not in self.kept.given
 
     def _is_stored(self, message: int) -> bool:
         """Return whether results must be looked up in the store. Raises Unsupported if there is none."""
         if self._stored or self._is_pushed(message):
             return self._stored
-        client = self.app.client()
+        client = self.connection.client()
         if not client.capabilities()["fetch"]:
             gone = (
                 "results() has returned it already"
@@ -289,7 +286,7 @@ class Outcomes:
                 return row
             self.kept.part(message).waiters.append((line, asyncio.get_running_loop(), waiter))
             pushed = self._is_pushed(message)
-        self.app.pump.add(self._client if pushed else None, self, message)
+        self.connection.pump.add(self._client if pushed else None, self, message)
         return None
 
     async def wait_async(self, message: int, line: int, timeout: float | None) -> Row[Any]:  # noqa: ASYNC109 - the API's word
@@ -297,7 +294,7 @@ class Outcomes:
         import asyncio
 
         self.check_wanted(message, line)
-        timeout = self.app.patience(timeout)
+        timeout = self.connection.patience(timeout)
         future: asyncio.Future[Row[Any]] = asyncio.get_running_loop().create_future()
         row = self.expect(message, line, future)
         if row is not None and not self.may_pass(message, row):
@@ -403,14 +400,14 @@ class Outcomes:
     def timeout_text(self, message: int, line: int, timeout: float) -> str:
         """Return the message of a `ResultTimeout`."""
         job = self.job_id(message, line)
-        if self.app.engine_thread:
+        if self.connection.engine_thread:
             return (
                 f"no result of {self.named(job)}: it has not run yet, since a test engine runs jobs one at a time, "
                 "when the test calls run_until_idle() or advance()"
             )
         head = f"no result of {self.named(job)} within {timeout:g} s"
         try:
-            return head + missing(self.app.client(), self.queue, job)
+            return head + missing(self.connection.client(), self.queue, job)
         except Exception as error:  # noqa: BLE001 - said instead
             return f"{head}: {error}"
 

@@ -16,12 +16,14 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from leveret._base.blocking import is_green
 from leveret._handlers.observers import flush
 from leveret._programs.loading import is_app, load_app
+from leveret._tasks.publishing import connection_of
+from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Task
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from leveret._tasks.registry import Registry
+    from leveret._tasks.registry import AnyApp
 
 __all__ = ["command", "main"]
 
@@ -60,19 +62,20 @@ def command(  # noqa: PLR0913 - each is named at the call
     return words
 
 
-def _limits_of(app: Registry) -> str:
+def _limits_of(app: AnyApp) -> str:
     """Return the memory and idle limits of tasks, a line for each, as src/pools/line_limits.hpp reads them."""
+    policies = {name: spec_of(task).policy for name, task in app.load().items() if isinstance(task, Task)}
     return "".join(
-        f"{task.policy.memory_limit or 0} {task.policy.idle_limit_ms or 0} {task.name}\n"
-        for task in app.load().values()
-        if isinstance(task, Task) and (task.policy.memory_limit or task.policy.idle_limit_ms)
+        f"{policy.memory_limit or 0} {policy.idle_limit_ms or 0} {name}\n"
+        for name, policy in policies.items()
+        if policy.memory_limit or policy.idle_limit_ms
     )
 
 
-def _start_once(apps: Sequence[Registry]) -> list[str]:
+def _start_once(apps: Sequence[AnyApp]) -> list[str]:
     """Return the queues of tasks whose jobs no fault may start twice."""
     tasks = [task for app in apps for task in app.load().values() if isinstance(task, Task)]
-    return sorted({task.settings.queue for task in tasks if task.settings.max_crashes == 1})
+    return sorted({task.queue for task in tasks if spec_of(task).settings.max_crashes == 1})
 
 
 def _instrument() -> None:
@@ -81,7 +84,7 @@ def _instrument() -> None:
         import_module("opentelemetry.instrumentation.auto_instrumentation.sitecustomize")
 
 
-def _tell_of_schedules(arguments: argparse.Namespace, apps: Sequence[Registry]) -> None:
+def _tell_of_schedules(arguments: argparse.Namespace, apps: Sequence[AnyApp]) -> None:
     """Tell the worker that it has schedules to keep. A mistake in one ends the worker, like others in an app."""
     from leveret.schedules.supervisor import say_so
 
@@ -97,8 +100,9 @@ def _serve(arguments: argparse.Namespace) -> None:
     """Load everything, and run handlers until the worker ends."""
     from leveret import _core
     from leveret._handlers.handler import Handlers
-    from leveret._tasks.registry import ordered_queues
-    from leveret.logs import configure, give_way
+    from leveret._handlers.worker_logs import give_way
+    from leveret._tasks.registry import has_schedules, ordered_queues
+    from leveret.logs import configure
 
     _core.follow_parent(arguments.memory)  # also while an app's import takes long
     # Otherwise asyncio.run would handle SIGINT, which is meant for the worker.
@@ -110,8 +114,8 @@ def _serve(arguments: argparse.Namespace) -> None:
         _instrument()
     apps = [load_app(target) for target in arguments.app]
     for app in apps if arguments.one_url else ():
-        app.send_to(os.environ["LEVERET_URL"])
-    if arguments.schedules_to and any(app.has_schedules() for app in apps):
+        connection_of(app).send_to(os.environ["LEVERET_URL"])
+    if arguments.schedules_to and any(has_schedules(app) for app in apps):
         _tell_of_schedules(arguments, apps)
     with Handlers(apps, concurrency=arguments.concurrency) as handlers:
         child = _core.PoolChild(
@@ -123,7 +127,7 @@ def _serve(arguments: argparse.Namespace) -> None:
             arguments.log_level,
             arguments.log_format,
         )
-        urls = sorted({app.broker_url() for app in apps})
+        urls = sorted({connection_of(app).broker_url() for app in apps})
         if len(urls) == 1:
             child.tell("url", urls[0])
             os.environ["LEVERET_URL"] = urls[0]  # for the producers of plugins

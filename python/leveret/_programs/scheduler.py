@@ -14,6 +14,7 @@ import threading
 from typing import TYPE_CHECKING
 
 from leveret._programs.loading import load_app
+from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:
     from leveret.app import App
@@ -51,7 +52,7 @@ def main() -> int:
     try:
         apps = [load_app(target) for target in arguments.app]
         for app in apps if arguments.one_url else ():
-            app.send_to(os.environ["LEVERET_URL"])
+            connection_of(app).send_to(os.environ["LEVERET_URL"])
         keeper = _connect(apps, stopping)
     except (TypeError, ValueError, ImportError) as error:
         print(f"leveret worker: {error}", file=sys.stderr)  # noqa: T201 - a program that talks to people
@@ -70,7 +71,7 @@ def _connect(apps: list[App], stopping: threading.Event) -> Keeper | None:
     trouble = ""
     while True:
         try:
-            keeper = Keeper(apps, apps[0].client())
+            keeper = Keeper(apps, connection_of(apps[0]).client())
             return keeper if keeper.has_work() else None
         except Error as error:
             if stopping.wait(_AGAIN):  # the worker could not connect either, and has said so

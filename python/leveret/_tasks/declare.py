@@ -13,6 +13,7 @@ from leveret._options.options import CommonSettings, DefaultSettings, SendOption
 from leveret._options.settings import OF_POLICY, Policy, Settings
 from leveret._tasks.middleware import Middleware, checked_middleware, importable, that_define
 from leveret._tasks.sender import Sender
+from leveret._tasks.spec import spec_of
 from leveret._tasks.task import NativeTask, Task
 
 if TYPE_CHECKING:
@@ -22,8 +23,9 @@ if TYPE_CHECKING:
 
     from leveret._tasks.cron import When
     from leveret._tasks.current_job import CurrentJob
-    from leveret._tasks.publishing import SendingConnection
+    from leveret._tasks.publishing import Connected
     from leveret._tasks.sender import P
+    from leveret._tasks.spec import Spec
 
 __all__ = ["MOST_NAME_BYTES", "NativeDecorator", "NativeSettings", "TaskDecorator", "TaskSettings", "declare"]
 
@@ -72,8 +74,15 @@ class NativeDecorator(Protocol):
         ...
 
 
-def declare(kind: Any, app: SendingConnection | None, name: str | None, given: Mapping[str, Any], function: Any) -> Any:
-    """Make a function a task of `kind` (Task or NativeTask), and check everything that can be checked now.
+class _AppSettings(Protocol):
+    """What an app sets for all of its tasks: a part of its `Registry`."""
+
+    defaults: dict[str, Any]
+    full_names: bool
+
+
+def declare(kind: Any, name: str | None, given: Mapping[str, Any], function: Any, registry: _AppSettings | None) -> Any:
+    """Make a function a task of `kind` (Task or NativeTask) without an app, and check all that can be checked now.
 
     Raises:
         TypeError: If it is not a plain function, or if a setting does not exist.
@@ -95,20 +104,38 @@ def declare(kind: Any, app: SendingConnection | None, name: str | None, given: M
     known = (NativeSettings if native else TaskSettings).__optional_keys__
     check_names(given, known, f'cannot make "{shown}" a task: there is no setting')
     place = f"{code.co_filename}:{code.co_firstlineno}"
-    made = kind(app, function, shown, Settings(""), place)
-    made.given = {"name": name, **given}
+    made = kind(None, function, shown, Settings(""), place)
+    spec = spec_of(made)
+    spec.given = {"name": name, **given}
     try:
-        made.middleware = checked_middleware(given.get("middleware") or ())
+        spec.middleware = checked_middleware(given.get("middleware") or ())
     except TypeError as error:
         raise TypeError(f'cannot make "{shown}" a task: {error}') from None
     if native:
-        _check_native(shown, made.middleware)
-    configure(made, app)
+        _check_native(shown, spec.middleware)
+    configure(spec, registry)
     if given.get("schedule") is not None:
-        from leveret._tasks.schedule import due
-
-        made.schedule = due(given["schedule"], function, made.name)
+        spec.schedule = _due(given["schedule"], function, spec.name)
     return made
+
+
+def _due(given: Any, function: Any, task: str) -> tuple[When, ...]:
+    """Return when a task is due by its setting `schedule`. Raises TypeError if it is not a schedule."""
+    from leveret._tasks.cron import Cron, Every
+    from leveret._types.annotations import signature_of
+
+    found: tuple[Any, ...] = tuple(given) if type(given) in {list, tuple} else (given,)
+    for when in found:
+        if not isinstance(when, (Cron, Every)):
+            raise TypeError(f'schedule must be cron("0 9 * * *") or every(seconds=20), or a list of them, not {when!r}')
+    try:
+        signature_of(function).bind()
+    except TypeError as error:
+        raise TypeError(
+            f"its schedule gives it no arguments, but there is a {error}; give the parameter a default, or write "
+            f'app.schedule("{task}", when, {task}.args(...))'
+        ) from None
+    return found
 
 
 def _check_native(name: str, middleware: tuple[Any, ...]) -> None:
@@ -122,30 +149,30 @@ def _check_native(name: str, middleware: tuple[Any, ...]) -> None:
             )
 
 
-def configure(task: Any, app: Any) -> None:
-    """Set a task's name and settings: its own ones, or else the app's. For this package's own use.
+def configure(spec: Spec, registry: _AppSettings | None) -> None:
+    """Set a task's name and settings: its own ones, or else the app's.
 
     Raises:
         ValueError: If the name or a setting is invalid.
     """
-    given, function, native = task.given, task.function, task.native
+    given, function, native = spec.given, spec.function, spec.native
     name = given["name"]
     if name is None:
         name = function.__name__
-        if app is not None and app.full_names and not native:  # C++ tasks have no module
+        if registry is not None and registry.full_names and not native:  # C++ tasks have no module
             name = f"{importable(function.__module__)}.{name}"
     if not name or len(name.encode("utf-8", "surrogatepass")) > MOST_NAME_BYTES:
         raise ValueError(f"cannot make a task named {name!r}: a name must have 1 to {MOST_NAME_BYTES} bytes")
     own = {key: value for key, value in given.items() if value is not None}
     try:
-        given = own if app is None else _merged(app.defaults, own)
+        given = own if registry is None else _merged(registry.defaults, own)
         settings, policy = _split(given, native=native)
         settings = _keyed(settings, given, function, name)
     except (TypeError, ValueError) as error:
         raise type(error)(f'cannot make "{name}" a task: {error}') from None
-    task.policy = policy
-    task.typed = policy.typed
-    task.settle(name, settings)
+    spec.policy = policy
+    spec.typed = policy.typed
+    spec.settle(name, settings)
 
 
 def _split(given: Mapping[str, Any], *, native: bool) -> tuple[Settings, Policy]:
@@ -183,7 +210,7 @@ def check_defaults(defaults: Mapping[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in defaults.items() if value is not None}
 
 
-def unknown_task(app: Any, name: Any) -> Sender[..., Any]:
+def unknown_task(app: Connected, name: Any, defaults: Mapping[str, Any]) -> Sender[..., Any]:
     """Return the sender for a task of which only the name is known, with the app's defaults.
 
     Raises:
@@ -196,10 +223,10 @@ def unknown_task(app: Any, name: Any) -> Sender[..., Any]:
         raise ValueError(f"cannot send a task named {name!r}: a name must have 1 to {MOST_NAME_BYTES} bytes")
     from leveret._types.signature import any_signature
 
-    options = {key: value for key, value in app.defaults.items() if key in SendOptions.__optional_keys__}
+    options = {key: value for key, value in defaults.items() if key in SendOptions.__optional_keys__}
     settings = Settings("native").changed(**options)
     sender: Sender[..., Any] = Sender(app, cast("Any", None), name, settings)
-    sender.compile_as(any_signature(name))
+    spec_of(sender).compile_as(any_signature(name))
     return sender
 
 
@@ -220,18 +247,21 @@ _shared: dict[str, list[Task[..., Any] | NativeTask[..., Any]]] = {}
 
 
 def shared_tasks(module: str) -> list[Task[..., Any] | NativeTask[..., Any]]:
-    """Return the tasks that a module declared without an app. For this package's own use."""
+    """Return the tasks that a module declared without an app."""
     with _lock:
         return list(_shared.get(module, ()))
 
 
 def _share(kind: Any, name: str | None, given: Mapping[str, Any], function: Any) -> Any:
-    made = declare(kind, None, name, given, function)
+    made = declare(kind, name, given, function, None)
     with _lock:
         tasks = _shared.setdefault(function.__module__, [])
         # A module that is imported again, or reloaded, declares its tasks again.
         module = function.__globals__
-        tasks[:] = [task for task in tasks if task.function.__globals__ is module and task.place != made.place]
+        place = spec_of(made).place
+        tasks[:] = [
+            task for task in tasks if spec_of(task).function.__globals__ is module and spec_of(task).place != place
+        ]
         tasks.append(made)
     return made
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -26,7 +26,6 @@ __all__ = [
     "checked_middleware",
     "ended_queue",
     "importable",
-    "middleware_of",
     "outermost_package",
     "that_define",
 ]
@@ -156,7 +155,7 @@ class Middleware:
 
 
 def that_define(method: str, middleware: Iterable[Middleware | Callable[..., Any]]) -> list[Any]:
-    """Return the middleware that has a method of its own: sending, running or ended. For this package's own use.
+    """Return the middleware that has a method of its own: sending, running or ended.
 
     Raises:
         TypeError: If a class was given instead of an object of it.
@@ -172,7 +171,7 @@ def that_define(method: str, middleware: Iterable[Middleware | Callable[..., Any
 
 
 def checked_middleware(given: Any) -> tuple[Any, ...]:
-    """Return what an app or a task has as its middleware. For this package's own use.
+    """Return what an app or a task has as its middleware.
 
     Raises:
         TypeError: If it is not a list, or has something else in it than objects of `Middleware` and functions.
@@ -212,29 +211,18 @@ def _check_methods(middleware: Middleware | Callable[..., Any]) -> None:
         )
 
 
-def middleware_of(task: Any) -> list[Any]:
-    """Return the middleware of a task: its app's, then its own."""
-    app = task.app
-    return [*(() if app is None else app.middleware), *getattr(task, "middleware", ())]
-
-
-class _App(Protocol):
-    middleware: Iterable[Middleware | Callable[..., Any]]
-
-
-def ended_queue(around: _App | Iterable[Middleware | Callable[..., Any]]) -> str | None:
-    """Return the queue that carries the notices of finished jobs. For this package's own use.
+def ended_queue(middleware: Iterable[Middleware | Callable[..., Any]]) -> str | None:
+    """Return the queue that carries the notices of finished jobs.
 
     It has the name of the application's outermost package, so that programs with different parts of an application
     find the same one.
 
     Args:
-        around: An app, or the middleware of a job: the app's, then its task's.
+        middleware: That of a job: the app's, then its task's.
 
     Returns:
         None if none of it defines `ended`.
     """
-    middleware: Any = getattr(around, "middleware", around)
     listening = that_define("ended", middleware)
     if not listening:
         return None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import select
 import threading
 import weakref
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
 from leveret._jobs.connection import Connection
@@ -12,7 +13,7 @@ from leveret._jobs.job import Job, outcomes_of
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from typing import TypeAlias
 
     from leveret._core import Client
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     _Expected: TypeAlias = "tuple[asyncio.Future[Job[Any]], SendingConnection, Client, str, Settings, Any]"
     """The future of a send, and the arguments of its `Job`."""
 
-__all__ = ["SendingConnection", "Sends", "including", "load_all", "send_once"]
+__all__ = ["Connected", "SendingConnection", "Sends", "connection_of", "including", "load_all", "send_once"]
 
 _ON_THEIR_WAY = 256
 
@@ -45,7 +46,7 @@ class Sends:
 
     def job(  # noqa: PLR0913, PLR0917 - what a send knows
         self,
-        app: SendingConnection,
+        connection: SendingConnection,
         client: Client,
         task: str,
         settings: Settings,
@@ -59,14 +60,14 @@ class Sends:
         `jobs` is 0 for a job that was there already: its outcome is looked up.
         """
         if jobs == 0:
-            return Job(outcomes_of(app, client, task, settings, returns, [(message, 1)], stored=True), 0, line)
+            return Job(outcomes_of(connection, client, task, settings, returns, [(message, 1)], stored=True), 0, line)
         if not settings.want_results:  # its record is created when the job is first asked for something
-            return Job((app, client, task, settings, returns, message, jobs), 0, line)
+            return Job((connection, client, task, settings, returns, message, jobs), 0, line)
         if jobs == 1:
-            return Job(outcomes_of(app, client, task, settings, returns, [(message, jobs)]), 0, line)
+            return Job(outcomes_of(connection, client, task, settings, returns, [(message, jobs)]), 0, line)
         with self._lock:
             known = self.shared.get(message)
-            outcomes, told = known or (outcomes_of(app, client, task, settings, returns, [(message, jobs)]), 0)
+            outcomes, told = known or (outcomes_of(connection, client, task, settings, returns, [(message, jobs)]), 0)
             if told + 1 == jobs:
                 self.shared.pop(message, None)
             else:
@@ -108,21 +109,21 @@ class LoopSends:
         self._last = 0
         loop.add_reader(self.queue.fileno(), self._take)
 
-    async def connect(self, app: SendingConnection) -> Client:
+    async def connect(self, connection: SendingConnection) -> Client:
         """Connect without blocking the loop, and return the connection. Sends continue in the order of their calls."""
         import asyncio
 
         self.connecting += 1
         try:
             async with self._connect:  # fair
-                client = app.connected
-                return await asyncio.to_thread(app.client) if client is None else client
+                client = connection.connected
+                return await asyncio.to_thread(connection.client) if client is None else client
         finally:
             self.connecting -= 1
 
     def send(  # noqa: PLR0913, PLR0917 - as `job`
         self,
-        app: SendingConnection,
+        connection: SendingConnection,
         client: Client,
         one: OneSend,
         task: str,
@@ -134,7 +135,7 @@ class LoopSends:
         assert loop is not None  # noqa: S101 - for the type checker: it runs
         future: asyncio.Future[Job[Any]] = loop.create_future()
         self._last = ticket = self._last + 1
-        self._expected[ticket] = (future, app, client, task, settings, returns)
+        self._expected[ticket] = (future, connection, client, task, settings, returns)
         try:
             client.send_soon(
                 one.writer,
@@ -158,43 +159,49 @@ class LoopSends:
     def _take(self) -> None:
         sent: Sent | None = None  # shared by jobs of a message that were sent without results
         for ticket, message, line, jobs, error in self.queue.take():
-            future, app, client, task, settings, returns = self._expected.pop(ticket)
+            future, connection, client, task, settings, returns = self._expected.pop(ticket)
             if error is not None:
                 if not future.done():
                     future.set_exception(error)
                 continue
             # Also if the future was cancelled, because `job` must be called for each job of a message.
             if jobs == 0 or settings.want_results:
-                job: Job[Any] = app.sends.job(app, client, task, settings, returns, message, line, jobs)
+                job: Job[Any] = connection.sends.job(connection, client, task, settings, returns, message, line, jobs)
             else:
                 if sent is None or sent[5] != message or sent[2] != task:
-                    sent = (app, client, task, settings, returns, message, jobs)
+                    sent = (connection, client, task, settings, returns, message, jobs)
                 job = Job(sent, 0, line)
             if not future.done():
                 future.set_result(job)
 
 
 class SendingConnection(Connection):
-    """The base of `App` that sends single jobs over its connection."""
+    """An app's connection, with what each send needs of the app."""
 
     sends: Sends
-    """The jobs that were sent one by one. For this package's own use."""
+    """The jobs that were sent one by one."""
     middleware: tuple[Any, ...] = ()
-    """The middleware that runs around each job. For this package's own use."""
+    """The app's middleware, which runs around each job."""
 
     def _begin(self) -> None:
         super()._begin()
         self.sends = Sends()
 
 
-class _Includes(Protocol):
-    """The part of an app that a task without an app needs."""
+class Connected(Protocol):
+    """The part of an `App` that its tasks need."""
 
-    def load(self) -> object: ...
+    _connection: SendingConnection
+
+    def load(self) -> object:
+        """Import the modules that the app includes."""
 
 
-including: weakref.WeakSet[_Includes] = weakref.WeakSet()
-"""The apps of this process. For this package's own use."""
+connection_of: Callable[[Connected], SendingConnection] = attrgetter("_connection")
+"""Returns the connection of an `App`."""
+
+including: weakref.WeakSet[Connected] = weakref.WeakSet()
+"""The apps of this process."""
 
 
 def load_all() -> None:

@@ -1,63 +1,76 @@
-"""The tasks of an app: its own, and those of the modules that it includes."""
+"""What an app declares: its tasks, those of the modules that it includes, its schedules and its lifespan."""
 
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Any
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Protocol
 
 from leveret._base.durations import milliseconds
-from leveret._tasks.declare import check_defaults, configure, shared_tasks
-from leveret._tasks.middleware import checked_middleware
-from leveret._tasks.publishing import SendingConnection, including
+from leveret._tasks.declare import check_defaults, configure, declare, shared_tasks, unknown_task
+from leveret._tasks.publishing import Connected, including
+from leveret._tasks.spec import spec_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
     from contextlib import AbstractAsyncContextManager, AbstractContextManager
     from datetime import timedelta
     from types import ModuleType
+    from typing import TypeAlias
 
-    from leveret._tasks.current_job import CurrentJob
-    from leveret._tasks.middleware import Middleware
-    from leveret._tasks.schedule import Row
-    from leveret._tasks.task import NativeTask, Task
+    from leveret._tasks.cron import When
+    from leveret._tasks.task import Args, NativeTask, Sender, Task
 
-__all__ = ["Registry", "ordered_queues"]
+    Row: TypeAlias = tuple[str, When, Args[Any]]
+    """A schedule as programs give it: its name, when it is due, its job."""
+
+__all__ = ["AnyApp", "Registry", "has_schedules", "ordered_queues", "registry_of", "sender_of"]
 
 
-class Registry(SendingConnection):
-    """The base of `App` that has its tasks, its lifespan and its middleware: what workers need of an app."""
+class AnyApp(Connected, Protocol):
+    """An `App`, for the modules that cannot import it. `connection_of` and `registry_of` return its parts."""
+
+    _registry: Registry
+
+    @property
+    def tasks(self) -> dict[str, Task[..., Any] | NativeTask[..., Any]]:
+        """As `App.tasks`."""
+        ...
+
+    def load(self) -> dict[str, Task[..., Any] | NativeTask[..., Any]]:
+        """Do what `App.load` describes."""
+        ...
+
+
+registry_of: Callable[[AnyApp], Registry] = attrgetter("_registry")
+"""Returns the registry of an `App`."""
+
+
+class Registry:
+    """What an app declares. It does not keep its app, so that an app without tasks closes with its last reference."""
 
     def __init__(  # noqa: PLR0913 - as App
         self,
-        url: str | None,
         *,
         include: Sequence[str | ModuleType],
         lifespan: Callable[[Any], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]] | None,
-        middleware: Sequence[Middleware | Callable[[CurrentJob], AbstractContextManager[Any]]],
         schedules: Callable[[], Iterable[Row]] | None,
         defaults: Mapping[str, Any] | None,
         full_names: bool,
         keep_dead: float | timedelta | None,
-        **connection: Any,
     ) -> None:
-        """Make it; the arguments are those of `App`, and `connection` is what `Connection` takes."""
-        super().__init__(url, **connection)
+        """Check the arguments, which `App` describes."""
         if isinstance(include, str):
             raise TypeError(f"include must be a list of modules or their names, not {include!r}; write [{include!r}]")
         self._include = list(include)
         self.lifespan = lifespan
-        """The context that a worker process enters at its start. For this package's own use."""
-        try:
-            self.middleware = checked_middleware(middleware)
-        except TypeError as error:
-            raise TypeError(f"cannot create an app: {error}") from None
-        """The middleware that runs around each job. For this package's own use."""
+        """The context that a worker process enters at its start."""
         self.defaults = check_defaults(defaults or {})
-        """The settings of tasks that have none of their own. For this package's own use."""
+        """The settings of tasks that have none of their own."""
         self.full_names = full_names
-        """Whether tasks have their module in their name. For this package's own use."""
+        """Whether tasks have their module in their name."""
         self.keep_dead_ms = None if keep_dead is None else milliseconds(keep_dead, "keep_dead")
-        """After how long workers delete dead jobs. None: never. For this package's own use."""
+        """After how long workers delete dead jobs. None: never."""
         self.tasks: dict[str, Task[..., Any] | NativeTask[..., Any]] = {}
         """The tasks by name; those of `include` as soon as they are loaded."""
         if schedules is not None and not callable(schedules):
@@ -66,62 +79,70 @@ class Registry(SendingConnection):
                 f"not {type(schedules).__name__}"
             )
         self.rows = schedules
-        """Gives the schedules of the application's own table. For this package's own use."""
+        """Gives the schedules of the application's own table."""
         self.scheduled: dict[str, Row] = {}
-        """What `App.schedule` declared. For this package's own use."""
+        """What `App.schedule` declared."""
+
+    def begin(self, app: Connected) -> None:
+        """Give a new app the tasks of the included modules that are imported already."""
         for module in self._include:
             if not isinstance(module, str) or module in sys.modules:
-                self._bind(module if isinstance(module, str) else module.__name__)
-        including.add(self)
+                self._bind(app, module if isinstance(module, str) else module.__name__)
+        including.add(app)
 
-    def _add(self, made: Task[..., Any] | NativeTask[..., Any]) -> None:
-        """Note a task by its name. Raises ValueError if the name is taken."""
-        with self._lock:
-            first = self.tasks.setdefault(made.name, made)
-        if first is not made:
-            raise ValueError(
-                f'cannot add a second task "{made.name}": one is defined at {first.place}, the other at {made.place}; '
-                "rename one, or give it another name=..."
-            )
-
-    def load(self) -> dict[str, Task[..., Any] | NativeTask[..., Any]]:
-        """Import the modules of `include` that were named, and return all tasks by name.
-
-        Raises:
-            ImportError: Or whatever importing them raises.
-            ValueError: If two tasks have one name, or a task belongs to another app.
-        """
+    def load(self, app: Connected) -> None:
+        """Import the included modules, and give the app their tasks. Raises as `App.load`."""
         from importlib import import_module
 
         for module in self._include:
             if isinstance(module, str):
                 import_module(module)
-                self._bind(module)
-            else:
-                self._bind(module.__name__)
-        return self.tasks
+            self._bind(app, module if isinstance(module, str) else module.__name__)
 
-    def has_schedules(self) -> bool:
-        """Tell whether a worker must look after schedules or old dead jobs. For this package's own use."""
-        if self.keep_dead_ms is not None:
-            return True
-        return bool(self.rows or self.scheduled or any(task.schedule for task in self.load().values()))
+    def declare(self, app: Connected, kind: Any, name: str | None, given: Mapping[str, Any], function: Any) -> Any:
+        """Make a function a task of the app. Raises as `App.task`."""
+        made = declare(kind, name, given, function, self)
+        spec_of(made).bind(app)
+        self._add(made)
+        return made
 
-    def _bind(self, module: str) -> None:
-        """Add the tasks that a module declared without an app to this app."""
+    def _add(self, made: Task[..., Any] | NativeTask[..., Any]) -> None:
+        """Note a task by its name. Raises ValueError if the name is taken."""
+        first = self.tasks.setdefault(made.name, made)  # atomic, so it needs no lock
+        if first is not made:
+            raise ValueError(
+                f'cannot add a second task "{made.name}": one is defined at {spec_of(first).place}, the other at '
+                f"{spec_of(made).place}; rename one, or give it another name=..."
+            )
+
+    def _bind(self, app: Connected, module: str) -> None:
+        """Give the app the tasks that a module declared without an app."""
         tasks = shared_tasks(module)
         for task in tasks:
-            if task.app is self:
+            if task.app is app:
                 continue
-            task.bind(self)
-            configure(task, self)
+            spec_of(task).bind(app)
+            configure(spec_of(task), self)
             known = self.tasks.get(task.name)
-            if known is not None and known not in tasks and known.function.__module__ == module:
+            if known is not None and known not in tasks and spec_of(known).function.__module__ == module:
                 del self.tasks[task.name]  # left from an earlier import of the module
             self._add(task)
 
 
-def ordered_queues(*apps: Registry) -> list[str]:
+def sender_of(app: AnyApp, name: str) -> Sender[..., Any]:
+    """Return the app's task of this name, or a sender that needs only the name."""
+    registry = registry_of(app)
+    return registry.tasks.get(name) or unknown_task(app, name, registry.defaults)
+
+
+def has_schedules(app: AnyApp) -> bool:
+    """Tell whether a worker must look after schedules or old dead jobs."""
+    registry = registry_of(app)
+    if registry.keep_dead_ms is not None or registry.rows or registry.scheduled:
+        return True
+    return any(spec_of(task).schedule for task in app.load().values())
+
+
+def ordered_queues(*apps: AnyApp) -> list[str]:
     """Return the queues of the apps' ordered tasks."""
-    tasks = [task for app in apps for task in app.load().values()]
-    return sorted({task.settings.queue for task in tasks if task.settings.ordered})
+    return sorted({task.queue for app in apps for task in app.load().values() if spec_of(task).settings.ordered})

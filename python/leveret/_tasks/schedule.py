@@ -9,25 +9,23 @@ import msgspec
 
 from leveret._tasks.cron import Cron, Every
 from leveret._tasks.middleware import outermost_package, that_define
+from leveret._tasks.registry import registry_of
+from leveret._tasks.spec import spec_of
 
 if TYPE_CHECKING:
     from leveret._tasks.cron import When
+    from leveret._tasks.registry import AnyApp
     from leveret._tasks.task import Args
-
-    Row: TypeAlias = tuple[str, When, Args[Any]]
-    """A schedule as programs give it: its name, when it is due, its job."""
 
 __all__ = [
     "ANYBODYS",
     "Definition",
     "Group",
-    "Row",
     "application_of",
     "check",
     "decode",
     "define",
     "define_line",
-    "due",
     "encode",
 ]
 
@@ -96,27 +94,10 @@ class Group(msgspec.Struct, omit_defaults=True):
         return ("code", "table", "added").index(self.source), self.seen
 
 
-def due(given: Any, function: Any, task: str) -> tuple[When, ...]:
-    """Return when a task is due by its setting `schedule`. Raises TypeError if it is not a schedule."""
-    from leveret._types.annotations import signature_of
-
-    found: tuple[Any, ...] = tuple(given) if type(given) in {list, tuple} else (given,)
-    for when in found:
-        if not isinstance(when, (Cron, Every)):
-            raise TypeError(f'schedule must be cron("0 9 * * *") or every(seconds=20), or a list of them, not {when!r}')
-    try:
-        signature_of(function).bind()
-    except TypeError as error:
-        raise TypeError(
-            f"its schedule gives it no arguments, but there is a {error}; give the parameter a default, or write "
-            f'app.schedule("{task}", when, {task}.args(...))'
-        ) from None
-    return found
-
-
-def application_of(app: Any) -> str:
+def application_of(app: AnyApp) -> str:
     """Return what an application is called among schedules: its outermost package."""
-    functions = [task.function for task in app.tasks.values()] + ([app.rows] if app.rows else [])
+    rows = registry_of(app).rows
+    functions = [spec_of(task).function for task in app.tasks.values()] + ([rows] if rows else [])
     return outermost_package(str(getattr(functions[0], "__module__", ""))) if functions else ANYBODYS
 
 
@@ -141,8 +122,9 @@ def define(name: str, when: When, job: Args[Any]) -> Definition:
         TypeError, ValueError: If the schedule is invalid, or `send` would reject the arguments.
     """
     check(name, when, job)
-    sender: Any = job.sender
-    settings = sender.settings.placed(sender.name, job.positional, job.keywords)
+    assert job.sender is not None  # noqa: S101 - for the type checker: it was checked
+    spec = spec_of(job.sender)
+    settings = spec.settings.placed(spec.name, job.positional, job.keywords)
     if settings.delay_ms:
         raise ValueError(f'cannot schedule "{name}": its job has a delay; leave out delay= and at=')
     if settings.id is not None:
@@ -155,21 +137,21 @@ def define(name: str, when: When, job: Args[Any]) -> Definition:
             f'cannot schedule "{name}": all of its jobs would have one idempotency key, and only the first would run; '
             'leave out idempotency_key=, or add unique_until="end"'
         )
-    writer = settings._replace(expires_ms=None).writer(sender.compiled())
+    writer = settings._replace(expires_ms=None).writer(spec.compiled())
     once = None
     if settings.once is not None and settings.once.until is not None:
-        once = settings.once.claim(sender.name, sender.function, writer, job.positional, job.keywords)
-    ended, max_crashes = sender.address()
-    seen = that_define("sending", [*sender.app.middleware, *sender.middleware])
+        once = settings.once.claim(spec.name, spec.function, writer, job.positional, job.keywords)
+    ended, max_crashes = spec.address()
+    seen = that_define("sending", spec.all_middleware())
     return Definition(
         name=name,
-        task=sender.name,
+        task=spec.name,
         queue=settings.queue,
         line=writer.line(job.positional, job.keywords).decode().rstrip("\n"),
         expires_ms=settings.expires_ms,
         shards=settings.shards,
         once=once,
-        application=application_of(sender.app) if seen else ANYBODYS,
+        application=application_of(spec.app) if seen else ANYBODYS,
         ended=ended,
         max_crashes=max_crashes,
         **_due(when),

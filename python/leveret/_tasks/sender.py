@@ -3,32 +3,23 @@
 from __future__ import annotations
 
 import itertools
-import sys
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, ParamSpec, Protocol, TypeVar, TypeVarTuple, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, TypeVarTuple, cast, overload
 
 from leveret._base.blocking import warn_in_loop
-from leveret._base.errors import Unsupported
+from leveret._base.former_names import with_former_names
 from leveret._jobs.job import Job, Jobs, outcomes_of
-from leveret._options.headers import NO_HEADERS, checked_headers, headers_field
-from leveret._options.options import SendOptions, check_id, check_names, id_field
+from leveret._options.options import SendOptions, check_names
 from leveret._options.settings import OneSend
-from leveret._tasks.middleware import Outgoing, ended_queue, that_define
-from leveret._tasks.publishing import load_all
+from leveret._tasks.spec import Spec
 from leveret.errors import SendManyError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
-    from typing import TypeAlias, Unpack
+    from collections.abc import Callable, Coroutine, Iterable, Iterator
+    from typing import Unpack
 
-    from leveret._core import LineWriter
     from leveret._options.idempotency import Once
     from leveret._options.settings import Settings
-    from leveret._tasks.publishing import SendingConnection
-    from leveret._types.signature import Compiled
-
-    _Route: TypeAlias = tuple[SendingConnection, LineWriter, Any, bool, str, int, bool, int]
-    """App, writer, type of results, whether all jobs go alike, and of the settings: queue, delay in ms, whether results
-    are wanted, shards. A tuple, because reading one attribute of the settings costs as much as unpacking it all."""
+    from leveret._tasks.publishing import Connected
 
 __all__ = ["Args", "Sender"]
 
@@ -38,10 +29,17 @@ C = TypeVar("C", covariant=True)  # noqa: PLC0105 - the name says what it is els
 Ts = TypeVarTuple("Ts")
 
 
+@with_former_names
 class Args(Generic[P]):
-    """The arguments of one job for `send_many` or a schedule, made by `task.args(…)`, checked like a call."""
+    """The arguments of one job for `send_many` or a schedule, made by `task.args(…)`, checked like a call.
 
-    __slots__ = ("fields", "keywords", "positional", "sender")
+    Attributes:
+        positional: The positional arguments.
+        keywords: The keyword arguments.
+        sender: The task that made it, or what its `options` returned.
+    """
+
+    __slots__ = ("_fields", "keywords", "positional", "sender")
 
     def __init__(
         self,
@@ -54,8 +52,8 @@ class Args(Generic[P]):
         self.positional = positional
         self.keywords = keywords
         self.sender = sender
-        self.fields = fields
-        """More members of the job's line. For this package's own use."""
+        self._fields = fields
+        """More members of the job's line. `bindings/send_many.cpp` reads the slot by its second name, `fields`."""
 
 
 def _raising(error: BaseException) -> Iterator[Args[Any]]:
@@ -71,62 +69,30 @@ class _Positional(Protocol[*Ts, C]):
     def _fn(self, *args: *Ts) -> C: ...
 
 
+@with_former_names
 class Sender(Generic[P, C]):
-    """Sends jobs of one task with fixed settings. `Task` is one, and `options` returns others. Thread-safe."""
-
-    native: ClassVar[bool] = False
-    """Whether C++ runs the task. For this package's own use."""
+    """Sends jobs of one task with fixed options. `Task` is one, and `options` returns others. Thread-safe."""
 
     def __init__(
-        self, owner: SendingConnection | Sender[P, C] | None, function: Callable[P, C], name: str, settings: Settings
+        self, owner: Connected | Sender[P, C] | None, function: Callable[P, C], name: str, settings: Settings
     ) -> None:
         """Called by `app.task`, `app.native` and `options`."""
-        self._owner = owner
-        self._compiled: Compiled | None = None
-        self._route: _Route | None = None
-        self.function = function
-        """The decorated function. For this package's own use."""
-        self.settings = settings
-        """How jobs are sent. For this package's own use."""
-        self.name = name
+        self._spec: Spec = Spec(owner._spec if isinstance(owner, Sender) else owner, function, name, settings)  # noqa: SLF001 - a Sender
+
+    @property
+    def name(self) -> str:
         """The task's name."""
-        self.middleware: tuple[Any, ...] = ()
-        """The task's middleware, which runs inside the app's. For this package's own use."""
-        self._sending: list[Any] = []
-        """The middleware that wants to see each job before it is sent."""
-        self.typed = True
-        """Whether the function's annotations count. For this package's own use."""
-        self._derived: list[tuple[Sender[P, C], Mapping[str, Any]]] = []
-        """What `options` returned while the task had no app, and with which options."""
+        return self._spec.name
 
     @property
     def app(self) -> Any:
         """The `App` that sends the jobs. None for a task of `leveret.task` that no app has included yet."""
-        owner = self._owner
-        return owner.app if isinstance(owner, Sender) else owner
-
-    @property
-    def has_options(self) -> bool:
-        """Whether `options` made it. For this package's own use."""
-        return isinstance(self._owner, Sender)
-
-    def _sending_app(self) -> SendingConnection:
-        """Return the app. Raises Unsupported if there is none."""
-        app: SendingConnection | None = self.app
-        if app is None:
-            load_all()
-            app = self.app
-        if app is None:
-            module = self.function.__module__
-            remedy = f'write App(include=["{module}"])'
-            if module == "__main__":  # in a worker, `__main__` is another program
-                remedy = "declare it with @app.task, or move it to a module of its own and include that in an app"
-            raise Unsupported(f'cannot send "{self.name}": no app includes it; {remedy}')
-        return app
+        return self._spec.app
 
     def _fn(self, *args: P.args, **kwargs: P.kwargs) -> C:
         """Run the function. Type checkers take the task's signature from here."""
-        return self.function(*args, **kwargs)
+        result: C = self._spec.function(*args, **kwargs)
+        return result
 
     if not TYPE_CHECKING:
 
@@ -134,14 +100,14 @@ class Sender(Generic[P, C]):
             """Raise AttributeError, and say what to write instead of Celery's methods."""
             from leveret._base.celery_hints import method_instead_of
 
-            remedy = method_instead_of(name, self.__dict__.get("name", "task"))
+            remedy = method_instead_of(name, self.name if "_spec" in self.__dict__ else "task")
             text = f"{type(self).__name__!r} object has no attribute {name!r}{remedy}"
             raise AttributeError(text, name=name, obj=self)
 
     @property
     def queue(self) -> str:
         """The queue that the jobs are sent to."""
-        return self.settings.queue
+        return self._spec.settings.queue
 
     def args(self, *args: P.args, **kwargs: P.kwargs) -> Args[P]:
         """Return the arguments of one job, for a schedule, or for `send_many` if jobs leave out or name arguments."""
@@ -158,30 +124,16 @@ class Sender(Generic[P, C]):
             TypeError: If an option is unknown, or a value has the wrong type.
             ValueError: If a value is out of range, such as a negative delay.
         """
+        spec = self._spec
         try:
             check_names(options, SendOptions.__optional_keys__, "there is no option")
-            settings = self.settings.changed(**options)
+            settings = spec.settings.changed(**options)
         except (TypeError, ValueError) as error:
-            raise type(error)(f'cannot send "{self.name}" with these options: {error}') from None
-        sender: Sender[P, C]
-        if self.native:
-            sender = _NativeSender(self, self.function, self.name, settings)
-        else:
-            sender = Sender(self, self.function, self.name, settings)
-        sender.middleware, sender.typed = self.middleware, self.typed
-        sender._compiled = self._compiled
-        if self.app is None:
-            self._derived.append((sender, options))
+            raise type(error)(f'cannot send "{spec.name}" with these options: {error}') from None
+        sender: Sender[P, C] = Sender(self, spec.function, spec.name, settings)
+        if spec.app is None:
+            spec.derived.append((sender._spec, options))
         return sender
-
-    def settle(self, name: str, settings: Settings) -> None:
-        """Take the name and the settings that its app gives a task. For this package's own use."""
-        self.name, self.settings = name, settings
-        self._compiled = self._route = None
-        derived, self._derived = self._derived, []
-        for sender, given in derived:
-            sender.middleware, sender.typed = self.middleware, self.typed
-            sender.settle(name, settings.changed(**given))
 
     @overload
     def send(self: Sender[P, Coroutine[Any, Any, R]], *args: P.args, **kwargs: P.kwargs) -> Job[R]: ...
@@ -203,11 +155,12 @@ class Sender(Generic[P, C]):
             Closed: If the app was closed.
         """
         warn_in_loop("send_async")
-        app, writer, returns, each_alike, queue, delay_ms, want_results, shards = self._route or self._find_route()
-        settings = self.settings
+        spec = self._spec
+        connection, writer, returns, each_alike, queue, delay_ms, want_results, shards = spec.route or spec.find_route()
+        settings = spec.settings
         if not each_alike:
-            one = self.prepared(args, kwargs)
-            client = app.client()
+            one = spec.prepared(args, kwargs)
+            client = connection.client()
             sent = client.send(
                 writer,
                 args,
@@ -220,12 +173,14 @@ class Sender(Generic[P, C]):
                 one.fields,
                 one.chosen_id,
             )
-            return app.sends.job(app, client, self.name, settings._replace(queue=one.queue), returns, *sent)
-        client = app.client()
+            return connection.sends.job(
+                connection, client, spec.name, settings._replace(queue=one.queue), returns, *sent
+            )
+        client = connection.client()
         message, line, jobs = client.send(writer, args, kwargs, queue, delay_ms, want_results, None, shards)
         if want_results:
-            return app.sends.job(app, client, self.name, settings, returns, message, line, jobs)
-        job: Job[Any] = Job((app, client, self.name, settings, returns, message, jobs), 0, line)
+            return connection.sends.job(connection, client, spec.name, settings, returns, message, line, jobs)
+        job: Job[Any] = Job((connection, client, spec.name, settings, returns, message, jobs), 0, line)
         return job
 
     @overload
@@ -238,20 +193,21 @@ class Sender(Generic[P, C]):
         Jobs that coroutines send at the same time share messages, so thousands of them cost little more than one.
         Cancelling the coroutine does not cancel the job.
         """
-        app, writer, returns, each_alike, queue, delay_ms, _, shards = self._route or self._find_route()
-        if app.eager:
+        spec = self._spec
+        connection, writer, returns, each_alike, queue, delay_ms, _, shards = spec.route or spec.find_route()
+        if connection.eager:
             return self.send(*args, **kwargs)
-        settings = self.settings
+        settings = spec.settings
         if each_alike:
             one = OneSend(writer, args, kwargs, queue, delay_ms, None, shards)
         else:
-            one = self.prepared(args, kwargs)
+            one = spec.prepared(args, kwargs)
             settings = settings._replace(queue=one.queue)
-        sends = app.sends.of_loop()
-        client = app.connected
+        sends = connection.sends.of_loop()
+        client = connection.connected
         if client is None or sends.connecting:
-            client = await sends.connect(app)
-        return await sends.send(app, client, one, self.name, settings, returns)
+            client = await sends.connect(connection)
+        return await sends.send(connection, client, one, spec.name, settings, returns)
 
     @overload
     def send_many(self: Sender[P, Coroutine[Any, Any, R]], jobs: Iterable[Args[P]], /) -> Jobs[R]: ...
@@ -276,22 +232,23 @@ class Sender(Generic[P, C]):
             Closed: If the app was closed.
         """
         warn_in_loop("send_many_async")
-        app, writer, returns, *_ = self._route or self._find_route()
-        settings = self.settings.timed()
+        spec = self._spec
+        connection, writer, returns, *_ = spec.route or spec.find_route()
+        settings = spec.settings.timed()
         if settings.id is not None:
             raise ValueError(
-                f'cannot send many jobs of "{self.name}" with one id: only the first would be stored; '
+                f'cannot send many jobs of "{spec.name}" with one id: only the first would be stored; '
                 "send each with its own, or set job.id in Middleware.sending"
             )
-        client = app.client()
+        client = connection.client()
         behind = 0
         places: bytes | None = None
         stored = False
         ones: Iterator[OneSend] | None = None
         if settings.once is not None and settings.once.claims:
             self._check(settings.once)
-            ones = (self.prepared(*self._given(job)) for job in jobs)
-        elif self._sending:
+            ones = (spec.prepared(*self._given(job)) for job in jobs)
+        elif spec.sending:
             ones, jobs = self._prepared_many(jobs)
         if ones is not None:
             stored = True
@@ -299,16 +256,16 @@ class Sender(Generic[P, C]):
 
             accepted, failed, raised, behind = send_once(client, ones, want_results=settings.want_results)
         elif settings.ordered:
-            key = settings.key_of(self.name)
+            key = settings.key_of(spec.name)
             accepted, places, failed, raised, behind = client.send_many_keyed(
-                writer, jobs, Args, self, key, settings.queue, settings.delay_ms, settings.want_results
+                writer, jobs, Args, spec, key, settings.queue, settings.delay_ms, settings.want_results
             )
             settings = settings._replace(queue="")  # several
         else:
             accepted, failed, raised = client.send_many(
-                writer, jobs, Args, self, settings.queue, settings.delay_ms, settings.want_results, settings.shards
+                writer, jobs, Args, spec, settings.queue, settings.delay_ms, settings.want_results, settings.shards
             )
-        outcomes = outcomes_of(app, client, self.name, settings, returns, accepted, stored=stored)
+        outcomes = outcomes_of(connection, client, spec.name, settings, returns, accepted, stored=stored)
         sent: Jobs[Any] = Jobs(outcomes, places)
         if failed is None and raised is None:
             return sent
@@ -318,7 +275,7 @@ class Sender(Generic[P, C]):
         index = len(sent)
         after = f"and {behind} jobs with other keys after it" if behind else "and none after it"
         raise SendManyError(
-            f'cannot send job {index} of "{self.name}" (counted from 0): {cause}; the {index} jobs before it are '
+            f'cannot send job {index} of "{spec.name}" (counted from 0): {cause}; the {index} jobs before it are '
             f"stored, {after}",
             index,
             sent,
@@ -346,76 +303,12 @@ class Sender(Generic[P, C]):
         Raises:
             TypeError, ValueError: As in `send`.
         """
-        writer = (self._route or self._find_route())[1]
+        spec = self._spec
+        writer = (spec.route or spec.find_route())[1]
         writer.line(args, kwargs)
-        settings = self.settings.placed(self.name, args, kwargs)
+        settings = spec.settings.placed(spec.name, args, kwargs)
         if settings.once is not None and settings.once.claims:
-            settings.once.claim(self.name, self.function, writer, args, kwargs)
-
-    def outgoing(
-        self, args: tuple[Any, ...], kwargs: dict[str, Any], headers: Mapping[str, Any], queue: str
-    ) -> Outgoing | None:
-        """Run `Middleware.sending` for a job that is about to be sent. For this package's own use.
-
-        Returns:
-            The changed job, with headers that can be sent. None if no middleware defines `sending`.
-        """
-        if self._route is None:
-            self._find_route()
-        if not self._sending:
-            return None
-        job = Outgoing(self.settings.id, self.name, queue, args, kwargs, dict(headers))
-        for each in self._sending:
-            each.sending(job)
-        try:
-            job.headers = dict(checked_headers(job.headers))
-            if job.id is not None:
-                check_id(job.id)
-        except (TypeError, ValueError) as error:
-            raise type(error)(f'cannot send "{self.name}": {error}') from None
-        return job
-
-    def address(self) -> tuple[str, int]:
-        """Return the queue for notices of finished jobs (empty if none), and the crash limit (0 for the default).
-
-        For this package's own use.
-        """
-        return ended_queue([*self._sending_app().middleware, *self.middleware]) or "", self.settings.max_crashes
-
-    def prepared(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> OneSend:
-        """Run a job's middleware, and return what is sent. Raises as `send`. For this package's own use."""
-        writer = (self._route or self._find_route())[1]
-        settings = self.settings.placed(self.name, args, kwargs)
-        chosen, fields = settings.id, ""
-        if self._sending:
-            writer.line(args, kwargs)  # middleware never sees a job that cannot be sent
-            job = self.outgoing(args, kwargs, settings.headers, self.settings.queue)
-            if job is not None:
-                chosen, fields = job.id, headers_field(job.headers)
-        if chosen is not None:
-            fields += id_field(chosen)
-        claim = None
-        if settings.once is not None and settings.once.claims:
-            claim = settings.once.claim(self.name, self.function, writer, args, kwargs)
-        return OneSend(
-            writer, args, kwargs, settings.queue, settings.delay_ms, claim, settings.shards, fields, chosen or ""
-        )
-
-    def accept(self, other: Sender[..., Any]) -> None:
-        """Raise ValueError if `send_many` would drop something of arguments that another sender made.
-
-        For this package's own use.
-        """
-        if other.name != self.name:
-            raise ValueError(
-                f'cannot send "{self.name}" with arguments of "{other.name}": pass {self.name}.args(...), or send '
-                "them with their own task"
-            )
-        if other.has_options:
-            raise ValueError(
-                f'cannot send "{self.name}" with options for single jobs: send each with its own, or write '
-                f"{self.name}.options(...).send_many(...) for all of them"
-            )
+            settings.once.claim(spec.name, spec.function, writer, args, kwargs)
 
     def _check(self, once: Once) -> None:
         """Raise ValueError if all jobs would have the same key."""
@@ -429,7 +322,7 @@ class Sender(Generic[P, C]):
         """Return the arguments of one job of `send_many`."""
         if isinstance(job, Args):
             if job.sender is not None and job.sender is not self:
-                self.accept(cast("Any", job.sender))
+                self._spec.accept(cast("Any", job.sender))
             return job.positional, job.keywords
         if isinstance(job, tuple):
             return cast("Any", job), {}
@@ -445,7 +338,7 @@ class Sender(Generic[P, C]):
             The jobs one by one if middleware gives them ids, since each needs a message of its own. Otherwise None, and
             jobs that can share messages.
         """
-        ones = (self.prepared(*self._given(job)) for job in jobs)
+        ones = (self._spec.prepared(*self._given(job)) for job in jobs)
         try:
             first = next(ones, None)
         except BaseException as error:  # noqa: BLE001 - raised again where the jobs are read
@@ -464,59 +357,6 @@ class Sender(Generic[P, C]):
             )
         return Args(one.args, one.kwargs, None, one.fields)
 
-    def compiled(self) -> Compiled:
-        """Return the signature, compiled at the first use: annotations may name types defined after the task.
-
-        For this package's own use.
-        """
-        compiled = self._compiled
-        if compiled is None:
-            from leveret._types.signature import compile_signature
-
-            compiled = compile_signature(self.function, self.name, native=self.native, typed=self.typed)
-            self._compiled = compiled
-            self._warn_if_nested()
-        return compiled
-
-    def compile_as(self, compiled: Compiled) -> None:
-        """Set the signature of a task of which only the name is known. For this package's own use."""
-        self._compiled = compiled
-
-    def _warn_if_nested(self) -> None:
-        """Log a warning if the function is nested: workers in other processes may not find it."""
-        app = self.app
-        if self.native or "<locals>" not in self.function.__qualname__ or "leveret.worker" in sys.modules:
-            return
-        if app is not None and not app.broker_url().startswith("memory:"):
-            import logging  # not at the top: `import leveret` imports this module
-
-            logging.getLogger("leveret").warning(
-                'the task "%s" is defined inside a function. Workers do not have it, unless that function is called '
-                "when they import the module, and its jobs are never run. Define it at the top level of the module",
-                self.name,
-            )
-
-    def _find_route(self) -> _Route:
-        """Collect what each `send` needs, at the first one. It never changes, because a task keeps its app."""
-        app = self._sending_app()
-        compiled = self.compiled()
-        s = self.settings
-        around = [*app.middleware, *self.middleware]
-        self._sending = that_define("sending", around)
-        # What middleware may change is written for each job.
-        writer = (s._replace(headers=NO_HEADERS) if self._sending else s).writer(compiled, ended_queue(around) or "")
-        each_alike = not (
-            s.ordered or s.once or s.at_ms is not None or s.id is not None or s.priority != "normal" or self._sending
-        )
-        self._route = route = (app, writer, compiled.returns, each_alike, s.queue, s.delay_ms, s.want_results, s.shards)
-        return route
-
     def __repr__(self) -> str:
         """Return the task's name and queue."""
         return f"<{type(self).__name__} {self.name} on {self.queue}>"
-
-
-class _NativeSender(Sender[P, C]):
-    """Sends jobs of a native task with settings of their own."""
-
-    native = True

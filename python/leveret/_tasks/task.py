@@ -5,24 +5,25 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any
 
+from leveret._base.former_names import with_former_names
 from leveret._options.settings import NO_POLICY, Policy, Settings
 from leveret._tasks.sender import Args, C, P, Sender
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
 
-    from leveret._tasks.cron import When
-    from leveret._tasks.publishing import SendingConnection
+    from leveret._tasks.publishing import Connected
 
 __all__ = ["Args", "NativeTask", "Policy", "Sender", "Settings", "Task"]
 
 
+@with_former_names
 class _Declared(Sender[P, C]):
     """What Python and C++ tasks have in common."""
 
     def __init__(  # noqa: PLR0913, PLR0917 - what a declaration says
         self,
-        app: SendingConnection | None,
+        app: Connected | None,
         function: Callable[P, C],
         name: str,
         settings: Settings,
@@ -33,37 +34,19 @@ class _Declared(Sender[P, C]):
         wrapper: Any = self  # for type checkers, NativeTask is not callable
         functools.update_wrapper(wrapper, function)
         super().__init__(app, function, name, settings)
-        self.place = place
-        """The file and line of the function. For this package's own use."""
-        self.policy = policy
-        """How workers run it. For this package's own use."""
-        self.given: Mapping[str, Any] = {}
-        """The settings of its declaration. For this package's own use."""
-        self.schedule: tuple[When, ...] = ()
-        """When its jobs are sent automatically. For this package's own use."""
-
-    def bind(self, app: SendingConnection) -> None:
-        """Set the app of a task that was declared with `leveret.task`. For this package's own use.
-
-        Raises:
-            ValueError: If another app has included the task.
-        """
-        if self.app is not None and self.app is not app:
-            raise ValueError(
-                f'cannot include "{self.name}" ({self.place}) in {app!r}: {self.app!r} includes it already; '
-                "a task can have only one app: create one, and import it where you need it"
-            )
-        self._owner = app
+        self._spec.place, self._spec.policy = place, policy
+        self._spec.native = isinstance(self, NativeTask)
 
     def __reduce__(self) -> str:
         """Let pickle store the task by its name, like a function."""
-        return self.function.__qualname__
+        return self._spec.function.__qualname__
 
 
 class NativeTask(_Declared[P, C]):
-    """A task whose code is in C++. The decorated function only gives its signature."""
+    """A task whose code is in C++. The decorated function only gives its signature.
 
-    native = True
+    `App.native` and `leveret.native` make it. It sends jobs with the methods of `Sender`.
+    """
 
     if not TYPE_CHECKING:
         # Type checkers report the call as an error. Without them, the message says what to do.
@@ -73,8 +56,12 @@ class NativeTask(_Declared[P, C]):
 
 
 class Task(_Declared[P, C]):
-    """A task that is a Python function. Calling it runs the function in this process, without a job."""
+    """A task that is a Python function. Calling it runs the function in this process, without a job.
+
+    `App.task` and `leveret.task` make it. It sends jobs with the methods of `Sender`.
+    """
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> C:
         """Run the function in this process, without a job."""
-        return self.function(*args, **kwargs)
+        result: C = self._spec.function(*args, **kwargs)
+        return result

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -11,9 +10,13 @@ import msgspec
 from leveret._base.clock import now
 from leveret._base.config import nearest
 from leveret._base.durations import moment
+from leveret._base.former_names import with_former_names
 from leveret._base.job_ids import shown_id
 from leveret._base.tick_ids import message_id
+from leveret._jobs.connection import running_workers
+from leveret._tasks.publishing import connection_of
 from leveret._tasks.schedule import Group, define, encode
+from leveret._tasks.spec import spec_of
 from leveret.errors import NotFound
 from leveret.schedules.middleware import line_of
 from leveret.schedules.outcomes import ends_of, places_of
@@ -25,11 +28,11 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._jobs.job import Job
     from leveret._tasks.cron import When
-    from leveret._tasks.registry import Registry
+    from leveret._tasks.registry import AnyApp
     from leveret._tasks.schedule import Definition
     from leveret._tasks.task import Args
 
-__all__ = ["Schedule", "Schedules"]
+__all__ = ["Schedule", "Schedules", "store"]
 
 _ADDED = GROUPS + "added/"
 _MOST_LOOKS = 100
@@ -59,16 +62,18 @@ class Schedule(NamedTuple):
     why_at: datetime | None
 
 
+@with_former_names
 class Schedules:
     """The schedules at an app's broker. Any program may use it, in web requests too; changes count within a second."""
 
-    def __init__(self, app: Registry) -> None:
+    def __init__(self, app: AnyApp) -> None:
         """Made by `app.schedules`."""
         self._app = app
+        self._connection = connection_of(app)
 
     def list(self) -> list[Schedule]:
         """Return all schedules, by name."""
-        client = self._app.client()
+        client = self._connection.client()
         known = _read(client)
         at_ms = now()
         lasts = {name: (state.last, state.job) for name, state in known.states.items() if state.last}
@@ -112,15 +117,10 @@ class Schedules:
         Raises:
             TypeError, ValueError: If an argument is invalid.
         """
-        self.store(define(name, when, job))
+        self._store(define(name, when, job))
 
-    def store(self, definition: Definition) -> None:
-        """Add a schedule by its definition. For this package's own use."""
-        group = Group("added", "", now(), [definition])
-        self._app.client().set_facts([(_ADDED + definition.name, encode(group))])
-        workers = sys.modules.get("leveret.worker")
-        if workers is not None:
-            workers.look_for_schedules(self._app)
+    def _store(self, definition: Definition) -> None:
+        store(self._app, definition)
 
     def remove(self, name: str, /) -> None:
         """Remove a schedule that `add` made.
@@ -130,7 +130,7 @@ class Schedules:
             ValueError: If it is in the application's code or table: it would come back. One in code can be removed
                 once no worker has had it for ten minutes.
         """
-        client = self._app.client()
+        client = self._connection.client()
         known = _read(client)
         _, group = _find(known, name)
         if group.source != "added":
@@ -148,7 +148,7 @@ class Schedules:
 
     def pause(self, name: str, /) -> None:
         """Pause a schedule until `resume`, even across deployments. Raises NotFound."""
-        client = self._app.client()
+        client = self._connection.client()
         known = _read(client)
         _find(known, name)
         pause = known.pauses.get(name)
@@ -157,7 +157,7 @@ class Schedules:
 
     def resume(self, name: str, /) -> None:
         """Resume a paused schedule at its next time. Raises NotFound."""
-        client = self._app.client()
+        client = self._connection.client()
         known = _read(client)
         _find(known, name)
         pause = known.pauses.get(name)
@@ -177,7 +177,7 @@ class Schedules:
             ValueError: If `at` is before 1970.
             leveret.Error: As `send`.
         """
-        client = self._app.client()
+        client = self._connection.client()
         definition, _ = _find(_read(client), name)
         tick = now() if at is None else moment(at, "at")
         if tick < 0:
@@ -191,11 +191,18 @@ class Schedules:
         from leveret._jobs.outcomes import Outcomes
 
         task = self._app.tasks.get(definition.task)
-        returns = Any if task is None else task.compiled().returns
+        returns = Any if task is None else spec_of(task).compiled().returns
         stored = asked or client.capabilities()["fetch"]
         message = job.removesuffix("/1")
         record = Outcomes(
-            self._app, client, definition.task, definition.queue, returns, [(message, 1)], wanted=True, stored=stored
+            self._connection,
+            client,
+            definition.task,
+            definition.queue,
+            returns,
+            [(message, 1)],
+            wanted=True,
+            stored=stored,
         )
         from leveret._jobs.job import Job
 
@@ -204,6 +211,16 @@ class Schedules:
     def __repr__(self) -> str:
         """Return the app."""
         return f"<Schedules of {self._app!r}>"
+
+
+def store(app: AnyApp, definition: Definition) -> None:
+    """Add a schedule by its definition, and let this process's workers of the app start it."""
+    connection = connection_of(app)
+    group = Group("added", "", now(), [definition])
+    connection.client().set_facts([(_ADDED + definition.name, encode(group))])
+    for worker in list(running_workers.values()):
+        if worker.connection is connection:
+            worker.look_for_schedules()
 
 
 def _time(ms: int) -> datetime:

@@ -13,7 +13,9 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from leveret._tasks.registry import registry_of
 from leveret._tasks.schedule import Group, application_of, define, encode
+from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Args
 from leveret.schedules.state import ALIVE, GROUPS
 
@@ -23,8 +25,8 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
     from leveret._tasks.cron import When
-    from leveret._tasks.registry import Registry
-    from leveret._tasks.schedule import Definition, Row
+    from leveret._tasks.registry import AnyApp, Row
+    from leveret._tasks.schedule import Definition
 
     _Known: TypeAlias = tuple[tuple[Any, ...] | None, Definition]
     """A schedule's comparison key and its definition."""
@@ -35,15 +37,15 @@ _NOTED_EVERY = 60_000
 _SIMPLE = frozenset({str, int, float, bool, type(None)})
 
 
-def declared(app: Registry) -> list[Definition]:
+def declared(app: AnyApp) -> list[Definition]:
     """Return the schedules in an application's code.
 
     Raises:
         TypeError, ValueError: If a schedule is invalid, or two have the same name.
     """
-    rows: list[Row] = list(app.scheduled.values())
+    rows: list[Row] = list(registry_of(app).scheduled.values())
     for task in app.load().values():
-        for number, when in enumerate(task.schedule, 1):
+        for number, when in enumerate(spec_of(task).schedule, 1):
             rows.append((task.name if number == 1 else f"{task.name}-{number}", when, task.args()))
     return defined(rows)
 
@@ -103,7 +105,7 @@ def _mark(when: When, job: Args[Any]) -> tuple[Any, ...] | None:
 class Declared:
     """The schedules in the code of this process's version of an application."""
 
-    def __init__(self, app: Registry) -> None:
+    def __init__(self, app: AnyApp) -> None:
         """Read them. Raises as `declared`."""
         self.schedules = declared(app)
         self._application = application_of(app)
@@ -131,7 +133,7 @@ class Declared:
         self._noted = now
 
 
-def store_table(app: Registry, schedules: list[Definition], now: int, client: Client) -> None:
+def store_table(app: AnyApp, schedules: list[Definition], now: int, client: Client) -> None:
     """Replace the stored schedules of an application's own table."""
     application = application_of(app)
     group = Group("table", application, now, schedules)

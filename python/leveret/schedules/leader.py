@@ -8,6 +8,8 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from leveret._admin.retention import OldDead
+from leveret._tasks.publishing import connection_of
+from leveret._tasks.registry import registry_of
 from leveret._tasks.schedule import ANYBODYS, application_of
 from leveret.errors import Closed, Error
 from leveret.schedules.declared import Declared, defined, store_table
@@ -19,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from leveret._core import Client
-    from leveret._tasks.registry import Registry
+    from leveret._tasks.registry import AnyApp
     from leveret._tasks.schedule import Definition
 
 __all__ = ["ROLE", "Keeper", "TestKeeper", "Thread", "keep"]
@@ -38,7 +40,7 @@ _log = logging.getLogger("leveret.schedules")
 class Keeper:
     """Keeps the schedules of some apps, on the thread that calls `run`."""
 
-    def __init__(self, apps: Sequence[Registry], client: Client) -> None:
+    def __init__(self, apps: Sequence[AnyApp], client: Client) -> None:
         """Read what the apps declare. Raises TypeError or ValueError if a schedule is invalid."""
         self._client = client
         self._declared = [Declared(app) for app in apps]
@@ -126,38 +128,39 @@ class Thread:
         self._thread.join()
 
 
-def keep(app: Registry) -> Thread | None:
+def keep(app: AnyApp) -> Thread | None:
     """Keep the schedules of an app on a thread; None if there are none."""
-    keeper = Keeper([app], app.client())
+    keeper = Keeper([app], connection_of(app).client())
     return Thread(keeper) if keeper.has_work() else None
 
 
 class TestKeeper:
     """Keeps the schedules of an app in a test, whose clock is the engine's."""
 
-    def __init__(self, app: Registry, now: int) -> None:
+    def __init__(self, app: AnyApp, now: int) -> None:
         """Store what the app declares. Raises TypeError or ValueError if a schedule is invalid."""
         self._app = app
         self._scheduler = Scheduler("", line_of=lambda definition, tick: line_of(app, definition, tick))
         self._table: list[Definition] = []
         self._now = now
-        Declared(app).note(now, app.client())
+        Declared(app).note(now, connection_of(app).client())
         self.read()
         self.step(now)  # so that `app.schedules` knows when they are due
 
     def read(self) -> None:
         """Read the application's own table. Raises what its function raises."""
-        if self._app.rows is None:
+        rows = registry_of(self._app).rows
+        if rows is None:
             return
-        found = defined(self._app.rows())
+        found = defined(rows())
         if found != self._table:
-            store_table(self._app, found, self._now, self._app.client())
+            store_table(self._app, found, self._now, connection_of(self._app).client())
             self._table = found
 
     def step(self, now: int) -> int | None:
         """Send what is due; return when the next schedule is."""
         self._now = now
-        return self._scheduler.step(now, self._app.client())
+        return self._scheduler.step(now, connection_of(self._app).client())
 
 
 class _Lead:
@@ -193,12 +196,13 @@ class _Lead:
 class _Application:
     """The work that needs an application's code. Only one of the application's workers does it at a time."""
 
-    def __init__(self, app: Registry, client: Client) -> None:
+    def __init__(self, app: AnyApp, client: Client) -> None:
         self.app = app
         self.name = application_of(app)
         self.lead = _Lead(client, f"{ROLE}/{self.name}")
-        self._table = None if app.rows is None else _Table(app, client)
-        self._dead = None if app.keep_dead_ms is None else OldDead(app, app.keep_dead_ms, client)
+        registry = registry_of(app)
+        self._table = None if registry.rows is None else _Table(app, client)
+        self._dead = None if registry.keep_dead_ms is None else OldDead(app, registry.keep_dead_ms, client)
 
     def has_work(self) -> bool:
         return self._table is not None or self._dead is not None
@@ -219,7 +223,7 @@ class _Table:
     The application's function runs on a thread, since it may hang. A call that hangs is abandoned and repeated.
     """
 
-    def __init__(self, app: Registry, client: Client) -> None:
+    def __init__(self, app: AnyApp, client: Client) -> None:
         self._app = app
         self._client = client
         self._stored: list[Definition] | None = None
@@ -251,7 +255,7 @@ class _Table:
         threading.Thread(target=self._ask, args=(self._answers,), name="leveret-schedules-table", daemon=True).start()
 
     def _ask(self, answers: list[list[Definition] | Exception]) -> None:
-        rows = self._app.rows
+        rows = registry_of(self._app).rows
         assert rows is not None  # noqa: S101 - for the type checker
         try:
             answers.append(defined(rows(), self._known))

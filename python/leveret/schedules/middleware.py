@@ -8,24 +8,28 @@ import msgspec
 
 from leveret import _core
 from leveret._base.tick_ids import TICK
+from leveret._tasks.registry import sender_of
+from leveret._tasks.spec import spec_of
 from leveret._types.arguments import JobLine, arguments, parameters_of
 
 if TYPE_CHECKING:
+    from leveret._tasks.registry import AnyApp
     from leveret._tasks.schedule import Definition
 
 __all__ = ["line_of"]
 
 
-def line_of(app: Any, definition: Definition, tick: int) -> tuple[str, str]:
+def line_of(app: AnyApp, definition: Definition, tick: int) -> tuple[str, str]:
     """Return a schedule's job for a tick as an application's middleware wants it sent, and the id that it chose, or "".
 
     Raises:
         Exception: Whatever the middleware raises.
     """
     known = msgspec.json.decode(definition.line, type=JobLine)
-    task = app.tasks.get(definition.task)
-    args, kwargs = arguments(known, parameters_of(task.function, task.name, typed=task.typed) if task else ())
-    job = app.sender(definition.task).outgoing(args, kwargs, known.headers or {}, definition.queue)
+    spec = spec_of(sender_of(app, definition.task))
+    parameters = parameters_of(spec.function, spec.name, typed=spec.typed) if spec.name in app.tasks else ()
+    args, kwargs = arguments(known, parameters)
+    job = spec.outgoing(args, kwargs, known.headers or {}, definition.queue)
     if job is None:
         return definition.line, ""
     fields = msgspec.json.decode(definition.line, type=dict[str, msgspec.Raw])

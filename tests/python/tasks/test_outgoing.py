@@ -55,7 +55,7 @@ def seen() -> Recorder:
 def app(seen: Recorder) -> Iterator[leveret.App]:
     """An app whose messages are recorded."""
     made = leveret.App(f"memory://{uuid.uuid4()}", middleware=[seen])
-    made._record = True  # noqa: SLF001 - as the test kit does
+    connection_of(made)._record = True  # noqa: SLF001 - as the test kit does
     with made:
         yield made
 

@@ -10,6 +10,7 @@ from zoneinfo import ZoneInfo
 
 import leveret
 import pytest
+from leveret._tasks.spec import spec_of
 from leveret.testing import Engine
 
 if TYPE_CHECKING:
@@ -296,6 +297,6 @@ def test_the_hard_limit_of_a_native_task_travels_with_its_jobs(app: leveret.App)
         raise NotImplementedError
 
     with Engine(app, plugins=[str(Path(leveret.__file__).parent / "plugins/demo.so")]):
-        line = work._find_route()[1].line((1,), {})  # noqa: SLF001 - what the job says
+        line = spec_of(work).find_route()[1].line((1,), {})
     assert b'"hard_limit_ms":1500' in line
-    assert b'"hard_limit_ms":1500' in work.options(max_retries=1)._find_route()[1].line((1,), {})  # noqa: SLF001 - the same
+    assert b'"hard_limit_ms":1500' in spec_of(work.options(max_retries=1)).find_route()[1].line((1,), {})

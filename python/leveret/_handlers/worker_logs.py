@@ -1,0 +1,85 @@
+"""How workers use `logging`: they pass on the core's log, and give way to the handlers of the application."""
+
+from __future__ import annotations
+
+import logging
+import sys
+import threading
+from functools import wraps
+from typing import TYPE_CHECKING, Any
+
+from leveret._base.blocking import wait
+
+if TYPE_CHECKING:
+    from leveret import _core
+
+__all__ = ["LogPump", "give_way"]
+
+_NUMBERS = (logging.DEBUG, logging.INFO, logging.WARNING, logging.ERROR)
+"""Levels by their numbers in the C++ core."""
+
+
+def give_way(handler: logging.Handler) -> None:
+    """Let the root logger's `handler` skip what the program's own handlers write.
+
+    `logging.basicConfig` does nothing if the root logger has a handler. From now on, it replaces this one. Records that
+    another handler writes to the terminal are skipped here.
+    """
+    root = logging.getLogger()
+    basic_config = logging.basicConfig
+
+    @wraps(basic_config)
+    def replace(**settings: Any) -> None:
+        # Without arguments, it was called by a function such as logging.info().
+        if settings and root.handlers == [handler]:
+            root.removeHandler(handler)
+        basic_config(**settings)
+
+    def is_left(record: logging.LogRecord) -> bool:
+        logger: logging.Logger | None = logging.getLogger(record.name)
+        while logger is not None:
+            if any(each is not handler and _is_on_terminal(each, record) for each in logger.handlers):
+                return False
+            logger = logger.parent if logger.propagate else None
+        return True
+
+    logging.basicConfig = replace
+    handler.addFilter(is_left)
+
+
+def _is_on_terminal(handler: logging.Handler, record: logging.LogRecord) -> bool:
+    """Return whether a handler writes this record to standard output or standard error."""
+    stream = getattr(handler, "stream", None)
+    return stream is not None and stream in {sys.stdout, sys.stderr} and record.levelno >= handler.level
+
+
+class LogPump:
+    """Passes the log of a worker in this process to `logging`.
+
+    The core's threads never wait for the interpreter's lock. They store their records, and a Python thread reads them.
+    """
+
+    _WAIT = 1.0
+
+    def __init__(self, core: _core.Worker) -> None:
+        """Start the thread."""
+        self._core = core
+        self._ended = False
+        self._thread = threading.Thread(target=self._run, name="leveret-log", daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Pass on the remaining records, and stop the thread."""
+        self._ended = True
+        self._core.wake_log()
+        self._thread.join()
+        self._emit(0)
+
+    def _run(self) -> None:
+        while not self._ended:
+            self._emit(self._WAIT)
+
+    def _emit(self, seconds: float) -> None:
+        logger = logging.getLogger("leveret.worker")
+        for level, event, job, text in wait(self._core.take_log, seconds):
+            logger.log(_NUMBERS[level], "%s", text or event, extra={"event": event, "job": job})

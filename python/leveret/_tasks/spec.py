@@ -1,0 +1,234 @@
+"""`Spec`: what Leveret knows of a task. `Task` and `Sender` show users a small part of it."""
+
+from __future__ import annotations
+
+import sys
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Protocol
+
+from leveret._base.errors import Unsupported
+from leveret._options.headers import NO_HEADERS, checked_headers, headers_field
+from leveret._options.options import check_id, id_field
+from leveret._options.settings import NO_POLICY, OneSend
+from leveret._tasks.middleware import Outgoing, ended_queue, that_define
+from leveret._tasks.publishing import connection_of, load_all
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+    from typing import TypeAlias
+
+    from leveret._core import LineWriter
+    from leveret._options.settings import Policy, Settings
+    from leveret._tasks.cron import When
+    from leveret._tasks.publishing import Connected, SendingConnection
+    from leveret._types.signature import Compiled
+
+    _Route: TypeAlias = tuple[SendingConnection, LineWriter, Any, bool, str, int, bool, int]
+    """Connection, writer, type of results, whether all jobs go alike, and of the settings: queue, delay in ms, whether
+    results are wanted, shards. A tuple, because reading one attribute of the settings costs as much as unpacking it."""
+
+__all__ = ["Spec", "spec_of"]
+
+
+class _Sender(Protocol):
+    _spec: Spec
+
+
+spec_of: Callable[[_Sender], Spec] = attrgetter("_spec")
+"""Returns the spec of a task, or of what its `options` returned."""
+
+
+class Spec:
+    """A task's function and settings, or the same with other options. Thread-safe."""
+
+    native = False
+    """Whether C++ runs the task."""
+    typed = True
+    """Whether the function's annotations count."""
+    middleware: tuple[Any, ...] = ()
+    """The task's middleware, which runs inside the app's."""
+    sending: Sequence[Any] = ()
+    """The middleware that wants to see each job before it is sent. Known once there is a route."""
+    route: _Route | None = None
+    _compiled: Compiled | None = None
+
+    # These are set for declared tasks only.
+    place: str
+    """The file and line of the function."""
+    given: Mapping[str, Any]
+    """The settings of its declaration."""
+    policy: Policy = NO_POLICY
+    """How workers run it."""
+    schedule: tuple[When, ...] = ()
+    """When its jobs are sent automatically."""
+
+    def __init__(
+        self, owner: Connected | Spec | None, function: Callable[..., Any], name: str, settings: Settings
+    ) -> None:
+        """Create it. `owner` is the app, if there is one yet, or the spec that `options` makes this one from."""
+        self._owner = owner
+        self.function = function
+        self.name = name
+        self.settings = settings
+        self.derived: list[tuple[Spec, Mapping[str, Any]]] = []
+        """What `options` made while the task had no app, and with which options."""
+        if isinstance(owner, Spec):
+            self.native, self.typed, self.middleware = owner.native, owner.typed, owner.middleware
+            self._compiled = owner._compiled  # noqa: SLF001 - a Spec
+
+    @property
+    def app(self) -> Any:
+        """The `App` that sends the jobs. None for a task of `leveret.task` that no app has included yet."""
+        owner = self._owner
+        return owner.app if isinstance(owner, Spec) else owner
+
+    @property
+    def has_options(self) -> bool:
+        """Whether `options` made it."""
+        return isinstance(self._owner, Spec)
+
+    def all_middleware(self) -> list[Any]:
+        """Return the app's middleware, then the task's own."""
+        app = self.app
+        return [*(() if app is None else connection_of(app).middleware), *self.middleware]
+
+    def bind(self, app: Connected) -> None:
+        """Set the app of a task that was declared with `leveret.task`. Raises ValueError if it has another app."""
+        if self.app is not None and self.app is not app:
+            raise ValueError(
+                f'cannot include "{self.name}" ({self.place}) in {app!r}: {self.app!r} includes it already; '
+                "a task can have only one app: create one, and import it where you need it"
+            )
+        self._owner = app
+
+    def _connection(self) -> SendingConnection:
+        """Return the app's connection. Raises Unsupported if there is no app."""
+        app = self.app
+        if app is None:
+            load_all()
+            app = self.app
+        if app is None:
+            module = self.function.__module__
+            remedy = f'write App(include=["{module}"])'
+            if module == "__main__":  # in a worker, `__main__` is another program
+                remedy = "declare it with @app.task, or move it to a module of its own and include that in an app"
+            raise Unsupported(f'cannot send "{self.name}": no app includes it; {remedy}')
+        return connection_of(app)
+
+    def settle(self, name: str, settings: Settings) -> None:
+        """Take the name and the settings that its app gives a task."""
+        self.name, self.settings = name, settings
+        self._compiled = self.route = None
+        derived, self.derived = self.derived, []
+        for spec, given in derived:
+            spec.middleware, spec.typed = self.middleware, self.typed
+            spec.settle(name, settings.changed(**given))
+
+    def outgoing(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any], headers: Mapping[str, Any], queue: str
+    ) -> Outgoing | None:
+        """Run `Middleware.sending` for a job that is about to be sent.
+
+        Returns:
+            The changed job, with headers that can be sent. None if no middleware defines `sending`.
+        """
+        if self.route is None:
+            self.find_route()
+        if not self.sending:
+            return None
+        job = Outgoing(self.settings.id, self.name, queue, args, kwargs, dict(headers))
+        for each in self.sending:
+            each.sending(job)
+        try:
+            job.headers = dict(checked_headers(job.headers))
+            if job.id is not None:
+                check_id(job.id)
+        except (TypeError, ValueError) as error:
+            raise type(error)(f'cannot send "{self.name}": {error}') from None
+        return job
+
+    def address(self) -> tuple[str, int]:
+        """Return the queue for notices of finished jobs (empty if none), and the crash limit (0 for the default)."""
+        return ended_queue([*self._connection().middleware, *self.middleware]) or "", self.settings.max_crashes
+
+    def prepared(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> OneSend:
+        """Run a job's middleware, and return what is sent. Raises as `send`."""
+        writer = (self.route or self.find_route())[1]
+        settings = self.settings.placed(self.name, args, kwargs)
+        chosen, fields = settings.id, ""
+        if self.sending:
+            writer.line(args, kwargs)  # middleware never sees a job that cannot be sent
+            job = self.outgoing(args, kwargs, settings.headers, self.settings.queue)
+            if job is not None:
+                chosen, fields = job.id, headers_field(job.headers)
+        if chosen is not None:
+            fields += id_field(chosen)
+        claim = None
+        if settings.once is not None and settings.once.claims:
+            claim = settings.once.claim(self.name, self.function, writer, args, kwargs)
+        return OneSend(
+            writer, args, kwargs, settings.queue, settings.delay_ms, claim, settings.shards, fields, chosen or ""
+        )
+
+    def accept(self, sender: _Sender) -> None:
+        """Raise ValueError if `send_many` would drop something of arguments that a sender made.
+
+        `bindings/send_many.cpp` calls it too.
+        """
+        other = spec_of(sender)
+        if other is self:
+            return
+        if other.name != self.name:
+            raise ValueError(
+                f'cannot send "{self.name}" with arguments of "{other.name}": pass {self.name}.args(...), or send '
+                "them with their own task"
+            )
+        if other.has_options:
+            raise ValueError(
+                f'cannot send "{self.name}" with options for single jobs: send each with its own, or write '
+                f"{self.name}.options(...).send_many(...) for all of them"
+            )
+
+    def compiled(self) -> Compiled:
+        """Return the signature, compiled at the first use: annotations may name types defined after the task."""
+        compiled = self._compiled
+        if compiled is None:
+            from leveret._types.signature import compile_signature
+
+            compiled = compile_signature(self.function, self.name, native=self.native, typed=self.typed)
+            self._compiled = compiled
+            self._warn_if_nested()
+        return compiled
+
+    def compile_as(self, compiled: Compiled) -> None:
+        """Set the signature of a task of which only the name is known."""
+        self._compiled = compiled
+
+    def _warn_if_nested(self) -> None:
+        """Log a warning if the function is nested: workers in other processes may not find it."""
+        app = self.app
+        if self.native or "<locals>" not in self.function.__qualname__ or "leveret.worker" in sys.modules:
+            return
+        if app is not None and not connection_of(app).broker_url().startswith("memory:"):
+            import logging  # not at the top: `import leveret` imports this module
+
+            logging.getLogger("leveret").warning(
+                'the task "%s" is defined inside a function. Workers do not have it, unless that function is called '
+                "when they import the module, and its jobs are never run. Define it at the top level of the module",
+                self.name,
+            )
+
+    def find_route(self) -> _Route:
+        """Collect what each `send` needs, at the first one. It never changes, because a task keeps its app."""
+        connection = self._connection()
+        compiled = self.compiled()
+        s = self.settings
+        around = [*connection.middleware, *self.middleware]
+        self.sending = that_define("sending", around)
+        # What middleware may change is written for each job.
+        writer = (s._replace(headers=NO_HEADERS) if self.sending else s).writer(compiled, ended_queue(around) or "")
+        each_alike = not (
+            s.ordered or s.once or s.at_ms is not None or s.id is not None or s.priority != "normal" or self.sending
+        )
+        self.route = (connection, writer, compiled.returns, each_alike, s.queue, s.delay_ms, s.want_results, s.shards)
+        return self.route
