@@ -11,12 +11,13 @@ Example:
     >>> job = work.send(1)
 """
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from leveret import _moved
-from leveret._jobs.job import Ended, Job, Jobs, Progress
+from leveret._jobs.job import Ended, Job, Jobs, JobState, Progress
+from leveret._options.options import DefaultSettings, Priority, SendOptions, UniqueUntil
 from leveret._tasks.current_job import CurrentJob, current_job
-from leveret._tasks.declare import native, task
+from leveret._tasks.declare import NativeDecorator, NativeSettings, TaskDecorator, TaskSettings, native, task
 from leveret._tasks.middleware import EndedJob, Middleware, Outgoing
 from leveret._tasks.task import Args, NativeTask, Sender, Task
 from leveret.app import App
@@ -43,43 +44,66 @@ from leveret.errors import (
 )
 
 if TYPE_CHECKING:
-    from leveret._tasks.cron import cron, every
+    from leveret._admin.info import QueueInfo, RunningJob, WorkerInfo
+    from leveret._tasks.cron import Cron, Every, When, cron, every
+    from leveret.schedules.control import Schedule, Schedules
+    from leveret.worker import Worker, WorkerCounts
 
 __version__: str
+"""The version of Leveret, such as `0.1.0`."""
 
 __all__ = [
     "App",
     "Args",
     "BrokerUnavailable",
     "Closed",
+    "Cron",
     "CurrentJob",
+    "DefaultSettings",
     "Ended",
     "EndedJob",
     "Error",
+    "Every",
     "Job",
     "JobCancelled",
     "JobDead",
     "JobExpired",
     "JobFailed",
+    "JobState",
     "Jobs",
     "Middleware",
+    "NativeDecorator",
+    "NativeSettings",
     "NativeTask",
     "NotFound",
     "Outgoing",
+    "Priority",
     "Progress",
     "PublishRefused",
     "PublishUnknown",
+    "QueueInfo",
     "Reject",
     "ResultMismatch",
     "ResultTimeout",
     "RetryAfter",
+    "RunningJob",
+    "Schedule",
+    "Schedules",
     "SendManyError",
+    "SendOptions",
     "Sender",
     "SoftTimeLimit",
     "StorageFailed",
     "Task",
+    "TaskDecorator",
+    "TaskSettings",
     "TimedOut",
+    "UniqueUntil",
     "Unsupported",
+    "When",
+    "Worker",
+    "WorkerCounts",
+    "WorkerInfo",
     "cron",
     "current_job",
     "every",
@@ -87,19 +111,29 @@ __all__ = [
     "task",
 ]
 
+_LAZY = {
+    **dict.fromkeys(("QueueInfo", "RunningJob", "WorkerInfo"), "leveret._admin.info"),
+    **dict.fromkeys(("Cron", "Every", "When", "cron", "every"), "leveret._tasks.cron"),
+    **dict.fromkeys(("Schedule", "Schedules"), "leveret.schedules.control"),
+    **dict.fromkeys(("Worker", "WorkerCounts"), "leveret.worker"),
+}
+"""The modules of the names that most programs do not need at startup."""
 
-def __getattr__(name: str) -> Any:
-    """Load names that most programs do not need at startup: `cron`, `every`, and the version from the C++ headers."""
-    if name in {"cron", "every"}:
-        from leveret._tasks import cron
+if not TYPE_CHECKING:  # otherwise type checkers would accept every name
 
-        return getattr(cron, name)
-    if name == "__version__":
-        from leveret import _core
-
-        return _core.version
-    if f"leveret.{name}" in _moved.MOVED:  # `import leveret` was enough to use `leveret.job.Job`
+    def __getattr__(name: str) -> object:
+        """Load a name at its first use. The version comes from the C++ headers."""
         from importlib import import_module
 
-        return import_module(f"leveret.{name}")
-    raise AttributeError(f"module 'leveret' has no attribute {name!r}")
+        if name in _LAZY:
+            return getattr(import_module(_LAZY[name]), name)
+        if name == "__version__":
+            return import_module("leveret._core").version
+        if f"leveret.{name}" in _moved.MOVED:  # `import leveret` was enough to use `leveret.job.Job`
+            return import_module(f"leveret.{name}")
+        raise AttributeError(f"module 'leveret' has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    """List the public names, loaded or not."""
+    return [*__all__, "__version__"]

@@ -67,14 +67,21 @@ _started: list[Engine] = []
 
 
 class SentJob(NamedTuple):
-    """A job that was sent."""
+    """A job that was sent, as `Engine.sent` returns it."""
 
     id: str
+    """The job's id."""
     task: str
+    """The name of its task."""
     args: tuple[Any, ...]
-    """As the handler gets them. For C++ tasks they are plain JSON, where a tuple is a list and a dataclass a dict."""
+    """The positional arguments, as the handler gets them.
+
+    For C++ tasks they are plain JSON, where a tuple is a list and a dataclass a dict.
+    """
     kwargs: dict[str, Any]
+    """The keyword arguments, in the same form."""
     queue: str
+    """The queue that it was sent to."""
     delay: timedelta
     """The time between sending the job and its start."""
     headers: dict[str, Any] = {}  # noqa: RUF012 - nobody changes it

@@ -71,7 +71,14 @@ def ends_and_jobs_are_typed() -> None:
     for ended in app.as_completed([add.send(1, 2)], timeout=1):
         assert_type(ended, leveret.Ended[int])
         assert_type(ended.result, int | None)
-    assert_type(next(app.results(add.send_many([(1, 2)]))).state, str)
+    assert_type(next(app.results(add.send_many([(1, 2)]))).state, leveret.JobState)
+    assert_type(add.send(1, 2).state(), leveret.JobState)
+    assert_type(app.worker(), leveret.Worker)
+    assert_type(app.queues(), list[leveret.QueueInfo])
+    assert_type(app.schedules.list(), list[leveret.Schedule])
+    assert_type(leveret.cron("@daily"), leveret.Cron)
+    options: leveret.SendOptions = {"delay": 1, "priority": "low"}
+    assert_type(add.options(**options).send(1, 2), leveret.Job[int])
     assert_type(leveret.current_job().retry_count, int)
     with app.worker(threads=2) as worker:
         assert_type(worker.stop().succeeded, int)
@@ -135,4 +142,9 @@ def wrong_calls_are_errors() -> None:
     app.worker(thread=1)  # type: ignore[call-arg]
     app.as_completed([1])  # type: ignore[arg-type]
     leveret.App(1)  # type: ignore[arg-type]
+    leveret.App(defaults={"delay": 1})  # type: ignore[arg-type]
+    app.send_task("x", dealy=1)  # type: ignore[call-arg]
+    app.client()  # type: ignore[attr-defined]
+    add.compiled()  # type: ignore[attr-defined]
+    leveret.Wroker()  # type: ignore[attr-defined]
     del text, number

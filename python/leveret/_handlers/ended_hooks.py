@@ -126,7 +126,7 @@ class _Ended(EndedJob, msgspec.Struct, gc=False):
     entry: _Entry
     place: int
     """The job's index in its entry."""
-    state: str  # pyright: ignore[reportIncompatibleVariableOverride] - only to type checkers a tuple
+    state: Any  # pyright: ignore[reportIncompatibleVariableOverride] - only to type checkers a tuple
     known: Any = None
     """The attributes computed so far, by name."""
 

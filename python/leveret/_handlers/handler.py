@@ -304,7 +304,7 @@ class Handlers:
         function = registry_of(app).lifespan
         if function is None:
             return
-        made = context.run(function, app)
+        made: Any = context.run(function, app)
         if hasattr(made, "__aenter__"):
             lifespan = typing.cast("typing.AsyncContextManager[Any]", made)
             self._coroutines.run(lifespan.__aenter__, context)

@@ -144,12 +144,13 @@ class _Collector:
 
 def _ended(job: Job[Any], row: Any) -> Ended[Any]:
     outcomes, message, line = place_of(job)
+    state: Any = row.state  # a JobState
     if row.state != "succeeded":
-        return Ended(job, row.state, None, outcomes.failure(message, line, row))
+        return Ended(job, state, None, outcomes.failure(message, line, row))
     try:
-        return Ended(job, row.state, outcomes.value(message, line, row), None)
+        return Ended(job, state, outcomes.value(message, line, row), None)
     except ResultMismatch as error:
-        return Ended(job, row.state, None, error)
+        return Ended(job, state, None, error)
 
 
 def as_completed(jobs: Iterable[Job[Any]], timeout: float | None) -> Iterator[Ended[Any]]:

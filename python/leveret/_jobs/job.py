@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Sequence
 from itertools import accumulate
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeAlias, TypeVar, cast, overload
 
 from leveret._base.blocking import refuse_in_loop
 from leveret._base.durations import seconds
@@ -27,11 +27,15 @@ if TYPE_CHECKING:
     Sent = tuple[Connection, Client, str, Settings, Any, str, int]
     """The arguments of `outcomes_of`, with the id of one message and its number of jobs."""
 
-__all__ = ["Ended", "Job", "Jobs", "Progress", "outcomes_of", "place_of"]
+__all__ = ["Ended", "Job", "JobState", "Jobs", "Progress", "outcomes_of", "place_of"]
 
 R = TypeVar("R")
 C = TypeVar("C", covariant=True)  # noqa: PLC0105 - the name says what it is elsewhere
 
+JobState: TypeAlias = Literal[
+    "scheduled", "queued", "running", "succeeded", "dead", "expired", "cancelled", "pending", "unknown"
+]
+"""The state of a job. `Job.state` explains each."""
 
 _CANCELLED_AT_ONCE = 1000
 
@@ -125,7 +129,7 @@ class Job(Generic[C]):
     def _place(self) -> tuple[Outcomes, int, int]:
         return self._outcomes, self._message, self._line
 
-    def state(self) -> str:
+    def state(self) -> JobState:
         """Ask the broker for the job's state, without waiting for the job.
 
         Returns:
@@ -140,7 +144,7 @@ class Job(Generic[C]):
             Unsupported: If the job was sent with `ignore_result=True`.
         """
         self._outcomes.check_wanted(self._message, self._line)
-        return self._outcomes.state(self._message, self._line)
+        return cast("JobState", self._outcomes.state(self._message, self._line))
 
     def result(self, timeout: float | timedelta | None = None) -> C:
         """Wait until the job has finished, and return its result.
@@ -237,7 +241,8 @@ class Ended(NamedTuple, Generic[R]):
     """A job that has finished. If it failed, `failure` has the error that `job.result()` would raise."""
 
     job: Job[R]
-    state: str
+    """The job, as `send` returned it."""
+    state: JobState
     """succeeded, dead, expired or cancelled."""
     result: R | None
     """What the handler returned. None if the job failed."""

@@ -57,18 +57,21 @@ class Cron(NamedTuple):
     """Wall-clock times, made by `cron`. Immutable."""
 
     text: str
+    """The cron expression, with five fields."""
     tz: str = "UTC"
+    """The name of its time zone."""
     missed: int | None = None
     """Milliseconds that a missed time may be late and still count; None: any."""
     overlap: bool = False
+    """Whether a job is sent also if the last one still waits or runs."""
 
     def following(self, after: int, shift: int = 0) -> int:
-        """Return the first time that is later than `after`."""
+        """Return the first time that is later than `after`, both in milliseconds since 1970. Ignores `shift`."""
         del shift
         return _nearest(self.text, self.tz, after, 1)
 
     def latest(self, at: int, shift: int = 0) -> int:
-        """Return the last time that is not later than `at`."""
+        """Return the last time that is not later than `at`, both in milliseconds since 1970. Ignores `shift`."""
         del shift
         return _nearest(self.text, self.tz, at, -1)
 
@@ -81,16 +84,18 @@ class Every(NamedTuple):
     """Times at equal intervals, made by `every`. Immutable."""
 
     ms: int
+    """The interval in milliseconds."""
     missed: int | None = None
-    """As in `Cron`."""
+    """Milliseconds that a missed time may be late and still count; None: any."""
     overlap: bool = False
+    """Whether a job is sent also if the last one still waits or runs."""
 
     def following(self, after: int, shift: int = 0) -> int:
-        """Return the first time that is later than `after`. They are counted from 1970, moved by `shift`."""
+        """Return the first time that is later than `after`. Times are milliseconds since 1970, moved by `shift`."""
         return self.latest(after, shift) + self.ms
 
     def latest(self, at: int, shift: int = 0) -> int:
-        """Return the last time that is not later than `at`."""
+        """Return the last time that is not later than `at`, counted as in `following`."""
         shift %= self.ms
         return (at - shift) // self.ms * self.ms + shift
 
@@ -103,6 +108,7 @@ class Every(NamedTuple):
 
 
 When: TypeAlias = Cron | Every
+"""When a schedule is due: what `cron` or `every` returns."""
 
 
 def cron(

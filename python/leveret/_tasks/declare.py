@@ -59,7 +59,7 @@ class TaskSettings(NativeSettings, DefaultSettings, total=False):
 
 
 class TaskDecorator(Protocol):
-    """What `app.task(…)` returns."""
+    """What `app.task(…)` returns: a decorator that makes a function a `Task`."""
 
     def __call__(self, function: Callable[P, C], /) -> Task[P, C]:
         """Make the task."""
@@ -67,7 +67,7 @@ class TaskDecorator(Protocol):
 
 
 class NativeDecorator(Protocol):
-    """What `app.native(…)` returns."""
+    """What `app.native(…)` returns: a decorator that makes a function a `NativeTask`."""
 
     def __call__(self, function: Callable[P, C], /) -> NativeTask[P, C]:
         """Make the task."""

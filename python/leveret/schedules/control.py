@@ -26,7 +26,7 @@ from leveret.schedules.unknown_zones import NEVER
 
 if TYPE_CHECKING:
     from leveret._core import Client
-    from leveret._jobs.job import Job
+    from leveret._jobs.job import Job, JobState
     from leveret._tasks.cron import When
     from leveret._tasks.registry import AnyApp
     from leveret._tasks.schedule import Definition
@@ -42,29 +42,39 @@ class Schedule(NamedTuple):
     """A schedule, and what became of its last run."""
 
     name: str
+    """The schedule's name."""
     task: str
+    """The name of the task whose jobs it sends."""
     queue: str
+    """The queue that its jobs are sent to."""
     when: When
+    """When it is due."""
     source: str
     """`code`, `table` (the application's own), or `added` while workers ran."""
     paused: bool
+    """Whether it is paused."""
     next: datetime | None
-    """None until a worker has seen it, and if its time zone is not known there."""
+    """The time of the next run. None until a worker has seen it, and if its time zone is not known there."""
     last: datetime | None
     """The time of the last run, as the schedule meant it."""
     last_job: str | None
-    last_state: str | None
+    """The id of the job that it sent last."""
+    last_state: JobState | None
     """As `Job.state()`; None if it never ran, and on RabbitMQ without a results store, which cannot tell."""
     left_out: dict[str, int]
     """How often it did not run, by reason: `running` (the last job still waited or ran), `missed`, `failed`."""
     why: str | None
     """Why it was skipped the last time."""
     why_at: datetime | None
+    """When it was skipped the last time."""
 
 
 @with_former_names
 class Schedules:
-    """The schedules at an app's broker. Any program may use it, in web requests too; changes count within a second."""
+    """The schedules at an app's broker, as `App.schedules` returns them.
+
+    Any program may use it, in web requests too. Changes take effect within a second.
+    """
 
     def __init__(self, app: AnyApp) -> None:
         """Made by `app.schedules`."""
@@ -242,7 +252,7 @@ def _find(known: Known, name: str) -> tuple[Definition, Group]:
     return chosen[name]
 
 
-def _states(client: Client, jobs: dict[str, str], chosen: dict[str, tuple[Definition, Group]]) -> dict[str, str]:
+def _states(client: Client, jobs: dict[str, str], chosen: dict[str, tuple[Definition, Group]]) -> dict[str, Any]:
     """Return the state of each schedule's last job, as `Job.state()` names it."""
     if not client.capabilities()["fetch"]:
         return {}

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import leveret
 import pytest
+from leveret import DefaultSettings, NativeSettings, SendOptions, TaskSettings
 from leveret._options.idempotency import Once
-from leveret._options.options import CHECKS, DefaultSettings, SendOptions
+from leveret._options.options import CHECKS
 from leveret._options.settings import Policy, Settings
-from leveret._tasks.declare import NativeSettings, TaskSettings
 
 
 def plain(x: int = 0) -> int:

@@ -27,9 +27,9 @@ from leveret._tasks.middleware import ended_queue
 class Rows(leveret.Middleware):
     def ended(self, job): ...
 
-app = leveret.App("memory://", middleware=[lambda job: None, leveret.Middleware(), Rows()])
+middleware = [lambda job: None, leveret.Middleware(), Rows()]
 if __name__ == "__main__":
-    print(ended_queue(app))
+    print(ended_queue(middleware))
 """
 
 
@@ -58,7 +58,7 @@ def test_the_queue_of_ends_is_the_same_however_a_program_is_started(
         ran = subprocess.run([sys.executable, *words], cwd=tmp_path, capture_output=True, text=True, check=True)
         return ran.stdout.strip()
 
-    worker = f"import {imported} as m, leveret._tasks.middleware as f; print(f.ended_queue(m.app))"
+    worker = f"import {imported} as m, leveret._tasks.middleware as f; print(f.ended_queue(m.middleware))"
     assert run(*program) == "leveret.ended.shop"
     assert run("-c", worker) == "leveret.ended.shop"
 
@@ -68,7 +68,7 @@ def test_no_queue_of_ends_without_a_method_for_them() -> None:
 
     def around(_job: Any) -> Any: ...
 
-    assert ended_queue(leveret.App("memory://", middleware=[around, leveret.Middleware()])) is None
+    assert ended_queue([around, leveret.Middleware()]) is None
     assert ended_queue([]) is None
 
 

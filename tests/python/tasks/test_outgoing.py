@@ -16,6 +16,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from leveret._tasks.middleware import Middleware, Outgoing
+from leveret._tasks.publishing import connection_of
 from leveret.testing import Engine
 
 if TYPE_CHECKING:
@@ -178,7 +179,7 @@ def test_many_jobs_share_messages_unless_middleware_gives_them_ids(app: leveret.
 
 def test_a_chosen_id_finds_the_job(url: str) -> None:
     app = leveret.App(url)
-    app._record = True  # noqa: SLF001 - as the test kit does
+    connection_of(app)._record = True  # noqa: SLF001 - as the test kit does
 
     @app.task
     def add(x: int) -> int:
@@ -298,7 +299,7 @@ def test_the_apps_defaults_count_where_a_task_says_nothing() -> None:
 
     assert (plain.settings.max_retries, plain.policy.hard_limit_ms, plain.policy.soft_limit_ms) == (7, 600_000, 500_000)
     assert (own.settings.max_retries, own.policy.hard_limit_ms, own.policy.soft_limit_ms) == (1, 60_000, None)
-    app._record = True  # noqa: SLF001 - as the test kit does
+    connection_of(app)._record = True  # noqa: SLF001 - as the test kit does
     with app:
         app.send_task("elsewhere")
         app.send_task("elsewhere", max_retries=0)
