@@ -22,16 +22,20 @@ plugins:
         python:
           paths: [python]
           options:
+            extensions: [scripts/python_reference.py]
             filters: public # what `__all__` lists, and no name with an underscore
+            docstring_section_style: list
             inherited_members: true
-            members_order: source
+            line_length: 80 # ruff wraps the signatures
+            members_order: [__all__, source]
             merge_init_into_class: true
+            overloads_only: true
             separate_signature: true
             show_bases: false
+            show_if_no_docstring: true # fields whose name says all
             show_root_heading: true
             show_signature_annotations: true
             show_source: false
-            docstring_section_style: list
 hooks: [scripts/cpp_reference.py] # cpp-api.md
 markdown_extensions:
   - admonition

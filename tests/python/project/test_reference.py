@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import importlib
 import inspect
+import itertools
 import re
 import runpy
 
@@ -19,38 +20,46 @@ def test_the_page_names_each_public_module():
     assert re.findall(r"^::: (.+)$", (ROOT / "docs/python-api.md").read_text(), re.MULTILINE) == MODULES
 
 
-@pytest.mark.parametrize("module", MODULES)
-def test_the_source_shows_where_each_public_name_comes_from(module):
-    """The reference is made without running the code, so it misses a name that only `__getattr__` provides."""
-    loaded = importlib.import_module(module)
-    bound = set()
-    for node in ast.walk(ast.parse(inspect.getsource(loaded))):
-        if isinstance(node, ast.alias):
-            bound.add(node.asname or node.name)
-        elif isinstance(node, ast.ClassDef | ast.FunctionDef):
-            bound.add(node.name)
-        elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
-            bound.add(node.id)
-    assert set(loaded.__all__) - bound == set()
+def source_of(module):
+    return ast.parse(inspect.getsource(importlib.import_module(module)))
 
 
-def undocumented(name, value, module):
-    if not inspect.isclass(value) and not inspect.isfunction(value):
-        if not re.search(rf'^{name}\b[^"]*(?:"[^"\n]+"[^"]*)*?\n"""', inspect.getsource(module), re.MULTILINE):
-            yield name
-        return
-    if not (value.__doc__ or "").strip() or value.__doc__.startswith(f"{name}("):  # a NamedTuple makes up the latter
-        yield name
-    for member, code in inspect.getmembers(value, lambda each: inspect.isfunction(each) or isinstance(each, property)):
-        ours = getattr(code, "fget", code).__module__.startswith("leveret")
-        if ours and not member.startswith("_") and not inspect.getdoc(code):
-            yield f"{name}.{member}"
+def public_names(module):
+    """Return `__all__` as the source has it: the reference is made without running the code."""
+    (listed,) = (node for node in source_of(module).body if ast.unparse(node).startswith("__all__ ="))
+    return ast.literal_eval(listed.value)
+
+
+def docstring(module, name):
+    """Follow imports to a name's definition, as the reference does. It misses what only `__getattr__` provides."""
+    tree = source_of(module)
+    for node in ast.walk(tree):
+        if isinstance(node, ast.ImportFrom) and name in [each.name for each in node.names]:
+            return docstring(node.module, name)
+    found = None
+    for node, following in itertools.zip_longest(tree.body, tree.body[1:]):
+        if isinstance(node, ast.ClassDef | ast.FunctionDef) and node.name == name:
+            found = ast.get_docstring(node)  # the last one, after the overloads
+        elif re.match(rf"{name}(:| =) ", ast.unparse(node)) and isinstance(following, ast.Expr):
+            found = getattr(following.value, "value", None)
+    return found
 
 
 @pytest.mark.parametrize("module", MODULES)
-def test_each_public_name_has_a_docstring(module):
-    loaded = importlib.import_module(module)
-    assert [each for name in loaded.__all__ for each in undocumented(name, getattr(loaded, name), loaded)] == []
+def test_the_reference_finds_each_public_name_and_its_docstring(module):
+    assert [name for name in public_names(module) if not docstring(module, name)] == []
+
+
+@pytest.mark.parametrize("module", MODULES)
+def test_each_public_method_has_a_docstring(module):
+    classes = [getattr(importlib.import_module(module), name) for name in public_names(module)]
+    methods = [
+        getattr(member, "fget", member)
+        for each in filter(inspect.isclass, classes)
+        for _, member in inspect.getmembers(each)
+    ]
+    ours = [each for each in methods if inspect.isfunction(each) and each.__module__.startswith("leveret")]
+    assert [each.__qualname__ for each in ours if not each.__name__.startswith("_") and not inspect.getdoc(each)] == []
 
 
 @pytest.mark.parametrize("header", sorted((ROOT / "include/leveret").glob("*.hpp")), ids=lambda path: path.name)
