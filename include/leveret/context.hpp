@@ -90,7 +90,7 @@ class context {
     if ((fraction && !(*fraction >= 0)) || text.size() > kLongestProgressText ||
         host_->set_progress(call_, fraction ? *fraction : -1.0, text.data(), text.size()) == 0) {
       throw std::invalid_argument(
-          "cannot tell the job's progress: the fraction must be from 0 to 1, the text UTF-8 of at most 1,000 bytes");
+          "cannot set the job's progress: the fraction must be from 0 to 1, the text UTF-8 of at most 1,000 bytes");
     }
   }
 

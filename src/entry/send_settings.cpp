@@ -34,8 +34,8 @@ leveret_send_options known_options(const leveret_send_options& given) {
   const char* const bytes = reinterpret_cast<const char*>(&given);
   if (given.size > sizeof given &&
       std::any_of(bytes + sizeof given, bytes + given.size, [](char byte) { return byte != 0; })) {
-    throw unsupported("cannot send: the options say what libleveret " LEVERET_VERSION
-                      " does not know yet; install the version that the headers are of");
+    throw unsupported("cannot send: libleveret " LEVERET_VERSION
+                      " does not know one of the options; install the version of the headers");
   }
   leveret_send_options known{};
   std::memcpy(&known, bytes, std::min(given.size, sizeof known));
@@ -128,7 +128,7 @@ send_settings::send_settings(const leveret_send_options& options, bool many) {
 
 void send_settings::check_takes_key() const {
   if (ordered_) return;
-  throw std::invalid_argument("cannot send \"" + task_ + "\": a key keeps jobs in order; say `ordered` too");
+  throw std::invalid_argument("cannot send \"" + task_ + "\": an ordering key needs the option `ordered`");
 }
 
 void send_settings::check_many() const {

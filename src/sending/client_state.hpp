@@ -77,8 +77,8 @@ struct client::state final : message_publisher {
 
   void check_claims() const {
     if (broker->get_capabilities().claims) return;
-    throw unsupported("cannot send a job that is to be there once: " + broker->where() +
-                      " keeps no keys; name a store that does: ?results=redis://… or ?results=sqlite:///… in the url, "
+    throw unsupported("cannot prevent duplicates of this job: " + broker->where() +
+                      " cannot store idempotency keys; add ?results=redis://… or ?results=sqlite:///… to the URL, "
                       "for workers too");
   }
 

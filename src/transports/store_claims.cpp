@@ -134,7 +134,7 @@ void store_claims::wait(const attempt_ptr& a, const std::string& value, const st
   }
   if (now >= a->deadline) {
     refuse(a, errc::broker_unavailable,
-           "another sender has taken the key for job " + job + ", and has not told whether it is sent; send again");
+           "another sender has taken the key for job " + job + ", and has not finished sending it; send again");
     return;
   }
   a->waits = true;

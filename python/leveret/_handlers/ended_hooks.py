@@ -319,7 +319,7 @@ def _tell(functions: Iterable[Callable[[EndedJob], None]], job: EndedJob) -> Non
     if len(failures) == 1:
         raise failures[0]
     if failures:
-        raise ExceptionGroup(f"several middleware failed to hear of the end of {job.task} {job.id}", failures)
+        raise ExceptionGroup(f"`ended` failed in several middleware for {job.task} {job.id}", failures)
 
 
 @functools.lru_cache(maxsize=128)

@@ -72,7 +72,7 @@ class Keeper:
                 for lead in (self._lead, *(each.lead for each in self._applications)):
                     lead.stop()
             except Error as error:
-                _log.warning("cannot tell the broker that this worker keeps the schedules no longer: %s", error)
+                _log.warning("cannot hand the schedules over to another worker: %s", error)
 
     def _step(self) -> int | None:
         """Do what there is to do now; return when a schedule is due next, if this process leads."""

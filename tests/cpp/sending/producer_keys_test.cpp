@@ -386,8 +386,8 @@ TEST_P(options_test, what_a_newer_caller_says_is_refused_unless_it_is_nothing) {
   newer.known.size = sizeof newer;
   EXPECT_EQ(send(newer.known).back(), '1');
   newer.more = 1;
-  EXPECT_EQ(send(newer.known), "cannot send: the options say what libleveret " LEVERET_VERSION
-                               " does not know yet; install the version that the headers are of");
+  EXPECT_EQ(send(newer.known), "cannot send: libleveret " LEVERET_VERSION
+                               " does not know one of the options; install the version of the headers");
 }
 
 TEST_P(options_test, senseless_ones_are_refused) {
@@ -396,7 +396,7 @@ TEST_P(options_test, senseless_ones_are_refused) {
   EXPECT_EQ(send(wrong), "cannot send \"work\": it is ordered, and this job has no key; give it one");
   wrong = options_;
   wrong.key = text("k");
-  EXPECT_EQ(send(wrong), "cannot send \"work\": a key keeps jobs in order; say `ordered` too");
+  EXPECT_EQ(send(wrong), "cannot send \"work\": an ordering key needs the option `ordered`");
   wrong = options_;
   wrong.unique_until = 3;
   EXPECT_EQ(send(wrong), "unique_until must be \"start\" or \"end\", not 3");
@@ -406,7 +406,7 @@ TEST_P(options_test, senseless_ones_are_refused) {
   leveret_batch* batch = nullptr;
   ASSERT_EQ(library_.begin_batch(open_, &options_, &batch), 0);
   EXPECT_NE(library_.add_keyed(batch, text("k"), {}, {}), 0);
-  EXPECT_EQ(error(), "cannot send \"work\": a key keeps jobs in order; say `ordered` too");
+  EXPECT_EQ(error(), "cannot send \"work\": an ordering key needs the option `ordered`");
   library_.end_batch(batch);
   EXPECT_TRUE(waiting().empty());
 }

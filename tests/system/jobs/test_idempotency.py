@@ -283,14 +283,14 @@ def test_python_and_cpp_senders_share_the_order_of_a_key(place: Place, sender: P
 
 def test_rabbitmq_without_a_store_says_what_is_missing(node: RabbitNode, sender: Path) -> None:
     with leveret.App(node.url) as app:
-        with pytest.raises(leveret.Unsupported, match=r"keeps no keys; name a store that does: \?results=redis://"):
+        with pytest.raises(leveret.Unsupported, match=r"cannot store idempotency keys; add \?results=redis://"):
             app.send_task("work", [1], idempotency_key="k")
         queue = f"once-{uuid.uuid4().hex[:12]}"
         done = command("send", "work", "--url", node.url, "--queue", queue, "--unique-until", "end", expect=2)
-        assert "keeps no keys" in done.stderr
+        assert "cannot store idempotency keys" in done.stderr
         said = send_by_cpp(sender, node.url, queue, "work", 1, "idempotency_key=k")
-        assert "cannot send a job that is to be there once" in said
-        assert "keeps no keys; name a store that does: ?results=redis://" in said
+        assert "cannot prevent duplicates of this job" in said
+        assert "cannot store idempotency keys; add ?results=redis://" in said
 
 
 def test_a_chosen_id_is_a_label_on_rabbitmq_without_a_store(node: RabbitNode, tmp_path: Path) -> None:
