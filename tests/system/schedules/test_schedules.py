@@ -108,7 +108,7 @@ def keeper_of(worker: subprocess.Popen[bytes]) -> list[int]:
     found: list[int] = []
     for pid in children:
         with suppress(OSError):  # the process has ended
-            if b"leveret.schedules" in Path(f"/proc/{pid}/cmdline").read_bytes():
+            if b"leveret._programs.scheduler" in Path(f"/proc/{pid}/cmdline").read_bytes():
                 found.append(int(pid))
     return found
 
