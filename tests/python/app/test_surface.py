@@ -122,6 +122,19 @@ def test_former_names_can_be_set_and_patched(app):
     assert task.send(1, 2).state() == "queued"
 
 
+def test_a_job_is_sent_run_and_scheduled_without_former_names(url, monkeypatch):
+    used = []
+    monkeypatch.setattr("leveret._base.former_names._Former.__get__", lambda *arguments: used.append(arguments))
+    app = leveret.App(url)
+    task = app.task(add)
+    with app, app.worker():
+        app.schedules.add("sum", leveret.every(hours=1), task.args(1, 2))
+        jobs = [task.send(1, 2), app.send_task("add", (1, 2), priority="high"), app.schedules.run("sum")]
+        jobs += task.send_many([task.args(1, 2)])
+        assert [ended.result for ended in app.results(jobs, timeout=60)] == [3] * 4
+    assert used == []
+
+
 def test_an_app_without_tasks_is_freed_with_its_last_reference():
     app = leveret.App("memory://")
     app.send_task("add", (1, 2))
