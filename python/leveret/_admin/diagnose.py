@@ -7,11 +7,15 @@ import time
 from collections import Counter
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
+from leveret._admin.brokers import abilities
+from leveret._admin.jobs import Job, browse
 from leveret._admin.lookup import locate
+from leveret._admin.names import is_ordered, is_priority, main_queue, priority_queue
 from leveret._admin.pauses import paused_queues
-from leveret._admin.queues import PART, known_queues, workers
+from leveret._admin.queues import known_queues, stats_of
+from leveret._admin.workers import workers
 from leveret._base.durations import duration
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, with_slash
@@ -19,7 +23,10 @@ from leveret._base.job_ids import shown_id, with_slash
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from leveret._admin.jobs import Message, Outcome
     from leveret._admin.pauses import PausedQueue
+    from leveret._admin.queues import QueueStats
+    from leveret._admin.workers import WorkerReport
     from leveret._core import Client
 
 __all__ = ["why"]
@@ -63,26 +70,25 @@ _NAMED = 3
 """Workers or queues that are named in a sentence."""
 
 _TASK = re.compile(rb'"task":"([^"\\]+)"')
-_ORDERED = re.compile(r"\.ordered\.\d+$")
 
 
 class _Look(NamedTuple):
     """The facts from which a sentence is built."""
 
     client: Client
-    job: dict[str, Any]
-    message: dict[str, Any]
+    job: Job
+    message: Message
     """The message that contains the job."""
     name: str
     """The queue as people write it."""
-    stats: dict[str, Any]
+    stats: QueueStats
     """The statistics of the broker's queue."""
-    workers: list[dict[str, Any]]
+    workers: list[WorkerReport]
 
     @property
-    def readers(self) -> list[dict[str, Any]]:
+    def readers(self) -> list[WorkerReport]:
         """The workers that say that they read the queue."""
-        return [worker for worker in self.workers if self.name in worker["queues"]]
+        return [worker for worker in self.workers if self.name in worker.queues]
 
 
 def why(client: Client, job_id: str, queue: str | None = None) -> str | None:
@@ -97,24 +103,24 @@ def why(client: Client, job_id: str, queue: str | None = None) -> str | None:
     job, message = locate(client, job_id, queue, sure=False)
     if job is not None and message is None:
         return _of_ended(job)
-    running = [worker for worker in workers(client, full=True) if worker["state"] != "stopped"]
-    if job is None or message is None:
-        if client.capabilities()["browse_live"]:
+    running = workers(client)
+    if not isinstance(job, Job) or message is None:
+        if abilities(client).shows_waiting_jobs:
             return _of_missing(client)
         return _running_at(running, job_id) or _of_unseen(client, queue, running)
-    (stats,) = client.stats(job["queue"])
-    look = _Look(client, job, message, PART.sub("", job["queue"]), stats, running)
-    return {"running": _of_running, "scheduled": _of_scheduled, "queued": _of_queued}[job["state"]](look)
+    (stats,) = stats_of(client, job.queue)
+    look = _Look(client, job, message, main_queue(job.queue), stats, running)
+    return {"running": _of_running, "scheduled": _of_scheduled, "queued": _of_queued}[job.state](look)
 
 
-def _running_at(reports: list[dict[str, Any]], job_id: str) -> str | None:
+def _running_at(reports: list[WorkerReport], job_id: str) -> str | None:
     """Say where a job runs, if a worker has reported it."""
     for worker in reports:
-        for running in worker["running"]:
-            if job_id in {running["id"], shown_id(running["id"])}:
-                if worker["reported_s"] > _SILENT:
-                    return _silent(f"worker {worker['name']}", worker["reported_s"])
-                return f"It has been running since {_moment(running['since'])} on worker {worker['name']}."
+        for running in worker.running:
+            if job_id in {running.id, shown_id(running.id)}:
+                if worker.reported_s > _SILENT:
+                    return _silent(f"worker {worker.name}", worker.reported_s)
+                return f"It has been running since {_moment(running.since)} on worker {worker.name}."
     return None
 
 
@@ -125,21 +131,22 @@ def _silent(worker: str, seconds: float) -> str:
     )
 
 
-def _of_ended(job: dict[str, Any]) -> str | None:
-    if job["state"] == "succeeded":
+def _of_ended(job: Job | Outcome) -> str | None:
+    if job.state == "succeeded":
         return None
-    if job["state"] == "cancelled":
+    if job.state == "cancelled":
         return "It was cancelled."
-    if job["state"] == "expired":
+    if job.state == "expired":
         return "It expired before a worker could run it: start more workers, or send it with a longer time to expire."
-    if job["state"] != "dead":
+    if job.state != "dead":
         return "It was dead and has been put back into its queue, where it was not found: it may be about to start."
-    error = job["error"].partition("\n")[0]
-    reason = _REASONS.get(job["reason"], f"of the reason {job['reason']}")
-    because = error if error and job["reason"] in _LIMITS else f"{reason}{f': {error}' if error else ''}"
-    dead = f"It has been dead since {_moment(job['time'])}" if job.get("time") else "It is dead"
-    queue = f" --queue {PART.sub('', job['queue'])}" if job.get("queue") else ""
-    return f"{dead}, because {because}. When the cause is fixed, run it again: leveret dead replay {job['id']}{queue}"
+    error = job.error.partition("\n")[0]
+    reason = _REASONS.get(job.reason or "", f"of the reason {job.reason}")
+    because = error if error and job.reason in _LIMITS else f"{reason}{f': {error}' if error else ''}"
+    died, queue = (job.time, job.queue) if isinstance(job, Job) else (None, "")
+    dead = f"It has been dead since {_moment(died)}" if died else "It is dead"
+    option = f" --queue {main_queue(queue)}" if queue else ""
+    return f"{dead}, because {because}. When the cause is fixed, run it again: leveret dead replay {job.id}{option}"
 
 
 def _of_missing(client: Client) -> str:
@@ -149,16 +156,16 @@ def _of_missing(client: Client) -> str:
     )
 
 
-def _of_unseen(client: Client, queue: str | None, running: list[dict[str, Any]]) -> str:
+def _of_unseen(client: Client, queue: str | None, running: list[WorkerReport]) -> str:
     """Describe the state of the queues, for brokers that do not show single jobs."""
     begin = "RabbitMQ does not show single waiting jobs."
     waiting: Counter[str] = Counter()
     consumers: Counter[str] = Counter()
     with suppress(NotFound):
         for stats in known_queues(client, [queue] if queue else []):
-            name = PART.sub("", stats["queue"])
-            waiting[name] += stats["ready"]
-            consumers[name] = max(consumers[name], stats["consumers"])
+            name = main_queue(stats.name)
+            waiting[name] += stats.ready
+            consumers[name] = max(consumers[name], stats.consumers or 0)
     if queue and not waiting:
         return f'{begin} There is no queue "{queue}": no job was sent there.'
     paused = paused_queues(client)
@@ -185,36 +192,36 @@ def _of_unseen(client: Client, queue: str | None, running: list[dict[str, Any]])
 
 
 def _of_running(look: _Look) -> str:
-    if look.message["holder_gone"]:
-        if look.stats["consumers"]:
+    if look.message.holder_gone:
+        if look.stats.consumers:
             return "Its worker is gone. It starts again by itself within seconds."
         return (
             f"Its worker is gone. It starts again by itself as soon as another one reads its queue. {_start(look.name)}"
         )
-    at = _running_at(look.workers, look.job["id"])
+    at = _running_at(look.workers, look.job.id)
     if at is not None:
         return at
-    holders = [worker["name"] for worker in look.workers if worker["pid"] == look.message["holder"]]
+    holders = [worker.name for worker in look.workers if worker.pid == look.message.holder]
     if not holders:
-        return _silent(f"worker, process {look.message['holder']},", _KNOWN)
+        return _silent(f"worker, process {look.message.holder},", _KNOWN)
     holder = f"Worker {holders[0]}" if len(holders) == 1 else "A worker"
-    if _ORDERED.search(look.job["queue"]):
+    if is_ordered(look.job.queue):
         return f"{holder} has received it, and runs it after the jobs before it: those of an ordering key run in turn."
     return f"{holder} has received it, and runs it as soon as a thread is free."
 
 
 def _of_scheduled(look: _Look) -> str:
-    job, task = look.job, look.job["task"]
-    due = _moment(job["due"])
-    since = look.message["headers"].get(_UNKNOWN_SINCE, "")
+    job, task = look.job, look.job.task
+    due = _moment(look.message.due)
+    since = look.message.headers.get(_UNKNOWN_SINCE, "")
     if since.isdigit():
         return (
             f'Workers of the queue "{look.name}" have returned it since {_moment(int(since))}, because they do not '
             f'know its task "{task}": start or update a worker that has it. After 10 minutes the job is dead.'
         )
-    if job["errors"]:
-        error = str(job["errors"][-1].get("error", "")).partition("\n")[0]
-        return f"It waits for its next attempt, {due}, since {_many(len(job['errors']), 'attempt')} failed: {error}"
+    if job.errors:
+        error = job.attempts[-1].error.partition("\n")[0]
+        return f"It waits for its next attempt, {due}, since {_many(len(job.errors), 'attempt')} failed: {error}"
     return f"It is due {due}."
 
 
@@ -223,59 +230,58 @@ def _of_queued(look: _Look) -> str:
     if paused is not None:
         return f'Its queue "{look.name}" {_paused(look.name, paused)}'
     # Workers find a new priority of their queue within half a second.
-    found_soon = ".priority." in look.job["queue"] and look.readers
-    if _ORDERED.search(look.job["queue"]) and not look.stats["consumers"] and look.readers:
+    found_soon = is_priority(look.job.queue) and look.readers
+    if is_ordered(look.job.queue) and not look.stats.consumers and look.readers:
         return (
             f'The workers of its queue "{look.name}" do not take jobs with an ordering key. Start one that does: '
             f"leveret worker tasks:app --queue {look.name} --ordered {look.name}"
         )
-    if not look.stats["consumers"] and not found_soon:
+    if not look.stats.consumers and not found_soon:
         return f'No worker takes jobs from its queue "{look.name}"{_others(look.workers)}. {_start(look.name)}'
-    task = look.job["task"]
+    task = look.job.task
     readers = look.readers
-    if readers and task and not any(task in worker["tasks"].split(", ") for worker in readers):
+    if readers and task and not any(worker.has_task(task) for worker in readers):
         return f'No worker of its queue "{look.name}" has its task "{task}": start or update one that has it.'
     return _of_place(look)
 
 
 def _of_place(look: _Look) -> str:
     """Say what runs before a job that workers will take."""
-    before, urgent = look.message["jobs_before"] or 0, _urgent(look)
+    before, urgent = look.message.jobs_before or 0, _urgent(look)
     if before:
-        more = "more than " if look.message["more_before"] else ""
+        more = "more than " if look.message.more_before else ""
         also = f", and {urgent:,} of higher priority" if urgent else ""
         return (
             f'It waits behind {more}{_many(before, "other job")} in its queue "{look.name}"{also}.{_pace(look, before)}'
         )
     if urgent:
         return f'It waits behind {_many(urgent, "job")} of higher priority in its queue "{look.name}".'
-    if _ORDERED.search(look.job["queue"]) and look.stats["running"]:
+    if is_ordered(look.job.queue) and look.stats.running:
         return "It waits for its turn: jobs of its ordering key run one after another, and one of them still runs."
-    return (
-        f"It is next in its queue: {_many(look.stats['consumers'], 'worker')} will take it as soon as a thread is free."
-    )
+    readers = _many(look.stats.consumers or 0, "worker")
+    return f"It is next in its queue: {readers} will take it as soon as a thread is free."
 
 
 def _urgent(look: _Look) -> int:
     """Return how many jobs of higher priority wait."""
-    low = look.job["queue"] == f"{look.name}.priority.low"
-    if not low and look.job["queue"] != look.name:
+    low = look.job.queue == priority_queue(look.name, "low")
+    if not low and look.job.queue != look.name:
         return 0
     count = 0
-    for name in (f"{look.name}.priority.high", *([look.name] if low else [])):
+    for name in (priority_queue(look.name, "high"), *([look.name] if low else [])):
         with suppress(NotFound):
-            count += sum(stats["ready_jobs"] for stats in look.client.stats(name))
+            count += sum(stats.waiting for stats in stats_of(look.client, name))
     return count
 
 
 def _pace(look: _Look, before: int) -> str:
     """Say how fast the jobs in front run, if their tasks have run before."""
-    threads = sum(worker["threads"] for worker in look.readers)
-    first, _ = look.client.browse(look.job["queue"], "ready", "", "", _SAMPLE)
-    tasks = Counter(name for message in first for name in _TASK.findall(message["data"]))
+    threads = sum(worker.threads for worker in look.readers)
+    first = browse(look.client, look.job.queue, "queued", _SAMPLE)
+    tasks = Counter(name for message in first for name in _TASK.findall(message.data))
     seconds = 0.0
     for task, jobs in tasks.items():
-        runs = [worker.get("measures", {}).get("tasks", {}).get(task.decode()) for worker in look.workers]
+        runs = [worker.measures.get("tasks", {}).get(task.decode()) for worker in look.workers]
         count = sum(sum(measured["run"]) for measured in runs if measured)
         if not count:
             return ""
@@ -297,11 +303,11 @@ def _paused(name: str, pause: PausedQueue) -> str:
     return f"has been paused since {_moment(pause.since)}{until}. To go on now: leveret resume {name}"
 
 
-def _others(running: list[dict[str, Any]]) -> str:
+def _others(running: list[WorkerReport]) -> str:
     """Say which queues the live workers read instead."""
     if not running:
         return ": no worker is running"
-    queues = sorted({PART.sub("", queue) for worker in running for queue in worker["queues"]})
+    queues = sorted({queue for worker in running for queue in worker.main_queues})
     return f": {_many(len(running), 'running worker')} read{'s' * (len(running) == 1)} {_list(queues)}"
 
 

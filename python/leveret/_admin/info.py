@@ -4,66 +4,87 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._admin.queues import known_queues, with_pauses
+from leveret._admin.brokers import abilities
+from leveret._admin.queues import known_queues, stats_of, with_pauses
+from leveret._admin.workers import workers as reported_workers
 from leveret._base.errors import NotFound
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
 __all__ = ["QueueInfo", "RunningJob", "WorkerInfo", "queues", "workers"]
 
 
 class QueueInfo(NamedTuple):
-    """A queue at the broker. A number is None if the broker cannot tell."""
+    """A queue at the broker, as `App.queues` returns it. A count is None if the broker cannot tell."""
 
     name: str
+    """The name of the queue."""
     ready: int | None
-    """Messages that wait. A message has one job or many."""
+    """How many messages wait for a worker. A message has one job or many."""
     ready_jobs: int | None
-    """Jobs that wait."""
+    """How many jobs are in those messages."""
     delayed: int | None
-    """Messages that are not due yet."""
+    """How many messages are not due yet."""
     running: int | None
-    """Messages that workers have."""
+    """How many messages workers have received and not finished."""
     dead: int | None
-    """Jobs that failed for good."""
+    """How many jobs have failed for good. RabbitMQ counts the messages that contain them."""
     consumers: int | None
-    """Workers that take from it."""
+    """How many workers take jobs from the queue."""
     paused: bool
+    """Whether the queue is paused, so that workers take no jobs from it."""
     paused_until: datetime | None
-    """When it resumes automatically, in UTC."""
+    """When the pause ends, in UTC. None if the queue is not paused, or stays paused until it is resumed."""
 
 
 class RunningJob(NamedTuple):
-    """A job that a worker runs."""
+    """A job that a worker runs, as `WorkerInfo.running` lists it."""
 
     id: str
+    """The id of the job."""
     task: str
+    """The name of its task."""
     since: datetime
+    """When it began to run, in UTC."""
 
 
 class WorkerInfo(NamedTuple):
-    """A worker, as it described itself a few seconds ago."""
+    """A worker, as `App.workers` returns it. The values are from its last report; it reports every 5 seconds."""
 
     name: str
+    """The name of the worker, as logs and failed attempts show it."""
     host: str
+    """The host name of its machine."""
     pid: int
+    """Its process id on that machine."""
     version: str
+    """Its version of Leveret."""
     state: str
-    """`running` or `stopping`."""
+    """`running`, or `stopping` while it finishes its last jobs."""
     queues: tuple[str, ...]
+    """The queues from which it takes jobs."""
     threads: int
+    """How many threads it has for jobs."""
     started: datetime
+    """When it started, in UTC."""
     reported: datetime
+    """When it reported these values, in UTC."""
     succeeded: int
+    """How many jobs have succeeded since it started."""
     retried: int
+    """How many attempts have ended in a retry since it started."""
     dead: int
+    """How many jobs have failed for good since it started."""
     cancelled: int
+    """How many jobs have ended as cancelled since it started."""
     running: tuple[RunningJob, ...]
+    """The jobs that it runs."""
 
 
 def _time(milliseconds: int) -> datetime:
@@ -72,32 +93,28 @@ def _time(milliseconds: int) -> datetime:
 
 def queues(client: Client, names: Iterable[str]) -> list[QueueInfo]:
     """Return the queues of a broker, or those of `names` where it cannot list them."""
-    found: list[dict[str, Any]] = []
-    if client.capabilities()["list_queues"]:
+    found: list[QueueStats] = []
+    if abilities(client).lists_queues:
         found = known_queues(client)
     else:
         for name in names:
             with suppress(NotFound):
-                found += client.stats(name)
-    made: list[QueueInfo] = []
-    for stats in with_pauses(client, found):
-        until = stats["paused_until"]
-        stats["paused_until"] = None if until is None else _time(until)
-        made.append(QueueInfo(name=stats["queue"], **{name: stats[name] for name in QueueInfo._fields[1:]}))
-    return made
+                found += stats_of(client, name)
+    return [
+        QueueInfo(*(getattr(queue, name) for name in QueueInfo._fields))._replace(
+            paused_until=None if queue.paused_until is None else _time(queue.paused_until)
+        )
+        for queue in with_pauses(client, found)
+    ]
 
 
 def workers(client: Client) -> list[WorkerInfo]:
     """Return the workers that reported lately, by name."""
-    from msgspec import json
-
-    made: list[WorkerInfo] = []
-    for _, reported, text in client.known("worker", ""):
-        told: dict[str, Any] = json.decode(text)
-        if told["state"] == "stopped":  # its last report
-            continue
-        told["queues"] = tuple(told["queues"])
-        told["running"] = tuple(RunningJob(job["id"], job["task"], _time(job["since"])) for job in told["running"])
-        told["started"], told["reported"] = _time(told["started"]), _time(reported)
-        made.append(WorkerInfo(**{name: told[name] for name in WorkerInfo._fields}))
-    return sorted(made, key=lambda worker: worker.name)
+    return [
+        WorkerInfo(*(getattr(worker, name) for name in WorkerInfo._fields))._replace(
+            started=_time(worker.started),
+            reported=_time(worker.reported),
+            running=tuple(RunningJob(job.id, job.task, _time(job.since)) for job in worker.running),
+        )
+        for worker in reported_workers(client)
+    ]

@@ -1,4 +1,4 @@
-"""Finds one job at a broker by its id, wherever it is."""
+"""Finds one job at a broker by its id, wherever it is, and cancels it."""
 
 from __future__ import annotations
 
@@ -6,24 +6,28 @@ import json
 import re
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from leveret._admin.queues import family, has_some, known_queues
+from leveret._admin.brokers import abilities
+from leveret._admin.jobs import NEWEST, DeadJob, Outcome, browse, messages, records, sent
+from leveret._admin.queues import family, has_some, known_queues, stats_of
 from leveret._admin.read_ahead import ahead
-from leveret._admin.search import STATES, died, job_of_record, jobs_in, member, messages, records, sent
+from leveret._admin.search import member
 from leveret._base.errors import NotFound
 from leveret._jobs.result_chunks import ChunkReader, Row
 from leveret._jobs.state import REPLAYED
 from leveret._types.encoding import to_builtins
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
+    from leveret._admin.jobs import Job, Message
+    from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
-__all__ = ["cancellable", "find_job", "locate"]
+__all__ = ["Details", "cancel", "final_state", "find_job", "locate"]
 
 _WAITING = ("scheduled", "queued", "running")
 """In the order in which a message passes through them, so that a message that moves during the search is found."""
@@ -33,11 +37,21 @@ _MOST_SEARCHED = 10_000
 _MOST_BYTES = 64 << 20
 """The most messages and bytes that are searched for a job with an id of its own."""
 
-Found = dict[str, Any]
+
+class Details(NamedTuple):
+    """All that the broker has of a job."""
+
+    job: Job | Outcome
+    progress: dict[str, Any] | None
+    """What its handler reported last."""
+
+    def as_json(self) -> dict[str, Any]:
+        """Return it as `leveret jobs show --json` prints it."""
+        return {**self.job.as_json(), "progress": self.progress}
 
 
-def find_job(client: Client, id_: str, queue: str | None = None) -> Found:
-    """Return what the broker has of a job, as `leveret jobs show --json` prints it.
+def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
+    """Return what the broker has of a job.
 
     Args:
         client: The connection.
@@ -48,19 +62,26 @@ def find_job(client: Client, id_: str, queue: str | None = None) -> Found:
     Raises:
         NotFound: If nothing is there.
     """
-    live = client.capabilities()["browse_live"]
+    can = abilities(client)
     found, _ = locate(client, id_, queue)
     if found is None:
         raise NotFound(
             f"cannot find the job {id_} at {client.where()}: it was never sent there, or it has finished and its "
-            f"result is not kept{'' if live else '; RabbitMQ can show only dead jobs'}"
+            f"result is not kept{'' if can.shows_waiting_jobs else '; RabbitMQ can show only dead jobs'}"
         )
-    return {**found, "id": id_, "progress": json.loads(client.progress(found["id"]) or "null") if live else None}
+    progress = client.progress(found.id) if can.keeps_progress else ""
+    return Details(found._replace(id=id_), json.loads(progress or "null"))
+
+
+def final_state(client: Client, id_: str) -> str | None:
+    """Return the state of a job that has finished; None if it has not, or if the broker cannot tell."""
+    found = locate(client, id_)[0] if abilities(client).shows_waiting_jobs else None
+    return None if found is None or found.state in _WAITING else found.state
 
 
 def locate(
     client: Client, id_: str, queue: str | None = None, *, sure: bool = True
-) -> tuple[Found | None, Found | None]:
+) -> tuple[Job | Outcome | None, Message | None]:
     """Return what the broker has of a job, and the message that it is in if it waits or runs.
 
     Args:
@@ -73,11 +94,11 @@ def locate(
     # The broker stores an id that the application chose as order-17/1, and ids of other programs unchanged.
     for spelled in [id_] if _place(id_)[0] else [f"{id_}/1", id_]:
         end = _end(client, spelled)
-        if end is not None and end["state"] not in {"dead", REPLAYED}:
+        if end is not None and end.state not in {"dead", REPLAYED}:
             return end, None
         queues = _queues(client, queue)
-        if not sure:
-            queues = [stats for stats in queues if client.capabilities()["list_queues"] or stats["dead"]]
+        if not sure and not abilities(client).has_true_counts:
+            queues = [stats for stats in queues if stats.dead]
         # A dead job may have been replayed.
         job, message = next(_candidates(client, spelled, queues), (None, None))
         found = job or _end(client, spelled)  # it may have finished during the search
@@ -86,7 +107,16 @@ def locate(
     return None, None
 
 
-def cancellable(client: Client, id_: str) -> str:
+def cancel(client: Client, ids: Iterable[str], *, terminate: bool = False) -> list[bool]:
+    """Cancel jobs. Return for each whether it ended immediately; otherwise its worker was asked to stop it.
+
+    Raises:
+        ValueError: If one of them cannot be cancelled. Then none is.
+    """
+    return client.cancel([_cancellable(client, id_) for id_ in ids], terminate)
+
+
+def _cancellable(client: Client, id_: str) -> str:
     """Return the id by which the broker can cancel a job. The broker does not know a job's own id.
 
     Raises:
@@ -94,13 +124,13 @@ def cancellable(client: Client, id_: str) -> str:
     """
     if _place(id_)[0]:
         return id_
-    if client.capabilities()["browse_live"]:
+    if abilities(client).shows_waiting_jobs:
         if locate(client, f"{id_}/1")[0] is not None:
             return f"{id_}/1"
         for job, message in _by_line(client, id_):
-            alone = message["data"].strip().count(b"\n") == 0
-            if alone and job["state"] != "running":
-                return f"{message['id']}/1"
+            alone = message.data.strip().count(b"\n") == 0
+            if alone and job.state != "running":
+                return f"{message.id}/1"
     raise ValueError(
         f'cannot cancel "{id_}": a job with an id of its own can be cancelled only on SQLite, while it waits alone in '
         f"its message; see leveret jobs show {id_}. If the application chose the id, write {id_}/1"
@@ -113,29 +143,27 @@ def _place(id_: str) -> tuple[str, int]:
     return (found[1], int(found[2])) if found else ("", 0)
 
 
-def _end(client: Client, id_: str) -> Found | None:
+def _end(client: Client, id_: str) -> Outcome | None:
     """Return how a job ended, if the broker has its result."""
     message, line = _place(id_)
     outcomes: dict[int, Row[Any]] = {}
     reader = ChunkReader(Any)
-    ids = [message] if message and client.capabilities()["fetch"] else []
+    ids = [message] if message and abilities(client).keeps_results else []
     for _, _, _, chunk in client.fetch_results(ids) if ids else ():
         reader.read(chunk, line, outcomes, replays=True)
     row = outcomes.get(line)
-    return None if row is None else {"id": id_, "state": row.state, **_end_of(row)}
-
-
-def _end_of(row: Row[Any]) -> Found:
+    if row is None:
+        return None
     if row.state == "succeeded":
         result = row.result
         plain = bytes(result).decode(errors="replace") if isinstance(result, msgspec.Raw) else to_builtins(result)
-        return {"result": plain}
-    return {"reason": row.reason, "error": row.error, "attempts": row.attempts} if row.state == "dead" else {}
+        return Outcome(id_, row.state, plain)
+    return Outcome(id_, row.state, reason=row.reason, error=row.error, attempt_count=row.attempts)
 
 
-def _candidates(client: Client, id_: str, queues: list[dict[str, Any]]) -> Iterator[tuple[Found, Found | None]]:
+def _candidates(client: Client, id_: str, queues: list[QueueStats]) -> Iterator[tuple[Job, Message | None]]:
     """Yield the job from every place where it may be, the likeliest first, with the message that it is in."""
-    live = client.capabilities()["browse_live"]
+    live = abilities(client).shows_waiting_jobs
     message, _ = _place(id_)
     if live and message:  # it is found immediately if it is still in its first message
         yield from _by_message(client, queues, message, id_)
@@ -144,7 +172,7 @@ def _candidates(client: Client, id_: str, queues: list[dict[str, Any]]) -> Itera
         yield from _by_message(client, queues, id_, id_) if message else _by_line(client, id_)
 
 
-def _queues(client: Client, queue: str | None) -> list[dict[str, Any]]:
+def _queues(client: Client, queue: str | None) -> list[QueueStats]:
     """Return the statistics of all queues, with the job's queue first."""
     every = known_queues(client)
     if queue is None:
@@ -152,56 +180,56 @@ def _queues(client: Client, queue: str | None) -> list[dict[str, Any]]:
     first: list[str] = []
     with suppress(NotFound):
         first = family(client, queue)
-    there = {stats["queue"] for stats in every}
-    every += [stats for name in first if name not in there for stats in client.stats(name)]
-    return sorted(every, key=lambda stats: stats["queue"] not in first)
+    there = {stats.name for stats in every}
+    every += [stats for name in first if name not in there for stats in stats_of(client, name)]
+    return sorted(every, key=lambda stats: stats.name not in first)
 
 
 def _by_message(
-    client: Client, queues: list[dict[str, Any]], sought: str, id_: str
-) -> Iterator[tuple[Found, Found | None]]:
+    client: Client, queues: list[QueueStats], sought: str, id_: str
+) -> Iterator[tuple[Job, Message | None]]:
     """Look for a message by its id, or by the job id in one of its lines."""
     for stats in queues:
         for state in _WAITING:
             # A due message is ready, but counted as delayed until a worker checks the queue.
-            if has_some(client, stats, STATES[state]) or (state == "queued" and stats["delayed"]):
-                for message in client.browse(stats["queue"], STATES[state], sought, "", 1)[0]:
-                    found = (job for _, job in jobs_in(message, stats["queue"], state) if job["id"] == id_)
+            if has_some(client, stats, state) or (state == "queued" and stats.delayed):
+                for message in browse(client, stats.name, state, 1, sought):
+                    found = (job for _, job in message.read(stats.name, state) if job.id == id_)
                     yield from ((job, message) for job in found)
 
 
-def _by_line(client: Client, id_: str) -> Iterator[tuple[Found, Found]]:
+def _by_line(client: Client, id_: str) -> Iterator[tuple[Job, Message]]:
     """Look through messages for a job whose id is its own."""
     # JSON has several spellings for all other characters.
     part = max(re.split(r"[^\w.-]", id_, flags=re.ASCII), key=len).encode()
     places = (
-        (stats["queue"], state, message)
+        (stats.name, state, message)
         for stats in known_queues(client)
         for state in _WAITING
-        for message in messages(client, stats["queue"], state)
+        for message in messages(client, stats.name, state)
     )
     size = 0
     for queue, state, message in islice(places, _MOST_SEARCHED):
-        size += len(message["data"])
+        size += len(message.data)
         if size > _MOST_BYTES:
             return
-        if part in message["data"]:
-            yield from ((job, message) for _, job in jobs_in(message, queue, state) if job["id"] == id_)
+        if part in message.data:
+            yield from ((job, message) for _, job in message.read(queue, state) if job.id == id_)
 
 
-def _dead(client: Client, queues: list[dict[str, Any]], id_: str) -> Iterator[Found]:
+def _dead(client: Client, queues: list[QueueStats], id_: str) -> Iterator[Job]:
     """Yield the job if it is dead. Search newest first where the broker can, back to when the job was sent."""
     part = member("id", id_)
-    newest = client.capabilities()["list_queues"]
+    newest = abilities(client).numbers_dead_jobs
     since = (sent(id_) or 0) - _CLOCKS
     reader = ahead(client, queues)
     for stats in queues:
         if not has_some(client, stats, "dead"):
             continue
-        for number, (_, text) in enumerate(records(reader, stats["queue"], "-" if newest else "")):
+        for number, (_, text) in enumerate(records(reader, stats.name, NEWEST if newest else "")):
             if part in text:
-                record = json.loads(text)
-                if record["id"] == id_:
-                    yield job_of_record(record)
-            elif newest and number % 1000 == 0 and (died(json.loads(text)) or since) < since:
+                dead = DeadJob.read(text)
+                if dead.id == id_:
+                    yield dead.job()
+            elif newest and number % 1000 == 0 and (DeadJob.read(text).time or since) < since:
                 break

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from leveret._admin.brokers import abilities
 from leveret._base.clock import now as now_ms
 from leveret._base.durations import moment
 
@@ -50,14 +51,14 @@ def resume(client: Client, queue: str) -> None:
 
 def note_purged(client: Client, queues: Iterable[str]) -> None:
     """Note that the waiting jobs of queues were deleted, so that no schedule waits for one of them."""
-    if client.capabilities().get("facts"):
+    if abilities(client).keeps_facts:
         now = str(now_ms()).encode()
         client.set_facts([(PURGED + queue, now) for queue in queues])
 
 
 def paused_queues(client: Client) -> dict[str, PausedQueue]:
     """Return the queues that are paused now."""
-    if not client.capabilities().get("facts"):
+    if not abilities(client).keeps_facts:
         return {}
     now = now_ms()
     found = {

@@ -4,25 +4,33 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from leveret._admin.queues import PART, beside, known_queues, prioritized, with_pauses
-from leveret._admin.search import sent
+from leveret._admin.brokers import abilities
+from leveret._admin.names import is_priority, is_suspects, main_queue
+from leveret._admin.queues import Queue, beside, known_queues, oldest_wait, prioritized, stats_of, with_pauses
 from leveret._base.errors import NotFound
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
-__all__ = ["Queues"]
+__all__ = ["QueueTotal", "Queues"]
 
-_COUNTS = ("ready", "ready_jobs", "delayed", "running", "dead")
-_DEAD_ELSEWHERE = (".priority.high", ".priority.low", ".suspects")
-"""The suffixes of the parts whose dead jobs are stored with the main queue."""
 _SOON, _AGAIN = 2.0, 60.0
 """Seconds after which RabbitMQ is asked again for a queue that was not there: first soon, since a new user sends the
 first job in these minutes, then ever later, since RabbitMQ logs each such question."""
+
+
+@dataclass(frozen=True)
+class QueueTotal(Queue):
+    """A main queue whose counts include those of its parts."""
+
+    oldest_s: float | None = None
+    """Seconds for which its oldest message has been due; None if none is, or the broker cannot tell."""
 
 
 class Queues:
@@ -34,36 +42,20 @@ class Queues:
         """When to ask a broker that cannot list its queues for a queue and its parts, and how long to wait then."""
         self._parts: dict[str, list[str]] = {}
 
-    def rows(self, client: Client, names: Iterable[str]) -> list[dict[str, Any]]:
+    def rows(self, client: Client, names: Iterable[str]) -> list[QueueTotal]:
         """Return a row for each queue, by name.
 
         Args:
             client: The connection.
             names: The queues to look for where the broker cannot list its own.
         """
-        lists = client.capabilities()["list_queues"]
-        found = known_queues(client) if lists else self._named(client, names)
-        rows: dict[str, dict[str, Any]] = {}
-        for stats in with_pauses(client, found):
-            name = PART.sub("", stats["queue"])
-            row = rows.setdefault(
-                name,
-                {
-                    "queue": name,
-                    **dict.fromkeys((*_COUNTS, "consumers", "oldest_s", "in_per_s", "out_per_s")),
-                    "paused": stats["paused"],
-                    "paused_until": stats["paused_until"],
-                },
-            )
-            for count in _COUNTS:
-                if stats[count] is not None and not (count == "dead" and stats["queue"].endswith(_DEAD_ELSEWHERE)):
-                    row[count] = (row[count] or 0) + stats[count]
-            for most, value in (("consumers", stats["consumers"]), ("oldest_s", _oldest(client, stats))):
-                if value is not None:
-                    row[most] = max(row[most] or 0, value)
-        return [rows[name] for name in sorted(rows)]
+        found = known_queues(client) if abilities(client).lists_queues else self._named(client, names)
+        parts: dict[str, list[Queue]] = {}
+        for queue in with_pauses(client, found):
+            parts.setdefault(main_queue(queue.name), []).append(queue)
+        return [_total(client, name, parts[name]) for name in sorted(parts)]
 
-    def _named(self, client: Client, names: Iterable[str]) -> list[dict[str, Any]]:
+    def _named(self, client: Client, names: Iterable[str]) -> list[QueueStats]:
         now = time.monotonic()
         for name in names:
             when, wait = self._asked.get(name, (now, _SOON))
@@ -71,10 +63,10 @@ class Queues:
                 self._parts[name] = _parts(client, name)
                 wait = _AGAIN if self._parts[name] else wait
                 self._asked[name] = now + wait, min(2 * wait, _AGAIN)
-        found: list[dict[str, Any]] = []
+        found: list[QueueStats] = []
         for part in [part for parts in self._parts.values() for part in parts]:
             with suppress(NotFound):
-                found += client.stats(part)
+                found += stats_of(client, part)
         return found
 
 
@@ -82,15 +74,28 @@ def _parts(client: Client, name: str) -> list[str]:
     """Return the broker's queues that belong to one of a user's; none if it is not there."""
     found = prioritized(client, name)
     with suppress(NotFound):
-        client.stats(name)
-        found += [name, *(stats["queue"] for stats in beside(client, name))]
+        stats_of(client, name)
+        found += [name, *(stats.name for stats in beside(client, name))]
     return found
 
 
-def _oldest(client: Client, stats: dict[str, Any]) -> float | None:
-    """Return how long the oldest message has waited since it was due; None if the broker cannot tell."""
-    if not stats["ready"] or not client.capabilities()["browse_live"]:
-        return None
-    messages, _ = client.browse(stats["queue"], "ready", "", "", 1)
-    at = sent(messages[0]["id"]) if messages else None
-    return None if at is None else round(max(0.0, time.time() - max(at, messages[0]["due"]) / 1000), 1)
+def _total(client: Client, name: str, parts: list[Queue]) -> QueueTotal:
+    waits = (oldest_wait(client, part.name) for part in parts if part.ready)
+    return QueueTotal(
+        name,
+        ready=sum(part.ready for part in parts),
+        ready_jobs=_sum(part.ready_jobs for part in parts),
+        delayed=_sum(part.delayed for part in parts),
+        running=_sum(part.running for part in parts),
+        dead=_sum(part.dead for part in parts if not is_priority(part.name) and not is_suspects(part.name)),
+        consumers=max((part.consumers for part in parts if part.consumers is not None), default=None),
+        paused=parts[0].paused,
+        paused_until=parts[0].paused_until,
+        oldest_s=max((round(wait, 1) for wait in waits if wait is not None), default=None),
+    )
+
+
+def _sum(counts: Iterable[int | None]) -> int | None:
+    """Add the counts that are known; None if none is."""
+    known = [count for count in counts if count is not None]
+    return sum(known) if known else None

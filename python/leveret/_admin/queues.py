@@ -1,75 +1,143 @@
-"""Queues and workers at a broker, as the command line and the dashboard show them.
-
-People name a queue. At the broker it may be several: its shards, its ordered queues, and those of other priorities.
-"""
+"""The queues of a broker, and how much is in each."""
 
 from __future__ import annotations
 
-import re
 import time
+from dataclasses import dataclass, fields, replace
 from difflib import get_close_matches
 from itertools import count, takewhile
 from typing import TYPE_CHECKING, Any
 
 from leveret import _core
+from leveret._admin.brokers import abilities
+from leveret._admin.jobs import STATES, browse, sent
+from leveret._admin.names import (
+    is_notice,
+    is_priority,
+    main_queue,
+    ordered_queue,
+    priority_queue,
+    suspects_queue,
+    without_suspects,
+)
 from leveret._admin.pauses import paused_queues
+from leveret._admin.workers import workers
 from leveret._base.errors import NotFound
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable
 
     from leveret._core import Client
 
 __all__ = [
-    "NOTICES",
-    "PART",
+    "Queue",
+    "QueueStats",
     "beside",
+    "check_exists",
+    "check_name",
+    "declare",
     "family",
     "has_some",
     "known_queues",
+    "list_queues",
+    "oldest_wait",
     "prioritized",
     "shards",
     "stats_of",
     "with_pauses",
-    "workers",
 ]
-
-PART = re.compile(r"\.(?:shard\.\d+|ordered\.(?:\d+|\*)|priority\.(?:high|low)|suspects)$")
-"""The suffixes of queues that belong to another queue and are paused with it."""
-
-NOTICES = "leveret.ended."
-"""The prefix of the queues that carry an application's notices of finished jobs. Users send nothing there."""
 
 _NAMED = 10
 """Queues named in an error."""
 
 _SOON, _AGAIN = 5.0, 60.0
-"""Seconds after which RabbitMQ is asked again for a queue that was not there, and for a part of one."""
+"""Seconds after which a broker that cannot list its queues is asked again for a missing queue, and a missing part."""
 _missing: dict[tuple[str, str], float] = {}
 """When each queue was last found missing, by broker and queue."""
 
 
-def known_queues(client: Client, named: Iterable[str] = ()) -> list[dict[str, Any]]:
-    """Return the statistics of the named queues and of those that belong to them, or of all.
+@dataclass(frozen=True)
+class QueueStats:
+    """What a broker counts of one of its queues. A count is None if the broker cannot tell."""
+
+    name: str
+    ready: int = 0
+    """Messages, like `delayed` and `running`."""
+    ready_jobs: int | None = None
+    delayed: int | None = None
+    running: int | None = None
+    dead: int | None = None
+    consumers: int | None = None
+
+    @property
+    def is_part(self) -> bool:
+        """Whether it belongs to another queue."""
+        return main_queue(self.name) != self.name
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the broker counts no job in any state."""
+        return not any(map(self.count, STATES))
+
+    @property
+    def waiting(self) -> int:
+        """How many jobs are ready; how many messages if the broker does not count jobs."""
+        return self.ready if self.ready_jobs is None else self.ready_jobs
+
+    def count(self, state: str) -> int | None:
+        """Return the count for one of the states of jobs."""
+        found: int | None = getattr(self, STATES[state])
+        return found
+
+
+_COUNTS = [field.name for field in fields(QueueStats)[1:]]
+
+
+@dataclass(frozen=True)
+class Queue(QueueStats):
+    """A queue with its pause."""
+
+    paused: bool = False
+    paused_until: int | None = None
+    """Milliseconds since 1970."""
+
+    def as_json(self) -> dict[str, Any]:
+        """Return it as `leveret queues --json` prints it."""
+        values = dict(vars(self))
+        return {"queue": values.pop("name"), **values}
+
+
+def stats_of(client: Client, name: str) -> list[QueueStats]:
+    """Return the statistics of one queue, or of all for an empty name. Raises NotFound."""
+    return [QueueStats(each["queue"], **{key: each[key] for key in _COUNTS}) for each in client.stats(name)]
+
+
+def list_queues(client: Client, named: Iterable[str] = ()) -> list[Queue]:
+    """Return what `known_queues` finds, with the pauses."""
+    return with_pauses(client, known_queues(client, named))
+
+
+def known_queues(client: Client, named: Iterable[str] = ()) -> list[QueueStats]:
+    """Return the statistics of the named queues and their parts, or of all queues.
 
     Raises:
         NotFound: For a named queue that is not there.
     """
     names = dict.fromkeys(named)
     if names:
-        return [stats for name in names for stats in (*stats_of(client, name), *_all_beside(client, name))]
-    if client.capabilities()["list_queues"]:
-        return [stats for stats in client.stats("") if stats["dead"] or not stats["queue"].startswith(NOTICES)]
-    # The broker cannot list its queues: show those that tasks have by default, and those that workers take from.
-    read = (PART.sub("", queue) for worker in workers(client) for queue in worker["queues"])
-    found: list[dict[str, Any]] = []
+        return [stats for name in names for stats in (*check_exists(client, name), *_all_beside(client, name))]
+    if abilities(client).lists_queues:
+        return [stats for stats in stats_of(client, "") if stats.dead or not is_notice(stats.name)]
+    # Show the queues that tasks have by default, and those that workers take from.
+    read = (queue for worker in workers(client) for queue in worker.main_queues)
+    found: list[QueueStats] = []
     for name in dict.fromkeys(["default", "native", *read]):
         if there := _maybe(client, name, _SOON):
             found += [*there, *_all_beside(client, name)]
     return found
 
 
-def _maybe(client: Client, name: str, again: float = _AGAIN) -> list[dict[str, Any]]:
+def _maybe(client: Client, name: str, again: float = _AGAIN) -> list[QueueStats]:
     """Return the statistics of a queue, or an empty list if it does not exist.
 
     RabbitMQ logs an error for each request for a missing queue, so the request is repeated only after `again` seconds.
@@ -79,42 +147,64 @@ def _maybe(client: Client, name: str, again: float = _AGAIN) -> list[dict[str, A
     if now - _missing.get(asked, -again) < again:
         return []
     try:
-        return client.stats(name)
+        return stats_of(client, name)
     except NotFound:
-        if not client.capabilities()["list_queues"]:
+        if not abilities(client).lists_queues:
             _missing[asked] = now
         return []
 
 
-def has_some(client: Client, queue: dict[str, Any], count: str) -> bool:
+def has_some(client: Client, stats: QueueStats, state: str) -> bool:
     """Tell by a queue's statistics whether it may have jobs in a state."""
-    if count == "dead" and queue["queue"].endswith((".priority.high", ".priority.low")):
-        return False  # they are in the main queue
-    if queue[count] != 0:
+    if state == "dead" and is_priority(stats.name):
+        return False
+    if stats.count(state) != 0:
         return True
-    # RabbitMQ's count may briefly be zero. Checking takes a few tenths of a second: too long for 16 ordered queues.
-    return not client.capabilities()["list_queues"] and not PART.search(queue["queue"])
+    # Checking a count of 0 takes a few tenths of a second on RabbitMQ: too long for 16 ordered queues.
+    return not abilities(client).has_true_counts and not stats.is_part
 
 
-def with_pauses(client: Client, queues: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Add to the statistics of queues whether each is paused, and until when, in milliseconds since 1970."""
+def with_pauses(client: Client, queues: Iterable[QueueStats]) -> list[Queue]:
+    """Add to the statistics of queues whether each is paused."""
     paused = paused_queues(client)
-    found = [(stats, paused.get(PART.sub("", stats["queue"]))) for stats in queues]
-    return [{**stats, "paused": pause is not None, "paused_until": pause and pause.until} for stats, pause in found]
+    found = [(stats, paused.get(main_queue(stats.name))) for stats in queues]
+    return [
+        Queue(**vars(stats), paused=bool(pause), paused_until=pause.until if pause else None) for stats, pause in found
+    ]
 
 
-def stats_of(client: Client, name: str) -> list[dict[str, Any]]:
-    """Return the statistics of one queue. They are empty if it has only jobs of other priorities yet.
+def oldest_wait(client: Client, name: str) -> float | None:
+    """Return the seconds for which a queue's first message has been due; None if there is none, or that is unknown."""
+    if not abilities(client).shows_waiting_jobs:
+        return None
+    first = browse(client, name, "queued", 1)
+    at = sent(first[0].id) if first else None
+    return None if at is None else max(0.0, time.time() - max(at, first[0].due) / 1000)
+
+
+def check_name(name: str) -> None:
+    """Raise ValueError unless the name is valid for a queue or its suspects queue."""
+    _core.check_queue_name(without_suspects(name))
+
+
+def declare(client: Client, name: str) -> None:
+    """Create a queue and its suspects queue, unless they exist."""
+    client.declare(name)
+    client.declare(suspects_queue(name))
+
+
+def check_exists(client: Client, name: str) -> list[QueueStats]:
+    """Return the statistics of a queue that a person has named. They are empty if only its priorities exist yet.
 
     Raises:
         NotFound: If there is no such queue. The text names those that are there.
     """
     try:
-        return client.stats(name)
+        return stats_of(client, name)
     except NotFound:
         if prioritized(client, name):
             return []
-        there = list(dict.fromkeys(PART.sub("", stats["queue"]) for stats in known_queues(client)))
+        there = list(dict.fromkeys(main_queue(stats.name) for stats in known_queues(client)))
     near = get_close_matches(name, there, 1)
     if near:
         remedy = f"did you mean {near[0]}?"
@@ -128,66 +218,41 @@ def stats_of(client: Client, name: str) -> list[dict[str, Any]]:
 
 def shards(client: Client, name: str) -> list[str]:
     """Return the queues that a queue is spread over, itself first. Raises NotFound if there is no such queue."""
-    stats_of(client, name)
+    check_exists(client, name)
     others = (_core.shard_queue(name, shard) for shard in count(1))
     return [name, *takewhile(lambda other: _maybe(client, other), others)]
 
 
 def prioritized(client: Client, name: str) -> list[str]:
-    """Return the queues in which the urgent and the unimportant jobs of a queue wait, if there are any.
-
-    Their dead jobs are in the main queue.
-    """
-    return [stats["queue"] for priority in ("high", "low") for stats in _maybe(client, f"{name}.priority.{priority}")]
+    """Return the queues in which the urgent and the unimportant jobs of a queue wait, if there are any."""
+    return [stats.name for priority in ("high", "low") for stats in _maybe(client, priority_queue(name, priority))]
 
 
-def _all_beside(client: Client, name: str) -> list[dict[str, Any]]:
+def _all_beside(client: Client, name: str) -> list[QueueStats]:
     """Return the statistics of all other queues that belong to a queue."""
     # Their dead jobs are in the main queue.
-    urgent = [{**stats, "dead": 0} for one in prioritized(client, name) for stats in client.stats(one)]
+    urgent = [replace(stats, dead=0) for one in prioritized(client, name) for stats in stats_of(client, one)]
     return [*urgent, *beside(client, name)]
 
 
 def family(client: Client, name: str) -> list[str]:
-    """Return a queue and all that belong to it: its shards and its ordered queues.
+    """Return the queues that have a queue's dead jobs: itself, its shards and its ordered queues.
 
-    Dead jobs of its suspects queue are its own. Raises NotFound if there is no such queue.
+    Raises NotFound if there is no such queue.
     """
-    name = name.removesuffix(".suspects")
-    stats_of(client, name)
-    return [name, *(stats["queue"] for stats in beside(client, name))]
+    name = without_suspects(name)
+    return [name, *(stats.name for stats in beside(client, name))]
 
 
-def beside(client: Client, name: str) -> list[dict[str, Any]]:
-    """Return the statistics of the other queues that belong to a queue: its shards and its ordered queues.
+def beside(client: Client, name: str) -> list[QueueStats]:
+    """Return the statistics of a queue's other shards and its ordered queues. Raises NotFound as `shards` does.
 
     Shards are numbered without gaps. A worker creates either all ordered queues or none.
     """
-    found = [stats for one in shards(client, name)[1:] for stats in client.stats(one)]
+    found = [stats for one in shards(client, name)[1:] for stats in stats_of(client, one)]
     for shard in range(_core.ordered_shards):
-        there = _maybe(client, f"{name}.ordered.{shard}")
+        there = _maybe(client, ordered_queue(name, shard))
         if not there:
             break
         found += there
     return found
-
-
-def workers(client: Client, *, full: bool = False) -> list[dict[str, Any]]:
-    """Return the workers that reported lately, by name, each with the seconds since its report.
-
-    Args:
-        client: The connection.
-        full: Also return those that have stopped, for as long as their last report is kept, and what all have measured.
-    """
-    from msgspec import json
-
-    found: list[dict[str, Any]] = []
-    now = time.time()
-    for _, reported, text in client.known("worker", ""):
-        worker = json.decode(text)
-        if not full:
-            worker.pop("measures", None)
-            if worker["state"] == "stopped":
-                continue
-        found.append({**worker, "reported_s": max(0.0, round(now - reported / 1000, 3))})
-    return sorted(found, key=lambda worker: str(worker["name"]))

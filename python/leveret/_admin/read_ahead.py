@@ -5,11 +5,13 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING, Any, cast
 
+from leveret._admin.brokers import abilities
 from leveret._admin.queues import has_some
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
 __all__ = ["ahead"]
@@ -17,16 +19,16 @@ __all__ = ["ahead"]
 _AT_ONCE = 16
 
 
-def ahead(client: Client, queues: Sequence[dict[str, Any]]) -> Client:
+def ahead(client: Client, queues: Sequence[QueueStats]) -> Client:
     """Return a client that reads the first dead jobs of several queues in parallel when asked for one queue's.
 
     Args:
         client: The connection. It is returned unchanged if its broker reads dead jobs quickly.
         queues: The statistics of the queues, in the order in which they will be read.
     """
-    if client.capabilities()["list_queues"]:
+    if not abilities(client).locks_dead_jobs:
         return client
-    return cast("Client", _Ahead(client, [stats["queue"] for stats in queues if has_some(client, stats, "dead")]))
+    return cast("Client", _Ahead(client, [stats.name for stats in queues if has_some(client, stats, "dead")]))
 
 
 class _Ahead:

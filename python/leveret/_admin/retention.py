@@ -10,6 +10,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from leveret._admin.brokers import abilities
+from leveret._admin.names import ordered_queue
+from leveret._admin.queues import stats_of
+from leveret._admin.workers import reports
 from leveret.errors import Closed, Error, NotFound
 
 if TYPE_CHECKING:
@@ -69,17 +73,16 @@ class OldDead:
 
     def _queues(self) -> set[str]:
         """Return the queues that may have some. Where the broker can't list them: the app's, and those of workers."""
-        if self._client.capabilities()["list_queues"]:
-            return {stats["queue"] for stats in self._client.stats("") if stats["dead"]}
+        if abilities(self._client).lists_queues:
+            return {stats.name for stats in stats_of(self._client, "") if stats.dead}
         from leveret import _core
 
         found: set[str] = set()
         for settings in {task.settings.queue: task.settings for task in self._app.load().values()}.values():
             found.update(_core.shard_queue(settings.queue, shard) for shard in range(settings.shards))
             if settings.ordered:
-                found.update(f"{settings.queue}.ordered.{shard}" for shard in range(_core.ordered_shards))
-        for _, _, report in self._client.known("worker", ""):
-            found.update(msgspec.json.decode(report, type=_Report).queues)
+                found.update(ordered_queue(settings.queue, shard) for shard in range(_core.ordered_shards))
+        found.update(queue for worker in reports(self._client) for queue in worker.queues)
         return found
 
     def _old(self, queue: str, before: int) -> Iterator[str]:
@@ -97,12 +100,6 @@ class OldDead:
             yield from (each.id for each in records[:old] if each.task in tasks or each.queue in queues)
             more = more and old > 0
             cursor = entries[-1][0] if entries else ""
-
-
-class _Report(msgspec.Struct):
-    """A worker's report."""
-
-    queues: list[str] = []
 
 
 class _Attempt(msgspec.Struct):

@@ -8,45 +8,29 @@ from __future__ import annotations
 import heapq
 import json
 import time
-from datetime import datetime
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
+from leveret._admin.brokers import abilities
+from leveret._admin.jobs import NEWEST, STATES, DeadJob, messages, records, sent
 from leveret._admin.queues import has_some, known_queues
 from leveret._admin.read_ahead import ahead
-from leveret._base.job_ids import is_made
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from leveret._admin.jobs import Job, Message
+    from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
-__all__ = [
-    "STATES",
-    "Filter",
-    "Page",
-    "Search",
-    "died",
-    "find_jobs",
-    "job_of_record",
-    "jobs_in",
-    "member",
-    "messages",
-    "records",
-    "search_jobs",
-    "sent",
-]
+__all__ = ["Filter", "LeftOut", "Page", "Search", "find_jobs", "list_jobs", "member"]
 
-STATES = {"queued": "ready", "scheduled": "delayed", "running": "running", "dead": "dead"}
-"""The states of jobs, each with its name in the statistics of queues."""
+T = TypeVar("T")
 
 _PAGE = 100
 _MANY = 1000
 """Messages of a page that is only searched."""
-_RECORDS = 2000
 _AT_LEAST = 20_000
 """The fewest jobs to examine before giving up, so that a small broker is searched fully even on a busy machine."""
-
-Found = dict[str, Any]
 
 
 class Filter(NamedTuple):
@@ -76,24 +60,24 @@ class Filter(NamedTuple):
         """The ids, and how the broker writes those that applications chose: order-17/1."""
         return frozenset(self.ids) | {f"{each}/1" for each in self.ids if "/" not in each}
 
-    def fits(self, job: Found) -> bool:
+    def fits(self, job: Job | DeadJob) -> bool:
         """Tell whether a job matches. A job with an unknown time is neither newer nor older than any time."""
-        if (self.tasks and job["task"] not in self.tasks) or (self.ids and job["id"] not in self.spelled):
+        if (self.tasks and job.task not in self.tasks) or (self.ids and job.id not in self.spelled):
             return False
-        if self.reasons and job.get("reason") not in self.reasons:
+        if self.reasons and job.reason not in self.reasons:
             return False
         if self.error and self.error.lower() not in _last_error(job).lower():
             return False
         if self.newer is None and self.older is None:
             return True
-        at = job["time"]
+        at = job.time
         return at is not None and (self.newer or 0) <= at and (self.older is None or at <= self.older)
 
-    def fits_record(self, record: Found) -> bool:
-        """Tell whether a dead record matches."""
-        return self.fits({**record, "errors": record["attempts"], "time": died(record)})
+    def match_record(self, text: str) -> DeadJob | None:
+        """Return the job of a dead record if it matches."""
+        return job if self._may_fit_record(text) and self.fits(job := DeadJob.read(text)) else None
 
-    def may_fit_record(self, text: str) -> bool:
+    def _may_fit_record(self, text: str) -> bool:
         """Tell from its text alone whether a dead record may match. Parsing it costs much more."""
         return all(
             any(member(name, value) in text for value in values)
@@ -101,12 +85,12 @@ class Filter(NamedTuple):
             if values
         ) and (member("", self.error)[4:-1].lower() in text.lower() if self.error else True)
 
-    def may_fit_message(self, message: Found) -> bool:
+    def may_fit_message(self, message: Message) -> bool:
         """Tell whether a message may contain a matching job. Its sender may have escaped any character."""
-        data = message["data"]
+        data = message.data
         if self.reasons or (self.error and b'"errors"' not in data):
             return False
-        at = sent(message["id"])
+        at = sent(message.id)
         if self.newer is not None and at is not None and at < self.newer:
             return False  # its jobs are as old, or older
         return not self.tasks or b"\\" in data or any(task.encode() in data for task in self.tasks)
@@ -115,11 +99,28 @@ class Filter(NamedTuple):
 class Page(NamedTuple):
     """What a search has found."""
 
-    jobs: list[Found]
+    jobs: list[Job]
     next: str | None
     """Pass it as `after` to go on. None: that was all."""
     searched: str
     """What was searched, and what the broker cannot show."""
+
+
+class LeftOut(NamedTuple):
+    """The jobs of a queue in a state that were not all searched."""
+
+    queue: str
+    state: str
+    reason: str
+    """`limit` or `time`. The counts are known only for `time`."""
+    looked_at: int | None = None
+    of: int | None = None
+
+    @property
+    def searched(self) -> str:
+        """How far the search got, for people: 20,000 of 50,000 dead jobs."""
+        of = "" if self.of is None else f" of {self.of:,}"
+        return f"{self.looked_at:,}{of} {'dead jobs' if self.state == 'dead' else f'{self.state} messages'}"
 
 
 class Search:
@@ -127,8 +128,7 @@ class Search:
 
     def __init__(self, patience: float) -> None:
         """Start the search."""
-        self.left_out: list[dict[str, Any]] = []
-        """The queues and states that were not fully searched, why (`limit` or `time`), and how far the search got."""
+        self.left_out: list[LeftOut] = []
         self.place: _Place | None = None
         """Where a later search can go on."""
         self.patience = patience
@@ -140,7 +140,7 @@ class Search:
         """Whether nothing was found for too long."""
         return self._looked_at >= _AT_LEAST and time.monotonic() - self._found > self.patience
 
-    def through(self, queue: str, state: str, of: int | None, items: Iterator[Any]) -> Iterator[Any]:
+    def through(self, queue: str, state: str, of: int | None, items: Iterator[T]) -> Iterator[T]:
         """Yield the items until the search is over.
 
         Args:
@@ -151,9 +151,7 @@ class Search:
         """
         for looked_at, item in enumerate(items):
             if self.over:
-                self.left_out.append(
-                    {"queue": queue, "state": state, "reason": "time", "looked_at": looked_at, "of": of}
-                )
+                self.left_out.append(LeftOut(queue, state, "time", looked_at, of))
                 return
             self.count(1)
             yield item
@@ -169,7 +167,7 @@ class Search:
 
     def full(self, queue: str, state: str) -> None:
         """Note that a queue has more jobs than were asked for."""
-        self.left_out.append({"queue": queue, "state": state, "reason": "limit", "looked_at": None, "of": None})
+        self.left_out.append(LeftOut(queue, state, "limit"))
 
 
 class _Place(NamedTuple):
@@ -181,6 +179,36 @@ class _Place(NamedTuple):
     message: str = ""
     """The message after the cursor whose first `line` lines were already returned, if it still exists."""
     line: int = 0
+
+
+def list_jobs(client: Client, meant: Filter, limit: int, search: Search) -> list[Job]:
+    """Return the matching jobs queue by queue, at most `limit` of each.
+
+    Raises:
+        NotFound: For a named queue that is not there.
+        Unsupported: For a named state that the broker cannot show.
+    """
+    states = [state for state in STATES if state in (meant.states or _shown_states(client))]
+    queues = known_queues(client, meant.queues)
+    reader = ahead(client, queues)
+    found: list[Job] = []
+    for stats in queues:
+        room = limit
+        for state in states:
+            for job in _search(reader, state, [stats], meant, search):
+                if room == 0:
+                    search.full(stats.name, state)
+                    break
+                room -= 1
+                found.append(job)
+                search.found()
+            if room == 0 and search.left_out and search.left_out[-1].queue == stats.name:
+                break
+    return found
+
+
+def _shown_states(client: Client) -> list[str]:
+    return list(STATES) if abilities(client).shows_waiting_jobs else ["dead"]
 
 
 def find_jobs(client: Client, meant: Filter, limit: int = 100, after: str = "", patience: float = 1.0) -> Page:
@@ -197,16 +225,15 @@ def find_jobs(client: Client, meant: Filter, limit: int = 100, after: str = "", 
         NotFound: For a named queue that is not there.
         ValueError: If `after` is not what an earlier page gave.
     """
-    live = client.capabilities()["browse_live"]
-    states = [state for state in STATES if state in (meant.states or STATES) and (live or state == "dead")]
+    states = [state for state in _shown_states(client) if state in (meant.states or STATES)]
     search = Search(patience)
     search.place = _read_place(after) if after else None
-    jobs: list[Found] = []
+    jobs: list[Job] = []
     place = search.place
     stats = known_queues(client, meant.queues)
     reader = ahead(client, stats)
     for state, queues in _sources(client, stats, states, place):
-        for job in search_jobs(reader, state, queues, meant, search):
+        for job in _search(reader, state, queues, meant, search):
             if len(jobs) == limit:
                 return _page(client, jobs, place, meant, search)
             jobs.append(job)
@@ -229,39 +256,37 @@ def _read_place(text: str) -> _Place:
 
 
 def _sources(
-    client: Client, stats: list[dict[str, Any]], states: Sequence[str], at: _Place | None
-) -> Iterator[tuple[str, list[dict[str, Any]]]]:
+    client: Client, stats: list[QueueStats], states: Sequence[str], at: _Place | None
+) -> Iterator[tuple[str, list[QueueStats]]]:
     """Yield each state with its queues in search order, starting with those of `at`."""
-    joined = client.capabilities()["list_queues"]  # such brokers number dead jobs across all queues
+    joined = abilities(client).numbers_dead_jobs
     found = [
         (state, queues)
         for state in states
         for queues in ([stats] if joined and state == "dead" else [[one] for one in stats])
     ]
-    names = [(state, "" if joined and state == "dead" else queues[0]["queue"]) for state, queues in found]
+    names = [(state, "" if joined and state == "dead" else queues[0].name) for state, queues in found]
     first = names.index((at.state, at.queue)) if at is not None and (at.state, at.queue) in names else 0
     yield from found[first:]
 
 
-def search_jobs(
-    client: Client, state: str, queues: list[dict[str, Any]], meant: Filter, search: Search
-) -> Iterator[Found]:
+def _search(client: Client, state: str, queues: list[QueueStats], meant: Filter, search: Search) -> Iterator[Job]:
     """Yield the matching jobs of queues in one state, from `search.place` until the search is over.
 
     Args:
         client: The connection.
         state: One of `STATES`.
-        queues: Their statistics. Several only for dead jobs, of brokers that list their queues.
+        queues: Their statistics. Several only for dead jobs, if the broker numbers them.
         meant: Which jobs; its queues and states are not looked at.
         search: Decides when to stop, and records what was left out.
     """
-    queues = [stats for stats in queues if has_some(client, stats, STATES[state])]
+    queues = [stats for stats in queues if has_some(client, stats, state)]
     if not queues:
         return
-    lists = client.capabilities()["list_queues"]
-    name = queues[0]["queue"] if len(queues) == 1 else ""
-    of = sum(stats[STATES[state]] for stats in queues) if lists else None
-    here = _Place(state, "" if lists and state == "dead" else name)
+    can = abilities(client)
+    name = queues[0].name if len(queues) == 1 else ""
+    of = sum(stats.count(state) or 0 for stats in queues) if can.has_true_counts else None
+    here = _Place(state, "" if can.numbers_dead_jobs and state == "dead" else name)
     if search.place is None or search.place[:2] != here[:2]:
         search.place = here
     cursor = search.place.cursor
@@ -270,122 +295,44 @@ def search_jobs(
         found = search.through(name, state, of, messages(client, name, state, cursor, page))
         yield from _meant_in(found, meant, search, search.place)
         return
-    streams = (records(client, stats["queue"], cursor or ("-" if lists else "")) for stats in queues)
+    streams = (records(client, stats.name, cursor or (NEWEST if can.numbers_dead_jobs else "")) for stats in queues)
     for cursor, text in search.through(name, state, of, heapq.merge(*streams, key=_number)):
         search.place = here._replace(cursor=cursor)
-        if meant.may_fit_record(text) and meant.fits(job := job_of_record(json.loads(text))):
-            yield job
+        if dead := meant.match_record(text):
+            yield dead.job()
 
 
 def _number(record: tuple[str, str]) -> int:
     return int(record[0])
 
 
-def _meant_in(found: Iterator[Found], meant: Filter, search: Search, at: _Place) -> Iterator[Found]:
+def _meant_in(found: Iterator[Message], meant: Filter, search: Search, at: _Place) -> Iterator[Job]:
     """Yield the matching jobs of the messages after a place."""
     for message in found:
-        search.count(message["jobs"] - 1)
-        done = at.line if message["id"] == at.message else 0
+        search.count(message.jobs - 1)
+        done = at.line if message.id == at.message else 0
         if meant.may_fit_message(message):
-            for number, job in jobs_in(message, at.queue, at.state):
-                search.place = at._replace(message=message["id"], line=number)
+            for number, job in message.read(at.queue, at.state):
+                search.place = at._replace(message=message.id, line=number)
                 if number > done and meant.fits(job):
                     yield job
-        at = _Place(at.state, at.queue, message["cursor"])
+        at = _Place(at.state, at.queue, message.cursor)
         search.place = at
 
 
-def _page(client: Client, jobs: list[Found], place: _Place | None, meant: Filter, search: Search) -> Page:
+def _page(client: Client, jobs: list[Job], place: _Place | None, meant: Filter, search: Search) -> Page:
+    can = abilities(client)
     said: list[str] = []
-    if not client.capabilities()["browse_live"]:
+    if not can.shows_waiting_jobs:
         said.append("RabbitMQ can show only dead jobs.")
-        if not meant.queues:
-            said.append("Searched default, native and the queues that workers read.")
+    if not can.lists_queues and not meant.queues:
+        said.append("Searched default, native and the queues that workers read.")
     for left in search.left_out:
-        of = "" if left["of"] is None else f" of {left['of']:,}"
-        what = "dead jobs" if left["state"] == "dead" else f"{left['state']} messages"
-        where = f" in {left['queue']}" if left["queue"] else ""
-        said.append(f"Looked at {left['looked_at']:,}{of} {what}{where}, and stopped there to answer soon.")
+        where = f" in {left.queue}" if left.queue else ""
+        said.append(f"Looked at {left.searched}{where}, and stopped there to answer soon.")
     if not said:
         said.append("Searched everything." if place is None else "There are more.")
     return Page(jobs, None if place is None else json.dumps(place), " ".join(said))
-
-
-def messages(client: Client, queue: str, state: str, cursor: str = "", page: int = _PAGE) -> Iterator[Found]:
-    """Yield the messages of a queue in a state, page by page."""
-    more = True
-    while more:
-        entries, more = client.browse(queue, STATES[state], "", cursor, page)
-        if not entries:
-            return
-        yield from entries
-        cursor = entries[-1]["cursor"]
-
-
-def records(client: Client, queue: str, cursor: str = "", page: int = _RECORDS) -> Iterator[tuple[str, str]]:
-    """Yield the dead records of a queue after a cursor, page by page, each with its own cursor.
-
-    The oldest come first. After "-" and its cursors, which RabbitMQ does not support, the newest come first.
-    """
-    more = True
-    while more:
-        entries, more = client.dead(queue, cursor, page)
-        if not entries:
-            return
-        yield from entries
-        cursor = entries[-1][0]
-
-
-def jobs_in(message: Found, queue: str, state: str) -> Iterator[tuple[int, Found]]:
-    """Yield the jobs of a message with the numbers of their lines."""
-    for number, line in enumerate(message["data"].split(b"\n"), 1):
-        if not line.strip():
-            continue
-        job = _fields(line)
-        id_ = str(job["id"]) if "task" in job and "id" in job else f"{message['id']}/{number}"
-        yield (
-            number,
-            {
-                "id": id_,
-                "task": job.get("task"),
-                "queue": queue,
-                "state": state,
-                "retry_count": job.get("retry_count"),
-                "arguments": _arguments(job),
-                "headers": job.get("headers") or {},
-                "due": message["due"] or None,
-                "time": sent(id_) or sent(message["id"]),
-                "errors": job.get("errors", []),
-            },
-        )
-
-
-def job_of_record(record: Found) -> Found:
-    """Return a dead job as `leveret jobs list` shows it."""
-    fields = _fields(record.get("body", ""))
-    return {
-        "id": record["id"],
-        "task": record["task"],
-        "queue": record["queue"],
-        "state": "dead",
-        "retry_count": fields.get("retry_count"),
-        "arguments": _arguments(fields),
-        "headers": fields.get("headers") or {},
-        "due": None,
-        "time": died(record),
-        "errors": record["attempts"],
-        "reason": record["reason"],
-        "error": record["error"],
-    }
-
-
-def died(record: Found) -> int | None:
-    """Return when a job died, in milliseconds since 1970; None if its record does not say it."""
-    if "died" in record:
-        return int(record["died"])
-    if not record["attempts"]:
-        return None
-    return round(datetime.fromisoformat(record["attempts"][-1]["time"]).timestamp() * 1000)
 
 
 def member(name: str, value: str) -> str:
@@ -396,28 +343,5 @@ def member(name: str, value: str) -> str:
     return f'"{name}":{json.dumps(value, ensure_ascii=False)}' if value.isprintable() else ""
 
 
-def sent(id_: str) -> int | None:
-    """Return when a job was sent, by the time in its id; None if another program or the application chose that."""
-    return int(id_.replace("-", "")[:12], 16) if is_made(id_) else None
-
-
-def _last_error(job: Found) -> str:
-    return str(job.get("error") or (job["errors"][-1].get("error", "") if job["errors"] else ""))
-
-
-def _fields(line: str | bytes) -> Found:
-    """Return a job's fields. They are empty if the line is not an object."""
-    try:
-        found: Any = json.loads(line)
-    except ValueError:
-        return {}
-    return cast("Found", found) if isinstance(found, dict) else {}
-
-
-def _arguments(job: Found) -> Any:
-    """Return a job's arguments: an array, an object, or both in an array."""
-    args: Any = job.get("args") or []
-    kwargs: Any = job.get("kwargs") or {}
-    if args and kwargs:
-        return [*args, kwargs]
-    return kwargs or args
+def _last_error(job: Job | DeadJob) -> str:
+    return job.error or next((attempt.error for attempt in reversed(job.attempts)), "")

@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import threading
 import time
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from msgspec import Struct, json
-
+from leveret._admin.workers import workers
 from leveret._base.errors import Closed, Error, Unsupported
 from leveret._jobs.connection import Connection
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
+    from leveret._admin.queue_totals import QueueTotal
     from leveret._core import Client
 
     Rows: TypeAlias = list[tuple[Any, ...]]
@@ -133,34 +134,26 @@ class Reader:
         Raises:
             leveret.Error: If the broker does not answer.
         """
-        workers = [json.decode(text, type=_Worker) for _, _, text in self._client.known("worker", "")]
-        live = [worker for worker in workers if worker.state != "stopped"]
+        live = workers(self._client)
         found = self._queues.rows(self._client, {*names, *(queue for worker in live for queue in worker.queues)})
 
-        def series(key: str, **labels: str) -> list[tuple[str, dict[str, str], float]]:
+        def series(value: Callable[[QueueTotal], float | None], **labels: str) -> list[tuple[Any, ...]]:
             """Return a series for each queue of which the broker can tell this."""
-            return [("", {"queue": row["queue"], **labels}, row[key]) for row in found if row[key] is not None]
+            return [("", {"queue": row.name, **labels}, known) for row in found if (known := value(row)) is not None]
 
-        for row in found:
-            row["oldest_s"] = 0 if row["ready"] == 0 else row["oldest_s"]
-            row["paused"] = int(row["paused"])
         states = ("ready", "delayed", "running", "dead")
-        messages = [sample for state in states for sample in series(state, state=state)]
-        jobs = series("ready_jobs", state="ready") + series("dead", state="dead")
+        messages = [sample for state in states for sample in series(attrgetter(state), state=state)]
+        jobs = series(lambda row: row.ready_jobs, state="ready") + series(lambda row: row.dead, state="dead")
+        oldest = series(lambda row: row.oldest_s if row.ready else 0)
+        paused = series(lambda row: int(row.paused))
+        consumers = series(lambda row: row.consumers)
         late = [("", {"schedule": name}, seconds) for name, seconds in self._schedules.seconds().items()]
         return [
             ("leveret_queue_messages", "gauge", "Messages of a queue. One has one job or many.", messages),
             ("leveret_queue_jobs", "gauge", "Jobs of a queue.", jobs),
-            ("leveret_queue_oldest_seconds", "gauge", "How long the oldest job has waited.", series("oldest_s")),
-            ("leveret_queue_paused", "gauge", "1 while a queue is paused.", series("paused")),
-            ("leveret_queue_consumers", "gauge", "Workers that take from a queue.", series("consumers")),
+            ("leveret_queue_oldest_seconds", "gauge", "How long the oldest job has waited.", oldest),
+            ("leveret_queue_paused", "gauge", "1 while a queue is paused.", paused),
+            ("leveret_queue_consumers", "gauge", "Workers that take from a queue.", consumers),
             ("leveret_workers", "gauge", "Workers that live.", [("", {}, len(live))]),
             ("leveret_schedule_late_seconds", "gauge", "Since when a schedule's run is due; 0 if none is.", late),
         ]
-
-
-class _Worker(Struct):
-    """The fields of a worker's report that the metrics need."""
-
-    state: str
-    queues: list[str]

@@ -10,6 +10,8 @@ import json
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from leveret import _core
+from leveret._admin.brokers import kind_of
+from leveret._admin.names import is_notice
 from leveret._monitoring.broker_metrics import Watch
 
 if TYPE_CHECKING:
@@ -22,9 +24,6 @@ OPEN_METRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 """Prometheus 3 refuses answers that do not say which format they have."""
 
 _ENDS = ("succeeded", "dead", "expired", "cancelled")
-_BROKERS = {"amqp": "rabbitmq", "amqps": "rabbitmq"}
-_NOTICES = "leveret.ended"
-"""The task that tells middleware of finished jobs, and the prefix of its queues. These are not users' jobs."""
 _ESCAPED = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 
 
@@ -60,8 +59,7 @@ def written(families: Iterable[Family], *, open_metrics: bool = False, comment: 
 def of_worker(measures: Mapping[str, Any]) -> Iterator[Family]:
     """Return the metrics of what a worker has measured: the object of `_core.worker_measures()`."""
     tasks, queues = (
-        {name: row for name, row in measures[kind].items() if not name.startswith(_NOTICES)}
-        for kind in ("tasks", "queues")
+        {name: row for name, row in measures[kind].items() if not is_notice(name)} for kind in ("tasks", "queues")
     )
     yield Family(
         "leveret_jobs",
@@ -118,8 +116,7 @@ def _of_broker(queues: Iterable[str]) -> tuple[list[Family], str]:
     url = _core.running_worker_url()
     if not url:
         return [], "the worker has no broker yet"
-    kind = url.partition(":")[0]
-    labels: dict[str, str] = {"version": str(_core.version), "broker": _BROKERS.get(kind, kind)}
+    labels: dict[str, str] = {"version": str(_core.version), "broker": kind_of(url)}
     about = Family("leveret_build_info", "gauge", "1; the labels tell what runs.", [("", labels, 1)])
     rows, missing = _watch.look(url, queues)
     return [about, *(Family(*row) for row in rows)], missing

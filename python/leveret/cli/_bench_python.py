@@ -15,19 +15,25 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from leveret._admin.brokers import file_of
+from leveret._admin.purge import reset
+from leveret._admin.queues import stats_of
 from leveret.cli import _common
 from leveret.cli.demo import demo_plugin
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Generator, Iterator, Sequence
     from pathlib import Path
 
     from leveret import NativeTask
+    from leveret._admin.queues import QueueStats
+    from leveret._core import Client
     from leveret.app import App
 
 __all__ = ["NotMeasured", "Row", "problem", "run", "show"]
@@ -166,7 +172,7 @@ class _Bench:
         self._threads = threads
         self._tasks = _declare(app)
         self._broker = app.client()
-        path = _common.sqlite_path(url)
+        path = file_of(url)
         self.folder = None if path is None else path.absolute().parent
         """Where a SQLite file is; None for other brokers."""
         naps = max(1, jobs // COROUTINES_PER_JOB)
@@ -271,7 +277,7 @@ class _Bench:
             last = (err.strip().splitlines() or ["it said nothing"])[-1]
             raise NotMeasured(f"the worker ended with exit code {process.returncode}: {last}")
         counts: dict[str, Any] = json.loads(out.strip().splitlines()[-1])
-        wrong = problem(counts, self._broker.stats(QUEUE)[0], number)
+        wrong = problem(counts, stats_of(self._broker, QUEUE)[0], number)
         if wrong is not None:
             raise NotMeasured(wrong)
         return number / float(counts["seconds"])
@@ -295,28 +301,23 @@ class _Bench:
                 seconds = time.perf_counter() - began
             else:
                 seconds = _at_once(send, number // SENDERS)
-            stored = self._broker.stats(QUEUE)[0]["ready_jobs"]
+            stored = stats_of(self._broker, QUEUE)[0].ready_jobs
             if stored not in {None, number}:
                 raise NotMeasured(f"of {number:,} jobs that were sent {stored:,} are in {QUEUE}")
             return number / seconds
 
 
-class _queue:  # noqa: N801 - used as a function
+@contextmanager
+def _queue(broker: Client) -> Generator[None]:
     """Make sure that the queue exists and is empty before and after a `with` block."""
-
-    def __init__(self, broker: Any) -> None:
-        self._broker = broker
-
-    def __enter__(self) -> None:
-        self._broker.declare(QUEUE)
-        self._broker.purge(QUEUE)  # what a killed bench left
-
-    def __exit__(self, *_error: object) -> None:
-        self._broker.purge(QUEUE)
-        self._broker.purge(f"{QUEUE}.dead")
+    reset(broker, QUEUE)  # what a killed bench left
+    try:
+        yield
+    finally:
+        reset(broker, QUEUE)
 
 
-def problem(counts: dict[str, Any], stats: dict[str, Any], number: int) -> str | None:
+def problem(counts: dict[str, Any], stats: QueueStats, number: int) -> str | None:
     """Return why a worker's run is invalid; None if it ran every job once and the queue is empty.
 
     Args:
@@ -328,7 +329,7 @@ def problem(counts: dict[str, Any], stats: dict[str, Any], number: int) -> str |
     if counts["succeeded"] != number or ended:
         also = "".join(f", {count:,} {name}" for name, count in ended.items())
         return f"of {number:,} jobs {counts['succeeded']:,} succeeded{also}"
-    left = {name: stats[name] for name in ("ready", "running", "delayed", "dead") if stats.get(name)}
+    left = {name: count for name in ("ready", "running", "delayed", "dead") if (count := getattr(stats, name))}
     if left:
         return f"the queue is not empty: {', '.join(f'{count:,} {name}' for name, count in left.items())}"
     return None

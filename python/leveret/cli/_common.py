@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from leveret._admin.brokers import file_of, is_in_process
 from leveret._base import config
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
     from typing import Self
 
+    from leveret._admin.queues import Queue
     from leveret._core import Client
 
 __all__ = [
@@ -36,7 +38,6 @@ __all__ = [
     "plain_lines",
     "print_table",
     "progress",
-    "queue_names",
     "queue_options",
     "short_name",
     "size",
@@ -135,18 +136,6 @@ def shown_url(url: str | None) -> str:
     return _core.display_url(broker_url(url))
 
 
-def sqlite_path(url: str) -> Path | None:
-    """Return the file of a SQLite url; None for other brokers."""
-    from urllib.parse import unquote
-
-    from leveret import _core
-
-    shown = _core.display_url(url)
-    if not shown.startswith("sqlite:///"):
-        return None
-    return Path(unquote(shown.removeprefix("sqlite:///").partition("?")[0]))
-
-
 def new_sibling(path: Path, word: str) -> Path:
     """Return a name for a file made from another: `jobs.db` and `recovered` give `jobs-recovered.db`."""
     return path.with_name(f"{path.stem}-{word}{path.suffix}")
@@ -155,7 +144,7 @@ def new_sibling(path: Path, word: str) -> Path:
 def shared_url(url: str | None) -> str:
     """Return the url of a broker that other processes can reach. Raises ValueError for memory://."""
     url = broker_url(url)
-    if url.startswith("memory:"):
+    if is_in_process(url):
         raise ValueError(
             f"cannot open {url}: only the process that created its queues has them; use a sqlite:/// or amqp:// URL"
         )
@@ -172,7 +161,7 @@ def client(url: str | None, *, must_exist: bool = False) -> Client:
     from leveret import _core
 
     url = shared_url(url)
-    path = sqlite_path(url)
+    path = file_of(url)
     if must_exist and path is not None and not path.exists():
         raise ValueError(
             f"cannot open {path}: there is no such file; send a job to create it, or name another by --url"
@@ -180,13 +169,13 @@ def client(url: str | None, *, must_exist: bool = False) -> Client:
     return _core.Client(url, PUBLISH_DEADLINE, BATCH_BYTES)
 
 
-def pause_text(stats: dict[str, Any]) -> str:
+def pause_text(queue: Queue) -> str:
     """Return what a table shows of a queue's pause."""
     from datetime import datetime
 
-    if not stats["paused"]:
+    if not queue.paused:
         return "-"
-    until = stats["paused_until"]
+    until = queue.paused_until
     return "yes" if until is None else f"until {datetime.fromtimestamp(until / 1000).astimezone():%Y-%m-%d %H:%M}"
 
 
@@ -231,19 +220,9 @@ def short_name(worker: str) -> str:
     return name if len(name) <= _LONG_NAME else f"{name[:_BEGINNING]}…{name[_BEGINNING + 1 - _LONG_NAME :]}"
 
 
-def queue_names(worker: dict[str, Any]) -> str:
-    """Return the queues that a worker reads, as people write them."""
-    from leveret._admin.queues import PART
-
-    return ", ".join(dict.fromkeys(PART.sub("", queue) for queue in worker["queues"]))
-
-
-def in_table(queues: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the queues that a table shows: those that belong to another one only if something is in them."""
-    from leveret._admin.queues import PART
-
-    counts = ("ready", "delayed", "running", "dead")
-    return [stats for stats in queues if any(stats[name] for name in counts) or not PART.search(stats["queue"])]
+def in_table(queue: Queue) -> bool:
+    """Tell whether a table shows a queue: one that belongs to another only if something is in it."""
+    return not (queue.is_part and queue.is_empty)
 
 
 def cell_text(cell: Any) -> str:

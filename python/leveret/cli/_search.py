@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from leveret._admin.search import Search
 
-__all__ = ["filter_options", "patience_option", "say"]
+__all__ = ["filter_options", "left_out", "patience_option", "say"]
 
 F = TypeVar("F", bound="Callable[..., Any]")
 
@@ -76,15 +76,18 @@ def filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
+def left_out(search: Search) -> list[dict[str, Any]]:
+    """Return what a search left out, for --json."""
+    return [left._asdict() for left in search.left_out]
+
+
 def say(search: Search, limit: int) -> None:
     """Print what a search left out."""
     for left in search.left_out:
-        if left["reason"] == "limit":
-            print(f"{left['queue']} has more than these {limit:,} jobs: --limit shows more")
+        if left.reason == "limit":
+            print(f"{left.queue} has more than these {limit:,} jobs: --limit shows more")
         else:
-            of = "" if left["of"] is None else f" of {left['of']:,}"
-            what = "dead jobs" if left["state"] == "dead" else f"{left['state']} messages"
             print(
-                f"{left['queue']}: stopped after {left['looked_at']:,}{of} {what}, because nothing was found for "
+                f"{left.queue}: stopped after {left.searched}, because nothing was found for "
                 f"{search.patience:g} s: --patience searches longer"
             )

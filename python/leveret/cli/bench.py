@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from leveret._admin import queues as find_queues
+from leveret._admin.purge import reset
 from leveret.cli import _common
 from leveret.cli.demo import demo_plugin, rate, throwaway_url
 
@@ -114,9 +114,7 @@ def run(url: str, plugin: str, number: int, threads: int, shards: int, *, result
             raise NotImplementedError
 
         broker = app.client()
-        broker.declare(queue)
-        for one in find_queues.shards(broker, queue):
-            broker.purge(one)  # what a killed bench left
+        reset(broker, queue, shards)  # what a killed bench left
         began = time.perf_counter()
         sent = len(noop.send_many(() for _ in range(number)))
         published = time.perf_counter() - began
@@ -125,8 +123,7 @@ def run(url: str, plugin: str, number: int, threads: int, shards: int, *, result
         worker.start()
         finished = worker.wait_finished(PATIENCE)
         counts = worker.stop(10.0)
-        for one in find_queues.shards(broker, queue):
-            broker.purge(one)
+        reset(broker, queue, shards)
         shown = app.url
     if not finished:
         raise click.ClickException(f"the worker did not run all jobs of {queue} within {PATIENCE:.0f} s")

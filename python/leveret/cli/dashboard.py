@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from leveret._admin.brokers import file_of, is_in_process
 from leveret.cli import _common
 
 if TYPE_CHECKING:
@@ -140,11 +141,11 @@ def _check_broker(url: str, *, must_exist: bool) -> None:
 
     An app's SQLite file may be made later. Without an app, a missing one is probably another directory's.
     """
-    if url.startswith("memory:"):
+    if is_in_process(url):
         raise ValueError(
             f"cannot show {url}: its jobs are in the program that sends them; call leveret.dashboard.serve(app) there"
         )
-    if must_exist and _common.sqlite_path(url) is not None:
+    if must_exist and file_of(url) is not None:
         _common.client(url, must_exist=True).close(0)
 
 

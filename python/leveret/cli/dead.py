@@ -2,26 +2,21 @@
 
 from __future__ import annotations
 
-import json
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
-from leveret._admin.dead_jobs import dead_ids, meant_records
-from leveret._admin.queues import family, has_some, known_queues
-from leveret._admin.read_ahead import ahead
-from leveret._admin.search import Filter, Search, records
+from leveret._admin.dead_jobs import Selection, dead_with_id, list_dead
+from leveret._admin.queues import check_name
+from leveret._admin.search import Filter, Search
 from leveret.cli import _common, _search
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from leveret._core import Client
-
 __all__ = ["command"]
 
-_PAGE = 2000
 _INDENT = 10
 
 
@@ -45,7 +40,7 @@ _reason_option = click.option(
 )
 @_search.patience_option
 @_common.as_json
-def list_dead(
+def show_all(
     names: tuple[str, ...],
     queues: tuple[str, ...],
     meant: Filter,
@@ -57,23 +52,19 @@ def list_dead(
 ) -> None:
     """List the dead jobs of QUEUEs with their errors, oldest first.
 
-    Without names, it lists those of all queues on SQLite, and of `default` and `native` on RabbitMQ.
+    Without names, it lists those of all queues that `leveret queues` shows.
     """
     broker = _common.client(url, must_exist=True)
-    found = known_queues(broker, [name.removesuffix(".suspects") for name in (*names, *queues)])
-    meant = meant._replace(reasons=reasons)
+    meant = meant._replace(queues=[*names, *queues], reasons=reasons)
     search = Search(patience)
-    reader = ahead(broker, found)
-    jobs = [record for stats in found for record in _page(reader, stats, meant, limit, search)]
+    jobs = list_dead(broker, meant, limit, search)
     if as_json:
-        _common.emit({"url": _common.shown_url(url), "jobs": jobs, "left_out": search.left_out})
+        records = [job.as_json() for job in jobs]
+        _common.emit({"url": _common.shown_url(url), "jobs": records, "left_out": _search.left_out(search)})
     elif not jobs:
         print(f"no {'' if meant.all else 'such '}dead jobs at {broker.where()}")
     else:
-        rows = [
-            [r["queue"], r["id"], r["task"], r["reason"], len(r["attempts"]), _common.first_line(r["error"])]
-            for r in jobs
-        ]
+        rows = [[r.queue, r.id, r.task, r.reason, len(r.attempts), _common.first_line(r.error)] for r in jobs]
         _common.print_table(["queue", "id", "task", "reason", "attempts", "error"], rows, title=broker.where())
     if not as_json:
         _search.say(search, limit)
@@ -90,8 +81,7 @@ def show(job: str, queue: str, url: str | None, as_json: bool) -> None:
     from leveret.errors import NotFound
 
     broker = _common.client(url, must_exist=True)
-    meant = Filter(ids=[job])
-    found = next((record for one in family(broker, queue) for record in meant_records(broker, one, meant)), None)
+    found = next(dead_with_id(broker, job, queue), None)
     where = broker.where()
     broker.close(1.0)
     if found is None:
@@ -99,15 +89,14 @@ def show(job: str, queue: str, url: str | None, as_json: bool) -> None:
             f'cannot find the job "{job}" among the dead jobs of {queue} at {where}: see leveret dead list {queue}'
         )
     if as_json:
-        _common.emit({"url": _common.shown_url(url), "job": found})
+        _common.emit({"url": _common.shown_url(url), "job": found.as_json()})
         return
     for name in ("id", "task", "queue", "reason", "error"):
-        print(f"{name:<9} {_common.plain_lines(found[name], _INDENT)}")
-    for number, attempt in enumerate(found["attempts"], 1):
-        head = _common.plain(f"attempt {number:<2}{attempt['time']}  {attempt['worker']}")
-        print(f"{head}  {_common.plain_lines(attempt['error'], _INDENT)}")
-    body = found["body"]
-    print(f"{'body':<9} {_common.plain(body) if isinstance(body, str) else _common.json_text(body)}")
+        print(f"{name:<9} {_common.plain_lines(getattr(found, name), _INDENT)}")
+    for number, attempt in enumerate(found.attempts, 1):
+        head = _common.plain(f"attempt {number:<2}{attempt.time}  {attempt.worker}")
+        print(f"{head}  {_common.plain_lines(attempt.error, _INDENT)}")
+    print(f"{'body':<9} {_common.plain(found.body.decode(errors='replace'))}")
 
 
 def _change(
@@ -118,37 +107,36 @@ def _change(
     every: bool,
     url: str | None,
     yes: bool,
-    do: Callable[[Client, str, list[str], bool], int],
+    do: Callable[[Selection], int],
 ) -> tuple[int, int]:
     """Count the selected dead jobs, ask, and change them. Return how many were selected and how many changed."""
-    from leveret import _core
     from leveret.errors import NotFound
 
-    _core.check_queue_name(queue.removesuffix(".suspects"))
+    check_name(queue)
     meant = meant._replace(ids=jobs, queues=[queue])
     if every and not meant.all:
         raise click.UsageError("--all cannot be combined with JOBs or filters.")
     if not every and meant.all:
         raise click.UsageError("Missing JOBs: name some, add a filter such as --task, or add --all.")
     broker = _common.client(url, must_exist=True)
-    found = dead_ids(broker, meant)
-    ids = [each for here in found.values() for each in here]
-    if jobs and len(ids) < len(set(jobs)):
+    found = Selection(broker, meant, every=every)
+    named = len(set(jobs))
+    if found.count < named:
         raise NotFound(
-            f"cannot find {len(set(jobs)) - len(ids)} of the {len(set(jobs))} jobs among the dead jobs of {queue} at "
+            f"cannot find {named - found.count} of the {named} jobs among the dead jobs of {queue} at "
             f"{broker.where()} that fit the filters: see leveret dead list {queue}"
         )
-    count = f"{len(ids):,} dead job{'s' * (len(ids) != 1)}"
-    if ids and not yes:
+    count = f"{found.count:,} dead job{'s' * (found.count != 1)}"
+    if found.count and not yes:
         if not sys.stdin.isatty():
             raise click.UsageError(
                 f"Cannot {verb} {count} of {queue} without confirmation, since standard input is not a "
                 "terminal: add --yes."
             )
         click.confirm(f"{verb.capitalize()} {count} of {queue} at {broker.where()}?", abort=True, err=True)
-    done = sum(do(broker, one, here, every) for one, here in found.items())
+    done = do(found)
     broker.close(5.0)
-    return len(ids), done
+    return found.count, done
 
 
 def _changes(function: Callable[..., None]) -> Callable[..., None]:
@@ -184,9 +172,7 @@ def replay(
     It shows the number of jobs and asks first. Malformed jobs stay dead.
     """
     meant = meant._replace(reasons=reasons)
-    count, done = _change(
-        "replay", jobs, queue, meant, every, url, yes, lambda broker, name, ids, all_: broker.replay(name, ids, all_)
-    )
+    count, done = _change("replay", jobs, queue, meant, every, url, yes, Selection.replay)
     if as_json:
         _common.emit({"url": _common.shown_url(url), "queue": queue, "matched": count, "replayed": done})
     else:
@@ -208,30 +194,8 @@ def drop(
 ) -> None:
     """Delete dead JOBs. This cannot be undone. It shows the number of jobs and asks first."""
     meant = meant._replace(reasons=reasons)
-    count, done = _change(
-        "drop", jobs, queue, meant, every, url, yes, lambda broker, name, ids, all_: broker.drop_dead(name, ids, all_)
-    )
+    count, done = _change("drop", jobs, queue, meant, every, url, yes, Selection.drop)
     if as_json:
         _common.emit({"url": _common.shown_url(url), "queue": queue, "matched": count, "dropped": done})
     else:
         print(f"{queue}: deleted {done:,} dead job{'s' * (done != 1)}")
-
-
-def _page(broker: Client, stats: dict[str, Any], meant: Filter, limit: int, search: Search) -> list[dict[str, Any]]:
-    """Return the dead records of a queue that are meant, oldest first, as far as the search goes."""
-    queue = stats["queue"]
-    if not has_some(broker, stats, "dead"):
-        return []
-    lists = broker.capabilities()["list_queues"]
-    backwards = lists and meant.newer is not None  # the newest are found first
-    texts = records(broker, queue, "-" if backwards else "", min(limit + 1, _PAGE) if meant.all else _PAGE)
-    found: list[dict[str, Any]] = []
-    for _, text in search.through(queue, "dead", stats["dead"] if lists else None, texts):
-        if not meant.may_fit_record(text) or not meant.fits_record(record := json.loads(text)):
-            continue
-        if len(found) == limit:
-            search.full(queue, "dead")
-            break
-        found.append(record)
-        search.found()
-    return found[::-1] if backwards else found

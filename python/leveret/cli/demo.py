@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import click
 
+from leveret._admin.brokers import is_in_process
+from leveret._admin.purge import reset
 from leveret.cli import _common
 
 if TYPE_CHECKING:
@@ -164,15 +166,12 @@ def run(url: str, plugin: Path, number: int, threads: int, *, as_json: bool) -> 
             raise NotImplementedError
 
         broker = app.client()
-        broker.declare(QUEUE)
-        broker.purge(QUEUE)  # what a killed demo left
+        reset(broker, QUEUE)  # what a killed demo left
         began = time.perf_counter()
         jobs = work.send_many(bars.over(((i, i % VALUES) for i in range(number)), number, "published"))
         published = time.perf_counter() - began
 
-        worker: _Worker = (
-            _Thread(url, plugin, threads) if url.startswith("memory:") else _Process(url, plugin, threads, app)
-        )
+        worker: _Worker = _Thread(url, plugin, threads) if is_in_process(url) else _Process(url, plugin, threads, app)
         try:
             checked, dead, wrong = check(jobs, bars)
         except leveret.Closed:
@@ -182,8 +181,7 @@ def run(url: str, plugin: Path, number: int, threads: int, *, as_json: bool) -> 
             worker.stop()
             raise
         counts = worker.stop()
-        broker.purge(QUEUE)
-        broker.purge(f"{QUEUE}.dead")
+        reset(broker, QUEUE)
 
     executed = counts["succeeded"] + counts["dead"]
     problems: list[str] = []

@@ -13,6 +13,7 @@ from urllib.parse import unquote, urlsplit
 
 import click
 
+from leveret._admin.brokers import file_of, kind_of
 from leveret.cli import _common, _policies, _redis, _service
 from leveret.cli.build import compiler
 
@@ -128,10 +129,10 @@ def examine(
         checks.add("url", FAILED, str(error))
         return checks
     checks.add("url", OK, _core.display_url(chosen))
-    if chosen.startswith(("amqp:", "amqps:")):
+    if kind_of(chosen) == "rabbitmq":
         examine_rabbitmq(checks, chosen, list(queues) or ["default", "native"], management)
         return checks
-    path = _common.sqlite_path(chosen)
+    path = file_of(chosen)
     if path is None or not checks.run("file system", lambda: file_system_status(path)):
         return checks
     if not path.exists():
@@ -146,7 +147,7 @@ def examine_rabbitmq(checks: Checks, url: str, queues: Sequence[str], management
     """Check a RabbitMQ server and its store for results."""
     checks.run("broker version", lambda: (OK, rabbitmq_version(url)))
     results = results_url(url)
-    if path := _common.sqlite_path(results) if results.startswith("sqlite:") else None:
+    if path := file_of(results) if results.startswith("sqlite:") else None:
         checks.run("file system", lambda: file_system_status(path))
     if not checks.run("broker", lambda: broker_status(url)):
         return

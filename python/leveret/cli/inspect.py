@@ -6,7 +6,7 @@ import time
 
 import click
 
-from leveret._admin.queues import workers
+from leveret._admin.workers import workers
 from leveret._base.durations import duration
 from leveret.cli import _common
 
@@ -31,7 +31,7 @@ def show_workers(url: str | None, as_json: bool) -> None:
     where = broker.where()
     broker.close(1.0)
     if as_json:
-        _common.emit({"url": _common.shown_url(url), "workers": found})
+        _common.emit({"url": _common.shown_url(url), "workers": [worker.as_json() for worker in found]})
         return
     if not found:
         print(f"no workers are running at {where}: start one by leveret worker")
@@ -39,14 +39,14 @@ def show_workers(url: str | None, as_json: bool) -> None:
     now = time.time()
     rows = [
         [
-            _common.short_name(worker["name"]),
-            worker["state"],
-            _common.queue_names(worker),
-            worker["threads"],
-            duration(now - worker["started"] / 1000),
-            worker["succeeded"],
-            worker["dead"],
-            len(worker["running"]),
+            _common.short_name(worker.name),
+            worker.state,
+            ", ".join(worker.main_queues),
+            worker.threads,
+            duration(now - worker.started / 1000),
+            worker.succeeded,
+            worker.dead,
+            len(worker.running),
         ]
         for worker in found
     ]
@@ -54,9 +54,9 @@ def show_workers(url: str | None, as_json: bool) -> None:
         ["worker", "state", "queues", "threads", "up", "succeeded", "dead", "running"], rows, title=where
     )
     jobs = [
-        [_common.short_name(worker["name"]), job["task"], job["id"], duration(now - job["since"] / 1000)]
+        [_common.short_name(worker.name), job.task, job.id, duration(now - job.since / 1000)]
         for worker in found
-        for job in worker["running"]
+        for job in worker.running
     ]
     if jobs:
         _common.print_table(["worker", "runs", "job", "for"], jobs)

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from leveret._admin.lookup import cancellable, find_job
-from leveret._admin.queues import family, known_queues
-from leveret._admin.read_ahead import ahead
-from leveret._admin.search import STATES, Filter, Search, search_jobs
+from leveret._admin import lookup
+from leveret._admin.dead_jobs import replay_by_id
+from leveret._admin.jobs import STATES
+from leveret._admin.queues import check_name
+from leveret._admin.search import Filter, Search, list_jobs
 from leveret.cli import _common, _search
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ def command() -> None:
 )
 @_search.patience_option
 @_common.as_json
-def list_jobs(
+def show_jobs(
     names: tuple[str, ...],
     queues: tuple[str, ...],
     url: str | None,
@@ -62,31 +62,15 @@ def list_jobs(
     RabbitMQ can list only dead jobs. Jobs that share a message with a running one are listed as running.
     """
     broker = _common.client(url, must_exist=True)
-    live = broker.capabilities()["browse_live"]
     search = Search(patience)
-    found: list[dict[str, Any]] = []
-    entries = known_queues(broker, [*names, *queues])
-    reader = ahead(broker, entries)
-    for entry in entries:
-        room = limit
-        for state in STATES:
-            if state not in (states or STATES) or not (live or states or state == "dead"):
-                continue
-            for job in search_jobs(reader, state, [entry], meant, search):
-                if room == 0:
-                    search.full(entry["queue"], state)
-                    break
-                room -= 1
-                found.append(job)
-                search.found()
-            if room == 0 and search.left_out and search.left_out[-1]["queue"] == entry["queue"]:
-                break
+    found = list_jobs(broker, meant._replace(queues=[*names, *queues], states=states), limit, search)
     if as_json:
-        _common.emit({"url": _common.shown_url(url), "jobs": found, "left_out": search.left_out})
+        jobs = [job.as_json() for job in found]
+        _common.emit({"url": _common.shown_url(url), "jobs": jobs, "left_out": _search.left_out(search)})
     elif not found:
         print(f"no {'' if meant.all else 'such '}jobs at {broker.where()}")
     else:
-        rows = [[j["queue"], j["state"], j["id"], j["task"], j["retry_count"], _short(j["arguments"])] for j in found]
+        rows = [[j.queue, j.state, j.id, j.task, j.retry_count, _short(j.arguments)] for j in found]
         _common.print_table(["queue", "state", "id", "task", "retries", "arguments"], rows, title=broker.where())
     if not as_json:
         _search.say(search, limit)
@@ -103,7 +87,7 @@ def show(job: str, url: str | None, as_json: bool) -> None:
     On RabbitMQ it finds only dead jobs of the queues `default` and `native`.
     """
     broker = _common.client(url, must_exist=True)
-    found = find_job(broker, job)
+    found = lookup.find_job(broker, job).as_json()
     broker.close(1.0)
     if as_json:
         _common.emit({"url": _common.shown_url(url), "job": found})
@@ -123,7 +107,7 @@ def _readable(job: dict[str, Any], name: str, value: Any) -> Iterator[tuple[str,
     elif name == "progress":
         share = "" if value.get("progress") is None else f"{value['progress']:.0%}"
         yield name, ", ".join(filter(None, [share, value.get("text")]))
-    elif name in {"errors", "attempts"}:
+    elif name == "errors":
         for number, attempt in enumerate(value, 1):
             # A dead job has the last error as a field of its own.
             error = str(attempt.get("error") or "")
@@ -162,7 +146,7 @@ def cancel(jobs: tuple[str, ...], terminate: bool, url: str | None, as_json: boo
     Waiting jobs do not run any more. Running jobs are asked to stop: their handlers see `current_job().cancelled`.
     """
     broker = _common.client(url, must_exist=True)
-    ended = broker.cancel([cancellable(broker, job) for job in jobs], terminate)
+    ended = lookup.cancel(broker, jobs, terminate=terminate)
     outcomes = {job: "cancelled" if now else "asked" for job, now in zip(jobs, ended, strict=True)}
     if as_json:
         _common.emit({"url": _common.shown_url(url), "jobs": outcomes})
@@ -183,17 +167,16 @@ def retry(jobs: tuple[str, ...], queue: str, every: bool, url: str | None, as_js
 
     `leveret dead replay` can choose them by task, reason and age.
     """
-    from leveret import _core
     from leveret.errors import NotFound
 
-    _core.check_queue_name(queue.removesuffix(".suspects"))
+    check_name(queue)
     if jobs and every:
         raise click.UsageError("--all cannot be combined with JOBs.")
     if not jobs and not every:
         raise click.UsageError("Missing JOBs: name some, or add --all.")
     broker = _common.client(url, must_exist=True)
     wanted = set(jobs)
-    number = sum(broker.replay(one, list(wanted), every) for one in family(broker, queue))
+    number = replay_by_id(broker, queue, list(wanted), every=every)
     where = broker.where()
     broker.close(5.0)
     if as_json:
@@ -209,17 +192,8 @@ def retry(jobs: tuple[str, ...], queue: str, every: bool, url: str | None, as_js
 
 def _fate(broker: Client, id_: str) -> str:
     """Describe what happens to a job that could not be cancelled immediately."""
-    from leveret.errors import NotFound
-
-    state = None
-    if broker.capabilities()["browse_live"]:
-        with contextlib.suppress(NotFound):
-            state = find_job(broker, id_)["state"]
-    return (
-        "workers are asked to stop it"
-        if state in {None, "queued", "scheduled", "running"}
-        else f"not cancelled, it has finished: {state}"
-    )
+    state = lookup.final_state(broker, id_)
+    return "workers are asked to stop it" if state is None else f"not cancelled, it has finished: {state}"
 
 
 def _short(arguments: Any) -> str:

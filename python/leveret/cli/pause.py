@@ -19,7 +19,7 @@ __all__ = ["command"]
 def command(queue: str, until: str | None, url: str | None, as_json: bool) -> None:
     """Have all workers stop taking jobs from QUEUE, within a second. Sends go on, and running jobs finish."""
     from leveret._admin.pauses import pause
-    from leveret._admin.queues import stats_of
+    from leveret._admin.queues import check_exists
     from leveret.cli.send import point_in_time
     from leveret.errors import NotFound
 
@@ -27,7 +27,7 @@ def command(queue: str, until: str | None, url: str | None, as_json: bool) -> No
     end = None if until is None else point_in_time(until)
     pause(broker, queue, end)
     try:
-        stats_of(broker, queue)
+        check_exists(broker, queue)
     except NotFound as error:  # perhaps a typo
         print(f"leveret pause: the pause holds for jobs to come: {error}", file=sys.stderr)
     if as_json:

@@ -3,27 +3,14 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
 
 import click
 
-from leveret._admin import queues as find_queues
+from leveret._admin.purge import purge, purge_dead
+from leveret._admin.queues import check_exists
 from leveret.cli import _common
 
-if TYPE_CHECKING:
-    from leveret._core import Client
-
 __all__ = ["command"]
-
-
-def _purged(broker: Client, queue: str) -> int:
-    """Delete what waits in a queue, if it is there, and return how much that was."""
-    from leveret.errors import NotFound
-
-    try:
-        return broker.purge(queue)
-    except NotFound:
-        return 0
 
 
 @click.command("purge", epilog="Example: leveret purge native --dead --yes")
@@ -45,7 +32,8 @@ def command(
     if not wanted:
         raise click.UsageError("Missing QUEUE: name at least one.")
     broker = _common.client(url, must_exist=True)
-    shards = {name: find_queues.shards(broker, name) for name in wanted}
+    for name in wanted:
+        check_exists(broker, name)
     what = "the dead jobs" if dead else "all waiting jobs"
     if not yes:
         if not sys.stdin.isatty():
@@ -54,14 +42,7 @@ def command(
                 "terminal: add --yes."
             )
         click.confirm(f"Delete {what} of {', '.join(wanted)} at {broker.where()}?", abort=True, err=True)
-    from leveret._admin.pauses import note_purged
-
-    if dead:
-        removed = {name: sum(broker.purge(f"{one}.dead") for one in shards[name]) for name in wanted}
-    else:
-        urgent = {name: find_queues.prioritized(broker, name) for name in wanted}
-        removed = {name: sum(_purged(broker, one) for one in (*shards[name], *urgent[name])) for name in wanted}
-        note_purged(broker, wanted)
+    removed = {name: (purge_dead if dead else purge)(broker, name) for name in wanted}
     if as_json:
         _common.emit({"url": _common.shown_url(url), "dead": dead, "removed": removed})
     else:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from leveret._admin.queues import known_queues, with_pauses
+from leveret._admin.queues import list_queues
 from leveret.cli import _common
 
 __all__ = ["command"]
@@ -17,21 +17,21 @@ __all__ = ["command"]
 def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, as_json: bool) -> None:
     """Show how many messages and jobs wait in QUEUEs. A message has one job or many.
 
-    Without names, it shows all queues on SQLite, and `default` and `native` on RabbitMQ. A dash means that the broker
-    cannot tell.
+    Without names, it shows all queues. RabbitMQ cannot list its queues: there it shows `default`, `native` and those
+    that workers read. A dash means that the broker cannot tell.
     """
     broker = _common.client(url, must_exist=True)
-    found = with_pauses(broker, known_queues(broker, [*names, *queues]))
+    found = list_queues(broker, [*names, *queues])
     if as_json:
-        _common.emit({"url": _common.shown_url(url), "queues": found})
+        _common.emit({"url": _common.shown_url(url), "queues": [queue.as_json() for queue in found]})
     elif not found:
         print(f"no queues at {broker.where()}")
     else:
-        header = ["queue", "ready", "ready_jobs", "delayed", "running", "dead", "consumers"]
-        shown = _common.in_table(found)
-        rows = [[stats[name] for name in header] for stats in shown]
-        if any(stats["paused"] for stats in shown):
+        header = ["queue", "ready", "ready jobs", "delayed", "running", "dead", "consumers"]
+        shown = list(filter(_common.in_table, found))
+        rows = [[q.name, q.ready, q.ready_jobs, q.delayed, q.running, q.dead, q.consumers] for q in shown]
+        if any(queue.paused for queue in shown):
             header.append("paused")
-            rows = [[*row, _common.pause_text(stats)] for row, stats in zip(rows, shown, strict=True)]
-        _common.print_table([name.replace("_", " ") for name in header], rows, title=broker.where())
+            rows = [[*row, _common.pause_text(queue)] for row, queue in zip(rows, shown, strict=True)]
+        _common.print_table(header, rows, title=broker.where())
     broker.close(1.0)

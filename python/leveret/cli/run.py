@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import select
 import sys
@@ -16,14 +15,12 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from leveret._core import Client
     from leveret.app import App
 
 __all__ = ["command"]
 
 _QUEUE = "leveret-run"
 """A queue of its own, so that a job which the handler sends is not run as well."""
-_PAGE = 1000
 
 
 @click.command("run", epilog="Example: leveret run work.so scale '[2, 3]'")
@@ -97,36 +94,17 @@ def _line_of(body: bytes) -> dict[str, Any]:
 
 def _dead_body(job: str, url: str | None) -> bytes:
     """Return the text of a dead job. Raises NotFound."""
-    from leveret._admin.queues import known_queues
+    from leveret._admin.dead_jobs import dead_with_id
     from leveret.errors import NotFound
 
     broker = _common.client(url, must_exist=True)
     try:
-        for stats in known_queues(broker):
-            record = _dead_record(broker, stats["queue"], job)
-            if record is not None:
-                body = record.get("body")
-                return base64.b64decode(record["body_base64"]) if body is None else body.encode()
+        for dead in dead_with_id(broker, job):
+            if dead.id == job:
+                return dead.body
         raise NotFound(f'cannot find the job "{job}" among the dead jobs of {broker.where()}: see leveret dead list')
     finally:
         broker.close(1.0)
-
-
-def _dead_record(broker: Client, queue: str, job: str) -> dict[str, Any] | None:
-    from leveret.errors import NotFound
-
-    cursor, more = "", True
-    while more:
-        try:
-            entries, more = broker.dead(queue, cursor, _PAGE)
-        except NotFound:
-            return None
-        for cursor, text in entries:  # noqa: B007 - the last one begins the next page
-            if job in text and (record := json.loads(text))["id"] == job:
-                found: dict[str, Any] = record
-                return found
-        more = more and bool(entries)
-    return None
 
 
 def _run(app: App | None, plugins: Sequence[str], job: str, line: dict[str, Any]) -> dict[str, Any]:

@@ -255,13 +255,11 @@ def queue_of(broker: Client, task: str) -> str:
     Raises:
         ValueError: If these workers take jobs of several queues.
     """
-    from leveret._admin.queues import workers
+    from leveret._admin.workers import workers
 
     queues: set[str] = set()
     with contextlib.suppress(Exception):  # only a hint; the send itself reports errors of the broker
-        queues = {
-            queue for worker in workers(broker) if task in worker["tasks"].split(", ") for queue in worker["queues"]
-        }
+        queues = {queue for worker in workers(broker) if worker.has_task(task) for queue in worker.queues}
     if _DEFAULT_QUEUE in queues:
         return _DEFAULT_QUEUE
     if len(queues) > 1:

@@ -6,6 +6,8 @@ import sys
 
 import click
 
+from leveret._admin.brokers import kind_of
+from leveret._admin.queues import declare
 from leveret.cli import _common, _policies
 from leveret.cli.doctor import rabbitmq_version
 
@@ -47,7 +49,7 @@ def command(
     It shows them and asks first. Without the management plugin it prints the rabbitmqctl commands for the policies.
     """
     chosen = _common.shared_url(address or url)
-    if not chosen.startswith(("amqp:", "amqps:")):
+    if kind_of(chosen) != "rabbitmq":
         raise ValueError(f"cannot set up {_common.shown_url(chosen)}: only RabbitMQ needs it; use an amqp:// URL")
     names = list(dict.fromkeys(queues or ("default", "native")))
     server = rabbitmq_version(chosen)
@@ -91,8 +93,7 @@ def _declare(url: str, names: list[str]) -> None:
     broker = _common.client(url)
     try:
         for name in names:
-            for queue in (name, f"{name}.suspects"):
-                broker.declare(queue)
+            declare(broker, name)
     finally:
         broker.close(1.0)
 

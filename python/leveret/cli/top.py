@@ -8,13 +8,16 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from leveret._admin.queues import known_queues, with_pauses, workers
+from leveret._admin.queues import list_queues, oldest_wait
+from leveret._admin.workers import workers
 from leveret._base.durations import duration
 from leveret.cli import _common
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
+    from leveret._admin.queues import Queue
+    from leveret._admin.workers import WorkerReport
     from leveret._core import Client
 
 __all__ = ["command"]
@@ -50,8 +53,7 @@ def command(
 ) -> int:
     """Watch queues and workers live, until Ctrl-C.
 
-    Without names, it shows all queues on SQLite, and `default` and `native` on RabbitMQ. Workers report every 5
-    seconds.
+    Without names, it shows the same queues as `leveret queues`. Workers report every 5 seconds.
     """
     if as_json and not once:
         raise click.UsageError("--json needs --once.")
@@ -59,13 +61,13 @@ def command(
         raise click.UsageError("Cannot update the view, since standard output is not a terminal: add --once.")
     broker = _common.client(url, must_exist=True)
     try:
-        view = _View(broker, names, queues, _common.shown_url(url))
+        view = _View(broker, [*names, *queues], _common.shown_url(url))
         if once:
             view.look()
             time.sleep(interval)
             facts = view.look()
             if as_json:
-                _common.emit(facts)
+                _common.emit(facts.as_json())
             else:
                 _print_once(facts)
             return 0
@@ -87,100 +89,118 @@ class _Report(NamedTuple):
     """Of the same, a second."""
 
 
+class _QueueRow(NamedTuple):
+    queue: Queue
+    oldest_s: float | None
+    messages_change_per_s: float | None
+
+
+class _WorkerRow(NamedTuple):
+    worker: WorkerReport
+    jobs_per_s: float
+    failures_per_s: float
+
+
+class _Facts(NamedTuple):
+    """What one look at the broker has shown."""
+
+    url: str
+    time: float
+    queues: list[_QueueRow]
+    workers: list[_WorkerRow]
+
+    def as_json(self) -> dict[str, Any]:
+        return {
+            "url": self.url,
+            "time": self.time,
+            "queues": [
+                {**queue.as_json(), "oldest_s": oldest, "messages_change_per_s": change}
+                for queue, oldest, change in self.queues
+            ],
+            "workers": [
+                {**worker.as_json(), "jobs_per_s": jobs, "failures_per_s": failures}
+                for worker, jobs, failures in self.workers
+            ],
+        }
+
+
 class _View:
     """Looks at a broker again and again."""
 
-    def __init__(self, broker: Client, names: tuple[str, ...], queues: tuple[str, ...], url: str) -> None:
+    def __init__(self, broker: Client, names: list[str], url: str) -> None:
         self._broker = broker
         self._names = names
-        self._queues = queues
         self._url = url
         self._last: dict[str, tuple[float, int]] = {}
         """When a queue was looked at, and how many messages were there."""
-        self._reports: dict[tuple[str, int], _Report] = {}
-        """The last ones, by the worker's name and start."""
+        self._reports: dict[str, _Report] = {}
+        """The last ones, by the worker's key."""
 
-    def look(self) -> dict[str, Any]:
-        """Return everything, as `--json` prints it."""
+    def look(self) -> _Facts:
+        """Ask the broker."""
         now = time.time()
-        known = known_queues(self._broker, [*self._names, *self._queues])
-        queues = [self._queue(stats, now) for stats in with_pauses(self._broker, known)]
-        found = [self._worker(worker, now) for worker in workers(self._broker)]
-        return {"url": self._url, "time": round(now, 3), "queues": queues, "workers": found}
+        queues = [self._queue(queue, now) for queue in list_queues(self._broker, self._names)]
+        return _Facts(self._url, round(now, 3), queues, [self._worker(worker) for worker in workers(self._broker)])
 
-    def _queue(self, stats: dict[str, Any], now: float) -> dict[str, Any]:
-        name = stats["queue"]
-        waiting = stats["ready"] + (stats["delayed"] or 0) + (stats["running"] or 0)
-        before = self._last.get(name)
-        self._last[name] = (now, waiting)
+    def _queue(self, queue: Queue, now: float) -> _QueueRow:
+        waiting = queue.ready + (queue.delayed or 0) + (queue.running or 0)
+        before = self._last.get(queue.name)
+        self._last[queue.name] = (now, waiting)
         change = None if before is None or now <= before[0] else round((waiting - before[1]) / (now - before[0]), 1)
-        return {**stats, "oldest_s": self._oldest(name, now), "messages_change_per_s": change}
+        oldest = oldest_wait(self._broker, queue.name)
+        return _QueueRow(queue, None if oldest is None else round(oldest, 3), change)
 
-    def _oldest(self, queue: str, now: float) -> float | None:
-        """Return how long the oldest message has waited, by the time in its id; None if the broker cannot tell."""
-        if not self._broker.capabilities()["browse_live"]:
-            return None
-        entries, _ = self._broker.browse(queue, "ready", "", "", 1)
-        digits = entries[0]["id"].replace("-", "")[:12] if entries else ""
-        version = entries[0]["id"][14:15] if entries else ""
-        try:
-            sent = int(digits, 16) / 1000 if version == "7" else None
-        except ValueError:
-            return None
-        return None if sent is None else round(max(0.0, now - max(sent, entries[0]["due"] / 1000)), 3)
-
-    def _worker(self, worker: dict[str, Any], now: float) -> dict[str, Any]:
-        reported = now - worker["reported_s"]
-        counts = (worker["succeeded"] + worker["dead"], worker["retried"] + worker["dead"])
-        who = (worker["name"], worker["started"])  # containers may have names and process ids in common
-        last = self._reports.get(who, _Report(worker["started"] / 1000, (0, 0), (0.0, 0.0)))
+    def _worker(self, worker: WorkerReport) -> _WorkerRow:
+        reported = worker.reported / 1000
+        counts = (worker.succeeded + worker.dead, worker.retried + worker.dead)
+        last = self._reports.get(worker.key, _Report(worker.started / 1000, (0, 0), (0.0, 0.0)))
         if reported - last.time > _SOONEST:
             seconds = reported - last.time
             jobs, failures = (max(0, now - then) for now, then in zip(counts, last.counts, strict=True))
             last = _Report(reported, counts, (round(jobs / seconds, 1), round(failures / seconds, 1)))
-            self._reports[who] = last
-        return {**worker, "jobs_per_s": last.rates[0], "failures_per_s": last.rates[1]}
+            self._reports[worker.key] = last
+        return _WorkerRow(worker, *last.rates)
 
 
-def _tables(facts: dict[str, Any], workers_shown: int) -> list[tuple[list[str], list[list[Any]]]]:
+def _tables(facts: _Facts, workers_shown: int) -> list[tuple[list[str], list[list[Any]]]]:
     """Return what is shown: headers and rows of each table."""
-    shown = _common.in_table(facts["queues"])
+    shown = [row for row in facts.queues if _common.in_table(row.queue)]
     queues = [
         [
-            q["queue"],
-            q["ready"],
-            q["ready_jobs"],
-            "-" if q["oldest_s"] is None else duration(q["oldest_s"]),
-            q["delayed"],
-            q["running"],
-            q["dead"],
-            q["consumers"],
-            "-" if q["messages_change_per_s"] is None else f"{q['messages_change_per_s']:+,.1f}",
+            q.name,
+            q.ready,
+            q.ready_jobs,
+            "-" if oldest is None else duration(oldest),
+            q.delayed,
+            q.running,
+            q.dead,
+            q.consumers,
+            "-" if change is None else f"{change:+,.1f}",
         ]
-        for q in shown
+        for q, oldest, change in shown
     ]
     found = [
         [
-            _common.short_name(w["name"]),
-            w["state"],
-            w["threads"],
-            len(w["running"]),
-            f"{w['jobs_per_s']:,.1f}",
-            f"{w['failures_per_s']:,.1f}",
-            _common.queue_names(w),
+            _common.short_name(w.name),
+            w.state,
+            w.threads,
+            len(w.running),
+            f"{jobs:,.1f}",
+            f"{failures:,.1f}",
+            ", ".join(w.main_queues),
         ]
-        for w in sorted(facts["workers"], key=lambda w: -len(w["running"]))
+        for w, jobs, failures in sorted(facts.workers, key=lambda row: -len(row.worker.running))
     ]
     running = [
-        [_common.short_name(w["name"]), job["task"], job["id"], duration(facts["time"] - job["since"] / 1000)]
+        [_common.short_name(w.name), job.task, job.id, duration(facts.time - job.since / 1000)]
         for w, job in sorted(
-            ((w, job) for w in facts["workers"] for job in w["running"]), key=lambda each: each[1]["since"]
+            ((w, job) for w, _, _ in facts.workers for job in w.running), key=lambda each: each[1].since
         )
     ]
     header = ["queue", "ready", "ready jobs", "oldest", "delayed", "running", "dead", "consumers", "messages/s"]
-    if any(q["paused"] for q in shown):
+    if any(row.queue.paused for row in shown):
         header.append("paused")
-        queues = [[*row, _common.pause_text(q)] for row, q in zip(queues, shown, strict=True)]
+        queues = [[*cells, _common.pause_text(row.queue)] for cells, row in zip(queues, shown, strict=True)]
     return [
         (header, queues),
         (["worker", "state", "threads", "running", "jobs/s", "failures/s", "queues"], found[:workers_shown]),
@@ -188,32 +208,32 @@ def _tables(facts: dict[str, Any], workers_shown: int) -> list[tuple[list[str], 
     ]
 
 
-def _sum(facts: dict[str, Any]) -> str:
+def _sum(facts: _Facts) -> str:
     """Return a line about all workers."""
-    found = facts["workers"]
+    found = facts.workers
     if not found:
         return "no workers are running: start one by leveret worker"
-    threads, running = sum(w["threads"] for w in found), sum(len(w["running"]) for w in found)
-    jobs, failures = sum(w["jobs_per_s"] for w in found), sum(w["failures_per_s"] for w in found)
+    threads, running = sum(w.worker.threads for w in found), sum(len(w.worker.running) for w in found)
+    jobs, failures = sum(w.jobs_per_s for w in found), sum(w.failures_per_s for w in found)
     many = f"{len(found):,} worker{'s' * (len(found) != 1)}"
     return f"{many}, {running:,} jobs on {threads:,} threads, {jobs:,.1f} jobs/s, {failures:,.1f} failures/s"
 
 
-def _print_once(facts: dict[str, Any]) -> None:
-    print(facts["url"])
+def _print_once(facts: _Facts) -> None:
+    print(facts.url)
     print(_sum(facts))
-    for header, rows in _tables(facts, len(facts["workers"])):
+    for header, rows in _tables(facts, len(facts.workers)):
         if rows:
             _common.print_table(header, rows)
 
 
-def _render(facts: dict[str, Any]) -> RenderableType:
+def _render(facts: _Facts) -> RenderableType:
     from rich import box
     from rich.console import Group
     from rich.table import Table
     from rich.text import Text
 
-    parts: list[RenderableType] = [Text(f"{facts['url']}   {time.strftime('%H:%M:%S')}   press Ctrl-C to stop")]
+    parts: list[RenderableType] = [Text(f"{facts.url}   {time.strftime('%H:%M:%S')}   press Ctrl-C to stop")]
     parts.append(Text(_sum(facts)))
     for header, rows in _tables(facts, _SHOWN_WORKERS):
         if not rows:

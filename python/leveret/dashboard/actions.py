@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from leveret._admin.dead_jobs import count_dead, drop_dead, replay_dead
-from leveret._admin.lookup import cancellable
+from leveret._admin.dead_jobs import Selection, count_dead
+from leveret._admin.lookup import cancel
 from leveret._admin.pauses import pause, resume
 from leveret._base.job_ids import with_slash
 from leveret.dashboard.filters import filter_of
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from leveret._admin.search import Filter
-    from leveret._core import Client
     from leveret.dashboard.broker import Broker
 
 __all__ = ["Actions"]
@@ -40,8 +39,8 @@ class Actions:
         self._broker = broker
         self.names: dict[str, Callable[[dict[str, Any], str], dict[str, Any]]] = {
             "count": self._count,
-            "replay": lambda body, who: self._change("replayed", replay_dead, body, who),
-            "drop": lambda body, who: self._change("dropped", drop_dead, body, who),
+            "replay": lambda body, who: self._change("replayed", Selection.replay, body, who),
+            "drop": lambda body, who: self._change("dropped", Selection.drop, body, who),
             "cancel": self._cancel,
             "pause": self._pause,
             "resume": self._resume,
@@ -57,13 +56,13 @@ class Actions:
         count, more = self._broker.ask_apart(lambda client: count_dead(client, _dead(body, until)), _LONG)
         return {"found": {"count": count, "more": more}, "until": until}
 
-    def _change(self, what: str, do: Callable[[Client, Filter], int], body: dict[str, Any], who: str) -> dict[str, Any]:
+    def _change(self, what: str, do: Callable[[Selection], int], body: dict[str, Any], who: str) -> dict[str, Any]:
         until = body.get("until")
         if type(until) is not int:
             raise ValueError('"until" must be the time that act/count gave: jobs that died later are left out')
         meant = _dead(body, until)
         try:
-            done = self._broker.ask_apart(lambda client: do(client, meant), _LONG)
+            done = self._broker.ask_apart(lambda client: do(Selection(client, meant)), _LONG)
         except Exception as error:
             _log.warning(
                 "%s %s a part of the dead jobs at most: %s; then it failed: %s", who, what, _words(meant), error
@@ -74,7 +73,7 @@ class Actions:
 
     def _cancel(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         id_ = with_slash(_text(body, "id"))
-        ended = self._broker.ask(lambda client: client.cancel([cancellable(client, id_)])[0])
+        ended = self._broker.ask(lambda client: cancel(client, [id_])[0])
         _log.info("%s %s the job %s", who, "cancelled" if ended else "asked workers to stop", id_)
         return {"state": "cancelled" if ended else "asked"}
 

@@ -6,6 +6,7 @@ import threading
 import time
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from leveret._admin.brokers import abilities, is_in_process
 from leveret.dashboard.errors import Refused
 
 if TYPE_CHECKING:
@@ -92,7 +93,7 @@ class Broker:
     def ask_apart(self, question: Callable[[Client], T], patience: float) -> T:
         """Like `ask`, but on a separate connection, so that a slow request does not delay the others."""
         url = self.app.broker_url()
-        if url.startswith("memory:"):
+        if is_in_process(url):
             return self.ask(question, patience)
 
         def ask(_: Client) -> T:
@@ -124,6 +125,7 @@ class Broker:
     def _too_long(self, limit: float, *, searching: bool) -> Refused:
         state, detail = self._state()
         why = "" if state == "connected" else f": {detail or 'it is not connected yet'}"
-        if searching and not why and self.app.url.startswith("amqp"):
+        client = self.app.connected
+        if searching and not why and client is not None and abilities(client).locks_dead_jobs:
             why = "; a search waits while another program lists or changes the same dead jobs"
         return Refused(503, f"the broker {self.app.url} did not answer within {limit:g} s{why}")

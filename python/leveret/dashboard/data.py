@@ -7,9 +7,10 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from leveret._admin.diagnose import why
+from leveret._admin.jobs import Job, sent
 from leveret._admin.lookup import find_job
-from leveret._admin.queues import PART
-from leveret._admin.search import find_jobs, sent
+from leveret._admin.names import main_queue
+from leveret._admin.search import find_jobs
 from leveret._base.job_ids import shown_id, with_slash
 from leveret.dashboard.errors import status_of
 from leveret.dashboard.filters import STATES, filter_of
@@ -19,10 +20,12 @@ from leveret.dashboard.history import SPANS, now_ms
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from leveret._admin.jobs import Attempt
+    from leveret._admin.lookup import Details
     from leveret._core import Client
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.history import History
-    from leveret.dashboard.poller import Watch
+    from leveret.dashboard.poller import Seen, Watch
     from leveret.schedules.control import Schedule
 
 __all__ = ["Data", "shorten"]
@@ -46,8 +49,8 @@ class Data:
         self._history = history
         self.names: dict[str, Callable[[dict[str, str]], dict[str, Any]]] = {
             "overview": self._overview,
-            "queues": lambda _: {"queues": self._watch.now().queues},
-            "workers": lambda _: {"workers": self._watch.now().workers},
+            "queues": lambda _: {"queues": _queues(self._watch.now())},
+            "workers": lambda _: {"workers": _workers(self._watch.now())},
             "jobs": self._jobs,
             "job": self._job,
             "schedules": self._schedules,
@@ -71,7 +74,7 @@ class Data:
         return {
             "time": now,
             "health": told,
-            "queues": seen.queues,
+            "queues": _queues(seen),
             "tasks": tasks,
             "waits": history.waits(span, now),
             "failures": history.failures(span, now, tasks),
@@ -92,52 +95,70 @@ class Data:
             raise ValueError("which job? Add its id: data/job?id=")
         id_, queue = with_slash(query["id"]), query.get("queue") or None
 
-        def ask(client: Client) -> dict[str, Any]:
-            job = find_job(client, id_, queue)
-            return {**job, "why": None if job["state"] == "succeeded" else why(client, id_, queue)}
+        def ask(client: Client) -> tuple[Details, str | None]:
+            details = find_job(client, id_, queue)
+            return details, None if details.job.state == "succeeded" else why(client, id_, queue)
 
-        job = self._broker.search(ask)
-        found: Any = job.pop("errors", None) or job.pop("attempts", None)
-        errors: list[Any] = found or []
-        if job.get("queue"):
-            job["queue"] = PART.sub("", job["queue"])
-        return {
-            **job,
-            "id": shown_id(job["id"]),
-            "sent": sent(job["id"]),
-            "state": _SHOWN.get(job["state"], job["state"]),
-            "attempts": [_attempt(each) for each in errors],
+        details, reason = self._broker.search(ask)
+        job = details.job
+        shown: dict[str, Any] = details.as_json() | {
+            "id": shown_id(job.id),
+            "state": _SHOWN.get(job.state, job.state),
+            "why": reason,
+            "sent": sent(job.id),
+            "attempts": [],
         }
+        if isinstance(job, Job):
+            del shown["errors"]
+            shown |= {"queue": main_queue(job.queue), "attempts": [_attempt(each) for each in job.attempts]}
+        return shown
 
     def _schedules(self, _query: dict[str, str]) -> dict[str, Any]:
         found = self._broker.ask(lambda _: self._broker.app.schedules.list())
         return {"schedules": [_schedule(each) for each in found]}
 
 
-def _row(job: dict[str, Any]) -> dict[str, Any]:
+def _queues(seen: Seen) -> list[dict[str, Any]]:
+    came, started = seen.rates.came, seen.rates.started
+    return [
+        queue.as_json() | {"in_per_s": came.get(queue.name), "out_per_s": started.get(queue.name)}
+        for queue in seen.queues
+    ]
+
+
+def _workers(seen: Seen) -> list[dict[str, Any]]:
+    ended = seen.rates.ended
+    return [
+        worker.as_json()
+        | {"queues": worker.main_queues, "reported": worker.reported, "jobs_per_s": ended.get(worker.key)}
+        for worker in seen.workers
+    ]
+
+
+def _row(job: Job) -> dict[str, Any]:
     """Return a job for a list. Its arguments are shortened later, after hidden values were found in them."""
-    errors = job["errors"]
-    error = job.get("error") or (errors[-1].get("error") if errors else None)
+    attempts = job.attempts
+    error = job.error or (attempts[-1].error if attempts else None)
     return {
-        "id": shown_id(job["id"]),
-        "task": job["task"],
-        "queue": PART.sub("", job["queue"]),
-        "state": _SHOWN[job["state"]],
-        "due": job["due"],
-        "time": job["time"],
-        "attempts": len(errors),
-        "reason": job.get("reason"),
+        "id": shown_id(job.id),
+        "task": job.task,
+        "queue": main_queue(job.queue),
+        "state": _SHOWN[job.state],
+        "due": job.due,
+        "time": job.time,
+        "attempts": len(attempts),
+        "reason": job.reason,
         "error": error and error.partition("\n")[0],
-        "arguments": job["arguments"],
+        "arguments": job.arguments,
     }
 
 
-def _attempt(failed: dict[str, Any]) -> dict[str, Any]:
-    error, _, traceback = str(failed.get("error") or "").partition("\n")
-    time = failed.get("time")
+def _attempt(failed: Attempt) -> dict[str, Any]:
+    error, _, traceback = failed.error.partition("\n")
+    time = failed.time
     return {
         "time": round(datetime.fromisoformat(time).timestamp() * 1000) if isinstance(time, str) else time,
-        "worker": failed.get("worker"),
+        "worker": failed.worker,
         "error": error,
         "traceback": traceback.strip("\n") or None,
     }

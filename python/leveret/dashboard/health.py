@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["Late", "Recent", "health", "jobs_now"]
+    from leveret._admin.queue_totals import QueueTotal
+    from leveret._admin.workers import WorkerReport
+
+__all__ = ["Late", "Recent", "health"]
 
 _LONG_WAIT = 300.0
 """It is a problem if a queue's oldest job has waited for this many seconds."""
@@ -42,7 +45,7 @@ class Late(NamedTuple):
 
 
 def health(
-    *, queues: list[dict[str, Any]], workers: list[dict[str, Any]], recent: list[Recent], late: list[Late], now: int
+    *, queues: list[QueueTotal], workers: list[WorkerReport], recent: list[Recent], late: list[Late], now: int
 ) -> dict[str, str]:
     """Return `level`, which is ok, warning or bad, and `text`, some sentences.
 
@@ -53,7 +56,7 @@ def health(
         late: The schedules whose time has come.
         now: The time in milliseconds since 1970.
     """
-    active = [queue for queue in queues if not queue["paused"]]
+    active = [queue for queue in queues if not queue.paused]
     bad = list(_without_consumers(active, workers))
     warnings = [*_slow(active), *_failing(recent), *_late(late, now)]
     if not workers and not bad:
@@ -65,24 +68,24 @@ def health(
     ran = sum(each.attempts + each.attempts_before - each.failed - each.failed_before for each in recent)
     failed = sum(each.failed + each.failed_before for each in recent)
     failures = f", {_count(failed, 'attempt')} failed" if failed else ""
-    paused = [queue["queue"] for queue in queues if queue["paused"]]
+    paused = [queue.name for queue in queues if queue.paused]
     text = f"All is well: {_count(ran, 'job')} succeeded in the last hour{failures}, and {_waiting(active)}."
     return {"level": "ok", "text": text + (f" Paused: {', '.join(paused)}." if paused else "")}
 
 
-def _without_consumers(queues: list[dict[str, Any]], workers: list[dict[str, Any]]) -> Iterator[str]:
-    unread = [queue for queue in queues if jobs_now(queue) and queue["consumers"] == 0]
+def _without_consumers(queues: list[QueueTotal], workers: list[WorkerReport]) -> Iterator[str]:
+    unread = [queue for queue in queues if queue.waiting and queue.consumers == 0]
     if unread and not workers:
         yield f"No worker is running, and {_waiting(unread)}: start one by leveret worker."
         return
     for queue in unread:
-        yield f"No worker takes jobs of the queue {queue['queue']}, where {_waiting([queue])}."
+        yield f"No worker takes jobs of the queue {queue.name}, where {_waiting([queue])}."
 
 
-def _slow(queues: list[dict[str, Any]]) -> Iterator[str]:
+def _slow(queues: list[QueueTotal]) -> Iterator[str]:
     for queue in queues:
-        if queue["consumers"] != 0 and (queue["oldest_s"] or 0) > _LONG_WAIT:
-            yield f"Jobs are late in the queue {queue['queue']}, where {_waiting([queue])}."
+        if queue.consumers != 0 and (queue.oldest_s or 0) > _LONG_WAIT:
+            yield f"Jobs are late in the queue {queue.name}, where {_waiting([queue])}."
 
 
 def _failing(recent: list[Recent]) -> Iterator[str]:
@@ -108,14 +111,9 @@ def _late(late: list[Late], now: int) -> Iterator[str]:
             yield f"The schedule {each.name} was due {since} ago and has not run."
 
 
-def jobs_now(queue: dict[str, Any]) -> int:
-    """Return how many jobs wait now; messages where the broker does not count jobs."""
-    return int((queue["ready"] if queue["ready_jobs"] is None else queue["ready_jobs"]) or 0)
-
-
-def _waiting(queues: list[dict[str, Any]]) -> str:
-    number = sum(map(jobs_now, queues))
-    oldest = max((queue["oldest_s"] or 0.0 for queue in queues), default=0.0)
+def _waiting(queues: list[QueueTotal]) -> str:
+    number = sum(queue.waiting for queue in queues)
+    oldest = max((queue.oldest_s or 0.0 for queue in queues), default=0.0)
     since = f", the oldest for {_duration(oldest)}" if number and oldest >= 1 else ""
     return f"{_count(number, 'job')} wait{'s' * (number == 1)}{since}"
 

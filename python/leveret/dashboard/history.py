@@ -22,11 +22,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from leveret import _core
+from leveret._admin.brokers import is_in_process
+from leveret._admin.names import is_notice
 from leveret.dashboard.health import Recent
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Sequence
     from os import PathLike
+
+    from leveret._admin.workers import WorkerReport
 
 __all__ = ["BOUNDS", "ENDS", "SPANS", "History", "Span", "now_ms", "open_history", "percentile"]
 
@@ -128,7 +132,7 @@ def open_history(path: str | PathLike[str] | None, url: str) -> History:
     """
     if path is not None:
         return History(Path(path))
-    if url.startswith("memory:"):
+    if is_in_process(url):
         return History(None)
     try:
         folder = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state") / "leveret"
@@ -209,17 +213,17 @@ class History:
 
     # ---- writing ----
 
-    def add(self, workers: Iterable[dict[str, Any]], waiting: int, now: int) -> None:
+    def add(self, workers: Iterable[WorkerReport], waiting: int, now: int) -> None:
         """Note what workers have done since their last reports.
 
         Args:
-            workers: Their reports, each with its `key` and `reported`, the time in milliseconds since 1970.
+            workers: Their reports.
             waiting: How many jobs wait in all queues.
-            now: The time.
+            now: The time in milliseconds since 1970.
         """
         with self._lock, self._transaction():
             for worker in workers:
-                if worker.get("measures"):
+                if worker.measures:
                     self._add_worker(worker, now)
             for width in _KEPT:
                 self._db.execute(
@@ -230,16 +234,16 @@ class History:
             if now - self._trimmed > _HOUR:
                 self._trim(now)
 
-    def _add_worker(self, worker: dict[str, Any], now: int) -> None:
-        measures: dict[str, Any] = worker["measures"]
-        found = self._db.execute("SELECT reported, measures FROM worker WHERE id = ?", (worker["key"],)).fetchone()
-        since, before = worker["started"], _NOTHING
+    def _add_worker(self, worker: WorkerReport, now: int) -> None:
+        measures = worker.measures
+        found = self._db.execute("SELECT reported, measures FROM worker WHERE id = ?", (worker.key,)).fetchone()
+        since, before = worker.started, _NOTHING
         if found is not None:
             since, before = found[0], msgspec.json.decode(zlib.decompress(found[1]))
-        if worker["reported"] <= since and found is not None:
+        if worker.reported <= since and found is not None:
             return
-        if worker["reported"] - since <= _LONGEST_GAP:
-            times = _times(since, min(worker["reported"], now))  # its clock may be ahead
+        if worker.reported - since <= _LONGEST_GAP:
+            times = _times(since, min(worker.reported, now))  # its clock may be ahead
             for name, task in _of_users(measures["tasks"]):
                 old = before["tasks"].get(name)
                 changes = _difference(_task_sums(task), _task_sums(old) if old else None)
@@ -253,7 +257,7 @@ class History:
                 if (failure["job"], failure["time"]) not in seen:
                     self._add_failure(failure)
         kept = zlib.compress(msgspec.json.encode(measures), 1)
-        self._db.execute("INSERT OR REPLACE INTO worker VALUES(?, ?, ?)", (worker["key"], worker["reported"], kept))
+        self._db.execute("INSERT OR REPLACE INTO worker VALUES(?, ?, ?)", (worker.key, worker.reported, kept))
 
     def _name(self, name: str) -> int:
         """Return the number of a task or a queue."""
@@ -423,7 +427,7 @@ _NOTHING: dict[str, Any] = {"tasks": {}, "queues": {}, "failures": []}
 
 def _of_users(sums: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     """Return the sums of tasks or queues by name, without those that carry notices of finished jobs."""
-    return [(name, each) for name, each in sums.items() if not name.startswith("leveret.ended")]
+    return [(name, each) for name, each in sums.items() if not is_notice(name)]
 
 
 def _task_sums(task: dict[str, Any]) -> list[float]:

@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import sqlite3
 import threading
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
+from leveret._admin.brokers import abilities
 from leveret._admin.queue_totals import Queues
-from leveret._admin.queues import PART
+from leveret._admin.workers import reports
 from leveret.dashboard.cache import Shared
 from leveret.dashboard.errors import status_of
-from leveret.dashboard.health import Late, jobs_now
+from leveret.dashboard.health import Late
 from leveret.dashboard.history import now_ms
-from leveret.dashboard.rates import Rates
+from leveret.dashboard.rates import PerSecond, Rates
 from leveret.schedules.lateness import LateSchedules
 
 if TYPE_CHECKING:
+    from leveret._admin.queue_totals import QueueTotal
+    from leveret._admin.workers import WorkerReport
     from leveret._core import Client
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.history import History
@@ -33,8 +35,9 @@ class Seen(NamedTuple):
     """A snapshot of the broker."""
 
     time: int
-    queues: list[dict[str, Any]]
-    workers: list[dict[str, Any]]
+    queues: list[QueueTotal]
+    workers: list[WorkerReport]
+    rates: PerSecond
     late: list[Late]
 
 
@@ -51,7 +54,7 @@ class Watch:
         self.asked: set[str] = set()
         """Queues that a viewer has searched by name."""
         self._shared = Shared(lambda: broker.ask(self._look))
-        self.latest = Seen(0, [], [], [])
+        self.latest = Seen(0, [], [], PerSecond({}, {}, {}), [])
         """The last snapshot that was read successfully."""
         self._ended = threading.Event()
         self._thread: threading.Thread | None = None
@@ -65,21 +68,16 @@ class Watch:
         self._shared.forget()
 
     def _look(self, client: Client) -> Seen:
-        found = _reports(client)
+        found = reports(client)
         rows = self._queues.rows(client, self._names(found))
         now = now_ms()
-        self._rates.add(found, rows, now)
-        self._history.add(found, sum(map(jobs_now, rows)), now)
-        workers = [
-            {name: value for name, value in each.items() if name not in {"key", "measures"}}
-            | {"queues": list(dict.fromkeys(PART.sub("", queue) for queue in each["queues"]))}
-            for each in found
-            if each["state"] != "stopped"
-        ]
-        self.latest = Seen(now, rows, workers, self._late(client, now))
+        rates = self._rates.add(found, rows, now)
+        self._history.add(found, sum(row.waiting for row in rows), now)
+        workers = [worker for worker in found if not worker.stopped]
+        self.latest = Seen(now, rows, workers, rates, self._late(client, now))
         return self.latest
 
-    def _names(self, found: list[dict[str, Any]]) -> set[str]:
+    def _names(self, found: list[WorkerReport]) -> set[str]:
         """Return the queues that are known of, for brokers that cannot list theirs."""
         tasks = {task.settings.queue for task in self._broker.app.tasks.values()}
         known = {} if self._schedules is None else self._schedules.known.in_force()
@@ -89,12 +87,12 @@ class Watch:
             | self.asked
             | tasks
             | schedules
-            | {queue for worker in found for queue in worker["queues"]}
+            | {queue for worker in found for queue in worker.queues}
         )
 
     def _late(self, client: Client, now: int) -> list[Late]:
         """Return the schedules whose job should have run and has not."""
-        if not client.capabilities().get("facts"):
+        if not abilities(client).keeps_facts:
             return []
         if self._schedules is None or self._schedules.client is not client:
             self._schedules = LateSchedules(client)
@@ -126,14 +124,3 @@ class Watch:
                     _log.warning("%s", text, exc_info=None if expected else error)
                 failed = text
             self._ended.wait(_EVERY)
-
-
-def _reports(client: Client) -> list[dict[str, Any]]:
-    """Return what workers reported lately, by name. Those that have just stopped are among them."""
-    now = now_ms()
-    found: list[dict[str, Any]] = []
-    for key, reported, text in client.known("worker", ""):
-        worker: dict[str, Any] = json.loads(text)
-        facts = {"key": key, "reported": reported, "reported_s": max(0.0, (now - reported) / 1000), "jobs_per_s": None}
-        found.append({"measures": None, **worker, **facts})
-    return sorted(found, key=lambda worker: str(worker["name"]))

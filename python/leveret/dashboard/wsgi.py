@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import parse_qsl
 
+from leveret._admin.brokers import abilities
 from leveret.dashboard.actions import Actions
 from leveret.dashboard.broker import Broker
 from leveret.dashboard.cache import SharedAnswers
@@ -198,7 +199,7 @@ class Site:
             "user": user or None,
             "login": isinstance(self._user, Login),
             "read_only": self._read_only,
-            "can": {"list": self._broker.ask(lambda client: client.capabilities()["browse_live"])},
+            "can": {"list": self._broker.ask(abilities).shows_waiting_jobs},
         }
 
     def _act(self, name: str, environ: WSGIEnvironment) -> Answer:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import threading
 import time
+from collections import defaultdict
 from typing import TYPE_CHECKING, Any
 
 import leveret
 import pytest
-from leveret._admin.dead_jobs import count_dead, drop_dead, replay_dead
+from leveret._admin.dead_jobs import Selection, count_dead
+from leveret._admin.jobs import records
+from leveret._admin.queues import QueueStats
 from leveret._admin.read_ahead import ahead
-from leveret._admin.search import Filter, find_jobs, records
+from leveret._admin.search import Filter, find_jobs
 from support.processes import until
 
 if TYPE_CHECKING:
@@ -46,7 +49,7 @@ def pages(app: leveret.App, meant: Filter, limit: int) -> list[list[tuple[str, s
     after = ""
     while True:
         page = find_jobs(app.client(), meant, limit, after)
-        found.append([(job["queue"], job["state"]) for job in page.jobs])
+        found.append([(job.queue, job.state) for job in page.jobs])
         if page.next is None:
             return found
         after = page.next
@@ -64,7 +67,7 @@ def test_pages_have_each_job_once(site: leveret.App) -> None:
     after: str | None = ""
     while after is not None:
         page = find_jobs(site.client(), Filter(), 4, after)
-        ids.update(job["id"] for job in page.jobs)
+        ids.update(job.id for job in page.jobs)
         after = page.next
     assert len(ids) == len(every)
 
@@ -105,8 +108,8 @@ def test_dead_jobs_that_died_later_are_left_out(site: leveret.App) -> None:
     assert count_dead(client, until_now) == (6, False)
     assert count_dead(client, Filter()) == (16, False)
     assert count_dead(client, Filter(error="disk"), most=5) == (5, True)
-    assert replay_dead(client, until_now._replace(queues=["mail"])) == 3
-    assert drop_dead(client, until_now) == 3
+    assert Selection(client, until_now._replace(queues=["mail"])).replay() == 3
+    assert Selection(client, until_now).drop() == 3
     assert count_dead(client, Filter()) == (10, False)
     until(lambda: len(find_jobs(client, Filter(states=["queued"])).jobs) == 3, "the replayed ones wait")
 
@@ -116,7 +119,7 @@ def test_queues_of_a_broker_that_answers_late_are_read_at_once() -> None:
 
     class Late:
         def capabilities(self) -> dict[str, bool]:
-            return {"list_queues": False}
+            return defaultdict(bool)
 
         def dead(self, queue: str, cursor: str, _limit: int) -> tuple[list[tuple[str, str]], bool]:
             if not cursor:
@@ -126,7 +129,7 @@ def test_queues_of_a_broker_that_answers_late_are_read_at_once() -> None:
             return [(f"{cursor}1", f"{queue} {cursor}")], not cursor
 
     late: Any = Late()
-    reader = ahead(late, [{"queue": name, "dead": 1} for name in ("a", "b", "broken")])
+    reader = ahead(late, [QueueStats(name, dead=1) for name in ("a", "b", "broken")])
     assert [text for _, text in records(reader, "a")] == ["a ", "a 1"]
     assert [text for _, text in records(reader, "b")] == ["b ", "b 1"]
     with pytest.raises(leveret.errors.NotFound):

@@ -116,7 +116,7 @@ def test_a_misspelt_queue_is_answered_with_those_that_are_there(app: leveret.App
 def test_a_search_that_finds_nothing_ends_and_says_how_far_it_came() -> None:
     search = Search(0.0)
     assert sum(1 for _ in search.through("mail", "queued", 50_000, iter(range(50_000)))) == 20_000
-    assert search.left_out == [
+    assert [left._asdict() for left in search.left_out] == [
         {"queue": "mail", "state": "queued", "reason": "time", "looked_at": 20_000, "of": 50_000}
     ]
     search.found()
@@ -172,3 +172,23 @@ def test_a_job_is_shown_in_words_and_local_times(app: leveret.App, url: str) -> 
     assert re.search(r"^attempt 1 +20\d\d-.*ValueError: no$", shown, re.MULTILINE)
     assert "in fail\n" in shown
     assert re.search(r"^died +20\d\d-", run(url, "jobs", "show", dead.id), re.MULTILINE)
+
+
+def test_a_dead_job_of_which_only_the_result_is_left_is_shown(app, url):
+    @app.task(max_retries=0)
+    def fail() -> None:
+        raise ValueError("no disk")
+
+    job = fail.send()
+    app.worker().run_until_idle(60)
+    run(url, "purge", "default", "--dead", "--yes")
+    shown = run(url, "jobs", "show", job.id)
+    assert re.search(r"^error +ValueError: no disk", shown, re.MULTILINE)
+    assert re.search(r"^attempts +1$", shown, re.MULTILINE)
+
+
+def test_a_dead_job_that_is_not_utf_8_is_shown(app, url, work):
+    ([(message, _)], _) = app.client().send_blocks([(b"caf\xe9\n", 1)], "native", 0, want_results=False)
+    work()
+    until(lambda: app.queues()[0].dead == 1, "the job is dead")
+    assert "body      caf\ufffd\n" in run(url, "dead", "show", f"{message}/1", "--queue", "native")

@@ -5,18 +5,20 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from leveret._admin.queue_totals import QueueTotal
+from leveret._admin.workers import WorkerReport
 from leveret.dashboard.health import Late, Recent, health
 
 NOW = 1_797_854_400_000
-WORKER = {"name": "one"}
+WORKER = WorkerReport("one", NOW)
 
 
-def queue(name: str, ready: int = 0, **more: Any) -> dict[str, Any]:
+def queue(name: str, ready: int = 0, **more: Any) -> QueueTotal:
     facts = {"ready": ready, "ready_jobs": ready, "consumers": 1, "oldest_s": None, "paused": False}
-    return {"queue": name, **facts, **more}
+    return QueueTotal(name, **facts | more)
 
 
-def told(*queues: dict[str, Any], workers: bool = True, **more: Any) -> tuple[str, str]:
+def told(*queues: QueueTotal, workers: bool = True, **more: Any) -> tuple[str, str]:
     given: dict[str, Any] = {"recent": [], "late": [], **more}
     found = health(queues=list(queues), workers=[WORKER] * workers, now=NOW, **given)
     return found["level"], found["text"]

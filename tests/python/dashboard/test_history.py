@@ -6,6 +6,7 @@ import os
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from leveret._admin.workers import WorkerReport
 from leveret.dashboard.history import BOUNDS, SPANS, History, open_history, percentile
 
 if TYPE_CHECKING:
@@ -20,13 +21,13 @@ def classes(**counts: int) -> list[int]:
     return [counts.get(f"c{number}", 0) for number in range(len(BOUNDS) + 1)]
 
 
-def report(key: str, started: int, reported: int, succeeded: int, dead: int = 0, **more: Any) -> dict[str, Any]:
+def report(key: str, started: int, reported: int, succeeded: int, dead: int = 0, **more: Any) -> WorkerReport:
     """Return what a worker says that has run one task since it started."""
     task = {"succeeded": succeeded, "dead": dead, "expired": 0, "cancelled": 0, "retried": 0}
     runs = {"run": classes(c3=succeeded + dead), "run_seconds": 0.02 * (succeeded + dead)}
     waits = {"wait": classes(c0=succeeded + dead), "wait_seconds": 0.0}
     measures = {"tasks": {"resize": task | runs}, "queues": {"images": waits}, "failures": more.get("failures", [])}
-    return {"key": key, "started": started, "reported": reported, "measures": measures}
+    return WorkerReport(key, reported, started=started, measures=measures)
 
 
 def succeeded(history: History, now: int, span: str = "hour") -> int:
@@ -53,8 +54,8 @@ def test_totals_stay_exact_through_missed_reports_restarts_and_workers_of_one_na
 def test_notices_of_ended_jobs_are_no_jobs_of_users() -> None:
     history = History(None)
     told = report("a", NOON, NOON + 5000, 10)
-    told["measures"]["tasks"]["leveret.ended"] = told["measures"]["tasks"]["resize"]
-    told["measures"]["queues"]["leveret.ended.shop"] = told["measures"]["queues"]["images"]
+    told.measures["tasks"]["leveret.ended"] = told.measures["tasks"]["resize"]
+    told.measures["queues"]["leveret.ended.shop"] = told.measures["queues"]["images"]
     history.add([told], 0, NOON + 5000)
     assert [each["task"] for each in history.tasks(SPANS["hour"], NOON + 5000)] == ["resize"]
     assert [each["queue"] for each in history.waits(SPANS["hour"], NOON + 5000)] == ["images"]

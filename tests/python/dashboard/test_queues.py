@@ -49,10 +49,10 @@ def test_a_first_job_is_seen_soon_and_a_queue_that_never_comes_is_asked_for_ever
         for _ in range(5):
             now += 2
             rows = queues.rows(client, ["mail", "never"])
-        assert [(row["queue"], row["ready_jobs"]) for row in rows] == [("mail", 1)]
+        assert [(row.name, row.ready_jobs) for row in rows] == [("mail", 1)]
         client.asked.clear()
         for _ in range(1800):  # an hour
             now += 2
             queues.rows(client, ["mail", "never"])
         assert client.asked.count("never") <= 61
-        assert known_queues(app.client())[0]["queue"] == "mail"
+        assert known_queues(app.client())[0].name == "mail"

@@ -4,25 +4,22 @@ from __future__ import annotations
 
 from typing import Any
 
+from leveret._admin.queues import QueueStats
+from leveret._admin.workers import WorkerReport
 from leveret.dashboard.rates import Rates
 
 START = 1_797_854_400_000
 
 
-def worker(key: str, started: int, count: int) -> dict[str, Any]:
+def worker(key: str, started: int, count: int) -> WorkerReport:
     """A worker that has run so many jobs of the queue `mail`."""
     measures = {"queues": {"mail": {"wait": [count, 0]}}}
-    return {"key": key, "started": started, "succeeded": count, "dead": 0, "cancelled": 0, "measures": measures}
+    return WorkerReport(key, START, started=started, succeeded=count, measures=measures)
 
 
-def queue(waiting: int) -> dict[str, Any]:
-    return {"queue": "mail", "ready": 1, "ready_jobs": waiting, "delayed": 0}
-
-
-def look(rates: Rates, now: int, waiting: int, *workers: dict[str, Any]) -> tuple[Any, ...]:
-    row = queue(waiting)
-    rates.add(list(workers), [row], START + now)
-    return row.get("in_per_s"), row.get("out_per_s"), [each.get("jobs_per_s") for each in workers]
+def look(rates: Rates, now: int, waiting: int, *workers: WorkerReport) -> tuple[Any, ...]:
+    found = rates.add(workers, [QueueStats("mail", ready=1, ready_jobs=waiting, delayed=0)], START + now)
+    return found.came.get("mail"), found.started.get("mail"), [found.ended.get(each.key) for each in workers]
 
 
 def test_rates_follow_workers_that_come_and_go() -> None:

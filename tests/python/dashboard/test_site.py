@@ -11,6 +11,7 @@ from urllib.parse import quote
 import leveret
 import leveret.dashboard
 import pytest
+from leveret._admin.workers import WorkerReport
 from leveret.dashboard.history import History, now_ms
 from support.processes import until
 
@@ -198,7 +199,7 @@ def remember_failure(path: Path, error: str) -> None:
     failure = {"job": "x", "task": "enter", "queue": "default", "time": now, "error": error, "last": True}
     measures = {"tasks": {}, "queues": {}, "failures": [failure]}
     history = History(path)
-    history.add([{"key": "w", "started": now - 1000, "reported": now, "measures": measures}], 0, now)
+    history.add([WorkerReport("w", now, started=now - 1000, measures=measures)], 0, now)
     history.close()
 
 
@@ -377,3 +378,10 @@ def test_bad_actions_get_a_sentence(site: Site, name: str, body: object, status:
     answer = ask(site, f"/act/{name}", body)
     assert answer.status == status, answer.body
     assert len(answer.json["error"]) > 10
+
+
+def test_a_dead_job_of_which_only_the_result_is_left_has_a_page(app, site):
+    id_ = fail(app, "ann", "x")
+    app.client().purge("default.dead")
+    job = ask(site, f"/data/job?id={quote(id_)}").json
+    assert (job["state"], job["reason"], job["attempts"]) == ("dead", "exception", [])

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret as package
 import pytest
+from leveret._admin.queues import QueueStats
 from leveret.cli._bench_python import problem
 from support.processes import LEVERET, PATIENCE, Worker, leveret
 
@@ -142,4 +143,4 @@ STATS = {"ready": 0, "running": 0, "delayed": 0, "dead": 0}
 def test_a_run_counts_if_every_job_was_run_once_and_none_is_left(
     counts: dict[str, int], stats: dict[str, int], said: str | None
 ) -> None:
-    assert problem({**COUNTS, **counts}, {**STATS, **stats}, 10) == said
+    assert problem({**COUNTS, **counts}, QueueStats("bench", **STATS | stats), 10) == said

@@ -12,6 +12,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from leveret._admin.workers import WorkerReport
 from leveret.dashboard.history import BOUNDS, History, now_ms
 from playwright.sync_api import expect, sync_playwright
 from support.paths import ROOT
@@ -336,7 +337,7 @@ def test_no_view_scrolls_sideways_on_a_phone(site: Site) -> None:
     waits = {"wait": [*[0] * (len(BOUNDS) - 1), 9, 0], "wait_seconds": 20_000.0}
     measures = {"tasks": {}, "queues": {"images": waits}, "failures": []}
     history = History(site.folder / "history.db")
-    history.add([{"key": "w", "started": now_ms() - 1, "reported": now_ms(), "measures": measures}], 0, now_ms())
+    history.add([WorkerReport("w", now_ms(), started=now_ms() - 1, measures=measures)], 0, now_ms())
     history.close()
     job = site.send("<script>alert(1)</script>", "a-long-name-without-a-place-to-break" * 20)
     site.worker()

@@ -1,0 +1,256 @@
+"""Jobs as a broker has them: in a message, as a dead record, or as a result. Times are milliseconds since 1970."""
+
+from __future__ import annotations
+
+import base64
+import json
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
+
+import msgspec
+
+from leveret._base.job_ids import is_made
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from leveret._core import Client
+
+__all__ = [
+    "NEWEST",
+    "RECORDS",
+    "STATES",
+    "Attempt",
+    "DeadJob",
+    "Job",
+    "Message",
+    "Outcome",
+    "browse",
+    "messages",
+    "records",
+    "sent",
+]
+
+STATES = {"queued": "ready", "scheduled": "delayed", "running": "running", "dead": "dead"}
+"""The states of jobs, each with the broker's name for it."""
+NEWEST = "-"
+"""The cursor that reads dead records newest first, if the broker numbers them."""
+RECORDS = 2000
+"""Dead records of a page."""
+
+
+class Attempt(NamedTuple):
+    """An attempt that failed."""
+
+    time: str | None
+    """In UTC, as RFC 3339 writes it."""
+    worker: str | None
+    error: str
+    """Its first line, then the traceback if there is one."""
+
+
+class Job(NamedTuple):
+    """A job that waits, runs or is dead."""
+
+    id: str
+    task: str | None
+    queue: str
+    """The broker's queue, which may be a part of a main queue."""
+    state: str
+    """One of `STATES`."""
+    retry_count: int | None
+    arguments: Any
+    """An array, an object, or both in an array."""
+    headers: dict[str, Any]
+    due: int | None
+    time: int | None
+    """When it died or, if it is not dead, when it was sent."""
+    errors: list[dict[str, Any]]
+    """Its failed attempts as they are stored."""
+    reason: str | None = None
+    """Why it is dead."""
+    error: str = ""
+    """The error of which it died."""
+
+    @property
+    def attempts(self) -> list[Attempt]:
+        """Its failed attempts, oldest first."""
+        return _attempts(self.errors)
+
+    def as_json(self) -> dict[str, Any]:
+        """Return it as `leveret jobs list --json` prints it."""
+        fields = self._asdict()
+        if self.state != "dead":
+            del fields["reason"], fields["error"]
+        return fields
+
+
+class DeadJob(NamedTuple):
+    """A dead record: see `contracts/README.md`. Its job's line is parsed only on demand, which makes searches fast."""
+
+    id: str
+    task: str
+    queue: str
+    reason: str
+    error: str
+    written: dict[str, Any]
+    """The whole record."""
+
+    @classmethod
+    def read(cls, text: str) -> DeadJob:
+        """Parse a record."""
+        record = json.loads(text)
+        return cls(record["id"], record["task"], record["queue"], record["reason"], record["error"], record)
+
+    @property
+    def attempts(self) -> list[Attempt]:
+        """Its failed attempts, oldest first."""
+        return _attempts(self.written["attempts"])
+
+    @property
+    def time(self) -> int | None:
+        """When it died; None if the record does not say it."""
+        if "died" in self.written:
+            return int(self.written["died"])
+        attempts = self.written["attempts"]
+        return round(datetime.fromisoformat(attempts[-1]["time"]).timestamp() * 1000) if attempts else None
+
+    @property
+    def body(self) -> bytes:
+        """The job's line."""
+        text: str | None = self.written.get("body")
+        return base64.b64decode(self.written["body_base64"]) if text is None else text.encode()
+
+    def job(self) -> Job:
+        """Return it with what its line says."""
+        fields = _fields(self.written.get("body", ""))
+        return Job(
+            id=self.id,
+            task=self.task,
+            queue=self.queue,
+            state="dead",
+            retry_count=fields.get("retry_count"),
+            arguments=_arguments(fields),
+            headers=fields.get("headers") or {},
+            due=None,
+            time=self.time,
+            errors=self.written["attempts"],
+            reason=self.reason,
+            error=self.error,
+        )
+
+    def as_json(self) -> dict[str, Any]:
+        """Return it as `leveret dead list --json` prints it."""
+        return self.written
+
+
+class Outcome(NamedTuple):
+    """A job of which the broker has only the result."""
+
+    id: str
+    state: str
+    result: Any = None
+    """Only if it has succeeded."""
+    reason: str = ""
+    """Only if it is dead, like `error` and `attempt_count`."""
+    error: str = ""
+    attempt_count: int = 0
+
+    def as_json(self) -> dict[str, Any]:
+        """Return it as `leveret jobs show --json` prints it."""
+        fields = {"id": self.id, "state": self.state}
+        if self.state == "dead":
+            return {**fields, "reason": self.reason, "error": self.error, "attempts": self.attempt_count}
+        return {**fields, "result": self.result} if self.state == "succeeded" else fields
+
+
+class Message(msgspec.Struct, frozen=True):
+    """A message that waits or runs: `browsed_message` in `src/transports/transport.hpp`."""
+
+    id: str
+    cursor: str
+    data: bytes
+    jobs: int
+    due: int
+    headers: dict[str, str]
+    jobs_before: int | None
+    more_before: bool
+    holder: int
+    holder_gone: bool
+
+    def read(self, queue: str, state: str) -> Iterator[tuple[int, Job]]:
+        """Yield its jobs with the numbers of their lines."""
+        for number, line in enumerate(self.data.split(b"\n"), 1):
+            if not line.strip():
+                continue
+            fields = _fields(line)
+            id_ = str(fields["id"]) if "task" in fields and "id" in fields else f"{self.id}/{number}"
+            job = Job(
+                id=id_,
+                task=fields.get("task"),
+                queue=queue,
+                state=state,
+                retry_count=fields.get("retry_count"),
+                arguments=_arguments(fields),
+                headers=fields.get("headers") or {},
+                due=self.due or None,
+                time=sent(id_) or sent(self.id),
+                errors=fields.get("errors", []),
+            )
+            yield number, job
+
+
+def browse(client: Client, queue: str, state: str, limit: int, id_: str = "") -> list[Message]:
+    """Return the first messages of a queue in a state. `id_` selects by a message's id, or a job's id in a line."""
+    return msgspec.convert(client.browse(queue, STATES[state], id_, "", limit)[0], list[Message])
+
+
+def messages(client: Client, queue: str, state: str, cursor: str = "", page: int = 100) -> Iterator[Message]:
+    """Yield the messages of a queue in a state, page by page."""
+    more = True
+    while more:
+        entries, more = client.browse(queue, STATES[state], "", cursor, page)
+        if not entries:
+            return
+        yield from msgspec.convert(entries, list[Message])
+        cursor = entries[-1]["cursor"]
+
+
+def records(client: Client, queue: str, cursor: str = "", page: int = RECORDS) -> Iterator[tuple[str, str]]:
+    """Yield the dead records of a queue after a cursor, page by page, each with its own cursor.
+
+    The oldest come first, except after `NEWEST` and the cursors that follow it.
+    """
+    more = True
+    while more:
+        entries, more = client.dead(queue, cursor, page)
+        if not entries:
+            return
+        yield from entries
+        cursor = entries[-1][0]
+
+
+def sent(id_: str) -> int | None:
+    """Return when a job was sent, by the time in its id; None if another program or the application chose that."""
+    return int(id_.replace("-", "")[:12], 16) if is_made(id_) else None
+
+
+def _attempts(errors: list[dict[str, Any]]) -> list[Attempt]:
+    return [Attempt(each.get("time"), each.get("worker"), str(each.get("error") or "")) for each in errors or ()]
+
+
+def _fields(line: str | bytes) -> dict[str, Any]:
+    """Return a job's fields. They are empty if the line is not an object."""
+    try:
+        found: Any = json.loads(line)
+    except ValueError:
+        return {}
+    return cast("dict[str, Any]", found) if isinstance(found, dict) else {}
+
+
+def _arguments(fields: dict[str, Any]) -> Any:
+    args: Any = fields.get("args") or []
+    kwargs: Any = fields.get("kwargs") or {}
+    if args and kwargs:
+        return [*args, kwargs]
+    return kwargs or args

@@ -1,0 +1,76 @@
+"""The names of a broker's queues.
+
+People name a main queue. At the broker it may have parts: its shards, its ordered queues, those of other priorities,
+and its suspects queue.
+"""
+
+from __future__ import annotations
+
+import re
+
+__all__ = [
+    "dead_queue",
+    "is_notice",
+    "is_ordered",
+    "is_priority",
+    "is_suspects",
+    "main_queue",
+    "ordered_queue",
+    "priority_queue",
+    "suspects_queue",
+    "without_suspects",
+]
+
+_PART = re.compile(r"\.(?:shard\.\d+|ordered\.(?:\d+|\*)|priority\.(?:high|low)|suspects)$")
+_ORDERED = re.compile(r"\.ordered\.\d+$")
+_SUSPECTS = ".suspects"
+
+
+def main_queue(name: str) -> str:
+    """Return the queue that a part belongs to and is paused with. A main queue belongs to itself."""
+    return _PART.sub("", name)
+
+
+def ordered_queue(name: str, shard: int) -> str:
+    """Return one of the parts for jobs with an ordering key."""
+    return f"{name}.ordered.{shard}"
+
+
+def is_ordered(name: str) -> bool:
+    """Tell whether a queue is a part for jobs with an ordering key."""
+    return _ORDERED.search(name) is not None
+
+
+def priority_queue(name: str, priority: str) -> str:
+    """Return the part for jobs of the priority `high` or `low`."""
+    return f"{name}.priority.{priority}"
+
+
+def is_priority(name: str) -> bool:
+    """Tell whether a queue is a part for jobs of another priority. Its dead jobs are in the main queue."""
+    return name.endswith((".priority.high", ".priority.low"))
+
+
+def suspects_queue(name: str) -> str:
+    """Return the part for messages that may crash workers."""
+    return name + _SUSPECTS
+
+
+def is_suspects(name: str) -> bool:
+    """Tell whether a queue is a suspects queue."""
+    return name.endswith(_SUSPECTS)
+
+
+def without_suspects(name: str) -> str:
+    """Return the queue that has the dead jobs of a suspects queue. Other names stay as they are."""
+    return name.removesuffix(_SUSPECTS)
+
+
+def dead_queue(name: str) -> str:
+    """Return the name by which the dead jobs of a queue are purged."""
+    return f"{name}.dead"
+
+
+def is_notice(name: str) -> bool:
+    """Tell whether a task or a queue carries the notices of finished jobs. These are not users' jobs."""
+    return name == "leveret.ended" or name.startswith("leveret.ended.")

@@ -1,0 +1,89 @@
+"""The workers of a broker, as they describe themselves every 5 seconds."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from leveret._admin.names import main_queue
+
+if TYPE_CHECKING:
+    from leveret._core import Client
+
+__all__ = ["ReportedJob", "WorkerReport", "reports", "workers"]
+
+
+class ReportedJob(msgspec.Struct, frozen=True):
+    """A job that a worker runs."""
+
+    id: str
+    task: str
+    since: int
+
+
+class WorkerReport(msgspec.Struct, frozen=True):
+    """A worker's last report: see `src/worker/worker_report.cpp`. Times are milliseconds since 1970."""
+
+    key: str
+    """Differs between all workers. Names do not: containers may have hosts and process ids in common."""
+    reported: int
+    reported_s: float = 0.0
+    """The age of the report when it was read."""
+    name: str = ""
+    host: str = ""
+    pid: int = 0
+    version: str = ""
+    state: str = "running"
+    queues: tuple[str, ...] = ()
+    """The broker's queues that it reads."""
+    tasks: str = ""
+    threads: int = 0
+    started: int = 0
+    succeeded: int = 0
+    retried: int = 0
+    dead: int = 0
+    cancelled: int = 0
+    running: tuple[ReportedJob, ...] = ()
+    measures: dict[str, Any] = {}
+    """What it has measured of tasks and queues. Workers of older versions measure nothing."""
+    written: dict[str, Any] = {}
+    """The report as the worker wrote it, with the fields of newer versions."""
+
+    @property
+    def stopped(self) -> bool:
+        """Whether this is the report that the worker wrote when it exited."""
+        return self.state == "stopped"
+
+    @property
+    def main_queues(self) -> list[str]:
+        """The queues that it reads, as people name them."""
+        return list(dict.fromkeys(map(main_queue, self.queues)))
+
+    def has_task(self, task: str) -> bool:
+        """Tell whether it can run a task."""
+        return task in self.tasks.split(", ")
+
+    def as_json(self) -> dict[str, Any]:
+        """Return it as `leveret inspect workers --json` prints it."""
+        fields = {name: value for name, value in self.written.items() if name != "measures"}
+        return {**fields, "reported_s": self.reported_s}
+
+
+def reports(client: Client) -> list[WorkerReport]:
+    """Return the recent reports by the worker's name, including those of workers that have just stopped."""
+    known = client.known("worker", "")
+    now = time.time()
+    found: list[WorkerReport] = []
+    for key, reported, text in known:
+        written = msgspec.json.decode(text)
+        age = max(0.0, round(now - reported / 1000, 3))
+        fields = {**written, "key": key, "reported": reported, "reported_s": age, "written": written}
+        found.append(msgspec.convert(fields, WorkerReport))
+    return sorted(found, key=lambda worker: worker.name)
+
+
+def workers(client: Client) -> list[WorkerReport]:
+    """Return the reports of the workers that have not stopped, by name."""
+    return [worker for worker in reports(client) if not worker.stopped]
