@@ -95,7 +95,7 @@ def why(client: Client, job_id: str, queue: str | None = None) -> str | None:
     """Return a sentence that says why a job waits or did not run; None if it has succeeded.
 
     Args:
-        client: The connection to ask: `app.client()`.
+        client: The connection to ask.
         job_id: The job's id in any form.
         queue: Its queue, if that is known. RabbitMQ cannot tell where a job waits.
     """

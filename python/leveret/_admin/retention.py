@@ -14,13 +14,14 @@ from leveret._admin.brokers import abilities
 from leveret._admin.names import ordered_queue
 from leveret._admin.queues import stats_of
 from leveret._admin.workers import reports
+from leveret._tasks.spec import spec_of
 from leveret.errors import Closed, Error, NotFound
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from leveret._core import Client
-    from leveret._tasks.registry import Registry
+    from leveret._tasks.registry import AnyApp
 
 __all__ = ["OldDead"]
 
@@ -35,7 +36,7 @@ _log = logging.getLogger("leveret.schedules")
 class OldDead:
     """The dead jobs of an app that are too old."""
 
-    def __init__(self, app: Registry, keep_ms: int, client: Client) -> None:
+    def __init__(self, app: AnyApp, keep_ms: int, client: Client) -> None:
         """Create it for an app that keeps dead jobs for the given time."""
         self._app = app
         self._keep = keep_ms
@@ -78,7 +79,7 @@ class OldDead:
         from leveret import _core
 
         found: set[str] = set()
-        for settings in {task.settings.queue: task.settings for task in self._app.load().values()}.values():
+        for settings in {task.queue: spec_of(task).settings for task in self._app.load().values()}.values():
             found.update(_core.shard_queue(settings.queue, shard) for shard in range(settings.shards))
             if settings.ordered:
                 found.update(ordered_queue(settings.queue, shard) for shard in range(_core.ordered_shards))

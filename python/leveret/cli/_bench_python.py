@@ -24,6 +24,7 @@ import click
 from leveret._admin.brokers import file_of
 from leveret._admin.purge import reset
 from leveret._admin.queues import stats_of
+from leveret._tasks.publishing import connection_of
 from leveret.cli import _common
 from leveret.cli.demo import demo_plugin
 
@@ -171,7 +172,7 @@ class _Bench:
         self._url = url
         self._threads = threads
         self._tasks = _declare(app)
-        self._broker = app.client()
+        self._broker = connection_of(app).client()
         path = file_of(url)
         self.folder = None if path is None else path.absolute().parent
         """Where a SQLite file is; None for other brokers."""

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from leveret._admin.purge import reset
+from leveret._tasks.publishing import connection_of
 from leveret.cli import _common
 from leveret.cli.demo import demo_plugin, rate, throwaway_url
 
@@ -113,7 +114,7 @@ def run(url: str, plugin: str, number: int, threads: int, shards: int, *, result
         def noop() -> None:
             raise NotImplementedError
 
-        broker = app.client()
+        broker = connection_of(app).client()
         reset(broker, queue, shards)  # what a killed bench left
         began = time.perf_counter()
         sent = len(noop.send_many(() for _ in range(number)))

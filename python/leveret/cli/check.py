@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from leveret._tasks.spec import spec_of
 from leveret.cli import _common
 
 if TYPE_CHECKING:
@@ -60,15 +61,18 @@ def _problems(app: App, registered: Mapping[str, Any]) -> Iterator[tuple[str, st
     from leveret._tasks.task import Task
 
     for name, task in sorted(app.load().items()):
-        native = registered.get(name)
+        native, place = registered.get(name), spec_of(task).place
         if isinstance(task, Task):
             if native is not None:
-                yield name, f"both Python ({task.place}) and {native['source']} have a task of this name: rename one"
+                yield (
+                    name,
+                    f"both Python ({place}) and {native['source']} have a task of this name: rename one",
+                )
         elif native is None:
             known = ", ".join(sorted(registered)) or "none"
-            yield name, f"no plugin has this task ({task.place}); they have: {known}"
+            yield name, f"no plugin has this task ({place}); they have: {known}"
         else:
-            yield from ((name, f"{what} ({task.place})") for what in _differences(task, native))
+            yield from ((name, f"{what} ({place})") for what in _differences(task, native))
 
 
 def _differences(task: NativeTask[..., Any], native: Mapping[str, Any]) -> Iterator[str]:
@@ -82,7 +86,7 @@ def _differences(task: NativeTask[..., Any], native: Mapping[str, Any]) -> Itera
     signature = json.loads(native["signature"]) if native["signature"] else None
     if signature is None:
         return
-    hints = hints_of(task.function)
+    hints = hints_of(spec_of(task).function)
     given = list(_parameters(task, hints))
     taken: list[dict[str, Any]] = signature["args"]
     yield from _differences_of_arguments(given, taken)
@@ -120,7 +124,7 @@ def _differences_of_arguments(given: Sequence[_Parameter], taken: Sequence[dict[
 def _parameters(task: NativeTask[..., Any], hints: Mapping[str, Any]) -> Iterator[_Parameter]:
     from leveret._types.names import type_words
 
-    for name, parameter in inspect.signature(task.function).parameters.items():
+    for name, parameter in inspect.signature(spec_of(task).function).parameters.items():
         if parameter.kind in {inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD}:
             continue
         required = parameter.default is inspect.Parameter.empty

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from leveret._admin.brokers import file_of, is_in_process
+from leveret._tasks.publishing import connection_of
 from leveret.cli import _common
 
 if TYPE_CHECKING:
@@ -81,8 +82,8 @@ def command(
         app = load_app(target)
         app.load()  # its tasks know the names of arguments
         if click.get_current_context().get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE:
-            app.send_to(_common.broker_url(url))
-    _check_broker(app.broker_url(), must_exist=target is None)
+            connection_of(app).send_to(_common.broker_url(url))
+    _check_broker(connection_of(app).broker_url(), must_exist=target is None)
     logs.configure()
     with suppress(KeyboardInterrupt):  # also while it still starts
         signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -17,6 +17,7 @@ import click
 
 from leveret._admin.brokers import is_in_process
 from leveret._admin.purge import reset
+from leveret._tasks.publishing import connection_of
 from leveret.cli import _common
 
 if TYPE_CHECKING:
@@ -165,7 +166,7 @@ def run(url: str, plugin: Path, number: int, threads: int, *, as_json: bool) -> 
         def work(id: int, value: int = 3) -> int:  # noqa: A002 - the quickstart's own names
             raise NotImplementedError
 
-        broker = app.client()
+        broker = connection_of(app).client()
         reset(broker, QUEUE)  # what a killed demo left
         began = time.perf_counter()
         jobs = work.send_many(bars.over(((i, i % VALUES) for i in range(number)), number, "published"))

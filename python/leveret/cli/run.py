@@ -110,6 +110,7 @@ def _dead_body(job: str, url: str | None) -> bytes:
 def _run(app: App | None, plugins: Sequence[str], job: str, line: dict[str, Any]) -> dict[str, Any]:
     """Run a job and return the line of its result."""
     from leveret import _core
+    from leveret._tasks.publishing import connection_of
     from leveret.app import App
     from leveret.testing import Engine
 
@@ -122,7 +123,7 @@ def _run(app: App | None, plugins: Sequence[str], job: str, line: dict[str, Any]
     app = app or App()
     # The end is printed by itself, so the log has only what the handler writes.
     with Engine(app, queues=[_QUEUE], plugins=plugins, log_level="task") as engine:
-        client = app.client()
+        client = connection_of(app).client()
         answers = _core.SentQueue()
         client.send_line_soon(
             msgspec.json.encode(line) + b"\n", _QUEUE, 0, want_results=True, into=answers, ticket=0, id=message

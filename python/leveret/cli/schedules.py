@@ -156,9 +156,11 @@ def _add(
     import msgspec
 
     from leveret import _core
+    from leveret._tasks.publishing import connection_of
     from leveret._tasks.schedule import define, define_line
     from leveret.app import App
     from leveret.cli.send import app_of, job_line, queue_of
+    from leveret.schedules.control import store
 
     due = _when(when, tz)
     line = job_line(task, arguments, None, kwargs)
@@ -173,10 +175,10 @@ def _add(
             except TypeError as error:  # the arguments of the user, not of a program
                 raise ValueError(str(error)) from None
         else:
-            queue = queue or queue_of(app.client(), task)
+            queue = queue or queue_of(connection_of(app).client(), task)
             _core.check_queue_name(queue)
             definition = define_line(name, due, task, queue, line)
-        app.schedules.store(definition)
+        store(app, definition)
         _tell(app, f"{name} is scheduled", {"name": name, "queue": definition.queue}, as_json=as_json)
 
 

@@ -18,6 +18,9 @@ import click
 
 from leveret._base.config import encoding_of
 from leveret._options.idempotency import Once
+from leveret._tasks.publishing import connection_of
+from leveret._tasks.registry import sender_of
+from leveret._tasks.spec import spec_of
 from leveret.cli import _common
 
 if TYPE_CHECKING:
@@ -25,6 +28,7 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
     from leveret._jobs.job import Job
+    from leveret._tasks.sender import Sender
     from leveret._tasks.task import Settings
     from leveret.app import App
 
@@ -208,8 +212,8 @@ def command(
     }
     named = click.get_current_context().get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE
     app = app_of(target, url if named else None, look=queue is None)
-    known: Any = None if app is None else app.load().get(task)
-    if idempotency_window is not None and not claims and not (known and known.settings.once):
+    known = None if app is None else app.load().get(task)
+    if idempotency_window is not None and not claims and not (known and spec_of(known).settings.once):
         raise click.UsageError("--idempotency-window needs --idempotency-key or --unique-until.")
     if app is None:
         from leveret.app import App
@@ -217,11 +221,11 @@ def command(
         app = App(_common.shared_url(url))
     with app:
         if known is None:
-            given["queue"] = queue or queue_of(app.client(), task)
-        if known is None and id_ is None and not app.middleware:
+            given["queue"] = queue or queue_of(connection_of(app).client(), task)
+        if known is None and id_ is None and not connection_of(app).middleware:
             job, jobs, sent_to = _send_line(app, task, line, Settings(_DEFAULT_QUEUE).changed(**given))
         else:
-            job, jobs, sent_to = _send_known(app, known or app.sender(task), line, given)
+            job, jobs, sent_to = _send_known(app, sender_of(app, task), line, given)
         _tell(app, job, jobs, sent_to, wait, as_json=as_json)
     return 0
 
@@ -243,9 +247,9 @@ def app_of(target: str | None, url: str | None, *, look: bool) -> App | None:
 
     app = load_app(target)
     if url is not None:
-        app.send_to(_common.shared_url(url))
+        connection_of(app).send_to(_common.shared_url(url))
     else:
-        _common.shared_url(app.broker_url())
+        _common.shared_url(connection_of(app).broker_url())
     return app
 
 
@@ -278,7 +282,9 @@ def queue_of(broker: Client, task: str) -> str:
     return _DEFAULT_QUEUE
 
 
-def _send_known(app: App, task: Any, line: bytes, given: dict[str, Any]) -> tuple[Job[Any], int | None, str]:
+def _send_known(
+    app: App, task: Sender[..., Any], line: bytes, given: dict[str, Any]
+) -> tuple[Job[Any], int | None, str]:
     """Send a job as its task does.
 
     Returns:
@@ -288,9 +294,9 @@ def _send_known(app: App, task: Any, line: bytes, given: dict[str, Any]) -> tupl
 
     said = msgspec.json.decode(line)
     args, kwargs = tuple(said.get("args", ())), said.get("kwargs", {})
-    sender = task.options(**given)
-    settings, one = sender.settings, sender.prepared(args, kwargs)
-    sent = app.client().send(
+    spec, connection = spec_of(task.options(**given)), connection_of(app)
+    settings, one, client = spec.settings, spec.prepared(args, kwargs), connection.client()
+    sent = client.send(
         one.writer,
         one.args,
         one.kwargs,
@@ -303,18 +309,19 @@ def _send_known(app: App, task: Any, line: bytes, given: dict[str, Any]) -> tupl
         one.chosen_id,
     )
     jobs = None if one.chosen_id else sent[2]
-    return app.sends.job(app, app.client(), task.name, settings, Any, *sent), jobs, one.queue
+    return connection.sends.job(connection, client, task.name, settings, Any, *sent), jobs, one.queue
 
 
 def _send_line(app: App, task: str, line: bytes, settings: Settings) -> tuple[Job[Any], int | None, str]:
     """Send a job whose task has no declaration here. Return the same as `_send_known`."""
     settings = settings.timed()
     claim = settings.once.claim_of_line(task, line) if settings.once and settings.once.claims else None
-    client = app.client()
+    connection = connection_of(app)
+    client = connection.client()
     sent = client.send_line(
         line + b"\n", settings.queue, settings.delay_ms, settings.want_results, claim, settings.shards
     )
-    return app.sends.job(app, client, task, settings, Any, *sent), sent[2], settings.queue
+    return connection.sends.job(connection, client, task, settings, Any, *sent), sent[2], settings.queue
 
 
 def _tell(app: App, job: Job[Any], jobs: int | None, queue: str, wait: float | None, *, as_json: bool) -> None:

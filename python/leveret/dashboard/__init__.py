@@ -13,6 +13,7 @@ Example:
 
 from __future__ import annotations
 
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -24,7 +25,19 @@ if TYPE_CHECKING:
     from leveret.dashboard.server import Server
     from leveret.dashboard.wsgi import Site
 
-__all__ = ["serve", "site"]
+__all__ = ["Server", "Site", "serve", "site"]
+
+_LOADED_LATER = {"Server": "leveret.dashboard.server", "Site": "leveret.dashboard.wsgi"}
+
+
+def __getattr__(name: str) -> Any:
+    if name not in _LOADED_LATER:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(import_module(_LOADED_LATER[name]), name)
+
+
+def __dir__() -> list[str]:
+    return __all__
 
 
 def site(  # noqa: PLR0913 - each is named at the call

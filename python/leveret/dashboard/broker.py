@@ -7,6 +7,7 @@ import time
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from leveret._admin.brokers import abilities, is_in_process
+from leveret._tasks.publishing import connection_of
 from leveret.dashboard.errors import Refused
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ class Broker:
             patience: Seconds that a question may take.
         """
         self.app = app
+        self._connection = connection_of(app)
         self._patience = patience
         self._places = threading.BoundedSemaphore(_AT_ONCE)
         self._searches = threading.BoundedSemaphore(_AT_ONCE)
@@ -71,7 +73,7 @@ class Broker:
 
         def run() -> None:
             try:
-                found.append(question(self.app.client()))
+                found.append(question(self._connection.client()))
             except BaseException as error:  # noqa: BLE001 - raised below
                 failed.append(error)
             finally:
@@ -92,7 +94,7 @@ class Broker:
 
     def ask_apart(self, question: Callable[[Client], T], patience: float) -> T:
         """Like `ask`, but on a separate connection, so that a slow request does not delay the others."""
-        url = self.app.broker_url()
+        url = self._connection.broker_url()
         if is_in_process(url):
             return self.ask(question, patience)
 
@@ -119,13 +121,13 @@ class Broker:
 
     def _state(self) -> tuple[str, str]:
         """Return the state of the connection, and readable details."""
-        connected = self.app.connected
+        connected = self._connection.connected
         return connected.health() if connected is not None else ("", "")
 
     def _too_long(self, limit: float, *, searching: bool) -> Refused:
         state, detail = self._state()
         why = "" if state == "connected" else f": {detail or 'it is not connected yet'}"
-        client = self.app.connected
+        client = self._connection.connected
         if searching and not why and client is not None and abilities(client).locks_dead_jobs:
             why = "; a search waits while another program lists or changes the same dead jobs"
         return Refused(503, f"the broker {self.app.url} did not answer within {limit:g} s{why}")

@@ -79,7 +79,7 @@ class Watch:
 
     def _names(self, found: list[WorkerReport]) -> set[str]:
         """Return the queues that are known of, for brokers that cannot list theirs."""
-        tasks = {task.settings.queue for task in self._broker.app.tasks.values()}
+        tasks = {task.queue for task in self._broker.app.tasks.values()}
         known = {} if self._schedules is None else self._schedules.known.in_force()
         schedules = {definition.queue for definition, _ in known.values()}
         return (

@@ -6,10 +6,12 @@ import json
 import re
 from typing import TYPE_CHECKING, Any
 
+from leveret._tasks.spec import spec_of
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from leveret._tasks.registry import Registry
+    from leveret._tasks.registry import AnyApp
 
 __all__ = ["HIDDEN", "Hiding"]
 
@@ -25,7 +27,7 @@ _SHORT = 4
 class Hiding:
     """Knows which names are hidden. Upper and lower case are the same."""
 
-    def __init__(self, names: Iterable[str], app: Registry) -> None:
+    def __init__(self, names: Iterable[str], app: AnyApp) -> None:
         """Make it.
 
         Args:
@@ -80,7 +82,7 @@ class Hiding:
         from leveret._types.annotations import signature_of
 
         names: list[str | None] = []
-        for name, parameter in signature_of(known.function).parameters.items():
+        for name, parameter in signature_of(spec_of(known).function).parameters.items():
             if parameter.kind is Parameter.VAR_POSITIONAL:
                 names += [name] * count
             elif parameter.kind not in {Parameter.KEYWORD_ONLY, Parameter.VAR_KEYWORD}:

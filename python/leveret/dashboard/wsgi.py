@@ -54,7 +54,7 @@ class Answer(NamedTuple):
 
 
 class Site:
-    """The WSGI application. Any thread may call it."""
+    """The dashboard as a WSGI application, as `leveret.dashboard.site` returns it. Any thread may call it."""
 
     def __init__(  # noqa: PLR0913 - each is named at the call
         self,

@@ -12,6 +12,7 @@ from pathlib import Path
 from unittest import mock
 
 import leveret
+import leveret.dashboard
 import leveret.errors
 import leveret.logs
 import leveret.otel
@@ -22,7 +23,7 @@ from leveret._base.former_names import FORMER
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.schedule import define
 
-MODULES = (leveret, leveret.errors, leveret.logs, leveret.otel, leveret.testing, leveret.worker)
+MODULES = (leveret, leveret.dashboard, leveret.errors, leveret.logs, leveret.otel, leveret.testing, leveret.worker)
 PUBLIC = {name: getattr(module, name) for module in MODULES for name in dir(module) if name in module.__all__}
 
 SENDER = "app args check name options queue send send_async send_many send_many_async"
