@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import leveret
+from leveret._tasks.publishing import connection_of
 from measure import LEVERET, Contender, NotMeasuredError, Row, compare, compiled, last_lines, running
 
 if TYPE_CHECKING:
@@ -98,7 +99,7 @@ def pinged(node: RabbitNode) -> list[float]:
     """Send messages through a quorum queue by plain rabbitmq-c; return the microseconds of each."""
     queue = f"bench-ping-{uuid.uuid4().hex[:8]}"
     with leveret.App(node.url) as app:
-        app.client().declare(queue)
+        connection_of(app).client().declare(queue)
     try:
         program = compiled(FOLDER / "plain/ping.cpp", "-O2", "-lrabbitmq", "-pthread")
         command = [program, str(node.port), queue, str(JOBS), str(int(PAUSE * 1000))]

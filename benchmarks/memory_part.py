@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import leveret
+from leveret._tasks.publishing import connection_of
 from leveret.cli.demo import demo_plugin
 from measure import LEVERET, Contender, NotMeasuredError, Row, compare, last_lines, running, tree, wait_until
 
@@ -55,7 +56,10 @@ def drained(jobs: int, say: Callable[[str], None]) -> list[tuple[float, float]]:
 
             def left() -> int:
                 time.sleep(0.02)
-                return sum((stats["ready"] or 0) + (stats["running"] or 0) for stats in app.client().stats(QUEUE))
+                return sum(
+                    (stats["ready"] or 0) + (stats["running"] or 0)
+                    for stats in connection_of(app).client().stats(QUEUE)
+                )
 
             for portion in range(1, PORTIONS + 1):
                 say(f"memory: portion {portion} of {PORTIONS}")

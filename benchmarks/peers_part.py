@@ -26,6 +26,7 @@ from urllib.parse import quote
 
 import leveret
 from environments import environment, version_in
+from leveret._tasks.publishing import connection_of
 from measure import (
     LEVERET,
     PYTHON,
@@ -255,7 +256,9 @@ class Round:
             return sum(int(row.split("\t")[1]) for row in rows if row.split("\t")[0] == self._queue)
         if self._peer is OURS:
             with leveret.App(self._url) as app:
-                return sum((s["ready"] or 0) + (s["running"] or 0) for s in app.client().stats(self._queue))
+                return sum(
+                    (s["ready"] or 0) + (s["running"] or 0) for s in connection_of(app).client().stats(self._queue)
+                )
         with contextlib.closing(sqlite3.connect(self._file)) as file:
             found: int = file.execute(self._peer.left).fetchone()[0]
             return found

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import leveret
 import pika
+from leveret._tasks.publishing import connection_of
 from leveret.cli.demo import demo_plugin
 from measure import LEVERET, Contender, NotMeasuredError, Row, answer_of, compare, compiled
 
@@ -46,7 +47,7 @@ class Bench:
             def noop() -> None:
                 raise NotImplementedError
 
-            app.client().declare(queue)
+            connection_of(app).client().declare(queue)
             began = time.perf_counter()
             sent = len(noop.send_many(() for _ in range(jobs)))
             seconds = time.perf_counter() - began

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import leveret
+from leveret._tasks.publishing import connection_of
 from leveret.cli.demo import demo_plugin
 from measure import LEVERET, Contender, NotMeasuredError, Row, answer_of, compare, compiled
 
@@ -132,9 +133,20 @@ def returned(plugin: str, url: str, *, results: bool) -> tuple[float, None]:
 
 def worked(app: leveret.App, queue: str, jobs: int, target: str, *words: str) -> float:
     """Have a worker drain a queue; return its rate. Each job must have succeeded, and nothing be left."""
-    command = [LEVERET, "worker", target, "--url", app.broker_url(), "--queue", queue, *words, "--burst", "--json"]
+    command = [
+        LEVERET,
+        "worker",
+        target,
+        "--url",
+        connection_of(app).broker_url(),
+        "--queue",
+        queue,
+        *words,
+        "--burst",
+        "--json",
+    ]
     answer = answer_of(command, cwd=FOLDER)
-    left = sum((stats["ready"] or 0) + (stats["running"] or 0) for stats in app.client().stats(queue))
+    left = sum((stats["ready"] or 0) + (stats["running"] or 0) for stats in connection_of(app).client().stats(queue))
     if answer["succeeded"] != jobs or left:
         raise NotMeasuredError(f"of {jobs:,} jobs {answer['succeeded']:,} succeeded, {left:,} messages were left")
     return jobs / float(str(answer["seconds"]))

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import leveret
+from leveret._tasks.publishing import connection_of
 from measure import LEVERET, PYTHON, Contender, NotMeasuredError, Row, answer_of, compare, last_lines
 from peers_part import FOLDER, Effects, warm_ups
 
@@ -86,7 +87,10 @@ class Sending:
                 f"of {jobs:,} jobs {count - all_jobs + jobs:,} were in the queue, not all of them once"
             )
         with leveret.App(self._url) as app:
-            left = sum((stats["ready"] or 0) + (stats["running"] or 0) for stats in app.client().stats(self._queue))
+            left = sum(
+                (stats["ready"] or 0) + (stats["running"] or 0)
+                for stats in connection_of(app).client().stats(self._queue)
+            )
         if left:
             raise NotMeasuredError(f"{left:,} messages were left in the broker")
 

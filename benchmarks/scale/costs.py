@@ -24,6 +24,7 @@ sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "benchmarks")]
 
 import leveret  # noqa: E402 - after the path
 from leveret import _core  # noqa: E402 - the same
+from leveret._tasks.publishing import connection_of  # noqa: E402 - the same
 from leveret.cli.demo import demo_plugin  # noqa: E402 - the same
 from measure import machine, processor_seconds  # noqa: E402 - the same
 from support.rabbitmq_cluster import RabbitCluster  # noqa: E402 - the same
@@ -84,11 +85,11 @@ def publish_and_drain(url: str, servers: list[int], message_bytes: int, jobs: in
         def noop() -> None:
             raise NotImplementedError
 
-        app.client().declare(queue)
+        connection_of(app).client().declare(queue)
         began = now()
         noop.send_many(() for _ in range(jobs))
         stages.append(measured(began))
-        messages = sum(stats["ready"] for stats in app.client().stats(queue))
+        messages = sum(stats["ready"] for stats in connection_of(app).client().stats(queue))
 
         worker = _core.Worker([str(demo_plugin())], url, [queue], THREADS, burst=True, log_level="warning")
         began = now()
@@ -96,7 +97,7 @@ def publish_and_drain(url: str, servers: list[int], message_bytes: int, jobs: in
         finished = worker.wait_finished(PATIENCE)
         counts = worker.stop(10.0)
         stages.append(measured(began))
-        left = sum(stats["ready"] for stats in app.client().stats(queue))
+        left = sum(stats["ready"] for stats in connection_of(app).client().stats(queue))
     if not finished or counts["succeeded"] != jobs or left:
         raise RuntimeError(f"of {jobs:,} jobs {counts['succeeded']:,} succeeded; {left:,} messages are left")
     return messages, stages[0], stages[1]

@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 
 import leveret
+from leveret._tasks.publishing import connection_of
 
 QUEUE = "ends"
 HEARD, STARTED = "heard", "started"
@@ -30,7 +31,7 @@ class Hears(leveret.Middleware):
         """Note it."""
         first = Path(f"replayed-{job.id.replace('/', '-')}")
         if job.task == "fails" and not first.exists():
-            if app.client().replay(QUEUE, [job.id], False) == 0:  # noqa: FBT003 - by position alone
+            if connection_of(app).client().replay(QUEUE, [job.id], False) == 0:  # noqa: FBT003 - by position alone
                 # RabbitMQ shows dead jobs to one program at a time. Without a record, the end is never noted.
                 raise LookupError(job.id)
             first.touch()

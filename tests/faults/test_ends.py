@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import pytest
+from leveret._tasks.publishing import connection_of
 from support.processes import LEVERET, until
 
 from faults import ending
@@ -51,7 +52,7 @@ def test_every_end_is_heard_and_what_may_crash_once_starts_once(
         return check_ends(sent, once, read_pairs(tmp_path / ending.HEARD), read_pairs(tmp_path / ending.STARTED))
 
     try:
-        with ending.app.redirected(faulty.direct_url):
+        with connection_of(ending.app).redirected(faulty.direct_url):
             for round_ in range(ROUNDS):
                 before = len(read_pairs(tmp_path / ending.HEARD))
                 every, single = send(round_)

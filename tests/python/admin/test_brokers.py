@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from leveret._admin.dead_jobs import count_dead
 from leveret._admin.search import Filter, find_jobs
+from leveret._tasks.publishing import connection_of
 
 
 class Unlisted:
@@ -27,7 +28,7 @@ def test_a_broker_that_cannot_list_its_queues_still_shows_the_newest_dead_jobs_f
     for n in range(3):
         fail.send(n)
         app.worker().run_until_idle(60)
-    client = Unlisted(app.client())
+    client = Unlisted(connection_of(app).client())
     page = find_jobs(client, Filter())
     assert [job.arguments for job in page.jobs] == [[2], [1], [0]]
     assert page.searched == "Searched default, native and the queues that workers read."

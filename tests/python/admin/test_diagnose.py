@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import leveret
 from leveret._admin.diagnose import why
+from leveret._tasks.publishing import connection_of
 from support.processes import leveret as command
 from support.processes import until
 
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def reason(app: leveret.App, job: leveret.Job[None] | leveret.Job[int]) -> str:
-    found = why(app.client(), job.id)
+    found = why(connection_of(app).client(), job.id)
     assert found is not None
     return found
 
@@ -100,13 +101,13 @@ def test_others_run_first(app: leveret.App) -> None:
             assert "as soon as a thread is free" in reason(app, jobs[0])
 
             def counted() -> bool:
-                before = app.client().stats("default")[0]["ready_jobs"] - 1
+                before = connection_of(app).client().stats("default")[0]["ready_jobs"] - 1
                 return f'behind {before} other jobs in its queue "default"' in reason(app, jobs[-1])
 
             until(counted, "the worker has taken all that it takes ahead")
             hold.set()
             jobs[-1].result(240)
-            assert why(app.client(), first.id) is None
+            assert why(connection_of(app).client(), first.id) is None
     finally:
         hold.set()
 
@@ -163,7 +164,7 @@ def test_it_has_ended_or_never_was(app: leveret.App) -> None:
     assert reason(app, cancelled) == "It was cancelled."
     assert reason(app, expired).startswith("It expired")
     for unknown in (f"{cancelled.id[:-2]}/7", "order-17"):
-        assert "has no trace of it" in (why(app.client(), unknown) or "")
+        assert "has no trace of it" in (why(connection_of(app).client(), unknown) or "")
 
 
 def test_the_zone_is_that_of_the_reader(app: leveret.App, url: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import leveret
 import pytest
+from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -38,7 +39,7 @@ class Mail:
     def replay(self, *jobs: leveret.Job[str]) -> None:
         """Put dead jobs back."""
         ids = [job.id for job in jobs]
-        assert self.app.client().replay("default", ids, all=False) == len(jobs)
+        assert connection_of(self.app).client().replay("default", ids, all=False) == len(jobs)
 
 
 @pytest.fixture(params=["sqlite", "memory"])
@@ -102,7 +103,7 @@ def test_a_replayed_job_that_waits_is_cancelled_at_once(mail: Mail) -> None:
     mail.work()
     mail.replay(job)
     assert job.cancel()
-    assert mail.app.client().stats("default")[0]["ready"] == 0
+    assert connection_of(mail.app).client().stats("default")[0]["ready"] == 0
     assert job.state() == "cancelled"
 
 

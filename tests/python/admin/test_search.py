@@ -14,6 +14,7 @@ from leveret._admin.jobs import records
 from leveret._admin.queues import QueueStats
 from leveret._admin.read_ahead import ahead
 from leveret._admin.search import Filter, find_jobs
+from leveret._tasks.publishing import connection_of
 from support.processes import until
 
 if TYPE_CHECKING:
@@ -48,7 +49,7 @@ def pages(app: leveret.App, meant: Filter, limit: int) -> list[list[tuple[str, s
     found: list[list[tuple[str, str]]] = []
     after = ""
     while True:
-        page = find_jobs(app.client(), meant, limit, after)
+        page = find_jobs(connection_of(app).client(), meant, limit, after)
         found.append([(job.queue, job.state) for job in page.jobs])
         if page.next is None:
             return found
@@ -66,22 +67,22 @@ def test_pages_have_each_job_once(site: leveret.App) -> None:
     ids: set[str] = set()
     after: str | None = ""
     while after is not None:
-        page = find_jobs(site.client(), Filter(), 4, after)
+        page = find_jobs(connection_of(site).client(), Filter(), 4, after)
         ids.update(job.id for job in page.jobs)
         after = page.next
     assert len(ids) == len(every)
 
 
 def test_a_page_goes_on_where_the_last_one_ended_though_jobs_have_run_meanwhile(site: leveret.App) -> None:
-    first = find_jobs(site.client(), Filter(states=["queued"]), 4)
+    first = find_jobs(connection_of(site).client(), Filter(states=["queued"]), 4)
     assert first.next is not None
     site.worker(queues=["default"]).run_until_idle(60)
-    assert find_jobs(site.client(), Filter(states=["queued"]), 4, first.next).jobs == []
+    assert find_jobs(connection_of(site).client(), Filter(states=["queued"]), 4, first.next).jobs == []
 
 
 def test_jobs_are_chosen_by_error_task_reason_queue_and_time(site: leveret.App) -> None:
     def count(**words: object) -> int:
-        return len(find_jobs(site.client(), Filter(**words)).jobs)  # type: ignore[arg-type]
+        return len(find_jobs(connection_of(site).client(), Filter(**words)).jobs)  # type: ignore[arg-type]
 
     assert count(error="disk 1 is FULL") == 1
     assert count(error='no "ann"') == 3
@@ -97,11 +98,11 @@ def test_jobs_are_chosen_by_error_task_reason_queue_and_time(site: leveret.App) 
     with pytest.raises(leveret.errors.NotFound):
         count(queues=["nothing"])
     with pytest.raises(ValueError, match="cannot go on after"):
-        find_jobs(site.client(), Filter(), after="nonsense")
+        find_jobs(connection_of(site).client(), Filter(), after="nonsense")
 
 
 def test_dead_jobs_that_died_later_are_left_out(site: leveret.App) -> None:
-    client = site.client()
+    client = connection_of(site).client()
     until_now = Filter(older=time.time_ns() // 1_000_000)
     time.sleep(0.002)
     site.worker(queues=["default"]).run_until_idle(60)  # ten more die

@@ -10,6 +10,7 @@ from typing import Any
 import leveret
 import pytest
 from leveret import _core
+from leveret._tasks.publishing import connection_of
 from support.paths import ROOT
 
 HEAVY = (
@@ -95,7 +96,7 @@ def test_a_closed_app_opens_again_in_a_with_block(url: str) -> None:
         app.send_task("f")
     with app:
         app.send_task("f")
-        assert app.client().stats("native")[0]["ready_jobs"] == 2
+        assert connection_of(app).client().stats("native")[0]["ready_jobs"] == 2
 
 
 def test_the_last_with_block_closes_the_app(url: str) -> None:

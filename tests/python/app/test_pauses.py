@@ -6,6 +6,7 @@ import json
 import time
 
 import leveret
+from leveret._tasks.publishing import connection_of
 from leveret.testing import Engine
 
 
@@ -18,7 +19,7 @@ def test_an_engine_sees_pauses_and_its_clock_ends_them() -> None:
         ran.append(n)
 
     with Engine(app) as engine:
-        client = app.client()
+        client = connection_of(app).client()
         note.send(1)
         client.set_facts([("pause/default", json.dumps({"until": None, "since": 0}).encode())])
         assert engine.run_until_idle().succeeded == 0

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 import pytest
+from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -152,7 +153,7 @@ def test_a_sound_file_is_recovered_with_nothing_missing(full: Path, tmp_path: Pa
 def test_a_look_for_damage_takes_no_longer_for_each_message_the_more_there_are(tmp_path: Path) -> None:
     file = tmp_path / "jobs.db"
     with leveret.App(f"sqlite:///{file}") as app:
-        app.client().declare("mail")
+        connection_of(app).client().declare("mail")
     with contextlib.closing(sqlite3.connect(file)) as db, db:
         many = (40_000,)
         db.execute(

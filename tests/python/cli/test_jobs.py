@@ -11,6 +11,7 @@ from typing import Any
 import leveret
 import pytest
 from leveret._admin.search import Search
+from leveret._tasks.publishing import connection_of
 from support.processes import until
 
 
@@ -107,7 +108,7 @@ def test_a_list_says_that_there_is_more(app: leveret.App, url: str) -> None:
 
 def test_a_misspelt_queue_is_answered_with_those_that_are_there(app: leveret.App, url: str) -> None:
     assert app.url
-    app.client().declare("invoices")
+    connection_of(app).client().declare("invoices")
     for words in (("jobs", "list", "invoice"), ("dead", "list", "invoice"), ("queues", "invoice")):
         assert "did you mean invoices?" in run(url, *words, expect=2)
     assert "there is invoices" in run(url, "purge", "x", "--yes", expect=2)
@@ -188,7 +189,7 @@ def test_a_dead_job_of_which_only_the_result_is_left_is_shown(app, url):
 
 
 def test_a_dead_job_that_is_not_utf_8_is_shown(app, url, work):
-    ([(message, _)], _) = app.client().send_blocks([(b"caf\xe9\n", 1)], "native", 0, want_results=False)
+    ([(message, _)], _) = connection_of(app).client().send_blocks([(b"caf\xe9\n", 1)], "native", 0, want_results=False)
     work()
     until(lambda: app.queues()[0].dead == 1, "the job is dead")
     assert "body      caf\ufffd\n" in run(url, "dead", "show", f"{message}/1", "--queue", "native")

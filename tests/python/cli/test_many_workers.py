@@ -8,6 +8,7 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any
 
+from leveret._tasks.publishing import connection_of
 from support.processes import leveret as command
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ def report(number: int, now: int, **fields: Any) -> dict[str, Any]:
 
 
 def test_many_workers_are_summed_up_and_told_apart(app: leveret.App, url: str, tmp_path: Path) -> None:
-    app.client().declare("default")
+    connection_of(app).client().declare("default")
     now = time.time_ns() // 1_000_000
     reports = [report(number, now) for number in range(WORKERS)]
     reports += [report(WORKERS, now, state="stopped")]

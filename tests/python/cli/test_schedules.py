@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import leveret
 import pytest
 from leveret import cron
+from leveret._tasks.publishing import connection_of
 from leveret._tasks.schedule import define_line
 from leveret.cli import main
 
@@ -30,7 +31,7 @@ def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     url = f"sqlite:///{tmp_path}/queue.db"
     monkeypatch.setenv("LEVERET_URL", url)
     with leveret.App(url) as app:
-        app.client().declare("default")
+        connection_of(app).client().declare("default")
     return url
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import leveret
 from leveret._admin.queue_totals import Queues
 from leveret._admin.queues import known_queues
+from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:
     import pytest
@@ -17,7 +18,7 @@ class _Unlisted:
     """A client of a broker that cannot list its queues. It notes for which ones it was asked."""
 
     def __init__(self, app: leveret.App) -> None:
-        self._client = app.client()
+        self._client = connection_of(app).client()
         self.asked: list[str] = []
 
     def __getattr__(self, name: str) -> Any:
@@ -55,4 +56,4 @@ def test_a_first_job_is_seen_soon_and_a_queue_that_never_comes_is_asked_for_ever
             now += 2
             queues.rows(client, ["mail", "never"])
         assert client.asked.count("never") <= 61
-        assert known_queues(app.client())[0].name == "mail"
+        assert known_queues(connection_of(app).client())[0].name == "mail"

@@ -12,6 +12,7 @@ import leveret
 import leveret.dashboard
 import pytest
 from leveret._admin.workers import WorkerReport
+from leveret._tasks.publishing import connection_of
 from leveret.dashboard.history import History, now_ms
 from support.processes import until
 
@@ -217,7 +218,7 @@ def test_hidden_arguments_are_in_no_answer(tmp_path: Path, knows_tasks: bool) ->
         ]
         fail(app, "ann", "x")
         waiting = app.send_task("rest", (CANARY,))
-        shown = app if knows_tasks else leveret.App(app.broker_url())
+        shown = app if knows_tasks else leveret.App(connection_of(app).broker_url())
         remember_failure(tmp_path / "h.db", f"PermissionError: ann may not enter with {CANARY}")
         site = leveret.dashboard.site(shown, history=tmp_path / "h.db", hide=["PASSWORD", "number", "token"])
         paths = [*ROUTES, *(f"job?id={quote(id_)}" for id_ in [*dead, waiting.id])]
@@ -382,6 +383,6 @@ def test_bad_actions_get_a_sentence(site: Site, name: str, body: object, status:
 
 def test_a_dead_job_of_which_only_the_result_is_left_has_a_page(app, site):
     id_ = fail(app, "ann", "x")
-    app.client().purge("default.dead")
+    connection_of(app).client().purge("default.dead")
     job = ask(site, f"/data/job?id={quote(id_)}").json
     assert (job["state"], job["reason"], job["attempts"]) == ("dead", "exception", [])

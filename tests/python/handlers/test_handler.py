@@ -21,6 +21,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from leveret._handlers.handler import delay_of
 from leveret._options.settings import Policy
+from leveret._tasks.publishing import connection_of
 from leveret.testing import Engine
 from leveret.worker import WorkerCounts
 
@@ -413,7 +414,7 @@ def test_a_job_that_nobody_started_in_time_expires_unrun(app: leveret.App) -> No
     assert (ran, lasting.result(0), late.state()) == ([2], 2, "expired")
     with pytest.raises(leveret.JobExpired, match="expired before a worker took it"):
         late.result(0)
-    assert app.client().stats("default")[0]["ready"] == 0
+    assert connection_of(app).client().stats("default")[0]["ready"] == 0
 
 
 def test_a_job_knows_itself_in_its_thread_and_context(app: leveret.App) -> None:
@@ -607,7 +608,7 @@ def test_coroutines_that_outlive_the_grace_are_cancelled_and_given_back(app: lev
     counts = worker.stop()
     assert cancelled.wait(30), "on its own loop, which stop does not wait for"
     assert (counts.succeeded, counts.dead) == (0, 0)
-    assert app.client().stats("default")[0]["ready"] == 1
+    assert connection_of(app).client().stats("default")[0]["ready"] == 1
 
 
 def test_lifespan_and_middleware_surround_jobs_in_order() -> None:

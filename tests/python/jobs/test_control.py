@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 import pytest
+from leveret._tasks.publishing import connection_of
 from leveret.cli import main
 
 if TYPE_CHECKING:
@@ -88,7 +89,7 @@ def test_a_waiting_job_that_is_cancelled_ends_so_at_once(app: leveret.App) -> No
     for job in (now, later):
         with pytest.raises(leveret.JobCancelled, match=job.id):
             job.result(60)
-    stats = app.client().stats("native")[0]
+    stats = connection_of(app).client().stats("native")[0]
     assert (stats["ready"], stats["delayed"]) == (1, 0)
     assert kept.id != now.id
 
@@ -240,7 +241,7 @@ def test_jobs_whose_results_are_in_one_line_are_shown_each(app: leveret.App, url
     jobs = twice.send_many([(x,) for x in range(3)])
     app.worker(queues=["default"]).run_until_idle(60)
     message, _, _ = jobs[0].id.rpartition("/")
-    (chunk,) = [chunk for *_, chunk in app.client().fetch_results([message])]
+    (chunk,) = [chunk for *_, chunk in connection_of(app).client().fetch_results([message])]
     assert chunk == b'{"line":1,"results":[0,2,4]}\n'
     for x, job in enumerate(jobs):
         shown = answer("jobs", "show", job.id, "--url", url)["job"]
@@ -256,7 +257,7 @@ def test_nothing_of_many_jobs_is_one_line_and_each_has_it(app: leveret.App, url:
     jobs = only_the_last.send_many([(x,) for x in range(20)])
     app.worker(queues=["default"]).run_until_idle(60)
     message, _, _ = jobs[0].id.rpartition("/")
-    (chunk,) = [chunk for *_, chunk in app.client().fetch_results([message])]
+    (chunk,) = [chunk for *_, chunk in connection_of(app).client().fetch_results([message])]
     assert chunk == b'{"line":1,"count":19,"result":null}\n{"line":20,"result":19}\n'
     shown = answer("jobs", "show", jobs[18].id, "--url", url)["job"]
     assert (shown["state"], shown["result"]) == ("succeeded", None)
@@ -270,7 +271,7 @@ def test_a_job_that_waits_for_its_retry_is_found_in_its_new_message(app: leveret
 
     job = again.send()
     with app.worker():
-        until(lambda: app.client().stats("default")[0]["delayed"] == 1)
+        until(lambda: connection_of(app).client().stats("default")[0]["delayed"] == 1)
     shown = answer("jobs", "show", job.id, "--url", url)["job"]
     assert (shown["state"], shown["retry_count"], len(shown["errors"])) == ("scheduled", 1, 1)
 
@@ -284,7 +285,7 @@ def test_jobs_are_cancelled_by_their_ids(app: leveret.App, url: str) -> None:
     assert cli("jobs", "cancel", third.id, "--url", url)[0] == f"{third.id}: cancelled\n"
     with pytest.raises(leveret.JobCancelled):
         first.result(60)
-    assert app.client().stats("native")[0]["ready"] == 0
+    assert connection_of(app).client().stats("native")[0]["ready"] == 0
 
 
 def test_cancelling_a_job_that_has_ended_says_how_it_ended(app: leveret.App, url: str) -> None:
@@ -320,7 +321,7 @@ def test_a_job_with_an_id_of_its_own_is_shown_and_cancelled_while_it_waits(
     assert (
         cli("jobs", "cancel", "order-17", 'käse "1"', "--url", url)[0] == 'order-17: cancelled\nkäse "1": cancelled\n'
     )
-    assert app.client().stats("native")[0]["ready_jobs"] == 2
+    assert connection_of(app).client().stats("native")[0]["ready_jobs"] == 2
     for id_ in ("order-17", "order-19"):
         assert "while it waits alone in its message" in cli("jobs", "cancel", id_, "--url", url, expect=2)[1]
 
@@ -391,7 +392,7 @@ def test_ctrl_c_while_a_result_is_waited_for_says_which_job_was_sent(
     monkeypatch.setattr(leveret.Job, "result", interrupted)
     with pytest.raises(SystemExit) as ended:
         main(["send", "noop", "--wait", "--url", url])
-    (message,) = app.client().browse("native", "ready", "", "", 2)[0]
+    (message,) = connection_of(app).client().browse("native", "ready", "", "", 2)[0]
     assert ended.value.code == 1
     printed, said = capsys.readouterr()
     assert printed == ""
@@ -437,7 +438,7 @@ def test_workers_and_what_they_run_are_shown(app: leveret.App, url: str) -> None
     assert "no workers" in cli("inspect", "workers", "--url", url)[0]
     try:
         with app.worker(threads=2):
-            until(lambda: app.client().stats("default")[0]["running"] == 1)
+            until(lambda: connection_of(app).client().stats("default")[0]["running"] == 1)
             until(lambda: any(w["running"] for w in answer("inspect", "workers", "--url", url)["workers"]))
             (worker,) = answer("inspect", "workers", "--url", url)["workers"]
             assert {"name", "host", "pid", "version", "state", "queues", "tasks", "threads"} <= set(worker)
@@ -486,7 +487,7 @@ def test_the_engine_for_tests_knows_cancelled_jobs_and_progress(leveret_engine: 
 def test_a_missing_result_says_which_queues_workers_take_instead(app: leveret.App) -> None:
     job = app.task(noop).options(queue="idle").send(1)
     with app.worker(queues=["mail", "default"]):
-        until(lambda: bool(app.client().known("worker", "")))
+        until(lambda: bool(connection_of(app).client().known("worker", "")))
         with pytest.raises(
             leveret.ResultTimeout,
             match=r'no worker takes jobs of queue "idle" \(1 worker takes those of default, mail\)',

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 import pytest
+from leveret._tasks.publishing import connection_of
 from leveret.cli.demo import reference
 
 if TYPE_CHECKING:
@@ -268,4 +269,4 @@ def test_sending_in_an_event_loop_warns_once(app: leveret.App, monkeypatch: pyte
         await add.send_async(1, 2)
 
     asyncio.run(send())
-    assert app.client().stats("default")[0]["ready_jobs"] == 3
+    assert connection_of(app).client().stats("default")[0]["ready_jobs"] == 3

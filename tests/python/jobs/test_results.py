@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import leveret
 import pytest
 from leveret._jobs.result_chunks import ChunkReader
+from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -224,7 +225,7 @@ def test_a_failure_carries_type_message_traceback_and_attempts(app: leveret.App,
 def test_a_failure_that_is_no_exception_has_its_text_alone(app: leveret.App, tasks: dict[str, Any]) -> None:
     tasks["half"].options(queue="default")
     job = app.send_task("half", [2])
-    other = leveret.App(app.broker_url()).send_task("half", ["x"], queue="default")
+    other = leveret.App(connection_of(app).broker_url()).send_task("half", ["x"], queue="default")
     finish(app)
     assert job.result(30) == 1
     with pytest.raises(leveret.JobDead) as caught:

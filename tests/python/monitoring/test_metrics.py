@@ -11,6 +11,7 @@ import pytest
 from leveret import _core
 from leveret._monitoring.broker_metrics import Reader
 from leveret._monitoring.metrics import Family, of_worker, written
+from leveret._tasks.publishing import connection_of
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as read_open_metrics
 from prometheus_client.parser import text_string_to_metric_families as read_text
 from support.paths import ROOT
@@ -73,7 +74,7 @@ def test_each_metric_of_the_board_and_of_the_alerts_exists() -> None:
     with app:
         app.schedules.add("nightly", leveret.cron("@daily"), work.args())
         work.send()
-        families = [Family(*row) for row in Reader(app.client()).read([])]
+        families = [Family(*row) for row in Reader(connection_of(app).client()).read([])]
     families += of_worker(_measures(["a"], ["b"]))
     names = {sample.name for family in read_text(written(families)) for sample in family.samples}
     names |= {"leveret_ready", "leveret_build_info"}

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 import pytest
+from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -34,7 +35,7 @@ def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[leveret.App]
 
 def waiting(app: leveret.App, queue: str = "default") -> int:
     """Return how many jobs wait in a queue."""
-    ready: int = app.client().stats(queue)[0]["ready_jobs"]
+    ready: int = connection_of(app).client().stats(queue)[0]["ready_jobs"]
     return ready
 
 
@@ -294,7 +295,7 @@ def test_a_replayed_job_is_unique_again_unless_another_one_is(leveret_engine: Ca
     first = work.send()
     engine.run_until_idle()
     broken[0] = False
-    assert app.client().replay("default", [], all=True) == 1
+    assert connection_of(app).client().replay("default", [], all=True) == 1
     assert work.send().id == first.id
     assert engine.run_until_idle().succeeded == 1
     broken[0] = True
@@ -303,7 +304,7 @@ def test_a_replayed_job_is_unique_again_unless_another_one_is(leveret_engine: Ca
     broken[0] = False
     third = work.send()
     assert third.id != second.id
-    assert app.client().replay("default", [], all=True) == 1
+    assert connection_of(app).client().replay("default", [], all=True) == 1
     assert work.send().id == third.id
     assert engine.run_until_idle().succeeded == 2
     assert work.send().id not in {second.id, third.id}

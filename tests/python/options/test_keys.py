@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 import pytest
+from leveret._tasks.publishing import connection_of
 from leveret.testing import Engine
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ def queue_of(key: str, queue: str = "default") -> str:
 
 def waiting(app: leveret.App) -> dict[str, int]:
     """Return how many jobs wait in each queue that has some."""
-    return {each["queue"]: each["ready_jobs"] for each in app.client().stats("") if each["ready_jobs"]}
+    return {each["queue"]: each["ready_jobs"] for each in connection_of(app).client().stats("") if each["ready_jobs"]}
 
 
 def step(key: str, number: int = 0, *, late: str = "late") -> str:
@@ -66,7 +67,7 @@ def test_coroutines_send_in_the_order_in_which_they_are_called(app: leveret.App)
         await asyncio.gather(*(tasks[number % 2].send_async("k", number) for number in range(200)))
 
     asyncio.run(send())
-    bodies = [each["data"] for each in app.client().browse(queue_of("k"), "ready", "", "", 1000)[0]]
+    bodies = [each["data"] for each in connection_of(app).client().browse(queue_of("k"), "ready", "", "", 1000)[0]]
     lines = [json.loads(line) for body in bodies for line in body.splitlines()]
     assert [line["args"][1] for line in lines] == list(range(200))
     assert [line["task"] for line in lines] == ["one", "two"] * 100

@@ -10,6 +10,7 @@ import leveret
 import pytest
 from leveret import _core, cron
 from leveret._admin.pauses import PURGED
+from leveret._tasks.publishing import connection_of
 from leveret.errors import BrokerUnavailable, NotFound
 from leveret.schedules import scheduler
 from leveret.schedules.declared import Declared
@@ -40,7 +41,7 @@ class Site:
 
         for number in range(MANY):
             app.schedule(f"number-{number}", cron("* * * * *"), note.args(number))
-        self.client = app.client()
+        self.client = connection_of(app).client()
         Declared(app).note(MONDAY, self.client)
         self.leader = Scheduler("")
         self.leader.step(MONDAY, self.client)

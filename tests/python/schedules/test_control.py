@@ -10,6 +10,7 @@ from itertools import count
 import leveret
 import pytest
 from leveret import cron, every
+from leveret._tasks.publishing import connection_of
 from leveret._tasks.schedule import define
 from leveret.errors import NotFound
 from leveret.schedules import run_now as runs
@@ -53,7 +54,7 @@ def test_a_program_without_the_code_has_a_worker_send_the_job(monkeypatch: pytes
     app.schedule("wrong", cron("0 3 1 1 *"), report.args("nobody"))
     day = datetime(2027, 1, 4, tzinfo=UTC)
     with app, leveret.App(url) as page:
-        Declared(app).note(time.time_ns() // 1_000_000, app.client())
+        Declared(app).note(time.time_ns() // 1_000_000, connection_of(app).client())
         with app.worker():
             job = page.schedules.run("nightly", at=day)
             assert done.wait(60)
@@ -72,7 +73,7 @@ def test_nobody_runs_what_a_program_asked_for_that_has_died() -> None:
     def report() -> None: ...
 
     with app:
-        client = app.client()
+        client = connection_of(app).client()
         Declared(app).note(MONDAY, client)
         client.set_facts([("schedule-ask/a", b'{"name":"report","tick":0,"since":0}')])
         leader = Scheduler("", line_of=lambda definition, tick: line_of(app, definition, tick))
@@ -88,8 +89,8 @@ def test_without_a_worker_of_the_application_the_error_says_what_is_missing(monk
     @app.task(schedule=cron("@daily"))
     def report() -> None: ...
 
-    with app, leveret.App(app.broker_url()) as page:
-        Declared(app).note(MONDAY, app.client())
+    with app, leveret.App(connection_of(app).broker_url()) as page:
+        Declared(app).note(MONDAY, connection_of(app).client())
         with pytest.raises(NotFound, match="no worker of that application has answered"):
             page.schedules.run("report")
         page.schedules.pause("report")  # which needs no code
@@ -125,7 +126,7 @@ def test_a_leader_that_takes_over_sends_no_job_with_a_chosen_id_twice() -> None:
     def report() -> None: ...
 
     with app:
-        client = app.client()
+        client = connection_of(app).client()
         Declared(app).note(MONDAY, client)
         leader = Scheduler("", line_of=lambda definition, tick: line_of(app, definition, tick))
         leader.step(MONDAY, client)
@@ -157,7 +158,7 @@ def test_how_late_schedules_are() -> None:
     def note() -> None: ...
 
     with app:
-        client = app.client()
+        client = connection_of(app).client()
         late = LateSchedules(client)
         leader = Scheduler("")
 

@@ -11,6 +11,7 @@ import leveret
 import pytest
 from leveret import cron
 from leveret._admin.retention import OldDead
+from leveret._tasks.publishing import connection_of
 from leveret._tasks.schedule import application_of
 from leveret._types.reference_codec import decode_line
 from leveret.schedules.declared import Declared
@@ -51,8 +52,8 @@ def test_middleware_sees_each_ticks_job_before_it_is_sent() -> None:
     app.schedule(
         "hourly", cron("0 * * * *", overlap=True), report.options(headers={"by": "beat"}).args(date(2027, 1, 4))
     )
-    with app.redirected(f"memory://around-{next(numbers)}"):
-        client = app.client()
+    with connection_of(app).redirected(f"memory://around-{next(numbers)}"):
+        client = connection_of(app).client()
         Declared(app).note(MONDAY, client)
         leader = Scheduler("", line_of=lambda definition, tick: line_of(app, definition, tick))
         leader.step(MONDAY, client)
@@ -92,7 +93,7 @@ def test_a_schedule_sends_the_job_that_send_does(options: dict[str, Any]) -> Non
     sender = report.options(**options)
     app.schedule("hourly", cron("0 * * * *"), sender.args(date(2027, 1, 4)))
     with Engine(app, now=datetime(2027, 1, 4, 0, 30, tzinfo=UTC)):
-        client = app.client()
+        client = connection_of(app).client()
         sender.send(date(2027, 1, 4))
         ((_, queue, _, sent),) = client.take_recorded()
         leader = Scheduler("")
@@ -113,7 +114,7 @@ def test_only_a_leader_that_has_the_application_sends_what_its_middleware_sees()
 
     app.schedule("hourly", cron("0 * * * *"), report.args())
     with app:
-        client = app.client()
+        client = connection_of(app).client()
         Declared(app).note(MONDAY, client)
         others, ours = Scheduler("", frozenset({"", "other"})), Scheduler("", frozenset({application_of(app)}))
         assert others.step(MONDAY, client) is None
@@ -133,10 +134,10 @@ def test_dead_jobs_go_when_the_app_keeps_them_no_longer() -> None:
         jobs = [fail.send() for _ in range(3)]
         app.worker().run_until_idle(timeout=60)
         assert {job.state() for job in jobs} == {"dead"}
-        assert Keeper([app], app.client()).has_work()
+        assert Keeper([app], connection_of(app).client()).has_work()
         assert app.keep_dead_ms is not None
-        old = OldDead(app, app.keep_dead_ms, app.client())
+        old = OldDead(app, app.keep_dead_ms, connection_of(app).client())
         now = int(datetime.now(UTC).timestamp() * 1000)
         assert old.drop(now + 29 * 24 * HOUR) == 0
         assert old.drop(now + 31 * 24 * HOUR) == 3
-        assert app.client().dead("default", "", 10) == ([], False)
+        assert connection_of(app).client().dead("default", "", 10) == ([], False)

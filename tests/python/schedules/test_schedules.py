@@ -13,6 +13,7 @@ import msgspec
 import pytest
 from leveret import cron, every
 from leveret._base.tick_ids import message_id, tick_of
+from leveret._tasks.publishing import connection_of
 from leveret._tasks.schedule import Group, define, encode
 from leveret._types.reference_codec import decode_line
 from leveret.errors import NotFound
@@ -39,13 +40,13 @@ class Site:
 
     def __init__(self, app: leveret.App) -> None:
         self.app = app
-        self.client = app.client()
+        self.client = connection_of(app).client()
         self.now = MONDAY
         self.leader = Scheduler("")
 
     def declare(self, *rows: Any, at: int | None = None) -> Declared:
         """Deploy an application with these schedules."""
-        version = leveret.App(self.app.broker_url())
+        version = leveret.App(connection_of(self.app).broker_url())
         version.tasks.update(self.app.tasks)
         for row in rows:
             version.schedule(*row)
@@ -79,7 +80,7 @@ def site() -> Iterator[Site]:
     @app.task
     def note(text: str = "") -> None: ...
 
-    with app.redirected(f"memory://schedules-{next(numbers)}"):
+    with connection_of(app).redirected(f"memory://schedules-{next(numbers)}"):
         yield Site(app)
 
 
@@ -381,7 +382,7 @@ def test_rows_that_are_as_they_were_are_defined_once_and_each_change_counts(site
 
     assert line_of("x") is line_of("x")
     assert line_of("y").line != line_of("x").line
-    untyped: Any = leveret.App(site.app.broker_url()).task(name="any")(lambda value: value)
+    untyped: Any = leveret.App(connection_of(site.app).broker_url()).task(name="any")(lambda value: value)
     lines = []
     for value in (1, True, 1.0, mutable, mutable):
         mutable.append(1)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import leveret
 import pytest
 from leveret._options.settings import NO_POLICY, Policy
+from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -171,7 +172,7 @@ def test_a_task_without_an_app_says_what_to_do(modules: Path) -> None:
     with leveret.App("memory://include", include=["lonely_tasks"]) as app:
         # Found at the first send, though the app was made later and has not loaded it.
         assert module.report.options(delay=60).send("May").queue == "reports"
-        assert app.client().stats("reports")[0]["delayed"] == 1
+        assert connection_of(app).client().stats("reports")[0]["delayed"] == 1
 
 
 def test_modules_may_import_each_other(modules: Path) -> None:

@@ -63,12 +63,12 @@ def app(seen: Recorder) -> Iterator[leveret.App]:
 
 def lines(app: leveret.App) -> list[Any]:
     """Return the jobs that were stored since the last call."""
-    return [json.loads(line) for *_, body in app.client().take_recorded() for line in body.splitlines()]
+    return [json.loads(line) for *_, body in connection_of(app).client().take_recorded() for line in body.splitlines()]
 
 
 def messages(app: leveret.App) -> int:
     """Return the number of messages that were stored since the last call."""
-    return len(app.client().take_recorded())
+    return len(connection_of(app).client().take_recorded())
 
 
 def test_each_way_of_sending_runs_middleware_once_a_job_in_order(app: leveret.App, seen: Recorder) -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 import pytest
+from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -30,7 +31,7 @@ Pair = leveret.NativeTask[[int, int], int]
 
 def waiting(app: leveret.App, queue: str = "native") -> int:
     """Return how many jobs wait in the queue."""
-    return int(app.client().stats(queue)[0]["ready_jobs"])
+    return int(connection_of(app).client().stats(queue)[0]["ready_jobs"])
 
 
 @pytest.mark.parametrize("prepared", [False, True])

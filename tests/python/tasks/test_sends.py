@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import leveret
 import pytest
+from leveret._tasks.publishing import connection_of
 from leveret.cli.demo import reference
 
 if TYPE_CHECKING:
@@ -117,7 +118,7 @@ def test_jobs_of_two_tasks_whose_results_nobody_wants_share_messages_and_know_th
         """Do nothing."""
 
     async def send_all() -> list[leveret.Job[None]]:
-        await asyncio.to_thread(app.client)
+        await asyncio.to_thread(connection_of(app).client)
         return await asyncio.gather(*((one, two)[n // 3 % 2].send_async(n) for n in range(300)))
 
     for _ in range(2):  # by another loop
@@ -163,7 +164,7 @@ def test_a_loop_that_closed_amid_its_sends_is_not_kept_either(app: leveret.App) 
 
     async def send_and_leave(jobs: int) -> None:
         loops.append(weakref.ref(asyncio.get_running_loop()))
-        await asyncio.to_thread(app.client)
+        await asyncio.to_thread(connection_of(app).client)
         for n in range(jobs):
             asyncio.ensure_future(note.send_async(n))  # noqa: RUF006 - it is to be left
         await asyncio.sleep(0)  # all are on their way
@@ -189,7 +190,7 @@ def test_a_send_whose_caller_went_away_is_sent_and_its_neighbours_have_their_res
         return n
 
     async def send_all() -> None:
-        await asyncio.to_thread(app.client)
+        await asyncio.to_thread(connection_of(app).client)
         sends = [asyncio.ensure_future(note.send_async(n)) for n in range(20)]
         await asyncio.sleep(0)  # all are on their way
         for send in sends[::2]:
@@ -220,7 +221,7 @@ def test_a_dropped_job_takes_no_result_from_those_that_share_its_message(app: le
     gc.collect()
     with app.worker(threads=1):
         assert last.result(60) == 19
-    assert not app.sends.shared, "nothing is kept once each has its own"
+    assert not connection_of(app).sends.shared, "nothing is kept once each has its own"
 
 
 def test_what_cannot_be_sent_is_said_to_its_sender_alone(app: leveret.App) -> None:
@@ -255,7 +256,7 @@ def test_closing_publishes_what_is_on_its_way(url: str) -> None:
     async def send_and_close() -> None:
         sends = [asyncio.ensure_future(echo.send_async(n)) for n in range(100)]
         await asyncio.sleep(0)
-        await asyncio.to_thread(app.client)
+        await asyncio.to_thread(connection_of(app).client)
         while not all(send.done() for send in sends):
             await asyncio.to_thread(app.close)
             await asyncio.sleep(0)
@@ -276,7 +277,7 @@ def test_linger_waits_for_company(url: str) -> None:
         def echo(n: int) -> int:
             return n
 
-        app.client()
+        connection_of(app).client()
         jobs: list[leveret.Job[int]] = []
         threads = [threading.Thread(target=lambda n=n: jobs.append(echo.send(n))) for n in range(16)]
         began = time.monotonic()

@@ -18,6 +18,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from leveret import _core
+from leveret._tasks.publishing import connection_of
 from leveret._types.reference_codec import decode_line
 from leveret._types.signature import any_signature, compile_signature
 from leveret._types.type_tags import restored, written_type
@@ -199,7 +200,7 @@ def test_annotations_count_more_than_types() -> None:
     with Engine(app) as engine:
         take.send("2026-01-02", now, *rest)
         # As a program sends it that knows the name alone: every value has its type then.
-        client = app.client()
+        client = connection_of(app).client()
         writer = _core.LineWriter(any_signature("take").native)
         client.send(writer, (due, now, *rest), {}, "default", 0, want_results=False)
         assert engine.run_until_idle().succeeded == 2

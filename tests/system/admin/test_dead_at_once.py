@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import leveret
 import pika
 import pytest
+from leveret._tasks.publishing import connection_of
 from leveret.dashboard.broker import Broker
 from leveret.dashboard.errors import Refused
 from support.processes import PATIENCE, until
@@ -99,7 +100,7 @@ def queue() -> str:
 def client(node: RabbitNode) -> Iterator[Client]:
     """A connection to the node."""
     with leveret.App(node.url) as app:
-        yield app.client()
+        yield connection_of(app).client()
 
 
 def test_each_listing_has_all_jobs_in_their_order(node: RabbitNode, client: Client, queue: str) -> None:
@@ -160,13 +161,13 @@ def test_a_program_that_keeps_the_jobs_is_named_and_its_end_frees_them(
 def test_the_dashboard_answers_other_questions_while_its_searches_wait(node: RabbitNode, queue: str) -> None:
     ids = fail(node.url, queue)
     with leveret.App(node.url) as app:
-        assert listed(app.client(), queue) == ids
+        assert listed(connection_of(app).client(), queue) == ids
         broker = Broker(app, patience=0.1)
         with kept(node, queue):
             for _ in range(10):
                 with pytest.raises(Refused, match="a search waits while another program lists or changes"):
                     broker.search(lambda client: listed(client, queue))
-            assert broker.ask(lambda client: client.where(), 10) == app.client().where()
+            assert broker.ask(lambda client: client.where(), 10) == connection_of(app).client().where()
     broker.close()
 
 
@@ -175,5 +176,5 @@ def test_dead_jobs_are_listed_and_dropped_if_no_queue_is_left_for_the_lock(node:
     ids = fail(url, queue)
     node.ctl("set_vhost_limits", "-p", queue, '{"max-queues": 0}')
     with leveret.App(url) as app:
-        assert listed(app.client(), queue) == ids
-        assert app.client().drop_dead(queue, [], all=True) == JOBS
+        assert listed(connection_of(app).client(), queue) == ids
+        assert connection_of(app).client().drop_dead(queue, [], all=True) == JOBS

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 import pytest
+from leveret._tasks.publishing import connection_of
 from support.processes import PATIENCE
 from support.processes import until as wait_until
 
@@ -139,7 +140,7 @@ def test_looking_at_dead_jobs_deletes_none_whatever_a_policy_says(
         jobs = [fail.send(x) for x in range(40)]
         with app.worker(queues=[queue]):
             assert all(ended.state == "dead" for ended in app.as_completed(jobs, PATIENCE))
-        broker = app.client()
+        broker = connection_of(app).client()
         for _ in range(5):
             listed, more = broker.dead(queue, "", 1000)
             assert sorted(json.loads(record)["id"] for _, record in listed) == sorted(job.id for job in jobs)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import leveret
 import pytest
+from leveret._tasks.publishing import connection_of
 from support.processes import PATIENCE, Broker, until
 from support.rabbitmq_node import RabbitNode
 
@@ -170,7 +171,7 @@ def test_a_dead_job_whose_record_is_larger_than_a_message_is_kept_whole(node: Ra
         assert (dead["id"], dead["task"], dead["reason"]) == (job.id, "count", "exception")
         assert "ValueError: 30000" in dead["error"]
         fails.clear()
-        assert app.client().replay(queue, [job.id], all=False) == 1
+        assert connection_of(app).client().replay(queue, [job.id], all=False) == 1
         until(lambda: Broker(node.url, queue, None).dead() == [], "it ran")  # type: ignore[arg-type]
 
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from leveret import _core
+from leveret._tasks.publishing import connection_of
 from support.paths import APPS
 from support.processes import Worker, until
 
@@ -67,7 +68,7 @@ def last_report(measured: ModuleType) -> dict[str, Any]:
     found: list[dict[str, Any]] = []
 
     def stopped() -> bool:
-        reports = [json.loads(text) for _, _, text in measured.app.client().known("worker", "")]
+        reports = [json.loads(text) for _, _, text in connection_of(measured.app).client().known("worker", "")]
         found[:] = [report for report in reports if queue in report["queues"]]
         return [report["state"] for report in found] == ["stopped"]
 
