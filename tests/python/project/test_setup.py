@@ -176,6 +176,20 @@ def test_a_package_that_does_not_bring_what_is_missing_exits_with_2(
     assert "thing" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    ("user", "needed", "installed"), [(0, True, "thing cache"), (0, False, "cache"), (1000, False, None)]
+)
+def test_a_useful_package_is_installed_if_possible_and_never_stops_the_setup(  # noqa: PLR0913, PLR0917 - fixtures
+    machine, setup, monkeypatch, user, needed, installed
+):
+    monkeypatch.setattr(os, "geteuid", lambda: user)
+    add_apt(machine, setup.POLICY)
+    needs = (setup.Need("thing", setup.program("thing")),) if needed else ()
+    setup.install_packages(needs, useful=(setup.Need("cache", lambda: False),))
+    notes = machine.parent / "notes"
+    assert (notes.read_text().splitlines()[2].partition("recommends ")[2] if notes.exists() else None) == installed
+
+
 def test_an_old_python_is_named_and_exits_with_2(
     setup: ModuleType, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -206,16 +220,33 @@ def test_a_changed_source_changes_the_fingerprint_and_a_touched_one_does_not(
     source = tmp_path / "src/transports/a.cpp"
     source.parent.mkdir(parents=True)
     source.write_text("int a;")
-    before = setup.fingerprint(test=False)
+    before = setup.fingerprint()
     os.utime(source, (1, 1))
     (tmp_path / "README.md").write_text("A document.")
-    assert setup.fingerprint(test=False) == before
+    assert setup.fingerprint() == before
     source.write_text("int b;")
-    changed = setup.fingerprint(test=False)
+    changed = setup.fingerprint()
     assert changed != before
     source.rename(source.with_name("b.cpp"))
-    assert setup.fingerprint(test=False) not in {before, changed}
-    assert setup.fingerprint(test=True) != setup.fingerprint(test=False)
+    assert setup.fingerprint() not in {before, changed}
+
+
+def test_test_tools_are_installed_without_a_second_build(setup, tmp_path, monkeypatch):
+    """What `make demo` has built stays when `make test` follows, and when a test tool is upgraded."""
+    steps = []
+    (tmp_path / ".venv/bin").mkdir(parents=True)
+    (tmp_path / ".venv/bin/leveret").touch()
+    for name, path in {"ROOT": "", "VENV": ".venv", "BUILT": ".venv/built", "TOOLS": ".venv/tools"}.items():
+        monkeypatch.setattr(setup, name, tmp_path / path)
+    monkeypatch.setattr(setup, "__file__", str(tmp_path / ".venv/bin/leveret"))
+    monkeypatch.setattr(setup, "install_packages", lambda *_, **__: None)
+    monkeypatch.setattr(setup, "install_project", lambda: steps.append("build"))
+    monkeypatch.setattr(setup, "pip", lambda *_: steps.append("tools"))
+    for words, version in (([], 1), (["--test"], 1), (["--test"], 1), ([], 2), (["--test"], 2)):
+        (tmp_path / "requirements-dev.txt").write_text(f"pytest=={version}")
+        monkeypatch.setattr(sys, "argv", ["setup", *words])
+        setup.main()
+    assert steps == ["build", "tools", "tools"]
 
 
 def test_the_installed_package_uses_the_checkouts_python_files(
