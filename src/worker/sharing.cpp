@@ -180,8 +180,9 @@ void tracker::give_back_unstarted(delivery_token token, bool republish) {
   }
   a.shared = true;
   const delivery& what = a.running->what();
-  a.republish = broker_.release_counts_as_return &&
-                (republish || what.returns > 0 || survived_.count(what.msg.id) != 0 || starts_once(what.msg));
+  // Never back to false: `note_begin` may have set it, and a release would keep that mark.
+  a.republish |= broker_.release_counts_as_return &&
+                 (republish || what.returns > 0 || survived_.count(what.msg.id) != 0 || starts_once(what.msg));
   if (broker_.release_counts_as_return && !a.republish) ++survived_[what.msg.id];  // this return is not a crash
   split(token);
 }

@@ -12,7 +12,7 @@
 #include "message/crashes.hpp"
 #include "transports/forwarding_transport.hpp"
 
-namespace leveret::core::simulation {
+namespace leveret::core::simulation::capabilities_test {
 namespace {
 
 using std::chrono::seconds;
@@ -75,6 +75,11 @@ class any_broker : public testing::TestWithParam<unsigned> {
   }
 
   void send(std::uint32_t jobs, std::vector<header> headers = {}) {
+    publish(jobs, std::move(headers));
+    l.run_until_idle();
+  }
+
+  void publish(std::uint32_t jobs, std::vector<header> headers) {
     std::string lines;
     for (std::uint32_t i = 0; i < jobs; ++i) lines += "{\"task\":\"slow\",\"retry_count\":0}\n";
     message m;
@@ -86,7 +91,6 @@ class any_broker : public testing::TestWithParam<unsigned> {
     broker.publish({m}, l.now() + seconds(1), [](const std::vector<publish_outcome>& outcomes) {
       EXPECT_EQ(outcomes.front().status, publish_status::accepted);
     });
-    l.run_until_idle();
   }
 
   void stop() {
@@ -174,5 +178,24 @@ TEST_P(any_broker, gets_a_header_with_the_crashes_of_a_split_message_unless_it_r
 
 INSTANTIATE_TEST_SUITE_P(capabilities, any_broker, testing::Range(0u, kCombinations));
 
+class broker_like_sqlite : public any_broker {};
+
+TEST_P(broker_like_sqlite, gets_a_job_back_without_its_mark_if_a_pause_comes_before_its_start) {
+  start();
+  slow.time = milliseconds(1);
+  publish(1, {{kHeaderMaxCrashes, "1"}});
+  while (broker.replacements.empty()) {
+    if (!l.run_one()) l.pass_to(l.now() + milliseconds(1));
+  }
+  decisions->set_paused({kQueue});
+  l.advance(seconds(1));
+  decisions->set_paused({});
+  l.advance(seconds(1));
+  EXPECT_EQ(decisions->counts().dead, 0u);
+  EXPECT_EQ(decisions->counts().succeeded, 1u);
+}
+
+INSTANTIATE_TEST_SUITE_P(capabilities, broker_like_sqlite, testing::Values(8u));
+
 }  // namespace
-}  // namespace leveret::core::simulation
+}  // namespace leveret::core::simulation::capabilities_test
