@@ -3,7 +3,8 @@
 # absolute paths into them, so that ccache finds nothing from another checkout.
 
 # The folders that take longest. Ninja starts with them, so that no core has to wait for a long one at the end.
-set(LEVERET_LONG_FOLDERS src/transports/rabbitmq src/transports/sqlite src/entry src/pools src/worker src/codec)
+set(LEVERET_LONG_FOLDERS src/transports/rabbitmq src/transports/sqlite src/entry src/pools src/worker src/codec
+  tests/cpp/transports tests/cpp/worker tests/cpp/handlers tests/cpp/sending tests/cpp/pools)
 # Compiled with -O1, which takes half the time. This code runs at most once per message or single send.
 set(LEVERET_COLD_FOLDERS bindings src/entry src/net src/transports src/transports/memory src/transports/rabbitmq
   src/transports/sqlite src/transports/stores)

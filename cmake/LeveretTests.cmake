@@ -1,6 +1,9 @@
-# Builds one program per tests/cpp/*/*_test.cpp, and one for the conformance suite, whose own sources register the
-# transports to test. ctest runs whole programs, so that slow fixtures such as a broker start once per program. All
-# tests share the helpers in tests/cpp/support.
+# The C++ tests. ctest runs each tests/cpp/*/*_test.cpp in a process of its own, so that slow fixtures such as a broker
+# start once per file. The conformance suite is one more program. All tests share the helpers in tests/cpp/support.
+#
+# Most of a test's compile time goes into templates of the standard library, which are the same in every file. So the
+# tests of a folder are compiled as one file, which takes a third of the time, and linked into one program, `all_tests`.
+# For that, each file has a namespace of its name. `--target NAME_test` builds a program of one file alone.
 
 find_package(GTest QUIET)
 if(NOT GTest_FOUND)
@@ -12,7 +15,7 @@ file(GLOB LEVERET_CONFORMANCE_SOURCES CONFIGURE_DEPENDS tests/conformance/*.cpp)
 file(GLOB LEVERET_TEST_HELPERS CONFIGURE_DEPENDS tests/cpp/support/*.cpp)
 
 add_library(leveret_test_base INTERFACE)
-target_link_libraries(leveret_test_base INTERFACE leveret_core leveret_warnings GTest::gtest GTest::gtest_main)
+target_link_libraries(leveret_test_base INTERFACE leveret_core leveret_warnings GTest::gtest)
 target_include_directories(leveret_test_base INTERFACE "${PROJECT_SOURCE_DIR}/tests")
 target_compile_definitions(leveret_test_base INTERFACE
   LEVERET_SOURCE_DIR="${PROJECT_SOURCE_DIR}" LEVERET_BINARY_DIR="${PROJECT_BINARY_DIR}")
@@ -39,12 +42,18 @@ target_precompile_headers(leveret_test_helpers PRIVATE
 # The target that a stage of `make test` builds. It leaves out libraries that no test needs.
 add_custom_target(leveret_tests)
 
-function(leveret_test name)
-  add_executable(${name} ${ARGN})
-  add_dependencies(leveret_tests ${name})
+add_library(leveret_test_main OBJECT tests/cpp/main.cpp)
+target_link_libraries(leveret_test_main PRIVATE leveret_test_base)
+
+function(leveret_test_program name)
+  add_executable(${name} EXCLUDE_FROM_ALL ${ARGN})
   target_link_libraries(${name} PRIVATE leveret_test_helpers)
   target_precompile_headers(${name} REUSE_FROM leveret_test_helpers)
-  add_test(NAME ${name} COMMAND ${name})
+endfunction()
+
+function(leveret_test name program)
+  add_dependencies(leveret_tests ${program})
+  add_test(NAME ${name} COMMAND ${program} ${ARGN})
   set_tests_properties(${name} PROPERTIES TIMEOUT 1200)
 endfunction()
 
@@ -57,14 +66,29 @@ function(leveret_test_is_long cost)
   endforeach()
 endfunction()
 
+set(LEVERET_JOINED_TESTS)
 foreach(source IN LISTS LEVERET_TEST_SOURCES)
   get_filename_component(name "${source}" NAME_WE)
-  leveret_test(${name} "${source}")
+  leveret_test_program(${name} "${source}")
+  file(STRINGS "${source}" own_main REGEX "^int main\\(")
+  if(NOT own_main)
+    target_link_libraries(${name} PRIVATE leveret_test_main)
+  endif()
+  if(own_main OR (name STREQUAL "simulation_test" AND NOT LEVERET_SANITIZE))
+    leveret_test(${name} ${name})
+  else()
+    list(APPEND LEVERET_JOINED_TESTS "${source}")
+    leveret_test(${name} all_tests ${name})
+  endif()
 endforeach()
-if(LEVERET_CONFORMANCE_SOURCES)
-  leveret_test(conformance_test ${LEVERET_CONFORMANCE_SOURCES})
-  leveret_has_joined(conformance_test)
-endif()
+leveret_join(LEVERET_JOINED_TESTS)
+leveret_test_program(all_tests ${LEVERET_JOINED_TESTS})
+leveret_test_program(conformance_test ${LEVERET_CONFORMANCE_SOURCES})
+foreach(program all_tests conformance_test)
+  target_link_libraries(${program} PRIVATE leveret_test_main)
+  leveret_has_joined(${program})
+endforeach()
+leveret_test(conformance_test conformance_test)
 
 # The simulation runs 10,000 seeds, so -O2 is worth the slower build. Sanitizer builds run fewer seeds. The precompiled
 # headers do not work with -O2.

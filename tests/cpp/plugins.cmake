@@ -13,6 +13,7 @@ function(leveret_test_plugin name)
   set_target_properties(plugin_${name} PROPERTIES
     PREFIX "" OUTPUT_NAME ${name} LIBRARY_OUTPUT_DIRECTORY "${LEVERET_TEST_PLUGINS}")
   add_dependencies(plugin_test plugin_${name})
+  add_dependencies(leveret_tests plugin_${name})
 endfunction()
 
 foreach(name not_a_plugin other_version other_magic newer_headers missing_symbol missing_library no_tasks bad_tasks
@@ -91,3 +92,4 @@ add_dependencies(leveret_tests pool_child)
 add_executable(failpoint_worker "${PROJECT_SOURCE_DIR}/tests/cpp/children/failpoint_worker.cpp")
 target_link_libraries(failpoint_worker PRIVATE leveret_core leveret_warnings)
 add_dependencies(failpoints_test failpoint_worker)
+add_dependencies(leveret_tests failpoint_worker)

@@ -13,7 +13,7 @@
 #include "base/manual_loop.hpp"
 #include "base/thread_loop.hpp"
 
-namespace leveret::core {
+namespace leveret::core::loop_test {
 namespace {
 
 using namespace std::chrono_literals;
@@ -431,4 +431,4 @@ TEST(manual_loop, a_task_that_posts_itself_for_ever_is_an_error_not_a_hang) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::loop_test

@@ -7,6 +7,8 @@
 #include <utility>
 #include <vector>
 
+namespace small_function_test {
+
 using leveret::core::small_function;
 
 TEST(small_function, calls_what_it_was_made_of_and_owns_what_cannot_be_copied) {
@@ -48,3 +50,5 @@ TEST(small_function, hands_arguments_on_without_copying_them) {
   const small_function<std::unique_ptr<int>(std::unique_ptr<int>)> same = [](std::unique_ptr<int> p) { return p; };
   EXPECT_EQ(*same(std::make_unique<int>(7)), 7);
 }
+
+}  // namespace small_function_test

@@ -13,7 +13,7 @@
 #include "codec/plain.hpp"
 #include "codec/scanner.hpp"
 
-namespace leveret::core {
+namespace leveret::core::codec_test {
 namespace {
 
 const leveret_host& host() {
@@ -893,4 +893,4 @@ TEST(Jobs, AreWrittenAsTheContractSays) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::codec_test

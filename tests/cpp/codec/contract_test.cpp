@@ -14,7 +14,7 @@
 #include "transports/signing.hpp"
 #include "worker/redelivery.hpp"
 
-namespace leveret::core {
+namespace leveret::core::contract_test {
 namespace {
 
 const leveret_host& host() {
@@ -324,4 +324,4 @@ TEST(Vectors, WhatLeveretWritesIsWrittenSo) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::contract_test

@@ -9,6 +9,8 @@
 
 #include "base/manual_loop.hpp"
 
+namespace attempt_test {
+
 using namespace leveret::core;
 
 namespace {
@@ -138,3 +140,5 @@ TEST(Attempt, SaysWhenItBeganIfSomebodyHearsOfTheEnd) {
 }
 
 }  // namespace
+
+}  // namespace attempt_test

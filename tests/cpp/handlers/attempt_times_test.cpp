@@ -8,6 +8,8 @@
 #include "base/manual_loop.hpp"
 #include "message/ids.hpp"
 
+namespace attempt_times_test {
+
 using namespace leveret::core;
 using namespace std::chrono_literals;
 
@@ -107,3 +109,5 @@ TEST_F(watch, what_a_thread_of_another_process_began_goes_on_in_the_same_rows) {
   EXPECT_EQ(all(resize_), 2u);
   EXPECT_EQ(table_->used, 2u);
 }
+
+}  // namespace attempt_times_test

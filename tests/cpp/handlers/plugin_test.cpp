@@ -14,6 +14,8 @@
 #include "cpp/support/handler_call.hpp"
 #include "sending/client.hpp"
 
+namespace plugin_test {
+
 namespace {
 
 namespace fs = std::filesystem;
@@ -260,3 +262,5 @@ TEST(refusal, tasks_that_cannot_be_registered) {
 }
 
 }  // namespace
+
+}  // namespace plugin_test

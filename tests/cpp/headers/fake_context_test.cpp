@@ -7,6 +7,8 @@
 #include <stdexcept>
 #include <string>
 
+namespace fake_context_test {
+
 namespace {
 
 using namespace std::chrono_literals;
@@ -53,3 +55,5 @@ TEST(FakeContext, RefusesProgressAsAWorkerDoes) {
 }
 
 }  // namespace
+
+}  // namespace fake_context_test

@@ -9,7 +9,7 @@
 #include <string>
 #include <vector>
 
-namespace leveret::detail {
+namespace leveret::detail::texts_test {
 namespace {
 
 using namespace std::chrono_literals;
@@ -110,4 +110,4 @@ TEST(Texts, PathsAreAsTheyAre) {
 }
 
 }  // namespace
-}  // namespace leveret::detail
+}  // namespace leveret::detail::texts_test

@@ -11,6 +11,8 @@
 #include <thread>
 #include <vector>
 
+namespace body_test {
+
 using leveret::core::body;
 using leveret::core::shared_bodies;
 
@@ -128,3 +130,5 @@ TEST(body, goes_from_thread_to_thread) {
   }
   for (std::thread& thread : threads) thread.join();
 }
+
+}  // namespace body_test

@@ -8,7 +8,7 @@
 #include <thread>
 #include <vector>
 
-namespace leveret::core {
+namespace leveret::core::ids_test {
 namespace {
 
 TEST(Ids, AMessageIdIsAVersion7Uuid) {
@@ -102,4 +102,4 @@ TEST(Ids, WhatIsNoJobIdIsNotSplit) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::ids_test

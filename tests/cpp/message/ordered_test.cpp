@@ -16,6 +16,8 @@
 #include "transports/transport.hpp"
 #include "worker/ordered_work.hpp"
 
+namespace ordered_test {
+
 using namespace leveret::core;
 
 namespace {
@@ -210,3 +212,5 @@ TEST_F(ordered_fixture, nothing_is_started_any_more_once_the_message_is_lost) {
 }
 
 }  // namespace
+
+}  // namespace ordered_test

@@ -4,6 +4,8 @@
 
 #include <random>
 
+namespace packer_test {
+
 using namespace leveret::core;
 
 TEST(packer, cuts_only_between_lines_and_keeps_their_order_and_number) {
@@ -33,3 +35,5 @@ TEST(packer, cuts_only_between_lines_and_keeps_their_order_and_number) {
     EXPECT_TRUE(p.take().empty());
   }
 }
+
+}  // namespace packer_test

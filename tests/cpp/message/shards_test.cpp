@@ -18,6 +18,8 @@
 #include "sending/client.hpp"
 #include "worker/worker.hpp"
 
+namespace shards_test {
+
 using namespace leveret::core;
 
 namespace {
@@ -266,3 +268,5 @@ TEST_F(sending, without_shards_nothing_is_said) {
 }
 
 }  // namespace
+
+}  // namespace shards_test

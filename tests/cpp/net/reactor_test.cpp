@@ -12,7 +12,7 @@
 #include <stdexcept>
 #include <utility>
 
-namespace leveret::core::net {
+namespace leveret::core::net::reactor_test {
 namespace {
 
 using std::chrono::milliseconds;
@@ -114,4 +114,4 @@ TEST(reactor, a_pause_does_not_outlive_what_is_posted_again_and_again) {
   r.stop();
 }
 
-}  // namespace leveret::core::net
+}  // namespace leveret::core::net::reactor_test

@@ -10,7 +10,7 @@
 #include <string>
 #include <thread>
 
-namespace leveret::core {
+namespace leveret::core::outcome_stream_test {
 namespace {
 
 TEST(outcome_stream, a_writer_that_waits_for_space_is_woken_whenever_some_is_made) {
@@ -63,4 +63,4 @@ TEST(outcome_stream, a_writer_that_waits_for_space_is_woken_whenever_some_is_mad
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::outcome_stream_test

@@ -21,6 +21,8 @@
 #include "cpp/support/results.hpp"
 #include "worker/ordered_work.hpp"
 
+namespace processes_test {
+
 using namespace leveret::core;
 using namespace std::chrono_literals;
 
@@ -641,3 +643,5 @@ TEST(processes, children_end_with_their_parent) {
   ::close(ends[0]);
   ::close(ends[1]);
 }
+
+}  // namespace processes_test

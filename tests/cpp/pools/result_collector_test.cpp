@@ -9,7 +9,7 @@
 
 #include "cpp/support/results.hpp"
 
-namespace leveret::core {
+namespace leveret::core::result_collector_test {
 namespace {
 
 std::vector<result_chunk> write(std::vector<result_collector>& threads) {
@@ -262,4 +262,4 @@ TEST(result_collector, chunks_are_merged_with_the_newest_of_their_message) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::result_collector_test

@@ -13,6 +13,8 @@
 #include "base/thread_loop.hpp"
 #include "pools/threads.hpp"
 
+namespace thread_pool_test {
+
 using namespace leveret::core;
 
 namespace {
@@ -253,3 +255,5 @@ TEST_F(pool_fixture, what_a_deferred_attempt_does_after_it_was_abandoned_is_drop
   EXPECT_EQ(w->take_results().at(0).data, "{\"line\":2,\"result\":2}\n");
   pool.stop();
 }
+
+}  // namespace thread_pool_test

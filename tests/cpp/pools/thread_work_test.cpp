@@ -11,6 +11,8 @@
 #include "base/thread_loop.hpp"
 #include "cpp/support/results.hpp"
 
+namespace thread_work_test {
+
 using namespace leveret::core;
 
 namespace {
@@ -174,3 +176,5 @@ TEST(thread_work, a_message_without_a_line_counts_as_one_so_that_it_ends_on_the_
   r.w->leave(0);
   r.wait();
 }
+
+}  // namespace thread_work_test

@@ -12,6 +12,8 @@
 
 #include "base/manual_loop.hpp"
 
+namespace coalescer_test {
+
 using namespace leveret::core;
 using leveret::errc;
 using std::chrono::microseconds;
@@ -389,3 +391,5 @@ TEST(coalescer, jobs_that_may_never_start_twice_or_have_chosen_ids_go_alone) {
   f.send("d", "", chosen);
   EXPECT_EQ(f.messages.size(), 4u);
 }
+
+}  // namespace coalescer_test

@@ -5,6 +5,8 @@
 #include <string>
 #include <thread>
 
+namespace inherited_headers_test {
+
 namespace {
 
 using namespace leveret::core;
@@ -32,3 +34,5 @@ TEST(InheritedHeaders, ThatAreEmptyAddNothing) {
 }
 
 }  // namespace
+
+}  // namespace inherited_headers_test

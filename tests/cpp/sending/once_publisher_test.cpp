@@ -9,7 +9,7 @@
 #include <leveret/error.hpp>
 #include <string>
 
-namespace leveret::core {
+namespace leveret::core::once_publisher_test {
 namespace {
 
 using namespace std::chrono_literals;
@@ -86,4 +86,4 @@ TEST_F(once_publisher_test, has_a_bounded_number_on_its_way) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::once_publisher_test

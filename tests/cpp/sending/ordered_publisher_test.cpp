@@ -14,6 +14,8 @@
 
 #include "message/queue_names.hpp"
 
+namespace ordered_publisher_test {
+
 using namespace leveret::core;
 
 namespace {
@@ -118,3 +120,5 @@ TEST(ordered_publisher, memory_is_bounded_and_every_line_goes_in_the_end) {
   EXPECT_EQ(f.places().size(), 500u);
   EXPECT_GE(f.sent().size(), 500u * 6 / 200) << "the window was never larger";
 }
+
+}  // namespace ordered_publisher_test

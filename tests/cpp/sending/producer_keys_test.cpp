@@ -23,6 +23,8 @@
 #include "sending/client.hpp"
 #include "worker/worker.hpp"
 
+namespace producer_keys_test {
+
 namespace {
 
 using leveret::arg;
@@ -412,3 +414,5 @@ TEST_P(options_test, senseless_ones_are_refused) {
 }
 
 }  // namespace
+
+}  // namespace producer_keys_test

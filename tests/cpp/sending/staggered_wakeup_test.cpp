@@ -15,6 +15,8 @@
 
 #include "base/manual_loop.hpp"
 
+namespace staggered_wakeup_test {
+
 using namespace leveret::core;
 using std::chrono::microseconds;
 using std::chrono::milliseconds;
@@ -150,3 +152,5 @@ TEST(staggered_wakeup, threads_that_wait_again_and_again_all_get_their_answers) 
   }
   for (std::thread& each : threads) each.join();
 }
+
+}  // namespace staggered_wakeup_test

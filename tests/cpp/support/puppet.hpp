@@ -1,5 +1,5 @@
 /// A second process with a transport. Tests send it commands and inject faults into it. It is this test program,
-/// executed again because a forked child must not touch what its parent opened. main must call `run_puppet` first.
+/// executed again because a forked child must not touch what its parent opened. main calls `run_puppet` first.
 #pragma once
 
 #include <sys/types.h>

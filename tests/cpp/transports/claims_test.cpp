@@ -13,7 +13,7 @@
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 
-namespace leveret::core {
+namespace leveret::core::claims_test {
 namespace {
 
 using test::folder;
@@ -150,10 +150,4 @@ INSTANTIATE_TEST_SUITE_P(stores, killed_sender_with_a_store, testing::Values("sq
                          [](const testing::TestParamInfo<const char*>& of) { return std::string(of.param); });
 
 }  // namespace
-}  // namespace leveret::core
-
-int main(int argc, char** argv) {
-  if (const auto code = leveret::test::run_puppet(argc, argv)) return *code;
-  testing::InitGoogleTest(&argc, argv);
-  return RUN_ALL_TESTS();
-}
+}  // namespace leveret::core::claims_test

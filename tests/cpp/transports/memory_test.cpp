@@ -12,7 +12,7 @@
 #include "transports/memory/result_store.hpp"
 #include "transports/transport.hpp"
 
-namespace leveret::core {
+namespace leveret::core::memory_test {
 namespace {
 
 using std::chrono::hours;
@@ -293,4 +293,4 @@ TEST(result_store, forgets_what_expired_everywhere) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::memory_test

@@ -20,7 +20,7 @@
 
 #include "cpp/support/rabbitmq_side.hpp"
 
-namespace leveret::core {
+namespace leveret::core::rabbitmq_cuts_test {
 namespace {
 
 using namespace std::chrono_literals;
@@ -235,4 +235,4 @@ TEST(rabbitmq_cuts, tell_a_publisher_nothing_that_is_not_so) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::rabbitmq_cuts_test

@@ -20,7 +20,7 @@
 #include "transports/rabbitmq/operations/topology.hpp"
 #include "transports/rabbitmq/publishing/fitting.hpp"
 
-namespace leveret::core::rabbitmq {
+namespace leveret::core::rabbitmq::rabbitmq_parts_test {
 namespace {
 
 // ---- what is too large for a message ----
@@ -424,4 +424,4 @@ TEST(frames, refuse_what_does_not_fit) {
 }
 
 }  // namespace
-}  // namespace leveret::core::rabbitmq
+}  // namespace leveret::core::rabbitmq::rabbitmq_parts_test

@@ -32,7 +32,7 @@
 #include "transports/rabbitmq/operations/topology.hpp"
 #include "transports/transport.hpp"
 
-namespace leveret::core {
+namespace leveret::core::rabbitmq_test {
 namespace {
 
 using namespace std::chrono_literals;
@@ -1142,4 +1142,4 @@ TEST(rabbitmq_limits, messages_of_one_call_are_confirmed_many_at_a_time) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::rabbitmq_test

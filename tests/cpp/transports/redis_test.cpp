@@ -19,7 +19,7 @@
 #include "transports/stores/redis/explain.hpp"
 #include "transports/stores/redis/url.hpp"
 
-namespace leveret::core {
+namespace leveret::core::redis_test {
 namespace {
 
 using namespace std::chrono_literals;
@@ -453,4 +453,4 @@ TEST(redis_outage, close_lets_what_was_accepted_be_stored) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::redis_test

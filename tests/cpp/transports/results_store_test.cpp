@@ -12,6 +12,8 @@
 #include "cpp/support/program.hpp"
 #include "cpp/support/store.hpp"
 
+namespace results_store_test {
+
 using namespace leveret::core;
 using leveret::test::chunk;
 using leveret::test::folder;
@@ -309,3 +311,5 @@ TEST(with_results, settles_only_what_is_stored_and_lets_nothing_else_wait_for_th
 }
 
 }  // namespace
+
+}  // namespace results_store_test

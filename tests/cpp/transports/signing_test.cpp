@@ -16,7 +16,7 @@
 #include "message/queue_names.hpp"
 #include "worker/redelivery.hpp"
 
-namespace leveret::core {
+namespace leveret::core::signing_test {
 namespace {
 
 using test::folder;
@@ -200,4 +200,4 @@ TEST(signing, a_transport_marks_what_is_not_signed_well) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::signing_test

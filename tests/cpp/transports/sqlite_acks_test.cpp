@@ -10,7 +10,7 @@
 #include "cpp/support/folder.hpp"
 #include "cpp/support/session.hpp"
 
-namespace leveret::core {
+namespace leveret::core::sqlite_acks_test {
 namespace {
 
 using test::folder;
@@ -177,4 +177,4 @@ TEST(acks_in_time, are_done_within_a_few_commits_where_a_window_is_full) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::sqlite_acks_test

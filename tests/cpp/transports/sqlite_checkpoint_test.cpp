@@ -21,7 +21,7 @@
 #include "cpp/support/session.hpp"
 #include "transports/sqlite/file/database.hpp"
 
-namespace leveret::core {
+namespace leveret::core::sqlite_checkpoint_test {
 namespace {
 
 using test::disk_tap;
@@ -218,4 +218,4 @@ TEST(sqlite_checkpoint, without_the_rule_the_same_stress_damages_the_file) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::sqlite_checkpoint_test

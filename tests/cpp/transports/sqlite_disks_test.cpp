@@ -20,7 +20,7 @@
 #include "transports/sqlite/file/database.hpp"
 #include "transports/sqlite/file/schema.hpp"
 
-namespace leveret::core {
+namespace leveret::core::sqlite_disks_test {
 namespace {
 
 using test::disk_after;
@@ -299,10 +299,4 @@ TEST(sqlite_disks, a_sidecar_of_another_time_is_taken_and_its_owners_are_dead) {
 }
 
 }  // namespace
-}  // namespace leveret::core
-
-int main(int argc, char** argv) {
-  if (const auto code = leveret::test::run_puppet(argc, argv)) return *code;
-  testing::InitGoogleTest(&argc, argv);
-  return RUN_ALL_TESTS();
-}
+}  // namespace leveret::core::sqlite_disks_test

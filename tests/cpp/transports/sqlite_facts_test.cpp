@@ -22,7 +22,7 @@
 #include "transports/sqlite/file/schema.hpp"
 #include "transports/sqlite/repair/upkeep.hpp"
 
-namespace leveret::core {
+namespace leveret::core::sqlite_facts_test {
 namespace {
 
 using test::folder;
@@ -193,10 +193,4 @@ TEST(sqlite_facts, who_is_not_asked_any_more_leads_no_longer_and_needs_no_write_
 }
 
 }  // namespace
-}  // namespace leveret::core
-
-int main(int argc, char** argv) {
-  if (const auto code = leveret::test::run_puppet(argc, argv)) return *code;
-  testing::InitGoogleTest(&argc, argv);
-  return RUN_ALL_TESTS();
-}
+}  // namespace leveret::core::sqlite_facts_test

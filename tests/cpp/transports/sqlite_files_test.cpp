@@ -16,7 +16,7 @@
 #include "transports/sqlite/file/database.hpp"
 #include "transports/sqlite/file/location.hpp"
 
-namespace leveret::core {
+namespace leveret::core::sqlite_files_test {
 namespace {
 
 using test::body_of;
@@ -512,10 +512,4 @@ TEST(sqlite_files, a_lost_sidecar_is_made_again_and_nobody_is_taken_for_dead) {
 }
 
 }  // namespace
-}  // namespace leveret::core
-
-int main(int argc, char** argv) {
-  if (const auto code = leveret::test::run_puppet(argc, argv)) return *code;
-  testing::InitGoogleTest(&argc, argv);
-  return RUN_ALL_TESTS();
-}
+}  // namespace leveret::core::sqlite_files_test

@@ -14,7 +14,7 @@
 #include "cpp/support/folder.hpp"
 #include "cpp/support/session.hpp"
 
-namespace leveret::core {
+namespace leveret::core::sqlite_lending_test {
 namespace {
 
 using test::body_of;
@@ -154,4 +154,4 @@ TEST(sqlite_lending, lenders_of_many_threads_store_each_message_once) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::sqlite_lending_test

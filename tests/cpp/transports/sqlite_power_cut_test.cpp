@@ -16,7 +16,7 @@
 #include "transports/sqlite/file/database.hpp"
 #include "transports/sqlite/file/schema.hpp"
 
-namespace leveret::core {
+namespace leveret::core::sqlite_power_cut_test {
 namespace {
 
 using test::disk_after;
@@ -343,4 +343,4 @@ TEST(sqlite_power_cut, on_a_disk_that_lies_about_syncs_is_found_out) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::sqlite_power_cut_test

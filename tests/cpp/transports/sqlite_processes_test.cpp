@@ -17,7 +17,7 @@
 #include "cpp/support/session.hpp"
 #include "transports/sqlite/file/database.hpp"
 
-namespace leveret::core {
+namespace leveret::core::sqlite_processes_test {
 namespace {
 
 using test::body_of;
@@ -422,10 +422,4 @@ TEST(sqlite_processes, consumers_of_several_processes_share_a_queue_without_loss
 }
 
 }  // namespace
-}  // namespace leveret::core
-
-int main(int argc, char** argv) {
-  if (const auto code = leveret::test::run_puppet(argc, argv)) return *code;
-  testing::InitGoogleTest(&argc, argv);
-  return RUN_ALL_TESTS();
-}
+}  // namespace leveret::core::sqlite_processes_test

@@ -13,7 +13,7 @@
 #include "transports/sqlite/file/schema.hpp"
 #include "transports/sqlite/repair/upkeep.hpp"
 
-namespace leveret::core {
+namespace leveret::core::sqlite_test {
 namespace {
 
 using test::body_of;
@@ -596,4 +596,4 @@ TEST(sqlite, files_are_for_their_owner_only_and_reopened_as_they_were) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::sqlite_test

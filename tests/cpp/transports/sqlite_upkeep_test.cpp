@@ -21,7 +21,7 @@
 #include "transports/sqlite/repair/pages.hpp"
 #include "transports/sqlite/repair/upkeep.hpp"
 
-namespace leveret::core {
+namespace leveret::core::sqlite_upkeep_test {
 namespace {
 
 using test::folder;
@@ -459,10 +459,4 @@ TEST(sqlite_upkeep, a_backup_under_load_holds_all_that_was_accepted_before_it_an
 }
 
 }  // namespace
-}  // namespace leveret::core
-
-int main(int argc, char** argv) {
-  if (const auto code = leveret::test::run_puppet(argc, argv)) return *code;
-  testing::InitGoogleTest(&argc, argv);
-  return RUN_ALL_TESTS();
-}
+}  // namespace leveret::core::sqlite_upkeep_test

@@ -9,7 +9,7 @@
 
 #include "message/queue_names.hpp"
 
-namespace leveret::core {
+namespace leveret::core::transport_test {
 namespace {
 
 std::string refusal_of(const std::string& url) {
@@ -89,4 +89,4 @@ TEST(check_queue_name, refuses_others_and_says_why) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::transport_test

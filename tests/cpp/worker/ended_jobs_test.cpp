@@ -11,6 +11,8 @@
 #include "message/claim.hpp"
 #include "worker/settling.hpp"
 
+namespace ended_jobs_test {
+
 using namespace leveret::core;
 
 namespace {
@@ -273,3 +275,5 @@ TEST(HearOfEnds, BelievesNothingOfARefusedMessage) {
 }
 
 }  // namespace
+
+}  // namespace ended_jobs_test

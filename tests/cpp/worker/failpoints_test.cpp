@@ -43,7 +43,7 @@
 
 extern char** environ;
 
-namespace leveret::core {
+namespace leveret::core::failpoints_test {
 namespace {
 
 using namespace std::chrono_literals;
@@ -660,4 +660,4 @@ TEST(failpoint_names, that_are_misspelt_end_the_process_and_say_so) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::failpoints_test

@@ -11,6 +11,8 @@
 #include "base/wall_clock.hpp"
 #include "sending/client.hpp"
 
+namespace inline_worker_test {
+
 using namespace leveret::core;
 using namespace std::chrono_literals;
 
@@ -149,3 +151,5 @@ TEST_F(inline_worker_on_memory, there_is_one_at_a_time_and_the_clock_runs_on_aft
 TEST(inline_worker, leaves_the_clock_to_the_system) { EXPECT_EQ(stopped_wall_clock().load(), 0); }
 
 }  // namespace
+
+}  // namespace inline_worker_test

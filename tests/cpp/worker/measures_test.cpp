@@ -7,6 +7,8 @@
 
 #include "codec/codec.hpp"
 
+namespace measures_test {
+
 using namespace leveret::core;
 
 namespace {
@@ -50,7 +52,7 @@ TEST_F(measured, all_registered_tasks_are_there_from_the_start_and_no_other_come
   plan.of(key_of("nobody")).dead = 5;
   all.count(plan, "native", 1);
   all.count(plan, "native", 1);
-  const std::string json = all.json({}, 0);
+  const std::string json = all.json(std::vector<const times_table*>(), 0);
   EXPECT_TRUE(has(json, R"({"tasks":{"mail":{"succeeded":0,"dead":0,"expired":0,"cancelled":0,"retried":0,"run":[0,)"));
   EXPECT_TRUE(has(json, R"("resize":{"succeeded":6,"dead":2,)"));
   EXPECT_FALSE(has(json, "nobody"));
@@ -66,7 +68,7 @@ TEST_F(measured, keeps_the_newest_ten_failures_with_the_first_line_of_their_erro
   planned plan;
   plan.dead.push_back(failed(line_fate::dead, std::string(499, 'x') + "\u20ac and more"));
   all.count(plan, "photos.priority.high", 12);
-  const std::string json = all.json({}, 0);
+  const std::string json = all.json(std::vector<const times_table*>(), 0);
   EXPECT_FALSE(has(json, R"("error":"no 2")"));
   EXPECT_TRUE(
       has(json, R"("failures":[{"job":"0/1","task":"mail","queue":"photos","time":3,"error":"no 3","last":false})"));
@@ -85,5 +87,7 @@ TEST_F(measured, keeps_the_failure_of_a_task_that_fails_rarely) {
   fail("mail", 100);
   fail("pay", 1);
   fail("mail", 100);
-  EXPECT_TRUE(has(all.json({}, 0), R"("task":"pay")"));
+  EXPECT_TRUE(has(all.json(std::vector<const times_table*>(), 0), R"("task":"pay")"));
 }
+
+}  // namespace measures_test

@@ -15,7 +15,7 @@
 #include "sending/client.hpp"
 #include "worker/worker.hpp"
 
-namespace leveret::core {
+namespace leveret::core::pauses_test {
 namespace {
 
 constexpr std::chrono::seconds kPatience{60};
@@ -99,4 +99,4 @@ TEST(pauses, hold_for_shards_ordered_queues_and_suspects_of_a_queue_and_for_no_o
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::pauses_test

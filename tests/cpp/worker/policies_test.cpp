@@ -8,6 +8,8 @@
 #include "worker/start_window.hpp"
 #include "worker/worker_report.hpp"
 
+namespace policies_test {
+
 using namespace leveret::core;
 using std::chrono::milliseconds;
 
@@ -167,3 +169,5 @@ TEST(worker_report, is_read_as_json) {
     EXPECT_EQ(tasks_of_live_worker(none), std::nullopt) << none;
   }
 }
+
+}  // namespace policies_test

@@ -11,7 +11,7 @@
 #include "sending/client.hpp"
 #include "worker/worker.hpp"
 
-namespace leveret::core {
+namespace leveret::core::priorities_test {
 namespace {
 
 constexpr std::chrono::seconds kPatience{60};
@@ -201,4 +201,4 @@ TEST(priority_names, belong_to_their_queue) {
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::priorities_test

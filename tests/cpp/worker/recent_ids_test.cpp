@@ -7,6 +7,8 @@
 #include <random>
 #include <string>
 
+namespace recent_ids_test {
+
 using leveret::core::recent_ids;
 
 TEST(recent_ids, the_last_ones_are_there_and_none_before_them) {
@@ -50,3 +52,5 @@ TEST(recent_ids, it_says_what_a_plain_list_says) {
     if (list.size() > 100) list.pop_front();
   }
 }
+
+}  // namespace recent_ids_test

@@ -12,7 +12,7 @@
 #include "sending/client.hpp"
 #include "worker/worker.hpp"
 
-namespace leveret::core {
+namespace leveret::core::start_once_test {
 namespace {
 
 using testing_support::becomes;
@@ -77,4 +77,4 @@ TEST(jobs_that_must_not_start_twice, are_not_sent_in_advance_while_none_has_fini
 }
 
 }  // namespace
-}  // namespace leveret::core
+}  // namespace leveret::core::start_once_test

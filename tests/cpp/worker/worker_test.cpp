@@ -15,6 +15,8 @@
 #include "cpp/support/session.hpp"
 #include "sending/client.hpp"
 
+namespace worker_test {
+
 using namespace leveret::core;
 using namespace std::chrono_literals;
 
@@ -351,3 +353,5 @@ TEST_F(worker_on_memory, waiting_for_results_that_do_not_come_ends_at_the_deadli
   closes.join();
   EXPECT_THROW((void)c.publish(to_native(), line("echo"), 1), leveret::closed);
 }
+
+}  // namespace worker_test

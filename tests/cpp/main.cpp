@@ -1,0 +1,48 @@
+// The main function of the test programs. `all_tests coalescer_test` runs only the tests of coalescer_test.cpp.
+#include <gtest/gtest.h>
+
+#include <filesystem>
+#include <iostream>
+#include <string>
+
+#include "cpp/support/puppet.hpp"
+
+namespace {
+
+/// Filters out the tests of other files, in addition to the caller's filter. Returns false if the file has no test.
+bool keep_only(const std::string& file) {
+  std::string filter = GTEST_FLAG_GET(filter);
+  if (filter.find('-') == std::string::npos) filter += '-';
+  bool found = false;
+  const testing::UnitTest& all = *testing::UnitTest::GetInstance();
+  for (int s = 0; s < all.total_test_suite_count(); ++s) {
+    const testing::TestSuite& suite = *all.GetTestSuite(s);
+    for (int t = 0; t < suite.total_test_count(); ++t) {
+      const testing::TestInfo& test = *suite.GetTestInfo(t);
+      if (std::filesystem::path(test.file()).stem() == file) {
+        found = true;
+      } else {
+        filter.append(":").append(suite.name()).append(".").append(test.name());
+      }
+    }
+  }
+  GTEST_FLAG_SET(filter, filter);
+  return found;
+}
+
+}  // namespace
+
+int main(int argc, char** argv) {
+  if (const auto code = leveret::test::run_puppet(argc, argv)) return *code;
+  const std::string file = argc > 1 && argv[1][0] != '-' ? argv[1] : "";
+  // A report in a directory is named after the program, which all files share.
+  if (const std::string report = GTEST_FLAG_GET(output); !file.empty() && !report.empty() && report.back() == '/') {
+    GTEST_FLAG_SET(output, report + file + ".xml");
+  }
+  testing::InitGoogleTest(&argc, argv);
+  if (!file.empty() && !keep_only(file)) {
+    std::cerr << "cannot run the tests of " << file << ".cpp: this program has none of them\n";
+    return 2;
+  }
+  return RUN_ALL_TESTS();
+}
