@@ -10,7 +10,7 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from support.processes import leveret
+from support.compiled import compiled
 from support.rabbitmq_cluster import RabbitCluster
 
 if TYPE_CHECKING:
@@ -27,8 +27,6 @@ def cluster() -> Iterator[RabbitCluster]:
 
 
 @pytest.fixture(scope="session")
-def effects(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def effects() -> Path:
     """The plugin of the system tests."""
-    built = tmp_path_factory.mktemp("plugins") / "effects.so"
-    leveret("build", PLUGIN, "-o", built)
-    return built
+    return compiled(PLUGIN)

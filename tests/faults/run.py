@@ -32,6 +32,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from rich.console import Console
 from rich.table import Table
+from support.compiled import compiled
 from support.processes import LEVERET
 
 if TYPE_CHECKING:
@@ -347,13 +348,6 @@ BROKERS: dict[str, Callable[[Path], FaultyBroker]] = {
 }
 
 
-def build_plugin(folder: Path) -> Path:
-    """Compile the native handlers."""
-    built = folder / "effects.so"
-    subprocess.run([LEVERET, "build", PLUGIN, "-o", built], check=True, stdout=subprocess.DEVNULL)
-    return built
-
-
 def show(verdict: Verdict, rows: dict[str, Row], heading: str) -> None:
     """Print the table."""
     table = Table(title=heading, title_justify="left")
@@ -406,7 +400,7 @@ def one(name: str, arguments: argparse.Namespace) -> dict[str, Any]:
     broker = BROKERS[name](folder)
     try:
         broker.start()
-        run = Run(broker, folder, build_plugin(folder), arguments)
+        run = Run(broker, folder, compiled(PLUGIN), arguments)
         run.go()
         verdict, rows = run.judge()
     finally:

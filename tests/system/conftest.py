@@ -6,8 +6,9 @@ import uuid
 from typing import TYPE_CHECKING
 
 import pytest
+from support.compiled import compiled
 from support.paths import PLUGINS, PROGRAMS
-from support.processes import Broker, leveret
+from support.processes import Broker
 from support.rabbitmq_node import RabbitNode
 
 if TYPE_CHECKING:
@@ -23,19 +24,15 @@ def node() -> Iterator[RabbitNode]:
 
 
 @pytest.fixture(scope="session")
-def effects(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def effects() -> Path:
     """The plugin of plugins/effects.cpp."""
-    built = tmp_path_factory.mktemp("plugins") / "effects.so"
-    leveret("build", PLUGINS / "effects.cpp", "-o", built)
-    return built
+    return compiled(PLUGINS / "effects.cpp")
 
 
 @pytest.fixture(scope="session")
-def sender(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def sender() -> Path:
     """The program of programs/sender.cpp."""
-    built = tmp_path_factory.mktemp("programs") / "sender"
-    leveret("build", "--exe", PROGRAMS / "sender.cpp", "-o", built)
-    return built
+    return compiled(PROGRAMS / "sender.cpp", exe=True)
 
 
 @pytest.fixture(params=["sqlite", "rabbitmq"])

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import leveret as package
 import pytest
+from support.compiled import compiled
 from support.paths import PLUGINS
 from support.processes import PATIENCE, Worker, leveret
 
@@ -30,11 +31,9 @@ def divide(x: int) -> float:
 
 
 @pytest.fixture(scope="module")
-def plugin(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def plugin() -> Path:
     """The tasks of plugins/values.cpp."""
-    made = tmp_path_factory.mktemp("plugin") / "values.so"
-    leveret("build", PLUGINS / "values.cpp", "-o", made)
-    return made
+    return compiled(PLUGINS / "values.cpp")
 
 
 @pytest.fixture

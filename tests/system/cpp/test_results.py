@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import leveret as package
 import pytest
+from support.compiled import compiled
 from support.paths import PLUGINS, PROGRAMS
 from support.processes import PATIENCE, Worker, leveret
 from support.redis_server import RedisServer
@@ -27,11 +28,9 @@ pytestmark = pytest.mark.long("compiles programs and plugins")
 
 
 @pytest.fixture(scope="module")
-def plugin(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def plugin() -> Path:
     """The tasks of plugins/values.cpp."""
-    made = tmp_path_factory.mktemp("plugin") / "values.so"
-    leveret("build", PLUGINS / "values.cpp", "-o", made)
-    return made
+    return compiled(PLUGINS / "values.cpp")
 
 
 @pytest.fixture(scope="module")

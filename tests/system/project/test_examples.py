@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from support.compiled import compiled
 from support.paths import ROOT
 from support.processes import Broker, Worker, leveret
 
@@ -55,8 +56,7 @@ def odd_folder(tmp_path: Path) -> Path:
 
 
 def test_the_quickstarts_python_worker_runs_beside_the_native_one(broker: Broker) -> None:
-    built = broker.folder / "worker_sim.so"
-    leveret("build", EXAMPLES / "quickstart/worker_sim.cpp", "-o", built)
+    built = compiled(EXAMPLES / "quickstart/worker_sim.cpp")
     environment = {**os.environ, "LEVERET_URL": broker.url, "PYTHONPATH": str(EXAMPLES / "quickstart")}
     expected = sum(reference(number % 25) for number in range(2_000))
 
@@ -85,8 +85,7 @@ def reference(value: int) -> int:
 
 
 def test_the_quickstart_runs_in_two_terminals(broker: Broker) -> None:
-    built = broker.folder / "worker_sim.so"
-    leveret("build", EXAMPLES / "quickstart/worker_sim.cpp", "-o", built)
+    built = compiled(EXAMPLES / "quickstart/worker_sim.cpp")
     environment = {**os.environ, "LEVERET_URL": broker.url}
     with Worker(built, "--threads", "4", "--url", broker.url) as worker:
         done = run(sys.executable, EXAMPLES / "quickstart/producer.py", "3000", env=environment)
