@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import leveret
 import pytest
-from hypothesis import Phase, settings
+from hypothesis import HealthCheck, Phase, settings
 from hypothesis.internal.conjecture import providers
 from leveret import _core
 
@@ -16,7 +16,14 @@ if TYPE_CHECKING:
 
 # Every run tries the same values: a red test is the fault of the change. `--hypothesis-seed=N` tries others.
 # Not `explain`: it traces every line, and CPython 3.11's tracing can hang for good in a process of many threads.
-settings.register_profile("leveret", derandomize=True, phases=[phase for phase in Phase if phase is not Phase.explain])
+# No deadline and no check of speed: a busy machine may pause a test for seconds.
+settings.register_profile(
+    "leveret",
+    derandomize=True,
+    phases=[phase for phase in Phase if phase is not Phase.explain],
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+)
 settings.load_profile("leveret")
 # Hypothesis also draws constants that it finds in the loaded modules of a checkout. An edit of one of them, or another
 # choice of tests, would change what all tests try. It has no setting for that.

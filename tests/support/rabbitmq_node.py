@@ -284,8 +284,10 @@ class RabbitNode:
         answer = Path(str(self._home)) / f"answer-{secrets.token_hex(8)}"
         value = f"begin {code.strip().removesuffix('.')} end"
         text = f'unicode:characters_to_binary(io_lib:format("~tp~n", [{value}]))'
+        # Each call has a name of its own: the node refuses a name until it has noticed that its last user is gone.
+        caller = ["-h", f"call{secrets.token_hex(8)}", "-c", self._cookie]
         done = subprocess.run(
-            [_erlang_program("erl_call"), "-c", self._cookie, "-address", f"127.0.0.1:{self._dist_port}", "-e"],
+            [_erlang_program("erl_call"), *caller, "-address", f"127.0.0.1:{self._dist_port}", "-e"],
             input=f'file:write_file("{answer}", {text}).\n',
             capture_output=True,
             text=True,
