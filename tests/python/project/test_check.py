@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+pytestmark = pytest.mark.long("runs the linters many times")
+
 COPIED = (
     ".clang-format",
     ".clang-tidy",
@@ -24,6 +26,16 @@ COPIED = (
     "include/leveret/version.hpp",
     "pyproject.toml",
     "scripts",
+)
+# CMake wants these to exist.
+EMPTY = (
+    "benchmarks/codec.cpp",
+    "bindings/empty.cpp",
+    *(f"fuzz/{name}.cpp" for name in ("pages", "properties", "replay", "rows", "verdicts")),
+    "tests/conformance/empty.cpp",
+    "tests/cpp/base/empty_test.cpp",
+    "tests/cpp/main.cpp",
+    "tests/cpp/support/empty.cpp",
 )
 CLEAN_HPP = """#pragma once
 
@@ -194,7 +206,6 @@ PLANTS = {
         TIDY_PLANT,
         (
             "bugprone-integer-division",
-            "clang-analyzer-core.DivideZero",
             "concurrency-mt-unsafe",
             "performance-for-range-copy",
             "modernize-use-nullptr",
@@ -202,6 +213,14 @@ PLANTS = {
             "invalid case style for function 'BadName'",
             "invalid case style for private member 'no_underscore'",
         ),
+    ),
+    "clang-analyzer": Plant(
+        "clang-analyzer", "src/planted.cpp", TIDY_PLANT, ("clang-analyzer-core.DivideZero", "modernize-use-nullptr")
+    ),
+    "clang-tidy on the bindings": Plant("clang-tidy", "bindings/empty.cpp", "void BadName();\n", ("BadName",)),
+    "clang-tidy on a test": Plant("clang-tidy", "tests/cpp/base/empty_test.cpp", "void BadName();\n", ("BadName",)),
+    "clang-tidy on a test that is not joined": Plant(
+        "clang-tidy", "tests/cpp/main.cpp", "void BadName();\n", ("BadName",)
     ),
     # Its source was found clean before, and did not change: a cache by the source alone would miss it.
     "clang-tidy on a header": Plant(
@@ -232,6 +251,7 @@ def tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
             shutil.copy(source, tree / name)
     (tree / ".venv").symlink_to(sys.prefix)
     for name, text in {
+        **dict.fromkeys(EMPTY, ""),
         "src/base/clean.cpp": CLEAN_CPP,
         "src/base/clean.hpp": CLEAN_HPP,
         "python/leveret/__init__.py": CLEAN_PY,
