@@ -6,7 +6,7 @@ T ?= policies_test
 MINUTES ?= 10
 CUTS ?= 65536
 
-.PHONY: help setup demo test test-more cpp-test faults soak mutants test-brokers test-examples wheel test-wheel docs check format bench fuzz clean
+.PHONY: help setup demo test test-more test-all test-threads test-shaken analyze cpp-test faults soak mutants test-brokers test-examples wheel test-wheel docs check format bench fuzz clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -17,11 +17,29 @@ setup: ## install missing packages, create .venv and build
 demo: setup ## send 10,000 jobs from Python through a SQLite file, run them in C++ and check every result
 	@.venv/bin/leveret demo $(ARGS)
 
-test: ## set up and run the main tests: 9 to 18 minutes; STAGES="python cpp" runs only those stages
+test: ## set up and run the main tests; STAGES="python cpp" runs only those stages
 	@$(PYTHON) scripts/test $(STAGES)
 
-test-more: ## run the long tests, broker faults, sanitizers and make check: 40 to 60 minutes
+test-more: ## run the rest of CI: the long tests, broker faults, AddressSanitizer and make check
 	@$(PYTHON) scripts/test --more
+
+# The nightly workflow has the same list.
+NIGHTLY = test-threads test-shaken analyze test-brokers test-examples soak mutants fuzz docs
+
+test-all: ## run CI's tests, then all that run at night; takes hours (needs root)
+	@failed=; for target in test test-more $(NIGHTLY); do $(MAKE) $$target || failed="$$failed $$target"; done; \
+	  [ -z "$$failed" ] || { echo "failed:$$failed"; exit 1; }
+
+test-threads: ## run the C++ tests under ThreadSanitizer
+	@$(PYTHON) scripts/test tsan
+
+test-shaken: ## run make test while its processes are paused at random; STAGES="system-long" chooses other stages
+	@$(PYTHON) scripts/setup --test
+	@$(PYTHON) scripts/shake $(PYTHON) scripts/test $(STAGES)
+
+analyze: ## run clang's static analyzer on the sources of the core that changed since its last run
+	@$(PYTHON) scripts/setup --test
+	@.venv/bin/python scripts/check clang-analyzer
 
 cpp-test: ## run one C++ test program in a development build: T=sqlite_test ARGS="--gtest_filter=sqlite.*"
 	@CXX=$${CXX:-g++} cmake --preset dev >/dev/null && cmake --build --preset dev --target $(T) && build/dev/$(T) $(ARGS)

@@ -23,7 +23,7 @@ jobs:
     container:
       image: debian:${{ matrix.debian }}
       options: --privileged # tests mount file systems, and a step below changes a kernel setting
-    timeout-minutes: 350
+    timeout-minutes: 90
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make python3
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
@@ -31,5 +31,5 @@ jobs:
           persist-credentials: false
       - run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          echo 28 >/proc/sys/vm/mmap_rnd_bits # ThreadSanitizer needs addresses less random than Ubuntu's default
+          echo 28 >/proc/sys/vm/mmap_rnd_bits # the sanitizers need addresses less random than Ubuntu's default
           .ci/run

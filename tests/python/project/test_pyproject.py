@@ -69,3 +69,10 @@ def test_workflows_pin_the_actions_that_they_use() -> None:
     used = [line for file in files for line in re.findall(r"uses: (.*)", file.read_text())]
     assert used
     assert [line for line in used if not re.fullmatch(r"[\w./-]+@[0-9a-f]{40} # v[\d.]+", line)] == []
+
+
+def test_the_nightly_workflow_runs_what_make_test_all_adds_to_ci():
+    makefile = (ROOT / "Makefile").read_text()
+    (targets,) = re.findall(r"^NIGHTLY = (.*)", makefile, re.MULTILINE)
+    assert f"target: [{', '.join(targets.split())}]" in (ROOT / ".github/workflows/nightly.yml").read_text()
+    assert [target for target in targets.split() if f"\n{target}: ##" not in makefile] == []

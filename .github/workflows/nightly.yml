@@ -1,0 +1,36 @@
+# Runs what does not fit into CI: NIGHTLY in the Makefile. `make test-all` runs the same on your machine.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        debian: [12, 13]
+        target: [test-threads, test-shaken, analyze, test-brokers, test-examples, soak, mutants, fuzz, docs]
+    runs-on: ubuntu-24.04
+    container:
+      image: debian:${{ matrix.debian }}
+      options: --privileged # tests mount file systems and trace processes, and a step below changes a kernel setting
+    timeout-minutes: 350
+    steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make python3
+      - if: matrix.target == 'fuzz'
+        run: apt-get install -y --no-install-recommends clang libclang-rt-dev
+      - if: matrix.target == 'docs'
+        run: apt-get install -y --no-install-recommends python3-venv
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          echo 28 >/proc/sys/vm/mmap_rnd_bits # the sanitizers need addresses less random than Ubuntu's default
+          make ${{ matrix.target }}
