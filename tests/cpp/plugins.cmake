@@ -3,12 +3,13 @@
 
 set(LEVERET_TEST_PLUGINS "${PROJECT_BINARY_DIR}/test_plugins")
 set(LEVERET_PLUGIN_SOURCES "${PROJECT_SOURCE_DIR}/tests/cpp/plugins")
-set(LEVERET_USER_WARNINGS -Wall -Wextra -Wconversion -Wshadow -pedantic -Werror)
+# No optimization, which takes more than half of the compile time. The system tests build optimized plugins.
+set(LEVERET_USER_OPTIONS -O0 -Wall -Wextra -Wconversion -Wshadow -pedantic -Werror)
 
 function(leveret_test_plugin name)
   list(TRANSFORM ARGN PREPEND "${LEVERET_PLUGIN_SOURCES}/")
   add_library(plugin_${name} MODULE ${ARGN})
-  target_compile_options(plugin_${name} PRIVATE ${LEVERET_USER_WARNINGS})
+  target_compile_options(plugin_${name} PRIVATE ${LEVERET_USER_OPTIONS})
   target_include_directories(plugin_${name} PRIVATE "${PROJECT_SOURCE_DIR}/include")
   set_target_properties(plugin_${name} PROPERTIES
     PREFIX "" OUTPUT_NAME ${name} LIBRARY_OUTPUT_DIRECTORY "${LEVERET_TEST_PLUGINS}")
@@ -59,7 +60,7 @@ set_target_properties(plugin_third PROPERTIES INCLUDE_DIRECTORIES "${LEVERET_OTH
 
 # One source is a plugin and a program.
 add_executable(standalone_worker "${PROJECT_SOURCE_DIR}/examples/quickstart/worker_sim.cpp")
-target_compile_options(standalone_worker PRIVATE ${LEVERET_USER_WARNINGS})
+target_compile_options(standalone_worker PRIVATE ${LEVERET_USER_OPTIONS})
 target_link_libraries(standalone_worker PRIVATE leveret)
 add_dependencies(leveret_tests standalone_worker)
 add_test(NAME standalone_worker_describes_its_tasks COMMAND standalone_worker --describe)
@@ -86,10 +87,12 @@ endforeach()
 # What process pools start in the tests.
 add_executable(pool_child "${PROJECT_SOURCE_DIR}/tests/cpp/children/pool_child.cpp")
 target_link_libraries(pool_child PRIVATE leveret_core leveret_warnings)
+target_compile_options(pool_child PRIVATE -O0)
 add_dependencies(leveret_tests pool_child)
 
 # What failpoints_test kills: it has the points of the core that it is linked with.
 add_executable(failpoint_worker "${PROJECT_SOURCE_DIR}/tests/cpp/children/failpoint_worker.cpp")
 target_link_libraries(failpoint_worker PRIVATE leveret_core leveret_warnings)
+target_compile_options(failpoint_worker PRIVATE -O0)
 add_dependencies(failpoints_test failpoint_worker)
 add_dependencies(leveret_tests failpoint_worker)

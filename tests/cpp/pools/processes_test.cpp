@@ -193,7 +193,7 @@ std::string repeated(const std::string& line, int n) {
 class gate {
  public:
   void open() { std::ofstream(folder_.file("open")) << "now"; }
-  [[nodiscard]] std::string job() const { return ::job("gate", "\"" + folder_.file("open") + "\""); }
+  [[nodiscard]] std::string job() const { return processes_test::job("gate", "\"" + folder_.file("open") + "\""); }
 
  private:
   leveret::test::folder folder_;
