@@ -104,7 +104,7 @@ class batch {
 struct args_names {
   PyObject* positional = PyUnicode_InternFromString("positional");
   PyObject* keywords = PyUnicode_InternFromString("keywords");
-  PyObject* fields = PyUnicode_InternFromString("fields");
+  PyObject* fields = PyUnicode_InternFromString("_fields");
   PyObject* sender = PyUnicode_InternFromString("sender");
   PyObject* accept = PyUnicode_InternFromString("accept");
 };

@@ -45,6 +45,9 @@ FORMER = {
 }
 """By class or module, where each name is now: a path of attributes, or `module:function` for a former method."""
 
+_ASSIGNABLE = {"App": _of("_registry", "tasks"), "Sender": _of("_spec", "app name")}
+"""Public properties that were plain attributes, which a program could assign or patch."""
+
 
 def _load(target: str) -> Any:
     module, _, name = target.partition(":")
@@ -85,6 +88,8 @@ def with_former_names(kind: _Class) -> _Class:
     names = FORMER[kind.__name__]
     # A slot or a method of the class itself needs only a second name, which costs no time.
     added: dict[str, Any] = {name: vars(kind).get(target) or _Former(target) for name, target in names.items()}
+    for name, target in _ASSIGNABLE.get(kind.__name__, {}).items():
+        added[name] = vars(kind)[name].setter(_Former(target).__set__).deleter(_Former(target).__delete__)
     for name, value in (added | {"_former": names, "__dir__": _dir}).items():
         setattr(kind, name, value)
     return kind

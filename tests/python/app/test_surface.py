@@ -123,6 +123,15 @@ def test_former_names_can_be_set_and_patched(app):
     assert task.send(1, 2).state() == "queued"
 
 
+def test_properties_that_were_attributes_can_be_patched(app):
+    task = app.task(add)
+    for thing, name in ((task, "name"), (task, "app"), (app, "tasks")):
+        before = getattr(thing, name)
+        with mock.patch.object(thing, name, "patched"):
+            assert getattr(thing, name) == "patched"
+        assert getattr(thing, name) is before
+
+
 def test_a_job_is_sent_run_and_scheduled_without_former_names(url, monkeypatch):
     used = []
     monkeypatch.setattr("leveret._base.former_names._Former.__get__", lambda *arguments: used.append(arguments))
