@@ -49,7 +49,7 @@ class Leader:
     def __init__(self, folder: Path, worker: int) -> None:
         """Wait for the scheduler process."""
         self._runs = folder / "runs"
-        while not (found := [pid for pid in tree(worker) if b"leveret.schedules" in _words(pid)]):
+        while not (found := [pid for pid in tree(worker) if b"leveret._programs.scheduler" in _words(pid)]):
             time.sleep(0.1)
         (self._process,) = found
 
