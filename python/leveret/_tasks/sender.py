@@ -100,7 +100,7 @@ class Sender(Generic[P, C]):
             """Raise AttributeError, and say what to write instead of Celery's methods."""
             from leveret._base.celery_hints import method_instead_of
 
-            remedy = method_instead_of(name, self.name if "_spec" in self.__dict__ else "task")
+            remedy = method_instead_of(name, getattr(self.__dict__.get("_spec"), "name", "task"))
             text = f"{type(self).__name__!r} object has no attribute {name!r}{remedy}"
             raise AttributeError(text, name=name, obj=self)
 
