@@ -86,7 +86,8 @@ def test_a_coroutine_that_blocks_does_not_hold_a_worker_that_stops(app: leveret.
     worker.stop(grace=0.1)
     release.set()
     app.worker().run_until_idle(60)
-    assert sorted(ran) == [0, 0, 1]  # the one that waited for room was the next worker's alone
+    # Either job may get the room first, and runs twice. The one that waited was the next worker's alone.
+    assert sorted(ran) == sorted([0, 1, ran[0]])
 
 
 def test_who_ends_early_because_the_worker_stops_is_not_charged(app: leveret.App) -> None:
