@@ -45,7 +45,7 @@ FORMER = {
 }
 """By class or module, where each name is now: a path of attributes, or `module:function` for a former method."""
 
-_ASSIGNABLE = {"App": _of("_registry", "tasks"), "Sender": _of("_spec", "app name")}
+_ASSIGNABLE = {"App": _of("_registry", "tasks"), "Sender": _of("_spec", "name")}
 """Public properties that were plain attributes, which a program could assign or patch."""
 
 

@@ -125,7 +125,7 @@ def test_former_names_can_be_set_and_patched(app):
 
 def test_properties_that_were_attributes_can_be_patched(app):
     task = app.task(add)
-    for thing, name in ((task, "name"), (task, "app"), (app, "tasks")):
+    for thing, name in ((task, "name"), (app, "tasks")):
         before = getattr(thing, name)
         with mock.patch.object(thing, name, "patched"):
             assert getattr(thing, name) == "patched"
