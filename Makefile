@@ -6,7 +6,7 @@ T ?= policies_test
 MINUTES ?= 10
 CUTS ?= 65536
 
-.PHONY: help setup demo test test-more test-all test-threads test-shaken analyze cpp-test faults soak mutants test-brokers test-examples wheel test-wheel docs check format bench fuzz clean
+.PHONY: help setup demo test test-more test-all test-longest test-threads test-shaken analyze cpp-test faults soak mutants test-brokers test-examples wheel test-wheel docs check format bench fuzz clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -24,11 +24,14 @@ test-more: ## run the rest of CI: the long tests, broker faults, AddressSanitize
 	@$(PYTHON) scripts/test --more
 
 # The nightly workflow has the same list.
-NIGHTLY = test-threads test-shaken analyze test-brokers test-examples soak mutants fuzz docs
+NIGHTLY = test-longest test-threads test-shaken analyze test-brokers test-examples soak mutants fuzz docs
 
 test-all: ## run CI's tests, then all that run at night; takes hours (needs root)
 	@failed=; for target in test test-more $(NIGHTLY); do $(MAKE) $$target || failed="$$failed $$target"; done; \
 	  [ -z "$$failed" ] || { echo "failed:$$failed"; exit 1; }
+
+test-longest: ## run all C++ tests at full size with the core as users get it, and the Python tests marked nightly
+	@$(PYTHON) scripts/test cpp-all nightly
 
 test-threads: ## run the C++ tests under ThreadSanitizer
 	@$(PYTHON) scripts/test tsan

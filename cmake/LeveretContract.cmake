@@ -4,7 +4,7 @@
 
 add_executable(codec_verdicts fuzz/verdicts.cpp)
 target_link_libraries(codec_verdicts PRIVATE leveret_core leveret_warnings)
-add_dependencies(leveret_tests codec_verdicts)
+add_dependencies(leveret_quick_tests codec_verdicts)
 find_package(Python3 REQUIRED COMPONENTS Interpreter)
 add_test(NAME codec_differential
   COMMAND Python3::Interpreter "${PROJECT_SOURCE_DIR}/fuzz/differential.py" --program $<TARGET_FILE:codec_verdicts>
@@ -20,7 +20,7 @@ foreach(target IN ITEMS properties rows pages)
   target_compile_options(${target}_corpus PRIVATE -O0)
   add_dependencies(leveret_tests ${target}_corpus)
   add_test(NAME ${target}_corpus COMMAND ${target}_corpus "${PROJECT_SOURCE_DIR}/fuzz/corpus/${target}")
-  set_tests_properties(${target}_corpus PROPERTIES TIMEOUT 120)
+  set_tests_properties(${target}_corpus PROPERTIES TIMEOUT 120 LABELS long)
 endforeach()
 
 # The fuzzed sources are compiled again with coverage instrumentation. Each target links only the objects it needs.

@@ -2,8 +2,8 @@
 # start once per file. The conformance suite is one more program. All tests share the helpers in tests/cpp/support.
 #
 # Most of a test's compile time goes into templates of the standard library, which are the same in every file. So the
-# tests of a folder are compiled as one file, which takes a third of the time, and linked into one program, `all_tests`.
-# For that, each file has a namespace of its name. `--target NAME_test` builds a program of one file alone.
+# tests of a folder are compiled as one file, which takes a third of the time, and linked into `core_tests` or
+# `transport_tests`. For that, each file has a namespace of its name. `--target NAME_test` builds one file alone.
 
 find_package(GTest QUIET)
 if(NOT GTest_FOUND)
@@ -39,8 +39,12 @@ target_precompile_headers(leveret_test_helpers PRIVATE
   <gtest/gtest.h> <algorithm> <atomic> <chrono> <condition_variable> <deque> <functional> <map> <memory> <mutex>
   <optional> <string> <string_view> <thread> <unordered_map> <vector>)
 
-# The target that a stage of `make test` builds. It leaves out libraries that no test needs.
+# What the tests need: those of `make test`, and all. The others have the label `long`.
+add_custom_target(leveret_quick_tests)
 add_custom_target(leveret_tests)
+add_dependencies(leveret_tests leveret_quick_tests)
+# They start servers of their own, or break files. The conformance suite checks each transport in `make test`.
+set(LEVERET_LONG_TESTS "/transports/|/failpoints_test|/start_once_test")
 
 add_library(leveret_test_main OBJECT tests/cpp/main.cpp)
 target_link_libraries(leveret_test_main PRIVATE leveret_test_base)
@@ -51,10 +55,14 @@ function(leveret_test_program name)
   target_precompile_headers(${name} REUSE_FROM leveret_test_helpers)
 endfunction()
 
-function(leveret_test name program)
-  add_dependencies(leveret_tests ${program})
+function(leveret_test name label program)
+  if(label STREQUAL "long")
+    add_dependencies(leveret_tests ${program})
+  else()
+    add_dependencies(leveret_quick_tests ${program})
+  endif()
   add_test(NAME ${name} COMMAND ${program} ${ARGN})
-  set_tests_properties(${name} PROPERTIES TIMEOUT 1200)
+  set_tests_properties(${name} PROPERTIES TIMEOUT 1200 LABELS ${label})
 endfunction()
 
 # The longest tests start first, so that the cores finish at about the same time.
@@ -74,21 +82,33 @@ foreach(source IN LISTS LEVERET_TEST_SOURCES)
   if(NOT own_main)
     target_link_libraries(${name} PRIVATE leveret_test_main)
   endif()
+  file(RELATIVE_PATH path "${PROJECT_SOURCE_DIR}/tests" "${source}")
+  set(label quick)
+  if(path MATCHES "${LEVERET_LONG_TESTS}")
+    set(label long)
+  endif()
   if(own_main OR (name STREQUAL "simulation_test" AND NOT LEVERET_SANITIZE))
-    leveret_test(${name} ${name})
+    leveret_test(${name} ${label} ${name})
+  elseif(path MATCHES "^cpp/transports/")
+    list(APPEND LEVERET_JOINED_TESTS "${source}")
+    leveret_test(${name} ${label} transport_tests ${name})
   else()
     list(APPEND LEVERET_JOINED_TESTS "${source}")
-    leveret_test(${name} all_tests ${name})
+    leveret_test(${name} ${label} core_tests ${name})
   endif()
 endforeach()
 leveret_join(LEVERET_JOINED_TESTS)
-leveret_test_program(all_tests ${LEVERET_JOINED_TESTS})
+set(LEVERET_TRANSPORT_TESTS ${LEVERET_JOINED_TESTS})
+list(FILTER LEVERET_TRANSPORT_TESTS INCLUDE REGEX "tests/cpp/transports")
+list(FILTER LEVERET_JOINED_TESTS EXCLUDE REGEX "tests/cpp/transports")
+leveret_test_program(core_tests ${LEVERET_JOINED_TESTS})
+leveret_test_program(transport_tests ${LEVERET_TRANSPORT_TESTS})
 leveret_test_program(conformance_test ${LEVERET_CONFORMANCE_SOURCES})
-foreach(program all_tests conformance_test)
+foreach(program core_tests transport_tests conformance_test)
   target_link_libraries(${program} PRIVATE leveret_test_main)
   leveret_has_joined(${program})
 endforeach()
-leveret_test(conformance_test conformance_test)
+leveret_test(conformance_test quick conformance_test)
 
 # The simulation runs 10,000 seeds, so -O2 is worth the slower build. Sanitizer builds run fewer seeds. The precompiled
 # headers do not work with -O2.
@@ -98,7 +118,7 @@ if(NOT LEVERET_SANITIZE)
 endif()
 
 leveret_test_is_long(90 rabbitmq_test simulation_test)
-leveret_test_is_long(60 conformance_test)
+leveret_test_is_long(60 conformance_test rabbitmq_cuts_test failpoints_test)
 leveret_test_is_long(30 sqlite_upkeep_test sqlite_power_cut_test sqlite_processes_test sqlite_test)
 
 include("${PROJECT_SOURCE_DIR}/tests/cpp/plugins.cmake" OPTIONAL)

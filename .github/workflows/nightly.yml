@@ -15,7 +15,7 @@ jobs:
       fail-fast: false
       matrix:
         debian: [12, 13]
-        target: [test-threads, test-shaken, analyze, test-brokers, test-examples, soak, mutants, fuzz, docs]
+        target: [test-longest, test-threads, test-shaken, analyze, test-brokers, test-examples, soak, mutants, fuzz, docs]
     runs-on: ubuntu-24.04
     container:
       image: debian:${{ matrix.debian }}

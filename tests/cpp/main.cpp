@@ -1,4 +1,4 @@
-// The main function of the test programs. `all_tests coalescer_test` runs only the tests of coalescer_test.cpp.
+// The main function of the test programs. `core_tests coalescer_test` runs only the tests of coalescer_test.cpp.
 #include <gtest/gtest.h>
 
 #include <filesystem>

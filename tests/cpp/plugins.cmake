@@ -14,7 +14,7 @@ function(leveret_test_plugin name)
   set_target_properties(plugin_${name} PROPERTIES
     PREFIX "" OUTPUT_NAME ${name} LIBRARY_OUTPUT_DIRECTORY "${LEVERET_TEST_PLUGINS}")
   add_dependencies(plugin_test plugin_${name})
-  add_dependencies(leveret_tests plugin_${name})
+  add_dependencies(leveret_quick_tests plugin_${name})
 endfunction()
 
 foreach(name not_a_plugin other_version other_magic newer_headers missing_symbol missing_library no_tasks bad_tasks
@@ -62,15 +62,12 @@ set_target_properties(plugin_third PROPERTIES INCLUDE_DIRECTORIES "${LEVERET_OTH
 add_executable(standalone_worker "${PROJECT_SOURCE_DIR}/examples/quickstart/worker_sim.cpp")
 target_compile_options(standalone_worker PRIVATE ${LEVERET_USER_OPTIONS})
 target_link_libraries(standalone_worker PRIVATE leveret)
-add_dependencies(leveret_tests standalone_worker)
+add_dependencies(leveret_quick_tests standalone_worker)
 add_test(NAME standalone_worker_describes_its_tasks COMMAND standalone_worker --describe)
 set_tests_properties(standalone_worker_describes_its_tasks PROPERTIES PASS_REGULAR_EXPRESSION
   "\"task\":\"work\".*\"name\":\"value\",\"type\":\"integer\",\"required\":false")
 
-# These ask the compiler alone, the same in every build: once is enough.
-if(NOT LEVERET_SANITIZE)
-  file(GLOB LEVERET_REFUSED_SOURCES CONFIGURE_DEPENDS "${PROJECT_SOURCE_DIR}/tests/cpp/refused/*.cpp")
-endif()
+file(GLOB LEVERET_REFUSED_SOURCES CONFIGURE_DEPENDS "${PROJECT_SOURCE_DIR}/tests/cpp/refused/*.cpp")
 foreach(source IN LISTS LEVERET_REFUSED_SOURCES)
   get_filename_component(name "${source}" NAME_WE)
   file(STRINGS "${source}" message LIMIT_COUNT 1)
@@ -81,14 +78,14 @@ foreach(source IN LISTS LEVERET_REFUSED_SOURCES)
   endif()
   add_test(NAME compiler_refuses_${name}
     COMMAND "${CMAKE_CXX_COMPILER}" -std=c++17 ${what} "-I${PROJECT_SOURCE_DIR}/include" "${source}")
-  set_tests_properties(compiler_refuses_${name} PROPERTIES PASS_REGULAR_EXPRESSION "${message}")
+  set_tests_properties(compiler_refuses_${name} PROPERTIES PASS_REGULAR_EXPRESSION "${message}" LABELS long)
 endforeach()
 
 # What process pools start in the tests.
 add_executable(pool_child "${PROJECT_SOURCE_DIR}/tests/cpp/children/pool_child.cpp")
 target_link_libraries(pool_child PRIVATE leveret_core leveret_warnings)
 target_compile_options(pool_child PRIVATE -O0)
-add_dependencies(leveret_tests pool_child)
+add_dependencies(leveret_quick_tests pool_child)
 
 # What failpoints_test kills: it has the points of the core that it is linked with.
 add_executable(failpoint_worker "${PROJECT_SOURCE_DIR}/tests/cpp/children/failpoint_worker.cpp")

@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <atomic>
 #include <chrono>
+#include <filesystem>
 #include <leveret/worker.hpp>
 #include <memory>
 #include <mutex>
@@ -225,7 +226,7 @@ TEST(outcomes, a_failure_says_where_it_was_thrown) {
     for (std::string line; std::getline(text, line);) lines.push_back(line.substr(0, line.find("+0x")));
     return lines;
   };
-  const std::string program = " in task_set_test";
+  const std::string program = " in " + std::filesystem::read_symlink("/proc/self/exe").filename().string();
   const std::vector<std::string> thrown = lines_of(one_task([] { return read_picture("a.png"); })().failure);
   ASSERT_GE(thrown.size(), 3U);
   EXPECT_EQ(thrown[thrown.size() - 2], "  (anonymous namespace)::read_picture(std::string const&)" + program);

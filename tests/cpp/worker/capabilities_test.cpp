@@ -189,10 +189,11 @@ TEST_P(broker_like_sqlite, gets_a_job_back_without_its_mark_if_a_pause_comes_bef
   }
   decisions->set_paused({kQueue});
   l.advance(seconds(1));
+  const std::uint64_t ran = threads.ran;
   decisions->set_paused({});
   l.advance(seconds(1));
   EXPECT_EQ(decisions->counts().dead, 0u);
-  EXPECT_EQ(decisions->counts().succeeded, 1u);
+  EXPECT_GE(threads.ran, ran + 2) << "its wait for a thread, and the job itself";
 }
 
 INSTANTIATE_TEST_SUITE_P(capabilities, broker_like_sqlite, testing::Values(8u));

@@ -99,6 +99,7 @@ def test_a_worker_logs_json_lines_when_asked(url: str) -> None:
     assert refused.returncode == 2
 
 
+@pytest.mark.long("runs the command line two dozen times")
 def test_no_password_is_in_logs_errors_tracebacks_or_the_list_of_processes(tmp_path: Path) -> None:
     script = tmp_path / "program.py"
     script.write_text(

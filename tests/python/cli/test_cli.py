@@ -263,6 +263,7 @@ def test_doctor_finds_what_is_wrong(url: str, tmp_path: Path) -> None:
     assert [check["status"] for check in lost["checks"] if check["check"] == "compiler"] == ["warning"]
 
 
+@pytest.mark.long("compiles programs and plugins")
 def test_build_makes_a_plugin_and_a_program(tmp_path: Path, url: str) -> None:
     source = tmp_path / "twice.cpp"
     source.write_text(

@@ -25,6 +25,7 @@ def run(*words: str | Path, cwd: Path, expect: int = 0) -> str:
     return done.stdout + (done.stderr if expect else "")
 
 
+@pytest.mark.long("compiles programs and plugins")
 def test_a_new_project_runs_at_once(tmp_path: Path) -> None:
     said = run("leveret", "init", "My Shop", cwd=tmp_path)
     folder = tmp_path / "My Shop"

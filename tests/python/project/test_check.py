@@ -36,6 +36,7 @@ EMPTY = (
     "tests/cpp/base/empty_test.cpp",
     "tests/cpp/main.cpp",
     "tests/cpp/support/empty.cpp",
+    "tests/cpp/transports/nothing_test.cpp",
 )
 CLEAN_HPP = """#pragma once
 

@@ -17,6 +17,9 @@ if TYPE_CHECKING:
 Facts = _core.Client
 
 
+pytestmark = pytest.mark.long("starts many workers or senders, or kills them again and again")
+
+
 @pytest.fixture
 def facts(broker: Broker) -> Iterator[Facts]:
     """A connection that pauses queues."""

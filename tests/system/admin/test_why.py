@@ -16,6 +16,9 @@ if TYPE_CHECKING:
     from support.rabbitmq_node import RabbitNode
 
 
+pytestmark = pytest.mark.long("starts many workers or senders, or kills them again and again")
+
+
 @pytest.fixture(autouse=True)
 def _apps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Workers find the tasks of `apps/`."""

@@ -11,6 +11,8 @@ from support.processes import leveret
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.long("compiles programs and plugins")
+
 PLUGIN = """
 #include <leveret/worker.hpp>
 #include <map>

@@ -14,6 +14,8 @@ from support.processes import PATIENCE, Worker, leveret
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.long("compiles programs and plugins")
+
 TASKS = """import leveret
 
 app = leveret.App()

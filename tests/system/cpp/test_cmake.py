@@ -15,7 +15,7 @@ from support.processes import PATIENCE, Worker
 if TYPE_CHECKING:
     from pathlib import Path
 
-pytestmark = pytest.mark.long("compiles programs and plugins")
+pytestmark = pytest.mark.nightly("compiles the whole core once more")
 
 
 def run(*command: str | Path, cwd: Path, **environment: str) -> str:

@@ -14,6 +14,8 @@ from support.processes import PATIENCE, Worker, leveret
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+pytestmark = pytest.mark.long("compiles programs and plugins")
+
 PROJECT = Path(__file__).resolve().parent / "project"
 
 

@@ -112,7 +112,12 @@ def test_a_program_finds_the_library_by_pkg_config_wherever_the_tree_is_moved(in
     assert "--threads" in run(program, "--help")
 
 
-def test_public_headers_stand_alone_and_compile_without_warnings(installed: Path, tmp_path: Path) -> None:
+def test_a_prefix_has_the_same_headers_as_the_package(under_a_prefix):
+    run("diff", "--recursive", in_the_package() / "include", under_a_prefix / "include")
+
+
+def test_public_headers_stand_alone_and_compile_without_warnings(tmp_path: Path) -> None:
+    installed = in_the_package()
     headers = sorted(path.relative_to(installed / "include") for path in (installed / "include").rglob("*.h*"))
     assert headers
     for header in headers:

@@ -14,6 +14,8 @@ from support.processes import PATIENCE, Worker
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.long("installs gevent")
+
 TASKS = """
 import time
 import leveret

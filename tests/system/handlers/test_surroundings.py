@@ -104,6 +104,7 @@ def test_an_apps_own_broker_counts_for_its_worker_whatever_the_variable_says(her
 
 
 @pytest.mark.parametrize("pool", ["processes", "threads"])
+@pytest.mark.long("compiles programs and plugins")
 def test_what_plugins_send_goes_to_the_workers_broker_too(here: Path, plugin: Path, pool: str) -> None:
     leveret("send", "relay", "--url", "sqlite:///given.db")
     with Worker(plugin, "--url", "sqlite:///given.db", "--burst", "--pool", pool) as worker:
@@ -111,6 +112,7 @@ def test_what_plugins_send_goes_to_the_workers_broker_too(here: Path, plugin: Pa
     assert files(here) == {"given.db"}
 
 
+@pytest.mark.long("compiles programs and plugins")
 def test_a_plugin_beside_an_app_sends_where_the_app_does(here: Path, plugin: Path) -> None:
     (here / "tasks.py").write_text(APP.format(url="'sqlite:///own.db'"))
     leveret("send", "relay", "--url", "sqlite:///own.db")

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
     from support.rabbitmq_node import RabbitNode
 
+pytestmark = pytest.mark.long("starts many workers or senders, or kills them again and again")
+
 KEYS = 1000
 PROCESSES = 3
 THREADS = 4
@@ -121,7 +123,6 @@ def start_sender(place: Place, seed: int) -> subprocess.Popen[str]:
     )
 
 
-@pytest.mark.long("starts many workers or senders, or kills them again and again")
 def test_processes_and_threads_that_send_the_same_keys_have_each_job_run_once(place: Place) -> None:
     senders = [start_sender(place, seed) for seed in range(PROCESSES)]
     for sender in senders:
@@ -155,7 +156,6 @@ def test_processes_and_threads_that_send_the_same_keys_have_each_job_run_once(pl
 
 
 @pytest.mark.parametrize("how", ["succeeded", "rejected", "dead", "retried", "cancelled", "expired"])
-@pytest.mark.long("starts many workers or senders, or kills them again and again")
 def test_a_key_until_the_end_is_free_when_the_job_has_ended(place: Place, how: str) -> None:
     with leveret.App(place.url) as app:
         options: dict[str, Any] = {"queue": place.queue, "unique_until": "end"}

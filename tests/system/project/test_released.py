@@ -158,6 +158,7 @@ def test_pauses_and_schedules_are_found_after_their_stream_has_lost_its_start(re
 
 @every_release
 @plugin_and_program
+@pytest.mark.long("compiles programs and plugins")
 def test_cpp_that_was_built_with_the_headers_runs(release, how, cpp_worker, tmp_path) -> None:
     url = f"sqlite:///{tmp_path}/jobs.db"
     with package.App(url) as app:

@@ -15,6 +15,8 @@ from support.processes import LEVERET, PATIENCE, leveret
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.long("compiles programs and plugins")
+
 SOURCE = """
 #include <leveret/worker.hpp>
 LEVERET_TASKS(tasks) {
@@ -50,7 +52,6 @@ def ready(queue: str) -> int:
     return int(json.loads(leveret("queues", queue, "--json").stdout)["queues"][0]["ready_jobs"])
 
 
-@pytest.mark.long("starts many workers or senders, or kills them again and again")
 def test_a_variable_names_several_queues(command: list[str]) -> None:
     for queue in ("a", "b", "c", "d"):
         leveret("send", "end", "--queue", queue)

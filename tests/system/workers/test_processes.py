@@ -18,6 +18,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
+pytestmark = pytest.mark.long("starts many workers or senders, or kills them again and again")
+
+
 @pytest.fixture(autouse=True)
 def _apps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(APPS))
@@ -56,7 +59,6 @@ def children_of(pid: int) -> list[int]:
     return found
 
 
-@pytest.mark.long("starts many workers or senders, or kills them again and again")
 def test_python_and_native_jobs_of_one_queue_run_in_one_worker(broker: Broker, effects: Path) -> None:
     path = str(broker.effects_file)
     broker.send(*({"task": "note" if n % 2 else "effect", "args": [path, n]} for n in range(2_000)))
@@ -65,7 +67,6 @@ def test_python_and_native_jobs_of_one_queue_run_in_one_worker(broker: Broker, e
     assert broker.times_run() == dict.fromkeys(range(2_000), 1)
 
 
-@pytest.mark.long("starts many workers or senders, or kills them again and again")
 def test_jobs_that_take_their_process_down_cost_themselves_alone(broker: Broker, effects: Path) -> None:
     path = str(broker.effects_file)
     jobs: list[dict[str, Any]] = [
