@@ -11,6 +11,7 @@ import leveret
 import pytest
 from faults.checker import check
 from faults.history import NUMBERS, Effects, Event
+from support.paths import APPS
 from support.processes import Broker, Worker, until
 from support.processes import leveret as run_cli
 
@@ -85,7 +86,7 @@ def start(
 ) -> Iterator[Callable[[], Worker]]:
     """Start a worker: Python's tasks in processes, or a plugin's in threads."""
     monkeypatch.setenv("KEYED_QUEUE", broker.queue)
-    monkeypatch.setenv("PYTHONPATH", str(request.path.parent / "apps"))
+    monkeypatch.setenv("PYTHONPATH", str(APPS))
     started: list[Worker] = []
 
     def worker() -> Worker:
