@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-pytestmark = pytest.mark.long("runs the linters many times")
+pytestmark = pytest.mark.nightly("runs the linters many times; run it yourself if you change scripts/check")
 
 COPIED = (
     ".clang-format",
