@@ -258,7 +258,7 @@ class App:
     def queues(self) -> list[QueueInfo]:
         """Ask the broker for its queues: what waits, runs and is dead in each, as `leveret queues` shows it.
 
-        RabbitMQ cannot list its queues. There you get those of the app's tasks.
+        RabbitMQ cannot list its queues. There you get those of the app's tasks, and those that workers read.
         """
         from leveret._admin.info import queues
 

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._admin.brokers import abilities
-from leveret._admin.queues import known_queues, stats_of, with_pauses
+from leveret._admin.queues import list_queues
 from leveret._admin.workers import workers as reported_workers
-from leveret._base.errors import NotFound
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
 __all__ = ["QueueInfo", "RunningJob", "WorkerInfo", "queues", "workers"]
@@ -92,19 +88,12 @@ def _time(milliseconds: int) -> datetime:
 
 
 def queues(client: Client, names: Iterable[str]) -> list[QueueInfo]:
-    """Return the queues of a broker, or those of `names` where it cannot list them."""
-    found: list[QueueStats] = []
-    if abilities(client).lists_queues:
-        found = known_queues(client)
-    else:
-        for name in names:
-            with suppress(NotFound):
-                found += stats_of(client, name)
+    """Return the queues of a broker. Where it cannot list them: those of `names`, and those that workers read."""
     return [
         QueueInfo(*(getattr(queue, name) for name in QueueInfo._fields))._replace(
             paused_until=None if queue.paused_until is None else _time(queue.paused_until)
         )
-        for queue in with_pauses(client, found)
+        for queue in list_queues(client, likely=names)
     ]
 
 

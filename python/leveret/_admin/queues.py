@@ -112,13 +112,15 @@ def stats_of(client: Client, name: str) -> list[QueueStats]:
     return [QueueStats(each["queue"], **{key: each[key] for key in _COUNTS}) for each in client.stats(name)]
 
 
-def list_queues(client: Client, named: Iterable[str] = ()) -> list[Queue]:
+def list_queues(client: Client, named: Iterable[str] = (), *, likely: Iterable[str] = ()) -> list[Queue]:
     """Return what `known_queues` finds, with the pauses."""
-    return with_pauses(client, known_queues(client, named))
+    return with_pauses(client, known_queues(client, named, likely=likely))
 
 
-def known_queues(client: Client, named: Iterable[str] = ()) -> list[QueueStats]:
+def known_queues(client: Client, named: Iterable[str] = (), *, likely: Iterable[str] = ()) -> list[QueueStats]:
     """Return the statistics of the named queues and their parts, or of all queues.
+
+    A broker that cannot list its queues is also asked for the `likely` ones, even if they were missing a moment ago.
 
     Raises:
         NotFound: For a named queue that is not there.
@@ -131,8 +133,8 @@ def known_queues(client: Client, named: Iterable[str] = ()) -> list[QueueStats]:
     # Show the queues that tasks have by default, and those that workers take from.
     read = (queue for worker in workers(client) for queue in worker.main_queues)
     found: list[QueueStats] = []
-    for name in dict.fromkeys(["default", "native", *read]):
-        if there := _maybe(client, name, _SOON):
+    for name, again in (dict.fromkeys(["default", "native", *read], _SOON) | dict.fromkeys(likely, 0.0)).items():
+        if there := _maybe(client, name, again):
             found += [*there, *_all_beside(client, name)]
     return found
 

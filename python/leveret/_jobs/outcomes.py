@@ -86,10 +86,12 @@ class Outcomes:
 
     def __del__(self) -> None:
         """Tell the connection to drop the results of these jobs, because no `Job` refers to them any more."""
-        if not self.wanted or self._stored or is_finalizing():
+        if is_finalizing():
             return
-        with suppress(Exception):  # a closed or inherited connection receives no results
-            self._client.forget_results([message for message, _ in self.messages])
+        # A closed or inherited connection receives no results, and a copy that failed has no attributes.
+        with suppress(Exception):
+            if self.wanted and not self._stored:
+                self._client.forget_results([message for message, _ in self.messages])
 
     @property
     def kept(self) -> Kept:

@@ -88,7 +88,12 @@ class _PythonOptions(_Options, total=False):
 
 
 class SendOptions(_PythonOptions, total=False):
-    """The keyword arguments of `task.options` and `App.send_task`. None leaves an option as it is."""
+    """The keyword arguments of `task.options` and `App.send_task`. None leaves an option as it is.
+
+    They are `at`, `deadline`, `delay`, `expires`, `hard_limit`, `headers`, `id`, `idempotency_key`,
+    `idempotency_window`, `ignore_result`, `key`, `max_crashes`, `max_retries`, `priority`, `queue`, `retry_count`,
+    `shards`, `soft_limit` and `unique_until`.
+    """
 
     delay: float | timedelta | None
     """Seconds or a timedelta until workers may start the jobs. RabbitMQ rounds it up to 32 ms."""

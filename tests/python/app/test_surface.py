@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ast
+import copy
+import gc
 import inspect
 import re
 import typing
@@ -207,3 +209,16 @@ def test_each_public_name_has_a_docstring(objects):
         things += [each for each in members if inspect.isfunction(each) or isinstance(each, property)]
     inside = "leveret._handlers.ended_hooks"  # `EndedJob` describes its properties
     assert [each for each in things if not each.__doc__ and getattr(each, "fget", each).__module__ != inside] == []
+
+
+def test_help_names_every_option_of_a_send():
+    assert {
+        key for key in leveret.SendOptions.__optional_keys__ if f"`{key}`" not in leveret.SendOptions.__doc__
+    } == set()
+
+
+def test_a_job_that_cannot_be_copied_leaves_no_second_error(app):
+    job = app.task(add).send(1, 2)
+    with pytest.raises(TypeError):
+        copy.deepcopy(job)
+    gc.collect()  # pytest fails on an error in `__del__`

@@ -44,10 +44,10 @@ def check_facts():
         different = {each for each in different if each[0] not in FREQUENT}
     assert not different, sorted(different)
     for queue in ("resumed", "pause-over", *PAUSED):
-        app.task(name=queue, queue=queue)(lambda: None)  # app.queues() lists only the queues of tasks
+        app.task(name=queue, queue=queue)(lambda: None)  # so that app.queues() lists it
         if ONLY_FACTS:
             note.options(queue=queue).send("creates the queue")
-    same({queue.name: queue.paused_until for queue in app.queues() if queue.paused}, PAUSED)
+    same({queue.name: queue.paused_until for queue in app.queues() if queue.paused and "." not in queue.name}, PAUSED)
 
 
 def check_dead_jobs():
