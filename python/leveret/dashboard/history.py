@@ -151,6 +151,15 @@ def _remove_old(folder: Path) -> None:
                 file.unlink()
 
 
+@contextmanager
+def _closed_on_error(db: sqlite3.Connection) -> Generator[None]:
+    try:
+        yield
+    except BaseException:
+        db.close()
+        raise
+
+
 class History:
     """The file. Any thread may use it."""
 
@@ -172,7 +181,7 @@ class History:
             if path is not None:
                 path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             self._db = self._open()
-            with self._transaction():
+            with _closed_on_error(self._db), self._transaction():
                 version = self._db.execute("PRAGMA user_version").fetchone()[0]
                 tables = self._db.execute("SELECT count(*) FROM sqlite_schema").fetchone()[0]
                 if version == 0 and tables == 0:
@@ -185,8 +194,9 @@ class History:
 
     def _open(self) -> sqlite3.Connection:
         db = sqlite3.connect(self._path or ":memory:", timeout=_PATIENCE, isolation_level=None, check_same_thread=False)
-        db.execute("PRAGMA journal_mode = WAL")
-        db.execute("PRAGMA synchronous = NORMAL")
+        with _closed_on_error(db):
+            db.execute("PRAGMA journal_mode = WAL")
+            db.execute("PRAGMA synchronous = NORMAL")
         return db
 
     def notice_fork(self) -> None:

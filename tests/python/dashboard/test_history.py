@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -34,13 +35,20 @@ def succeeded(history: History, now: int, span: str = "hour") -> int:
     return sum(task["succeeded"] for task in history.tasks(SPANS[span], now))
 
 
-def test_totals_stay_exact_through_missed_reports_restarts_and_workers_of_one_name(tmp_path: Path) -> None:
+@pytest.fixture
+def opened():
+    """Opens histories, and closes them after the test. Python 3.13 warns of an open one, in a later test."""
+    with ExitStack() as stack:
+        yield lambda path: stack.enter_context(closing(History(path)))
+
+
+def test_totals_stay_exact_through_missed_reports_restarts_and_workers_of_one_name(opened, tmp_path: Path) -> None:
     path = tmp_path / "deep" / "history.db"
-    history = History(path)
+    history = opened(path)
     history.add([report("a", NOON, NOON + 5000, 10)], 0, NOON + 5000)
     history.add([report("a", NOON, NOON + 5000, 10)], 0, NOON + 7000)  # the same report again
     history.close()
-    history = History(path)  # the dashboard was stopped, and two reports were missed
+    history = opened(path)  # the dashboard was stopped, and two reports were missed
     now = NOON + 5 * MINUTE
     history.add([report("a", NOON, now, 100), report("b", now - 1000, now, 7)], 3, now)
     assert succeeded(history, now) == 107
@@ -51,8 +59,8 @@ def test_totals_stay_exact_through_missed_reports_restarts_and_workers_of_one_na
     history.close()
 
 
-def test_notices_of_ended_jobs_are_no_jobs_of_users() -> None:
-    history = History(None)
+def test_notices_of_ended_jobs_are_no_jobs_of_users(opened) -> None:
+    history = opened(None)
     told = report("a", NOON, NOON + 5000, 10)
     told.measures["tasks"]["leveret.ended"] = told.measures["tasks"]["resize"]
     told.measures["queues"]["leveret.ended.shop"] = told.measures["queues"]["images"]
@@ -61,15 +69,15 @@ def test_notices_of_ended_jobs_are_no_jobs_of_users() -> None:
     assert [each["queue"] for each in history.waits(SPANS["hour"], NOON + 5000)] == ["images"]
 
 
-def test_two_dashboards_with_one_file_count_a_job_once(tmp_path: Path) -> None:
-    one, other = History(tmp_path / "h.db"), History(tmp_path / "h.db")
+def test_two_dashboards_with_one_file_count_a_job_once(opened, tmp_path: Path) -> None:
+    one, other = opened(tmp_path / "h.db"), opened(tmp_path / "h.db")
     for history in (one, other):
         history.add([report("a", NOON, NOON + 5000, 10)], 0, NOON + 5000)
     assert succeeded(one, NOON + 5000) == succeeded(other, NOON + 5000) == 10
 
 
-def test_jobs_of_a_long_time_without_a_dashboard_are_left_out() -> None:
-    history = History(None)
+def test_jobs_of_a_long_time_without_a_dashboard_are_left_out(opened) -> None:
+    history = opened(None)
     now = NOON + 100 * MINUTE
     history.add([report("a", NOON, now, 1000)], 0, now)
     assert succeeded(history, now) == 0
@@ -77,8 +85,8 @@ def test_jobs_of_a_long_time_without_a_dashboard_are_left_out() -> None:
     assert succeeded(history, now + 5000) == 5
 
 
-def test_percentiles_of_runs_and_waits() -> None:
-    history = History(None)
+def test_percentiles_of_runs_and_waits(opened) -> None:
+    history = opened(None)
     history.add([report("a", NOON, NOON + 5000, 100)], 0, NOON + 5000)
     (task,) = history.tasks(SPANS["hour"], NOON + 5000)
     assert task["run"] == {"p50": 0.02, "p95": 0.029, "p99": 0.0298}
@@ -95,8 +103,8 @@ def test_percentile(counts: dict[str, int], share: float, seconds: float | None)
     assert percentile(classes(**counts), share) == seconds
 
 
-def test_failures_are_grouped_by_what_they_have_in_common() -> None:
-    history = History(None)
+def test_failures_are_grouped_by_what_they_have_in_common(opened) -> None:
+    history = opened(None)
 
     def failure(number: int, text: str) -> dict[str, Any]:
         return {
@@ -121,8 +129,8 @@ def test_failures_are_grouped_by_what_they_have_in_common() -> None:
     ]
 
 
-def test_the_chart_has_gaps_where_no_dashboard_ran() -> None:
-    history = History(None)
+def test_the_chart_has_gaps_where_no_dashboard_ran(opened) -> None:
+    history = opened(None)
     history.add([report("a", NOON, NOON + 30_000, 60)], 5, NOON + 30_000)
     now = NOON + 2 * MINUTE + 30_000
     history.add([], 7, now)
@@ -133,8 +141,8 @@ def test_the_chart_has_gaps_where_no_dashboard_ran() -> None:
     assert len(chart["times"]) == 60
 
 
-def test_old_times_go() -> None:
-    history = History(None)
+def test_old_times_go(opened) -> None:
+    history = opened(None)
     history.add([report("a", NOON, NOON + 5000, 10)], 0, NOON + 7 * MINUTE)
     assert history.since() == NOON + 7 * MINUTE
     history.add([], 0, NOON + 60 * 24 * 3 * MINUTE)
