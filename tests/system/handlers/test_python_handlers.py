@@ -65,7 +65,7 @@ def test_a_stopped_worker_leaves_the_rest_to_the_next(broker: Broker) -> None:
         @app.task(queue=broker.queue)
         def note(n: int) -> None:
             ran.append(n)
-            if n == 10:
+            if n == 10 and not began.is_set():
                 began.set()
                 while not leveret.current_job().stopping:
                     threading.Event().wait(0.002)
@@ -78,7 +78,9 @@ def test_a_stopped_worker_leaves_the_rest_to_the_next(broker: Broker) -> None:
         # A handler may see the stop just before its worker stops starting others.
         assert 11 <= begun < 5000, "none started after the stop"
         broker.wait_returned()
-        assert app.worker().run_until_idle(PATIENCE).succeeded == 5000 - begun
+        succeeded = app.worker().run_until_idle(PATIENCE).succeeded
+        assert [n for n in ran[begun:] if n < begun] == [], "a clean stop repeats no job"
+        assert succeeded == 5000 - begun
         assert list(jobs.results(PATIENCE)) == [None] * 5000
     assert sorted(ran) == list(range(5000))
 
