@@ -54,7 +54,7 @@ class Coroutines:
             coroutine.close()
             self._room.put(None)  # for the next thread that waits
             return
-        loop = self._started()
+        loop = self.loop()
         self._waiting.append((coroutine, context, pending))
         with self._lock:
             wake, self._woken = not self._woken, True
@@ -99,23 +99,7 @@ class Coroutines:
             with suppress(RuntimeError):  # it was closed
                 loop.call_soon_threadsafe(begin)
 
-    def run(self, function: Callable[[], Coroutine[Any, Any, Any]], context: Context) -> Any:
-        """Run a coroutine function in the event loop, and wait for it. Called by other threads."""
-        loop = self._started()
-        done: deque[asyncio.Task[Any]] = deque()
-        ended = new_lock()
-        ended.acquire()
-
-        def begin() -> None:
-            task = loop.create_task(function(), context=context)
-            done.append(task)
-            task.add_done_callback(lambda _task: ended.release())
-
-        loop.call_soon_threadsafe(begin)
-        ended.acquire()
-        return done[0].result()
-
-    def _started(self) -> asyncio.AbstractEventLoop:
+    def loop(self) -> asyncio.AbstractEventLoop:
         """Return the event loop, and start it first if necessary."""
         loop = self._loop
         if loop is not None:

@@ -7,6 +7,7 @@ that finished together. A worker of the application runs them here.
 from __future__ import annotations
 
 import functools
+import inspect
 from contextvars import copy_context
 from datetime import UTC, datetime
 from itertools import repeat
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from leveret import _core
+from leveret._base.awaiting import awaited
 from leveret._base.errors import Reject, RetryAfter
 from leveret._base.job_ids import shown_id
 from leveret._jobs.job import Job
@@ -32,6 +34,7 @@ from leveret.errors import JobFailed, ResultMismatch
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
+    from leveret._base.awaiting import GetLoop
     from leveret._jobs.connection import Connection
     from leveret._tasks.registry import AnyApp
     from leveret._types.arguments import Parameter
@@ -247,13 +250,16 @@ class _Ended(EndedJob, msgspec.Struct, gc=False):
         return result, None
 
 
-def ended_task(apps: Iterable[AnyApp], parameters: Mapping[str, Sequence[Parameter]], queue: str) -> Task[..., Any]:
+def ended_task(
+    apps: Iterable[AnyApp], parameters: Mapping[str, Sequence[Parameter]], queue: str, loop: GetLoop
+) -> Task[..., Any]:
     """Return the task that tells the apps' middleware of ended jobs.
 
     Args:
         apps: The apps of this process. Their tasks are loaded.
         parameters: Those of each Python task, by its name.
         queue: The queue of the notices.
+        loop: Runs the `ended` methods that are async.
     """
     apps = list(apps)
     known = {task.name: spec_of(task) for app in apps for task in app.tasks.values()}
@@ -264,7 +270,7 @@ def ended_task(apps: Iterable[AnyApp], parameters: Mapping[str, Sequence[Paramet
         spec = known.get(name)
         # A job of a task that only other programs have concerns each app that listens.
         around = of_apps if spec is None else spec.all_middleware()
-        functions = [each.ended for each in that_define("ended", around)]
+        functions = [_plain(each.ended, loop) for each in that_define("ended", around)]
         if not functions:
             return None
         returns = Any if spec is None else spec.compiled().returns
@@ -306,6 +312,18 @@ def ended_task(apps: Iterable[AnyApp], parameters: Mapping[str, Sequence[Paramet
         None, ended, ENDED_TASK, Settings(queue, max_retries=_MOST_RETRIES), __file__, Policy(backoff=_DELAYS)
     )
     return made
+
+
+def _plain(method: Callable[[EndedJob], Any], loop: GetLoop) -> Callable[[EndedJob], None]:
+    """Return a function that calls an `ended` method, and waits for it if it is async."""
+    if not (inspect.iscoroutinefunction(method) or inspect.iscoroutinefunction(inspect.unwrap(method))):
+        return method
+
+    def call(job: EndedJob) -> None:
+        if inspect.isawaitable(pending := method(job)):  # a decorator may have run it already
+            awaited(pending, loop())
+
+    return call
 
 
 def _tell(functions: Iterable[Callable[[EndedJob], None]], job: EndedJob) -> None:

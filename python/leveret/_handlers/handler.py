@@ -16,10 +16,12 @@ import traceback
 import typing
 from contextlib import ExitStack, suppress
 from contextvars import Context, copy_context
+from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgspec
 
+from leveret._base.awaiting import Entered, worker_loops
 from leveret._base.durations import milliseconds
 from leveret._base.errors import Reject, RetryAfter
 from leveret._handlers.coroutines import Coroutines
@@ -90,7 +92,7 @@ class Handler:
         task: Task[..., Any],
         *,
         context: Context,
-        coroutines: Coroutines | None,
+        coroutines: Coroutines,
         told: Told | None = None,
     ) -> None:
         """Compile a task.
@@ -98,7 +100,7 @@ class Handler:
         Args:
             task: The task.
             context: The context variables at the start of each attempt.
-            coroutines: Runs the task's coroutines. None if the task is a plain function.
+            coroutines: Runs the task's coroutines, and its async middleware.
             told: Called with the handler, each exception that an attempt raises, the verdict on it, and whether no
                 retries are left. It returns the verdict that counts.
         """
@@ -110,7 +112,8 @@ class Handler:
         self.max_retries = -1 if spec.settings.max_retries is None else spec.settings.max_retries
         self.hard_limit_ms = spec.policy.hard_limit_ms or 0
         self.context = context
-        self.spawn = None if coroutines is None else coroutines.spawn
+        self.spawn = coroutines.spawn if inspect.iscoroutinefunction(spec.function) else None
+        self._loop = coroutines.loop
         self.function = self._around(spec.function, spec.policy.soft_limit_ms)
         self._policy = spec.policy
         typed = spec.policy.typed
@@ -127,7 +130,7 @@ class Handler:
             from leveret._handlers.interrupts import limited
 
             function = limited(function, soft_limit_ms / 1000)
-        return surrounded(function, [*watchers(self._spec.policy), *self._spec.all_middleware()])
+        return surrounded(function, [*watchers(self._spec.policy), *self._spec.all_middleware()], self._loop)
 
     def limit(self, soft_limit_ms: int) -> Callable[..., Any]:
         """Return what to call for a job that has a soft limit of its own."""
@@ -244,6 +247,16 @@ def delay_of(policy: Policy, failures: int) -> int:
     return round(random.uniform(0, longest) * 1000)  # noqa: S311 - no secret
 
 
+def _log_early_end(app: AnyApp, error: BaseException | None) -> None:
+    _log.error(
+        "the lifespan of %r has ended before its worker, so jobs run without it; catch the exceptions of the tasks "
+        "that it starts, and restart the worker",
+        app,
+        exc_info=error,
+        extra={"event": "lifespan_ended"},
+    )
+
+
 class Handlers:
     """The compiled Python tasks of all apps in one worker process.
 
@@ -276,16 +289,20 @@ class Handlers:
                 stack.callback(connection_of(app).hold, -1)
             stack.callback(self._coroutines.stop)
             for app in self._apps:
+                served = (app, self._coroutines.loop)
+                worker_loops.append(served)
+                stack.callback(worker_loops.remove, served)
                 self._enter(app, context, stack)
             for app in self._apps:
                 for task in app.load().values():
                     if isinstance(task, Task):
-                        is_async = inspect.iscoroutinefunction(spec_of(task).function)
-                        coroutines = self._coroutines if is_async else None
-                        self._handlers.append(Handler(task, context=context, coroutines=coroutines, told=self._told))
+                        self._add(task, context)
             self._hear_of_ends(context)
             self._stack = stack.pop_all()
         return self
+
+    def _add(self, task: Task[..., Any], context: Context) -> None:
+        self._handlers.append(Handler(task, context=context, coroutines=self._coroutines, told=self._told))
 
     def _hear_of_ends(self, context: Context) -> None:
         """Add the task that notifies middleware of finished jobs, if any middleware needs these notices."""
@@ -294,10 +311,8 @@ class Handlers:
         queues = dict.fromkeys(filter(None, map(ended_queue, around)))
         if queues:
             self.ended_queues = list(queues)
-            task = ended_task(
-                self._apps, {handler.name: handler.parameters for handler in self._handlers}, self.ended_queues[0]
-            )
-            self._handlers.append(Handler(task, context=context, coroutines=None, told=self._told))
+            parameters = {handler.name: handler.parameters for handler in self._handlers}
+            self._add(ended_task(self._apps, parameters, self.ended_queues[0], self._coroutines.loop), context)
 
     def _enter(self, app: AnyApp, context: Context, stack: ExitStack) -> None:
         """Enter one app's lifespan, if it has one. An asynchronous one runs in the event loop of the coroutines."""
@@ -306,18 +321,14 @@ class Handlers:
             return
         made: Any = context.run(function, app)
         if hasattr(made, "__aenter__"):
-            lifespan = typing.cast("typing.AsyncContextManager[Any]", made)
-            self._coroutines.run(lifespan.__aenter__, context)
-            stack.callback(self._coroutines.run, lambda: lifespan.__aexit__(None, None, None), context)
-        elif hasattr(made, "__enter__"):
-            entered = typing.cast("typing.ContextManager[Any]", made)
-            context.run(entered.__enter__)
-            stack.callback(context.run, entered.__exit__, None, None, None)
-        else:
+            made = context.run(Entered, made, self._coroutines.loop(), partial(_log_early_end, app))
+        elif not hasattr(made, "__enter__"):
             raise TypeError(
                 f"cannot start a worker: the lifespan of {app!r} returned {type(made).__name__}, not a context "
                 "manager; decorate it with contextlib.contextmanager or contextlib.asynccontextmanager"
             )
+        context.run(made.__enter__)
+        stack.callback(context.run, made.__exit__, None, None, None)
 
     def __exit__(self, *_error: object) -> None:
         """Leave the lifespans and stop the event loop."""

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import inspect
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, ExitStack
 from typing import TYPE_CHECKING, Any
 
+from leveret._base.awaiting import Entered
 from leveret._base.errors import Reject, RetryAfter, make_ordinary
 from leveret._tasks.current_job import current_job
 from leveret._tasks.middleware import Middleware, that_define
@@ -13,6 +14,7 @@ from leveret._tasks.middleware import Middleware, that_define
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from leveret._base.awaiting import GetLoop
     from leveret._tasks.current_job import CurrentJob
 
 __all__ = ["surrounded"]
@@ -32,21 +34,21 @@ class _AsExceptions:
 _as_exceptions = _AsExceptions()
 
 
-def _enter(stack: ExitStack, around: Callable[[CurrentJob], Any], job: CurrentJob) -> None:
-    """Enter the context manager that a middleware returns for a job."""
-    manager: Any = around(job)
-    if not hasattr(manager, "__exit__"):
-        raise TypeError(
-            f"cannot run {job.task} inside {getattr(around, '__qualname__', around)}: it returned "
-            f"{type(manager).__name__}, not a context manager; decorate it with contextlib.contextmanager"
-        )
-    stack.enter_context(manager)
+def _not_a_manager(manager: object, around: Callable[[CurrentJob], Any], job: CurrentJob) -> TypeError:
+    """Return the error for middleware that returned something else than a context manager."""
+    return TypeError(
+        f"cannot run {job.task} inside {getattr(around, '__qualname__', around)}: it returned "
+        f"{type(manager).__name__}, not a context manager; decorate it with contextlib.contextmanager or "
+        "contextlib.asynccontextmanager"
+    )
 
 
 def surrounded(
-    function: Callable[..., Any], middleware: Iterable[Middleware | Callable[..., Any]]
+    function: Callable[..., Any], middleware: Iterable[Middleware | Callable[..., Any]], loop: GetLoop
 ) -> Callable[..., Any]:
     """Return a function that calls `function` inside the context manager of each middleware, the first outermost.
+
+    Async context managers around a plain function run on `loop`.
 
     Returns:
         `function` itself if no middleware runs around it.
@@ -61,27 +63,42 @@ def surrounded(
     if not around:
         return function
     if inspect.iscoroutinefunction(function):
-
-        async def call_async(*args: Any, **kwargs: Any) -> Any:
-            result = None  # the result if a middleware suppresses the exception
-            job = current_job()
-            with ExitStack() as stack:
-                for each in around:
-                    _enter(stack, each, job)
-                with _as_exceptions:
-                    job.result = result = await function(*args, **kwargs)
-            return result
-
-        return call_async
+        return _around_coroutine(function, around)
 
     def call(*args: Any, **kwargs: Any) -> Any:
         result = None
         job = current_job()
         with ExitStack() as stack:
             for each in around:
-                _enter(stack, each, job)
+                manager: Any = each(job)
+                if hasattr(manager, "__exit__"):
+                    stack.enter_context(manager)
+                elif hasattr(manager, "__aexit__"):
+                    stack.enter_context(Entered(manager, loop()))
+                else:
+                    raise _not_a_manager(manager, each, job)
             with _as_exceptions:
                 job.result = result = function(*args, **kwargs)
         return result
 
     return call
+
+
+def _around_coroutine(function: Callable[..., Any], around: Iterable[Callable[..., Any]]) -> Callable[..., Any]:
+    async def call_async(*args: Any, **kwargs: Any) -> Any:
+        result = None  # the result if a middleware suppresses the exception
+        job = current_job()
+        async with AsyncExitStack() as stack:
+            for each in around:
+                manager: Any = each(job)
+                if hasattr(manager, "__aexit__"):
+                    await stack.enter_async_context(manager)
+                elif hasattr(manager, "__exit__"):
+                    stack.enter_context(manager)
+                else:
+                    raise _not_a_manager(manager, each, job)
+            with _as_exceptions:
+                job.result = result = await function(*args, **kwargs)
+        return result
+
+    return call_async

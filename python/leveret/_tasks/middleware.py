@@ -8,8 +8,8 @@ from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-    from contextlib import AbstractContextManager
+    from collections.abc import Awaitable, Callable, Iterable
+    from contextlib import AbstractAsyncContextManager, AbstractContextManager
     from datetime import datetime
 
     from leveret._jobs.job import Ended
@@ -141,16 +141,17 @@ class Middleware:
     """The base of classes that do something around each job. Define the methods that you need.
 
     Pass objects of it to `App(middleware=[…])` for all tasks, or to `@app.task(middleware=[…])` for one.
+    `sending` and `ended` may be `async def`, and `running` may return an async context manager.
     """
 
-    def sending(self, job: Outgoing) -> None:
+    def sending(self, job: Outgoing) -> Awaitable[None] | None:
         """Run in the program that sends a job, once, before it is stored. An exception makes the send fail."""
 
-    def running(self, job: CurrentJob) -> AbstractContextManager[Any]:  # noqa: ARG002 - for subclasses
+    def running(self, job: CurrentJob) -> AbstractContextManager[Any] | AbstractAsyncContextManager[Any]:  # noqa: ARG002 - for subclasses
         """Return a context manager that is entered before each attempt and left after it."""
         return nullcontext()
 
-    def ended(self, job: EndedJob) -> None:
+    def ended(self, job: EndedJob) -> Awaitable[None] | None:
         """Run in a worker after a job has ended for good, however it ended. If it raises, it is tried again."""
 
 
@@ -192,18 +193,25 @@ def checked_middleware(given: Any) -> tuple[Any, ...]:
 _METHODS = ("sending", "running", "ended")
 
 
+def _check_running(function: Callable[..., Any]) -> None:
+    """Raise TypeError for an `async def` that does not return a context manager, because each job would fail."""
+    import inspect  # not at the top: `import leveret` imports this module
+
+    if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError(
+            f"{getattr(function, '__qualname__', function)} cannot run around jobs, because it does not return a "
+            "context manager; decorate it with contextlib.asynccontextmanager, and write `yield` where the job runs"
+        )
+
+
 def _check_methods(middleware: Middleware | Callable[..., Any]) -> None:
     """Raise TypeError for middleware of which a method, or all of it, would never run."""
     if not isinstance(middleware, Middleware):
+        _check_running(middleware)
         return
-    from inspect import iscoroutinefunction  # not at the top: `import leveret` imports this module
-
     kind = type(middleware)
+    _check_running(kind.running)
     own = [name for name in _METHODS if getattr(kind, name) is not getattr(Middleware, name)]
-    for name in own:
-        if iscoroutinefunction(getattr(kind, name)):
-            remedy = ", and asyncio.run(...) in it" if name == "ended" else ""
-            raise TypeError(f"{kind.__name__}.{name} would never run, because it is async; write def{remedy}")
     others = sorted(name for name in vars(kind) if name[0] != "_" and name not in _METHODS)
     if others and not own:
         raise TypeError(

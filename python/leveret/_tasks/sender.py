@@ -159,29 +159,33 @@ class Sender(Generic[P, C]):
         connection, writer, returns, each_alike, queue, delay_ms, want_results, shards = spec.route or spec.find_route()
         settings = spec.settings
         if not each_alike:
-            one = spec.prepared(args, kwargs)
-            client = connection.client()
-            sent = client.send(
-                writer,
-                args,
-                kwargs,
-                one.queue,
-                one.delay_ms,
-                want_results,
-                one.claim,
-                one.shards,
-                one.fields,
-                one.chosen_id,
-            )
-            return connection.sends.job(
-                connection, client, spec.name, settings._replace(queue=one.queue), returns, *sent
-            )
+            return self._send_prepared(spec.prepared(args, kwargs))
         client = connection.client()
         message, line, jobs = client.send(writer, args, kwargs, queue, delay_ms, want_results, None, shards)
         if want_results:
             return connection.sends.job(connection, client, spec.name, settings, returns, message, line, jobs)
         job: Job[Any] = Job((connection, client, spec.name, settings, returns, message, jobs), 0, line)
         return job
+
+    def _send_prepared(self, one: OneSend) -> Job[Any]:
+        """Send a job whose middleware has run."""
+        spec = self._spec
+        connection, _, returns, _, _, _, want_results, _ = spec.route or spec.find_route()
+        client = connection.client()
+        sent = client.send(
+            one.writer,
+            one.args,
+            one.kwargs,
+            one.queue,
+            one.delay_ms,
+            want_results,
+            one.claim,
+            one.shards,
+            one.fields,
+            one.chosen_id,
+        )
+        settings = spec.settings._replace(queue=one.queue)
+        return connection.sends.job(connection, client, spec.name, settings, returns, *sent)
 
     @overload
     async def send_async(self: Sender[P, Coroutine[Any, Any, R]], *args: P.args, **kwargs: P.kwargs) -> Job[R]: ...
@@ -195,14 +199,14 @@ class Sender(Generic[P, C]):
         """
         spec = self._spec
         connection, writer, returns, each_alike, queue, delay_ms, _, shards = spec.route or spec.find_route()
-        if connection.eager:
-            return self.send(*args, **kwargs)
         settings = spec.settings
         if each_alike:
             one = OneSend(writer, args, kwargs, queue, delay_ms, None, shards)
         else:
-            one = spec.prepared(args, kwargs)
+            one = await spec.prepared_async(args, kwargs)
             settings = settings._replace(queue=one.queue)
+        if connection.eager:
+            return self._send_prepared(one)
         sends = connection.sends.of_loop()
         client = connection.connected
         if client is None or sends.connecting:
@@ -295,7 +299,13 @@ class Sender(Generic[P, C]):
         """Do what `send_many` does, without blocking the event loop. Another thread reads `jobs`."""
         import asyncio
 
-        return await asyncio.to_thread(self.send_many, jobs)
+        from leveret._base.awaiting import callers_loop
+
+        def send(loop: asyncio.AbstractEventLoop) -> Any:
+            callers_loop.set(loop)  # async middleware runs there
+            return self.send_many(jobs)
+
+        return await asyncio.to_thread(send, asyncio.get_running_loop())
 
     def check(self, *args: P.args, **kwargs: P.kwargs) -> None:
         """Raise what `send` would raise for these arguments. Sends nothing, and does not connect to the broker.

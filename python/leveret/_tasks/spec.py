@@ -10,6 +10,7 @@ from leveret._base.errors import Unsupported
 from leveret._options.headers import NO_HEADERS, checked_headers, headers_field
 from leveret._options.options import check_id, id_field
 from leveret._options.settings import NO_POLICY, OneSend
+from leveret._tasks.current_job import current_job
 from leveret._tasks.middleware import Outgoing, ended_queue, that_define
 from leveret._tasks.publishing import connection_of, load_all
 
@@ -138,7 +139,26 @@ class Spec:
             return None
         job = Outgoing(self.settings.id, self.name, queue, args, kwargs, dict(headers))
         for each in self.sending:
-            each.sending(job)
+            if hasattr(pending := each.sending(job), "__await__"):
+                self._wait_for(pending)
+        return self._checked(job)
+
+    def _wait_for(self, pending: Any) -> None:
+        """Run an async `sending` for a caller that cannot await it."""
+        from leveret._base.awaiting import awaited, loop_for_sending  # not at the top: it imports asyncio
+
+        loop = loop_for_sending(self.app)
+        if loop is None:
+            pending.close()
+            raise RuntimeError(
+                f'cannot send "{self.name}" here: its async middleware needs the event loop that this call blocks; '
+                f"use: await {self.name}.send_async(…)"
+            )
+        current_job(None)  # puts the job into the context, where the loop's thread finds it
+        awaited(pending, loop)
+
+    def _checked(self, job: Outgoing) -> Outgoing:
+        """Return a job after its middleware. Raises TypeError or ValueError if its headers or its id cannot be sent."""
         try:
             job.headers = dict(checked_headers(job.headers))
             if job.id is not None:
@@ -155,12 +175,36 @@ class Spec:
         """Run a job's middleware, and return what is sent. Raises as `send`."""
         writer = (self.route or self.find_route())[1]
         settings = self.settings.placed(self.name, args, kwargs)
-        chosen, fields = settings.id, ""
+        job = None
         if self.sending:
             writer.line(args, kwargs)  # middleware never sees a job that cannot be sent
             job = self.outgoing(args, kwargs, settings.headers, self.settings.queue)
-            if job is not None:
-                chosen, fields = job.id, headers_field(job.headers)
+        return self._one_send(writer, args, kwargs, settings, job)
+
+    async def prepared_async(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> OneSend:
+        """Do what `prepared` does, and await async middleware in the caller's task."""
+        writer = (self.route or self.find_route())[1]
+        settings = self.settings.placed(self.name, args, kwargs)
+        job = None
+        if self.sending:
+            writer.line(args, kwargs)
+            job = Outgoing(self.settings.id, self.name, self.settings.queue, args, kwargs, dict(settings.headers))
+            for each in self.sending:
+                if hasattr(pending := each.sending(job), "__await__"):
+                    await pending
+            self._checked(job)
+        return self._one_send(writer, args, kwargs, settings, job)
+
+    def _one_send(
+        self,
+        writer: LineWriter,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        settings: Settings,
+        job: Outgoing | None,
+    ) -> OneSend:
+        """Return what is sent. `job` is what middleware has made of it, if there is any."""
+        chosen, fields = (settings.id, "") if job is None else (job.id, headers_field(job.headers))
         if chosen is not None:
             fields += id_field(chosen)
         claim = None

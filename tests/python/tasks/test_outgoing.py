@@ -228,14 +228,14 @@ def test_any_text_without_white_space_can_be_an_id(chosen: str) -> None:
 
 def test_middleware_that_would_never_run_is_refused() -> None:
     class Async(Middleware):
-        async def ended(self, job: leveret.EndedJob) -> None: ...  # type: ignore[override]
+        async def running(self, job: leveret.CurrentJob) -> None: ...  # type: ignore[override]
 
     class Other(Middleware):
         def after_return(self) -> None: ...
 
     class Nothing(Middleware): ...
 
-    with pytest.raises(TypeError, match=r"Async\.ended would never run, because it is async; write def, and asyncio"):
+    with pytest.raises(TypeError, match=r"Async\.running cannot run around jobs.*contextlib\.asynccontextmanager"):
         leveret.App(middleware=[Async()])
     with pytest.raises(TypeError, match="Other would do nothing: it has after_return, but none of sending, running"):
         leveret.App(middleware=[Other()])
