@@ -277,12 +277,14 @@ class Handlers:
         self._coroutines = Coroutines(concurrency)
         self._stack = ExitStack()
         self._handlers: list[Handler] = []
+        self.context = copy_context()
+        """The context variables with which each job starts, including those that lifespans have set."""
         self.ended_queues: list[str] = []
         """The queues that carry the apps' notices of finished jobs, those of whole apps first."""
 
     def __enter__(self) -> Self:
         """Enter the lifespans and compile the tasks. Each job starts with the context variables that lifespans set."""
-        context = copy_context()
+        self.context = copy_context()
         with ExitStack() as stack:
             for app in self._apps:
                 connection_of(app).hold()
@@ -292,27 +294,32 @@ class Handlers:
                 served = (app, self._coroutines.loop)
                 worker_loops.append(served)
                 stack.callback(worker_loops.remove, served)
-                self._enter(app, context, stack)
-            for app in self._apps:
-                for task in app.load().values():
-                    if isinstance(task, Task):
-                        self._add(task, context)
-            self._hear_of_ends(context)
+                self._enter(app, self.context, stack)
+            self.compile()
             self._stack = stack.pop_all()
         return self
 
-    def _add(self, task: Task[..., Any], context: Context) -> None:
-        self._handlers.append(Handler(task, context=context, coroutines=self._coroutines, told=self._told))
+    def compile(self) -> None:
+        """Compile the tasks that the apps have now, in place of the earlier ones. The lifespans stay as they are."""
+        self._handlers = []
+        for app in self._apps:
+            for task in list(app.load().values()):  # a copy, because another thread may declare a task
+                if isinstance(task, Task):
+                    self._add(task)
+        self._hear_of_ends()
 
-    def _hear_of_ends(self, context: Context) -> None:
+    def _add(self, task: Task[..., Any]) -> None:
+        self._handlers.append(Handler(task, context=self.context, coroutines=self._coroutines, told=self._told))
+
+    def _hear_of_ends(self) -> None:
         """Add the task that notifies middleware of finished jobs, if any middleware needs these notices."""
         around: list[Any] = [connection_of(app).middleware for app in self._apps]
-        around += [spec_of(task).all_middleware() for app in self._apps for task in app.tasks.values()]
+        around += [spec_of(task).all_middleware() for app in self._apps for task in list(app.tasks.values())]
         queues = dict.fromkeys(filter(None, map(ended_queue, around)))
         if queues:
             self.ended_queues = list(queues)
             parameters = {handler.name: handler.parameters for handler in self._handlers}
-            self._add(ended_task(self._apps, parameters, self.ended_queues[0], self._coroutines.loop), context)
+            self._add(ended_task(self._apps, parameters, self.ended_queues[0], self._coroutines.loop))
 
     def _enter(self, app: AnyApp, context: Context, stack: ExitStack) -> None:
         """Enter one app's lifespan, if it has one. An asynchronous one runs in the event loop of the coroutines."""
