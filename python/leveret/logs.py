@@ -14,11 +14,13 @@ Example:
 from __future__ import annotations
 
 import logging
+import re
 import sys
 import time
 from typing import TYPE_CHECKING, Any
 
 from leveret._base.former_names import add_former_names
+from leveret._base.job_ids import shown_id
 from leveret._tasks.current_job import current
 
 if TYPE_CHECKING:
@@ -35,6 +37,8 @@ LEVELS = {
 """Levels by their names in `--log-level`."""
 FORMATS = ("text", "json")
 """The formats of `--log-format`."""
+_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+"""Characters that a terminal would obey, except for tabs and line feeds."""
 
 
 class JobFilter(logging.Filter):
@@ -53,7 +57,7 @@ def _job() -> str:
         return job.id
     core = sys.modules.get("leveret._core")
     facts = core.running_job() if core is not None else None
-    return str(facts[0]) if facts is not None else ""
+    return shown_id(facts[0]) if facts is not None else ""
 
 
 def _stamp(record: logging.LogRecord) -> str:
@@ -65,18 +69,27 @@ def _event(record: logging.LogRecord) -> str:
     return str(getattr(record, "event", record.name))
 
 
+def _job_of(record: logging.LogRecord) -> str | int:
+    """Return the record's job, or an empty text. Programs may have put any value there, by `extra={"job": …}`."""
+    job = getattr(record, "job", None)
+    return "" if job is None else job if isinstance(job, int) else str(job)
+
+
 class LineFormatter(logging.Formatter):
-    """Writes each record on one line, in the core's format: time, level, event or logger, job, text."""
+    """Writes each record on one line, in the core's format: time, level, event or logger, job, text.
+
+    Control characters become question marks, so that a job's arguments cannot send commands to a terminal.
+    """
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the line, followed by the traceback if there is one."""
-        job = getattr(record, "job", "")
-        line = f"{_stamp(record)} {record.levelname.lower()} {_event(record)}{' job=' + job if job else ''}"
-        text = " ".join(record.getMessage().splitlines())
-        line = f"{line} {text}".rstrip()
+        line = f"{_stamp(record)} {record.levelname.lower()} {_event(record)}"
+        if job := _job_of(record):
+            line += f" job={job}"
+        line = " ".join(f"{line} {record.getMessage()}".splitlines()).rstrip()
         if record.exc_info:
             line += "\n" + self.formatException(record.exc_info)
-        return line
+        return _CONTROL.sub("?", line)
 
 
 class JsonFormatter(logging.Formatter):
@@ -87,13 +100,12 @@ class JsonFormatter(logging.Formatter):
         import json
 
         told: dict[str, Any] = {"ts": _stamp(record), "level": record.levelname.lower(), "event": _event(record)}
-        job = getattr(record, "job", "")
-        if job:
+        if job := _job_of(record):
             told["job"] = job
         told["text"] = record.getMessage()
         if record.exc_info:
             told["traceback"] = self.formatException(record.exc_info)
-        return json.dumps(told, ensure_ascii=False)
+        return _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", json.dumps(told, ensure_ascii=False))
 
 
 def configure(level: str = "info", format: str = "text", stream: TextIO | None = None) -> logging.Handler:  # noqa: A002 - the flag's word

@@ -117,7 +117,7 @@ def _running_at(reports: list[WorkerReport], job_id: str) -> str | None:
     """Say where a job runs, if a worker has reported it."""
     for worker in reports:
         for running in worker.running:
-            if job_id in {running.id, shown_id(running.id)}:
+            if running.id == shown_id(job_id):
                 if worker.reported_s > _SILENT:
                     return _silent(f"worker {worker.name}", worker.reported_s)
                 return f"It has been running since {_moment(running.since)} on worker {worker.name}."

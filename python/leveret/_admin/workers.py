@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from leveret._admin.names import main_queue
+from leveret._base.job_ids import shown_id
 
 if TYPE_CHECKING:
     from leveret._core import Client
@@ -78,6 +79,8 @@ def reports(client: Client) -> list[WorkerReport]:
     found: list[WorkerReport] = []
     for key, reported, text in known:
         written = msgspec.json.decode(text)
+        for job in written.get("running", ()):
+            job["id"] = shown_id(job["id"])
         age = max(0.0, round(now - reported / 1000, 3))
         fields = {**written, "key": key, "reported": reported, "reported_s": age, "written": written}
         found.append(msgspec.convert(fields, WorkerReport))

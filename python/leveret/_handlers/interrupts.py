@@ -165,10 +165,12 @@ def limited(function: Callable[..., Any], seconds: float) -> Callable[..., Any]:
             try:
                 async with timeout:
                     return await function(*args, **kwargs)
-            except TimeoutError:
-                if timeout.expired():
-                    raise _FIRST from None
-                raise
+            except TimeoutError as error:
+                if not timeout.expired():
+                    raise
+                # The cancellation has passed through the handler's frames.
+                frames = (error.__context__ or error).__traceback__
+                raise _FIRST().with_traceback(frames and frames.tb_next) from None
 
         return call_async
 

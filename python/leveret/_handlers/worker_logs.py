@@ -9,6 +9,7 @@ from functools import wraps
 from typing import TYPE_CHECKING, Any
 
 from leveret._base.blocking import wait
+from leveret._base.job_ids import shown_id
 
 if TYPE_CHECKING:
     from leveret import _core
@@ -82,4 +83,4 @@ class LogPump:
     def _emit(self, seconds: float) -> None:
         logger = logging.getLogger("leveret.worker")
         for level, event, job, text in wait(self._core.take_log, seconds):
-            logger.log(_NUMBERS[level], "%s", text or event, extra={"event": event, "job": job})
+            logger.log(_NUMBERS[level], "%s", text or event, extra={"event": event, "job": shown_id(job)})
