@@ -130,19 +130,16 @@ class CurrentJob:
 
         Args:
             fraction: From 0 to 1, or None if it is not known.
-            text: A text for people, at most 1,000 characters.
+            text: A text for people. It is cut after 1,000 characters.
 
         Raises:
-            ValueError: If `fraction` is not from 0 to 1, or `text` is too long.
+            ValueError: If `fraction` is not from 0 to 1.
         """
         if fraction is not None and not 0 <= fraction <= 1:
             raise ValueError(f"cannot set the progress: fraction must be from 0 to 1, or None, not {fraction!r}")
-        if len(text) > _LONGEST_TEXT:
-            raise ValueError(
-                f"cannot set the progress: text has {len(text)} characters, at most {_LONGEST_TEXT} are allowed"
-            )
         from msgspec import json
 
+        text = text[:_LONGEST_TEXT].encode(errors="replace").decode()  # a file name may have lone surrogates
         told = json.encode({"progress": None if fraction is None else float(fraction), "text": text})
         self._probe.set_progress(told.decode())
 

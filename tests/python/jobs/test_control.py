@@ -168,15 +168,22 @@ def test_a_jobs_progress_is_read_by_its_sender(where: str, url: str) -> None:
 
 def test_senseless_progress_is_refused(app: leveret.App) -> None:
     @app.task
-    def wrong(kind: int) -> None:
-        if kind:
-            leveret.current_job().set_progress(1.5)
-        leveret.current_job().set_progress(0, "x" * 2000)
+    def wrong() -> None:
+        leveret.current_job().set_progress(1.5)
+
+    with app.worker(), pytest.raises(leveret.JobDead, match="from 0 to 1"):
+        wrong.options(max_retries=0).send().result(60)
+
+
+def test_a_long_progress_text_is_cut(app: leveret.App) -> None:
+    @app.task(max_retries=0)
+    def talkative() -> None:
+        leveret.current_job().set_progress(0.5, "\udc80" + "ä" * 2000)
 
     with app.worker():
-        for kind, said in ((0, "at most 1000 are allowed"), (1, "from 0 to 1")):
-            with pytest.raises(leveret.JobDead, match=said):
-                wrong.options(max_retries=0).send(kind).result(60)
+        job = talkative.send()
+        job.result(60)
+        until(lambda: job.progress() == (0.5, "?" + "ä" * 999))
 
 
 # By the command line
