@@ -13,6 +13,7 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, cast
 
 from leveret._base.errors import Reject, RetryAfter
+from leveret._base.job_ids import shown_id
 from leveret._options.headers import headers_field
 from leveret._options.settings import NO_POLICY
 from leveret._tasks.current_job import CurrentJob
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from leveret._options.settings import Policy
     from leveret._tasks.middleware import Middleware
 
-__all__ = ["NativeAttempt", "NativeFailure", "flush", "flushes", "native_watchers", "watchers", "watching"]
+__all__ = ["NativeAttempt", "NativeFailure", "flush", "flushes", "native_watchers", "refused", "watchers", "watching"]
 
 # leveret_outcome of leveret/abi.h.
 _SUCCEEDED = 0
@@ -36,9 +37,29 @@ flushes: list[Callable[[], object]] = []
 """Functions that send everything before a process exits."""
 
 
+def _has_sentry() -> bool:
+    return hasattr(sys.modules.get("sentry_sdk"), "isolation_scope")  # version 1 has none
+
+
+class BadArguments(Exception):  # noqa: N818 - named after the job's reason
+    """The arguments of a job do not fit its task's signature."""
+
+
+class BadResult(Exception):  # noqa: N818 - as above
+    """The result of a handler cannot be stored."""
+
+
+def refused(task: str, job: str, reason: str, why: str) -> None:
+    """Report a job that is dead with `bad_arguments` or `bad_result`. `bindings/watched.cpp` calls it."""
+    if _has_sentry():
+        from leveret._handlers.sentry import capture_refused
+
+        capture_refused(task, shown_id(job), (BadArguments if reason == "bad_arguments" else BadResult)(why))
+
+
 def watchers(policy: Policy) -> list[Any]:
     """Return the middleware that watches the jobs of a task with this policy."""
-    if not hasattr(sys.modules.get("sentry_sdk"), "isolation_scope"):  # not loaded, or version 1
+    if not _has_sentry():
         return list(watching)
     from leveret._handlers.sentry import Failures, flush_events
 

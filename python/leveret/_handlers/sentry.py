@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from leveret._options.settings import Policy
     from leveret._tasks.current_job import CurrentJob
 
-__all__ = ["Failures", "flush_events"]
+__all__ = ["Failures", "capture_refused", "flush_events"]
 
 _FLUSH = 4.0
 """Seconds. A worker that stops waits 5 s for its processes."""
@@ -25,6 +25,38 @@ _FLUSH = 4.0
 def flush_events() -> None:
     """Send the events that the SDK has buffered."""
     sentry_sdk.flush(_FLUSH)
+
+
+def capture_refused(task: str, job: str, error: BaseException) -> None:
+    """Capture the error of a job that is dead although no exception has passed through middleware."""
+    with sentry_sdk.isolation_scope() as scope:
+        _name(scope, task, job)
+        scope.set_context("leveret", {"task": task, "id": job})
+        scope.fingerprint = [type(error).__name__, task]  # there is no stack trace to group by
+        _capture(scope, error)
+
+
+def _name(scope: sentry_sdk.Scope, task: str, job: str) -> None:
+    """Make a new scope that of a job."""
+    scope.clear_breadcrumbs()
+    scope.set_transaction_name(task, source="task")
+    scope.set_tag("leveret.task", task)
+    scope.set_tag("leveret.job", job)
+
+
+def _capture(scope: sentry_sdk.Scope, error: BaseException) -> None:
+    scope.add_event_processor(_unhandled)
+    sentry_sdk.capture_exception(error)
+
+
+def _unhandled(event: Any, _hint: object) -> Any:
+    """Mark the exceptions of an event as not handled by the application. Sentry's alerts often ask for that."""
+    for each in event.get("exception", {}).get("values", ()):
+        mechanism = each.setdefault("mechanism", {})
+        mechanism["handled"] = False
+        if mechanism.get("type", "generic") == "generic":
+            mechanism["type"] = "leveret"
+    return event
 
 
 class Failures(Middleware):
@@ -41,16 +73,13 @@ class Failures(Middleware):
             yield
             return
         with sentry_sdk.isolation_scope() as scope:
-            scope.clear_breadcrumbs()
-            scope.set_transaction_name(job.task, source="task")
-            scope.set_tag("leveret.task", job.task)
-            scope.set_tag("leveret.job", job.id)
+            _name(scope, job.task, job.id)
             try:
                 yield
             except BaseException as error:
                 if self._ends(job, error):
                     scope.set_context("leveret", _about(job))
-                    sentry_sdk.capture_exception(error)
+                    _capture(scope, error)
                 raise
 
     def _ends(self, job: CurrentJob, error: BaseException) -> bool:

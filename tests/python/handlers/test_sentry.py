@@ -115,3 +115,16 @@ def test_arguments_are_sent_only_if_personal_data_is_allowed(
         work.send("4111")
         engine.run_until_idle()
     assert ("args" in events[0]["contexts"]["leveret"]) == allowed
+
+
+def test_events_are_not_marked_as_handled(events: list[dict[str, Any]], app: leveret.App) -> None:
+    @app.task(max_retries=0)
+    def work() -> None:
+        raise ValueError from KeyError()
+
+    with Engine(app) as engine:
+        work.send()
+        engine.run_until_idle()
+    mechanisms = [each["mechanism"] for each in events[0]["exception"]["values"]]
+    assert [each["handled"] for each in mechanisms] == [False, False]
+    assert mechanisms[-1]["type"] == "leveret"
