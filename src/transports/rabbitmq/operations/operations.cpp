@@ -221,6 +221,7 @@ void create_queue(operation& op, const declaring& s) {
     declaration d = declaration::full(s->queue, s->expires);
     same.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&same, s](const call_result& r) {
       if (r.done()) {
+        s->found.created = true;
         bind_to_delays(same, s);
       } else if (is_there(r)) {
         // Another program has declared the queue in the meantime.

@@ -106,6 +106,7 @@ class operations {
 struct found_queue {
   bool ours = true;      ///< exactly as Leveret declares it
   bool classic = false;  ///< known not to count deliveries
+  bool created = false;  ///< it did not exist before
 };
 
 /// Makes sure that `queue` and its dead queue exist. Without `create`, a missing queue leads to not_found.
