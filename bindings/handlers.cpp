@@ -93,6 +93,7 @@ struct stop_flag {
   std::atomic<const std::atomic<bool>*> stopping{nullptr};
   core::job_control* control = nullptr;  // may be null; only read while `stopping` is set
   std::string id;
+  core::unix_ms id_since = 0;
   std::string reply;
 };
 
@@ -104,7 +105,7 @@ class job_probe {
     return stopping != nullptr && stopping->load(std::memory_order_relaxed);
   }
   [[nodiscard]] bool cancelled() const {
-    return running() && flag_->control != nullptr && flag_->control->is_cancelled(flag_->id);
+    return running() && flag_->control != nullptr && flag_->control->is_cancelled(flag_->id, flag_->id_since);
   }
   void set_progress(const std::string& body) const {
     if (running() && flag_->control != nullptr) flag_->control->progress(flag_->id, flag_->reply, body);
@@ -153,6 +154,7 @@ nb::tuple facts_of(running_job& job) {
     job.flag = std::make_shared<stop_flag>();
     job.flag->control = frame.control;
     job.flag->id = frame.job_id;
+    job.flag->id_since = frame.id_since;
     job.flag->reply = frame.reply;
     job.flag->stopping.store(frame.stopping, std::memory_order_release);
   }

@@ -65,7 +65,7 @@ leveret_outcome run(const watched_task& task, void* self, leveret_call* frame) {
   core::inherit_headers(before);
   watch([&] {
     if (!attempt.is_valid()) return;
-    const bool cancelled = frame->control != nullptr && frame->control->is_cancelled(frame->job_id);
+    const bool cancelled = frame->control != nullptr && frame->control->is_cancelled(frame->job_id, frame->id_since);
     const nb::object ended = std::move(attempt);
     ended.attr("end")(static_cast<int>(outcome), text_of(frame->failure), cancelled, frame->stopping->load());
   });

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "base/faults.hpp"
+#include "codec/id_since.hpp"
 #include "message/crashes.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
@@ -70,7 +71,8 @@ struct running_attempt {
   /// Called after the handler has returned. `complete`: `result` is empty or one JSON value.
   void end(outcome_sink& sink, leveret_outcome outcome, std::string_view result, bool complete,
            std::string_view failure, std::int64_t delay_ms, const std::optional<next_attempt>& next) const {
-    if (outcome != LEVERET_SUCCEEDED && settings.control != nullptr && settings.control->is_cancelled(who.id)) {
+    if (outcome != LEVERET_SUCCEEDED && settings.control != nullptr &&
+        settings.control->is_cancelled(who.id, id_since(line))) {
       end_otherwise(sink, line_fate::cancelled, {}, retry_count + 1);  // it was asked to end, and did
       return;
     }
@@ -273,7 +275,9 @@ void attempt_runner::run(std::string_view line, std::uint32_t index, outcome_sin
   who_.result_id = m.id;
   who_.result_line = index + 1;
   line_ = line;
+  frame_.id_since = 0;
   const auto take_id = [&](std::string_view own) {
+    frame_.id_since = id_since(line);
     own_id_ = own;
     who_.id = own_id_;
     if (!split_job_id(own_id_, who_.result_id, who_.result_line)) who_ = {own_id_, m.id, index + 1};
@@ -331,7 +335,7 @@ bool attempt_runner::may_start(outcome_sink& sink) {
 void attempt_runner::run_task(outcome_sink& sink) {
   const message_view& m = message_;
   const job_identity& who = who_;
-  if (settings_.control != nullptr && settings_.control->is_cancelled(who.id)) {
+  if (settings_.control != nullptr && settings_.control->is_cancelled(who.id, frame_.id_since)) {
     current().end_otherwise(sink, line_fate::cancelled, {}, job_.retry_count);
     return;
   }

@@ -19,18 +19,6 @@ void add_to(std::atomic<std::uint64_t>& sum, std::uint64_t more) noexcept {
   sum.store(sum.load(std::memory_order_relaxed) + more, std::memory_order_relaxed);
 }
 
-/// When a message was created, from its id. 0: unknown.
-unix_ms time_of(std::string_view message_id) noexcept {
-  if (!is_unique_id(message_id)) return 0;
-  unix_ms time = 0;
-  for (std::size_t i = 0; i < 13; ++i) {
-    const char c = message_id[i];
-    if (i == 8) continue;
-    time = time << 4 | (c <= '9' ? c - '0' : (c | 0x20) - 'a' + 10);
-  }
-  return time;
-}
-
 }  // namespace
 
 std::size_t place_of(std::chrono::nanoseconds duration) noexcept {

@@ -65,6 +65,7 @@ class deferring {
 struct leveret_call {
   const leveret::core::decoded_job* job = nullptr;
   std::string_view job_id;
+  leveret::core::unix_ms id_since = 0;  ///< see codec/id_since.hpp
   std::string_view queue;
   leveret::core::unix_ms deadline = 0;  ///< 0: none
   bool wants_result = true;             ///< false: a result would be dropped, so it need not be written

@@ -1,25 +1,25 @@
 #include "handlers/cancelled_jobs.hpp"
 
+#include <algorithm>
 #include <mutex>
 #include <utility>
 
 namespace leveret::core {
 
-void cancelled_jobs::add(std::string id) {
+bool cancelled_jobs::add(std::string id, unix_ms time, bool terminate) {
+  time = std::max<unix_ms>(time, 1);
   const std::unique_lock lock(mutex_);
-  const auto [place, fresh] = ids_.insert(std::move(id));
-  if (!fresh) return;
-  order_.push_back(&*place);
-  if (order_.size() > kMost) {
-    ids_.erase(*order_.front());
-    order_.pop_front();
-  }
+  latest& known = ids_[std::move(id)];
+  if (std::pair(time, terminate) <= std::pair(known.time, known.terminate)) return false;
+  known = {time, terminate};
   any_.store(true, std::memory_order_release);
+  return true;
 }
 
-bool cancelled_jobs::find(std::string_view id) const {
+unix_ms cancelled_jobs::find(std::string_view id) const {
   const std::shared_lock lock(mutex_);
-  return ids_.count(std::string(id)) != 0;
+  const auto found = ids_.find(std::string(id));
+  return found == ids_.end() ? 0 : found->second.time;
 }
 
 }  // namespace leveret::core

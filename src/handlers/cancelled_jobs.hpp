@@ -3,31 +3,35 @@
 #pragma once
 
 #include <atomic>
-#include <cstdint>
-#include <deque>
 #include <shared_mutex>
 #include <string>
 #include <string_view>
-#include <unordered_set>
+#include <unordered_map>
+
+#include "base/wall_clock.hpp"
 
 namespace leveret::core {
 
 class cancelled_jobs {
  public:
-  /// If there are more, the oldest are forgotten. Those jobs have ended long ago, or will run.
-  static constexpr std::size_t kMost = 1'000'000;
-
-  void add(std::string id);
-  /// A single relaxed load as long as no job was ever cancelled.
-  [[nodiscard]] bool contains(std::string_view id) const { return any_.load(std::memory_order_acquire) && find(id); }
+  /// Returns false if the cancellation is known already, or a later one of the same id.
+  bool add(std::string id, unix_ms time, bool terminate);
+  /// As `job_control::cancelled_at`. A single load as long as no job was ever cancelled.
+  [[nodiscard]] unix_ms time_of(std::string_view id) const {
+    return any_.load(std::memory_order_acquire) ? find(id) : 0;
+  }
 
  private:
-  [[nodiscard]] bool find(std::string_view id) const;
+  struct latest {
+    unix_ms time = 0;
+    bool terminate = false;
+  };
+
+  [[nodiscard]] unix_ms find(std::string_view id) const;
 
   std::atomic<bool> any_{false};
   mutable std::shared_mutex mutex_;  // a leaf
-  std::unordered_set<std::string> ids_;
-  std::deque<const std::string*> order_;  // point into `ids_`
+  std::unordered_map<std::string, latest> ids_;
 };
 
 }  // namespace leveret::core

@@ -173,7 +173,7 @@ leveret_host make_host_functions() noexcept {
   };
   host.log = &log;
   host.cancelled = [](leveret_call* call) {
-    return call->control != nullptr && call->control->is_cancelled(call->job_id) ? 1 : 0;
+    return call->control != nullptr && call->control->is_cancelled(call->job_id, call->id_since) ? 1 : 0;
   };
   host.set_progress = &set_progress;
   host.arguments = [](leveret_call* call, leveret_value* values, std::size_t most, std::size_t* keywords) {

@@ -6,6 +6,7 @@
 /// ends the job knows which key to release. Only the job that has the key can release it.
 #pragma once
 
+#include <chrono>
 #include <cstdint>
 #include <optional>
 #include <string>
@@ -32,6 +33,13 @@ struct claim {
   std::string job;  ///< its id, without spaces
   std::string key;  ///< unique in the broker, because it contains the task's name
 };
+
+/// The key that a job with a chosen id holds until it has ended or is cancelled.
+[[nodiscard]] inline std::string key_of_id(const std::string& chosen_id) { return "id:" + chosen_id; }
+/// A store has this key for `kNotedFor` after a cancellation has released `key`. A new job may hold `key` then, so the
+/// cancelled job must not release it again when a worker drops it.
+[[nodiscard]] inline std::string released_note(const std::string& key) { return "released:" + key; }
+inline constexpr std::chrono::hours kNotedFor{24 * 366};
 
 [[nodiscard]] std::string claim_text(const claim& c);
 /// Returns nullopt if `text` is not a valid header value.

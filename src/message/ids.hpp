@@ -33,6 +33,18 @@ using random_source = std::function<std::uint64_t()>;
   return id.size() == 36 && id[8] == '-' && id[13] == '-' && id[14] == '7' && id[18] == '-' && id[23] == '-';
 }
 
+/// When a message was created, from its id. 0: unknown.
+[[nodiscard]] constexpr unix_ms time_of(std::string_view message_id) noexcept {
+  if (!is_unique_id(message_id)) return 0;
+  unix_ms time = 0;
+  for (std::size_t i = 0; i < 13; ++i) {
+    const char c = message_id[i];
+    if (i == 8) continue;
+    time = time << 4 | (c <= '9' ? c - '0' : (c | 0x20) - 'a' + 10);
+  }
+  return time;
+}
+
 [[nodiscard]] std::string make_job_id(std::string_view message_id, std::uint32_t line);
 /// Splits `<message id>/<line>`. Returns false if the text does not have this form.
 [[nodiscard]] bool split_job_id(std::string_view job_id, std::string_view& message_id, std::uint32_t& line);

@@ -19,7 +19,6 @@
 #endif
 
 #include "base/faults.hpp"
-#include "handlers/cancelled_jobs.hpp"
 
 namespace leveret::core {
 namespace {
@@ -230,10 +229,7 @@ class pool_child::jobs_of_child final : public job_control {
  public:
   explicit jobs_of_child(pool_child& child) : child_(child) {}
 
-  [[nodiscard]] bool is_cancelled(std::string_view job_id) const override {
-    const std::uint64_t all = child_.state_.header().cancelled.load(std::memory_order_acquire);
-    return all != 0 && is_among(all, job_id);
-  }
+  [[nodiscard]] unix_ms cancelled_at(std::string_view job_id) const override { return cancelled_.time_of(job_id); }
   void progress(std::string_view job_id, std::string_view reply, std::string_view body) override {
     const std::lock_guard<std::mutex> lock(child_.parked_mutex_);
     child_.parked_out_.progress(job_id, reply, body);
@@ -241,25 +237,8 @@ class pool_child::jobs_of_child final : public job_control {
   }
 
  private:
-  // A separate function, so that jobs do not pay for its stack frame if no job is cancelled.
-  [[nodiscard, gnu::noinline]] bool is_among(std::uint64_t all, std::string_view job_id) const {
-    const shared_header& h = child_.state_.header();
-    if (all != seen_.load(std::memory_order_acquire)) {
-      const std::lock_guard<std::mutex> lock(mutex_);
-      const std::uint64_t oldest = all > kCancelledIds ? all - kCancelledIds : 0;
-      for (std::uint64_t i = std::max(seen_.load(std::memory_order_relaxed), oldest); i < all; ++i) {
-        const auto& entry = h.cancelled_ids[i % kCancelledIds];
-        cancelled_.add(std::string(entry.text, entry.size));
-      }
-      seen_.store(std::max(seen_.load(std::memory_order_relaxed), all), std::memory_order_release);
-    }
-    return cancelled_.contains(job_id);
-  }
-
   pool_child& child_;
-  mutable std::mutex mutex_;  // taken by a thread that reads new ids
-  mutable std::atomic<std::uint64_t> seen_{0};
-  mutable cancelled_jobs cancelled_;
+  const shared_cancellations cancelled_ = child_.state_.cancelled();
 };
 
 // ---- the child ----

@@ -7,6 +7,7 @@
 #include <sstream>
 #include <utility>
 
+#include "codec/id_since.hpp"
 #include "pools/processes.hpp"
 
 namespace leveret::core {
@@ -17,6 +18,8 @@ namespace {
 constexpr std::chrono::seconds kLookedFor{10};
 // How long an interrupted handler may take to clean up.
 constexpr std::chrono::seconds kCleanUp{5};
+// A check looks at all cancelled jobs. So if there are more, they wait for the pool's next tick.
+constexpr std::size_t kCheckedAtOnce = 64;
 
 }  // namespace
 
@@ -35,13 +38,13 @@ void line_limits::reset(std::uint32_t child) {
 }
 
 void line_limits::cancel(std::string_view job_id) {
-  cancelled_.push_back({std::string(job_id), clock::now() + kLookedFor, std::nullopt});
-  check();
+  cancelled_[std::string(job_id)].until = clock::now() + kLookedFor;
+  if (cancelled_.size() <= kCheckedAtOnce) check();
 }
 
 void line_limits::check() {
   records_.resize(pool_.records_.size());
-  for (cancelled_job& job : cancelled_) job.runs = false;
+  for (auto& [id, job] : cancelled_) job.runs = false;
   for (std::uint32_t child = 0; child < records_.size(); ++child) {
     child_record& record = records_[child];
     if (!pool_.records_[child].running || record.killed) continue;
@@ -60,7 +63,8 @@ void line_limits::check() {
     if (pool_.records_[job.child].running && pool_.children_->has_programs(job.child)) retire(job.child);
     return true;
   };
-  cancelled_.erase(std::remove_if(cancelled_.begin(), cancelled_.end(), over), cancelled_.end());
+  for (auto it = cancelled_.begin(); it != cancelled_.end();)
+    it = over(it->second) ? cancelled_.erase(it) : std::next(it);
 }
 
 void line_limits::find_cancelled(std::uint32_t child, child_record& record) {
@@ -70,9 +74,10 @@ void line_limits::find_cancelled(std::uint32_t child, child_record& record) {
     if (!block.owner || record.find(line) != nullptr) continue;
     const std::uint32_t index = block.view.index(line_of(line));
     const std::string_view id = pool_.returner_.identify(block.owner->what().msg, block.owner->line(index), index).id;
-    const auto job =
-        std::find_if(cancelled_.begin(), cancelled_.end(), [id](const cancelled_job& each) { return each.id == id; });
-    if (job == cancelled_.end()) continue;
+    const auto found = cancelled_.find(id);
+    if (found == cancelled_.end() || id_since(block.owner->line(index)) > pool_.state_.cancelled().time_of(id))
+      continue;
+    cancelled_job* const job = &found->second;
     if (!job->seen) job->seen = now;
     job->child = child;
     job->runs = true;

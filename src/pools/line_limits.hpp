@@ -58,7 +58,6 @@ class line_limits {
 
   /// A job that must end. It may just be starting, so the pool looks for it until it must be visible.
   struct cancelled_job {
-    std::string id;
     clock::time_point until;
     std::optional<clock::time_point> seen;
     std::uint32_t child = 0;  ///< where it was seen
@@ -94,7 +93,7 @@ class line_limits {
   void retire(std::uint32_t child);
 
   process_pool& pool_;
-  std::vector<cancelled_job> cancelled_;
+  std::map<std::string, cancelled_job, std::less<>> cancelled_;  // by id
   std::vector<child_record> records_;
   std::map<std::string, task_limits, std::less<>> tasks_;
   std::map<packed_line, watched_line> watched_;

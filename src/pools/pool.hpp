@@ -49,8 +49,8 @@ class pool {
   /// Jobs of this queue start before or after the jobs of other queues, except for one in ten. Call it before `run`
   /// gets any of them. On the loop.
   virtual void prioritize(const std::string&, job_priority) {}
-  /// The job should end as cancelled. On the loop.
-  virtual void cancel(std::string_view) {}
+  /// The job was cancelled at this time, and should end so. On the loop.
+  virtual void cancel(std::string_view, unix_ms) {}
   /// Kills the process of a running job, which ends it as cancelled. Does nothing if it is not running. Returns false
   /// if the pool cannot do that. On the loop.
   [[nodiscard]] virtual bool kill_job(std::string_view) { return false; }

@@ -227,12 +227,7 @@ std::vector<const times_table*> process_pool::times() const {
   return all;
 }
 
-void process_pool::cancel(std::string_view job_id) {
-  shared_header& h = state_.header();
-  const std::uint64_t number = h.cancelled.load(std::memory_order_relaxed);
-  h.cancelled_ids[number % kCancelledIds].set(job_id);
-  h.cancelled.store(number + 1, std::memory_order_release);
-}
+void process_pool::cancel(std::string_view job_id, unix_ms time) { state_.cancelled().add(job_id, time); }
 
 bool process_pool::kill_job(std::string_view job_id) {
   if (!closing_) limits_.cancel(job_id);

@@ -105,7 +105,7 @@ class process_pool final : public pool {
   [[nodiscard]] std::vector<const times_table*> times() const override;
   [[nodiscard]] child_deaths deaths() const override { return deaths_; }
   [[nodiscard]] std::atomic<bool>& stopping() override { return state_.header().stopping; }
-  void cancel(std::string_view job_id) override;
+  void cancel(std::string_view job_id, unix_ms time) override;
   [[nodiscard]] bool kill_job(std::string_view job_id) override;
   /// Kills the children. When it returns, nothing is running.
   [[nodiscard]] bool abandon() override;

@@ -21,7 +21,7 @@ namespace leveret::core {
 namespace {
 
 // The version of the layout. Both sides use the same library, but a child may have another version by mistake.
-constexpr std::uint64_t kMagic = 0x4c65767265740008ULL;
+constexpr std::uint64_t kMagic = 0x4c65767265740009ULL;
 
 constexpr std::size_t round_up(std::size_t n, std::size_t to) noexcept { return (n + to - 1) / to * to; }
 

@@ -10,6 +10,7 @@
 ///   rings      one for each writer: a stream of outcomes from the child to the worker process
 ///   times      one for each writer: how long its attempts take (attempt_times.hpp)
 ///   arena      blocks: one for each message in work. Only the worker process allocates and frees them
+///   (behind)   the cancelled jobs: not mapped, so that the list can grow (shared_cancellations.hpp)
 ///
 /// Most large bodies have their own memory (shared_bodies), which children only read.
 ///
@@ -40,6 +41,7 @@
 #include <string_view>
 
 #include "handlers/attempt_times.hpp"
+#include "pools/shared_cancellations.hpp"
 
 namespace leveret::core {
 
@@ -52,7 +54,6 @@ inline constexpr std::uint32_t kHighLane = kQueueLane + kQueueLanes;   // for al
 inline constexpr std::uint32_t kLowLane = kHighLane + 1;
 inline constexpr std::uint64_t kLaneEntries = 1024;
 inline constexpr std::size_t kRingBytes = 256u << 10;
-inline constexpr std::uint64_t kCancelledIds = 16'384;
 inline constexpr std::uint64_t kInterruptedIds = 64;
 /// Address space, not memory: pages that were never written cost nothing.
 inline constexpr std::size_t kArenaBytes = 512u << 20;
@@ -122,10 +123,9 @@ struct shared_header {
 
     void set(std::string_view id) noexcept;
   };
-  // The ids of the most recently cancelled jobs, in a ring.
-  alignas(64) std::atomic<std::uint64_t> cancelled;  ///< their total number
-  job_name cancelled_ids[kCancelledIds];
-  // The same for jobs whose handlers should be interrupted if they are running.
+  shared_cancellations::index cancelled;
+  // The ids of jobs whose handlers should be interrupted if they are running, in a ring. The worker process repeats an
+  // id until its job has ended, so none is lost if the ring is full.
   alignas(64) std::atomic<std::uint64_t> interrupted;
   std::atomic<std::uint32_t> interrupts;  ///< a futex that changes when there is another one, or when a child ends
   job_name interrupted_ids[kInterruptedIds];
@@ -269,6 +269,7 @@ class shared_state {
   [[nodiscard]] block_view block(std::uint64_t offset) const noexcept {
     return block_view(reinterpret_cast<shared_block*>(base_ + offset));
   }
+  [[nodiscard]] shared_cancellations cancelled() const noexcept { return {header().cancelled, memory_, bytes_}; }
   /// Asks the child that runs a job to interrupt its handler. Called by the worker process.
   void interrupt(std::string_view job_id) const noexcept;
   /// Returns whole pages to the system. They read as zeros afterwards.

@@ -6,6 +6,7 @@
 
 #include "base/wall_clock.hpp"
 #include "codec/scanner.hpp"
+#include "message/claim.hpp"
 #include "message/ids.hpp"
 
 namespace leveret::core {
@@ -41,7 +42,7 @@ std::string chosen_job_id(std::string_view id) {
 
 envelope claiming_id(envelope e) {
   const unix_ms delay = std::max<unix_ms>(0, e.due - wall_clock_now());
-  e.once = {"id:" + e.chosen_id, held_until::end, kLongest + std::chrono::milliseconds(delay)};
+  e.once = {key_of_id(e.chosen_id), held_until::end, kLongest + std::chrono::milliseconds(delay)};
   return e;
 }
 

@@ -1,5 +1,6 @@
 // The part of client.hpp that queries and changes queues and jobs at the broker: counts, dead jobs, pages of messages,
 // cancellations, reports of workers, facts, leaders.
+#include <chrono>
 #include <cstddef>
 #include <cstdint>
 #include <functional>
@@ -9,11 +10,13 @@
 #include <stdexcept>
 #include <string>
 #include <string_view>
+#include <thread>
 #include <unordered_set>
 #include <utility>
 #include <vector>
 
 #include "codec/codec.hpp"
+#include "codec/id_since.hpp"
 #include "message/ids.hpp"
 #include "sending/answer.hpp"
 #include "sending/client.hpp"
@@ -29,6 +32,9 @@ void wait_done(const std::function<void(const transport::done&)>& ask) {
   ask([&told](maybe_failure why) { told.set_value(std::move(why)); });
   if (const maybe_failure why = told.get_future().get()) throw_error(why->code, why->text);
 }
+
+/// Cancellations and `id_since` have times in milliseconds. After this call, times are later than all before it.
+void wait_for_next_millisecond() { std::this_thread::sleep_for(std::chrono::milliseconds(1)); }
 
 }  // namespace
 
@@ -68,12 +74,14 @@ message_page client::browse(const browse_query& query) {
 std::uint64_t client::replay(const std::string& queue, const std::vector<std::string>& ids, bool all) {
   state& s = *state_;
   s.prepare({queue, 0, 0, false});
+  wait_for_next_millisecond();
   const auto wanted = std::make_shared<std::unordered_set<std::string>>(ids.begin(), ids.end());
   const auto decide = [wanted, all, queue, &s](const browse_entry& entry) {
     dead_fate fate;
     if (!all && wanted->count(entry.id) == 0) return fate;
-    const std::optional<replayed_job> job = replay_record(entry.record);
+    std::optional<replayed_job> job = replay_record(entry.record);
     if (!job) return fate;
+    set_id_since(job->line, s.events.wall());
     fate.stays = false;
     message m;
     m.id = make_message_id(s.events.wall(), s.random);
@@ -107,6 +115,7 @@ std::uint64_t client::drop_dead(const std::string& queue, const std::vector<std:
 std::vector<bool> client::cancel(const std::vector<std::string>& job_ids, bool terminate) {
   std::vector<cancellation> jobs;
   jobs.reserve(job_ids.size());
+  bool chosen = false;
   for (const std::string& id : job_ids) {
     cancellation job;
     job.id = id;
@@ -116,6 +125,7 @@ std::vector<bool> client::cancel(const std::vector<std::string>& job_ids, bool t
       throw std::invalid_argument("cannot cancel \"" + id + "\": that is not a job id (<message id>/<line>)");
     }
     job.message_id = root;
+    chosen = chosen || !is_unique_id(root);
     append_cancelled_result(job.result, job.line);
     jobs.push_back(std::move(job));
   }
@@ -123,6 +133,7 @@ std::vector<bool> client::cancel(const std::vector<std::string>& job_ids, bool t
   state_->ask([&](transport& t) { t.cancel(std::move(jobs), wait->callback(wait)); });
   std::vector<bool> ended;
   for (const cancel_outcome outcome : wait->get()) ended.push_back(outcome == cancel_outcome::ended);
+  if (chosen) wait_for_next_millisecond();
   return ended;
 }
 

@@ -9,6 +9,7 @@
 #include <utility>
 #include <vector>
 
+#include "codec/id_since.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "message/shards.hpp"
@@ -94,7 +95,7 @@ void client::state::publish(const envelope& e, std::string_view lines, std::uint
   const message m = compose(e, shard, lines, jobs);
   const bool chosen = !e.chosen_id.empty();
   const published made{chosen ? e.chosen_id : m.id, chosen && keeps_results ? 0 : jobs};
-  if (!m.reply.empty() && made.jobs != 0) want(made.id);
+  if (!m.reply.empty() && made.jobs != 0) want(made.id, chosen ? id_since(m.data.view()) : 0);
   if (e.shards == 1) {
     publish(m, made, deadline, true, then);
     return;
@@ -146,7 +147,13 @@ message client::state::compose(const envelope& e, std::uint32_t shard, std::stri
   m.id = e.id.empty() ? make_message_id(events.wall(), random) : e.id;
   m.queue = shard_queue(e.queue, shard);
   if (e.shards > 1 && shard == 0) m.headers.push_back({kHeaderShards, std::to_string(e.shards)});
-  m.data = body(lines);
+  if (e.chosen_id.empty()) {
+    m.data = body(lines);
+  } else {
+    std::string line(lines);
+    set_id_since(line, events.wall());
+    m.data = body(line);
+  }
   m.jobs = jobs;
   m.due = e.due;
   m.priority = e.priority;

@@ -1,4 +1,5 @@
 // The part of client.hpp for results: the address to which they come, those that wait for the caller, and progress.
+#include <algorithm>
 #include <chrono>
 #include <functional>
 #include <iterator>
@@ -10,6 +11,8 @@
 #include <utility>
 #include <vector>
 
+#include "codec/id_since.hpp"
+#include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "sending/answer.hpp"
 #include "sending/client.hpp"
@@ -20,6 +23,7 @@ namespace {
 
 /// A program that sends jobs for longer than this gets a second reply address: see rabbitmq::replies::make.
 constexpr std::chrono::minutes kShortLife{1};
+constexpr std::string_view kCancelledAlone = "{\"line\":1,\"state\":\"cancelled\"}\n";
 
 }  // namespace
 
@@ -32,9 +36,9 @@ std::vector<result_chunk> client::take_results(const std::vector<std::string>& m
   const auto take = [&] {
     for (const std::string& id : message_ids) {
       const auto found = s.wanted.find(id);
-      if (found == s.wanted.end() || found->second.empty()) continue;
-      std::move(found->second.begin(), found->second.end(), std::back_inserter(taken));
-      found->second.clear();
+      if (found == s.wanted.end() || found->second.came.empty()) continue;
+      std::move(found->second.came.begin(), found->second.came.end(), std::back_inserter(taken));
+      found->second.came.clear();
     }
     return !taken.empty() || s.closed || s.not_watching;
   };
@@ -46,17 +50,28 @@ std::vector<result_chunk> client::take_results(const std::vector<std::string>& m
 }
 
 void client::forget_results(const std::vector<std::string>& message_ids) {
-  const std::lock_guard<std::mutex> lock(state_->mutex);
-  for (const std::string& id : message_ids) {
-    state_->wanted.erase(id);
-    state_->progress.erase(id);
-  }
+  for (const std::string& id : message_ids) state_->unwant(id);
 }
 
 std::vector<result_chunk> client::fetch_results(const std::vector<std::string>& message_ids) {
   const auto wait = answer<std::vector<result_chunk>>::make();
   state_->ask([&](transport& t) { t.fetch(message_ids, wait->callback(wait)); });
-  return wait->get();
+  std::vector<result_chunk> results = wait->get();
+  drop_earlier_ends(results);
+  // A job may wait for longer than the note of its send is kept. If it holds the id, a cancelled job was an earlier
+  // one.
+  const auto is_earlier = [this](const result_chunk& end) {
+    if (is_unique_id(end.id) || end.data != kCancelledAlone) return false;
+    const auto holder = answer<std::string>::make();
+    state_->ask([&](transport& t) { t.exchange({key_of_id(end.id), {}, {}, {}}, holder->callback(holder)); });
+    try {
+      return !holder->get().empty();
+    } catch (const leveret::unsupported&) {
+      return false;  // the memory transport
+    }
+  };
+  results.erase(std::remove_if(results.begin(), results.end(), is_earlier), results.end());
+  return results;
 }
 
 std::string client::progress(const std::string& job_id) {
@@ -156,19 +171,29 @@ void client::state::on_result(result_chunk chunk) {
   }
   const auto found = wanted.find(chunk.id);
   if (found == wanted.end()) return;
-  found->second.push_back(std::move(chunk));
+  if (const unix_ms since = take_mark(chunk);
+      since != 0 && since < found->second.id_since && chunk.data == kCancelledAlone)
+    return;
+  found->second.came.push_back(std::move(chunk));
   results_came.notify_all();
 }
 
-void client::state::want(const std::string& id) {
+void client::state::want(const std::string& id, unix_ms id_since) {
   if (!options.takes_results) return;
   const std::lock_guard<std::mutex> lock(mutex);
-  wanted.try_emplace(id);
+  wanted_results& results = wanted[id];
+  ++results.sends;
+  results.id_since = id_since;
+  const auto is_cancelled = [](const result_chunk& end) { return end.data == kCancelledAlone; };
+  results.came.erase(std::remove_if(results.came.begin(), results.came.end(), is_cancelled), results.came.end());
 }
 
 void client::state::unwant(const std::string& id) {
   const std::lock_guard<std::mutex> lock(mutex);
+  const auto found = wanted.find(id);
+  if (found != wanted.end() && found->second.id_since != 0 && --found->second.sends > 0) return;
   wanted.erase(id);
+  progress.erase(id);
 }
 
 }  // namespace leveret::core

@@ -46,7 +46,12 @@ struct client::state final : message_publisher {
   maybe_failure not_watching;  // why the last attempt to watch failed
   bool closed = false;
   /// Messages whose results are needed, with the chunks that no caller has taken yet.
-  std::unordered_map<std::string, std::vector<result_chunk>> wanted;
+  struct wanted_results {
+    std::vector<result_chunk> came;
+    std::uint32_t sends = 0;  ///< that have not forgotten them; several if a chosen id was used again
+    unix_ms id_since = 0;     ///< of the newest send
+  };
+  std::unordered_map<std::string, wanted_results> wanted;
   /// The latest progress of jobs by message and line, on brokers that send it with results.
   std::unordered_map<std::string, std::map<std::uint32_t, std::string>> progress;
   /// Callbacks that wait for the reply address while it is being created.
@@ -148,7 +153,7 @@ struct client::state final : message_publisher {
   void watch_results();
   void on_result(result_chunk chunk);
   /// Keeps the results of a message for `take_results`, until `unwant`.
-  void want(const std::string& id);
+  void want(const std::string& id, unix_ms id_since = 0);
   void unwant(const std::string& id);
 };
 

@@ -3,6 +3,7 @@
 #include <utility>
 
 #include "codec/codec.hpp"
+#include "codec/id_since.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "transports/signing.hpp"
@@ -34,6 +35,7 @@ std::optional<result_chunk> replayed_chunk(const browse_entry& dead, const messa
   chunk.reply = again.reply;
   chunk.last_line = chunk.first_line;
   append_replayed_result(chunk.data, chunk.first_line, again.id);
+  mark_result(chunk, again);
   return chunk;
 }
 

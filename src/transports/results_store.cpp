@@ -95,6 +95,30 @@ class storing_transport final : public forwarding_transport {
     if (with.places.empty()) return;
     release_key(std::move(with), all);
   }
+  // Ids are freed first. Otherwise a crash could leave an id with a cancelled job, and sends would find that job.
+  void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
+    struct cancelling {
+      std::vector<cancellation> jobs;
+      reply<std::vector<cancel_outcome>> then;
+      std::size_t open = 1;
+      maybe_failure why{};
+    };
+    const auto all = std::make_shared<cancelling>(cancelling{std::move(jobs), std::move(then)});
+    const auto freed = [this, all](maybe_failure why) {
+      if (why) all->why = std::move(why);
+      if (--all->open > 0) return;
+      if (all->why) return all->then({}, all->why);
+      broker_->cancel(std::move(all->jobs), std::move(all->then));
+    };
+    loop_.post([this, all, freed] {
+      for (const cancellation& job : all->jobs) {
+        if (is_unique_id(job.message_id)) continue;
+        ++all->open;
+        claims_.release_id(job, freed);
+      }
+      freed({});
+    });
+  }
   void fetch(std::vector<std::string> message_ids, reply<std::vector<result_chunk>> then) override {
     store_->fetch(std::move(message_ids), std::move(then));
   }

@@ -182,11 +182,33 @@ void store_claims::release_key(const std::vector<claimed_key>& keys, std::functi
   };
   const auto answers = std::make_shared<all>(all{keys.size(), {}, std::move(then)});
   for (const claimed_key& key : keys) {
-    release_one(key, sent_value(key.job), [answers](maybe_failure why) {
+    const auto done = [answers](maybe_failure why) {
       if (why && !answers->first) answers->first = std::move(why);
       if (--answers->open == 0) answers->then(std::move(answers->first));
-    });
+    };
+    if (!key.cancelled) {
+      release_one(key, sent_value(key.job), done);
+      continue;
+    }
+    store_.exchange({released_note(key.key), {}, {}, {}},
+                    [this, key, done](const std::string& note, maybe_failure why) {
+                      if (why || !note.empty()) return done(std::move(why));
+                      release_one(key, sent_value(key.job), done);
+                    });
   }
+}
+
+void store_claims::release_id(const cancellation& job, const std::function<void(maybe_failure)>& then) {
+  const claimed_key key{key_of_id(job.message_id), job.id};
+  const auto note = [this, key, then](maybe_failure why) {
+    if (why) return then(std::move(why));
+    store_.exchange({released_note(key.key), {}, key.job, kNotedFor},
+                    [then](const std::string&, maybe_failure failed) { then(std::move(failed)); });
+  };
+  store_.exchange({key.key, {}, {}, {}}, [this, key, then, note](const std::string& value, maybe_failure why) {
+    if (why || value.empty()) return then(std::move(why));
+    release_one(key, value, note);
+  });
 }
 
 void store_claims::release_one(const claimed_key& key, const std::string& expected,

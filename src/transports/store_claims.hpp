@@ -42,6 +42,8 @@ class store_claims {
   void settle(const reserved& r, const publish_outcome& published, std::function<void()> then);
   /// Releases keys. Passes on the first failure.
   void release_key(const std::vector<claimed_key>& keys, std::function<void(maybe_failure)> then);
+  /// Frees the chosen id of a job that was cancelled.
+  void release_id(const cancellation& job, const std::function<void(maybe_failure)>& then);
 
   /// Answers all waiting calls, and accepts nothing new.
   void close();

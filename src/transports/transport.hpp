@@ -88,6 +88,9 @@ struct limits {
   std::uint64_t result_cap_bytes = 1ull << 30;
   std::uint64_t seed = 0;   ///< for jitter; 0: seeded by the system
   std::string client_name;  ///< shown to operators; empty: host and process id
+  /// Called on the loop when the transport finds that the broker loses data, with the log's event and text. May be
+  /// null.
+  std::function<void(const char* event, const std::string& text)> warn;
 };
 
 struct queue_stats {
@@ -204,6 +207,7 @@ struct cancellation {
 struct cancelled_job {
   std::string id;
   bool terminate = false;
+  unix_ms time = 0;  ///< of the cancellation. It does not concern jobs that got the id later: see id_since.hpp
 };
 enum class cancel_outcome {
   ended,  ///< it was waiting: it is removed or will be skipped, and its result is stored
@@ -337,7 +341,8 @@ class transport {
   /// Calls `decide` for each dead job of `queue`, oldest first. A job is removed in the transaction that publishes its
   /// replacement (RabbitMQ: after that is confirmed). Returns the number of removed jobs.
   virtual void revise_dead(const std::string& queue, dead_decision decide, reply<std::uint64_t> then) = 0;
-  /// Cancels jobs. Answers in the given order. The cancellation is durable when `then` is called.
+  /// Cancels jobs. Answers in the given order. The cancellation is durable when `then` is called, and the key of a
+  /// chosen id is free (claim.hpp).
   virtual void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) = 0;
   /// Calls `on_cancelled` on the loop for every cancelled job: first for earlier ones, then for new ones. `then` is
   /// called in between. For a job that was cancelled before its delivery, it is called before on_delivery. It may be

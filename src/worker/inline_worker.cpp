@@ -189,7 +189,7 @@ struct inline_worker::state {
   class jobs_of_test final : public job_control {
    public:
     explicit jobs_of_test(state& of) : of_(of) {}
-    [[nodiscard]] bool is_cancelled(std::string_view job_id) const override { return cancelled.contains(job_id); }
+    [[nodiscard]] unix_ms cancelled_at(std::string_view job_id) const override { return cancelled.time_of(job_id); }
     void progress(std::string_view job_id, std::string_view reply, std::string_view body) override {
       of_.broker->publish_report(
           {kReportProgress, std::string(job_id), std::string(body), std::string(reply), 0, kProgressKept},
@@ -238,8 +238,9 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   s.paused = std::make_unique<pauses>(*s.broker, s.events,
                                       [&s](const std::set<std::string>& queues) { s.decisions->set_paused(queues); });
   s.paused->on_priorities([&s](std::set<std::string> queues) { s.decisions->find_priorities(std::move(queues)); });
-  s.broker->watch_cancelled([&s](cancelled_job job) { s.jobs.cancelled.add(std::move(job.id)); },
-                            [](const maybe_failure&) {});
+  s.broker->watch_cancelled(
+      [&s](cancelled_job job) { s.jobs.cancelled.add(std::move(job.id), job.time, job.terminate); },
+      [](const maybe_failure&) {});
   std::optional<maybe_failure> ready;
   s.events.post([&s, &ready] {
     s.paused->look([&s, &ready](const maybe_failure&) {

@@ -5,6 +5,7 @@
 #include <optional>
 #include <utility>
 
+#include "codec/id_since.hpp"
 #include "message/claim.hpp"
 #include "message/crashes.hpp"
 #include "message/packer.hpp"
@@ -71,12 +72,13 @@ void keep_dead(planned& plan, const message& m, const std::string& id, std::stri
   ++plan.of(key_of(task)).dead;
 }
 
-/// Releases the key of a job that has ended. A dead job's record keeps the key for a replay.
+/// Marks the result of a job that has ended, and releases its key. A dead job's record keeps the key for a replay.
 void end_claim(planned& plan, const message& m, std::size_t lines) {
+  for (result_chunk& result : plan.what.results) mark_result(result, m);
   if (m.headers.empty() || lines != 1 || !plan.what.publish.empty()) return;
   const std::optional<claim> held = claim_of(m);
   if (!held || held->until == held_until::window) return;
-  plan.what.released.push_back({held->key, held->job});
+  plan.what.released.push_back({held->key, held->job, plan.counts.cancelled != 0});
   for (dead_job& dead : plan.what.dead) add_claim_to_record(dead.record, claim_text(*held));
 }
 
@@ -217,6 +219,7 @@ planned plan_results(work& w, unix_ms now, line_returner& returner) {
   plan.what.final = false;
   plan.what.results = w.take_results();
   tell_ends(plan, w, {}, now, returner);
+  for (result_chunk& result : plan.what.results) mark_result(result, w.what().msg);
   return plan;
 }
 

@@ -126,7 +126,7 @@ struct worker::state {
   class jobs_of_worker final : public job_control {
    public:
     explicit jobs_of_worker(state& of) : of_(of) {}
-    [[nodiscard]] bool is_cancelled(std::string_view job_id) const override { return cancelled.contains(job_id); }
+    [[nodiscard]] unix_ms cancelled_at(std::string_view job_id) const override { return cancelled.time_of(job_id); }
     void progress(std::string_view job_id, std::string_view reply, std::string_view body) override {
       if (!box.put(job_id, reply, body)) return;
       of_.events.post([this] { of_.events.after(kProgressEvery, [this] { of_.tell_progress(); }); });
@@ -332,8 +332,8 @@ void worker::start() {
     });
     s.broker->watch_cancelled(
         [&s](const cancelled_job& job) {
-          s.handlers->cancel(job.id);
-          s.jobs.cancelled.add(job.id);
+          if (!s.jobs.cancelled.add(job.id, job.time, job.terminate)) return;
+          s.handlers->cancel(job.id, s.jobs.cancelled.time_of(job.id));
           if (job.terminate && !s.handlers->kill_job(job.id)) s.tell_not_terminated(job.id);
         },
         [&s, begin](const maybe_failure& why) {

@@ -132,7 +132,6 @@ struct broker {
   std::map<std::string, std::deque<dead_entry>> dead;
   std::unordered_map<std::string, watcher> watchers;
   std::vector<cancelled_job> cancelled;                                // in the order of cancellation
-  std::unordered_set<std::string> cancelled_ids;                       // their ids
   std::vector<listener> listeners;                                     // for cancelled jobs
   std::map<std::pair<std::string, std::string>, kept_report> reports;  // by kind and id
   fact_map facts;

@@ -25,6 +25,7 @@ bool claims::has(const std::string& key, unix_ms now) const {
 }
 
 void claims::release_key(const claimed_key& k) {
+  if (k.cancelled && k.key.rfind(key_of_id({}), 0) == 0) return;  // the cancellation has released it
   const auto found = held_.find(k.key);
   if (found != held_.end() && found->second.job == k.job) held_.erase(found);
 }

@@ -2,6 +2,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "transports/cancelled.hpp"
 #include "transports/memory/broker.hpp"
@@ -122,8 +123,9 @@ cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touch
     }
     break;
   }
-  if (!removed && (b.cancelled_ids.insert(job.id).second || job.terminate)) {
-    b.cancelled.push_back({job.id, job.terminate});
+  if (!removed) {
+    b.claimed.release_key({key_of_id(job.message_id), job.id});
+    b.cancelled.push_back({job.id, job.terminate, now});
     for (const listener& l : b.listeners) {
       l.owner->call([to = l.on_cancelled, told = b.cancelled.back()] { (*to)(told); });
     }

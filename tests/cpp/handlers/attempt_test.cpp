@@ -39,7 +39,7 @@ class kept_outcome final : public outcome_sink {
 
 class told_cancelled final : public job_control {
  public:
-  [[nodiscard]] bool is_cancelled(std::string_view) const override { return asked++ > 0; }
+  [[nodiscard]] unix_ms cancelled_at(std::string_view) const override { return asked++ > 0 ? 1 : 0; }
   void progress(std::string_view, std::string_view, std::string_view) override {}
 
   mutable int asked = 0;  // the first question comes before the job starts

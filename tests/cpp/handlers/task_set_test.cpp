@@ -370,7 +370,9 @@ TEST(context, tells_of_the_job) {
 
 TEST(context, tells_how_far_the_job_is_and_hears_that_it_was_cancelled) {
   struct noting final : leveret::core::job_control {
-    [[nodiscard]] bool is_cancelled(std::string_view job) const override { return job == "0193/4"; }
+    [[nodiscard]] leveret::core::unix_ms cancelled_at(std::string_view job) const override {
+      return job == "0193/4" ? 1 : 0;
+    }
     void progress(std::string_view job, std::string_view reply, std::string_view body) override {
       told.push_back(std::string(job) + " " + std::string(reply) + " " + std::string(body));
     }

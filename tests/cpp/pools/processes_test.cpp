@@ -46,7 +46,7 @@ class kept_log final : public log_sink {
 
 class kept_progress final : public job_control {
  public:
-  [[nodiscard]] bool is_cancelled(std::string_view) const override { return false; }
+  [[nodiscard]] unix_ms cancelled_at(std::string_view) const override { return 0; }
   void progress(std::string_view job_id, std::string_view reply, std::string_view body) override {
     const std::lock_guard<std::mutex> lock(mutex_);
     said_ += std::string(job_id) + " " + std::string(reply) + " " + std::string(body) + "\n";
@@ -579,14 +579,14 @@ TEST(processes, abandoned_lines_are_given_back_and_their_processes_killed) {
 
 TEST(processes, cancelled_jobs_do_not_start_and_progress_comes_through) {
   session s(settings_for(2, 1));
-  s.on_loop([&] { s.pool.cancel("m1/2"); });
+  s.on_loop([&] { s.pool.cancel("m1/2", 1); });
   const session::outcome o = s.wait(s.run(job("progress") + job("echo", "1") + job("echo", "2")));
   EXPECT_EQ(o.succeeded, 2U);
   ASSERT_EQ(o.failures.size(), 1U);
   EXPECT_EQ(o.failures[0].fate, line_fate::cancelled);
   EXPECT_EQ(o.failures[0].id, "m1/2");
   EXPECT_EQ(s.control.said(), "m1/1 r {\"done\":0.5}\n");
-  s.on_loop([&] { s.pool.cancel("m2/1"); });  // children that have read the list see what is new
+  s.on_loop([&] { s.pool.cancel("m2/1", 1); });  // children that have read the list see what is new
   EXPECT_EQ(s.wait(s.run(job("echo") + job("noop"))).failures.at(0).id, "m2/1");
 }
 

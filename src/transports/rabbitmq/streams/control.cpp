@@ -249,6 +249,8 @@ void control::watch_cancelled(std::function<void(cancelled_job)> on_cancelled, d
   r->on_message = [this, to, codec](const incoming& m) {
     const std::string_view data = m.data.view();
     const std::vector<std::uint32_t> offsets = split_lines(data);
+    // Another program's message may have no time. Then its cancellations concern every job with these ids.
+    const unix_ms time = is_unique_id(m.props.message_id) ? time_of(m.props.message_id) : INT64_MAX / 2;
     std::vector<cancelled_job> jobs;
     for (std::size_t i = 0; i + 1 < offsets.size(); ++i) {
       decoded_job job;
@@ -256,7 +258,7 @@ void control::watch_cancelled(std::function<void(cancelled_job)> on_cancelled, d
       const std::string_view line = data.substr(offsets[i], offsets[i + 1] - 1 - offsets[i]);
       if (!codec->decode(line, job, why) || job.foreign) continue;
       const bool terminate = job.task == kTerminateTask;
-      if (terminate || job.task == kCancelTask) jobs.push_back({std::string(job.id), terminate});
+      if (terminate || job.task == kCancelTask) jobs.push_back({std::string(job.id), terminate, time});
     }
     if (jobs.empty()) return;
     loop_.post([to, jobs = std::move(jobs)]() mutable {

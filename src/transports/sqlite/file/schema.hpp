@@ -128,10 +128,10 @@ inline constexpr const char* kReadySearch = "SELECT seq FROM ready WHERE queue =
 inline constexpr const char* kDropOneReady = "DELETE FROM ready WHERE queue = ?1 AND seq = ?2";
 inline constexpr const char* kAddCancelled =
     "INSERT INTO cancelled(n, id, expires, terminate) VALUES(?1, ?2, ?3, ?4) ON CONFLICT(id) DO UPDATE "
-    "SET expires = ?3, terminate = max(terminate, ?4), n = CASE WHEN ?4 THEN ?1 ELSE n END";
+    "SET expires = ?3, terminate = max(terminate, ?4), n = ?1";
 inline constexpr const char* kCancelledAfter =
-    "SELECT n, id, terminate FROM cancelled WHERE n > ?1 ORDER BY n LIMIT ?2";
-inline constexpr const char* kTrimCancelled = "DELETE FROM cancelled WHERE expires <= ?1";
+    "SELECT n, id, terminate, expires FROM cancelled WHERE n > ?1 ORDER BY n LIMIT ?2";
+inline constexpr const char* kTrimCancelled = "DELETE FROM cancelled WHERE n = ?1";
 inline constexpr const char* kSetReport =
     "INSERT INTO report(kind, id, time, expires, body) VALUES(?1, ?2, ?3, ?4, ?5) "
     "ON CONFLICT(kind, id) DO UPDATE SET time = ?3, expires = ?4, body = ?5";

@@ -220,6 +220,10 @@ class store {
                                     std::size_t bytes, const seat& here);
 
  private:
+  /// Frees the chosen id of a cancelled job that is still there.
+  void release_id(const cancellation& job, unix_ms now);
+  /// Removes the old cancellations of jobs that no longer exist.
+  void trim_cancelled(unix_ms now);
   /// Adds the fields of `browsed_message` that are set for a message that was queried by its id.
   void describe(browsed_message& found, message_key msg, queue_key queue, message_state state, const seat& here);
 
@@ -285,6 +289,7 @@ class store {
   statement add_owner_, move_owner_, has_owner_, drop_owner_, owners_, set_consumer_, drop_consumer_;
   statement drop_consumers_of_, consumers_, all_queues_, one_queue_;
   statement where_is_, is_leased_, ready_place_, ready_search_, drop_one_ready_, add_cancelled_, cancelled_after_;
+  unix_ms next_cancelled_trim_ = 0;
   statement trim_cancelled_, set_report_, reports_, one_report_, trim_reports_, ready_after_, delayed_of_;
   statement leased_after_, queue_name_;
   statement holder_, add_claim_, change_claim_, drop_claim_, trim_claims_, headers_;

@@ -23,7 +23,17 @@ std::optional<std::string> store::find_other_holder(const message& m, unix_ms no
   return std::nullopt;
 }
 
-void store::release_key(const claimed_key& k) { drop_claim_.run(k.key, k.job); }
+void store::release_key(const claimed_key& k) {
+  if (k.cancelled && holder_.query(released_note(k.key), std::int64_t{0}).next()) return;
+  drop_claim_.run(k.key, k.job);
+}
+
+void store::release_id(const cancellation& job, unix_ms now) {
+  const std::string key = key_of_id(job.message_id);
+  if (drop_claim_.run(key, job.id) == 0) return;
+  statement(db_, "DELETE FROM cancelled WHERE id = ?1").run(job.id);  // it may have ended an earlier job by force
+  add_claim_.run(next_seq(), released_note(key), job.id, now + std::chrono::milliseconds(kNotedFor).count());
+}
 
 void store::release_key_of(message_key msg) {
   message m;

@@ -2,7 +2,10 @@
 // messages.
 #include <algorithm>
 #include <cstring>
+#include <unordered_map>
 
+#include "codec/codec.hpp"
+#include "codec/scanner.hpp"
 #include "message/ids.hpp"
 #include "transports/cancelled.hpp"
 #include "transports/replayed.hpp"
@@ -14,8 +17,14 @@ namespace leveret::core::sqlite {
 namespace {
 
 constexpr std::size_t kReviseRows = 200;
-/// A job may wait for a long time before a worker finds it.
+/// A row of `cancelled` expires so long after the cancellation. It stays longer while its job exists.
 constexpr unix_ms kCancelledTtl = 30ll * 86'400'000;
+constexpr unix_ms kTrimCancelledEvery = 3'600'000;
+/// With more messages or bytes than this, reading them all would keep writers waiting, so no row is removed.
+constexpr std::int64_t kMaxTrimRead = 100'000;
+constexpr std::size_t kMaxTrimBytes = 64u << 20;
+/// How many rows one transaction looks at.
+constexpr std::int64_t kTrimRows = 100'000;
 /// How many messages to search for a job that is no longer in its first message.
 constexpr std::int64_t kMaxSought = 10'000;
 constexpr std::int64_t kMaxSoughtBytes = 64 << 20;
@@ -144,6 +153,7 @@ cancel_outcome store::cancel(const cancellation& job, unix_ms now) {
     }
   }
   if (!removed) {
+    if (!is_unique_id(job.message_id)) release_id(job, now);
     add_cancelled_.run(next_seq(), job.id, now + kCancelledTtl, std::int64_t{job.terminate});
     rings_ |= reply_interest(kCancelledBell);
   }
@@ -162,7 +172,7 @@ std::vector<cancelled_job> store::cancelled_after(std::int64_t& cursor, std::siz
   rows r = cancelled_after_.query(cursor, static_cast<std::int64_t>(limit));
   while (r.next()) {
     cursor = r.integer(0);
-    out.push_back({std::string(r.text(1)), r.integer(2) != 0});
+    out.push_back({std::string(r.text(1)), r.integer(2) != 0, r.integer(3) - kCancelledTtl});
   }
   return out;
 }
@@ -191,9 +201,44 @@ std::vector<report> store::reports(const std::string& kind, const std::string& i
   return out;
 }
 
+void store::trim_cancelled(unix_ms now) {
+  std::unordered_map<std::string, std::int64_t> old;  // the row of each id
+  std::unordered_map<std::string, std::vector<std::string>> by_message;
+  statement expired(db_, "SELECT id, n FROM cancelled WHERE expires <= ?1 ORDER BY n LIMIT ?2");
+  for (rows r = expired.query(now, kTrimRows); r.next();) {
+    const std::string_view id = r.text(0);
+    old.emplace(id, r.integer(1));
+    by_message[std::string(id.substr(0, id.rfind('/')))].emplace_back(id);
+  }
+  if (old.empty()) return;
+  // A job is in its first message, or its line has its id.
+  statement messages(db_, "SELECT id, data FROM body");
+  std::int64_t count = 0;
+  std::size_t bytes = 0;
+  for (rows r = messages.query(); r.next();) {
+    const std::string_view data = r.blob(1);
+    bytes += data.size();
+    if (++count > kMaxTrimRead || bytes > kMaxTrimBytes) return;
+    if (const auto first = by_message.find(std::string(r.text(0))); first != by_message.end()) {
+      for (const std::string& id : first->second) old.erase(id);
+    }
+    if (data.find(R"("id")") == std::string_view::npos) continue;
+    const std::vector<std::uint32_t> offsets = split_lines(data);
+    for (std::size_t i = 0; i + 1 < offsets.size(); ++i) {
+      std::string id;
+      for (json::member_scanner line(data.substr(offsets[i], offsets[i + 1] - 1 - offsets[i])); line.next();) {
+        if (line.key() == "id" && json::unescape(line.raw_value(), id)) old.erase(id);
+      }
+    }
+  }
+  for (const auto& [id, n] : old) trim_cancelled_.run(n);
+}
+
 void store::trim_control(unix_ms now) {
-  trim_cancelled_.run(now);
   trim_reports_.run(now);
+  if (now < next_cancelled_trim_) return;
+  next_cancelled_trim_ = now + kTrimCancelledEvery;
+  trim_cancelled(now);
 }
 
 void store::describe(browsed_message& found, message_key msg, queue_key queue, message_state state, const seat& here) {

@@ -1,0 +1,87 @@
+#include "codec/id_since.hpp"
+
+#include <charconv>
+#include <unordered_map>
+#include <utility>
+
+#include "codec/scanner.hpp"
+#include "message/ids.hpp"
+
+namespace leveret::core {
+namespace {
+
+constexpr std::string_view kSinceField = R"(,"id_since":)";
+
+/// 0 unless all of `digits` is an integer.
+unix_ms time_in(std::string_view digits) noexcept {
+  unix_ms time = 0;
+  const char* const end = digits.data() + digits.size();
+  return std::from_chars(digits.data(), end, time).ptr == end ? time : 0;
+}
+
+void append_since(std::string& object, unix_ms time) {
+  const std::size_t end = object.rfind('}');
+  if (end != std::string::npos) object.insert(end, std::string(kSinceField) + std::to_string(time));
+}
+
+}  // namespace
+
+unix_ms id_since(std::string_view line) {
+  if (line.find(R"("id_since")") == std::string_view::npos) return 0;  // much faster than the scanner
+  for (json::member_scanner members(line); members.next();) {
+    if (members.key() == "id_since") return time_in(members.raw_value());
+  }
+  return 0;
+}
+
+void set_id_since(std::string& line, unix_ms time) {
+  bool foreign = true;
+  std::string_view old;
+  for (json::member_scanner members(line); members.next();) {
+    if (members.key() == "task") foreign = false;
+    if (members.key() == "id_since") old = members.raw_value();
+  }
+  if (foreign) return;
+  if (old.empty()) {
+    append_since(line, time);
+  } else {
+    line.replace(static_cast<std::size_t>(old.data() - line.data()), old.size(), std::to_string(time));
+  }
+}
+
+void mark_result(result_chunk& result, const message& m) {
+  if (m.jobs > 1 || is_unique_id(result.id)) return;
+  if (const unix_ms since = id_since(m.data.view()); since != 0) append_since(result.data, since);
+}
+
+unix_ms take_mark(result_chunk& result) {
+  constexpr std::string_view kEnd = "}\n";
+  if (is_unique_id(result.id)) return 0;
+  const std::size_t at = result.data.rfind(kSinceField);
+  if (at == std::string::npos) return 0;
+  std::string_view rest = std::string_view(result.data).substr(at + kSinceField.size());
+  if (rest.size() <= kEnd.size()) return 0;
+  rest.remove_suffix(kEnd.size());
+  const unix_ms since = time_in(rest);  // 0 if the name is that of a member of the job's result
+  if (since != 0) result.data.erase(at, kSinceField.size() + rest.size());
+  return since;
+}
+
+void drop_earlier_ends(std::vector<result_chunk>& results) {
+  std::unordered_map<std::string, unix_ms> current;
+  std::vector<result_chunk> kept;
+  kept.reserve(results.size());
+  for (result_chunk& result : results) {
+    if (const unix_ms since = take_mark(result); since != 0) {
+      // The note of a new send always counts, because its sender's clock may be behind that of the earlier one.
+      const bool sent_again = result.data.rfind(R"({"line":1,"count":0,"state":"replayed")", 0) == 0;
+      unix_ms& newest = current[result.id];
+      if (since < newest && !sent_again) continue;
+      newest = since;
+    }
+    kept.push_back(std::move(result));
+  }
+  results = std::move(kept);
+}
+
+}  // namespace leveret::core

@@ -1,0 +1,167 @@
+"""A cancelled job never starts, and a cancellation does not reach a later job with the same id."""
+
+import os
+import sqlite3
+import uuid
+from contextlib import closing
+
+import leveret
+import pytest
+from support.paths import APPS
+from support.processes import PATIENCE, Worker, until
+from support.processes import leveret as command
+
+
+class Site:
+    """An app, and workers for the tasks of apps/reminders.py."""
+
+    def __init__(self, url, folder):
+        self.url = url
+        self.folder = folder
+        self.queue = f"jobs-{uuid.uuid4().hex[:12]}"
+        self.id = f"order-{self.queue}"
+        self.app = leveret.App(url)
+
+        @self.app.task(name="remind", queue=self.queue)
+        def remind(text): ...
+
+        self.remind = remind
+
+    def send(self, task, *args, **options):
+        return self.app.send_task(task, args, queue=self.queue, **options)
+
+    def worker(self, *words, threads=2):
+        environment = {**os.environ, "LEVERET_URL": self.url, "PYTHONPATH": str(APPS), "REMINDERS_QUEUE": self.queue}
+        words = ("--processes", "1", "--threads", str(threads), *words)
+        return Worker("reminders:app", *words, environment=environment, cwd=self.folder)
+
+    def began(self):
+        file = self.folder / "began"
+        return file.read_text().split() if file.exists() else []
+
+    def sql(self, text):
+        with closing(sqlite3.connect(self.folder / "jobs.db", timeout=PATIENCE)) as file, file:
+            return file.execute(text).fetchall()
+
+
+@pytest.fixture(params=["sqlite", "rabbitmq-with-store"])
+def site(request, tmp_path):
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    if request.param == "rabbitmq":
+        url = request.getfixturevalue("node").url
+    elif request.param != "sqlite":
+        url = f"{request.getfixturevalue('node').url}?results={url}"
+    made = Site(url, tmp_path)
+    with made.app:
+        yield made
+
+
+everywhere = pytest.mark.parametrize("site", ["sqlite", "rabbitmq-with-store", "rabbitmq"], indirect=True)
+on_sqlite = pytest.mark.parametrize("site", ["sqlite"], indirect=True)
+
+
+@everywhere
+def test_a_job_that_is_cancelled_and_sent_again_runs_once(site):
+    old = site.send("remind", "old", id=site.id)
+    old.cancel()
+    new = site.send("remind", "new", id=site.id)
+    del old
+    with site.worker() as worker:
+        assert new.result(PATIENCE) == "new"
+        worker.stop()
+    assert site.began() == ["new"]
+
+
+@everywhere
+def test_a_job_that_is_sent_again_can_be_cancelled_again(site):
+    for number in range(20):
+        site.send("remind", f"old{number}", id=site.id).cancel()
+    last = site.send("remind", "other")
+    with site.worker(threads=1):
+        last.result(PATIENCE)
+    assert site.began() == ["other"]
+
+
+@pytest.mark.parametrize("terminate", [False, True])
+def test_cancelling_an_id_without_a_job_spares_the_next_job(site, terminate):
+    (site.folder / "first").touch()
+    with site.worker():
+        site.app.job(site.id).cancel(terminate=terminate)
+        first = site.send("hold", "first", id=site.id)
+        assert first.result(PATIENCE) == "first"
+        first.cancel(terminate=terminate)
+        second = site.send("hold", "second", id=site.id)
+        until(lambda: "second" in site.began(), "the second job runs")
+        assert site.send("remind", "beside").result(PATIENCE) == "beside"
+        (site.folder / "second").touch()
+        assert second.result(PATIENCE) == "second"
+
+
+def test_the_late_end_of_a_cancelled_job_leaves_the_next_job_its_id_and_its_state(site):
+    with site.worker() as worker:
+        site.send("hold", "old", id=site.id)
+        until(lambda: site.began() == ["old"], "the old job runs")
+        site.app.job(site.id).cancel()
+        site.send("remind", "new", id=site.id, delay=3600)
+        (site.folder / "old").touch()
+        assert worker.stop()["cancelled"] == 1
+    assert site.app.job(site.id).state() != "cancelled"
+    site.sql("DELETE FROM result WHERE CAST(data AS TEXT) LIKE '%replayed%'")  # a day later
+    with leveret.App(site.url) as other:
+        assert other.job(site.id).state() != "cancelled"
+    site.send("remind", "twice", id=site.id)
+    with site.worker(threads=1):
+        site.send("remind", "last").result(PATIENCE)
+    assert site.began() == ["old", "last"]
+
+
+def test_a_job_that_waits_for_its_next_attempt_frees_its_id_when_it_is_cancelled(site):
+    with site.worker() as worker:
+        old = site.send("postpone", "old", 3600, id=site.id)
+        until(lambda: site.began() == ["old"], "the old job runs")
+        worker.stop()
+    old.cancel()
+    with site.worker():
+        assert site.send("remind", "new", id=site.id).result(PATIENCE) == "new"
+
+
+def test_a_dead_job_that_was_cancelled_in_vain_runs_when_it_is_replayed(site):
+    with site.worker():
+        job = site.send("need", "input")
+        with pytest.raises(leveret.JobDead):
+            job.result(PATIENCE)
+        job.cancel()
+        (site.folder / "input").write_text("there")
+        command("dead", "replay", "--queue", site.queue, "--all", "--yes", "--url", site.url)
+        until(lambda: job.state() in {"succeeded", "cancelled"}, "the replayed job has ended")
+        assert job.result(PATIENCE) == "there"
+
+
+@on_sqlite
+def test_old_cancellations_are_forgotten_only_when_their_jobs_are_gone(site):
+    with site.worker() as worker:
+        gone = site.send("remind", "gone")
+        gone.result(PATIENCE)
+        retried = site.send("postpone", "retried", 3600)
+        until(lambda: "retried" in site.began(), "the job runs")
+        worker.stop()
+    waiting = site.remind.send_many([("cancelled",), ("wanted",)])
+    for job in (gone, retried, waiting[0]):
+        job.cancel()
+    site.sql("UPDATE cancelled SET expires = expires - 365 * 86400000")
+    with site.worker("--queue", "another"):
+        until(lambda: (gone.id,) not in site.sql("SELECT id FROM cancelled"), "the worker tidies up")
+    assert set(site.sql("SELECT id FROM cancelled")) == {(retried.id,), (waiting[0].id,)}
+    with site.worker():
+        assert waiting[1].result(PATIENCE) == "wanted"
+    assert "cancelled" not in site.began()
+
+
+@pytest.mark.long("ten times the cancellations of a large site")
+@pytest.mark.parametrize("site", ["sqlite", "rabbitmq"], indirect=True)
+def test_none_of_200_000_cancelled_jobs_starts(site):
+    site.remind.send_many((number,) for number in range(200_000)).cancel()
+    site.remind.send("wanted")
+    with site.worker("--burst") as worker:
+        assert worker.summary()["succeeded"] == 1
+    assert site.began() == ["wanted"]
