@@ -62,7 +62,9 @@ class App:
         results: str | None = None,
         include: Sequence[str | ModuleType] = (),
         lifespan: Callable[[App], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]] | None = None,
-        middleware: Sequence[Middleware | Callable[[CurrentJob], AbstractContextManager[Any]]] = (),
+        middleware: Sequence[
+            Middleware | Callable[[CurrentJob], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
+        ] = (),
         schedules: Callable[[], Iterable[tuple[str, When, Args[Any]]]] | None = None,
         defaults: DefaultSettings | None = None,
         full_names: bool = False,
@@ -92,8 +94,8 @@ class App:
                 example. Each job starts with the context variables that it has set.
             middleware: Objects of `leveret.Middleware`, which run code around each job: when it is sent, around
                 each attempt, and after its end. A function works too: it is called with the `CurrentJob` before each
-                attempt of a Python task, and returns a context manager. The first one is the outermost. If one
-                suppresses an exception, the job succeeds without a result.
+                attempt of a Python task, and returns a context manager, sync or async. The first one is the outermost.
+                If one suppresses an exception, the job succeeds without a result.
             schedules: For schedules that the application keeps in a table of its own: a function that returns
                 `(name, when, task.args(…))` for each. A worker calls it every 3 seconds. If it raises, the worker
                 keeps the last list.

@@ -10,10 +10,12 @@ from hashlib import blake2b
 from random import getrandbits
 from uuid import UUID
 
-__all__ = ["TICK", "message_id", "shift_of", "tick_of"]
+__all__ = ["TICK", "ZONE", "message_id", "shift_of", "tick_of"]
 
 TICK = "leveret-tick"
 """The header with the time, for jobs whose ids the application chooses."""
+ZONE = "leveret-zone"
+"""The header with the schedule's time zone, unless that is UTC."""
 
 _CHECKED = 28
 _NAMED = 46

@@ -8,6 +8,7 @@ the end of the gap, or the first time. One whose hour begins with `*` follows re
 
 from __future__ import annotations
 
+import re
 from calendar import monthrange
 from datetime import UTC, date, datetime, timedelta
 from functools import lru_cache
@@ -18,7 +19,6 @@ from leveret._base.durations import milliseconds
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from datetime import tzinfo
-    from zoneinfo import ZoneInfo
 
 __all__ = ["Cron", "Every", "When", "cron", "every"]
 
@@ -44,10 +44,13 @@ _MONTHS = (
 )
 _WEEKDAYS = ("sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday")
 _SHORTEST_NAME = 3
+_LONGEST_MONTH = 31
+_LAST = -1
+"""`L` among the days of the month."""
 _FIELDS: tuple[tuple[str, int, int, tuple[str, ...]], ...] = (
     ("minute", 0, 59, ()),
     ("hour", 0, 23, ()),
-    ("day of the month", 1, 31, ()),
+    ("day of the month", 1, _LONGEST_MONTH, ()),
     ("month", 1, 12, _MONTHS),
     ("day of the week", 0, 7, _WEEKDAYS),
 )
@@ -118,8 +121,9 @@ def cron(
 
     The five fields are minute, hour, day of the month, month and day of the week (0 and 7 are Sunday). Each is `*`, a
     number, a range `1-5`, either of the latter two with a step, `*/15` or `8-18/2`, or several, with commas between.
-    Months and weekdays have names: `jan`, `mon`, `monday`. If both day fields are given, either may match; if one of
-    them begins with `*`, both must. `@hourly`, `@daily`, `@weekly`, `@monthly` and `@yearly` are short forms.
+    A range may go over the end: `22-2`, `fri-mon`. Months and weekdays have names: `jan`, `mon`, `monday`. `L` is the
+    last day of the month. If both day fields are given, either may match; if one of them begins with `*`, both must.
+    `@hourly`, `@daily`, `@weekly`, `@monthly` and `@yearly` are short forms, and `9:00` is that time of each day.
 
     A fixed hour that the clock skips in spring runs when the gap ends, and one that comes twice in autumn runs once.
     If the hour begins with `*`, the schedule follows real time.
@@ -139,6 +143,8 @@ def cron(
         raise TypeError(f"cron takes a text such as '0 9 * * mon-fri', not {type(text).__name__}")
     words = " ".join(text.split())
     words = _SHORT.get(words.lower(), words)
+    if time := re.fullmatch(r"([01]?[0-9]|2[0-3]):([0-5][0-9])", words):
+        words = f"{int(time[2])} {int(time[1])} * * *"
     _parse(words)
     name = _zone_name(tz)
     _zone(name)
@@ -231,7 +237,8 @@ class _Fields(NamedTuple):
         """Tell whether there are times on a day."""
         if day.month not in self.months:
             return False
-        found = day.day in self.days, day.isoweekday() % 7 in self.weekdays
+        is_last = _LAST in self.days and day.day == monthrange(day.year, day.month)[1]
+        found = day.day in self.days or is_last, day.isoweekday() % 7 in self.weekdays
         return all(found) if self.both else any(found)
 
 
@@ -281,28 +288,25 @@ def _parse(text: str) -> _Fields:
     return _Fields(tuple(sorted(minutes)), tuple(sorted(hours)), days, months, weekdays, words[1][0] == "*", both)
 
 
-def _values(part: str, low: int, high: int, names: tuple[str, ...]) -> range:
+def _values(part: str, low: int, high: int, names: tuple[str, ...]) -> list[int]:
     """Return the numbers that one part of a field means. Raises ValueError with what is wrong with it."""
+    if high == _LONGEST_MONTH and part.upper() == "L":
+        return [_LAST]
     span, slash, by = part.partition("/")
     first, dash, last = span.partition("-")
+    top = high - (names is _WEEKDAYS)  # 7 is another number for Sunday
     if span == "*":
-        start, end = low, high - (names is _WEEKDAYS)
+        start, end = low, top
     else:
         start = _number(first, low, high, names)
         end = _number(last, low, high, names) if dash else start
-        if names is _WEEKDAYS and end == 0 < start and not last.isdecimal():
-            end = 7
-        if end < start:
-            limits = (names[0][:3], names[-1][:3]) if last.isalpha() else (low, high - (names is _WEEKDAYS))
-            ranges = f"{first}-{limits[1]}{slash}{by},{limits[0]}-{last}{slash}{by}"
-            ranges = f"0-{last}{slash}{by}" if names is _WEEKDAYS and start == high else ranges
-            raise ValueError(f'must count upwards, which "{span}" does not: write "{ranges}"')
     if slash:
         if not dash and span != "*":
             raise ValueError(f'has a step without a range: write "{span}-{high}/{by}"')
         if not by.isascii() or not by.isdecimal() or not 1 <= int(by) <= high - low + 1:
             raise ValueError(f'has the step "{by}", which must be from 1 to {high - low + 1}')
-    return range(start, end + 1, int(by) if slash else 1)
+    numbers = [*range(start, end + 1)] if start <= end else [*range(start, top + 1), *range(low, end + 1)]
+    return numbers[:: int(by) if slash else 1]
 
 
 def _number(word: str, low: int, high: int, names: tuple[str, ...]) -> int:
@@ -325,8 +329,10 @@ def _wrong(text: str, part: str, why: str, at: int = 0) -> ValueError:
 
 
 @lru_cache(1024)
-def _zone(name: str) -> ZoneInfo:
+def _zone(name: str) -> tzinfo:
     """Return a time zone. Raises ValueError if there is none of the name."""
+    if name == "UTC":  # which needs no time zone data
+        return UTC
     from zoneinfo import ZoneInfo, available_timezones
 
     if name == "localtime":
@@ -340,20 +346,25 @@ def _zone(name: str) -> ZoneInfo:
         instead = zone_remedy(name)
         if instead:
             raise ValueError(f'there is no time zone "{name}"{instead}') from None
-        near = nearest(name, [zone for zone in available_timezones() if "/" in zone or zone.lower() == name.lower()])
+        known = available_timezones()
+        if not known:
+            raise ValueError(
+                f'cannot use the time zone "{name}": this system has no time zone data; pip install tzdata'
+            ) from None
+        near = nearest(name, [zone for zone in known if "/" in zone or zone.lower() == name.lower()])
         near = near if "did you mean" in near else "; write one such as Europe/Berlin"
         raise ValueError(f'there is no time zone "{name}"{near}') from None
 
 
 @lru_cache(1024)
-def _steady_offset(zone: ZoneInfo, day: date) -> int | None:
+def _steady_offset(zone: tzinfo, day: date) -> int | None:
     """Return the zone's offset on a day in milliseconds; None if its clocks change within two days of it."""
     noon = datetime(day.year, day.month, day.day, 12, tzinfo=zone)
     before, after = ((noon + timedelta(days)).utcoffset() or timedelta() for days in (-2, 2))
     return before // timedelta(milliseconds=1) if before == after else None
 
 
-def _ticks(fields: _Fields, zone: ZoneInfo, day: date, at: int, step: int) -> Iterator[int] | list[int]:
+def _ticks(fields: _Fields, zone: tzinfo, day: date, at: int, step: int) -> Iterator[int] | list[int]:
     """Return the times of a day in order, or backwards; those far on the wrong side of `at` may be left out."""
     offset = _steady_offset(zone, day)
     if offset is not None:  # nearly always
@@ -365,7 +376,7 @@ def _ticks(fields: _Fields, zone: ZoneInfo, day: date, at: int, step: int) -> It
 
 
 @lru_cache(64)
-def _near_change(fields: _Fields, zone: ZoneInfo, day: date) -> list[int]:
+def _near_change(fields: _Fields, zone: tzinfo, day: date) -> list[int]:
     """Return the times of a day near a change of the clock, each wall time looked at by itself."""
     midnight = datetime(day.year, day.month, day.day, tzinfo=zone)
     found: set[int] = set()

@@ -16,7 +16,8 @@ _HABITS = (
     (r"\?", 'write "*" instead of "?"'),
     (
         r"\b(l|lw|\d+w|\w+l)\b|#",
-        "L, W and # are not supported: schedule each day that may be the one, and let the task look at the date",
+        "W and # are not supported, and L only as a day of the month: schedule each day that may be the one, and let "
+        "the task look at the date",
     ),
     (r"\bh\b|~", "every(hours=1) chooses a minute for each schedule"),
 )

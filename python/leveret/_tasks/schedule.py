@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 import msgspec
 
+from leveret._base.tick_ids import ZONE
 from leveret._tasks.cron import Cron, Every
 from leveret._tasks.middleware import outermost_package, that_define
 from leveret._tasks.registry import registry_of
@@ -37,6 +38,7 @@ _PLAIN = 50_000
 
 _Claim: TypeAlias = tuple[str, int, int]
 _T = TypeVar("_T")
+_FIELDS = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
 
 class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -73,6 +75,10 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
     def body(self, now: int, line: str = "") -> bytes:
         """Return the job as it is sent at that time: its line, or another one."""
         line = line or self.line
+        if self.tz != "UTC":
+            fields = _FIELDS.decode(line)
+            headers = _FIELDS.decode(fields["headers"]) if "headers" in fields else {}
+            line = msgspec.json.encode({**fields, "headers": {**headers, ZONE: self.tz}}).decode()
         if self.expires_ms is None:
             return f"{line}\n".encode()
         return f'{{"expires_at":{now + self.expires_ms},{line[1:]}\n'.encode()

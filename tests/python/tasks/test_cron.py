@@ -1,7 +1,10 @@
 """When schedules are due: the table of cases, a comparison with a plain walk over minutes, and what is refused."""
 
 import csv
+import os
 import re
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import cache
@@ -148,8 +151,9 @@ def test_times_are_those_of_a_walk_over_the_minutes(
         ("60 * * * *", "60", "the minute must be from 0 to 59"),
         ("*/0 * * * *", "*/0", 'the minute has the step "0"'),
         ("*/90 * * * *", "*/90", 'the minute has the step "90"'),
-        ("0 5-1 * * *", "5-1", "the hour must count upwards"),
-        ("0 0 * * fri-mon", "fri-mon", "the day of the week must count upwards"),
+        ("0 5-24 * * *", "5-24", "the hour must be from 0 to 23"),
+        ("0 L * * *", "L", "the hour must be from 0 to 23"),
+        ("24:00", "24:00", "it must have 5 fields"),
         ("0 0 * * 8", "8", "the day of the week must be from 0 to 7 or sun to sat"),
         ("0 0 * foo *", "foo", "the month must be from 1 to 12 or jan to dec"),
         ("7/20 * * * *", "7/20", 'write "7-59/20"'),
@@ -197,13 +201,9 @@ def test_what_makes_no_sense_is_refused(make: Callable[[], Any], error: type[Exc
 @pytest.mark.parametrize(
     ("expression", "place", "instead"),
     [
-        ("0 9 * * FRI-MON", "FRI-MON", 'write "FRI-sat,sun-MON"'),
-        ("0 22-6/2 * * *", "22-6/2", 'write "22-23/2,0-6/2"'),
-        ("0 9 * * 7-2", "7-2", 'write "0-2"'),
-        ("0 9 * nov-feb *", "nov-feb", 'write "nov-dec,jan-feb"'),
         ("0 12 ? * MON", "?", 'write "*" instead'),
-        ("0 0 L * *", "L", "L, W and # are not supported"),
-        ("0 0 * * mon#1", "mon#1", "L, W and # are not supported"),
+        ("0 0 * * 5L", "5L", "L only as a day of the month"),
+        ("0 0 * * mon#1", "mon#1", "W and # are not supported"),
         ("H * * * *", "H", "every(hours=1)"),
         ("0 0 12 * * ?", "0 0 12 * * ?", "leave out fields for seconds and years"),
         ("0 9 * * mon, fri", "0 9 * * mon, fri", "leave out the spaces"),
@@ -222,6 +222,54 @@ def test_what_other_programs_have_is_marked_with_what_to_write_here(expression: 
     found = re.search('write "([^*"]+)"', str(raised.value))
     if found is not None:  # it is right
         assert cron(expression.replace(place, found[1]))
+
+
+def times(when, count):
+    at = ms(datetime(2027, 12, 2, tzinfo=UTC))
+    return [at := when.following(at) for _ in range(count)]
+
+
+@pytest.mark.parametrize(
+    ("expression", "same"),
+    [
+        ("0 9 * * FRI-MON", "0 9 * * 5,6,0,1"),
+        ("0 9 * * fri-tue/2", "0 9 * * 5,0,2"),
+        ("0 9 * * sat-sun", "0 9 * * 6,0"),
+        ("0 9 * * 7-2", "0 9 * * 0-2"),
+        ("0 22-2 * * *", "0 22,23,0,1,2 * * *"),
+        ("0 21-6/2 * * *", "0 21,23,1,3,5 * * *"),
+        ("0 9 30-2 nov-feb *", "0 9 30,31,1,2 11,12,1,2 *"),
+        ("9:00", "0 9 * * *"),
+        ("23:05", "5 23 * * *"),
+    ],
+)
+def test_ranges_go_over_the_end_and_a_time_of_day_is_daily(expression, same):
+    assert times(cron(expression), 40) == times(cron(same), 40)
+
+
+@pytest.mark.parametrize(
+    ("expression", "days"),
+    [
+        ("0 23 L * *", ["2027-12-31", "2028-01-31", "2028-02-29", "2028-03-31", "2028-04-30"]),
+        ("0 23 15,l 2 *", ["2028-02-15", "2028-02-29", "2029-02-15", "2029-02-28"]),
+    ],
+)
+def test_l_is_the_last_day_of_the_month(expression, days):
+    when = cron(expression, tz="America/New_York")
+    found = times(when, len(days))
+    assert [f"{datetime.fromtimestamp(at / 1000, ZoneInfo(when.tz)):%F}" for at in found] == days
+    assert [when.latest(at - 1) for at in found[1:]] == found[:-1]
+
+
+def test_without_time_zone_data_utc_works_and_other_zones_name_the_package():
+    program = (
+        "import sys; sys.modules['tzdata'] = None; from leveret import cron\n"
+        "print(cron('0 3 * * *').following(0)); cron('0 3 * * *', tz='Europe/Berlin')"
+    )
+    environment = {**os.environ, "PYTHONTZPATH": ""}
+    ran = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=False)
+    assert ran.stdout == "10800000\n"
+    assert ran.stderr.endswith("this system has no time zone data; pip install tzdata\n")
 
 
 def test_names_may_be_longer_and_time_zones_objects() -> None:
