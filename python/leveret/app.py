@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from typing import TYPE_CHECKING, Any, overload
 
@@ -39,6 +40,13 @@ if TYPE_CHECKING:
 __all__ = ["App"]
 
 
+def _checked_name(name: object) -> str | None:
+    # Schedules that belong to no application are stored under "added".
+    if name is None or (isinstance(name, str) and re.fullmatch(r"[A-Za-z0-9_-]{1,64}", name) and name != "added"):
+        return name
+    raise ValueError(f'cannot create an app named {name!r}: use 1 to 64 letters, digits, "_" and "-", but not "added"')
+
+
 @with_former_names
 class App:
     """A broker and the tasks whose jobs are sent to it. It connects at the first use. Any thread may use it.
@@ -56,6 +64,7 @@ class App:
         self,
         url: str | None = None,
         *,
+        name: str | None = None,
         publish_deadline: float | timedelta | None = None,
         batch_bytes: int | None = None,
         linger: float | timedelta | None = None,
@@ -76,6 +85,8 @@ class App:
             url: `sqlite:///path`, `amqp://host`, `amqps://host` or `memory://`. Without it the app uses the environment
                 variable LEVERET_URL, or `url` in `[tool.leveret]` of the nearest pyproject.toml in this directory or
                 above. Otherwise it uses the file leveret.db next to that pyproject.toml, or in this directory.
+            name: What tells the application from others on its broker: up to 64 letters, digits, `_` and `-`. By
+                default the outermost package of its tasks, or their module. Give it if two applications have the same.
             publish_deadline: Seconds or a timedelta after which a send without an answer raises `PublishUnknown`. By
                 default the configured value, or 30 seconds.
             batch_bytes: The largest message that `send_many` makes of several jobs, at most 1 MiB. By default the
@@ -97,8 +108,8 @@ class App:
                 attempt of a Python task, and returns a context manager, sync or async. The first one is the outermost.
                 If one suppresses an exception, the job succeeds without a result.
             schedules: For schedules that the application keeps in a table of its own: a function that returns
-                `(name, when, task.args(…))` for each. A worker calls it every 3 seconds. If it raises, the worker
-                keeps the last list.
+                `(name, when, task.args(…))` for each. One worker calls it every 3 seconds, inside the lifespan. If it
+                raises, the rows that it has not reached stay as they were.
             defaults: Settings for all tasks and for `send_task`, such as `{"hard_limit": 600, "expires": 3600}`.
                 A task's own setting wins. `DefaultSettings` lists them.
             full_names: Name tasks `module.function` instead of `function`, because several modules have functions of
@@ -108,8 +119,9 @@ class App:
 
         Raises:
             TypeError: If `include` is a str instead of a list, or `defaults` has an unknown setting.
-            ValueError: If a number is out of range.
+            ValueError: If a number is out of range, or `name` is invalid.
         """
+        self._name = _checked_name(name)
         self._connection = SendingConnection(
             url, publish_deadline=publish_deadline, batch_bytes=batch_bytes, linger=linger, results=results
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import zlib
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 import msgspec
@@ -14,6 +15,8 @@ from leveret._tasks.registry import registry_of
 from leveret._tasks.spec import spec_of
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from leveret._tasks.cron import When
     from leveret._tasks.registry import AnyApp
     from leveret._tasks.task import Args
@@ -28,6 +31,7 @@ __all__ = [
     "define",
     "define_line",
     "encode",
+    "given_name",
 ]
 
 ANYBODYS = ""
@@ -100,8 +104,14 @@ class Group(msgspec.Struct, omit_defaults=True):
         return ("code", "table", "added").index(self.source), self.seen
 
 
+given_name: Callable[[AnyApp], str | None] = attrgetter("_name")
+"""Returns the name of `App(name=…)`."""
+
+
 def application_of(app: AnyApp) -> str:
-    """Return what an application is called among schedules: its outermost package."""
+    """Return what an application is called among schedules: its name, or else its outermost package."""
+    if name := given_name(app):
+        return name
     rows = registry_of(app).rows
     functions = [spec_of(task).function for task in app.tasks.values()] + ([rows] if rows else [])
     return outermost_package(str(getattr(functions[0], "__module__", ""))) if functions else ANYBODYS
