@@ -16,8 +16,7 @@ _HABITS = (
     (r"\?", 'write "*" instead of "?"'),
     (
         r"\b(l|lw|\d+w|\w+l)\b|#",
-        "W and # are not supported, and L only as a day of the month: schedule each day that may be the one, and let "
-        "the task look at the date",
+        "W and # are not supported, and L only as a day of the month: schedule more days, and let the task check",
     ),
     (r"\bh\b|~", "every(hours=1) chooses a minute for each schedule"),
 )
