@@ -27,8 +27,8 @@ __all__ = ["LOOK_AGAIN", "Arrivals", "Kept", "Pump", "fetch"]
 LOOK_AGAIN = 0.05
 """Seconds between two requests to a store, which does not push results."""
 
-_DECODED = 8
-"""How many messages have their outcomes parsed. The others keep the bytes that arrived."""
+_DECODED = 16
+"""How many messages have their outcomes parsed at first: one for each ordered queue. The others keep their bytes."""
 
 
 class _Record(Protocol):
@@ -47,7 +47,7 @@ R = TypeVar("R", bound=_Record)
 class _Part:
     """The outcomes of one message that have arrived."""
 
-    __slots__ = ("chunks", "decoded", "jobs", "rows", "taking", "waiters")
+    __slots__ = ("chunks", "decoded", "dropped", "jobs", "rows", "taking", "waiters")
 
     def __init__(self, jobs: int) -> None:
         self.jobs = jobs
@@ -56,6 +56,8 @@ class _Part:
         self.decoded = 0
         """How many of the chunks were parsed into `rows`."""
         self.rows: dict[int, Row[Any]] = {}
+        self.dropped = 0
+        """How often `rows` was emptied to save memory."""
         self.taking = False
         """Whether a thread is requesting this message from the broker."""
         self.waiters: list[tuple[int, asyncio.AbstractEventLoop, Waiter]] = []
@@ -67,7 +69,7 @@ class Kept:
     Only the messages that were read last are kept as objects, the others as bytes.
     """
 
-    __slots__ = ("__weakref__", "changed", "given", "messages", "parts", "pid", "reader", "recent", "returns")
+    __slots__ = ("__weakref__", "changed", "given", "messages", "parts", "pid", "reader", "recent", "returns", "room")
 
     def __init__(self, messages: list[tuple[str, int]], returns: Any) -> None:
         """Create it for messages, each with its id and its number of jobs, and for the type of a result."""
@@ -77,6 +79,8 @@ class Kept:
         self.reader: ChunkReader | None = None
         self.parts: dict[int, _Part] = {}
         self.recent: deque[_Part] = deque()
+        self.room = _DECODED
+        """How many messages `recent` may have."""
         self.given: set[int] = set()
         """Messages whose outcomes were all returned."""
         self.changed = threading.Condition()
@@ -108,8 +112,11 @@ class Kept:
         if part.decoded < len(part.chunks):
             if part.decoded == 0 and part not in self.recent:
                 self.recent.append(part)
-                if len(self.recent) > _DECODED:
+                if part.dropped > 1:  # the caller alternates between more messages, and would parse one for each job
+                    self.room += 1
+                if len(self.recent) > self.room:
                     old = self.recent.popleft()
+                    old.dropped += 1
                     old.decoded = 0
                     old.rows = {}
             if self.reader is None:
