@@ -5,6 +5,8 @@
 #include <ctime>
 #include <stdexcept>
 
+#include "message/ids.hpp"
+
 namespace leveret::core {
 namespace {
 
@@ -13,15 +15,26 @@ constexpr std::string_view kTaskLevel = "task";
 
 /// Escapes newlines and control characters, so that each log entry stays on one line.
 void append_escaped(std::string& out, std::string_view text) {
-  for (const char c : text) {
+  for (std::size_t at = 0; at < text.size(); ++at) {
+    const auto c = static_cast<unsigned char>(text[at]);
     if (c == '\n') {
       out += "\\n";
-    } else if (static_cast<unsigned char>(c) < 0x20 || c == 0x7f) {
+    } else if (c < 0x20 || c == 0x7f) {
       out += '?';
+    } else if (c == 0xc2 && at + 1 < text.size() && (static_cast<unsigned char>(text[at + 1]) & 0xe0U) == 0x80) {
+      out += '?';  // U+0080 to U+009F, which terminals obey too
+      ++at;
     } else {
-      out += c;
+      out += text[at];
     }
   }
+}
+
+/// An id that the application chose is shown without the number of its line.
+std::string_view shown_id(std::string_view job) {
+  std::string_view message;
+  std::uint32_t line = 0;
+  return split_job_id(job, message, line) && line == 1 && !is_unique_id(message.substr(0, 36)) ? message : job;
 }
 
 /// RFC 3339 in UTC, with milliseconds.
@@ -57,6 +70,7 @@ stderr_log::stderr_log(const std::string& level, const std::string& format)
 
 void stderr_log::log(leveret_log_level level, std::string_view event, std::string_view job, std::string_view text) {
   if (level < least_ || (only_tasks_ && event != "task_log")) return;
+  job = shown_id(job);
   const std::string stamp = stamp_now();
   std::string line;
   if (json_) {

@@ -163,10 +163,20 @@ void tell_ends(planned& plan, const work& w, const std::vector<failed_line>& fai
   if (m.reply.empty()) plan.what.results.clear();
 }
 
+/// Whether a retry counts as a failed attempt. Only then its error was added to the job's line.
+bool is_charged(const failed_line& line) {
+  const std::string noted = last_error(line.text);
+  return !noted.empty() && line.error.compare(0, noted.size(), noted) == 0;
+}
+
 /// For the log. Limits the entries, because a batch may have ten thousand failures.
 void note_again(planned& plan, failed_line&& line) {
   constexpr std::size_t kMaxNoted = 20;
   if (plan.again.size() >= kMaxNoted) return;
+  if (line.fate == line_fate::retry_after && !is_charged(line)) {
+    if (line.task == kEndedTask && line.next_retry_count == 0) return;  // a notice was split, which is routine
+    line.next_retry_count = 0;
+  }
   line.text.clear();
   line.error.resize(std::min(line.error.find('\n'), line.error.size()));
   plan.again.push_back(std::move(line));

@@ -211,12 +211,12 @@ void tracker::log_again(const planned& plan) {
       continue;
     }
     const std::int64_t tenths = (line.delay.count() + 50) / 100;
-    // For a retry that does not count, the number of attempts is unknown.
-    const std::string which =
-        line.next_retry_count == 0 ? "an attempt" : "attempt " + std::to_string(line.next_retry_count);
-    log_.log(LEVERET_INFO, "job_retried", line.id,
-             which + " failed, the next one begins in " + std::to_string(tenths / 10) + "." +
-                 std::to_string(tenths % 10) + " s: " + line.error);
+    const std::string next = line.next_retry_count == 0  // the attempt does not count as a failure
+                                 ? "the next attempt"
+                                 : "attempt " + std::to_string(line.next_retry_count) + " failed, the next one";
+    log_.log(
+        LEVERET_INFO, "job_retried", line.id,
+        next + " begins in " + std::to_string(tenths / 10) + "." + std::to_string(tenths % 10) + " s: " + line.error);
   }
 }
 

@@ -1,0 +1,130 @@
+"""What the lines of a worker's log say, whatever handlers put into them."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import logging
+import subprocess
+import sys
+import threading
+
+import leveret
+import pytest
+from leveret.logs import JobFilter, JsonFormatter, LineFormatter
+from leveret.testing import Engine
+from support.processes import until
+
+
+def written(formatter, message, **settings):
+    handler = logging.StreamHandler(io.StringIO())
+    handler.addFilter(JobFilter())
+    handler.setFormatter(formatter)
+    logger = logging.Logger("shop")  # noqa: LOG001 - without the root's handlers
+    logger.addHandler(handler)
+    logger.warning(message, **settings)
+    return handler.stream.getvalue()
+
+
+@pytest.mark.parametrize("job", [17, {"id": 1}, object(), b"17"])
+def test_a_job_of_the_programs_own_may_have_any_type(job):
+    assert written(LineFormatter(), "paid", extra={"job": job}).endswith(f"shop job={job} paid\n")
+    assert json.loads(written(JsonFormatter(), "paid", extra={"job": job}))["job"] in (job, str(job))
+
+
+@pytest.mark.parametrize("formatter", [LineFormatter(), JsonFormatter()])
+def test_no_part_of_a_record_has_terminal_escapes(formatter):
+    text = "\x1b[31mAnn\x9b2J\x07\x7f"
+    line = written(formatter, text, extra={"job": text, "event": text}, exc_info=ValueError(text))
+    assert line.count("Ann") == 4
+    assert line.replace("\n", "").isprintable()
+
+
+def test_the_soft_limit_of_a_coroutine_shows_where_it_waited():
+    app = leveret.App("memory://")
+
+    @app.task(soft_limit=0.01, max_retries=0)
+    async def slow() -> None:
+        await asyncio.Event().wait()
+
+    with Engine(app) as engine:
+        job = slow.send()
+        engine.run_until_idle()
+        with pytest.raises(leveret.JobDead) as dead:
+            job.result(0)
+    assert "SoftTimeLimit" in dead.value.type
+    assert "await asyncio.Event().wait()" in dead.value.error
+
+
+def test_only_failures_are_logged_as_failures(url, caplog):
+    caplog.set_level(logging.INFO, "leveret.worker")
+    heard = []
+
+    class Slow(leveret.Middleware):
+        def ended(self, job):
+            if not heard:
+                threading.Event().wait(0.11)  # longer than one notice may take
+            heard.append(job.id)
+
+    app = leveret.App(url, middleware=[Slow()])
+    steps = [leveret.RetryAfter(0, charged=False), ValueError("no"), leveret.RetryAfter(0, charged=False)]
+
+    @app.task(backoff=lambda _: 0)
+    def work(troubled: bool) -> None:  # noqa: FBT001
+        if troubled and steps:
+            raise steps.pop(0)
+
+    with app, app.worker(log_level="info"):
+        work.send_many([(False,)] * 20)
+        until(lambda: len(heard) == 20, "ended ran")
+        work.send(troubled=True)
+        until(lambda: len(heard) == 21, "ended ran")
+    retries = [each.getMessage().partition(" begins")[0] for each in caplog.records if each.event == "job_retried"]
+    assert retries == ["the next attempt", "attempt 1 failed, the next one", "the next attempt"]
+
+
+def test_the_first_failure_of_ended_is_logged_with_its_job(caplog):
+    caplog.set_level(logging.INFO, "leveret.worker")
+    failures = [ConnectionError("no database")]
+
+    class Rows(leveret.Middleware):
+        def ended(self, job):
+            if job.args == (1,) and failures:
+                raise failures.pop()
+
+    app = leveret.App("memory://", middleware=[Rows()])
+
+    @app.task
+    def work(number: int) -> None: ...
+
+    with Engine(app) as engine:
+        jobs = work.send_many([(0,), (1,), (2,)])
+        engine.advance(60)
+    (record,) = caplog.records
+    assert (record.event, record.job) == ("ended_failed", jobs[1].id)
+    assert "ConnectionError: no database" in record.getMessage()
+
+
+@pytest.mark.long("workers report every 5 seconds")
+def test_a_chosen_id_is_the_same_in_reports_and_in_the_log(app, caplog):
+    caplog.handler.addFilter(JobFilter())
+
+    @app.task(max_retries=0)
+    def pack() -> None:
+        logging.getLogger("shop").warning("packing")
+        until(lambda: any(each.running for each in app.workers()), "the job is reported")
+        raise ValueError(app.workers()[0].running[0].id)
+
+    with app.worker(), pytest.raises(leveret.JobDead) as dead:
+        pack.options(id="order-17").send().result(60)
+    assert dead.value.message == "order-17"
+    assert [each.job for each in caplog.records] == ["order-17"] * 2
+
+
+def test_the_worker_command_logs_a_chosen_id_as_it_was_chosen(app, url, demo_plugin):
+    app.send_task("work", ["\x9b2J"], id="order-17")
+    command = [sys.executable, "-m", "leveret", "worker", demo_plugin, "--url", url, "--burst", "--pool", "threads"]
+    log = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False).stderr
+    assert "job_dead job=order-17 " in log
+    assert "\x9b" not in log
