@@ -175,7 +175,7 @@ typedef struct leveret_host {
 
   int (*cancelled)(leveret_call* call); /* 1 after the job was cancelled */
   /* Reports progress from 0 to 1, or a negative number if it is unknown. The worker publishes the latest report every
-   * 100 ms. Returns 0 if the fraction is more than 1, or if the text is not UTF-8 or has more than 1,000 bytes. */
+   * 100 ms. The text is cut after 1,000 characters. Returns 0 if the fraction is above 1 or the text is not UTF-8. */
   int (*set_progress)(leveret_call* call, double fraction, const char* text, size_t n);
 
   /* What `foreign`, `args`, `kwargs`, `size_of`, `begin` and `next` say, in one call: the number of positional

@@ -84,13 +84,12 @@ class context {
   /// Reports the progress of the job, which its sender can read (`job.progress()` in Python). Cheap: only the latest
   /// report in each 100 ms is sent, and it may be lost if the worker crashes.
   ///
-  /// `fraction`: from 0 to 1, or nullopt if unknown. `text`: for people, UTF-8, up to 1,000 bytes. Throws
-  /// std::invalid_argument for other values.
+  /// `fraction`: from 0 to 1, or nullopt if unknown. `text`: for people, UTF-8; it is cut after 1,000 characters.
+  /// Throws std::invalid_argument for other values.
   void set_progress(std::optional<double> fraction, std::string_view text = {}) const {
-    if ((fraction && !(*fraction >= 0)) || text.size() > kLongestProgressText ||
+    if ((fraction && !(*fraction >= 0)) ||
         host_->set_progress(call_, fraction ? *fraction : -1.0, text.data(), text.size()) == 0) {
-      throw std::invalid_argument(
-          "cannot set the job's progress: the fraction must be from 0 to 1, the text UTF-8 of at most 1,000 bytes");
+      throw std::invalid_argument("cannot set the job's progress: the fraction must be from 0 to 1, the text UTF-8");
     }
   }
 
@@ -101,8 +100,6 @@ class context {
   void log(std::string_view text) const { log(log_level::info, text); }
 
  private:
-  static constexpr std::size_t kLongestProgressText = 1000;
-
   static std::string_view view(leveret_string text) noexcept { return {text.data, text.size}; }
 
   const leveret_host* host_;

@@ -24,7 +24,7 @@ namespace {
 /// The largest error text of a handler. It is part of every retry and of the dead record, and long enough for an
 /// exception.
 constexpr std::size_t kMaxFailureBytes = 4096;
-constexpr std::size_t kMaxProgressBytes = 1000;
+constexpr std::size_t kMaxProgressCharacters = 1000;
 
 const char* add_task(leveret_registry* registry, const leveret_task* task) {
   static thread_local std::string why;
@@ -105,6 +105,14 @@ int write_float(leveret_call* call, float value) {
   return call->result.real(std::clamp(shortest, -kLargest, kLargest)) ? 1 : 0;
 }
 
+std::string_view first_characters(std::string_view text, std::size_t most) {
+  for (std::size_t at = 0; at < text.size(); ++at) {
+    const bool begins = (static_cast<unsigned char>(text[at]) & 0xC0U) != 0x80U;
+    if (begins && most-- == 0) return text.substr(0, at);
+  }
+  return text;
+}
+
 int set_progress(leveret_call* call, double fraction, const char* text, std::size_t size) {
   json_writer told;
   told.begin_object();
@@ -115,7 +123,7 @@ int set_progress(leveret_call* call, double fraction, const char* text, std::siz
     return 0;
   }
   (void)told.key("text");
-  if (size > kMaxProgressBytes || !told.string(std::string_view(text, size))) return 0;
+  if (!told.string(first_characters({text, size}, kMaxProgressCharacters))) return 0;
   told.end_object();
   if (call->control != nullptr) call->control->progress(call->job_id, call->reply, told.text());
   return 1;

@@ -403,7 +403,8 @@ TEST(context, tells_how_far_the_job_is_and_hears_that_it_was_cancelled) {
   EXPECT_EQ(control.told, (std::vector<std::string>{R"(0193/4 r {"progress":0.25,"text":"one \"quarter\""})",
                                                     R"(0193/4 r {"progress":null,"text":""})"}));
   for (const char* args : {R"([1.5,""])", R"([-0.5,""])"}) EXPECT_EQ(call.call("wrong", args).result, "true") << args;
-  EXPECT_EQ(call.call("wrong", "[0.5,\"" + std::string(1001, 'x') + "\"]").result, "true");
+  EXPECT_EQ(call.call("wrong", "[0.5,\"" + std::string(999, 'x') + "ää\"]").result, "false");
+  EXPECT_EQ(control.told.back(), R"(0193/4 r {"progress":0.5,"text":")" + std::string(999, 'x') + "ä\"}");
   EXPECT_EQ(call.call("wrong", "[1,\"" + std::string(1000, 'x') + "\"]").result, "false");
 }
 
