@@ -9,6 +9,7 @@
 
 #include "codec/codec.hpp"
 #include "gil.hpp"
+#include "handlers/attempt.hpp"
 #include "handlers/call_frame.hpp"
 #include "sending/inherited_headers.hpp"
 
@@ -68,6 +69,9 @@ leveret_outcome run(const watched_task& task, void* self, leveret_call* frame) {
     const bool cancelled = frame->control != nullptr && frame->control->is_cancelled(frame->job_id, frame->id_since);
     const nb::object ended = std::move(attempt);
     ended.attr("end")(static_cast<int>(outcome), text_of(frame->failure), cancelled, frame->stopping->load());
+    if (outcome == LEVERET_SUCCEEDED && frame->result.text().size() > core::kMaxResultBytes) {
+      tell_refused(task.name, frame->job_id, core::kReasonBadResult, "result too large");
+    }
   });
   return outcome;
 }
@@ -103,6 +107,13 @@ void destroy_state(void* state) {
 }
 
 }  // namespace
+
+void tell_refused(std::string_view task, std::string_view id, const char* reason, std::string_view why) {
+  watch([&] {
+    nb::module_::import_("leveret._handlers.observers")
+        .attr("refused")(text_of(task), text_of(id), reason, text_of(why));
+  });
+}
 
 void watch_tasks(core::registry& tasks, const nb::object& begin) {
   for (const auto& registered : tasks.tasks()) {

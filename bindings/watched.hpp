@@ -1,6 +1,8 @@
 /// C++ tasks whose attempts Python code watches, for traces and Sentry (leveret._handlers.observers).
 #pragma once
 
+#include <string_view>
+
 #include "bindings.hpp"
 #include "handlers/registry.hpp"
 
@@ -10,5 +12,9 @@ namespace leveret::bindings {
 /// leveret._handlers.observers.NativeAttempt, before each attempt of the tasks that `tasks` has so far. Call it with
 /// the GIL. Each attempt then takes the GIL twice.
 void watch_tasks(core::registry& tasks, const nb::object& begin);
+
+/// Tells the watching code of a Python task's job that is dead because of its arguments or its result. No exception
+/// passes through its middleware then. Call it with the GIL.
+void tell_refused(std::string_view task, std::string_view id, const char* reason, std::string_view why);
 
 }  // namespace leveret::bindings
