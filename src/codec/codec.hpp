@@ -17,7 +17,11 @@
 
 namespace leveret::core {
 
-inline constexpr std::size_t kMaxLineBytes = 1u << 20;
+inline constexpr std::size_t kMaxLineBytes = 1u << 20;  ///< of a job as its producer writes it
+/// Of a job that is published again, with its id and its errors.
+inline constexpr std::size_t kMaxRewrittenBytes = kMaxLineBytes + (32u << 10);
+/// Of a notice, which has a job's line and its result.
+inline constexpr std::size_t kMaxNoticeBytes = 8u << 20;
 inline constexpr std::size_t kMaxTaskNameBytes = 255;
 inline constexpr std::size_t kMaxDepth = 128;  ///< the job object has depth 1
 inline constexpr std::uint32_t kMaxRetryCount = 1'000'000;
@@ -175,9 +179,8 @@ inline constexpr std::string_view kCrashError = "crashed: ";
 
 /// The line for the job's next publication. It has the same fields (unknown ones byte for byte), an explicit `id` and
 /// the given `retry_count`. `attempt`, if any, is added to `errors`, which keeps the newest 16, or fewer if the line
-/// would exceed kMaxLineBytes. Error texts are cut at 1 KiB. `decode` must have accepted `line`. The result has no
-/// newline. In a foreign object only `retry_count` changes, because the object is its handler's argument. A line
-/// without room for its id exceeds kMaxLineBytes.
+/// would get too long. Error texts are cut at 1 KiB. `decode` must have accepted `line`. The result has no newline. In
+/// a foreign object only `retry_count` changes, because the object is its handler's argument.
 [[nodiscard]] std::string rewrite_line(std::string_view line, std::string_view id, std::uint32_t retry_count,
                                        const failed_attempt* attempt);
 

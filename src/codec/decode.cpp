@@ -34,6 +34,16 @@ constexpr std::size_t kInitialCapacity = 4096;
 constexpr std::size_t kMaxIdBytes = 255;
 constexpr std::int64_t kMaxDeadlineMs = (std::int64_t{1} << 53) - 1;  // exact in the numbers of every JSON library
 
+/// The most bytes that a line may have. Its first bytes tell whether a worker has written it.
+std::size_t most_bytes_of(std::string_view line) noexcept {
+  constexpr std::string_view kWithId = R"({"id":)";
+  constexpr std::string_view kOfNotice = R"("task":"leveret.ended",)";
+  const bool has_id = line.substr(0, kWithId.size()) == kWithId;
+  const std::size_t task = has_id ? line.find(',') + 1 : 1;
+  if (line.substr(task, kOfNotice.size()) == kOfNotice) return kMaxNoticeBytes;
+  return has_id ? kMaxRewrittenBytes : kMaxLineBytes;
+}
+
 /// The contract's fields, in the order of their bits.
 enum field : std::size_t {
   kTask,
@@ -223,7 +233,7 @@ bool line_codec::decode(std::string_view line, decoded_job& out, refused_line& w
 }
 
 bool line_codec::check(std::string_view line, refused_line& why) {
-  if (line.size() > kMaxLineBytes + 2) line = line.substr(0, kMaxLineBytes + 2);  // too long, whatever follows
+  if (line.size() > kMaxLineBytes) line = line.substr(0, most_bytes_of(line) + 2);  // too long, whatever follows
   state_->padded.reserve(line.size() + body::kPadding);
   state_->padded.assign(line);
   state_->padded.append(body::kPadding, '\0');
@@ -278,11 +288,11 @@ bool line_codec::state::decode(std::string_view line, decoded_job& out, refused_
     identify(line.substr(3), why);
     return refuse(why, refusal::byte_order_mark, "the line begins with a byte order mark; write UTF-8 without one");
   }
-  if (line.size() > kMaxLineBytes) {
+  if (line.size() > kMaxLineBytes && line.size() > most_bytes_of(line)) {
     identify(line, why);
-    return refuse(
-        why, refusal::too_long,
-        "the line is longer than " + std::to_string(kMaxLineBytes) + " bytes; send a reference to the data instead");
+    return refuse(why, refusal::too_long,
+                  "the line is longer than " + std::to_string(most_bytes_of(line)) +
+                      " bytes; send a reference to the data instead");
   }
   reserve(parser, line.size());
   const simdjson::error_code error = parser.parse(line.data(), line.size(), false).error();

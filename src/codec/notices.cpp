@@ -14,6 +14,8 @@ namespace {
 constexpr std::uint32_t kMaxJobs = 128;
 /// A notice with this size gets no more jobs, because it may be published again and should be short.
 constexpr std::size_t kFullBytes = std::size_t{16} << 10;
+// The longest entry has a line, and as a string with twice their size that line, a result and an error.
+static_assert(kMaxRewrittenBytes + 2 * (kMaxRewrittenBytes + 2 * kMaxLineBytes) < kMaxNoticeBytes);
 constexpr std::size_t kOwnDepth = 5;      // levels of the notice around the job's data
 constexpr std::size_t kEntryBytes = 128;  // room for the names in an entry, and for the end of the notice
 constexpr std::string_view kNoticeEnd = R"(]}],"retry_count":0})";
@@ -138,7 +140,7 @@ std::string cut_entry(std::string_view entry, detail told, std::size_t most_erro
       }
     } else if (std::string error; key == "error" && json::unescape(value, error)) {
       add_text(out, key, std::string_view(error).substr(0, most_error));
-    } else if (key != "result" && key != "results" && key != "value_type" && key != "cut") {
+    } else if (key != "result" && key != "results" && key != "value_type" && key != "cut" && key != "whole") {
       out.append(",").append(members.raw_key()).append(":").append(value);
     }
   }
@@ -147,7 +149,7 @@ std::string cut_entry(std::string_view entry, detail told, std::size_t most_erro
 
 /// A notice, taken apart.
 struct notice_parts {
-  std::string before = R"({"args":[{)";
+  std::string before = R"({"task":"leveret.ended","args":[{)";
   std::vector<std::string> entries;  ///< one for each job; none if the line is not a notice
   std::string behind = "]}]";
 
@@ -157,8 +159,9 @@ struct notice_parts {
     for (json::member_scanner members(line); members.next();) {
       if (members.key() == "args") {
         jobs = read_argument(members.raw_value());
+      } else if (members.key() == "task") {
+        is_notice = members.raw_value() == R"("leveret.ended")";
       } else if (members.key() != "id") {
-        is_notice = is_notice || (members.key() == "task" && members.raw_value() == R"("leveret.ended")");
         behind.append(",").append(members.raw_key()).append(":").append(members.raw_value());
       }
     }
@@ -266,12 +269,19 @@ void notice_writer::add_alone(std::uint32_t number, const ended_job& job) {
   end_shared();
   begin_entry();
   const std::size_t begun = text_.size();
-  for (const detail told : {detail::all, detail::no_result, detail::no_arguments, detail::no_job}) {
+  const auto fits = [&] { return !is_deeper(std::string_view(text_).substr(begun), kDeepest); };
+  add_job(text_, number, job, detail::all);
+  if (fits()) return;
+  // As a string, the entry has no levels. Readers that do not know `whole` get what fits next to it.
+  const std::string whole = text_.substr(begun);
+  for (const detail told : {detail::no_result, detail::no_arguments, detail::no_job}) {
     text_.resize(begun);
     add_job(text_, number, job, told);
-    const std::string_view entry = std::string_view(text_).substr(begun);
-    if (text_.size() + kNoticeEnd.size() <= kMaxLineBytes && !is_deeper(entry, kDeepest)) break;
+    if (fits()) break;
   }
+  text_.pop_back();
+  add_text(text_, "whole", whole);
+  text_.push_back('}');
 }
 
 std::string notice_writer::take() {

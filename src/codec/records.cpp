@@ -18,6 +18,8 @@ namespace leveret::core {
 namespace {
 
 constexpr std::size_t kKeptErrors = 16;
+/// For the members that a replay adds to a line.
+constexpr std::size_t kRoomForReplay = 256;
 /// Error texts inside a line are cut at this size, because a line carries up to 16 of them through every retry.
 constexpr std::size_t kErrorBytesInLine = 1024;
 /// Half of the largest message of RabbitMQ 4. No line that a worker runs leads to a record of this size.
@@ -285,12 +287,15 @@ std::string rewrite_line(std::string_view line, std::string_view id, std::uint32
     const std::size_t before = out.size();
     const std::vector<std::string_view> earlier = elements_of(errors);
     std::size_t count = kKeptErrors - 1;
-    // Errors must not make a valid line too long, so the oldest are dropped.
+    // The oldest errors are dropped to keep the line within the size that every broker and worker takes. It may grow
+    // beyond that if its id has no room either, or for a crash, because crashes are counted in the errors.
+    const bool may_grow = before > kMaxLineBytes || attempt->error.rfind(kCrashError, 0) == 0;
+    const std::size_t most = may_grow ? kMaxRewrittenBytes - kRoomForReplay : kMaxLineBytes;
     for (;;) {
       out.resize(before);
       out.append("\"errors\":");
       append_errors(out, earlier, count, attempt, kErrorBytesInLine);
-      if (out.size() < kMaxLineBytes) break;
+      if (out.size() < most) break;
       if (count == 0) {
         out.resize(before - (before > 1 ? 1 : 0));
         break;

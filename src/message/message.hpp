@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <optional>
 #include <string>
 #include <utility>
@@ -115,6 +116,8 @@ struct settlement {
   /// Notices of ended jobs, also from a settlement that is not final. They are published after everything else here is
   /// stored.
   std::vector<message> notices;
+  /// Signs a notice that the transport had to split or shorten. Empty if messages are not signed.
+  std::function<void(message&)> sign_notice;
 };
 
 }  // namespace leveret::core

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import logging
 from contextvars import copy_context
 from datetime import UTC, datetime
 from itertools import repeat
@@ -20,6 +21,7 @@ from leveret import _core
 from leveret._base.awaiting import awaited
 from leveret._base.errors import Reject, RetryAfter
 from leveret._base.job_ids import shown_id
+from leveret._handlers.tracebacks import headline
 from leveret._jobs.job import Job
 from leveret._jobs.outcomes import Outcomes
 from leveret._jobs.result_chunks import ChunkReader, Row
@@ -50,6 +52,13 @@ _DELAYS = (1.0, 300.0)
 _LONGEST = 0.1
 """Seconds after which the remaining jobs of a notice become separate notices, so that all threads share them."""
 
+_WHY_CUT = (
+    "the job and its result did not fit into one message; raise RabbitMQ's max_message_size to 8 MiB, and upgrade "
+    "older workers"
+)
+
+_log = logging.getLogger("leveret.worker")
+
 
 class _Entry(msgspec.Struct, gc=False, omit_defaults=True):
     """One job of a notice; or several that succeeded at their first attempt, in lists of equal length."""
@@ -66,6 +75,10 @@ class _Entry(msgspec.Struct, gc=False, omit_defaults=True):
     lines: list[int] = []
     results: msgspec.Raw = msgspec.Raw()
     jobs: msgspec.Raw = msgspec.Raw()
+    cut: bool = False
+    """Whether the result, or more, is left out."""
+    whole: str = ""
+    """The entry as JSON, if it is nested too deeply for a notice."""
     read: Any = None
     """The decoded `job` or `jobs`, as a list."""
     values: Any = None
@@ -87,12 +100,15 @@ class _Entry(msgspec.Struct, gc=False, omit_defaults=True):
 
     def alone(self, place: int) -> _Entry:
         """Return an entry for one of the jobs."""
+        if self.whole:
+            return _Entry(self.line, self.state, cut=True, whole=self.whole)
         if not self.lines:
             return msgspec.structs.replace(self, read=None, values=None)
         job = msgspec.Raw(msgspec.json.encode(self.sent(place)))
         return _Entry(self.lines[place], started=self.started, result=self.value(place), job=job)
 
 
+_read_entry = msgspec.json.Decoder(_Entry).decode
 _read_line = msgspec.json.Decoder(JobLine).decode
 _read_lines = msgspec.json.Decoder(list[JobLine | list[msgspec.Raw]]).decode
 _read_results = msgspec.json.Decoder(list[msgspec.Raw]).decode
@@ -235,6 +251,8 @@ class _Ended(EndedJob, msgspec.Struct, gc=False):
                 number, state=self.state, reason=entry.reason, error=entry.error, attempts=entry.attempts
             )
             return None, self._outcomes().failure(0, number, row)
+        if entry.cut:
+            return None, ResultMismatch(f'cannot give `ended` the result of job "{self.id}": {_WHY_CUT}')
         value, kind = bytes(entry.value(self.place)), bytes(entry.value_type)
         if not value:
             return None, None
@@ -262,7 +280,7 @@ def ended_task(
         loop: Runs the `ended` methods that are async.
     """
     apps = list(apps)
-    known = {task.name: spec_of(task) for app in apps for task in app.tasks.values()}
+    known = {task.name: spec_of(task) for app in apps for task in list(app.tasks.values())}
     of_apps = [each for app in apps for each in connection_of(app).middleware]
 
     @functools.cache
@@ -289,7 +307,8 @@ def ended_task(
         if of_task is None:
             return
         jobs: list[_Ended] = []
-        for entry in notice.jobs:
+        for told in notice.jobs:
+            entry = _completed(told, notice) if told.cut else told
             places = range(len(entry.lines) or 1)
             jobs += map(_Ended, repeat(notice), repeat(of_task), repeat(entry), places, repeat(entry.state))
         if len(jobs) == 1:
@@ -299,7 +318,9 @@ def ended_task(
         try:
             _core.call_each(of_task.tell, left, copy_context(), _LONGEST)
         except (Exception, Reject, RetryAfter) as error:
-            raise each_alone(notice, jobs[-length_hint(left) - 1 :]) from error
+            failed, *others = jobs[-length_hint(left) - 1 :]
+            _log_failure(failed, error)
+            raise each_alone(notice, [failed, *others]) from error
         if length_hint(left):
             raise each_alone(notice, list(left))
 
@@ -312,6 +333,25 @@ def ended_task(
         None, ended, ENDED_TASK, Settings(queue, max_retries=_MOST_RETRIES), __file__, Policy(backoff=_DELAYS)
     )
     return made
+
+
+def _completed(entry: _Entry, notice: _Notice) -> _Entry:
+    """Return all that is known of an entry from which something is left out. Warns if that part is lost."""
+    if entry.whole:
+        return msgspec.structs.replace(_read_entry(entry.whole), whole=entry.whole)
+    _log.warning(
+        "`ended` gets this job without its result, and perhaps without its arguments: %s",
+        _WHY_CUT,
+        extra={"event": "ended_cut", "job": shown_id(f"{notice.message}/{entry.line}")},
+    )
+    return entry
+
+
+def _log_failure(job: EndedJob, error: BaseException) -> None:
+    """Log a failure of `ended` that splits a notice. The worker logs the later ones, which count as attempts."""
+    if not isinstance(error, RetryAfter):
+        extra = {"event": "ended_failed", "job": job.id}
+        _log.info("`ended` failed, and is tried again: %s", headline(error), extra=extra)
 
 
 def _plain(method: Callable[[EndedJob], Any], loop: GetLoop) -> Callable[[EndedJob], None]:

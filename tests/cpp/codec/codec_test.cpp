@@ -705,22 +705,50 @@ std::string notice(const ended_job& job) {
   return notices.take();
 }
 
-TEST(EndedNotice, LeavesOutWhatWouldMakeItsLineBreakTheContract) {
-  const std::string large(kMaxLineBytes - 20, 'x');
-  const std::string line = R"({"task":"t","args":["a"],"headers":{"tenant":"north"},"retry_count":0})";
-  const std::string result = '"' + large + '"';
+TEST(EndedNotice, HasTheLargestJobWithTheLargestResultAlsoWhenItIsRetried) {
+  const std::string large = '"' + std::string(kMaxLineBytes - 50, 'x') + '"';
+  const std::string line = R"({"task":"t","args":[)" + large + R"(],"retry_count":0})";
   ended_job job;
   job.id = "m/1";
   job.state = "succeeded";
-  job.result = result;
+  job.result = large;
   job.line = line;
-  const std::string begin = R"({"task":"leveret.ended","args":[{"message":"m","jobs":[{"line":1,"cut":true,"job":)";
-  EXPECT_EQ(notice(job), begin + line + R"(}]}],"retry_count":0})");
+  const std::string told = notice(job);
+  EXPECT_TRUE(told == R"({"task":"leveret.ended","args":[{"message":"m","jobs":[{"line":1,"result":)" + large +
+                          R"(,"job":)" + line + R"(}]}],"retry_count":0})");
+  EXPECT_EQ(verdict(told), "accepted");
+  const failed_attempt attempt{0, "w", "e"};
+  EXPECT_EQ(verdict(rewrite_line(told, "n/1", 1, &attempt)), "accepted");
+  EXPECT_EQ(verdict(told + std::string(kMaxNoticeBytes, ' ')), "too_long");
+}
+
+TEST(EndedNotice, HasAJobThatIsTooDeepAsAString) {
   const std::string deep = R"({"task":"t","args":[)" + std::string(125, '[') + std::string(125, ']') +
                            R"(],"headers":{"tenant":"north"},"retry_count":0})";
-  job.result = {};
+  ended_job job;
+  job.id = "m/1";
+  job.state = "succeeded";
   job.line = deep;
-  EXPECT_EQ(notice(job), begin + R"({"headers":{"tenant":"north"}}}]}],"retry_count":0})");
+  std::string whole;
+  json::append_string(whole, R"({"line":1,"job":)" + deep + "}");
+  EXPECT_EQ(notice(job), R"({"task":"leveret.ended","args":[{"message":"m","jobs":[{"line":1,"cut":true,"job":)"
+                         R"({"headers":{"tenant":"north"}},"whole":)" +
+                             whole + R"(}]}],"retry_count":0})");
+}
+
+TEST(Rewrite, TheLargestJobKeepsItsIdAndItsCrashes) {
+  const std::string head = R"({"task":"w","retry_count":0,"args":[")";
+  for (const std::size_t spare : {0U, 70U}) {
+    std::string line = head + std::string(kMaxLineBytes - head.size() - 3 - spare, 'x') + "\"]}";
+    const std::string error = std::string(kCrashError) + "signal 11";
+    const failed_attempt crash{0, "w", error};
+    for (std::uint32_t i = 1; i < 4; ++i)
+      line = rewrite_line(line, "01936c7a-0000-7000-8000-000000000000/1", i, &crash);
+    EXPECT_EQ(verdict(line), "accepted");
+    EXPECT_EQ(count_crashes(line), 3);
+    EXPECT_TRUE(replay_record(dead_record("m/1", "w", "q", kReasonCrashed, "e", nullptr, line)));
+    EXPECT_EQ(verdict(line + std::string(kMaxRewrittenBytes - line.size() + 1, ' ')), "too_long");
+  }
 }
 
 TEST(EndedNotice, TellsOfSeveralJobsOfOneMessageTaskQueueAndTime) {
@@ -827,7 +855,7 @@ TEST(EndedNotice, OfSeveralJobsGoesOnAsOneForEach) {
       R"("task":"t"}],"retry_count":1,"errors":[{"error":"e"}]})";
   const std::vector<std::string> singles = single_notices(line);
   ASSERT_EQ(singles.size(), 2U);
-  EXPECT_EQ(singles[1], R"({"args":[{"message":"m","task":"t","jobs":[{"line":2}]}],"task":"leveret.ended",)"
+  EXPECT_EQ(singles[1], R"({"task":"leveret.ended","args":[{"message":"m","task":"t","jobs":[{"line":2}]}],)"
                         R"("retry_count":1,"errors":[{"error":"e"}]})");
   EXPECT_TRUE(single_notices(singles[1]).empty());
   EXPECT_TRUE(single_notices(R"({"task":"t","args":[{"jobs":[1,2]}],"retry_count":0})").empty());

@@ -28,6 +28,19 @@ std::int64_t units_until(unix_ms due, unix_ms now) {
   return due <= now ? 0 : (due - now) / kDelayUnit + ((due - now) % kDelayUnit != 0 ? 1 : 0);
 }
 
+/// Signs the parts of a message of notices, because its own signature does not fit them.
+void sign_again(std::vector<outgoing>& parts, const std::function<void(message&)>& sign) {
+  if (!sign) return;
+  for (outgoing& part : parts) {
+    message m;
+    m.id = part.props.message_id;
+    m.queue = part.routing_key;
+    m.data = part.data;
+    sign(m);
+    part.props.headers = std::move(m.headers);
+  }
+}
+
 }  // namespace
 
 struct sender::settle_call {
@@ -47,6 +60,7 @@ struct sender::one_settlement {
   std::vector<outgoing> others;  // dead records and results, kept to be sent again
   bool made_dead_queues = false;
   std::vector<message> notices;  // published after everything else is confirmed
+  std::function<void(message&)> sign_notice;
   /// If there are any, this object only publishes their notices, and has no delivery of its own.
   std::vector<std::shared_ptr<one_settlement>> sharers;
 };
@@ -328,6 +342,7 @@ void sender::settle_one(const std::shared_ptr<settle_call>& call, std::size_t in
   one->token = s.token;
   one->final = s.final;
   one->notices = std::move(s.notices);
+  one->sign_notice = std::move(s.sign_notice);
   if (!s.final && !s.publish.empty()) {
     one->rest = std::move(s.publish.front());
     s.publish.erase(s.publish.begin());
@@ -363,7 +378,9 @@ void sender::published(const std::shared_ptr<one_settlement>& s, std::vector<pub
       outgoing& other = s->others[i - s->messages];
       if (e.too_large) {
         const auto make_id = [this] { return make_message_id(loop_.wall(), random_); };
-        for (outgoing& part : fit(other, publisher_.largest(), make_id)) again.push_back(std::move(part));
+        std::vector<outgoing> parts = fit(other, publisher_.largest(), make_id);
+        if (!s->sharers.empty()) sign_again(parts, s->sharers.front()->sign_notice);
+        std::move(parts.begin(), parts.end(), std::back_inserter(again));
         continue;
       }
       if (e.missing && other.props.type == kResultsType) {
