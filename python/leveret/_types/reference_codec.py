@@ -46,6 +46,9 @@ SIGNED_HEADERS: Final = ("x-leveret-suspect", "x-leveret-crashes", "x-leveret-un
 CLAIM_HEADER: Final = "x-leveret-once"
 SIGNED_IF_THERE: Final = ("x-leveret-shards", "x-leveret-ended", "x-leveret-max-crashes")
 
+_MAX_REWRITTEN_BYTES: Final = MAX_LINE_BYTES + (32 << 10)
+_MAX_NOTICE_BYTES: Final = 8 << 20
+_NOTICE: Final = re.compile(rb'(?:\{"id":[^,]*,|.)"task":"leveret\.ended",', re.DOTALL)
 _LOWEST: Final = -(1 << 63)
 _HIGHEST: Final = (1 << 64) - 1
 _INTEGER_DIGITS: Final = 20
@@ -127,10 +130,11 @@ def decode_line(line: bytes) -> Line:
         raise Refused("empty_line", "the line is empty; a line is one JSON object")
     if line.startswith(_BYTE_ORDER_MARK):
         raise Refused("byte_order_mark", "the line begins with a byte order mark; write UTF-8 without one")
-    if len(line) > MAX_LINE_BYTES:
-        raise Refused(
-            "too_long", f"the line is longer than {MAX_LINE_BYTES} bytes; send a reference to the data instead"
-        )
+    most = _MAX_REWRITTEN_BYTES if line.startswith(b'{"id":') else MAX_LINE_BYTES
+    if _NOTICE.match(line):
+        most = _MAX_NOTICE_BYTES
+    if len(line) > most:
+        raise Refused("too_long", f"the line is longer than {most} bytes; send a reference to the data instead")
     try:
         text = line.decode("utf-8")
     except UnicodeDecodeError as error:
