@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 __all__ = ["CurrentJob", "current_job"]
 
 _LONGEST_TEXT = 1000
+_ZONE = "leveret-zone"
+"""`ZONE` of leveret._base.tick_ids, which would slow down `import leveret`."""
 
 _D = TypeVar("_D")
 _RAISE: Any = object()
@@ -39,6 +41,7 @@ class CurrentJob:
         "_headers_json",
         "_id",
         "_probe",
+        "_zone",
         "args",
         "kwargs",
         "last_attempt",
@@ -72,6 +75,7 @@ class CurrentJob:
         self.kwargs = {} if kwargs is None else kwargs
         self._headers_json = headers
         self._headers: dict[str, Any] | None = None
+        self._zone: str | None = None
         self.last_attempt = last_attempt
         self.result: Any = None
 
@@ -87,6 +91,7 @@ class CurrentJob:
             from msgspec import json
 
             self._headers = json.decode(self._headers_json or b"{}", type=dict[str, Any])
+            self._zone = self._headers.pop(_ZONE, None)
         return self._headers
 
     @property
@@ -100,6 +105,16 @@ class CurrentJob:
         from datetime import UTC, datetime
 
         return datetime.fromtimestamp(tick / 1000, UTC)
+
+    @property
+    def local_tick(self) -> datetime | None:
+        """`tick` in the time zone of the job's schedule."""
+        tick, _ = self.tick, self.headers  # reading the headers finds the zone
+        if tick is None or self._zone is None:
+            return tick
+        from zoneinfo import ZoneInfo
+
+        return tick.astimezone(ZoneInfo(self._zone))
 
     @property
     def deadline(self) -> datetime | None:

@@ -33,8 +33,8 @@ SHOWN = {
     "App": """args as_completed as_completed_async close job load native pause queues results results_async resume
         schedule schedules send_task task tasks url worker workers""",
     "Args": "keywords positional sender",
-    "CurrentJob": """args cancelled deadline headers id kwargs last_attempt queue result retry_count set_progress
-        stopping task tick""",
+    "CurrentJob": """args cancelled deadline headers id kwargs last_attempt local_tick queue result retry_count
+        set_progress stopping task tick""",
     "EndedJob": "args ended failure headers id job kwargs queue result started state task",
     "Engine": "advance now run_until_idle sent",
     "Job": "cancel cancel_async id progress progress_async queue result result_async state task url_id",
