@@ -313,9 +313,10 @@ class Handlers:
 
     def _hear_of_ends(self) -> None:
         """Add the task that notifies middleware of finished jobs, if any middleware needs these notices."""
-        around: list[Any] = [connection_of(app).middleware for app in self._apps]
-        around += [spec_of(task).all_middleware() for app in self._apps for task in list(app.tasks.values())]
-        queues = dict.fromkeys(filter(None, map(ended_queue, around)))
+        found = [ended_queue(connection_of(app).middleware, app) for app in self._apps]
+        for app in self._apps:
+            found += [ended_queue(spec_of(task).all_middleware(), app) for task in list(app.tasks.values())]
+        queues = dict.fromkeys(filter(None, found))
         if queues:
             self.ended_queues = list(queues)
             parameters = {handler.name: handler.parameters for handler in self._handlers}

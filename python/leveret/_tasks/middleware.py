@@ -219,14 +219,15 @@ def _check_methods(middleware: Middleware | Callable[..., Any]) -> None:
         )
 
 
-def ended_queue(middleware: Iterable[Middleware | Callable[..., Any]]) -> str | None:
+def ended_queue(middleware: Iterable[Middleware | Callable[..., Any]], app: object = None) -> str | None:
     """Return the queue that carries the notices of finished jobs.
 
-    It has the name of the application's outermost package, so that programs with different parts of an application
-    find the same one.
+    It has the app's name. Without one, it has that of the application's outermost package, so that programs with
+    different parts of an application find the same queue.
 
     Args:
         middleware: That of a job: the app's, then its task's.
+        app: The job's `App`.
 
     Returns:
         None if none of it defines `ended`.
@@ -234,8 +235,8 @@ def ended_queue(middleware: Iterable[Middleware | Callable[..., Any]]) -> str | 
     listening = that_define("ended", middleware)
     if not listening:
         return None
-    package = outermost_package(type(listening[0]).__module__)
-    return "leveret.ended." + re.sub(r"[^A-Za-z0-9_-]", lambda found: f"-{ord(found[0]):x}", package)
+    name = getattr(app, "_name", None) or outermost_package(type(listening[0]).__module__)
+    return "leveret.ended." + re.sub(r"[^A-Za-z0-9_-]", lambda found: f"-{ord(found[0]):x}", name)
 
 
 def importable(module: str) -> str:
