@@ -9,7 +9,6 @@
 
 #include "codec/codec.hpp"
 #include "gil.hpp"
-#include "handlers/attempt.hpp"
 #include "handlers/call_frame.hpp"
 #include "sending/inherited_headers.hpp"
 
@@ -69,9 +68,7 @@ leveret_outcome run(const watched_task& task, void* self, leveret_call* frame) {
     const bool cancelled = frame->control != nullptr && frame->control->is_cancelled(frame->job_id, frame->id_since);
     const nb::object ended = std::move(attempt);
     ended.attr("end")(static_cast<int>(outcome), text_of(frame->failure), cancelled, frame->stopping->load());
-    if (outcome == LEVERET_SUCCEEDED && frame->result.text().size() > core::kMaxResultBytes) {
-      tell_refused(task.name, frame->job_id, core::kReasonBadResult, "result too large");
-    }
+    if (outcome == LEVERET_SUCCEEDED) tell_if_too_large(task.name, frame->job_id, frame->result.text().size());
   });
   return outcome;
 }
