@@ -1,10 +1,12 @@
 /// Information about this build, and checks of names and URLs.
 #include <leveret/abi.h>
+#include <nanobind/stl/optional.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/string_view.h>
 
 #include <leveret/version.hpp>
 
+#include "base/typed_text.hpp"
 #include "bindings.hpp"
 #include "message/ordered.hpp"
 #include "message/queue_names.hpp"
@@ -36,6 +38,11 @@ void init_host(nb::module_& m) {
   m.def("display_url", &core::display_url, nb::arg("url"),
         "The URL for messages, with the absolute path or the host, and without a password. Raises ValueError if the "
         "URL is invalid.");
+  m.def("read_duration", &core::read_duration, nb::arg("text"),
+        "The seconds of a text such as 90, 5m or 1h 30min. None if it is not a duration.");
+  m.def(
+      "read_size", &core::read_size, nb::arg("text"), nb::arg("plain") = 1,
+      "The bytes of a text such as 256MB or 1.5Gi. A number alone counts in `plain` bytes. None if it is not a size.");
   m.def("chosen_job_id", &core::chosen_job_id, nb::arg("id"), nb::sig("def chosen_job_id(id: str) -> str"),
         "The `id` in the line of a job whose id the application chose. Raises ValueError if the id is invalid.");
   m.def("check_queue_name", &core::check_queue_name, nb::arg("name"),

@@ -7,6 +7,7 @@
 #include <exception>
 #include <leveret/version.hpp>
 
+#include "base/typed_text.hpp"
 #include "codec/codec.hpp"
 #include "entry/worker_command.hpp"
 #include "handlers/plugin.hpp"
@@ -67,6 +68,42 @@ std::vector<std::string> split(const std::vector<std::string>& values) {
   return names;
 }
 
+/// An option that an environment variable can set too.
+struct setting {
+  CLI::Option* option;
+  std::string variable;
+};
+
+/// Gives the options that the command line lacks the values of their environment variables. CLI11 would keep a line
+/// end, and some of its versions silently ignore an invalid value.
+void read_variables(const std::vector<setting>& settings) {
+  for (const auto& [option, variable] : settings) {
+    const char* said = std::getenv(variable.c_str());
+    if (option->count() > 0 || said == nullptr || trimmed(said).empty()) continue;
+    option->add_result(std::string(trimmed(said)));
+    option->run_callback();
+  }
+}
+
+std::string seconds_of(const std::string& text) {
+  const std::optional<double> seconds = read_duration(text);
+  if (!seconds) throw CLI::ValidationError(text + " is not a number of seconds, or a duration like 30s or 5min");
+  return std::to_string(std::llround(*seconds * 1000)) + "e-3";  // without a decimal sign, which locales differ in
+}
+
+std::string bytes_of(const std::string& text) {
+  const std::optional<std::uint64_t> bytes = read_size(text);
+  if (!bytes) throw CLI::ValidationError(text + " is not a size like 256MB or 1.5GiB");
+  return std::to_string(*bytes);
+}
+
+/// The word that `leveret worker` takes for this one: see `_SAME` in python/leveret/_base/config.py.
+std::string word_of(const std::string& text) {
+  const std::string word = lower_case(trimmed(text));
+  if (word == "critical") return "error";
+  return word == "warn" ? "warning" : word;
+}
+
 }  // namespace
 
 int run_worker_main(int argc, char** argv, const registry& tasks) {
@@ -81,34 +118,35 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
   worker_command_options options;
   double grace = 25;
   bool describe_only = false;
-  app.add_option("--url", options.url, "Broker: sqlite:///PATH, amqp://HOST, amqps://HOST")->envname("LEVERET_URL");
-  app.add_option("--queue", options.queues, "Queue to consume; repeatable (default: those of the tasks)")
-      ->envname("LEVERET_QUEUE");
-  app.add_option("--ordered", options.ordered, "Queue whose jobs with keys are run too, in order; repeatable")
-      ->envname("LEVERET_ORDERED");
-  app.add_option("--threads", options.threads, "Threads that run handlers (default: one a core)")
-      ->envname("LEVERET_THREADS")
+  std::vector<setting> settings;
+  const auto add = [&app, &settings](const char* name, const std::string& variable, auto& value, const char* help) {
+    return settings.emplace_back(setting{app.add_option(name, value, help + (" [" + variable + "]")), variable}).option;
+  };
+  add("--url", "LEVERET_URL", options.url, "Broker: sqlite:///PATH, amqp://HOST, amqps://HOST");
+  add("--queue", "LEVERET_QUEUE", options.queues, "Queues to consume: a,b or repeated (default: those of the tasks)");
+  add("--ordered", "LEVERET_ORDERED", options.ordered, "Queue whose jobs with keys are run too, in order; repeatable");
+  add("--threads", "LEVERET_THREADS", options.threads, "Threads that run handlers (default: one a core)")
       ->check(CLI::Range(1, 4096));
   app.add_flag("--burst", options.burst, "End when the queues are empty and nothing is running");
-  app.add_option("--default-task", options.default_task, "Task that gets objects without a \"task\"")
-      ->envname("LEVERET_DEFAULT_TASK");
-  app.add_option("--grace", grace, "Seconds that running jobs get at a stop (default: 25)")
-      ->envname("LEVERET_GRACE")
+  add("--default-task", "LEVERET_DEFAULT_TASK", options.default_task, "Task that gets objects without a \"task\"");
+  add("--grace", "LEVERET_GRACE", grace, "Time that running jobs get at a stop: 90, 2min (default: 25s)")
+      ->transform(seconds_of)
       ->check(CLI::Range(0.0, 86'400.0));
-  app.add_option("--max-retries", options.max_retries, "Retries where neither job nor task says (default: 3)")
-      ->envname("LEVERET_MAX_RETRIES")
+  add("--max-retries", "LEVERET_MAX_RETRIES", options.max_retries,
+      "Retries where neither job nor task says (default: 3)")
       ->check(CLI::Range(0, 1'000'000));
-  app.add_option("--prefetch", options.lim.prefetch_messages, "Messages of a queue held at once, at most (default: 64)")
-      ->envname("LEVERET_PREFETCH")
+  add("--prefetch", "LEVERET_PREFETCH", options.lim.prefetch_messages,
+      "Messages of a queue held at once, at most (default: 64)")
       ->check(CLI::Range(1, 65'535));
-  app.add_option("--max-memory", options.max_memory, "Memory for messages that are held: 256MB, 1GiB (default: 256MiB)")
-      ->envname("LEVERET_MAX_MEMORY")
-      ->transform(CLI::AsSizeValue(true))
+  add("--max-memory", "LEVERET_MAX_MEMORY", options.max_memory,
+      "Memory for messages that are held: 256MB, 1GiB (default: 256MiB)")
+      ->transform(bytes_of)
       ->check(CLI::Range(kLeastMemory, std::uint64_t{1} << 40));
-  app.add_option("--log-level", options.log_level, "debug, info, warning or error (default: info)")
-      ->envname("LEVERET_LOG_LEVEL");
-  app.add_option("--log-format", options.log_format, "text, or json for one JSON object a line (default: text)")
-      ->envname("LEVERET_LOG_FORMAT")
+  add("--log-level", "LEVERET_LOG_LEVEL", options.log_level, "debug, info, warning or error (default: info)")
+      ->transform(word_of);
+  add("--log-format", "LEVERET_LOG_FORMAT", options.log_format,
+      "text, or json for one JSON object a line (default: text)")
+      ->transform(word_of)
       ->check(CLI::IsMember({"text", "json"}));
   app.add_flag("--json", options.json, "Print the summary as one JSON object");
   app.add_flag("--quiet", options.quiet, "No banner");
@@ -117,7 +155,7 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
   app.footer("Example: " + std::string(argv[0]) + " --url sqlite:///jobs.db --threads 4 --burst");
   try {
     app.parse(argc, argv);
-    if (std::isnan(grace)) throw CLI::ValidationError("--grace", "nan is not a number of seconds");
+    read_variables(settings);
   } catch (const CLI::ParseError& stop) {
     if (stop.get_exit_code() == 0) return app.exit(stop);
     std::fprintf(stderr, "%s: %s\n", argv[0], stop.what());
@@ -129,7 +167,7 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
   }
   options.queues = split(options.queues);
   options.ordered = split(options.ordered);
-  if (options.url.empty()) options.url = default_url();
+  if (trimmed(options.url).empty()) options.url = default_url();
   options.grace = std::chrono::milliseconds(std::llround(grace * 1000));
   return run_worker_command(options, tasks);
 }

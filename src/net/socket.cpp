@@ -5,6 +5,7 @@
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <openssl/err.h>
+#include <openssl/pem.h>
 #include <openssl/ssl.h>
 #include <openssl/x509v3.h>
 #include <poll.h>
@@ -16,10 +17,48 @@
 #include <system_error>
 #include <thread>
 
+#include "base/typed_text.hpp"
+
 namespace leveret::core::net {
 namespace {
 
 std::string system_text(int code) { return std::generic_category().message(code); }
+
+// The path in an environment variable. Empty if there is none.
+std::string path_in(const char* variable) {
+  const char* said = std::getenv(variable);
+  return said == nullptr ? "" : with_home(trimmed(said));
+}
+
+// Users can name other authorities with SSL_CERT_FILE and SSL_CERT_DIR, as for every OpenSSL program. OpenSSL silently
+// ignores a path with `~` or a line end, and a file in UTF-16, so these are read here.
+void trust_authorities(SSL_CTX* context) {
+  ::SSL_CTX_set_default_verify_paths(context);
+  if (const std::string folder = path_in("SSL_CERT_DIR"); !folder.empty()) {
+    ::SSL_CTX_load_verify_locations(context, nullptr, folder.c_str());
+  }
+  X509_STORE* store = ::SSL_CTX_get_cert_store(context);
+  if (sk_X509_OBJECT_num(::X509_STORE_get0_objects(store)) > 0) return;  // OpenSSL has read the file
+  const std::string text = read_text_file(path_in("SSL_CERT_FILE")).value_or("");
+  BIO* pem = ::BIO_new_mem_buf(text.c_str(), -1);
+  if (pem == nullptr) return;
+  while (X509* authority = ::PEM_read_bio_X509_AUX(pem, nullptr, nullptr, nullptr)) {
+    ::X509_STORE_add_cert(store, authority);
+    ::X509_free(authority);
+  }
+  ::BIO_free(pem);
+  ::ERR_clear_error();  // the end of the text counts as an error
+}
+
+// The remedy for an authority that is not trusted.
+std::string authority_remedy() {
+  const std::string path = path_in("SSL_CERT_FILE");
+  const std::optional<std::string> text = read_text_file(path);
+  if (path.empty() || (text && (text->empty() || text->find("-----BEGIN ") != std::string::npos))) {
+    return "SSL_CERT_FILE names another authority";
+  }
+  return "SSL_CERT_FILE names " + path + (text ? ", which has no certificate in PEM format" : ", which cannot be read");
+}
 
 // The remedy for a certificate that was not accepted.
 std::string certificate_remedy(long verdict, const std::string& host) {
@@ -32,7 +71,7 @@ std::string certificate_remedy(long verdict, const std::string& host) {
     case X509_V_ERR_CERT_NOT_YET_VALID:
       return "compare the clocks";
     default:
-      return "SSL_CERT_FILE names another authority";
+      return authority_remedy();
   }
 }
 
@@ -188,8 +227,7 @@ socket::progress socket::start_tls() {
   ::SSL_CTX_set_min_proto_version(context_, TLS1_2_VERSION);
   ::SSL_CTX_set_mode(context_,
                      SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER | SSL_MODE_RELEASE_BUFFERS);
-  // Users can name other authorities with SSL_CERT_FILE and SSL_CERT_DIR, as for every OpenSSL program.
-  ::SSL_CTX_set_default_verify_paths(context_);
+  trust_authorities(context_);
   ::SSL_CTX_set_verify(context_, where_.verify ? SSL_VERIFY_PEER : SSL_VERIFY_NONE, nullptr);
   tls_ = ::SSL_new(context_);
   if (tls_ == nullptr || ::SSL_set_fd(tls_, descriptor_) != 1) {

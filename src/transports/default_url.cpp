@@ -8,6 +8,8 @@
 #include <utility>
 #include <vector>
 
+#include "base/typed_text.hpp"
+
 namespace leveret::core {
 namespace {
 
@@ -50,7 +52,9 @@ std::string broker_in_use::url() {
 
 std::string default_url() {
   namespace fs = std::filesystem;
-  if (const char* said = std::getenv("LEVERET_URL"); said != nullptr && *said != '\0') return said;
+  if (const char* said = std::getenv("LEVERET_URL"); said != nullptr && !trimmed(said).empty()) {
+    return std::string(trimmed(said));
+  }
   std::error_code ignored;
   const fs::path here = fs::current_path(ignored);
   for (fs::path folder = here; !folder.empty(); folder = folder.parent_path()) {

@@ -5,6 +5,7 @@
 #include <string_view>
 #include <utility>
 
+#include "base/typed_text.hpp"
 #include "transports/results_store.hpp"
 #include "transports/signing.hpp"
 #include "transports/transport.hpp"
@@ -35,9 +36,9 @@ std::unique_ptr<results_store> open_results_store(const std::string& url, loop& 
 
 std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const limits& lim) {
   (void)display_url(url);  // throws for an invalid URL, without repeating a password
-  const broker_and_results split = split_results(url);
+  const broker_and_results split = split_results(std::string(trimmed(url)));
   std::shared_ptr<const signing_keys> keys = signing_keys_of_environment();
-  const std::string_view scheme = std::string_view(url).substr(0, url.find("://"));
+  const std::string_view scheme = std::string_view(split.broker).substr(0, split.broker.find("://"));
   for (const known_scheme& known : kSchemes) {
     if (known.name != scheme) continue;
     std::unique_ptr<transport> broker = known.open(split.broker, l, lim);

@@ -12,6 +12,7 @@
 #include <string_view>
 #include <utility>
 
+#include "base/typed_text.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "transports/forwarding_transport.hpp"
@@ -386,7 +387,7 @@ broker_and_results split_results(const std::string& url) {
   }
   const std::size_t value = at + 1 + kParameter.size();
   const std::size_t end = std::min(url.find('&', value), url.size());
-  split.results = decoded(std::string_view(url).substr(value, end - value));
+  split.results = std::string(trimmed(decoded(std::string_view(url).substr(value, end - value))));
   // Removes the parameter: "?results=…&x=1" becomes "?x=1", and "?x=1&results=…" becomes "?x=1".
   split.broker = url.substr(0, url[at] == '?' && end < url.size() ? at + 1 : at) +
                  (end < url.size() ? url.substr(url[at] == '?' ? end + 1 : end) : std::string());

@@ -3,11 +3,11 @@
 #include <algorithm>
 #include <array>
 #include <cstdlib>
-#include <fstream>
 #include <iterator>
 #include <stdexcept>
 #include <utility>
 
+#include "base/typed_text.hpp"
 #include "codec/codec.hpp"
 #include "message/claim.hpp"
 #include "message/queue_names.hpp"
@@ -97,6 +97,10 @@ signing_keys::signing_keys(std::string_view text) {
     const std::size_t begin = text.find_first_not_of(kBetween);
     if (begin == std::string_view::npos) break;
     text.remove_prefix(begin);
+    if (text.front() == '#') {  // a comment: no id has this sign
+      text.remove_prefix(std::min(text.find_first_of("\r\n"), text.size()));
+      continue;
+    }
     const std::string_view one = text.substr(0, text.find_first_of(kBetween));
     text.remove_prefix(one.size());
     if (one == kTakeUnsigned) {
@@ -185,13 +189,12 @@ signing_keys::verdict signing_keys::verify(const message& m) const {
 std::shared_ptr<const signing_keys> signing_keys_of_environment() {
   const char* said = std::getenv(kSigningKeysVariable);
   if (said == nullptr || *said == '\0') return nullptr;
-  if (*said != '@') return std::make_shared<const signing_keys>(said);
-  std::ifstream file(said + 1, std::ios::binary);
-  const std::string text{std::istreambuf_iterator<char>(file), {}};
-  if (!file.is_open() || file.bad()) {
-    refuse(std::string("the file ") + (said + 1) + " cannot be read");
-  }
-  return std::make_shared<const signing_keys>(text);
+  const std::string_view value = trimmed(said);
+  if (value.substr(0, 1) != "@") return std::make_shared<const signing_keys>(value);
+  const std::string path = with_home(value.substr(1));
+  const std::optional<std::string> text = read_text_file(path);
+  if (!text) refuse("the file " + path + " cannot be read");
+  return std::make_shared<const signing_keys>(*text);
 }
 
 std::unique_ptr<transport> with_signatures(std::unique_ptr<transport> broker,

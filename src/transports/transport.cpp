@@ -1,11 +1,13 @@
 #include "transports/transport.hpp"
 
+#include <algorithm>
 #include <filesystem>
 #include <stdexcept>
 #include <string>
 #include <string_view>
 #include <system_error>
 
+#include "base/typed_text.hpp"
 #include "transports/results_store.hpp"
 
 namespace leveret::core {
@@ -28,6 +30,20 @@ std::string without_password(std::string_view scheme, std::string_view rest) {
   }
   shown += rest;
   return shown;
+}
+
+/// Throws if `rest`, a URL without its scheme, is a list like `a@h1;amqp://a@h2` or `a@h1,a@h2`. All but its last host
+/// would count as a part of the login.
+void refuse_list(std::string_view rest) {
+  const std::string user(rest.substr(0, rest.find_first_of(":@") + 1));
+  const std::string_view behind = rest.substr(std::min(rest.find('@'), rest.size()));
+  const auto has = [](std::string_view text, const std::string& part) { return text.find(part) != std::string::npos; };
+  if (has(rest, "://") || has(behind, "," + user) || has(behind, ";" + user)) {
+    throw std::invalid_argument(
+        "cannot read the broker's url: it holds a second url or login; write the hosts of a cluster with commas and "
+        "one "
+        "login: amqp://user:password@a,b,c/vhost");
+  }
 }
 
 }  // namespace
@@ -75,6 +91,12 @@ void transport::stop_leading(const std::string& /*role*/, done then) { then(std:
 // NOLINTEND(performance-unnecessary-value-param)
 
 std::string display_url(const std::string& url) {
+  if (trimmed(url).size() != url.size()) return display_url(std::string(trimmed(url)));
+  if (url.find_first_of("\r\n") != std::string::npos) {
+    throw std::invalid_argument(
+        "cannot read the broker's url: it has a line end inside; if its parts come from a file, save that with Unix "
+        "line ends");
+  }
   const std::size_t colon = url.find("://");
   if (colon == std::string::npos || colon == 0) {
     // The error does not repeat the text, because even an invalid URL may contain a password.
@@ -85,6 +107,7 @@ std::string display_url(const std::string& url) {
   const std::string_view rest = std::string_view(url).substr(colon + 3);
   if (scheme == "memory") return url;
   if (scheme == "amqp" || scheme == "amqps") {
+    refuse_list(std::string_view(split.broker).substr(colon + 3));
     std::string shown = without_password(scheme, std::string_view(split.broker).substr(colon + 3));
     if (!split.results.empty()) shown += ", results in " + display_results_url(split.results);
     return shown;
@@ -98,7 +121,7 @@ std::string display_url(const std::string& url) {
     const std::size_t query = rest.find('?');
     const std::string_view path = rest.substr(1, query == std::string_view::npos ? query : query - 1);
     std::error_code failed;
-    const std::filesystem::path absolute = std::filesystem::absolute(std::filesystem::path(path), failed);
+    const std::filesystem::path absolute = std::filesystem::absolute(with_home(path), failed);
     if (failed) return url;  // there is no working directory: the path as it was given is better than none
     std::string shown = "sqlite:///" + absolute.lexically_normal().string();
     if (query != std::string_view::npos) shown += rest.substr(query);

@@ -1,10 +1,13 @@
 #include "transports/rabbitmq/amqp/url.hpp"
 
 #include <cctype>
+#include <cmath>
 #include <limits>
 #include <stdexcept>
 #include <string_view>
 #include <utility>
+
+#include "base/typed_text.hpp"
 
 namespace leveret::core::rabbitmq {
 namespace {
@@ -85,6 +88,7 @@ std::vector<endpoint> parse_authority(std::string_view text, endpoint out) {
     out.password = colon == std::string_view::npos ? "" : decode(credentials.substr(colon + 1), "password");
     if (out.user.empty()) refuse("its user is empty");
   }
+  if (text.find(';') != std::string_view::npos) refuse("its hosts are separated by ';' (write a,b,c)");
   const bool several = text.find(',') != std::string_view::npos;
   std::vector<endpoint> servers;
   while (true) {
@@ -102,9 +106,12 @@ void parse_parameter(std::string_view parameter, endpoint& out) {
   const std::string_view name = parameter.substr(0, equals);
   const std::string_view value = equals == std::string_view::npos ? std::string_view() : parameter.substr(equals + 1);
   if (name == "heartbeat") {
-    const std::uint32_t seconds = number(value, std::numeric_limits<std::uint16_t>::max(), "heartbeat");
+    const double seconds = read_duration(decode(value, "heartbeat")).value_or(-1);
+    if (seconds < 0 || seconds > std::numeric_limits<std::uint16_t>::max() || seconds != std::floor(seconds)) {
+      refuse("its heartbeat is not a duration of 1 to 65535 whole seconds, such as 30 or 2min");
+    }
     if (seconds == 0) refuse("a heartbeat of 0 would leave lost connections unnoticed (give 1 to 65535 seconds)");
-    out.heartbeat = std::chrono::seconds(seconds);
+    out.heartbeat = std::chrono::seconds(std::lround(seconds));
   } else if (name == "verify" && (value == "none" || value == "peer")) {
     if (!out.tls) refuse("verify= is for amqps://");
     out.verify = value == "peer";

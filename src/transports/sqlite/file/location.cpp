@@ -15,6 +15,8 @@
 #include <stdexcept>
 #include <string_view>
 
+#include "base/typed_text.hpp"
+
 #ifndef STATX_ATTR_MOUNT_ROOT
 #define STATX_ATTR_MOUNT_ROOT 0x2000
 #endif
@@ -66,9 +68,9 @@ void read_query(std::string_view query, const std::string& url, location& out) {
     if (name != "durability") {
       bad_url(url, "unknown parameter \"" + std::string(name) + "\" (known: durability)");
     }
-    if (value == "full") {
+    if (lower_case(value) == "full") {
       out.how = durability::full;
-    } else if (value == "normal") {
+    } else if (lower_case(value) == "normal") {
       out.how = durability::normal;
     } else {
       bad_url(url, "durability is \"" + std::string(value) + "\", not full or normal");
@@ -207,7 +209,7 @@ location parse_url(const std::string& url) {
     rest = rest.substr(0, mark);
   }
   if (rest.empty() || rest.front() != '/') bad_url(url, "a host is named; a file has none");
-  std::string path = percent_decoded(rest.substr(1), url);
+  std::string path = with_home(percent_decoded(rest.substr(1), url));
   if (path.empty() || path == "/") bad_url(url, "it names no file");
   if (path.find('\0') != std::string::npos) bad_url(url, "its path holds a NUL");
   if (path == ":memory:") {

@@ -102,6 +102,9 @@ endpoint parse_url(const std::string& url) {
   } else {
     refuse("it does not begin with redis:// or rediss://");
   }
+  if (rest.find("redis://") != std::string_view::npos || rest.find("rediss://") != std::string_view::npos) {
+    refuse("it holds a second url (results are kept on one server)");
+  }
   // Passwords often contain an unescaped '@', '/', '?' or '#'. So the credentials end at the last '@'.
   if (const std::size_t at = rest.rfind('@'); at != std::string_view::npos) {
     parse_credentials(rest.substr(0, at), out);
