@@ -10,6 +10,8 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
+from leveret._base.durations import seconds_of
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
@@ -17,13 +19,17 @@ __all__ = [
     "KEYS",
     "Key",
     "Setting",
+    "bytes_of",
     "encoding_of",
     "from_project",
     "lookup",
     "project_file",
     "settings",
+    "text_of",
+    "trim_variables",
     "unknown_variables",
     "url",
+    "word",
 ]
 
 PREFIX = "LEVERET_"
@@ -36,12 +42,14 @@ class Key(NamedTuple):
 
     name: str
     kind: str
-    """text, names, choice, flag (true or false), count, seconds, size (bytes, with a unit), or secret (never shown)."""
+    """text, names, choice, flag (true or false), count, seconds (a duration), size, or secret (never shown)."""
     default: Any
     doc: str
     low: float = 0
     high: float = 0
     choices: tuple[str, ...] = ()
+    unit: int = 1
+    """The bytes in which a size counts: its value, its range, and a number that is given without a unit."""
 
     @property
     def variable(self) -> str:
@@ -55,11 +63,12 @@ class Key(NamedTuple):
         if self.kind == "count":
             return f"a whole number from {self.low:,.0f} to {self.high:,.0f}"
         if self.kind == "size":
-            return f"a size with its unit, like 256MB or 1GiB, from {self.low / 2**20:,.0f} MiB"
+            low, high = (_size_text(each * self.unit) for each in (self.low, self.high))
+            return f"a size with its unit, like 256MB or 1GiB, from {low} to {high}"
         if self.kind == "flag":
             return "true or false"
         if self.kind == "seconds":
-            return f"a number of seconds from {self.low:,g} to {self.high:,.0f}"
+            return f"a number of seconds from {self.low:,g} to {self.high:,.0f}, or a duration like 500ms or 5min"
         return "a name or an array of names" if self.kind == "names" else "a text"
 
     def read(self, value: Any, source: str) -> Any:
@@ -76,38 +85,58 @@ class Key(NamedTuple):
             raise ValueError(
                 f"{source}: {self.name} must not be in a file that is shared with the code; set {self.variable}"
             )
-        found = _flag(value) if self.kind == "flag" else self._convert(value, text=source == self.variable)
+        found = self.convert(value, text=source == self.variable)
         if found is None:
             # A URL may contain a password.
             shown = "" if self.name == "url" or self.kind == "secret" else f", not {value!r}"
             raise ValueError(f"{source}: {self.name} must be {self.wanted()}{shown}")
         return found
 
-    def _convert(self, value: Any, *, text: bool) -> Any:
-        if self.kind in {"count", "seconds"}:
-            return self._number(value, text=text)
-        if self.kind == "size":
-            size = bytes_of(value) if isinstance(value, str) else None
-            return size if size is not None and self.low <= size <= self.high else None
+    def convert(self, value: Any, *, text: bool) -> Any:
+        """Return a valid value, or None. `text`: it comes from where numbers can only be written as text."""
+        if isinstance(value, str) and self.kind != "secret":
+            value = value.strip()
+        if self.kind == "flag":
+            return _flag(value)
+        if self.kind in {"count", "seconds", "size"}:
+            number = self._number(value, text=text) if isinstance(value, str) else value
+            fits = type(number) is int or (type(number) is float and self.kind == "seconds")
+            return number if fits and self.low <= cast("float", number) <= self.high else None
         if self.kind == "names":
-            found = names(value) if isinstance(value, str) else value
+            found = [value] if isinstance(value, str) else value
             if not isinstance(found, list) or not all(map(_is_text, cast("list[Any]", found))):
                 return None
-            return cast("list[str]", found) or None
-        if not _is_text(value) or (self.choices and value not in self.choices):
-            return None
-        return value
+            return [name for each in cast("list[str]", found) for name in names(each)] or None
+        if self.choices:
+            return word(value) if _is_text(value) and word(value) in self.choices else None
+        return value if _is_text(value) else None
 
-    def _number(self, value: Any, *, text: bool) -> int | float | None:
-        whole = self.kind == "count"
-        if text:
-            try:
-                value = int(value) if whole else float(value)
-            except ValueError:
-                return None
-        if type(value) is not int and (whole or type(value) is not float):
+    def _number(self, value: str, *, text: bool) -> float | None:
+        if self.kind == "seconds":
+            return seconds_of(value)
+        if self.kind == "size":
+            size = bytes_of(value, self.unit)
+            return None if size is None else -(-size // self.unit)
+        try:
+            return int(value) if text else None
+        except ValueError:
             return None
-        return value if self.low <= value <= self.high else None
+
+
+def _size_text(size: float) -> str:
+    """Return a size for messages: 16 MiB."""
+    power = max(0, (int(size).bit_length() - 1) // 10)
+    return f"{size / 1024**power:.0f} {('B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB')[power]}"
+
+
+_SAME = {"warn": "warning", "critical": "error"}
+"""Levels of Python's logging, and Leveret's for them."""
+
+
+def word(text: str) -> str:
+    """Return a choice as Leveret writes it: `INFO` is `info`."""
+    lower = text.strip().lower()
+    return _SAME.get(lower, lower)
 
 
 _FLAGS = {"true": True, "1": True, "yes": True, "on": True, "false": False, "0": False, "no": False, "off": False}
@@ -123,14 +152,11 @@ def names(text: str) -> list[str]:
     return text.replace(",", " ").split()
 
 
-def bytes_of(text: str) -> int | None:
-    """Return the bytes of a size with its unit: KB, MB, GB (1,000) or KiB, MiB, GiB (1,024). None if it is invalid."""
-    number = text.rstrip("kmgibKMGIB").strip()
-    unit = text.strip()[len(number) :].strip().lower()
-    scale = {"kb": 10**3, "mb": 10**6, "gb": 10**9, "kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30}.get(unit)
-    if scale is None or not number.isascii() or not number.isdecimal():
-        return None
-    return int(number) * scale
+def bytes_of(text: str, plain: int = 1) -> int | None:
+    """Return the bytes of a size: 256MB, 1.5GiB, 1G, 512Mi, or a number of `plain` bytes. None if it is invalid."""
+    from leveret import _core
+
+    return _core.read_size(text.encode(errors="replace").decode(), plain)
 
 
 def _is_text(value: Any) -> bool:
@@ -149,15 +175,15 @@ _ALL = (
     Key("pool", "choice", "processes", "Where plugins run", choices=("processes", "threads")),
     Key("max_crashes", "count", 3, "How often a job may take its process down", 1, 1_000_000),
     Key("max_jobs_per_child", "count", None, "Jobs after which a process is replaced; never", 0, 2**31 - 1),
-    Key("max_memory_per_child", "count", None, "MiB beyond which a process is replaced; never", 0, 2**31 - 1),
+    Key("max_memory_per_child", "size", None, "Beyond which a process is replaced; never", 0, 2**31 - 1, unit=1 << 20),
     Key("grace", "seconds", 25.0, "What running jobs get at a stop", 0, 86_400),
-    Key("app", "text", None, "The app that `leveret send` looks for tasks in, MODULE:NAME; tasks:app"),
+    Key("app", "text", None, "The app of `leveret worker` and `leveret send`, MODULE:NAME; tasks:app"),
     Key("max_retries", "count", 3, "Retries where neither job nor task says", 0, 1_000_000),
     Key("prefetch", "count", 64, "Messages of a queue that a worker holds at once", 1, 65_535),
     Key("max_memory", "size", None, "Memory that the messages held take; 256 MiB a queue", 16 << 20, 1 << 40),
     Key("default_task", "text", None, 'The task that gets JSON objects without a "task"'),
     Key("publish_deadline", "seconds", 30.0, "After which a send without an answer raises", 0, 86_400),
-    Key("batch_bytes", "count", 64 << 10, "Up to which send_many packs jobs into one message", 1, 1 << 20),
+    Key("batch_bytes", "size", 64 << 10, "Up to which send_many packs jobs into one message", 1, 1 << 20),
     Key("linger", "seconds", 0.0, "For which a job sent alone waits for others to share its message", 0, 1),
     Key("signing_keys", "secret", None, "Keys of signed messages, ID:SECRET, the one that signs first; or @FILE"),
     Key("dashboard_password", "secret", None, "The password of `leveret dashboard --user NAME`"),
@@ -214,10 +240,15 @@ def encoding_of(data: bytes) -> str:
     return "utf-16-be" if data[:1] == b"\0" else "utf-8"
 
 
+def text_of(data: bytes) -> str:
+    """Return the text of a file, without a byte-order mark. Raises UnicodeError."""
+    return data.decode(encoding_of(data)).removeprefix("\ufeff")
+
+
 def from_project(path: str | None = None) -> dict[str, Any]:
     """Return the checked `[tool.leveret]` of a pyproject.toml. By default of the nearest one.
 
-    A relative path in a `sqlite:///` URL starts at the file's directory.
+    A relative path in a `sqlite:///` URL starts at the file's directory, unless it begins with `~/`.
 
     Raises:
         ValueError: If the file is not valid TOML, or has an unknown key or an invalid value. The message says where.
@@ -230,14 +261,12 @@ def from_project(path: str | None = None) -> dict[str, Any]:
             data = file.read()
     except OSError as error:
         raise ValueError(f"cannot read {path}: {error.strerror}") from None
-    encoding = encoding_of(data)
-    if encoding == "utf-8" and b"leveret" not in data:
+    if encoding_of(data) == "utf-8" and b"leveret" not in data:
         return {}  # true for most projects, and saves the cost of parsing
     import tomllib
 
     try:
-        text = data.decode(encoding).removeprefix("\ufeff")
-        table: Any = tomllib.loads(text).get("tool", {}).get("leveret", {})
+        table: Any = tomllib.loads(text_of(data)).get("tool", {}).get("leveret", {})
     except (ValueError, AttributeError) as error:
         raise ValueError(f"cannot read {path}: {error}") from None
     where = f"{path}: [tool.leveret]"
@@ -249,7 +278,7 @@ def from_project(path: str | None = None) -> dict[str, Any]:
             raise ValueError(f'{where}: there is no key "{name}"{nearest(name, KEYS)}')
         found[name] = KEYS[name].read(value, where)
     start = "sqlite:///"
-    if found.get("url", "").startswith(start):
+    if found.get("url", "").startswith(start) and not found["url"].startswith(f"{start}~/"):
         folder = os.path.dirname(path)  # noqa: PTH120 - as above
         for sign in "%?#":  # they have a meaning in a URL
             folder = folder.replace(sign, f"%{ord(sign):02X}")
@@ -268,8 +297,8 @@ def lookup(name: str, project: Mapping[str, Any] | None = None) -> Setting:
         ValueError: If the value is invalid.
     """
     key = KEYS[name]
-    said = os.environ.get(key.variable)
-    if said:
+    said = os.environ.get(key.variable, "")
+    if said.strip():
         return Setting(name, key.read(said, key.variable), key.variable)
     if project is None:
         project = from_project()
@@ -282,6 +311,13 @@ def settings() -> list[Setting]:
     """Return every setting. Raises as `lookup`."""
     project = from_project()
     return [lookup(name, project) for name in KEYS]
+
+
+def trim_variables() -> None:
+    """Remove white space from the ends of the settings' environment variables, such as a file's Windows line ends."""
+    for key in KEYS.values():
+        if key.kind != "secret" and key.variable in os.environ:
+            os.environ[key.variable] = os.environ[key.variable].strip()
 
 
 def unknown_variables() -> list[tuple[str, str]]:
@@ -304,7 +340,7 @@ def url(said: str | None = None) -> str:
         ValueError: If the configuration is invalid, or a path is not UTF-8 and so cannot be passed to other programs.
     """
     try:
-        found = said or lookup("url").value
+        found = (said and str(said).strip()) or lookup("url").value
         if found is None:
             from leveret import _core
 

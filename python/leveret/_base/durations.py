@@ -10,7 +10,7 @@ from leveret._base.clock import now
 if TYPE_CHECKING:
     from datetime import timedelta
 
-__all__ = ["due_in", "duration", "milliseconds", "moment", "seconds"]
+__all__ = ["due_in", "duration", "milliseconds", "moment", "seconds", "seconds_of"]
 
 _LONGEST = 100 * 365 * 86_400.0
 """100 years. Longer durations are mistakes, and would overflow clocks."""
@@ -27,6 +27,17 @@ def seconds(value: float | timedelta, name: str) -> float:
     if not math.isfinite(number) or not 0 <= number <= _LONGEST:
         raise ValueError(f"{name} must be at least 0 seconds and at most 100 years, not {value!r}")
     return number
+
+
+def seconds_of(text: str) -> float | None:
+    """Return the seconds of a duration that somebody typed: 90, 5m, 1h 30min. None if it is not a duration."""
+    try:
+        number = float(text)
+    except ValueError:
+        from leveret import _core
+
+        return _core.read_duration(text.encode(errors="replace").decode())
+    return number if math.isfinite(number) and number >= 0 else None
 
 
 def _total_seconds(value: Any, name: str) -> float:

@@ -6,10 +6,11 @@ An application may choose a job's id: `order-17`. At the broker that is `order-1
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Sequence
 from typing import Any, Protocol, overload
 
-__all__ = ["Ids", "in_url", "is_made", "shown_id", "split_id", "with_slash"]
+__all__ = ["Ids", "in_url", "is_made", "shown_id", "split_id", "uuid_as_text", "with_slash"]
 
 _MOST_LINES = 1_048_576
 """Of a message."""
@@ -44,8 +45,15 @@ def with_slash(job: str) -> str:
     return f"{found[1]}/{found[2]}" if found else job
 
 
+def uuid_as_text(value: Any) -> Any:
+    """Return a UUID as its text, and any other value as it is."""
+    module = sys.modules.get("uuid")  # without it there is no UUID
+    return str(value) if module is not None and isinstance(value, module.UUID) else value
+
+
 def split_id(job: Any) -> tuple[str, int]:
     """Return the message and the line of a job id in any form. Raises TypeError or ValueError if it is not a job id."""
+    job = uuid_as_text(job)
     if not isinstance(job, str):
         raise TypeError(f"a job's id must be a str, not {type(job).__name__}")
     message, _, line = with_slash(job).rpartition("/")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from leveret._base.job_ids import uuid_as_text
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
@@ -15,7 +17,7 @@ __all__ = ["constant_key", "declared_key"]
 
 def _text(key: Any, what: str) -> str:
     """Return a key as text. Raises TypeError or ValueError if it cannot be a key."""
-    if type(key) is not int and not isinstance(key, str):
+    if type(key) is not int and not isinstance(key, str) and not isinstance(key := uuid_as_text(key), str):
         raise TypeError(f"{what} must be a str or an int, not {type(key).__name__}")
     text = str.__str__(key) if isinstance(key, str) else str(key)  # an Enum's own `str` is its name
     if not text:

@@ -9,12 +9,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypedDict, cast
 
 from leveret._base.durations import milliseconds, moment, seconds
+from leveret._base.job_ids import uuid_as_text
 from leveret._options.headers import checked_headers
 from leveret._options.keys import constant_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
     from datetime import datetime, timedelta
+    from uuid import UUID
 
 __all__ = [
     "CHECKS",
@@ -99,16 +101,16 @@ class SendOptions(_PythonOptions, total=False):
     """Seconds or a timedelta until workers may start the jobs. RabbitMQ rounds it up to 32 ms."""
     at: datetime | None
     """When workers may start the jobs, instead of `delay`: a datetime with a time zone. A past time means now."""
-    key: str | int | None
+    key: str | int | UUID | None
     """The ordering key of these jobs, instead of the declared one. Only for tasks with `ordered=True`."""
-    idempotency_key: str | int | None
+    idempotency_key: str | int | UUID | None
     """If a job of this task was sent with the same key within the window, `send` stores nothing and returns that job.
 
     At most 255 bytes.
     """
     headers: Mapping[str, Any] | None
     """JSON values that travel with the jobs, such as `{"tenant": "ann"}`. Handlers read `current_job().headers`."""
-    id: str | None
+    id: str | UUID | None
     """The id of one job, such as `order-17`, instead of one that Leveret makes. `app.job("order-17")` finds the job.
 
     If a job with this id has not finished yet, `send` stores nothing and returns that job. On RabbitMQ without
@@ -236,6 +238,7 @@ def id_field(chosen: Any) -> str:
 
     from leveret import _core
 
+    chosen = uuid_as_text(chosen)
     if not isinstance(chosen, str):
         raise TypeError(f"id must be a str, not {type(chosen).__name__}")
     job = _core.chosen_job_id(chosen.encode(errors="backslashreplace").decode())

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 
+from leveret._base.config import from_project, trim_variables
+
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
@@ -62,8 +64,6 @@ class Commands(click.Group):
             return None
         command: click.Command = import_module(f"leveret.cli.{cmd_name}").command
         if _settings_of(command) and "--help" not in sys.argv:
-            from leveret._base.config import from_project
-
             project = from_project()
             ctx.default_map = {cmd_name: _defaults(command, project)} if project else None
         if "--help" in sys.argv:
@@ -130,6 +130,7 @@ def root() -> None:
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
     """Run the command line and exit."""
     _open_standard_files()
+    trim_variables()
     words = list(sys.argv[1:] if arguments is None else arguments)
     if arguments is None and any("://" in word and ("@" in word or "%40" in word) for word in words):
         from leveret.cli._arguments import hide_passwords

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import math
 import re
 import sys
 from pathlib import Path
@@ -13,17 +12,24 @@ import click
 
 from leveret._admin.brokers import file_of, is_in_process
 from leveret._base import config
+from leveret._base.durations import seconds_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
+    from datetime import datetime
     from typing import Self
 
     from leveret._admin.queues import Queue
     from leveret._core import Client
 
+    _Choice = click.Choice[str]
+else:
+    _Choice = click.Choice  # not generic before click 8.2
+
 __all__ = [
     "Names",
     "Seconds",
+    "Word",
     "as_json",
     "client",
     "count",
@@ -32,15 +38,18 @@ __all__ = [
     "in_table",
     "job_ids",
     "json_text",
+    "names",
     "package_folder",
     "pause_text",
     "plain",
     "plain_lines",
+    "point_in_time",
     "print_table",
     "progress",
     "queue_options",
     "short_name",
     "size",
+    "url_given",
     "url_option",
 ]
 
@@ -71,12 +80,12 @@ as_json = click.option("--json", "as_json", is_flag=True, help="Print the result
 
 
 def size(name: str) -> Callable[[str | int], int]:
-    """Return the type of an option whose setting is a size: 256MB. It gives bytes."""
+    """Return the type of an option whose setting is a size: 256MB. It gives the setting's value; 0 if unset."""
     key = config.KEYS[name]
 
     def convert(value: str | int) -> int:
-        found = value if isinstance(value, int) else config.bytes_of(value)
-        if found is None or (found and not key.low <= found <= key.high):
+        found: int | None = 0 if value in {0, "0"} else key.convert(value, text=True)
+        if found is None:
             raise click.BadParameter(f"{value!r} is not {key.wanted()}")
         return found
 
@@ -89,14 +98,33 @@ def count(most: int) -> click.IntRange:
 
 
 class Seconds(click.FloatRange):
-    """The type of a number of seconds within a range, which nan is not."""
+    """The type of a duration within a range: 90, 5m, 1h 30min. It gives seconds."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Read a value; a range alone lets nan pass, as it is neither less nor more than anything."""
-        found: float = super().convert(value, param, ctx)
-        if math.isnan(found):
-            self.fail(f"{value!r} is not a number of seconds.", param, ctx)
+        """Read a value."""
+        seconds = seconds_of(value) if isinstance(value, str) else value
+        if seconds is None:
+            self.fail(f"{value!r} is not a number of seconds, or a duration like 90s, 15m, 2h or 3d.", param, ctx)
+        found: float = super().convert(seconds, param, ctx)
         return found
+
+
+class Word(_Choice):
+    """The type of a choice among words, in upper or lower case."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Read a value."""
+        return super().convert(config.word(value), param, ctx)
+
+
+def point_in_time(text: str) -> datetime:
+    """Read the value of an option that is a time."""
+    from leveret._base.times import time_of
+
+    try:
+        return time_of(text)
+    except ValueError as error:
+        raise click.BadParameter(f"{error}.") from None
 
 
 class Names(click.types.StringParamType):
@@ -107,11 +135,25 @@ class Names(click.types.StringParamType):
         return config.names(rv)
 
 
+def names(_context: click.Context, _parameter: click.Parameter, values: Sequence[str]) -> tuple[str, ...]:
+    """Return the names of a repeatable option, each of whose values may have several: `a,b`."""
+    found: list[str] = []
+    for value in values:
+        found += [name.strip() for name in value.split(",") if name.strip()] or [value]
+    return tuple(found)
+
+
+def url_given(url: str | None) -> str | None:
+    """Return the value of --url if it is on the command line: only then does it replace an app's own URL."""
+    source = click.get_current_context().get_parameter_source("url")
+    return url if source is click.core.ParameterSource.COMMANDLINE else None
+
+
 def queue_options(function: F) -> F:
     """Add QUEUE… and --queue, which are equivalent."""
-    function = click.argument("names", nargs=-1, metavar="[QUEUE]...")(function)
+    function = click.argument("names", nargs=-1, metavar="[QUEUE]...", callback=names)(function)
     return click.option(
-        "--queue", "queues", multiple=True, metavar="QUEUE", help="The same as QUEUE; can be repeated."
+        "--queue", "queues", multiple=True, metavar="QUEUE", callback=names, help="The same as QUEUE; can be repeated."
     )(function)
 
 

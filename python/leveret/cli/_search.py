@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from functools import wraps
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from leveret._admin.search import Filter
+from leveret._base.durations import seconds_of
 from leveret.cli import _common
 
 if TYPE_CHECKING:
@@ -22,7 +22,6 @@ __all__ = ["filter_options", "left_out", "patience_option", "say"]
 F = TypeVar("F", bound="Callable[..., Any]")
 
 _PATIENCE = 1.0
-_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 def patience_option(function: F) -> F:
@@ -32,19 +31,19 @@ def patience_option(function: F) -> F:
         type=_common.Seconds(0.0, 86_400.0),
         default=_PATIENCE,
         show_default=True,
-        metavar="SECONDS",
+        metavar="DURATION",
         help="Stop the search when it has found nothing for this time.",
     )(function)
 
 
 def _ago(_context: click.Context, parameter: click.Parameter, value: str | None) -> int | None:
-    """Read `90s`, `15m`, `2h`, `3d`, or seconds; return when that was, in milliseconds since 1970."""
+    """Read a duration; return when that was, in milliseconds since 1970."""
     if value is None:
         return None
-    found = re.fullmatch(r"(\d+(?:\.\d+)?)([smhd]?)", value)
-    if found is None:
+    seconds, now = seconds_of(value), time.time()
+    if seconds is None:
         raise click.BadParameter(f"{value!r} is not a duration: use 90s, 15m, 2h or 3d", param=parameter)
-    return round((time.time() - float(found[1]) * _UNITS[found[2] or "s"]) * 1000)
+    return round(max(0.0, now - seconds) * 1000)
 
 
 def filter_options(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from leveret._admin.brokers import file_of, is_in_process
+from leveret._base.config import text_of
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _common
 
@@ -32,7 +33,7 @@ _PASSWORD = "LEVERET_DASHBOARD_PASSWORD"  # noqa: S105 - the name of a variable
 @click.option("--read-only", is_flag=True, help="Refuse all changes.")
 @click.option(
     "--hide",
-    type=_common.Names(),
+    callback=_common.names,
     multiple=True,
     metavar="NAME[,NAME]...",
     help="Hide arguments, fields in them and headers of these names.",
@@ -41,10 +42,20 @@ _PASSWORD = "LEVERET_DASHBOARD_PASSWORD"  # noqa: S105 - the name of a variable
 @click.option("--password-file", type=click.Path(path_type=Path), help="The file whose first line is the password.")
 @click.option("--proxy-user-header", metavar="HEADER", help="Trust a proxy that names the user: X-Forwarded-User.")
 @click.option(
-    "--trusted-proxy", "proxies", multiple=True, metavar="ADDRESS", help="The proxy's address. Default: this machine."
+    "--trusted-proxy",
+    "proxies",
+    multiple=True,
+    callback=_common.names,
+    metavar="ADDRESS",
+    help="The proxy's address. Default: this machine.",
 )
 @click.option(
-    "--allow-host", "hosts", multiple=True, metavar="HOST", help="Answer to this name, too: jobs.example.com."
+    "--allow-host",
+    "hosts",
+    multiple=True,
+    callback=_common.names,
+    metavar="HOST",
+    help="Answer to this name, too: jobs.example.com.",
 )
 @click.option(
     "--history", type=click.Path(path_type=Path), help="The file for the history. Default: in ~/.local/state."
@@ -75,14 +86,15 @@ def command(
     from leveret.app import App
     from leveret.dashboard import serve
 
-    who = _visitors(host, user, password_file, proxy_user_header, proxies, cookie=f"leveret-{port}")
     if target is None:
         app = App(url)
     else:
         app = load_app(target)
         app.load()  # its tasks know the names of arguments
-        if click.get_current_context().get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE:
+        if _common.url_given(url):
             connection_of(app).send_to(_common.broker_url(url))
+    # After the import, which may set the password's variable.
+    who = _visitors(host, user, password_file, proxy_user_header, proxies, cookie=f"leveret-{port}")
     _check_broker(connection_of(app).broker_url(), must_exist=target is None)
     logs.configure()
     with suppress(KeyboardInterrupt):  # also while it still starts
@@ -93,7 +105,7 @@ def command(
             port=port,
             user=who,
             read_only=read_only,
-            hide=[name for each in hide for name in each.split(",")],
+            hide=hide,
             allow_hosts=hosts,
             history=history,
         ) as page:
@@ -154,13 +166,14 @@ def _password(file: Path | None) -> str:
     """Return the password for logins. Raises ValueError if there is none."""
     if file is not None:
         try:
-            found = file.read_text().partition("\n")[0].rstrip("\r")
+            found = text_of(file.expanduser().read_bytes())
         except (OSError, ValueError) as error:
             raise ValueError(
                 f"cannot read the password in {file}: {getattr(error, 'strerror', None) or error}"
             ) from None
     else:
         found = os.environ.get(_PASSWORD, "")
+    found = found.replace("\r", "\n").lstrip("\n").partition("\n")[0]  # nobody can type a line end into the form
     if not found:
         raise ValueError(
             f"a login needs a password: put it into a file, and name that by --password-file, or set {_PASSWORD}"

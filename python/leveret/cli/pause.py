@@ -20,11 +20,10 @@ def command(queue: str, until: str | None, url: str | None, as_json: bool) -> No
     """Have all workers stop taking jobs from QUEUE, within a second. Sends go on, and running jobs finish."""
     from leveret._admin.pauses import pause
     from leveret._admin.queues import check_exists
-    from leveret.cli.send import point_in_time
     from leveret.errors import NotFound
 
     broker = _common.client(url, must_exist=True)
-    end = None if until is None else point_in_time(until)
+    end = None if until is None else _common.point_in_time(until)
     pause(broker, queue, end)
     try:
         check_exists(broker, queue)

@@ -22,6 +22,7 @@ __all__ = ["command"]
     "queues",
     multiple=True,
     metavar="QUEUE",
+    callback=_common.names,
     help="The queue to create; can be repeated. Default: default and native.",
 )
 @click.option(
@@ -29,7 +30,7 @@ __all__ = ["command"]
     type=_common.Seconds(60, 2_000_000),
     default=86_400.0,
     show_default=True,
-    metavar="SECONDS",
+    metavar="DURATION",
     help="How long a job may take before RabbitMQ lets it run again. Needs RabbitMQ 3.12 or newer.",
 )
 @click.option("--management", metavar="URL", help="The management plugin. Default: port 15672 of the URL's first host.")

@@ -38,7 +38,7 @@ _SOONEST = 0.5
     type=_common.Seconds(0.2, 3600),
     default=1.0,
     show_default=True,
-    metavar="SECONDS",
+    metavar="DURATION",
     help="The time between updates.",
 )
 @click.option("--once", is_flag=True, help="Print the figures once, after one interval, and exit.")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Any
 
 from leveret._admin.search import Filter
+from leveret._base.durations import seconds_of
 from leveret._base.job_ids import with_slash
 
 if TYPE_CHECKING:
@@ -16,7 +16,6 @@ __all__ = ["STATES", "filter_of", "time_of"]
 STATES = {"queued": "queued", "delayed": "scheduled", "running": "running", "dead": "dead"}
 """The states on the page, and what they are called elsewhere."""
 _FIELDS = ("state", "queue", "task", "reason", "error", "newer", "older", "id")
-_UNITS = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 
 def time_of(text: str, now: int) -> int:
@@ -25,10 +24,10 @@ def time_of(text: str, now: int) -> int:
     Raises:
         ValueError: If it is not a duration.
     """
-    found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,9})?)\s*(s|m|min|h|d|w)", text.strip())
-    if found is None:
+    seconds = seconds_of(text)
+    if seconds is None or not text.strip()[-1].isalpha():  # a form does not say that a number alone means seconds
         raise ValueError(f"invalid duration {text!r}: use 90s, 15m, 2h or 3d")
-    return now - round(float(found[1]) * _UNITS[found[2]] * 1000)
+    return now - round(min(seconds * 1000, now))
 
 
 def filter_of(given: Mapping[str, Any], now: int, ids: Sequence[str] = ()) -> Filter:

@@ -146,7 +146,7 @@ def test_a_senseless_variable_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "LEVERET_THREADS" in cli("worker", "x.so", expect=2, LEVERET_THREADS="many")[1]
     assert "LEVERET_THREADS: threads must be" in cli("config", "show", expect=2, LEVERET_THREADS="many")[1]
     monkeypatch.setenv("LEVERET_BATCH_BYTES", "0")
-    with pytest.raises(ValueError, match="LEVERET_BATCH_BYTES: batch_bytes must be a whole number"):
+    with pytest.raises(ValueError, match=r"LEVERET_BATCH_BYTES: batch_bytes must be a size .* from 1 B to 1 MiB"):
         leveret.App("memory://").send_task("f")
 
 
@@ -175,15 +175,15 @@ def test_show_says_where_each_value_came_from(project: Path) -> None:
         ("256MiB", 256 << 20),
         ("1 GiB", 1 << 30),
         ("64000kb", 64_000_000),
-        ("256", None),
+        ("256", 256),
         ("MB", None),
-        ("1.5GB", None),
+        ("1.5GB", 1_500_000_000),
         ("-1GB", None),
         ("256XB", None),
         ("", None),
     ],
 )
-def test_a_size_is_a_whole_number_with_its_unit(text: str, size: int | None) -> None:
+def test_a_size_is_a_number_with_its_unit(text: str, size: int | None) -> None:
     assert config.bytes_of(text) == size
 
 
