@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from leveret._base.blocking import is_green
 from leveret._handlers.observers import flush
-from leveret._programs.loading import is_app, load_app
+from leveret._programs.app_settings import Reporter, SettingsChanged, load_apps
+from leveret._programs.loading import is_app
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Task
@@ -37,6 +38,7 @@ def command(  # noqa: PLR0913 - each is named at the call
     log_level: str,
     log_format: str,
     one_url: bool,
+    settings_to: int,
     schedules_to: str = "",
 ) -> list[str]:
     """Return the command line that starts such a process.
@@ -47,13 +49,14 @@ def command(  # noqa: PLR0913 - each is named at the call
         log_level: As `leveret worker` takes it.
         log_format: Likewise.
         one_url: Apps send to `LEVERET_URL`, whatever url they were made with.
+        settings_to: The descriptor of a `Report` (app_settings.py).
         schedules_to: The address to notify if an app has schedules (schedules/supervisor.py). Empty: do not notify.
     """
     from leveret import _core
 
     words = [sys.executable, "-m", "leveret._programs.child", "--concurrency", str(concurrency)]
     words += ["--log-level", log_level, "--log-format", log_format]
-    words += ["--one-url"] * one_url + [f"--schedules-to={schedules_to}"]
+    words += ["--one-url"] * one_url + [f"--settings-to={settings_to}", f"--schedules-to={schedules_to}"]
     # This process loads no app, so only `opentelemetry-instrument` can have imported the module.
     words += ["--instrumented"] * ("leveret.otel" in sys.modules)
     for each in targets:
@@ -112,12 +115,19 @@ def _serve(arguments: argparse.Namespace) -> None:
     give_way(configure(arguments.log_level, arguments.log_format))
     if arguments.instrumented:
         _instrument()
-    apps = [load_app(target) for target in arguments.app]
-    for app in apps if arguments.one_url else ():
-        connection_of(app).send_to(os.environ["LEVERET_URL"])
+    settings = Reporter(arguments.settings_to)
+    apps = load_apps(arguments.app, one_url=arguments.one_url)
+    tasks = sum(len(app.load()) for app in apps)
+    settings.check()
     if arguments.schedules_to and any(has_schedules(app) for app in apps):
         _tell_of_schedules(arguments, apps)
     with Handlers(apps, concurrency=arguments.concurrency) as handlers:
+        settings.close()  # a lifespan may have set some too
+        if not tasks and not handlers and not arguments.plugin:
+            raise ValueError(
+                f"cannot start a worker: {', '.join(arguments.app)} has no tasks; name the modules that declare them: "
+                'App(include=["shop.tasks"])'
+            )
         child = _core.PoolChild(
             arguments.memory,
             arguments.news,
@@ -154,7 +164,7 @@ def _serve(arguments: argparse.Namespace) -> None:
 def main() -> NoReturn:
     """Run the process."""
     parser = argparse.ArgumentParser(prog="leveret worker")
-    for name in ("memory", "news", "child", "concurrency"):
+    for name in ("memory", "news", "child", "concurrency", "settings-to"):
         parser.add_argument(f"--{name}", type=int, required=True)
     parser.add_argument("--one-url", action="store_true")
     parser.add_argument("--instrumented", action="store_true")
@@ -167,6 +177,8 @@ def main() -> NoReturn:
     arguments = parser.parse_args()
     try:
         _serve(arguments)
+    except SettingsChanged:
+        os._exit(_SET_UP)
     except (ValueError, TypeError, ImportError) as error:
         print(f"leveret worker: {error}", file=sys.stderr)  # noqa: T201 - a program that talks to people
         sys.stderr.flush()

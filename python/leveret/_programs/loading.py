@@ -1,4 +1,4 @@
-"""Finding apps by name, as on the command line: `module:name`."""
+"""Finding apps by name, as on the command line: `module:name`, or only the module."""
 
 from __future__ import annotations
 
@@ -9,25 +9,42 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from leveret._base.config import project_file
+
 if TYPE_CHECKING:
+    from types import ModuleType
+
     from leveret.app import App
 
-__all__ = ["is_app", "load_app", "source_folder"]
+__all__ = ["default_app", "is_app", "load_app", "source_folder"]
 
 _LAST_LINES = 12
 """How many lines of a traceback are shown."""
+_OF_CPP = (".so", ".o", ".cpp", ".cc", ".cxx", ".hpp", ".c", ".h")
 
 
 def is_app(target: str) -> bool:
     """Return whether an argument names an app, not the file of a plugin."""
-    return ":" in target and "/" not in target and not target.endswith(".so")
+    module, colon, _ = target.partition(":")
+    if module.endswith(".py"):
+        return True
+    if colon:
+        return "/" not in target and not target.endswith(".so")
+    return all(map(str.isidentifier, module.split("."))) and not target.endswith(_OF_CPP) and not Path(target).is_file()
+
+
+def default_app() -> str | None:
+    """Return the app of commands that are given none: that in tasks.py, if this directory has one."""
+    file = Path("tasks.py")
+    return "tasks" if file.is_file() and b"leveret" in file.read_bytes() else None
 
 
 def load_app(target: str) -> App:
     """Import an app.
 
     Args:
-        target: `module:name`, searched in the working directory, then on Python's path.
+        target: `module:name`. The module is searched in the working directory, on Python's path, and next to the
+            nearest pyproject.toml. It may be written as its file. Without a name, its app is `app`, or the only one.
 
     Raises:
         ValueError: If it can't be imported, or is not an app. The text has the end of the traceback and the path tried.
@@ -41,16 +58,34 @@ def load_app(target: str) -> App:
     except ModuleNotFoundError as error:
         if error.name is None or not f"{module}.".startswith(f"{error.name}."):
             raise ValueError(_failed(target, here, error)) from None  # a module that this one imports
-        raise _missing(target, error.name, here) from None
+        outer, _, name = ("", "", "") if name else module.rpartition(".")
+        if not isinstance(getattr(sys.modules.get(outer), name, None), App):  # as in tasks.app
+            raise _missing(target, error.name, here) from None
+        found = sys.modules[outer]
     except BaseException as error:  # noqa: BLE001 - whatever the user's module raises, SystemExit too
         raise ValueError(_failed(target, here, error)) from None
-    for part in name.split("."):
+    for part in (name or _name_of_app(target, sys.modules[module])).split("."):
         if not hasattr(found, part):
             raise ValueError(f'cannot load {target}: the module "{module}" has no "{name}"')
         found = getattr(found, part)
     if not isinstance(found, App):
         raise ValueError(f"cannot load {target}: it is of type {type(found).__name__}, not leveret.App")  # noqa: TRY004 - what was named is wrong
     return found
+
+
+def _name_of_app(target: str, module: ModuleType) -> str:
+    """Return the name of a module's app. Raises ValueError if it has none, or several."""
+    from leveret.app import App
+
+    apps = {
+        name: value for name, value in vars(module).items() if issubclass(type(value), App)
+    }  # not isinstance: it evaluates lazy objects
+    if "app" in apps:
+        return "app"
+    if len(set(apps.values())) == 1:
+        return next(iter(apps))
+    found = f"the apps {', '.join(apps)}" if apps else "no leveret.App"
+    raise ValueError(f'cannot load {target}: the module "{module.__name__}" has {found}; name an app as module:name')
 
 
 def source_folder(target: str) -> Path:
@@ -78,8 +113,11 @@ def source_folder(target: str) -> Path:
 
 
 def _parts(target: str) -> tuple[str, str]:
-    module, _, name = target.partition(":")
-    if not all(part.isidentifier() for part in [*module.split("."), *name.split(".")]):
+    """Return the module, and the name of the app in it or an empty text."""
+    module, colon, name = target.partition(":")
+    if module.endswith(".py") and ("/" in module or Path(module).is_file()):
+        module = module.removeprefix("./").removesuffix(".py").replace("/", ".")
+    if not all(part.isidentifier() for part in [*module.split("."), *(name.split(".") if colon else ())]):
         raise ValueError(f"cannot load {target}: an app is named module:name, like tasks:app")
     return module, name
 
@@ -89,6 +127,9 @@ def _look_here() -> str:
     here = str(Path.cwd())
     if here not in sys.path:
         sys.path.insert(0, here)
+    project = str(Path(project_file() or "pyproject.toml").absolute().parent)
+    if project not in sys.path:
+        sys.path.append(project)  # its `app` applies in the directories below it too
     return here
 
 

@@ -13,7 +13,7 @@ import sys
 import threading
 from typing import TYPE_CHECKING
 
-from leveret._programs.loading import load_app
+from leveret._programs.app_settings import load_apps
 from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:
@@ -50,9 +50,7 @@ def main() -> int:
 
     configure(arguments.log_level, arguments.log_format)
     try:
-        apps = [load_app(target) for target in arguments.app]
-        for app in apps if arguments.one_url else ():
-            connection_of(app).send_to(os.environ["LEVERET_URL"])
+        apps = load_apps(arguments.app, one_url=arguments.one_url)
         keeper = _connect(apps, stopping)
     except (TypeError, ValueError, ImportError) as error:
         print(f"leveret worker: {error}", file=sys.stderr)  # noqa: T201 - a program that talks to people

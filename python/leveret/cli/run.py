@@ -38,34 +38,37 @@ def command(words: Sequence[str], kwargs: str | None, dead: str | None, url: str
     """
     from leveret._base.job_ids import split_id
     from leveret._programs.loading import is_app, load_app
+    from leveret._tasks.publishing import connection_of
 
-    count = next((i for i, word in enumerate(words) if not _is_target(word)), len(words))
+    count = next((i for i, word in enumerate(words) if i and not _is_target(word)), len(words))
     targets, rest = words[:count], words[count:]
-    if not _is_target(words[0]):
+    if not _is_target(words[0]) and not (is_app(words[0]) and (dead or (rest and rest[0][:1] not in "[{"))):
         raise ValueError(f"{words[0]} is neither an app (module:name) nor a plugin (a file that ends in .so)")
+    apps = [load_app(target) for target in targets if is_app(target)]
+    if len(apps) > 1:
+        raise ValueError("one app at a time: name the one that has the task")
     if dead is not None:
         if rest or kwargs is not None:
             raise ValueError("--dead runs the job with its own arguments: leave out the task and the arguments")
         message, number = split_id(dead)
         job = f"{message}/{number}"
+        if apps and not _common.url_given(url):
+            apps[0].load()
+            url = connection_of(apps[0]).broker_url()
         line = _line_of(_dead_body(job, url))
         line["id"] = job
     elif not rest or len(rest) > 2:  # noqa: PLR2004 - TASK and ARGS_JSON
         raise ValueError("say which task to run, and its arguments in JSON: leveret run work.so scale '[2, 3]'")
     else:
         job, line = "", _new_line(rest[0], rest[1] if len(rest) > 1 else "[]", kwargs or "{}")
-    apps = [load_app(target) for target in targets if is_app(target)]
-    if len(apps) > 1:
-        raise ValueError("one app at a time: name the one that has the task")
     plugins = [target for target in targets if not is_app(target)]
     return _report(_run(apps[0] if apps else None, plugins, job, line), as_json=as_json)
 
 
 def _is_target(word: str) -> bool:
-    from leveret._programs.loading import is_app
-
+    """Tell whether a word cannot be meant as a task's name."""
     # Not a plugin, but loading a source file says what to do with it.
-    return word.endswith((".so", ".cpp", ".cc", ".cxx", ".py")) or "/" in word or is_app(word)
+    return word.endswith((".so", ".cpp", ".cc", ".cxx", ".py")) or "/" in word or ":" in word
 
 
 def _new_line(task: str, args: str, kwargs: str) -> dict[str, Any]:

@@ -7,13 +7,60 @@ from contextlib import ExitStack
 
 import click
 
+from leveret._base import config
 from leveret.cli import _common
 
 __all__ = ["command"]
 
 
-@click.command("worker", epilog="Example: leveret worker tasks:app --processes 4 --threads 1")
-@click.argument("targets", nargs=-1, required=True, metavar="APP|PLUGIN...")
+_WORDS, _AGAIN = "leveret.worker.words", "leveret.worker.again"
+
+
+class _Command(click.Command):
+    """Keeps its command line, to read it again together with the settings of the apps."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Read the command line."""
+        ctx.meta[_WORDS] = list(args)
+        return super().parse_args(ctx, args)
+
+
+def _named_or_default(context: click.Context, _parameter: click.Parameter, targets: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the apps and plugins of the command line, or else the configured app."""
+    from leveret._programs.loading import default_app
+
+    if targets or context.resilient_parsing:
+        return targets
+    app = config.lookup("app").value or default_app()
+    if app is None:
+        raise click.UsageError('Missing APP or PLUGIN: name one, or set app = "module:name" in [tool.leveret].')
+    return (app,)
+
+
+def _check_reload(*, reload: bool, folders: tuple[str, ...], other: str) -> None:
+    """Raise ValueError if options do not fit --reload. `other` is one that ends the worker by itself."""
+    if folders and not reload:
+        raise ValueError("--reload-dir needs --reload")
+    if reload and other:
+        raise ValueError(f"--reload cannot be combined with {other}")
+
+
+def _start_again(variables: list[str]) -> int:
+    """Run the command again, now that the apps have set these environment variables."""
+    context = click.get_current_context()
+    if context.meta.get(_AGAIN):
+        raise ValueError(
+            f"cannot start a worker: the app gives {', '.join(variables)} another value each time it is imported; "
+            "set the same one each time"
+        )
+    context.meta[_AGAIN] = True
+    with context.command.make_context(context.info_name, context.meta[_WORDS], parent=context.parent) as again:
+        code: int = context.command.invoke(again)
+    return code
+
+
+@click.command("worker", cls=_Command, epilog="Example: leveret worker tasks:app --processes 4 --threads 1")
+@click.argument("targets", nargs=-1, metavar="[APP|PLUGIN]...", callback=_named_or_default)
 @_common.url_option
 @click.option(
     "--queue",
@@ -22,7 +69,8 @@ __all__ = ["command"]
     multiple=True,
     envvar="LEVERET_QUEUE",
     metavar="QUEUE",
-    help="The queue to read; can be repeated. Default: the queues of the tasks.",
+    callback=_common.names,
+    help="The queues to read: a,b or repeated. Default: the queues of the tasks.",
 )
 @click.option(
     "--processes",
@@ -57,13 +105,13 @@ __all__ = ["command"]
     default=25.0,
     show_default=True,
     envvar="LEVERET_GRACE",
-    metavar="SECONDS",
+    metavar="DURATION",
     help="The time that running jobs have to finish after SIGTERM or Ctrl-C.",
 )
 @click.option("--burst", is_flag=True, help="Exit when the queues are empty and no job runs.")
 @click.option(
     "--log-level",
-    type=click.Choice(["debug", "info", "warning", "error"]),
+    type=_common.Word(["debug", "info", "warning", "error"]),
     default="info",
     show_default=True,
     envvar="LEVERET_LOG_LEVEL",
@@ -71,7 +119,7 @@ __all__ = ["command"]
 )
 @click.option(
     "--log-format",
-    type=click.Choice(["text", "json"]),
+    type=_common.Word(["text", "json"]),
     default="text",
     show_default=True,
     envvar="LEVERET_LOG_FORMAT",
@@ -110,11 +158,11 @@ __all__ = ["command"]
 )
 @click.option(
     "--max-memory-per-child",
-    type=click.IntRange(0),
+    type=_common.size("max_memory_per_child"),
     default=0,
     envvar="LEVERET_MAX_MEMORY_PER_CHILD",
-    metavar="MIB",
-    help="Replace a process that has more memory of its own. Default: never.",
+    metavar="SIZE",
+    help="Replace a process that has more memory of its own: 1GiB, or a number of MiB. Default: never.",
 )
 @click.option(
     "--prefetch",
@@ -135,7 +183,7 @@ __all__ = ["command"]
 )
 @click.option(
     "--pool",
-    type=click.Choice(["processes", "threads"]),
+    type=_common.Word(["processes", "threads"]),
     default="processes",
     show_default=True,
     envvar="LEVERET_POOL",
@@ -148,6 +196,7 @@ __all__ = ["command"]
     multiple=True,
     envvar="LEVERET_ORDERED",
     metavar="QUEUE",
+    callback=_common.names,
     help="The queue whose ordered jobs to run as well; can be repeated. Default: those of the apps' ordered tasks.",
 )
 @click.option(
@@ -203,19 +252,17 @@ def command(
 ) -> int:
     """Run jobs of APPs (module:name) and of PLUGINs, compiled C++ files, until Ctrl-C or SIGTERM.
 
-    Then running jobs may finish, and the others return to the queue.
+    Then running jobs may finish, and the others return to the queue. Without APP and PLUGIN it runs the `app` of
+    pyproject.toml or LEVERET_APP, or else the app in tasks.py.
     """
-    if reload_dirs and not reload:
-        raise ValueError("--reload-dir needs --reload")
-    if reload and (burst or describe):
-        other = "--burst" if burst else "--describe"
-        raise ValueError(f"--reload cannot be combined with {other}")
+    _check_reload(reload=reload, folders=reload_dirs, other="--burst" if burst else "--describe" if describe else "")
     if describe:
         from leveret.cli import _describe
 
         return _describe.describe(targets, as_json=as_json)
     from leveret import _core
     from leveret._programs import child as _child
+    from leveret._programs.app_settings import Report
     from leveret._programs.loading import is_app
 
     apps = [target for target in targets if is_app(target)]
@@ -232,24 +279,25 @@ def command(
         return _reload.supervise(
             click.get_current_context(), reload_dirs, grace=grace, log_level=log_level, log_format=log_format
         )
+    server = None
     if health:
         from leveret._monitoring.server import serve
 
-        serve(health)
+        server = serve(health)
     own = [] if pool == "processes" else list(targets)
     # Without --url the app's own URL applies, and the worker processes read it from the app.
-    given = click.get_current_context().get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE
-    broker = _common.shared_url(url) if given or not apps else ""
+    broker = _common.shared_url(url) if _common.url_given(url) is not None or not apps else ""
     if broker:
         os.environ["LEVERET_URL"] = broker  # for what handlers send
     with ExitStack() as stack:
+        report = stack.enter_context(Report())
         schedules_to = ""
         if schedules and apps and not burst:
             from leveret.schedules.supervisor import KeepingSchedules
 
             keeping = KeepingSchedules(apps, log_level=log_level, log_format=log_format, one_url=bool(broker))
             schedules_to = stack.enter_context(keeping).address
-        return _core.run_worker_command(
+        code = _core.run_worker_command(
             plugins=own,
             child_command=[]
             if own
@@ -259,6 +307,7 @@ def command(
                 log_level=log_level,
                 log_format=log_format,
                 one_url=bool(broker),
+                settings_to=report.descriptor,
                 schedules_to=schedules_to,
             ),
             url=broker,
@@ -281,3 +330,10 @@ def command(
             log_level=log_level,
             log_format=log_format,
         )
+        changed = report.take()
+    if not changed:
+        return code
+    if server is not None:
+        server.shutdown()
+        server.server_close()
+    return _start_again(changed)

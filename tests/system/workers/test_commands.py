@@ -66,6 +66,36 @@ def test_a_variable_names_several_queues(command: list[str]) -> None:
     assert [ready(queue) for queue in ("a", "b", "c", "d")] == [0, 0, 0, 1]
 
 
+def test_values_are_read_as_people_write_them(command: list[str]) -> None:
+    leveret("send", "end", "--queue", "b")
+    typed = {
+        "URL": "sqlite:///leveret.db",
+        "GRACE": "1m 30s",
+        "LOG_LEVEL": "WARN",
+        "LOG_FORMAT": "Text",
+        "THREADS": "3",
+    }
+    done = subprocess.run(
+        [*command, "--burst", "--json", "--queue", "a,b", "--max-memory", "1.5Gi"],
+        env={**os.environ, **{f"LEVERET_{name}": f"{value}\r" for name, value in typed.items()}},
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE,
+        check=True,
+    )
+    assert json.loads(done.stdout)["succeeded"] == 1
+    assert "running jobs get 90 s" in done.stderr
+    assert "threads  3" in done.stderr
+
+
+@pytest.mark.parametrize(("name", "value"), [("GRACE", "2d"), ("MAX_MEMORY", "1,5GB"), ("THREADS", "0")])
+def test_an_invalid_variable_is_refused(command: list[str], name: str, value: str) -> None:
+    environment = {**os.environ, f"LEVERET_{name}": value}
+    done = subprocess.run([*command, "--burst"], env=environment, capture_output=True, timeout=PATIENCE, check=False)
+    assert done.returncode == 2
+    assert name.lower().replace("_", "-") in done.stderr.decode()
+
+
 def test_nan_is_no_number_of_seconds(command: list[str]) -> None:
     done = subprocess.run([*command, "--grace", "nan"], capture_output=True, text=True, timeout=PATIENCE, check=False)
     assert done.returncode == 2

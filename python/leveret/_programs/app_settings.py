@@ -1,0 +1,101 @@
+"""The settings that an app sets while it is imported, as `load_dotenv()` does.
+
+A worker imports no app itself, but it reads and checks the jobs. So its first child process reports the environment
+variables that the apps changed, and exits. The worker takes them and starts its processes again.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from typing import TYPE_CHECKING
+
+from leveret._base.config import KEYS
+from leveret._programs.loading import load_app
+from leveret._tasks.publishing import connection_of
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from typing import Self
+
+    from leveret.app import App
+
+__all__ = ["Report", "Reporter", "SettingsChanged", "load_apps"]
+
+_URL = KEYS["url"].variable
+_NOT_OF_WORKERS = {"app", "dashboard_password", "publish_deadline", "batch_bytes", "linger"}
+_VARIABLES = (
+    *(key.variable for key in KEYS.values() if key.name not in _NOT_OF_WORKERS),
+    "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+)
+
+
+def load_apps(targets: Sequence[str], *, one_url: bool) -> list[App]:
+    """Import a worker's apps. With `one_url` they send to the worker's LEVERET_URL, whatever they set."""
+    url = os.environ.get(_URL, "")
+    apps = [load_app(target) for target in targets]
+    if one_url:
+        os.environ[_URL] = url
+        for app in apps:
+            connection_of(app).send_to(url)
+    return apps
+
+
+class SettingsChanged(Exception):  # noqa: N818 - not an error
+    """The apps have changed settings, and the worker knows them. The child process must exit."""
+
+
+class Report:
+    """The worker's side: a file in memory that child processes inherit. Use it in a `with` block."""
+
+    def __enter__(self) -> Self:
+        """Create the file."""
+        self.descriptor = os.memfd_create("leveret-settings", 0)
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        """Close the file."""
+        os.close(self.descriptor)
+
+    def take(self) -> list[str]:
+        """Set the reported variables in this process, and return their names."""
+        changed: dict[str, str] = json.loads(os.pread(self.descriptor, os.fstat(self.descriptor).st_size, 0) or "{}")
+        for name, value in changed.items():
+            if value:
+                os.environ[name] = value
+            else:
+                os.environ.pop(name, None)
+        return list(changed)
+
+
+class Reporter:
+    """A child's side. Create it before the apps are imported."""
+
+    def __init__(self, descriptor: int) -> None:
+        """Note the settings as the worker has them."""
+        os.set_inheritable(descriptor, False)  # noqa: FBT003 - positional only
+        self._descriptor = descriptor
+        # A worker that runs keeps its settings, also if a later process finds an edited file.
+        self._first = os.fstat(descriptor).st_size == 0
+        self._before = _settings()
+
+    def check(self) -> None:
+        """Report what has changed, if anything has, and raise SettingsChanged."""
+        changed = {name: value for name, value in _settings().items() if value != self._before[name]}
+        if self._first and changed.keys() - {_URL}:  # the worker learns the URL anyway
+            os.pwrite(self._descriptor, json.dumps(changed).encode(), 0)
+            raise SettingsChanged
+
+    def close(self) -> None:
+        """Check for the last time."""
+        self.check()
+        if self._first:
+            os.pwrite(self._descriptor, b"{}", 0)
+        os.close(self._descriptor)
+
+
+def _settings() -> dict[str, str]:
+    found = {name: os.environ.get(name, "") for name in _VARIABLES}
+    # Signing keys of white space alone are refused. They must not turn signing off.
+    return {name: value if name == KEYS["signing_keys"].variable else value.strip() for name, value in found.items()}

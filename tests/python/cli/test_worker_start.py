@@ -1,0 +1,167 @@
+"""How `leveret worker` finds its app and its settings."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import leveret
+import pytest
+from leveret._programs.loading import is_app, load_app
+from support.ports import free_port
+
+KEY = "k1:" + "0123456789abcdef" * 2
+NOTE = """
+@app.task
+def note(text: str) -> None:
+    with open("ran", "a") as file:
+        print(text, file=file)
+"""
+
+
+@pytest.fixture(autouse=True)
+def _folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    for name in [name for name in os.environ if name.startswith("LEVERET_")]:
+        monkeypatch.delenv(name)
+
+
+def cli(*words, expect=0, **environment):
+    done = subprocess.run(
+        [sys.executable, "-m", "leveret", *words],
+        env={**os.environ, **environment},
+        capture_output=True,
+        text=True,
+        timeout=240,
+        check=False,
+    )
+    assert done.returncode == expect, done.stderr
+    return done
+
+
+def write_app(tmp_path, **variables):
+    settings = {f"LEVERET_{name.upper()}": value for name, value in variables.items()}
+    (tmp_path / "shop.py").write_text(f"import os, leveret\nos.environ.update({settings})\napp = leveret.App()\n{NOTE}")
+
+
+def send(url, text, queue="default"):
+    with leveret.App(url) as app:
+        return app.send_task("note", [text], queue=queue).id
+
+
+def test_a_worker_uses_the_settings_that_its_app_sets_and_options_win(tmp_path, url, monkeypatch) -> None:
+    write_app(tmp_path, url=url, signing_keys=KEY, queue="a,b\r", grace="7s", threads="5", log_format="JSON")
+    unsigned = send(url, "unsigned", "a")
+    with monkeypatch.context() as signing:
+        signing.setenv("LEVERET_SIGNING_KEYS", KEY)
+        send(url, "signed", "b")
+    done = cli("worker", "shop:app", "--burst", "--json", "--threads", "2", "--health", f"127.0.0.1:{free_port()}")
+    assert (tmp_path / "ran").read_text() == "signed\n"
+    assert json.loads(done.stdout)["dead"] == 1
+    for text in ("queues   a, b\n", "threads  2 ", "get 7 s", '"event":'):
+        assert done.stderr.count(text) >= 1
+    cli("run", "shop:app", "--dead", unsigned)  # it reads the app's broker too
+    assert (tmp_path / "ran").read_text() == "signed\nunsigned\n"
+
+
+def test_keys_that_a_lifespan_sets_count_too(tmp_path, url) -> None:
+    (tmp_path / "shop.py").write_text(
+        "import contextlib, os, leveret\n@contextlib.contextmanager\ndef lifespan(app):\n"
+        f"    os.environ['LEVERET_SIGNING_KEYS'] = {KEY!r}\n    yield\napp = leveret.App(lifespan=lifespan)\n{NOTE}"
+    )
+    send(url, "unsigned")
+    assert json.loads(cli("worker", "shop:app", "--burst", "--json", "--url", url).stdout)["dead"] == 1
+
+
+def test_the_option_url_wins_over_the_app_also_for_what_handlers_send(tmp_path, url) -> None:
+    write_app(tmp_path, url="sqlite:///other.db")
+    with (tmp_path / "shop.py").open("a") as file:
+        file.write("@app.task\ndef first(): note.send('second')\n")
+    with leveret.App(url) as app:
+        app.send_task("first", queue="default")
+    cli("worker", "shop:app", "--burst", "--url", url)
+    assert (tmp_path / "ran").read_text() == "second\n"
+
+
+def test_a_setting_that_differs_at_each_import_is_refused(tmp_path) -> None:
+    (tmp_path / "shop.py").write_text(
+        f"import os, leveret\nos.environ['LEVERET_QUEUE'] = f'q{{os.getpid()}}'\napp = leveret.App()\n{NOTE}"
+    )
+    assert "LEVERET_QUEUE another value" in cli("worker", "shop:app", "--burst", expect=2).stderr
+
+
+def test_a_worker_runs_the_app_of_the_project_also_from_a_directory_below(tmp_path, monkeypatch) -> None:
+    write_app(tmp_path)
+    (tmp_path / "pyproject.toml").write_text('[tool.leveret]\napp = "shop:app"\nmax_memory_per_child = "1G"\n')
+    send(None, "hello")
+    (tmp_path / "below").mkdir()
+    monkeypatch.chdir(tmp_path / "below")
+    cli("worker", "--burst", "--queue", "default,mail", "--max-memory", "512Mi", LEVERET_LOG_LEVEL="INFO\r")
+    assert (tmp_path / "below/ran").read_text() == "hello\n"
+
+
+def test_an_app_without_tasks_is_told_to_include_them(tmp_path) -> None:
+    (tmp_path / "shop.py").write_text("import leveret\napp = leveret.App()\n")
+    said = cli("worker", "shop", "--burst", expect=2).stderr
+    assert "shop has no tasks" in said
+    assert "include=" in said
+
+
+@pytest.fixture
+def package(tmp_path):
+    (tmp_path / "outlet").mkdir()
+    for name, text in (("jobs", "queue = A()"), ("two", "a, b = A(), A()"), ("none", "")):
+        (tmp_path / f"outlet/{name}.py").write_text(f"from leveret import App as A\n{text}\n")
+    yield
+    for name in [name for name in sys.modules if name.startswith("outlet")]:
+        del sys.modules[name]
+
+
+@pytest.mark.usefixtures("package")
+@pytest.mark.parametrize("target", ["outlet.jobs", "outlet.jobs.queue", "outlet/jobs.py", "./outlet/jobs.py:queue"])
+def test_a_module_or_its_file_names_its_app(target) -> None:
+    assert is_app(target)
+    assert load_app(target) is sys.modules["outlet.jobs"].queue
+
+
+@pytest.mark.usefixtures("package")
+@pytest.mark.parametrize(
+    ("target", "said"),
+    [("outlet.two", "has the apps a, b"), ("outlet.none", "has no leveret.App"), ("outlet.x", 'no module "outlet.x"')],
+)
+def test_a_module_without_exactly_one_app_is_refused(target, said) -> None:
+    with pytest.raises(ValueError, match=said):
+        load_app(target)
+
+
+def test_files_of_plugins_are_no_apps(tmp_path) -> None:
+    (tmp_path / "work.plugin").touch()
+    assert not any(map(is_app, ["work.so", "work.cpp", "build/work", "work.plugin", "libwork.so.1"]))
+
+
+def test_the_two_signals_of_timeout_leave_a_running_job_its_grace(tmp_path, url) -> None:
+    (tmp_path / "shop.py").write_text(
+        "import leveret\napp = leveret.App()\n@app.task\ndef note(text: str) -> str:\n    return open('held').read()\n"
+    )
+    os.mkfifo(tmp_path / "held")
+    send(url, "hello")
+    words = [sys.executable, "-m", "leveret", "worker", "shop:app", "--url", url, "--json", "--grace", "600"]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as worker:
+        with (tmp_path / "held").open("w"):  # the job runs until this is closed
+            # The second comes when the first is handled, because the system merges signals that wait.
+            worker.send_signal(signal.SIGTERM)
+            while any(line.startswith("ShdPnd") and int(line.split()[1], 16) for line in status(worker.pid)):
+                pass
+            worker.send_signal(signal.SIGTERM)
+            assert any("stopping" in line for line in worker.stderr)
+        out, _ = worker.communicate(timeout=240)
+    assert (worker.returncode, json.loads(out)["succeeded"]) == (0, 1)
+
+
+def status(pid):
+    return Path(f"/proc/{pid}/status").read_text().splitlines()
