@@ -122,9 +122,10 @@ def _differences_of_arguments(given: Sequence[_Parameter], taken: Sequence[dict[
 
 
 def _parameters(task: NativeTask[..., Any], hints: Mapping[str, Any]) -> Iterator[_Parameter]:
+    from leveret._types.annotations import signature_of
     from leveret._types.names import type_words
 
-    for name, parameter in inspect.signature(spec_of(task).function).parameters.items():
+    for name, parameter in signature_of(spec_of(task).function).parameters.items():
         if parameter.kind in {inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD}:
             continue
         required = parameter.default is inspect.Parameter.empty
