@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from leveret._base.durations import seconds_of
 from leveret.cli import _common
 
 if TYPE_CHECKING:
@@ -25,7 +25,6 @@ _MOST_ROWS = 500
 _USAGE = 2
 _LEAST_WORDS = 4
 """Words of a text that was meant as a cron expression."""
-_UNITS = {"s": 1, "min": 60, "m": 60, "h": 3600, "d": 86_400}
 
 
 @contextmanager
@@ -106,7 +105,9 @@ def _when(text: str, tz: str | None) -> When:
     """Read WHEN: a cron expression, or a time such as 20s."""
     from leveret._tasks.cron import cron, every
 
-    found = re.fullmatch(r"(?:every )?\s*([0-9]+(?:\.[0-9]+)?)\s*(s|min|m|h|d)", text.strip())
+    text = text.strip()
+    # A number alone may be meant as an hour, or as a field of a cron expression.
+    found = seconds_of(text.removeprefix("every ")) if text[-1:].isalpha() else None
     if found is None and len(text.split()) < _LEAST_WORDS and not text.startswith("@"):
         raise ValueError(f"invalid schedule {text!r}: write a cron expression, or a time such as 20s, 5min, 2h or 1d")
     if found is None:
@@ -117,7 +118,7 @@ def _when(text: str, tz: str | None) -> When:
             raise SystemExit(_USAGE) from None
     if tz is not None:
         raise ValueError("--tz belongs to a cron expression, not to equal distances")
-    return every(seconds=float(found[1]) * _UNITS[found[2]])
+    return every(seconds=found)
 
 
 @command.command("add", epilog="Example: leveret schedules add reminders '0 9 * * mon-fri' remind '[\"all\"]'")
@@ -159,13 +160,13 @@ def _add(
     from leveret._tasks.publishing import connection_of
     from leveret._tasks.schedule import define, define_line
     from leveret.app import App
-    from leveret.cli.send import app_of, job_line, queue_of
+    from leveret.cli._destination import app_of, queues_of
+    from leveret.cli.send import job_line
     from leveret.schedules.control import store
 
     due = _when(when, tz)
     line = job_line(task, arguments, None, kwargs)
-    named = click.get_current_context().get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE
-    with app_of(target, url if named else None, look=queue is None) or App(_common.shared_url(url)) as app:
+    with app_of(target, _common.url_given(url), queue) or App(_common.shared_url(url)) as app:
         known: Any = app.load().get(task)
         if known is not None:
             job = msgspec.json.decode(line)
@@ -175,7 +176,7 @@ def _add(
             except TypeError as error:  # the arguments of the user, not of a program
                 raise ValueError(str(error)) from None
         else:
-            queue = queue or queue_of(connection_of(app).client(), task)
+            queue = queue or queues_of(connection_of(app).client(), [task])[task]
             _core.check_queue_name(queue)
             definition = define_line(name, due, task, queue, line)
         store(app, definition)
@@ -229,8 +230,6 @@ def _resume(name: str, url: str | None, as_json: bool) -> None:
 @_common.as_json
 def _run(name: str, at: str | None, url: str | None, as_json: bool) -> None:
     """Send a schedule's job now, and print its id."""
-    from leveret.cli.send import point_in_time
-
     with _app(url) as app:
-        job = app.schedules.run(name, at=None if at is None else point_in_time(at))
+        job = app.schedules.run(name, at=None if at is None else _common.point_in_time(at))
         _tell(app, job.id, {"id": job.id}, as_json=as_json)

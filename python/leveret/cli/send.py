@@ -2,51 +2,39 @@
 
 from __future__ import annotations
 
-import codecs
-import contextlib
-import os
-import shutil
-import stat
-import sys
-import tempfile
-from datetime import datetime
-from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any
-from zoneinfo import ZoneInfo
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from leveret._base.config import encoding_of
+from leveret._admin.default_queue import DEFAULT_QUEUE
+from leveret._base.durations import seconds_of
 from leveret._options.idempotency import Once
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import sender_of
 from leveret._tasks.spec import spec_of
 from leveret.cli import _common
+from leveret.cli._destination import app_of, queues_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from datetime import datetime
 
-    from leveret._core import Client
     from leveret._jobs.job import Job
     from leveret._tasks.sender import Sender
     from leveret._tasks.task import Settings
     from leveret.app import App
 
-__all__ = ["app_of", "command", "point_in_time", "queue_of"]
+__all__ = ["command", "job_line"]
 
-_BLOCK = 1 << 20
-_LONGEST_LINE = 1 << 20
-_DEFAULT_QUEUE = "native"
 _FOR_EVER = 86_400.0 * 36_500
 
 
 def _seconds_to_wait(value: str | float) -> float:
-    """Read the seconds of --wait."""
-    with contextlib.suppress(ValueError):
-        if 0 <= float(value) <= _FOR_EVER:
-            return float(value)
+    """Read the duration of --wait."""
+    seconds = seconds_of(str(value))
+    if seconds is not None and seconds <= _FOR_EVER:
+        return seconds
     raise click.BadParameter(
-        f"{value!r} is not a number of seconds, which may follow --wait. Put --wait last: "
+        f"{value!r} is not a number of seconds or a duration, which may follow --wait. Put --wait last: "
         "leveret send TASK ARGS_JSON --wait, or write --wait 10."
     )
 
@@ -59,23 +47,6 @@ def _header(text: str) -> tuple[str, str]:
     return name, value
 
 
-def point_in_time(text: str | datetime) -> datetime:
-    """Read the time of --at."""
-    if isinstance(text, datetime):
-        return text
-    words = text.strip().rsplit(" ", 1)
-    zone = words.pop() if len(words) > 1 and not words[-1][:1].isdigit() else None
-    try:
-        found = datetime.fromisoformat(" ".join(words))
-        if zone is not None and found.tzinfo is None:
-            found = found.replace(tzinfo=ZoneInfo(zone))
-    except (ValueError, OSError, KeyError):
-        raise click.BadParameter(f"{text!r} is not a time: use 2026-03-29T09:00+02:00") from None
-    if found.tzinfo is None:
-        raise click.BadParameter(f"{text!r} has no time zone: use {text}+02:00, {text}Z, or '{text} Europe/Berlin'")
-    return found
-
-
 @click.command("send", epilog="Example: leveret send add '[2, 3]' --wait 10")
 @click.argument("task", required=False)
 @click.argument("arguments", required=False, metavar="[ARGS_JSON]")
@@ -84,16 +55,19 @@ def point_in_time(text: str | datetime) -> datetime:
     type=_seconds_to_wait,
     is_flag=False,
     flag_value=_FOR_EVER,
-    metavar="[SECONDS]",
-    help="Wait for the job's result, forever or up to SECONDS, and print it.",
+    metavar="[DURATION]",
+    help="Wait for the job's result, forever or up to DURATION, and print it.",
 )
 @click.option("--kwargs", metavar="JSON", help="Named arguments in addition to ARGS_JSON, as an object.")
 @click.option(
-    "--delay", type=_common.Seconds(0, 86_400 * 36_500), metavar="SECONDS", help="Run the job after this time."
+    "--delay",
+    type=_common.Seconds(0, 86_400 * 36_500),
+    metavar="DURATION",
+    help="Run the job after this time: 90s, 5m.",
 )
 @click.option(
     "--at",
-    type=point_in_time,
+    type=_common.point_in_time,
     metavar="TIME",
     help="Run the job at this time: 2026-03-29T09:00+02:00, or '2026-03-29T09:00 Europe/Berlin'.",
 )
@@ -119,7 +93,7 @@ def point_in_time(text: str | datetime) -> datetime:
 @click.option("--no-results", is_flag=True, help="Do not store the result.")
 @click.option(
     "--priority",
-    type=click.Choice(["high", "normal", "low"]),
+    type=_common.Word(["high", "normal", "low"]),
     help="Which of the waiting jobs workers take first. Default: that of the task, or normal.",
 )
 @click.option(
@@ -137,12 +111,12 @@ def point_in_time(text: str | datetime) -> datetime:
 @click.option(
     "--idempotency-window",
     type=_common.Seconds(0, 86_400 * 36_500, min_open=True),
-    metavar="SECONDS",
+    metavar="DURATION",
     help="How long the key prevents another job. Default: a day.",
 )
 @click.option(
     "--unique-until",
-    type=click.Choice(["start", "end"]),
+    type=_common.Word(["start", "end"]),
     help="Do not send the job if the same one waits (start) or is not finished (end). It is the same by its key or, "
     "without a key, by its arguments.",
 )
@@ -177,7 +151,7 @@ def command(
     from leveret import _core
     from leveret._tasks.task import Settings
 
-    _core.check_queue_name(queue or _DEFAULT_QUEUE)
+    _core.check_queue_name(queue or DEFAULT_QUEUE)
     if (task is None) == (source is None):
         raise click.UsageError("Missing TASK or --from FILE: give one of them.")
     given: dict[str, Any] = {
@@ -195,7 +169,11 @@ def command(
                 "--from cannot be combined with ARGS_JSON, --wait, --max-retries, --kwargs, --header, --id, "
                 "--idempotency-key, --idempotency-window and --unique-until: they are for a single job."
             )
-        return _send_file(source, url, Settings(_DEFAULT_QUEUE).changed(**given).timed(), as_json=as_json)
+        from leveret.cli._send_file import send_file
+
+        with _app(target, url, queue) as app:
+            send_file(app, source, given, as_json=as_json)
+        return 0
     if wait is not None and no_results:
         raise click.UsageError("--wait cannot be combined with --no-results.")
     assert task is not None  # noqa: S101 - one of the two was given
@@ -210,76 +188,26 @@ def command(
         "idempotency_window": idempotency_window,
         "unique_until": unique_until,
     }
-    named = click.get_current_context().get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE
-    app = app_of(target, url if named else None, look=queue is None)
-    known = None if app is None else app.load().get(task)
+    app = _app(target, url, queue)
+    known = app.load().get(task)
     if idempotency_window is not None and not claims and not (known and spec_of(known).settings.once):
         raise click.UsageError("--idempotency-window needs --idempotency-key or --unique-until.")
-    if app is None:
-        from leveret.app import App
-
-        app = App(_common.shared_url(url))
     with app:
         if known is None:
-            given["queue"] = queue or queue_of(connection_of(app).client(), task)
+            given["queue"] = queue or queues_of(connection_of(app).client(), [task])[task]
         if known is None and id_ is None and not connection_of(app).middleware:
-            job, jobs, sent_to = _send_line(app, task, line, Settings(_DEFAULT_QUEUE).changed(**given))
+            job, jobs, sent_to = _send_line(app, task, line, Settings(DEFAULT_QUEUE).changed(**given))
         else:
             job, jobs, sent_to = _send_known(app, sender_of(app, task), line, given)
         _tell(app, job, jobs, sent_to, wait, as_json=as_json)
     return 0
 
 
-def app_of(target: str | None, url: str | None, *, look: bool) -> App | None:
-    """Return the app that may have the task. None if no app is named and there is no tasks.py here.
+def _app(target: str | None, url: str | None, queue: str | None) -> App:
+    """Return the app that sends: the user's, or one without tasks."""
+    from leveret.app import App
 
-    Args:
-        target: The value of --app.
-        url: The value of --url, which overrides the app's URL.
-        look: Whether to search for an app if none is named.
-    """
-    if target is None:
-        file = Path("tasks.py")
-        if not look or not file.is_file() or b"leveret" not in file.read_bytes():
-            return None
-        target = "tasks:app"
-    from leveret._programs.loading import load_app
-
-    app = load_app(target)
-    if url is not None:
-        connection_of(app).send_to(_common.shared_url(url))
-    else:
-        _common.shared_url(connection_of(app).broker_url())
-    return app
-
-
-def queue_of(broker: Client, task: str) -> str:
-    """Return the queue of a task that no local app has: the one its workers report, or else the C++ tasks' queue.
-
-    Raises:
-        ValueError: If these workers take jobs of several queues.
-    """
-    from leveret._admin.workers import workers
-
-    queues: set[str] = set()
-    with contextlib.suppress(Exception):  # only a hint; the send itself reports errors of the broker
-        queues = {queue for worker in workers(broker) if worker.has_task(task) for queue in worker.queues}
-    if _DEFAULT_QUEUE in queues:
-        return _DEFAULT_QUEUE
-    if len(queues) > 1:
-        raise ValueError(
-            f'cannot choose a queue for "{task}": its workers read {", ".join(sorted(queues))}; name one by --queue, '
-            "or the task's app by --app MODULE:NAME"
-        )
-    if queues:
-        return queues.pop()
-    command = click.get_current_context().command_path
-    print(
-        f'{command}: no running worker has a task "{task}": the job goes to the queue {_DEFAULT_QUEUE}, that of C++ '
-        "tasks; name another by --queue, or the task's app by --app MODULE:NAME",
-        file=sys.stderr,
-    )
-    return _DEFAULT_QUEUE
+    return app_of(target, _common.url_given(url), queue) or App(_common.shared_url(url))
 
 
 def _send_known(
@@ -388,131 +316,3 @@ def _compact(text: str, what: str, example: str) -> bytes:
         return msgspec.json.format(text.encode("utf-8", "surrogateescape"), indent=-1)
     except (msgspec.DecodeError, UnicodeError) as error:
         raise ValueError(f"{what} is not JSON: {error}; quote it for the shell: {example}") from None
-
-
-def _send_file(source: str, url: str | None, settings: Settings, *, as_json: bool) -> int:
-    from leveret import _core
-
-    url = _common.shared_url(url)
-    with _opened(source) as file:
-        begin, end = file.tell(), _end_of_text(file)
-        jobs = sum(number for _, number in blocks(file, source, end))
-        client = _core.Client(url, _common.PUBLISH_DEADLINE, _common.BATCH_BYTES)
-        file.seek(begin)
-        messages, failed = client.send_blocks(
-            blocks(file, source, end), settings.queue, settings.delay_ms, settings.want_results, settings.shards
-        )
-        sent = sum(number for _, number in messages)
-        where = client.where()
-        client.close(_common.PUBLISH_DEADLINE)
-    if failed is not None:
-        raise click.ClickException(f"{failed}; the first {sent} of {jobs} jobs were sent: go on from line {sent + 1}")
-    if as_json:
-        _common.emit({"url": _common.shown_url(url), "queue": settings.queue, "jobs": sent, "messages": len(messages)})
-    else:
-        print(f"sent {sent:,} job{'s' * (sent != 1)} to {settings.queue} at {where}")
-    return 0
-
-
-def _opened(source: str) -> IO[bytes]:
-    """Open the source at its first line. It is read twice.
-
-    A file is read as it is; standard input, pipes and what is in UTF-16 by way of a temporary file.
-    """
-    if source == "-":
-        if sys.stdin.isatty():
-            print("leveret send: type one job in each line, and press Ctrl-D at the end", file=sys.stderr)
-        given: IO[bytes] = sys.stdin.buffer
-    else:
-        path = Path(source)
-        try:
-            given = path.open("rb")
-        except OSError as error:
-            raise ValueError(f"cannot read {source}: {error.strerror}") from None
-    file = given
-    if source == "-" or not stat.S_ISREG(os.fstat(given.fileno()).st_mode):
-        file = _spooled(lambda spool: shutil.copyfileobj(given, spool, _BLOCK))
-    start = file.read(4)
-    encoding = encoding_of(start)
-    file.seek(len(codecs.BOM_UTF8) if start.startswith(codecs.BOM_UTF8) else 0)
-    if encoding == "utf-8":
-        return file
-    text = codecs.getreader(encoding)(file)
-    try:
-        return _spooled(lambda spool: spool.writelines(block.encode() for block in iter(lambda: text.read(_BLOCK), "")))
-    except UnicodeError as error:
-        raise ValueError(f"cannot read {source} as {encoding}: {error}; save it as UTF-8") from None
-
-
-def _spooled(write: Callable[[IO[bytes]], object]) -> IO[bytes]:
-    """Return a temporary file with what `write` puts into it, at its beginning."""
-    spool = tempfile.TemporaryFile()  # noqa: SIM115 - the caller's
-    write(spool)
-    spool.seek(0)
-    return spool
-
-
-def _end_of_text(file: IO[bytes]) -> int:
-    """Return the end of the last line that is not empty. The position in the file stays the same."""
-    begin = file.tell()
-    end = file.seek(0, os.SEEK_END)
-    while end > begin:
-        start = max(begin, end - _BLOCK)
-        file.seek(start)
-        if kept := len(file.read(end - start).rstrip()):
-            end = start + kept
-            break
-        end = start
-    file.seek(begin)
-    return end
-
-
-def blocks(file: IO[bytes], source: str, end: int) -> Iterator[tuple[bytes, int]]:
-    """Give the file's lines in blocks, with their number, checked and ready to be sent.
-
-    Args:
-        file: Read from its current position.
-        source: Its name, for messages.
-        end: Stop there: what was appended since the first reading was not checked.
-
-    Raises:
-        ValueError: At the first line that a worker would refuse, or that has a member which no job has; the text says
-            which and why.
-    """
-    from leveret import _core
-    from leveret._types.reference_codec import OPTIONAL
-
-    fields = ["task", "retry_count", *OPTIONAL]
-    before = 0
-    while (room := end - file.tell()) > 0:
-        block = file.read(min(_BLOCK, room))
-        if not block.endswith(b"\n"):
-            block += file.readline(min(_LONGEST_LINE + 2, end - file.tell()))
-            if not block.endswith(b"\n"):
-                block += b"\n"
-        lines, good, unknown, refused = _core.job_lines(block, fields)
-        if refused is not None or unknown:
-            why = _misspelt(unknown, fields) if refused is None else f"{refused[0]}: {refused[1]}"
-            if before + good == 0 and block.lstrip().startswith(b"["):
-                why += "; the file has an array, but must have one job in each line"
-            raise ValueError(f"{source}: line {before + good + 1}: {why}; nothing was sent")
-        before += good
-        yield lines, good
-
-
-def _misspelt(unknown: list[str], fields: list[str]) -> str:
-    """Name the unknown members of a line, and what to write instead."""
-    from difflib import get_close_matches
-
-    options = {each.name for each in command.params} - {"source", "target", "task", "arguments", "wait", "as_json"}
-    said: list[str] = []
-    for name in unknown:
-        if name == "task":
-            said.append('the job has no "task"')
-            continue
-        near = get_close_matches(name.lower(), fields, 1)
-        remedy = f'; did you mean "{near[0]}"?' if near else ""
-        if name in options:
-            remedy = f": use --{name.replace('_', '-')} for all jobs of the file"
-        said.append(f'unknown member "{name}"{remedy}')
-    return "; ".join(said)

@@ -201,7 +201,7 @@ def test_a_file_of_jobs_is_sent_whole(url: str, tmp_path: Path) -> None:
     ("bad", "number", "code"),
     [
         (b'{"task":"x","retry_count":-1}', 20_001, "bad_field"),
-        (b"", 20_001, "empty_line"),
+        (b"\n \r\n{", 20_003, "not_json"),
         (b"\xff", 20_001, "not_utf8"),
         (b"[" * 200, 20_001, "too_deep"),
         (b'{"task":"x","retry_count":0,"args":["' + b"a" * (1 << 20) + b'"]}', 20_001, "too_long"),
