@@ -64,6 +64,7 @@ class signed_transport final : public forwarding_transport {
     for (settlement& s : settlements) {
       for (message& m : s.publish) keys_->sign(m);
       for (message& m : s.notices) keys_->sign(m);
+      if (!s.notices.empty()) s.sign_notice = [keys = keys_](message& m) { keys->sign(m); };
     }
     forwarding_transport::settle(std::move(settlements), std::move(then));
   }

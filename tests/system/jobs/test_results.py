@@ -152,6 +152,32 @@ def test_a_send_larger_than_a_message_fails_with_the_limit(app: App) -> None:
 
 
 @pytest.mark.usefixtures("small_messages")
+def test_a_notice_larger_than_a_message_is_signed_and_says_what_it_lacks(
+    node: RabbitNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("LEVERET_SIGNING_KEYS", "one:" + "s" * 32)
+    seen = []
+
+    class Rows(leveret.Middleware):
+        def ended(self, job: leveret.EndedJob) -> None:
+            seen.append(job)
+
+    app = leveret.App(node.url, middleware=[Rows()])
+
+    @app.task(queue=f"results-{uuid.uuid4().hex[:12]}")
+    def upper(text: str) -> str:
+        return text.upper()
+
+    with app, app.worker():
+        assert upper.send("x" * 100_000).result(timeout=PATIENCE) == "X" * 100_000
+        until(lambda: seen, "ended ran")
+        (job,) = seen
+        assert (job.state, job.args, job.result) == ("succeeded", ("x" * 100_000,), None)
+        assert isinstance(job.failure, leveret.ResultMismatch)
+        assert "max_message_size" in str(job.failure)
+
+
+@pytest.mark.usefixtures("small_messages")
 def test_a_dead_job_whose_record_is_larger_than_a_message_is_kept_whole(node: RabbitNode, app: App) -> None:
     queue = f"results-{uuid.uuid4().hex[:12]}"
     fails = [True]
