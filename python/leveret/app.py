@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from os import PathLike
     from types import ModuleType
     from typing import Self, Unpack
+    from uuid import UUID
 
     from leveret._admin.info import QueueInfo, WorkerInfo
     from leveret._options.options import DefaultSettings, SendOptions
@@ -305,7 +306,7 @@ class App:
             args: The positional arguments.
             kwargs: The keyword arguments.
             **options: As in `task.options`. The queue is by default the task's own if the app has the task, otherwise
-                `native`, the queue of C++ tasks.
+                `native`, the queue of C++ tasks. A warning is logged once if no worker reads that queue.
 
         Raises:
             TypeError, ValueError, BrokerUnavailable, PublishRefused, PublishUnknown, Unsupported, Closed: As in `send`.
@@ -314,8 +315,9 @@ class App:
             raise TypeError(f'cannot send "{name}": args must be a list or tuple, not {type(args).__name__}')
         if kwargs is not None and not hasattr(kwargs, "keys"):
             raise TypeError(f'cannot send "{name}": kwargs must be a dict, not {type(kwargs).__name__}')
-        job: Job[Any] = sender_of(self, name).options(**options).send(*args, **(kwargs or {}))
-        return job
+        from leveret._admin.default_queue import send_by_name
+
+        return send_by_name(self, name, args, kwargs or {}, options)
 
     def args(self, name: str, /, *args: Any, **kwargs: Any) -> Args[...]:
         """Do what `task.args(…)` does, by the task's name, for programs that cannot import the task.
@@ -332,12 +334,12 @@ class App:
     # Jobs
 
     @overload
-    def job(self, id: str, task: Sender[..., Coroutine[Any, Any, R]], /) -> Job[R]: ...
+    def job(self, id: str | UUID, task: Sender[..., Coroutine[Any, Any, R]], /) -> Job[R]: ...
     @overload
-    def job(self, id: str, task: Sender[..., R], /) -> Job[R]: ...
+    def job(self, id: str | UUID, task: Sender[..., R], /) -> Job[R]: ...
     @overload
-    def job(self, id: str, /) -> Job[Any]: ...
-    def job(self, id: str, task: Any = None, /) -> Job[Any]:  # noqa: A002 - the word for it everywhere else
+    def job(self, id: str | UUID, /) -> Job[Any]: ...
+    def job(self, id: str | UUID, task: Any = None, /) -> Job[Any]:  # noqa: A002 - the word for it everywhere else
         """Return a job by its id. Another program may have sent it.
 
         Args:

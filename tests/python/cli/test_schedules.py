@@ -46,7 +46,7 @@ def test_an_invalid_expression_is_shown_with_the_place_marked(url: str, capsys: 
     assert url
     assert ask("add", "a", "0 12 * jann *", "remind", '["all"]') == 2
     assert capsys.readouterr().err.splitlines()[1:] == ["    0 12 * jann *", "           ^^^^"]
-    assert ask("add", "a", "1w", "remind", '["all"]') == 2
+    assert ask("add", "a", "1mo", "remind", '["all"]') == 2
     assert "or a time such as 20s, 5min, 2h or 1d" in capsys.readouterr().err
     assert ask("add", "a", "@daily", "remind", "[1]") == 2
     assert "expected str, got int" in capsys.readouterr().err
