@@ -42,7 +42,7 @@ class Watch:
         """Make it. Nothing runs before the first request."""
         self._changed = threading.Condition()
         self._thread: threading.Thread | None = None
-        self._asked = self._answered = 0
+        self._asked = self._answered = self._given = 0
         self._last = 0.0
         """When the last request came."""
         self._names: frozenset[str] = frozenset()
@@ -64,8 +64,11 @@ class Watch:
                 self._thread = threading.Thread(target=self._run, args=(url,), name="leveret-metrics", daemon=True)
                 self._thread.start()
             self._changed.notify_all()
-            if not self._changed.wait_for(lambda: self._answered >= ticket, _PATIENCE):
+            in_time = self._changed.wait_for(lambda: self._answered >= ticket, _PATIENCE)
+            # Hundreds of queues take longer each time. Then a request gets the answer that came too late for the last.
+            if not in_time and self._given == self._answered:
                 return [], f"no metrics of queues: the broker did not answer within {_PATIENCE:g} s"
+            self._given = self._answered
             return self._found
 
     def _run(self, url: str) -> None:
@@ -77,7 +80,7 @@ class Watch:
                 began = time.monotonic()
                 with self._changed:
                     if began - self._last > _UNREAD:
-                        self._thread = None
+                        self._thread, self._given = None, self._answered
                         break
                     asked, names = self._asked, self._names
                 found: tuple[Rows, str] = [], ""
@@ -148,6 +151,7 @@ class Reader:
         paused = series(lambda row: int(row.paused))
         consumers = series(lambda row: row.consumers)
         late = [("", {"schedule": name}, seconds) for name, seconds in self._schedules.seconds().items()]
+        failing = [("", {"application": name}, 1) for name in self._schedules.known.troubles]
         return [
             ("leveret_queue_messages", "gauge", "Messages of a queue. One has one job or many.", messages),
             ("leveret_queue_jobs", "gauge", "Jobs of a queue.", jobs),
@@ -156,4 +160,5 @@ class Reader:
             ("leveret_queue_consumers", "gauge", "Workers that take from a queue.", consumers),
             ("leveret_workers", "gauge", "Workers that live.", [("", {}, len(live))]),
             ("leveret_schedule_late_seconds", "gauge", "Since when a schedule's run is due; 0 if none is.", late),
+            ("leveret_schedule_table_failing", "gauge", "1 while a table of schedules has an error.", failing),
         ]
