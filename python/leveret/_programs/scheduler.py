@@ -46,18 +46,26 @@ def main() -> int:
     signal.signal(signal.SIGTERM, stop)
     threading.Thread(target=_follow_worker, args=(stopping,), daemon=True).start()
 
+    from leveret._handlers.worker_logs import give_way
     from leveret.logs import configure
+    from leveret.schedules.rivals import NameTakenError
+    from leveret.schedules.supervisor import REFUSED
 
-    configure(arguments.log_level, arguments.log_format)
+    give_way(configure(arguments.log_level, arguments.log_format))
     try:
         apps = load_apps(arguments.app, one_url=arguments.one_url)
+        _log.disabled = False  # logging.config.dictConfig disables all loggers that it does not name
         keeper = _connect(apps, stopping)
     except (TypeError, ValueError, ImportError) as error:
         print(f"leveret worker: {error}", file=sys.stderr)  # noqa: T201 - a program that talks to people
-        return _SET_UP
+        return REFUSED if isinstance(error, NameTakenError) else _SET_UP
     if keeper is None:
         return 0 if stopping.is_set() else NOTHING
-    keeper.run(stopping)
+    try:
+        keeper.run(stopping)
+    except NameTakenError as error:
+        _log.error("%s", error)
+        return REFUSED
     return 0
 
 

@@ -25,6 +25,7 @@ __all__ = [
     "ANYBODYS",
     "Definition",
     "Group",
+    "Maker",
     "application_of",
     "check",
     "decode",
@@ -88,6 +89,37 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
         return f'{{"expires_at":{now + self.expires_ms},{line[1:]}\n'.encode()
 
 
+class Maker(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a version says about its application, to tell it from another application of the same name."""
+
+    queues: tuple[int, ...]
+    """Checksums of the names of its tasks' queues."""
+    tasks: tuple[int, ...]
+    """Checksums of the names of its tasks."""
+    place: int
+    """The checksum of the path of its first task's module."""
+    named: bool = False
+    """Whether it has `App(name=…)`."""
+    table: bool = False
+    sends: bool = False
+    """Whether its middleware sees the job of a schedule in its code."""
+    keeps_dead: bool = False
+
+    @property
+    def work(self) -> tuple[bool, bool, bool]:
+        """Return which work needs this version's code. The version with the greatest value leads its application."""
+        return self.table, self.sends, self.keeps_dead
+
+    def is_another(self, other: Maker) -> bool:
+        """Tell whether two makers are different applications, and not two versions of one."""
+        if self.named or other.named:
+            return False
+        moved = self.place != other.place
+        if set(self.queues).isdisjoint(other.queues):
+            return moved or self.tasks != other.tasks
+        return moved and set(self.tasks).isdisjoint(other.tasks)
+
+
 class Group(msgspec.Struct, omit_defaults=True):
     """Schedules that come and go together: those of one version of an application, of its table, or one alone."""
 
@@ -95,13 +127,19 @@ class Group(msgspec.Struct, omit_defaults=True):
     """`code`, `table` or `added`."""
     application: str
     seen: int
-    """When it was first stored, in milliseconds since 1970."""
+    """When it was stored, in milliseconds since 1970."""
     schedules: list[Definition]
+    first: int = 0
+    """When it was first stored, if it was lost in between."""
+    maker: Maker | None = None
+    """Only for `code`. Earlier releases have none."""
+    version: str = ""
+    """Its name among the versions; empty if it was added. Set by the reader."""
 
     @property
     def rank(self) -> tuple[int, int]:
         """Return the group's rank. If several groups define a schedule of the same name, the highest wins."""
-        return ("code", "table", "added").index(self.source), self.seen
+        return ("code", "table", "added").index(self.source), self.first or self.seen
 
 
 given_name: Callable[[AnyApp], str | None] = attrgetter("_name")

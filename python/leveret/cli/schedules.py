@@ -50,18 +50,25 @@ def _list(text: str, url: str | None, as_json: bool) -> None:
 
     With TEXT only those whose names contain it.
     """
+    from leveret._tasks.publishing import connection_of
+    from leveret.schedules.troubles import troubles
+
     with _app(url) as app:
+        wrong = troubles(connection_of(app).client())
         found = [each for each in app.schedules.list() if text in each.name]
         if as_json:
-            _common.emit({"url": app.url, "schedules": [_as_json(each) for each in found]})
-        elif not found and text:
+            _common.emit({"url": app.url, "schedules": [_as_json(each) for each in found], "troubles": wrong})
+            return
+        if not found and text:
             print(_common.plain(f"no schedule has {text} in its name"))
         elif not found:
-            print("no schedules: workers store those of their apps when they start")
+            print("no schedules" if wrong else "no schedules: workers store those of their apps when they start")
         else:
             header = ["name", "task", "due", "next", "last", "came to", "left out"]
             show = _common.print_table if len(found) <= _MOST_ROWS else _print_quickly
             show(header, [_row(each) for each in found], title=app.url)
+        for trouble in wrong:
+            print(_common.plain(trouble))
 
 
 def _print_quickly(header: list[str], rows: list[list[str | None]], *, title: str) -> None:
@@ -108,8 +115,10 @@ def _when(text: str, tz: str | None) -> When:
     text = text.strip()
     # A number alone may be meant as an hour, or as a field of a cron expression.
     found = seconds_of(text.removeprefix("every ")) if text[-1:].isalpha() else None
-    if found is None and len(text.split()) < _LEAST_WORDS and not text.startswith("@"):
-        raise ValueError(f"invalid schedule {text!r}: write a cron expression, or a time such as 20s, 5min, 2h or 1d")
+    if found is None and len(text.split()) < _LEAST_WORDS and not text.startswith("@") and ":" not in text:
+        raise ValueError(
+            f"invalid schedule {text!r}: write a cron expression, 9:00, or a time such as 20s, 5min, 2h or 1d"
+        )
     if found is None:
         try:
             return cron(text, tz=tz or "UTC")
@@ -152,7 +161,7 @@ def _add(
 ) -> None:
     """Add a schedule, or change the one that was added as NAME. It stays until it is removed.
 
-    WHEN is a cron expression, or the time between two runs: 20s, 5min, 2h, 1d.
+    WHEN is a cron expression, a time of day such as 9:00, or the time between two runs: 20s, 5min, 2h, 1d.
     """
     import msgspec
 

@@ -36,7 +36,7 @@ _MOST_BYTES = 64 << 10
 class Entry:
     """An active schedule."""
 
-    __slots__ = ("asked", "definition", "due", "following", "runs", "shift", "state", "when")
+    __slots__ = ("asked", "definition", "doubted", "due", "following", "runs", "shift", "state", "version", "when")
 
     def __init__(self, definition: Definition, when: When, shift: int, state: State) -> None:
         """Make it, for a schedule that is due next as `state` says."""
@@ -49,10 +49,14 @@ class Entry:
         """The time after the tick that is being dealt with."""
         self.due = state.next
         """Its place in the heap."""
-        self.runs = state.last > 0
+        self.runs = state.last > 0 and not state.ended
         """Whether the last job may still wait or run."""
         self.asked = 0
         """When the last job was sent here, or looked for at the broker."""
+        self.doubted = 0
+        """When there was last a sign that the last job waits or runs, though its result will not come."""
+        self.version = ""
+        """The version that it comes from; empty if it was added."""
 
 
 class Sending(NamedTuple):

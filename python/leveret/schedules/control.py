@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import threading
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -14,27 +17,30 @@ from leveret._base.former_names import with_former_names
 from leveret._base.job_ids import shown_id
 from leveret._base.tick_ids import message_id
 from leveret._jobs.connection import running_workers
+from leveret._jobs.job import Job, JobState
+from leveret._tasks.cron import When  # noqa: TC001 - FastAPI and pydantic read the annotations of Schedule
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.schedule import Group, define, encode
 from leveret._tasks.spec import spec_of
 from leveret.errors import NotFound
+from leveret.schedules.facts import Facts
 from leveret.schedules.middleware import line_of
 from leveret.schedules.outcomes import ends_of, places_of
 from leveret.schedules.run_now import ask, send_now
-from leveret.schedules.state import FORGOTTEN, GROUPS, PAUSES, RUNS, Known, Pause
+from leveret.schedules.state import ADDED, ALIVE, CALL, FORGOTTEN, GROUPS, PAUSES, RUNS, TICKS, Known, Pause
 from leveret.schedules.unknown_zones import NEVER
 
 if TYPE_CHECKING:
+    from collections.abc import Generator, Sequence
+
     from leveret._core import Client
-    from leveret._jobs.job import Job, JobState
-    from leveret._tasks.cron import When
     from leveret._tasks.registry import AnyApp
     from leveret._tasks.schedule import Definition
     from leveret._tasks.task import Args
+    from leveret.schedules.facts import Change
 
 __all__ = ["Schedule", "Schedules", "store"]
 
-_ADDED = GROUPS + "added/"
 _MOST_LOOKS = 100
 
 
@@ -69,6 +75,18 @@ class Schedule(NamedTuple):
     """When it was skipped the last time."""
 
 
+class _Copy(NamedTuple):
+    """What an app last read through its connection."""
+
+    client: Client
+    lock: threading.Lock
+    facts: Facts
+    known: Known
+
+
+_copies: WeakKeyDictionary[AnyApp, _Copy] = WeakKeyDictionary()
+
+
 @with_former_names
 class Schedules:
     """The schedules at an app's broker, as `App.schedules` returns them.
@@ -84,7 +102,8 @@ class Schedules:
     def list(self) -> list[Schedule]:
         """Return all schedules, by name."""
         client = self._connection.client()
-        known = _read(client)
+        known = Known()
+        known.take(client.facts(0)[2])
         at_ms = now()
         lasts = {name: (state.last, state.job) for name, state in known.states.items() if state.last}
         for name, ran in known.runs.items():
@@ -137,42 +156,44 @@ class Schedules:
 
         Raises:
             NotFound: If there is none of the name.
-            ValueError: If it is in the application's code or table: it would come back. One in code can be removed
-                once no worker has had it for ten minutes.
+            ValueError: If it is in the application's code or table: it would come back. It can be removed once no
+                worker has had it for ten minutes.
         """
         client = self._connection.client()
-        known = _read(client)
-        _, group = _find(known, name)
-        if group.source != "added":
-            if changes := _without(known, name, group.application):
-                client.set_facts(changes)
-                return
+        with self._read(client) as known:
+            _, group = _find(known, name)
+            if group.source == "added":
+                is_declared = name in known.declared(known.superseded(now()))
+                left = () if is_declared else (PAUSES, RUNS, TICKS)  # a later schedule of this name starts afresh
+                changes: Sequence[Change] = [(kind + name, None) for kind in (ADDED, *left)]
+            else:
+                changes = _without(known, name, group.application)
+        if not changes:
             place = "code" if group.source == "code" else "own table"
             raise ValueError(
                 f'cannot remove the schedule "{name}": it is in the {place} of "{group.application}"; remove it '
                 f"there, or pause it: leveret schedules pause {name}"
             )
-        known.groups.pop(_ADDED.removeprefix(GROUPS) + name)
-        left = () if name in known.in_force() else (PAUSES, RUNS)  # a later schedule of this name starts afresh
-        client.set_facts([(kind + name, None) for kind in (_ADDED, *left)])
+        client.set_facts(changes)
 
     def pause(self, name: str, /) -> None:
         """Pause a schedule until `resume`, even across deployments. Raises NotFound."""
         client = self._connection.client()
-        known = _read(client)
-        _find(known, name)
-        pause = known.pauses.get(name)
-        if pause is None or not pause.holds(now()):
+        if self._pause_of(name, client) is None:
             client.set_facts([(PAUSES + name, msgspec.json.encode(Pause(now())))])
 
     def resume(self, name: str, /) -> None:
         """Resume a paused schedule at its next time. Raises NotFound."""
         client = self._connection.client()
-        known = _read(client)
-        _find(known, name)
-        pause = known.pauses.get(name)
-        if pause is not None and pause.holds(now()):
+        if (pause := self._pause_of(name, client)) is not None:
             client.set_facts([(PAUSES + name, msgspec.json.encode(Pause(pause.since, now())))])
+
+    def _pause_of(self, name: str, client: Client) -> Pause | None:
+        """Return a schedule's current pause. Raises NotFound."""
+        with self._read(client) as known:
+            _find(known, name)
+            pause = known.pauses.get(name)
+        return pause if pause is not None and pause.holds(now()) else None
 
     def run(self, name: str, /, *, at: datetime | None = None) -> Job[Any]:
         """Send a schedule's job now, also if it is paused or its last job still runs.
@@ -188,7 +209,8 @@ class Schedules:
             leveret.Error: As `send`.
         """
         client = self._connection.client()
-        definition, _ = _find(_read(client), name)
+        with self._read(client) as known:
+            definition, _ = _find(known, name)
         tick = now() if at is None else moment(at, "at")
         if tick < 0:
             raise ValueError(f"at must not be before 1970, unlike {at}")
@@ -214,9 +236,18 @@ class Schedules:
             wanted=True,
             stored=stored,
         )
-        from leveret._jobs.job import Job
-
         return Job(record, 0, 1)
+
+    @contextmanager
+    def _read(self, client: Client) -> Generator[Known]:
+        """Give the definitions and pauses. Only changes are read, so that a call does not take longer with many."""
+        copy = _copies.get(self._app)
+        if copy is None or copy.client is not client:
+            copy = _Copy(client, threading.Lock(), Facts(GROUPS, ALIVE, CALL, PAUSES), Known())
+            _copies[self._app] = copy
+        with copy.lock:
+            copy.known.take(copy.facts.read(client))
+            yield copy.known
 
     def __repr__(self) -> str:
         """Return the app."""
@@ -227,7 +258,7 @@ def store(app: AnyApp, definition: Definition) -> None:
     """Add a schedule by its definition, and let this process's workers of the app start it."""
     connection = connection_of(app)
     group = Group("added", "", now(), [definition])
-    connection.client().set_facts([(_ADDED + definition.name, encode(group))])
+    connection.client().set_facts([(ADDED + definition.name, encode(group))])
     for worker in list(running_workers.values()):
         if worker.connection is connection:
             worker.look_for_schedules()
@@ -237,19 +268,15 @@ def _time(ms: int) -> datetime:
     return datetime.fromtimestamp(ms / 1000, UTC)
 
 
-def _read(client: Client) -> Known:
-    """Return what the broker knows of schedules."""
-    known = Known()
-    known.take(client.facts(0)[2])
-    return known
-
-
 def _find(known: Known, name: str) -> tuple[Definition, Group]:
     """Return a schedule. Raises NotFound, which suggests a similar name."""
-    chosen = known.in_force()
-    if name not in chosen:
+    if (group := known.added.get(name)) is not None:
+        return group.schedules[0], group
+    found = known.declared(known.superseded(now())).get(name)
+    if found is None:
+        chosen = known.in_force()
         raise NotFound(f'there is no schedule "{name}"{nearest(name, chosen) if chosen else "; there are none"}')
-    return chosen[name]
+    return found
 
 
 def _states(client: Client, jobs: dict[str, str], chosen: dict[str, tuple[Definition, Group]]) -> dict[str, Any]:
@@ -262,16 +289,19 @@ def _states(client: Client, jobs: dict[str, str], chosen: dict[str, tuple[Defini
     return {name: states.get(job, "pending") for name, job in jobs.items()}
 
 
-def _without(known: Known, name: str, application: str) -> list[tuple[str, bytes | None]]:
-    """Return the fact changes that remove a schedule declared in code; none if a worker still declares it."""
-    changes: list[tuple[str, bytes | None]] = []
+def _without(known: Known, name: str, application: str) -> list[Change]:
+    """Return the fact changes that remove a schedule of code or a table; none if a worker still declares it."""
+    changes: list[Change] = []
     for key, group in known.groups.items():
         left = [each for each in group.schedules if name not in {each.name, f"{application}.{each.name}"}]
-        if group.source == "added" or group.application != application or len(left) == len(group.schedules):
+        if group.application != application or len(left) == len(group.schedules):
             continue
-        if group.source != "code" or now() - known.alive.get(key, 0) < FORGOTTEN:
+        # Earlier releases do not note that they read a table.
+        if now() - known.alive.get(group.version, 0 if group.source == "code" else now()) < FORGOTTEN:
             return []
-        changes.append((GROUPS + key, None))
-        if left:  # under another name: a worker that comes back with the code stores all of it again
-            changes.append((f"{GROUPS}{key}+", encode(msgspec.structs.replace(group, schedules=left))))
+        rest = encode(msgspec.structs.replace(group, schedules=left, version=""))
+        if group.source == "code" and group.maker is None:  # a worker of an earlier release stores only a missing fact
+            changes += [(GROUPS + key, None), (f"{GROUPS}{key}+", rest if left else None)]
+        else:
+            changes.append((GROUPS + key, rest))
     return changes

@@ -1,22 +1,25 @@
 """The schedules that applications declare in their code and in their tables, stored for the leading worker.
 
-Every worker stores the schedules of its version of the application as one group, unless that group is already stored.
-In a rolling deployment the group that appeared last applies, so an old worker that restarts does not bring its
-schedules back. Workers record once a minute that they still declare their group. A group that no worker has declared
-for ten minutes is removed, but only while workers of the application run: a night without workers removes nothing.
+Every worker stores the schedules of its version of the application as one group, whenever that group is missing. In a
+rolling deployment the group that appeared last applies, so an old worker that restarts does not bring its schedules
+back. A group that no worker has had for ten minutes is removed, but only while workers of the application run: a night
+without workers removes nothing.
 """
 
 from __future__ import annotations
 
 import hashlib
+import sys
+import zlib
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from leveret._tasks.registry import registry_of
-from leveret._tasks.schedule import Group, application_of, define, encode
+from leveret._tasks.schedule import Group, Maker, application_of, decode, define, given_name
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Args
+from leveret.schedules.facts import Facts, split
 from leveret.schedules.state import ALIVE, GROUPS
 
 if TYPE_CHECKING:
@@ -27,13 +30,14 @@ if TYPE_CHECKING:
     from leveret._tasks.cron import When
     from leveret._tasks.registry import AnyApp, Row
     from leveret._tasks.schedule import Definition
+    from leveret.schedules.facts import Change
 
     _Known: TypeAlias = tuple[tuple[Any, ...] | None, Definition]
     """A schedule's comparison key and its definition."""
 
-__all__ = ["Declared", "declared", "defined", "store_table"]
+__all__ = ["Declared", "declared", "defined", "store_table", "table_changes"]
 
-_NOTED_EVERY = 60_000
+_MOST_CHECKSUMS = 500
 _SIMPLE = frozenset({str, int, float, bool, type(None)})
 
 
@@ -50,13 +54,16 @@ def declared(app: AnyApp) -> list[Definition]:
     return defined(rows)
 
 
-def defined(rows: Iterable[Row], earlier: dict[str, _Known] | None = None) -> list[Definition]:
+def defined(
+    rows: Iterable[Row], earlier: dict[str, _Known] | None = None, invalid: dict[str, str] | None = None
+) -> list[Definition]:
     """Return the definitions of schedules. Raises as `declared`.
 
     Args:
         rows: The schedules.
         earlier: What they were the last time; it is updated. Most rows of a table are as they were, and comparing them
             costs a tenth of defining them.
+        invalid: Gets the errors of invalid rows by their names. Without it the first one is raised.
     """
     known = {} if earlier is None else earlier
     found: dict[str, _Known] = {}
@@ -66,20 +73,35 @@ def defined(rows: Iterable[Row], earlier: dict[str, _Known] | None = None) -> li
         kind = type(rows).__name__
         raise TypeError(f"schedules must be rows of (name, when, task.args(...)), not {kind}") from None
     for row in each_row:
+        name = None
         try:
-            name, when, job = row
-        except (TypeError, ValueError):
-            raise TypeError(f"a schedule must be (name, when, task.args(...)), not {row!r}") from None
-        if name in found:
-            raise ValueError(f'there are two schedules "{name}": give one of them another name')
-        mark = _mark(when, job)
-        same = known.get(name)
-        if same is None or mark is None or same[0] != mark:
-            same = mark, _defined(name, when, job)
-        found[name] = same
+            name, when, job = _fields(row)
+            _check_is_new(name, found)
+            mark = _mark(when, job)
+            same = known.get(name)
+            if same is None or mark is None or same[0] != mark:
+                same = mark, _defined(name, when, job)
+            found[name] = same
+        except (TypeError, ValueError) as error:
+            if invalid is None:
+                raise
+            invalid.setdefault(str(name), str(error))
     known.clear()
     known.update(found)
     return [definition for _, definition in found.values()]
+
+
+def _fields(row: Row) -> Row:
+    try:
+        name, when, job = row
+    except (TypeError, ValueError):
+        raise TypeError(f"a schedule must be (name, when, task.args(...)), not {row!r}") from None
+    return name, when, job
+
+
+def _check_is_new(name: str, found: dict[str, _Known]) -> None:
+    if name in found:
+        raise ValueError(f'there are two schedules "{name}": give one of them another name')
 
 
 def _defined(name: str, when: When, job: Args[Any]) -> Definition:
@@ -108,33 +130,68 @@ class Declared:
     def __init__(self, app: AnyApp) -> None:
         """Read them. Raises as `declared`."""
         self.schedules = declared(app)
-        self._application = application_of(app)
-        text = msgspec.json.encode(sorted(self.schedules, key=lambda each: each.name))
-        self._name = f"{self._application}/{hashlib.sha256(text).hexdigest()[:16]}"
-        self._noted = 0
-        self._idle = False
-        """Whether there is nothing to note."""
+        self.application = application_of(app)
+        self.maker = _maker(app, self.schedules)
+        text = msgspec.json.encode([sorted(self.schedules, key=lambda each: each.name), self.maker])
+        self.version = f"{self.application}/{hashlib.sha256(text).hexdigest()[:16]}"
+        self._first = 0
+        self._complete: list[bytes] | None = None
+        """The stored parts that were last found to have all schedules."""
+
+    def is_needed(self, versions: Iterable[str]) -> bool:
+        """Tell whether this version must be stored. Without any work, it only shows that others are out of date."""
+        if self.schedules or any(self.maker.work):
+            return True
+        return any(each.startswith(f"{self.application}/") for each in versions)
+
+    def missing(self, facts: Facts, now: int) -> list[Change]:
+        """Return the changes that store the schedules; none if they are stored."""
+        stored = facts.parts(GROUPS + self.version)
+        if stored == self._complete:
+            return []
+        groups = [decode(part, Group) for part in stored]
+        if groups and sum(len(group.schedules) for group in groups) == len(self.schedules):
+            self._first, self._complete = self._first or groups[0].rank[1], stored
+            return []
+        group = Group("code", self.application, now, [], self._first, self.maker)
+        parts = split(self.schedules, lambda some: msgspec.structs.replace(group, schedules=some))
+        return facts.replacing(GROUPS + self.version, parts)
 
     def note(self, now: int, client: Client) -> None:
-        """Store them unless they are there, and note once a minute that they are still declared."""
-        if self._idle or 0 <= now - self._noted < _NOTED_EVERY:
-            return
-        known = {name for name, value, _ in client.facts(0)[2] if value is not None} if self._noted == 0 else None
-        if known is not None and not self.schedules:  # then it matters only that earlier versions had some
-            table, ours = f"{GROUPS}{self._application}/table", f"{GROUPS}{self._application}/"
-            self._idle = not any(name.startswith(ours) and name != table for name in known)
-            if self._idle:
-                return
-        changes: list[tuple[str, bytes | None]] = [(ALIVE + self._name, str(now).encode())]
-        if known is not None and GROUPS + self._name not in known:
-            group = Group("code", self._application, now, self.schedules)
-            changes.append((GROUPS + self._name, encode(group)))
-        client.set_facts(changes)
-        self._noted = now
+        """Store them unless they are there, and note that they are still declared."""
+        facts = Facts(GROUPS)
+        facts.read(client)
+        if self.is_needed(name.removeprefix(GROUPS) for name in facts.values):
+            client.set_facts([*self.missing(facts, now), (ALIVE + self.version, str(now).encode())])
+
+
+def _maker(app: AnyApp, schedules: list[Definition]) -> Maker:
+    def checksums(names: Iterable[str]) -> tuple[int, ...]:
+        return tuple(sorted({zlib.crc32(name.encode(errors="replace")) for name in names})[:_MOST_CHECKSUMS])
+
+    registry = registry_of(app)
+    tasks = list(app.load().values())
+    module = sys.modules.get(getattr(spec_of(tasks[0]).function, "__module__", "")) if tasks else None
+    return Maker(
+        queues=checksums(task.queue for task in tasks),
+        tasks=checksums(task.name for task in tasks),
+        place=checksums([str(getattr(module, "__file__", ""))])[0],
+        named=given_name(app) is not None,
+        table=registry.rows is not None,
+        sends=any(each.application for each in schedules),
+        keeps_dead=registry.keep_dead_ms is not None,
+    )
+
+
+def table_changes(app: AnyApp, schedules: list[Definition], now: int, facts: Facts) -> list[Change]:
+    """Return the changes that replace the stored schedules of an application's own table."""
+    application = application_of(app)
+    parts = split(schedules, lambda some: Group("table", application, now, some)) if schedules else []
+    return facts.replacing(f"{GROUPS}{application}/table", parts)
 
 
 def store_table(app: AnyApp, schedules: list[Definition], now: int, client: Client) -> None:
     """Replace the stored schedules of an application's own table."""
-    application = application_of(app)
-    group = Group("table", application, now, schedules)
-    client.set_facts([(f"{GROUPS}{application}/table", encode(group) if schedules else None)])
+    facts = Facts(GROUPS)
+    facts.read(client)
+    client.set_facts(table_changes(app, schedules, now, facts))

@@ -6,8 +6,9 @@ import time
 from typing import TYPE_CHECKING
 
 from leveret._base.tick_ids import shift_of
+from leveret.schedules.facts import Facts
 from leveret.schedules.outcomes import ends_of, places_of
-from leveret.schedules.state import Known
+from leveret.schedules.state import KNOWN, Known
 from leveret.schedules.unknown_zones import known_or_not
 
 if TYPE_CHECKING:
@@ -28,7 +29,7 @@ class LateSchedules:
         self.client = client
         self.known = Known()
         """The schedules, as of the last call."""
-        self._revision = 0
+        self._facts = Facts(*KNOWN)
         self._began: set[str] = set()
         """Those of the schedules' last jobs that have begun."""
 
@@ -45,11 +46,8 @@ class LateSchedules:
             leveret.Error: If the broker does not answer.
         """
         at = int((time.time() if now is None else now) * 1000)
-        self._revision, everything, facts = self.client.facts(self._revision)
-        if everything:
-            self.known = Known()
-        self.known.take(facts)
-        schedules = self.known.in_force()
+        self.known.take(self._facts.read(self.client))
+        schedules = self.known.in_force(at)
         waiting = self._waiting(schedules)
         found: dict[str, float] = {}
         for name, (definition, group) in schedules.items():

@@ -5,20 +5,31 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from typing import TYPE_CHECKING, Any
+from contextvars import copy_context
+from secrets import token_hex
+from typing import TYPE_CHECKING
+
+import msgspec
 
 from leveret._admin.retention import OldDead
+from leveret._base import clock
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import registry_of
-from leveret._tasks.schedule import ANYBODYS, application_of
+from leveret._tasks.schedule import ANYBODYS, Group, decode, encode
 from leveret.errors import Closed, Error
 from leveret.schedules.declared import Declared, defined, store_table
+from leveret.schedules.facts import Facts
 from leveret.schedules.middleware import line_of
+from leveret.schedules.rivals import NameTakenError, Rivals
+from leveret.schedules.roles import Role
 from leveret.schedules.scheduler import Scheduler
-from leveret.schedules.state import GROUPS
+from leveret.schedules.state import ADDED, ALIVE, CALL, GROUPS, PAUSES, ROLES, SEED, TROUBLES, roll_call
+from leveret.schedules.table import Table
+from leveret.schedules.versions import Versions
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from contextvars import Context
 
     from leveret._core import Client
     from leveret._tasks.registry import AnyApp
@@ -29,10 +40,8 @@ __all__ = ["ROLE", "Keeper", "TestKeeper", "Thread", "keep"]
 ROLE = "schedules"
 _STEP = 1.0
 """Seconds between two checks of the clock, the leadership and the facts. The clock may be set at any time."""
-_SURE = 1.6
-"""Seconds after a leader's last request during which no other process can take over, even if the leader was stopped."""
-_TABLE_EVERY = 3.0
-_TABLE_LIMIT = 30.0
+_AWAY = 20_000
+"""Milliseconds without reading the facts after which nothing that this process knew counts any more."""
 
 _log = logging.getLogger("leveret.schedules")
 
@@ -40,58 +49,89 @@ _log = logging.getLogger("leveret.schedules")
 class Keeper:
     """Keeps the schedules of some apps, on the thread that calls `run`."""
 
-    def __init__(self, apps: Sequence[AnyApp], client: Client) -> None:
-        """Read what the apps declare. Raises TypeError or ValueError if a schedule is invalid."""
+    def __init__(self, apps: Sequence[AnyApp], client: Client, context: Context | None = None) -> None:
+        """Read what the apps declare.
+
+        Args:
+            apps: The apps.
+            client: The connection.
+            context: The context variables of the apps' lifespans, if this process has entered them.
+
+        Raises:
+            TypeError, ValueError: If a schedule is invalid.
+        """
         self._client = client
         self._declared = [Declared(app) for app in apps]
-        self._applications = [_Application(app, client) for app in apps]
-        self._lead = _Lead(client, ROLE)
-        self._leads: dict[str, int] = {}
-        """For which applications this process leads, and since which term."""
-        self._scheduler = Scheduler()
+        self._facts = facts = Facts(GROUPS, ALIVE, CALL, ROLES, TROUBLES, SEED, PAUSES)
+        me = token_hex(8).encode()
+        named: dict[str, list[tuple[AnyApp, Declared]]] = {}
+        for app, declared in zip(apps, self._declared, strict=True):
+            named.setdefault(declared.application, []).append((app, declared))
+        self._applications = {
+            name: _Application(own, Role(f"{ROLE}/{name}", me, facts, client), client, context)
+            for name, own in named.items()
+        }
+        self._role = Role(ROLE, me, facts, client)
+        self._versions = Versions()
+        self._rivals = Rivals(self._declared)
+        self._scheduler: Scheduler | None = None
+        self._leads: frozenset[str] = frozenset()
+        """For which applications this process leads."""
+        self._tried_at = self._read_at = 0
+        self._lost: dict[str, bytes] = {}
+        """What the broker has lost and no code declares."""
         self._trouble = ""
 
     def has_work(self) -> bool:
         """Tell whether these apps have anything scheduled, or the broker has any stored schedule."""
-        if any(each.schedules for each in self._declared) or any(each.has_work() for each in self._applications):
+        if any(each.is_needed(()) for each in self._declared):
             return True
         return any(name.startswith(GROUPS) for name, value, _ in self._client.facts(0)[2] if value is not None)
 
+    def begin(self) -> None:
+        """Wait for the workers of applications that have the same name, if there are any. Raises as `step`."""
+        while True:
+            self._read(clock.now())
+            if self._admits(clock.now()):
+                return
+            time.sleep(_STEP / 10)
+
     def run(self, stopping: threading.Event) -> None:
-        """Keep the schedules until the event is set; then another worker takes over immediately."""
+        """Keep the schedules until the event is set; then another worker takes over immediately. Raises as `step`."""
         try:
             while not stopping.is_set():
                 began = time.monotonic()
-                due = self._step()
+                due = self.step()
                 left = _STEP - (time.monotonic() - began)
                 if due is not None:
-                    left = min(left, due / 1000 - time.time())
+                    left = min(left, (due - clock.now()) / 1000)
                 stopping.wait(max(0.0, left))
         finally:
-            try:
-                for lead in (self._lead, *(each.lead for each in self._applications)):
-                    lead.stop()
-            except Error as error:
-                _log.warning("cannot hand the schedules over to another worker: %s", error)
+            self.stop()
 
-    def _step(self) -> int | None:
-        """Do what there is to do now; return when a schedule is due next, if this process leads."""
-        now = time.time_ns() // 1_000_000
+    def stop(self) -> None:
+        """Let other workers take over, and find out which versions still have a worker."""
         try:
-            for each in self._declared:
-                each.note(now, self._client)
-            leads = {each.name: each.lead.term for each in self._applications if each.look(now)}
-            leads.pop(ANYBODYS, None)
-            if self._lead.holds():
-                leads[ANYBODYS] = self._lead.term
-            if leads != self._leads:
-                if ANYBODYS in leads.keys() - self._leads.keys():
-                    _log.info("this worker keeps the schedules now")
-                self._leads = leads
-                self._scheduler = Scheduler(
-                    of=frozenset(leads), line_of=self._line_of, leads=self._surely_leads, earlier=self._scheduler
-                )
-            due = self._scheduler.step(now, self._client) if leads else None
+            if not self._trouble:  # otherwise they take over some seconds later
+                if self._scheduler is not None and self._leads:
+                    self._scheduler.hand_over(self._client)
+                self._client.set_facts([roll_call(clock.now())])
+                for role in (self._role, *(each.role for each in self._applications.values())):
+                    role.give_up()
+        except Error as error:
+            _log.warning("cannot hand the schedules over to another worker: %s", error)
+        for each in self._applications.values():
+            each.close()
+
+    def step(self) -> int | None:
+        """Do what there is to do now; return when a schedule is due next, if this process leads.
+
+        Raises:
+            NameTakenError: If another application of the same name runs.
+        """
+        _log.disabled = False  # logging.config.dictConfig disables all loggers that it does not name
+        try:
+            due = self._keep(clock.now())
         except Closed:
             raise
         except Error as error:
@@ -99,16 +139,151 @@ class Keeper:
                 self._trouble = str(error)
                 _log.warning("cannot keep the schedules: %s; trying again", error)
             return None
+        finally:
+            self._tried_at = clock.now()
         self._trouble = ""
         return due
 
-    def _surely_leads(self) -> bool:
-        """Tell whether no other process can have taken over by now."""
-        return all(lead.is_sure() for lead in (self._lead, *(each.lead for each in self._applications)))
+    def _keep(self, now: int) -> int | None:
+        self._read(now)
+        if not self._admits(now):
+            return None
+        self._store(now)
+        self._role.seek()
+        for each in self._applications.values():
+            each.look(self._facts, self._versions, clock.now())
+        self._versions.own = {each.version for each in self._declared if each.is_needed(self._versions.heads)}
+        self._versions.own.update(version for each in self._applications.values() for version in each.tables())
+        if any(self._versions.needs_note(each, now) for each in self._versions.own):
+            self._client.set_facts([(ALIVE + each, str(now).encode()) for each in self._versions.own])
+        return self._send(clock.now())
 
-    def _line_of(self, definition: Definition, tick: int) -> tuple[str, str]:
-        apps = [each.app for each in self._applications if each.name == definition.application]
-        return line_of(next((app for app in apps if definition.task in app.tasks), apps[0]), definition, tick)
+    def _read(self, now: int) -> None:
+        """Apply the changes in the facts. At the start, and after being away, find out anew which workers live."""
+        seed = self._facts.values.get(SEED)
+        facts = self._facts.read(self._client)
+        was_awake = abs(now - self._tried_at) < _AWAY
+        if seed not in {None, self._facts.values.get(SEED)} and was_awake:
+            self._lost |= {
+                name: old for name, old in self._facts.removed.items() if name.startswith((ADDED, PAUSES, SEED))
+            }
+        self._versions.take(facts, now)
+        if abs(now - self._read_at) >= _AWAY:
+            for each in self._applications.values():
+                each.forget()
+            if self._scheduler is not None:
+                self._scheduler.last_jobs.lost = now
+            self._versions.doubt(now)
+            self._client.set_facts([roll_call(now)])
+        self._read_at = now
+
+    def _admits(self, now: int) -> bool:
+        return self._rivals.admit(self._facts, self._versions, now)
+
+    def _store(self, now: int) -> None:
+        """Store what the apps declare if it is missing, and what an emptied broker has lost."""
+        changes = [
+            change
+            for each in self._declared
+            if each.is_needed(self._versions.heads)
+            for change in each.missing(self._facts, now)
+        ]
+        lost = [(name, _again(name, old, now)) for name, old in self._lost.items() if name not in self._facts.values]
+        if lost:
+            _log.warning("the broker has lost its schedules; storing them again, with their pauses")
+        if changes or lost:
+            self._client.set_facts([*changes, *lost])
+            self._read(clock.now())
+        self._lost = {}
+
+    def _send(self, now: int) -> int | None:
+        """Let the scheduler send what is due, for the applications for which this process leads."""
+        leads = frozenset(name for name, each in self._applications.items() if each.role.held and name != ANYBODYS)
+        if self._role.held:
+            if ANYBODYS not in self._leads:
+                _log.info("this worker keeps the schedules now")
+            leads |= {ANYBODYS}
+        self._leads = leads
+        if not leads:
+            return None
+        if self._scheduler is None or self._scheduler.of != leads:
+            self._scheduler = Scheduler(
+                of=leads,
+                line_of=lambda definition, tick: self._applications[definition.application].line_of(definition, tick),
+                leads=self._still_leads,
+                lives=self._versions.lives,
+                earlier=self._scheduler,
+            )
+        return self._scheduler.step(now, self._client)
+
+    def _still_leads(self) -> bool:
+        """Tell whether this process leads now, and no other has led since the step began."""
+        roles = [self._role if name == ANYBODYS else self._applications[name].role for name in self._leads]
+        if not all(role.confirm() for role in roles) or abs(clock.now() - self._read_at) >= _AWAY:
+            return False
+        self._read(clock.now())
+        return all(role.held for role in roles)
+
+
+def _again(name: str, value: bytes, now: int) -> bytes:
+    """Return a lost fact as it is stored again. The states are lost too, so no earlier tick may count as missed."""
+    return encode(msgspec.structs.replace(decode(value, Group), seen=now)) if name.startswith(ADDED) else value
+
+
+class _Application:
+    """The work that needs an application's code. Only one of the application's workers does it at a time."""
+
+    def __init__(self, own: list[tuple[AnyApp, Declared]], role: Role, client: Client, context: Context | None) -> None:
+        self._apps = [app for app, _ in own]
+        self._name = own[0][1].application
+        self._work = max(declared.maker.work for _, declared in own)
+        self.role = role
+        self._client = client
+        self._tables = [Table(app, context) for app, declared in own if declared.maker.table]
+        if len(self._tables) > 1:
+            raise NameTakenError(
+                f'cannot keep the schedules: two apps of "{self._name}" have a table; give each a name: App(name=...)'
+            )
+        kept = [(app, registry_of(app).keep_dead_ms) for app in self._apps]
+        self._dead = [OldDead(app, ms, client) for app, ms in kept if ms is not None]
+
+    def look(self, facts: Facts, versions: Versions, now: int) -> None:
+        """Do the work if this worker has the role. It leaves the role to a version that has more to do."""
+        if any(
+            head.application == self._name
+            and head.maker
+            and head.maker.work > self._work
+            and versions.lives(key, now) is not False
+            for key, head in versions.heads.items()
+        ):
+            self.role.give_up()
+        else:
+            self.role.seek()
+        if not self.role.held:
+            self.forget()
+            return
+        for table in self._tables:
+            if changes := table.look(facts, now, was_read=versions.was_heard(table.version, now)):
+                self._client.set_facts(changes)
+        for dead in self._dead:
+            dead.look(now)
+
+    def tables(self) -> list[str]:
+        """Return the table's version if this process knows that its stored rows are up to date."""
+        return [each.version for each in self._tables if each.rows is not None or self.role.held_by_earlier_release]
+
+    def line_of(self, definition: Definition, tick: int) -> tuple[str, str]:
+        return line_of(
+            next((app for app in self._apps if definition.task in app.tasks), self._apps[0]), definition, tick
+        )
+
+    def forget(self) -> None:
+        for table in self._tables:
+            table.forget()
+
+    def close(self) -> None:
+        for table in self._tables:
+            table.close()
 
 
 class Thread:
@@ -128,19 +303,23 @@ class Thread:
         self._thread.join()
 
 
-def keep(app: AnyApp) -> Thread | None:
-    """Keep the schedules of an app on a thread; None if there are none."""
-    keeper = Keeper([app], connection_of(app).client())
-    return Thread(keeper) if keeper.has_work() else None
+def keep(app: AnyApp, context: Context | None = None) -> Thread | None:
+    """Keep the schedules of an app on a thread; None if there are none. `context` is as for `Keeper`."""
+    keeper = Keeper([app], connection_of(app).client(), copy_context() if context is None else context)
+    if not keeper.has_work():
+        return None
+    keeper.begin()
+    return Thread(keeper)
 
 
 class TestKeeper:
     """Keeps the schedules of an app in a test, whose clock is the engine's."""
 
-    def __init__(self, app: AnyApp, now: int) -> None:
+    def __init__(self, app: AnyApp, now: int, context: Context | None = None) -> None:
         """Store what the app declares. Raises TypeError or ValueError if a schedule is invalid."""
         self._app = app
         self._scheduler = Scheduler("", line_of=lambda definition, tick: line_of(app, definition, tick))
+        self._context = copy_context() if context is None else context
         self._table: list[Definition] = []
         self._now = now
         Declared(app).note(now, connection_of(app).client())
@@ -152,7 +331,7 @@ class TestKeeper:
         rows = registry_of(self._app).rows
         if rows is None:
             return
-        found = defined(rows())
+        found = self._context.copy().run(lambda: defined(rows()))
         if found != self._table:
             store_table(self._app, found, self._now, connection_of(self._app).client())
             self._table = found
@@ -161,117 +340,3 @@ class TestKeeper:
         """Send what is due; return when the next schedule is."""
         self._now = now
         return self._scheduler.step(now, connection_of(self._app).client())
-
-
-class _Lead:
-    """This process's leadership of a role. It is renewed about once a second, and lost if it is not renewed."""
-
-    def __init__(self, client: Client, role: str) -> None:
-        self._client = client
-        self._role = role
-        self._asked = 0.0
-        self._holds = False
-        self.term = 0
-        """Grows when the process begins to lead, also if it may have lost the lead for a moment."""
-
-    def holds(self) -> bool:
-        now = time.monotonic()
-        if now - self._asked >= _STEP / 4:
-            goes_on = self._holds and self.is_sure()
-            self._holds = False  # if asking fails
-            self._holds = self._client.lead(self._role)
-            self._asked = now
-            self.term += self._holds and not goes_on
-        return self._holds
-
-    def is_sure(self) -> bool:
-        """Tell whether the leadership cannot have expired yet. True also if this process was not the leader."""
-        return not self._holds or time.monotonic() - self._asked < _SURE
-
-    def stop(self) -> None:
-        """Let another process lead."""
-        self._client.stop_leading(self._role)
-
-
-class _Application:
-    """The work that needs an application's code. Only one of the application's workers does it at a time."""
-
-    def __init__(self, app: AnyApp, client: Client) -> None:
-        self.app = app
-        self.name = application_of(app)
-        self.lead = _Lead(client, f"{ROLE}/{self.name}")
-        registry = registry_of(app)
-        self._table = None if registry.rows is None else _Table(app, client)
-        self._dead = None if registry.keep_dead_ms is None else OldDead(app, registry.keep_dead_ms, client)
-
-    def has_work(self) -> bool:
-        return self._table is not None or self._dead is not None
-
-    def look(self, now: int) -> bool:
-        """Do the work if this worker is the leader; return whether it is."""
-        leads = self.lead.holds()
-        if self._table is not None:
-            self._table.look(now, leads=leads)
-        if self._dead is not None and leads:
-            self._dead.look(now)
-        return leads
-
-
-class _Table:
-    """The schedules that an application keeps in a table of its own.
-
-    The application's function runs on a thread, since it may hang. A call that hangs is abandoned and repeated.
-    """
-
-    def __init__(self, app: AnyApp, client: Client) -> None:
-        self._app = app
-        self._client = client
-        self._stored: list[Definition] | None = None
-        self._known: dict[str, Any] = {}
-        self._answers: list[list[Definition] | Exception] = []
-        self._runs = False
-        self._asked = -_TABLE_EVERY
-        self._limit = _TABLE_LIMIT
-        self._trouble = ""
-
-    def look(self, now: int, *, leads: bool) -> None:
-        """Store changes, and reread the table after a few seconds. If another worker leads, drop the cached copy."""
-        if not leads:
-            self._stored = None
-            return
-        if self._answers:
-            self._take(self._answers.pop(), now)
-            self._runs = False
-            self._limit = _TABLE_LIMIT
-        since = time.monotonic() - self._asked
-        if since < (self._limit if self._runs else _TABLE_EVERY):
-            return
-        if self._runs:
-            self._complain(f"the function has not answered for {since:.0f} s")
-            self._limit *= 2
-            self._answers = []
-        self._asked = time.monotonic()
-        self._runs = True
-        threading.Thread(target=self._ask, args=(self._answers,), name="leveret-schedules-table", daemon=True).start()
-
-    def _ask(self, answers: list[list[Definition] | Exception]) -> None:
-        rows = registry_of(self._app).rows
-        assert rows is not None  # noqa: S101 - for the type checker
-        try:
-            answers.append(defined(rows(), self._known))
-        except Exception as error:  # noqa: BLE001 - whatever the application's function raises
-            answers.append(error)
-
-    def _take(self, answer: list[Definition] | Exception, now: int) -> None:
-        if isinstance(answer, Exception):
-            self._complain(f"{type(answer).__name__}: {answer}")
-            return
-        self._trouble = ""
-        if answer != self._stored:
-            store_table(self._app, answer, now, self._client)
-            self._stored = answer
-
-    def _complain(self, text: str) -> None:
-        if self._trouble != text:
-            self._trouble = text
-            _log.error("cannot read the application's table of schedules, the last ones stay: %s", text)

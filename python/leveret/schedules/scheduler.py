@@ -1,10 +1,10 @@
 """The scheduler: sends the jobs of schedules that are due. It has no thread and no clock of its own.
 
 The leader calls `step` with the current time, and `step` returns when to call it next. State that must outlive a
-leader is stored in the broker's facts (known.py).
+leader is stored in the broker's facts (state.py).
 
 A tick is recorded after its job was sent. If the leader dies in between, the next one sends the job again, and the
-broker finds the first by its key (packets.py). A job that holds its task's own key instead is noted before it is sent,
+broker finds the first by its key (batches.py). A job that holds its task's own key instead is noted before it is sent,
 and looked for. A broker without keys gets the same id again, and may run the last job twice.
 """
 
@@ -19,34 +19,22 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from leveret._base.tick_ids import message_id, shift_of
-from leveret._tasks.schedule import encode
 from leveret.errors import BrokerUnavailable, PublishUnknown
 from leveret.schedules.batches import Entry, Packet, Sending, by_name, pack
+from leveret.schedules.facts import PART, Facts, split
 from leveret.schedules.outcomes import ends_of, places_of
+from leveret.schedules.overlap import UNDECIDED, LastJobs
 from leveret.schedules.run_now import answer
-from leveret.schedules.state import (
-    ALIVE,
-    BURSTS,
-    FORGOTTEN,
-    GROUPS,
-    SEED,
-    STATES,
-    TICKS,
-    WITNESS,
-    Bursts,
-    Known,
-    State,
-    States,
-    Witness,
-)
+from leveret.schedules.state import BURSTS, FORGOTTEN, KNOWN, PAUSES, SEED, STATES, TICKS, Bursts, Known, State, States
 from leveret.schedules.unknown_zones import NEVER, Unknown, known_or_not
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable
 
     from leveret._core import Client
     from leveret._tasks.cron import When
     from leveret._tasks.schedule import Definition, Group
+    from leveret.schedules.facts import Change, Fact
     from leveret.schedules.state import Burst
 
 __all__ = ["Scheduler"]
@@ -55,32 +43,34 @@ _SECOND = 1000
 _MINUTE = 60_000
 _HOUR = 3_600_000
 _DAY = 86_400_000
-_ALIVE = 3 * _MINUTE
-"""Milliseconds for which a worker counts as alive after it last declared its schedules."""
 _TAKEOVER = 10_000
 """Milliseconds that a tick may be late without counting as missed, so that another worker can take over."""
-_MOST_ASKS = 10
-"""How many messages are looked up at the broker in a step, since each takes several requests."""
 _AT_ONCE = 2_000
 """Messages that are on their way to the broker at a time."""
 _TOGETHER = 10_000
-"""The most states in one fact. The broker's limit allows four times as many."""
+"""The most states in one fact."""
 _MANY = 200
 """If more states than this have changed, all states are recorded together."""
+_MOST_SINGLE = 2_000
+"""The same if more states than this have facts of their own, and more than a tenth of all."""
+_CONFIRMS_EVERY = 200
+"""After so many jobs have passed middleware, which may be slow, the leadership is renewed."""
 _MOST_NAMES = 3
 
 _log = logging.getLogger("leveret.schedules")
 
 
 class Scheduler:
-    """Sends what is due while its process leads. Make another one each time that the process begins to lead."""
+    """Sends what is due while its process leads. Make another one when the process leads for other applications."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - each is named at the call
         self,
         seed: str | None = None,
         of: frozenset[str] | None = None,
+        *,
         line_of: Callable[[Definition, int], tuple[str, str]] | None = None,
         leads: Callable[[], bool] = lambda: True,
+        lives: Callable[[str, int], bool | None] = lambda _version, _now: True,
         earlier: Scheduler | None = None,
     ) -> None:
         """Create a scheduler that has not read any facts yet.
@@ -90,36 +80,35 @@ class Scheduler:
             of: The applications whose schedules it keeps (`Definition.application`). By default all.
             line_of: Gives the job of an application for a tick as its middleware wants it sent, and the id that it
                 chose, if any.
-            leads: Tells whether it is certain that no other worker keeps them.
+            leads: Tells whether it is certain that no other worker has kept them since the step began.
+            lives: As `Versions.lives`.
             earlier: This process's previous scheduler. Without a results store, only it knows which jobs still run.
         """
         self._seed = seed
-        self._of = of
+        self.of = of
         self._line_of = line_of
         self._leads = leads
+        self._lives = lives
         self._forgets_at = 0
+        self._facts = Facts(*KNOWN)
         self._known = Known()
-        self._revision = 0
-        self._began = 0
-        """When it read the facts first."""
         self._now = 0
         self.entries: dict[str, Entry] = {}
         self._heap: list[tuple[int, str]] = []
+        self._living: dict[str, bool | None] = {}
+        self._renamed: set[str] = set()
+        self._held: set[str] = set()
+        """The schedules that are due but not in the heap, because they are paused or their version sends nothing."""
         self._unsaved: set[str] = set()
-        self._together: set[str] = set()
-        """The facts that have the states of many schedules."""
+        self._single: set[str] = set()
+        """The schedules whose states have facts of their own."""
         self._bursts: dict[str, Burst] = {}
         """The messages that are being sent, or were as the last leader died, by the names of their schedules."""
-        self._earlier: dict[str, Entry] = {}
-        self.came: set[str] = set()
-        """The schedules' last jobs that have finished. Used only without a results store."""
-        self.open: dict[str, int] = {}
-        """How many jobs of each message have no result yet. Used only without a results store."""
-        if earlier is not None:
-            self._earlier, self.came, self.open = earlier.entries, earlier.came, earlier.open
+        self._earlier: dict[str, Entry] = {} if earlier is None else earlier.entries
+        self.last_jobs: LastJobs = LastJobs() if earlier is None else earlier.last_jobs
 
     def __len__(self) -> int:
-        """Return how many schedules are active."""
+        """Return how many schedules it keeps."""
         return len(self.entries)
 
     def step(self, now: int, client: Client) -> int | None:
@@ -134,110 +123,163 @@ class Scheduler:
         self._read(now, client)
         if now < self._now - _SECOND:
             self._clock_was_set_back(now)
-        self._now = now
         self._forget(now, client)
-        if self._known.asks and self._line_of is not None:
+        self._now = now
+        if self._known.asks and self._line_of is not None and self._leads():
             ours = {name: entry.definition for name, entry in self.entries.items() if entry.definition.application}
             answer(client, self._known.asks, ours, self._line_of)
-        due: list[Entry] = []
-        while self._heap and self._heap[0][0] <= now:
-            at, name = heapq.heappop(self._heap)
-            entry = self.entries.get(name)
-            if entry is not None and entry.due == at:
-                entry.due = now + _SECOND  # it is due again unless this step handles it
-                due.append(entry)
+        due = self._due(now)
         done = True
         try:
             if due:
-                done = self._run(due, now, client)
+                done = self._leads() and self._run(due, now, client)
         finally:
             for entry in due:
                 heapq.heappush(self._heap, (entry.due, entry.definition.name))
         if done:
             self._save(client)
-            self._bursts.clear()
         return self._heap[0][0] if self._heap else None
+
+    def hand_over(self, client: Client) -> None:
+        """Record which last jobs have ended, if only this process gets their results."""
+        if client.capabilities()["fetch"]:
+            return
+        sent = [entry for entry in self.entries.values() if entry.runs and entry.asked and not entry.definition.overlap]
+        ended = self.last_jobs.heard(sent, client) if sent else set[str]()
+        for entry in sent:
+            if entry.state.job in ended:
+                entry.state.ended = True
+                self._unsaved.add(entry.definition.name)
+        self._save(client)
+
+    def _due(self, now: int) -> list[Entry]:
+        """Take the schedules that are due from the heap."""
+        due: list[Entry] = []
+        while self._heap and self._heap[0][0] <= now:
+            at, name = heapq.heappop(self._heap)
+            entry = self.entries.get(name)
+            if entry is None or entry.due != at:
+                continue
+            entry.due = now + _SECOND  # it is due again unless this step handles it
+            pause = self._known.pauses.get(name)
+            is_paused = pause is not None and pause.until is None and pause.holds(now)
+            if is_paused or name in self._renamed or not self._living.get(entry.version, True):
+                self._held.add(name)
+            else:
+                due.append(entry)
+        return due
 
     # What is known
 
     def _read(self, now: int, client: Client) -> None:
-        """Apply the changes in the facts."""
-        first = self._revision == 0
-        self._began = self._began or now
-        self._revision, everything, facts = client.facts(self._revision)
-        if everything:
-            states = self._known.states
-            self._known = Known()
-            self._known.states = states
-        # Only the leader writes states.
-        defined = self._known.take(facts, but=() if first else (TICKS, STATES, BURSTS))
-        if first:
-            found = {name: each for name, each in self._known.bursts.items() if self._of is None or name in self._of}
-            self._bursts = by_name(each.bursts for each in found.values())
-            self._together = {name for name, value, _ in facts if name.startswith(STATES) and value is not None}
-        self._seed = self._seed if self._seed is not None else self._known.seeds.get("")
-        if self._seed is None:
-            self._seed = token_hex(8)
-            client.set_facts([(SEED, self._seed.encode())])
-        if defined or everything:
-            in_force = self._known.in_force()
-            wanted = {
-                name: found for name, found in in_force.items() if self._of is None or found[0].application in self._of
-            }
-            if not first and wanted.keys() - self.entries.keys():  # another worker may have kept them
-                fresh = Known()
-                fresh.take(client.facts(0)[2])
-                self._known.states = fresh.states
-            self._unsaved |= self.entries.keys() - in_force.keys()
-            self._define(wanted, now)
-            self._earlier = {}
+        """Apply the changes in the facts. Other leaders may have come and gone, and the broker may have lost facts."""
+        self.last_jobs.begin(now)
+        facts = self._facts.read(client)
+        known = self._known
+        defined = known.take(facts)
+        self._seed = self._seed if self._seed is not None else known.seeds.get("") or token_hex(8)
+        self._take_states(facts, now)
+        living = {group.version: self._lives(group.version, now) for group in known.groups.values()}
+        dead, was_dead = (frozenset(name for name in each if each[name] is False) for each in (living, self._living))
+        if defined or dead != was_dead:
+            self._define(dead, now)
+        if defined or living != self._living or any(name.startswith(PAUSES) for name, _, _ in facts):
+            for name in self._held & self.entries.keys():
+                self._wait(self.entries[name])
+            self._held.clear()
+        self._living = living
+        if self._seed and SEED not in self._facts.values:
+            self._facts.write(client, [(SEED, self._seed.encode())])
 
-    def _define(self, wanted: dict[str, tuple[Definition, Group]], now: int) -> None:
-        """Make exactly these schedules active."""
+    def _take_states(self, facts: list[Fact], now: int) -> None:
+        """Go on from what another leader has recorded, and record again what the broker has lost."""
+        known = self._known
+        for key in list(known.bursts):
+            found = known.bursts.pop(key)
+            if self._keeps(key.partition(PART)[0]):
+                self._bursts |= by_name([found.bursts])
+        self._single |= {name.removeprefix(TICKS) for name, value, _ in facts if value and name.startswith(TICKS)}
+        recorded = known.states.keys() & self.entries.keys()
+        for name in recorded:
+            entry, stored = self.entries[name], known.states.pop(name)
+            if stored.done < entry.state.done:
+                self._unsaved.add(name)
+            elif stored.when == entry.state.when and stored.next != NEVER:
+                entry.asked *= stored.job == entry.state.job
+                entry.state, entry.runs = stored, stored.last > 0 and not stored.ended
+                self._wait(entry)
+        if not recorded and any(map(self._has_own_states, self._facts.removed)):
+            self._unsaved |= self.entries.keys()
+            self.last_jobs.lost = now
+
+    def _keeps(self, application: str) -> bool:
+        return self.of is None or application in self.of
+
+    def _has_own_states(self, fact: str) -> bool:
+        if fact.startswith(STATES):
+            return self._keeps(fact.split("/")[1])
+        name = fact.removeprefix(TICKS)
+        return (
+            fact.startswith(TICKS) and name in self.entries and (name in self._known.added or name in self._declared())
+        )
+
+    def _declared(self) -> dict[str, tuple[Definition, Group]]:
+        return self._known.declared(frozenset(name for name, lives in self._living.items() if lives is False))
+
+    def _define(self, dead: frozenset[str], now: int) -> None:
+        """Keep exactly the stored schedules. Those of dead versions keep their states, for a worker that comes back."""
+        stored, states = self._known.stored(dead), self._known.states
+        self._renamed = self._known.renamed(dead)
+        wanted = {name: found for name, found in stored.items() if self._keeps(found[0].application)}
         for name in self.entries.keys() - wanted.keys():
-            del self.entries[name]
+            states[name] = self.entries.pop(name).state
+            self.last_jobs.replaced(states[name].job)
+        for name in states.keys() - stored.keys():
+            del states[name]
+            self._unsaved.add(name)
+        self._unsaved -= stored.keys() - wanted.keys()
         for name, (definition, group) in wanted.items():
             entry = self.entries.get(name)
-            if entry is None:
-                known = self._known.states.pop(name, None)
-                when = known_or_not(definition.when, now)
-                state = self._state(known, definition, when, group, now)
-                entry = self.entries[name] = Entry(definition, when, shift_of(self._seed, name), state)
-                earlier = self._earlier.get(name)
-                if earlier is not None and earlier.state.job == state.job:  # no other worker has sent one since
-                    entry.asked = earlier.asked
-            elif entry.definition != definition:
-                known = entry.state
-                entry.definition, entry.when = definition, known_or_not(definition.when, now)
-                entry.state = self._state(known, definition, entry.when, group, now)
-            else:
-                continue
-            if entry.state is not known:
-                self._unsaved.add(name)
-            entry.due = entry.state.next
-            heapq.heappush(self._heap, (entry.due, name))
+            if entry is None or entry.definition != definition:
+                known = states.pop(name, None) if entry is None else entry.state
+                entry = self._entry(definition, group, known, now)
+            entry.version = group.version
+        self._earlier = {}
+        if len(self._heap) > 2 * len(self.entries):  # it has the times of removed and changed schedules
+            self._rebuild_heap()
+
+    def _entry(self, definition: Definition, group: Group, known: State | None, now: int) -> Entry:
+        """Begin to keep a new or changed schedule."""
+        name = definition.name
+        earlier = self.entries.get(name) or self._earlier.get(name)
+        state = earlier.state if earlier and known and earlier.state.done > known.done else known
+        when = known_or_not(definition.when, now)
+        state = self._state(state, definition, when, group, now)
+        entry = self.entries[name] = Entry(definition, when, shift_of(self._seed, name), state)
+        if earlier is not None and earlier.state.job == state.job:  # no other worker has sent one since
+            entry.asked = earlier.asked if not earlier.definition.overlap else 0
+        if state is not known:
+            self._unsaved.add(name)
+        self._wait(entry)
+        return entry
+
+    def _wait(self, entry: Entry) -> None:
+        """Have a schedule wait for the time that its state names."""
+        entry.due = entry.state.next
+        heapq.heappush(self._heap, (entry.due, entry.definition.name))
+
+    def _rebuild_heap(self) -> None:
+        self._heap = [(entry.due, name) for name, entry in self.entries.items()]
+        heapq.heapify(self._heap)
 
     def _forget(self, now: int, client: Client) -> None:
-        """Remove schedules declared in code when no worker has declared them for ten minutes.
-
-        This happens only while workers of that application run. Time before this process became leader does not count.
-        """
-        if self._forgets_at == 0 or now < self._forgets_at - FORGOTTEN:
+        """Remove what no worker has had for ten minutes. Time in which this process did not lead does not count."""
+        if abs(now - self._now) > FORGOTTEN // 2:
             self._forgets_at = now + FORGOTTEN
-        if now < self._forgets_at:
-            return
-        self._forgets_at = now + _MINUTE
-        groups, alive = self._known.groups, self._known.alive
-        live = {group.application for name, group in groups.items() if now - alive.get(name, 0) < _ALIVE}
-        gone = [
-            name
-            for name, group in groups.items()
-            if group.source == "code" and group.application in live and now - alive.get(name, 0) > FORGOTTEN
-        ]
-        left = {group.application for name, group in groups.items() if group.schedules and name not in gone}
-        gone += [name for name, group in groups.items() if not group.schedules and group.application not in left]
-        if gone:
-            client.set_facts([(kind + name, None) for name in gone for kind in (GROUPS, ALIVE)])
+        if now >= self._forgets_at:
+            self._forgets_at = now + _MINUTE
+            if changes := self._known.forgotten(now):
+                client.set_facts(changes)
 
     def _state(self, state: State | None, definition: Definition, when: When, group: Group, now: int) -> State:
         """Return the state to go on from: the stored one, unless the schedule is new or is due at other times."""
@@ -265,39 +307,65 @@ class Scheduler:
         for entry in self.entries.values():
             done = entry.state.done if entry.state.done <= now + _HOUR else 0
             entry.state.next = entry.due = entry.when.following(max(now, done), entry.shift)
-        self._heap = [(entry.due, name) for name, entry in self.entries.items()]
-        heapq.heapify(self._heap)
+        self._rebuild_heap()
 
     def _save(self, client: Client) -> None:
         """Record the outcomes of ticks. If that fails, a later step records them."""
-        if not self._unsaved:
+        if not self._unsaved or not self._leads():
             return
-        gone = self._unsaved - self.entries.keys()
-        facts: list[tuple[str, bytes | None]] = [(TICKS + name, None) for name in gone]
-        if len(self._unsaved) > _MANY or (gone and self._together):
-            facts += self._all_states()
+        changed = self._unsaved & self.entries.keys()
+        gone = self._unsaved - changed
+        facts: list[Change] = [(TICKS + name, None) for name in gone]
+        together = (
+            len(self._unsaved) > _MANY
+            or len(self._single) > max(_MOST_SINGLE, len(self.entries) // 10)
+            or (gone and any(name.startswith(STATES) for name in self._facts.values))
+        )
+        if together:
+            facts += [(TICKS + name, None) for name in self._single & self.entries.keys()] + self._all_states()
         else:
-            facts += [(TICKS + name, msgspec.json.encode(self.entries[name].state)) for name in self._unsaved - gone]
-        client.set_facts(facts)
+            facts += [(TICKS + name, msgspec.json.encode(self.entries[name].state)) for name in changed]
+        self._facts.write(client, facts)
+        if together:
+            self._single.clear()
+        else:
+            self._single |= changed
         self._unsaved.clear()
 
-    def _all_states(self) -> list[tuple[str, bytes | None]]:
+    def _all_states(self) -> list[Change]:
         """Return the facts with the states of all schedules, which cost less than many single ones."""
-        found: dict[str, dict[str, State]] = {}
-        for number, (name, entry) in enumerate(self.entries.items()):
-            fact = f"{STATES}{entry.definition.application}/{number // _TOGETHER}"
-            found.setdefault(fact, {})[name] = entry.state
-        kept = {each for each in self._together if self._of is not None and each.split("/")[1] not in self._of}
-        gone = self._together - found.keys() - kept
-        self._together = found.keys() | kept
-        return [*((each, None) for each in gone), *((fact, encode(States(states))) for fact, states in found.items())]
+        states: dict[str, list[tuple[str, State]]] = {}
+        for name, entry in self.entries.items():
+            states.setdefault(entry.definition.application, []).append((name, entry.state))
+        old = [name for name in self._facts.values if name.startswith(STATES) and self._has_own_states(name)]
+        facts: dict[str, bytes | None] = dict.fromkeys(old)
+        for application, pairs in states.items():
+            chunks = (pairs[start : start + _TOGETHER] for start in range(0, len(pairs), _TOGETHER))
+            parts = (part for chunk in chunks for part in split(chunk, lambda some: States(dict(some))))
+            facts |= {f"{STATES}{application}/{number}": part for number, part in enumerate(parts)}
+        return list(facts.items())
 
     # What is due
 
     def _run(self, due: list[Entry], now: int, client: Client) -> bool:
         """Send the jobs of schedules that are due, or note why not. False: another worker may have done so."""
+        sending = self._seen(self._chosen(due, now, client))
+        if client.capabilities()["claims"]:
+            sending = self._new(sending, client)
+        packets = pack(sending, self._bursts)
+        if any(each.noted for each in packets) and self._leads():
+            self._note(packets, client)
+        if packets:
+            if not self._leads():
+                return False  # they stay due; the current leader sends them
+            self._send(packets, now, client)
+        return True
+
+    def _chosen(self, due: list[Entry], now: int, client: Client) -> list[Sending]:
+        """Return the jobs to send. The other ticks are left out, or stay due."""
         claims = client.capabilities()["claims"]
-        running = self._running([entry for entry in due if not entry.definition.overlap], now, client)
+        alone = [entry for entry in due if not entry.definition.overlap]
+        running = self.last_jobs.unfinished(alone, self._known, now, client)
         sending: list[Sending] = []
         for entry in due:
             definition, when, tick = entry.definition, entry.when, entry.state.next
@@ -309,23 +377,14 @@ class Scheduler:
             if pause is not None and (pause.holds(tick) or pause.holds(now)):
                 entry.state.open = 0
                 _go_on(entry)
+                self._unsaved.add(definition.name)
             elif when.missed is not None and now - tick > max(when.missed, _TAKEOVER):
                 self._leave_out(entry, tick, "missed")
-            elif definition.name in running:
-                self._leave_out(entry, tick, "running", running[definition.name])
-            else:
+            elif definition.name not in running:
                 sending.append(Sending(entry, tick, message_id(definition.name, tick, fresh=claims)))
-        sending = self._seen(sending)
-        if claims:
-            sending = self._new(sending, client)
-        packets = pack(sending, self._bursts)
-        if any(each.noted for each in packets):
-            self._note(packets, client)
-            if not self._leads():
-                return False  # they stay due; the current leader sends them
-        if packets:
-            self._send(packets, now, client)
-        return True
+            elif running[definition.name] != UNDECIDED:
+                self._leave_out(entry, tick, "running", running[definition.name])
+        return sending
 
     def _leave_out(self, entry: Entry, tick: int, reason: str, why: str = "") -> None:
         """Note why a tick's job was not sent."""
@@ -337,107 +396,17 @@ class Scheduler:
         _go_on(entry)
         self._unsaved.add(entry.definition.name)
 
-    def _running(self, entries: list[Entry], now: int, client: Client) -> dict[str, str]:
-        """Return the names of the schedules whose job still waits or runs, each with the reason to record."""
-        last = [entry for entry in entries if entry.runs]
-        ended = self._ended(last, now, client)
-        by_hand = self._run_by_hand([entry.definition for entry in entries], now, client)
-        found = dict.fromkeys(by_hand, "running: the job of leveret schedules run")
-        return found | {entry.definition.name: "running" for entry in last if entry.definition.name not in ended}
-
-    def _ended(self, entries: list[Entry], now: int, client: Client) -> set[str]:
-        """Return the names of the schedules whose last job neither waits nor runs."""
-        if not entries:
-            return set()
-        jobs = {entry.state.job: entry for entry in entries}
-        can = client.capabilities()
-        keeps = can["fetch"]
-        # Without a witness the store is new, and the results of earlier jobs went elsewhere.
-        witness = self._known.witness.get("") or Witness(lost=self._began)
-        found = set(ends_of(client, [*jobs, witness.job])) if keeps else self._results(jobs, client)
-        lost = 0
-        if keeps and not can["browse_live"]:  # only the store shows that a job has finished
-            ended = {job: entry.state.last for job, entry in jobs.items() if job in found}
-            lost = self._check_store(witness, ended, now, client, there=witness.job in found).lost
-        names: set[str] = set()
-        asking: dict[str, str] = {}
-        for job, entry in jobs.items():
-            age = now - entry.state.last
-            gone = max(lost, self._known.purged.get(entry.definition.queue, 0))
-            if job in found or age > _DAY or entry.state.last < gone or (entry.asked == 0 and not keeps):
-                names.add(entry.definition.name)
-            elif keeps and age > _MINUTE and now - entry.asked > _MINUTE:
-                asking[job] = entry.definition.queue
-        for job, place in places_of(client, asking, _MOST_ASKS).items():
-            jobs[job].asked = now
-            if place == "unknown":  # purged, for example
-                names.add(jobs[job].definition.name)
-        return names
-
-    def _run_by_hand(self, definitions: list[Definition], now: int, client: Client) -> set[str]:
-        """Return the schedules whose job from `leveret schedules run` waits or runs, if the broker can tell."""
-        runs = self._known.runs
-        jobs = {runs[each.name].job: each for each in definitions if each.name in runs}
-        if not jobs or not client.capabilities()["fetch"]:
-            return set()
-        ended = ends_of(client, jobs)
-        since = {each.name: max(now - _DAY, self._known.purged.get(each.queue, 0)) for each in jobs.values()}
-        asking = {
-            job: each.queue
-            for job, each in jobs.items()
-            if job not in ended and runs[each.name].done > since[each.name]
-        }
-        places = places_of(client, asking, _MOST_ASKS)
-        names = {jobs[job].name for job in asking if places.get(job) != "unknown"}
-        for each in definitions:
-            if each.name not in names:
-                runs.pop(each.name, None)  # it need not be asked for again
-        return names
-
-    def _check_store(self, known: Witness, ended: dict[str, int], now: int, client: Client, *, there: bool) -> Witness:
-        """Detect a store that has lost its results or was replaced, so that schedules do not wait for those results.
-
-        Args:
-            known: A job whose result the store had.
-            ended: Jobs whose results are there, and when they were sent.
-            now: The time.
-            client: The connection.
-            there: Whether the result of the known job is there.
-        """
-        witness = known
-        if not there and now - known.sent < _DAY - _HOUR:
-            _log.warning(
-                "the store has lost results, or is another one: schedules go on as if their last jobs had ended"
-            )
-            witness = Witness(lost=now)
-        sent, job = max(((sent, job) for job, sent in ended.items()), default=(0, ""))
-        if sent > witness.sent + _HOUR:
-            witness = Witness(job, sent, witness.lost)
-        if witness is not self._known.witness.get(""):
-            client.set_facts([(WITNESS, msgspec.json.encode(witness))])
-            self._known.witness[""] = witness
-        return witness
-
-    def _results(self, jobs: Collection[str], client: Client) -> set[str]:
-        """Return the finished jobs if there is no store. Each result then comes to this process exactly once."""
-        for job in ends_of(client, jobs).keys() - self.came:
-            self.came.add(job)
-            message = job.rpartition("/")[0]
-            self.open[message] = self.open.get(message, 1) - 1
-            if self.open[message] == 0:
-                del self.open[message]
-                client.forget_results([message])
-        return self.came
-
     def _seen(self, sending: list[Sending]) -> list[Sending]:
         """Let the middleware of applications see their jobs; leave out those for which it raises."""
         if self._line_of is None:
             return sending
         seen: list[Sending] = []
-        for each in sending:
+        for number, each in enumerate(sending, 1):
             if not each.entry.definition.application:
                 seen.append(each)
                 continue
+            if number % _CONFIRMS_EVERY == 0 and not self._leads():
+                break
             try:
                 line, chosen = self._line_of(each.entry.definition, each.tick)
             except Exception as error:  # noqa: BLE001 - whatever the application's middleware raises
@@ -462,8 +431,7 @@ class Scheduler:
                 state.trying, state.tried = each.tick, each.job
                 self._unsaved.add(entry.definition.name)
                 new.append(each)
-        if self._unsaved:
-            self._save(client)
+        self._save(client)
         return new
 
     def _note(self, packets: list[Packet], client: Client) -> None:
@@ -472,7 +440,8 @@ class Scheduler:
         for packet in packets:
             if packet.noted:
                 bursts.setdefault(packet.jobs[0].entry.definition.application, []).append(packet.burst)
-        client.set_facts([(BURSTS + application, encode(Bursts(found))) for application, found in bursts.items()])
+        changes = [self._facts.replacing(BURSTS + name, split(found, Bursts)) for name, found in bursts.items()]
+        self._facts.write(client, [change for some in changes for change in some])
         self._bursts |= by_name(bursts.values())
 
     def _send(self, packets: list[Packet], now: int, client: Client) -> None:
@@ -522,10 +491,7 @@ class Scheduler:
             )
             on_their_way += 1
         take(0)
-        if can["fetch"]:  # results are looked up, not waited for
-            client.forget_results([each.message for each in packets])
-        else:
-            self.open |= {each.jobs[0].chosen or each.message: len(each.jobs) for each in packets}
+        self.last_jobs.sent(packets, client)
         if failed is not None:
             raise failed
 
@@ -551,10 +517,13 @@ class Scheduler:
     def _sent(self, sent: Sending, job: str) -> None:
         """Note the job of a tick."""
         entry = sent.entry
-        self.came.discard(entry.state.job)
+        self.last_jobs.replaced(entry.state.job)
+        self._bursts.pop(entry.definition.name, None)
         entry.state.done = entry.state.last = sent.tick
         entry.state.open = 0
         entry.state.job = job
+        entry.state.sent = self._now if self._now - sent.tick > _SECOND else 0
+        entry.state.ended = False
         entry.runs = True
         entry.asked = self._now
         _go_on(entry)

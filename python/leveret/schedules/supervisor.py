@@ -6,7 +6,9 @@ schedules. So no process is started for a worker without schedules.
 
 from __future__ import annotations
 
+import logging
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -19,12 +21,14 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from types import TracebackType
 
-__all__ = ["KeepingSchedules", "say_so"]
+__all__ = ["REFUSED", "KeepingSchedules", "say_so"]
 
 _FINISHED = (0, 2)
 """Exit codes after which the process is not started again: it was asked to end, or an app has a mistake."""
 _NOTHING = 3
 """The exit code if nothing is scheduled any more."""
+REFUSED = 4
+"""The exit code if the worker must not run, because its application has the name of another one."""
 _LOOKS_EVERY = 2.0
 _FIRST_WAIT = 1.0
 """Seconds before a process that died is restarted. The wait doubles each time."""
@@ -34,10 +38,10 @@ _STEADY = 60.0
 _GRACE = 5.0
 
 
-def say_so(address: str) -> None:
-    """Notify the supervisor at `address` that an app has schedules."""
+def say_so(address: str, text: bytes = b"1") -> None:
+    """Notify the supervisor at `address` that an app has schedules. An empty text only wakes it."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender, suppress(OSError):  # the worker may be exiting
-        sender.sendto(b"1", socket.MSG_DONTWAIT, bytes.fromhex(address))
+        sender.sendto(text, socket.MSG_DONTWAIT, bytes.fromhex(address))
 
 
 def wait_after(lived: float, last: float) -> float:
@@ -61,8 +65,13 @@ def _exit_code(process: subprocess.Popen[bytes]) -> int | None:
 class KeepingSchedules:
     """Keeps the schedules of apps in a process of their own while a `with` block runs."""
 
-    def __init__(self, apps: Sequence[str], *, log_level: str, log_format: str, one_url: bool) -> None:
-        """Make it, for apps that are given as `module:name`."""
+    def __init__(
+        self, apps: Sequence[str], *, log_level: str, log_format: str, one_url: bool, burst: bool = False
+    ) -> None:
+        """Make it, for apps that are given as `module:name`. With `burst` it only warns that it keeps no schedules."""
+        self._burst = burst
+        self._log = log_level, log_format
+        self._refused = False
         self._words = [
             sys.executable,
             "-m",
@@ -95,14 +104,16 @@ class KeepingSchedules:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None, /
     ) -> None:
-        """End the process; it lets another worker lead first."""
+        """End the process; it lets another worker lead first. Raises ValueError if it has ended the worker."""
         self._stopping.set()
-        say_so(self.address)
+        say_so(self.address, b"")
         with self._lock:
             if self._process is not None and self._process.stdin is not None:
                 self._process.stdin.close()
         self._thread.join(_GRACE)
         self._told.close()
+        if self._refused:
+            raise ValueError("the worker has stopped, because its app needs App(name=...)")
 
     def _run(self) -> None:
         """Run the process while there are schedules, until the end."""
@@ -112,6 +123,9 @@ class KeepingSchedules:
             there = there or self._are_there()
             if not there:
                 continue
+            if self._burst:
+                self._warn_of_burst()
+                return
             with self._lock:
                 if self._stopping.is_set():
                     return
@@ -119,11 +133,23 @@ class KeepingSchedules:
                 self._process = subprocess.Popen(self._words, stdin=subprocess.PIPE)  # noqa: S603 - our own program
             began = time.monotonic()
             code = _exit_code(self._process)
-            if code in _FINISHED:
+            if code == REFUSED and not self._stopping.is_set():
+                self._refused = True
+                os.kill(os.getpid(), signal.SIGTERM)  # the worker stops as usual
+            if code in {*_FINISHED, REFUSED}:
                 return
             there = code != _NOTHING
             wait = wait_after(time.monotonic() - began, wait)
             self._stopping.wait(wait)
+
+    def _warn_of_burst(self) -> None:
+        from leveret.logs import configure
+
+        configure(*self._log)
+        logging.getLogger("leveret.schedules").warning(
+            "with --burst this worker sends no jobs of schedules and deletes no old dead jobs; run a worker without "
+            "--burst for these, or add --no-schedules"
+        )
 
     def _are_there(self) -> bool:
         """Wait two seconds for a notification from a handler process; then check the broker for added schedules."""
@@ -132,4 +158,4 @@ class KeepingSchedules:
         except TimeoutError:
             from leveret import _core
 
-            return _core.running_worker_has_fact("schedules/")  # see known.py, which the worker does not import
+            return _core.running_worker_has_fact("schedules/")  # see state.py, which the worker does not import

@@ -18,6 +18,7 @@ from leveret._tasks.schedule import Group, define, encode
 from leveret._types.reference_codec import decode_line
 from leveret.errors import NotFound
 from leveret.schedules import leader as keeper
+from leveret.schedules import table as tables
 from leveret.schedules.declared import Declared, defined, store_table
 from leveret.schedules.lateness import LateSchedules
 from leveret.schedules.scheduler import Scheduler
@@ -204,7 +205,7 @@ def test_rows_that_make_no_sense_are_refused(rows: Any, why: str) -> None:
         defined(rows)
 
 
-def test_a_tick_is_left_out_while_the_last_job_waits_a_day_at_most(site: Site) -> None:
+def test_a_tick_is_left_out_while_the_last_job_waits_however_long(site: Site) -> None:
     site.declare(
         ("alone", every(hours=1), note(site).args("alone")),
         ("beside", every(hours=1, overlap=True), note(site).args("beside")),
@@ -217,7 +218,9 @@ def test_a_tick_is_left_out_while_the_last_job_waits_a_day_at_most(site: Site) -
     assert (alone.left_out, alone.why, alone.last_state) == ({"running": 1}, "running", "queued")
     site.run_jobs()
     assert sorted(text for text, _ in site.at(3 * HOUR)) == ["alone", "beside"]
-    assert sorted(text for text, _ in site.at(28 * HOUR)) == ["alone", "beside"]
+    assert [text for text, _ in site.at(28 * HOUR)] == ["beside"]
+    site.run_jobs()
+    assert sorted(text for text, _ in site.at(29 * HOUR)) == ["alone", "beside"]
 
 
 def test_ticks_of_a_pause_were_not_missed(site: Site) -> None:
@@ -443,8 +446,8 @@ class Table:
     """An application's own table of schedules, and what ran of them."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        for name, seconds in (("_STEP", 0.02), ("_TABLE_EVERY", 0.05)):
-            monkeypatch.setattr(keeper, name, seconds)
+        monkeypatch.setattr(keeper, "_STEP", 0.02)
+        monkeypatch.setattr(tables, "_EVERY", 0.05)
         self.app = app = leveret.App(f"memory://schedules-{next(numbers)}", schedules=self.read)
         self.calls: queue.SimpleQueue[None] = queue.SimpleQueue()
         self.ran: queue.SimpleQueue[tuple[str, datetime | None]] = queue.SimpleQueue()
@@ -497,7 +500,7 @@ def test_the_last_answer_of_a_table_holds_while_its_function_raises(
 def test_a_tables_function_that_hangs_is_called_again_and_holds_nothing_up(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(keeper, "_TABLE_LIMIT", 0.5)
+    monkeypatch.setattr(tables, "_LIMIT", 0.5)
     table = Table(monkeypatch)
     hangs, go_on = threading.Event(), threading.Event()
 

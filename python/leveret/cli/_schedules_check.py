@@ -1,0 +1,18 @@
+"""The check of `leveret doctor` for schedules."""
+
+from __future__ import annotations
+
+from leveret.cli import _common
+from leveret.schedules.troubles import troubles
+
+__all__ = ["status"]
+
+
+def status(url: str) -> tuple[str, str]:
+    """Return the status and what was found."""
+    client = _common.client(url)
+    try:
+        found = troubles(client)
+    finally:
+        client.close(0)
+    return ("warning", "; ".join(found)) if found else ("ok", "no worker reports trouble with a table of schedules")
