@@ -39,6 +39,7 @@ void pauses::look(std::function<void(maybe_failure)> then) {
   transport_.facts(revision_, [this, then = std::move(then)](const changed_facts& found, maybe_failure why) {
     if (stopped_) return;
     if (!why) take(found);
+    if (held_ && !why && transport_.how_it_is().state != health_state::connecting) held_ = false;
     apply();
     then(std::move(why));
   });
@@ -47,6 +48,11 @@ void pauses::look(std::function<void(maybe_failure)> then) {
 void pauses::follow(std::chrono::milliseconds pause) {
   if (stopped_) return;
   loop_.after(pause, [this, pause] { look([this, pause](const maybe_failure&) { follow(pause); }); });
+}
+
+void pauses::hold() {
+  held_ = true;
+  apply();
 }
 
 bool pauses::has_fact(std::string_view prefix) const {
@@ -84,6 +90,7 @@ void pauses::take(const changed_facts& found) {
 void pauses::apply() {
   const unix_ms now = loop_.wall();
   std::set<std::string> paused;
+  if (held_) paused.insert(kEveryQueue);
   std::optional<unix_ms> next;
   for (const auto& [queue, until] : all_) {
     if (until && *until <= now) continue;
@@ -105,6 +112,7 @@ void pauses::apply() {
 
 bool tracker::is_paused(const consumed_queue& queue) const {
   if (paused_.empty()) return false;
+  if (paused_.count(kEveryQueue) != 0) return true;
   return paused_.count(known_name(queue.shard_of == nullptr ? queue.name : queue.shard_of->name)) != 0;
 }
 

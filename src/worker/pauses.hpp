@@ -16,6 +16,8 @@
 namespace leveret::core {
 
 inline constexpr std::string_view kPauseFact = "pause/";
+/// Among the paused queues, this stands for all.
+inline constexpr const char* kEveryQueue = "*";
 
 class pauses {
  public:
@@ -31,6 +33,9 @@ class pauses {
   void look(std::function<void(maybe_failure)> then);
   /// Reads the facts again after every `pause`, until `stop`.
   void follow(std::chrono::milliseconds pause);
+  /// Pauses all queues until a later look succeeds and the transport has nothing left to connect to or to read. For a
+  /// worker that could not read the pauses or the cancellations.
+  void hold();
   void stop() noexcept { stopped_ = true; }
 
   /// Whether there is a fact whose name starts with `prefix`.
@@ -49,6 +54,7 @@ class pauses {
   std::set<std::string> paused_;
   std::function<void(std::set<std::string>)> tell_priorities_;
   std::uint64_t timers_ = 0;
+  bool held_ = false;
   bool stopped_ = false;
 };
 

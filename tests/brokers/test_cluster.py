@@ -179,7 +179,7 @@ def test_a_worker_hears_of_cancelled_jobs_by_servers_that_have_no_replica_of_the
         for node in others:
             delete = f'rabbit_stream_queue:delete_replica(<<"/">>, <<"leveret.control">>, \'{node.name}\').'
             first.ctl("eval", delete)
-        # Only servers without one: the worker starts at once, and says what helps.
+        # Only servers without one: the worker says at once what helps.
         hosts = ",".join(f"127.0.0.1:{node.port}" for node in others)
         alone = Broker(f"amqp://guest:guest@{hosts}/", queue, tmp_path)
         began = time.monotonic()

@@ -251,6 +251,10 @@ class RabbitNode:
             raise RuntimeError(msg)
         return done.stdout
 
+    def log(self) -> str:
+        """Returns what the node has written to its log so far."""
+        return (Path(str(self._home)) / "log" / f"{self.name}.log").read_text(errors="replace")
+
     def add_vhost(self, vhost: str) -> str:
         """Makes a virtual host that guest may use; gives its URL."""
         self.ctl("add_vhost", vhost)

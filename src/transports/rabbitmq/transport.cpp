@@ -8,8 +8,8 @@
 //   publisher           publishes in a window of unconfirmed messages
 //   consumers           streams, windows, acknowledgements
 //   replies             receives results
-//   control             streams with cancelled jobs and the reports of workers
-//   facts, leaders      two more streams
+//   control             declares, writes and reads streams
+//   cancellations, reports, facts, leaders    what the streams contain
 //   sender              turns messages and settlements into publishes
 //   operations          declare, count, purge, list
 #include "transports/transport.hpp"
@@ -17,6 +17,7 @@
 #include <algorithm>
 #include <atomic>
 #include <condition_variable>
+#include <future>
 #include <mutex>
 #include <utility>
 
@@ -28,9 +29,14 @@
 #include "transports/rabbitmq/operations/operations.hpp"
 #include "transports/rabbitmq/publishing/publisher.hpp"
 #include "transports/rabbitmq/publishing/sender.hpp"
+#include "transports/rabbitmq/streams/cancellations.hpp"
 #include "transports/rabbitmq/streams/control.hpp"
+#include "transports/rabbitmq/streams/dead_losses.hpp"
+#include "transports/rabbitmq/streams/delivery_gate.hpp"
 #include "transports/rabbitmq/streams/facts.hpp"
 #include "transports/rabbitmq/streams/leaders.hpp"
+#include "transports/rabbitmq/streams/queue_notes.hpp"
+#include "transports/rabbitmq/streams/reports.hpp"
 
 namespace leveret::core {
 namespace rabbitmq {
@@ -65,9 +71,13 @@ class rabbitmq_transport final : public transport {
         consumers_(reactor_, consuming_, l, consumers_operations_, limits_, random_),
         replies_(reactor_, consuming_, l, operations_, limits_, random_),
         sender_(reactor_, publishing_, consuming_, l, *publisher_, consumers_, operations_, limits_, random_),
-        control_(reactor_, consuming_, publishing_, l, operations_, sender_, limits_, random_),
+        control_(reactor_, consuming_, publishing_, l, operations_, limits_, random_),
+        cancellations_(reactor_, consuming_, control_, l, random_),
+        reports_(control_, sender_, l),
         facts_(reactor_, control_, l, random_),
-        leaders_(reactor_, control_, l) {
+        leaders_(reactor_, consuming_, control_, l),
+        notes_(reactor_, operations_, facts_),
+        dead_losses_(reactor_, operations_, sender_, control_, facts_, l) {
     publisher_->start();
     publishing_.on_change([this] {
       update_health();
@@ -76,6 +86,11 @@ class rabbitmq_transport final : public transport {
     });
     consuming_.on_change([this] { update_health(); });
     consumers_.on_problem([this] { update_health(); });
+    facts_.on_problem([this] { update_health(); });
+    cancellations_.on_problem([this] {
+      loop_.post([gate = gate_, open = cancellations_.problem().empty()] { gate->set_open(open); });
+      update_health();
+    });
     reactor_.set_round_hook([this] { close_when_done(); });
   }
 
@@ -83,27 +98,12 @@ class rabbitmq_transport final : public transport {
 
   /// Connects, or throws.
   void open() {
-    struct first {
-      std::mutex mutex;
-      std::condition_variable told;
-      bool done = false;
-      maybe_failure why;
-    };
-    const auto shared = std::make_shared<first>();
-    publishing_.on_first([shared](maybe_failure why) {
-      const std::lock_guard lock(shared->mutex);
-      shared->done = true;
-      shared->why = std::move(why);
-      shared->told.notify_one();
-    });
+    const auto first = std::make_shared<std::promise<maybe_failure>>();
+    std::future<maybe_failure> attempt = first->get_future();
+    publishing_.on_first([first](maybe_failure why) { first->set_value(std::move(why)); });
     reactor_.start("leveret-amqp");
     reactor_.post([this] { publishing_.need(); });
-    maybe_failure why;
-    {
-      std::unique_lock lock(shared->mutex);
-      shared->told.wait(lock, [&] { return shared->done; });  // the attempt itself has a timeout
-      why = shared->why;
-    }
+    const maybe_failure why = attempt.get();  // the attempt itself has a timeout
     if (!why) return;
     close(loop_.now());
     throw broker_unavailable("cannot connect to RabbitMQ at " + why->text);
@@ -138,8 +138,11 @@ class rabbitmq_transport final : public transport {
       }
       consumers_.make_members(queue, [this, queue, then] {
         declare_queue(operations_, queue, expires(), true, [this, queue, then](found_queue found, maybe_failure why) {
-          if (!why) consumers_.note(queue, found);
-          answer(then, declared{found.ours}, std::move(why));
+          if (why) return answer(then, declared{found.ours}, std::move(why));
+          consumers_.note(queue, found);
+          const auto tell = [this, then, found] { answer(then, declared{found.ours}, {}); };
+          if (cancellations_.watched()) notes_.note_read(queue);
+          found.created && !cancellations_.watched() ? notes_.note_created(queue, tell) : tell();
         });
       });
     });
@@ -204,7 +207,7 @@ class rabbitmq_transport final : public transport {
 
   subscription_id subscribe(const std::string& queue, window w, subscriber events) override {
     const subscription_id id = ++last_subscription_;
-    const auto shared = std::make_shared<subscriber>(std::move(events));
+    const auto shared = std::make_shared<subscriber>(gate_->guard(id, std::move(events)));
     run([this, id, queue, w, shared](bool open) {
       if (open) return consumers_.subscribe(id, queue, w, std::move(*shared));
       loop_.post([shared, queue] {
@@ -222,7 +225,12 @@ class rabbitmq_transport final : public transport {
 
   void unsubscribe(subscription_id id, done then) override {
     run([this, id, then](bool open) {
-      const auto tell = [this, then] { loop_.post([then] { then({}); }); };
+      const auto tell = [this, id, then] {
+        loop_.post([gate = gate_, id, then] {
+          gate->let_through(id);
+          then({});
+        });
+      };
       if (open) {
         consumers_.unsubscribe(id, tell);
       } else {
@@ -237,7 +245,7 @@ class rabbitmq_transport final : public transport {
       const auto tell = [this, then](std::vector<settle_outcome> outcomes) {
         loop_.post([then, outcomes = std::move(outcomes)] { then(outcomes); });
       };
-      if (open) return sender_.settle(std::move(*shared), tell);
+      if (open) return dead_losses_.settle(std::move(*shared), tell);
       settle_outcome never{settle_status::failed, closed_failure("settle a delivery").text};
       tell(std::vector<settle_outcome>(shared->size(), never));
     });
@@ -315,7 +323,7 @@ class rabbitmq_transport final : public transport {
     run([this, shared, then](bool open) {
       if (!open) return answer(then, std::vector<cancel_outcome>{}, closed_failure("cancel jobs"));
       const std::size_t count = shared->size();
-      control_.cancel(std::move(*shared), [this, then, count](maybe_failure why) {
+      cancellations_.cancel(*shared, [this, then, count](maybe_failure why) {
         answer(then, std::vector<cancel_outcome>(why ? 0 : count, cancel_outcome::asked), std::move(why));
       });
     });
@@ -325,7 +333,8 @@ class rabbitmq_transport final : public transport {
     run([this, on_cancelled = std::move(on_cancelled), then](bool open) {
       const auto tell = [this, then](const maybe_failure& why) { loop_.post([then, why] { then(why); }); };
       if (!open) return tell(closed_failure("watch for cancelled jobs"));
-      control_.watch_cancelled(on_cancelled, tell);
+      control_.warn_of_host(servers_.front().host);
+      cancellations_.watch(on_cancelled, tell);
     });
   }
 
@@ -334,7 +343,7 @@ class rabbitmq_transport final : public transport {
     run([this, shared, then](bool open) {
       const auto tell = [this, then](const maybe_failure& why) { loop_.post([then, why] { then(why); }); };
       if (!open) return tell(closed_failure("make a report known"));
-      control_.publish_report(std::move(*shared), tell);
+      reports_.publish(*shared, tell);
     });
   }
 
@@ -346,7 +355,7 @@ class rabbitmq_transport final : public transport {
                       failure{errc::unsupported,
                               "RabbitMQ keeps no reports of jobs: their progress reaches the process that sent them"});
       }
-      control_.known(id, [this, then](std::vector<report> found, maybe_failure why) {
+      reports_.read(id, [this, then](std::vector<report> found, maybe_failure why) {
         answer(then, std::move(found), std::move(why));
       });
     });
@@ -448,6 +457,13 @@ class rabbitmq_transport final : public transport {
 
   [[nodiscard]] std::int64_t expires() const { return std::chrono::milliseconds(limits_.result_ttl).count(); }
 
+  /// Why a worker gets no jobs although it is connected. Empty if there is no such reason.
+  [[nodiscard]] std::string worker_problem() const {
+    if (!cancellations_.problem().empty()) return cancellations_.problem();
+    if (const maybe_failure& why = facts_.problem(); why && cancellations_.watched()) return why->text;
+    return consumers_.problem();
+  }
+
   void update_health() {
     health h;
     if (phase_ == phase::closed) {
@@ -455,7 +471,7 @@ class rabbitmq_transport final : public transport {
     } else if (publishing_.up() == nullptr || (consuming_.needed() && consuming_.up() == nullptr)) {
       h.state = health_state::connecting;
       h.detail = where_ + ": " + (publishing_.up() == nullptr ? publishing_.detail() : consuming_.detail());
-    } else if (std::string problem = consumers_.problem(); !problem.empty()) {
+    } else if (std::string problem = worker_problem(); !problem.empty()) {
       h.state = health_state::connecting;
       h.detail = where_ + ": " + problem;
     } else if (publishing_.blocked()) {
@@ -471,6 +487,8 @@ class rabbitmq_transport final : public transport {
   void begin_close(reactor::clock::time_point until) {
     run_calls();  // calls before `close` count as accepted
     phase_ = phase::draining;
+    dead_losses_.flush();
+    cancellations_.copy();
     consumers_.drain();
     leaders_.stop_all();
     reactor_.at(until, [this] { drained(); });
@@ -478,8 +496,8 @@ class rabbitmq_transport final : public transport {
 
   // Called at the end of every round.
   void close_when_done() {
-    if (phase_ == phase::draining && sender_.idle() && control_.idle() && publisher_->idle() && operations_.idle() &&
-        consumers_.idle()) {
+    if (phase_ == phase::draining && sender_.idle() && control_.idle() && facts_.idle() && publisher_->idle() &&
+        operations_.idle() && consumers_.idle()) {
       drained();
     } else if (phase_ == phase::goodbye && publishing_.ended() && consuming_.ended()) {
       finish_close();
@@ -534,8 +552,13 @@ class rabbitmq_transport final : public transport {
   replies replies_;
   sender sender_;
   control control_;
+  cancellations cancellations_;
+  stream_reports reports_;
   stream_facts facts_;
   leaders leaders_;
+  queue_notes notes_;
+  dead_losses dead_losses_;
+  const std::shared_ptr<delivery_gate> gate_ = std::make_shared<delivery_gate>();
   phase phase_ = phase::open;  // used on the I/O thread
 
   mutable std::mutex health_mutex_;  // guards health_; a leaf

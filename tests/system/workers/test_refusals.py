@@ -219,6 +219,8 @@ def test_without_permission_to_read_nothing_is_consumed(
     broker.send({"task": "effect", "args": [str(broker.effects_file), 1]})
     words = ["--url", url, "--queue", queue, "--threads", "1", "--pool", "threads"]
     with Worker(effects, *words) as worker:
+        worker.wait_log("this worker starts no job")
+        users.ctl("set_permissions", "-p", "/", "no-read", ".*", ".*", r"^leveret\.")
         worker.wait_log(f'cannot consume queue "{queue}": ACCESS_REFUSED')
         assert any("needs the read permission" in line for line in worker.log)
         users.ctl("set_permissions", "-p", "/", "no-read", ".*", ".*", ".*")

@@ -1,16 +1,8 @@
-/// What processes tell each other apart from jobs. Two streams, which every reader can read from any point: cancelled
-/// jobs (`leveret.control`, read from the start) and the reports of workers (`leveret.workers`, the last minutes).
-/// Facts and leaders have their own streams (facts.hpp, leaders.hpp), which are also read and written here. Used on the
-/// I/O thread only. Watchers are called on the loop.
+/// Declares, writes and reads the streams in which processes tell each other what is not a job: cancellations.hpp,
+/// reports.hpp, facts.hpp and leaders.hpp. Used on the I/O thread only.
 ///
 /// Only servers with a replica of a stream can read it. Servers that joined the cluster later have none. If the
 /// connection leads to such a server, it moves to another one.
-///
-/// Over AMQP, a reader cannot see the end of a stream. So it publishes a mark, and when the mark arrives, it has read
-/// everything that was there before.
-///
-/// A cancelled job is a line as in the contract: `{"task":"leveret.cancel","id":"…","retry_count":0}`. The task is
-/// `leveret.terminate` if the process that runs the job should be killed.
 #pragma once
 
 #include <functional>
@@ -18,91 +10,77 @@
 #include <memory>
 #include <set>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include "transports/rabbitmq/amqp/link.hpp"
 #include "transports/rabbitmq/operations/operations.hpp"
-#include "transports/rabbitmq/publishing/sender.hpp"
+#include "transports/rabbitmq/streams/stream_reader.hpp"
 #include "transports/rabbitmq/streams/stream_writer.hpp"
 
 namespace leveret::core::rabbitmq {
 
 inline constexpr const char* kControlStream = "leveret.control";
+inline constexpr const char* kCancelledStream = "leveret.cancelled";
 inline constexpr const char* kWorkersStream = "leveret.workers";
 inline constexpr const char* kFactsStream = "leveret.facts";
 inline constexpr const char* kLeadersStream = "leveret.leaders";
-/// The header with a message's place in the stream, which the broker sets.
-inline constexpr const char* kOffsetHeader = "x-stream-offset";
-/// The offset of the first message.
-inline constexpr const char* kFromTheStart = "first";
-inline constexpr const char* kCancelTask = "leveret.cancel";
-inline constexpr const char* kTerminateTask = "leveret.terminate";
+inline constexpr const char* kNeedsStreams = "Workers need a RabbitMQ with streams, which Amazon MQ does not support";
+/// The remedy if a stream has lost messages that are still needed.
+inline constexpr const char* kStreamPolicy =
+    "a policy with max-age or max-length-bytes does that: see rabbitmqctl list_policies, and run leveret setup";
 
-/// A stream that is read continuously.
-struct followed_stream {
-  std::string name;
-  std::string offset = kFromTheStart;
-  /// Called when reading starts or starts again, from `offset`.
-  std::function<void()> on_begin;
-  std::function<void(const incoming&)> on_message;
-  /// Called with the message that follows everything that was there when reading started.
-  std::function<void(const incoming&)> on_current;
-  /// Called if the stream could not be read in time. Reading is tried again.
-  std::function<void(failure)> on_late;
-};
+/// Whether a host name is one of Amazon MQ's.
+[[nodiscard]] bool is_amazon_mq(std::string_view host);
 
 class control {
  public:
   using done = std::function<void(maybe_failure)>;
 
-  control(reactor& r, link& l, link& publishing, loop& to, operations& ops, sender& s, const limits& lim,
-          random_source random);
+  control(reactor& r, link& l, link& publishing, loop& to, operations& ops, const limits& lim, random_source random);
 
-  void cancel(std::vector<cancellation> jobs, done then);
-  /// `then` gets a failure if earlier cancellations may be missing. New ones are reported in any case.
-  void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then);
-  void publish_report(report r, done then);
-  void known(std::string id, std::function<void(std::vector<report>, maybe_failure)> then);
-  void follow(followed_stream stream);
-  /// Starts to read a followed stream again. When a stream gets another leader, RabbitMQ may silently stop sending to
-  /// its readers.
-  void read_again(const std::string& stream);
-  /// Publishes to a stream. Calls `then` when everything is durable.
+  /// Publishes to a stream. Messages without an id get one. Calls `then` when everything is durable.
   void tell(const std::string& stream, std::vector<message> messages, done then);
+  void tell(const std::string& stream, message m, done then);
+  /// Makes a reader, which begins at the end of the round. It exists until `forget` or `close`.
+  std::shared_ptr<stream_reader> follow(followed_stream stream);
+  void forget(const std::shared_ptr<stream_reader>& reader);
+  /// Passes a text to `limits::warn`.
+  void warn(const char* event, std::string text);
+  /// Warns if the broker at this host is known to have no streams.
+  void warn_of_host(const std::string& host);
   /// Writes waiting messages, if the publishing connection accepts them now.
   void pump();
   [[nodiscard]] bool idle() const noexcept { return writing_ == 0; }
   void close();
 
- private:
-  struct reading;
+  // ---- for readers ----
 
-  void up();
   void declare(const std::string& stream, done then);
-  void write(const std::string& stream, std::vector<message> messages, done then);
-  void write(const std::string& stream, message m, done then);
-  void read(const std::shared_ptr<reading>& r);
-  void consume(const std::shared_ptr<reading>& r);
-  void await_mark(const std::shared_ptr<reading>& r, const std::string& mark, std::uint64_t last_tag);
-  void deliver(const std::shared_ptr<reading>& r, const incoming& message);
-  void again(const std::shared_ptr<reading>& r);
-  void closed(const std::shared_ptr<reading>& r, std::uint16_t code, const std::string& text);
-  void finish(const std::shared_ptr<reading>& r, maybe_failure why);
+  /// The stream may be gone, so it is declared again before its next use.
+  void doubt(const std::string& stream) { declared_.erase(stream); }
+  /// Whether the broker accepts no messages now.
+  [[nodiscard]] bool blocked() const noexcept { return publishing_.blocked(); }
+  /// Leaves a server that has no replica of the stream. Returns false if no other server is left to try.
+  [[nodiscard]] bool leave_server(const std::string& stream);
+  void has_read(const std::string& stream) { servers_left_.erase(stream); }
+
+ private:
+  void write(const std::string& stream, std::vector<message> messages, bool may_repeat, const done& then);
 
   reactor& reactor_;
   link& link_;
   link& publishing_;
   loop& loop_;
   operations& operations_;
-  sender& sender_;
   const limits limits_;
   const random_source random_;
   std::set<std::string> declared_;
   std::map<std::string, std::shared_ptr<stream_writer>> writers_;  // by stream
-  std::set<std::shared_ptr<reading>> readings_;
+  std::set<std::shared_ptr<stream_reader>> readers_;
   std::size_t writing_ = 0;
-  std::size_t servers_left_ = 0;  // servers in a row without a replica
-  bool closing_ = false;
+  std::map<std::string, std::size_t> servers_left_;  // by stream: servers in a row without a replica
+  bool closed_ = false;
 };
 
 }  // namespace leveret::core::rabbitmq

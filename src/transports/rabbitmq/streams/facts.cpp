@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <charconv>
+#include <iterator>
 #include <optional>
 
 namespace leveret::core::rabbitmq {
@@ -12,11 +13,15 @@ constexpr const char* kPartHeader = "x-leveret-part";
 constexpr const char* kPartsHeader = "x-leveret-parts";
 constexpr const char* kUntilHeader = "x-leveret-until";  // of a snapshot: it contains all facts up to this revision
 constexpr std::size_t kPartBytes = 512u << 10;
-constexpr std::size_t kSnapshotEvery = 4u << 20;
-// The stream has room for a snapshot, twice as many bytes of changes, and the next snapshot.
-constexpr std::size_t kMaxBytes = 8u << 20;
+constexpr std::size_t kMessageBytes = 250;  // what a message takes in the stream, without its body
+// A snapshot follows after twice its size in changes, within these limits. So the 40 MB of the stream have room for the
+// last snapshot, the changes since, and the next snapshot.
+constexpr std::size_t kSoonestSnapshot = 200'000;
+constexpr std::size_t kLatestSnapshot = 4'000'000;
+constexpr std::size_t kMaxBytes = 16'000'000;
 constexpr std::size_t kMaxSeen = 10'000;
-constexpr std::chrono::seconds kQuiet{60};
+constexpr std::chrono::seconds kSnapshotStalls{10};
+constexpr std::chrono::minutes kOthersFirst{2};
 constexpr std::chrono::seconds kPatience{10};  // for what this transport has written itself
 
 // Writes a fact: the size of the name and a space, the size of the value (or "-" for a removed fact) and a space, the
@@ -66,42 +71,55 @@ std::vector<fact> take_facts(std::string_view text) {
 }  // namespace
 
 void stream_facts::follow() {
-  if (std::exchange(following_, true)) return;
+  if (reader_) return;
   followed_stream s;
   s.name = kFactsStream;
+  s.has_enough = [this] { return has_enough(); };
   s.on_begin = [this] { begin(); };
-  s.on_message = [this](const incoming& m) { take(m); };
-  s.on_current = [this](const incoming&) { become_current(); };
-  s.on_late = [this](failure why) {
-    late_ = std::move(why);
-    answer_all();
-  };
-  control_.follow(std::move(s));
+  s.on_message = [this](const incoming& m, std::int64_t place) { take(m, place); };
+  s.on_current = [this] { become_current(); };
+  s.on_late = [this](failure why) { become_late(std::move(why)); };
+  reader_ = control_.follow(std::move(s));
+}
+
+void stream_facts::when_tried(std::function<void()> then) {
+  follow();
+  current_ || late_ ? then() : until_tried_.push_back(std::move(then));
+}
+
+void stream_facts::when_read(std::function<void()> then) {
+  follow();
+  current_ ? then() : until_read_.push_back(std::move(then));
 }
 
 // ---- writing ----
 
-void stream_facts::set(const std::vector<fact>& changes, done then) {
-  follow();
-  if (changes.empty()) {
-    then({});
-    return;
-  }
-  if (facts_.bytes() > kMaxBytes &&
-      std::any_of(changes.begin(), changes.end(), [](const fact& f) { return f.value.has_value(); })) {
-    then(failure{errc::refused, "cannot set facts: those that there are take " + std::to_string(facts_.bytes()) +
-                                    " bytes, and RabbitMQ keeps " + std::to_string(kMaxBytes) + "; remove some"});
-    return;
-  }
+void stream_facts::set(std::vector<fact> changes, done then) {
+  if (changes.empty()) return then({});
+  ++setting_;
+  when_tried([this, changes = std::move(changes), then = std::move(then)] {
+    --setting_;
+    const std::size_t bytes = facts_.bytes_after(changes);
+    if (bytes > std::max(kMaxBytes, facts_.bytes())) {
+      return then(failure{errc::refused, "cannot set facts: schedules and pauses would take " + std::to_string(bytes) +
+                                             " bytes, and RabbitMQ keeps " + std::to_string(kMaxBytes) +
+                                             "; remove some"});
+    }
+    if (whole_ && needs_snapshot()) write_snapshot();
+    set_unread(changes, then);
+  });
+}
+
+void stream_facts::set_unread(const std::vector<fact>& changes, done then) {
   const std::string id = make_message_id(loop_.wall(), random_);
-  own_.emplace(id, false);
+  if (reader_) own_.emplace(id, own_change::sent);
   tell(changes, id, 0, [this, id, then = std::move(then)](maybe_failure why) {
     const auto own = own_.find(id);
     if (own != own_.end()) {
-      if (why || seen_.count(id) != 0) {
+      if (why || own->second == own_change::read) {
         own_.erase(own);
       } else {
-        own->second = true;
+        own->second = own_change::confirmed;
       }
     }
     if (why) why->text = "cannot set facts: " + why->text;
@@ -125,12 +143,30 @@ void stream_facts::tell(const std::vector<fact>& facts, const std::string& id, s
   control_.tell(kFactsStream, std::move(messages), std::move(then));
 }
 
-// The transport that has just changed a fact writes the snapshot. Usually no other one does it at the same time, and a
-// second snapshot is harmless.
-void stream_facts::write_snapshot_if_due() {
-  if (since_snapshot_ < std::max(kSnapshotEvery, 2 * facts_.bytes())) return;
-  since_snapshot_ = 0;
-  tell(facts_.after(0).facts, make_message_id(loop_.wall(), random_), facts_.revision(), [](const maybe_failure&) {});
+bool stream_facts::needs_snapshot() const {
+  if (snapshot_moved_ && reactor::clock::now() < *snapshot_moved_ + kSnapshotStalls) return false;
+  return current_ && !reading_ && since_snapshot_ >= std::clamp(2 * facts_.bytes(), kSoonestSnapshot, kLatestSnapshot);
+}
+
+void stream_facts::write_snapshot() {
+  snapshot_moved_ = reactor::clock::now();
+  tell(facts_.after(0).facts, make_message_id(loop_.wall(), random_), place_ + 1, [](const maybe_failure&) {});
+}
+
+// Usually the next transport that sets a fact writes the snapshot. But older versions fill the stream with marks, and
+// write none. Each reader waits for a random time, which is longer for a large snapshot, so that only one writes it. A
+// reader that has missed facts waits for those that have not.
+void stream_facts::write_snapshot_later() {
+  if (snapshot_armed_ || !needs_snapshot()) return;
+  snapshot_armed_ = true;
+  constexpr std::size_t kBytesPerMs = 250;
+  const std::chrono::milliseconds wait(random_() % (1'000 + facts_.bytes() / kBytesPerMs));
+  reactor_.after(whole_ ? wait : wait + kOthersFirst, [this] {
+    snapshot_armed_ = false;
+    if (!needs_snapshot()) return;
+    whole_ = true;  // no other reader knows more
+    write_snapshot();
+  });
 }
 
 // ---- reading ----
@@ -138,41 +174,50 @@ void stream_facts::write_snapshot_if_due() {
 void stream_facts::begin() {
   reading_ = true;
   fresh_ = {};
-  first_ = -1;
+  first_ = place_ = -1;
   whole_ = false;
   steps_.clear();
   open_.clear();
   seen_.clear();
+  seen_before_.clear();
   since_snapshot_ = 0;
 }
 
-void stream_facts::take(const incoming& m) {
-  last_news_ = reactor::clock::now();
-  const std::int64_t place = number_header(m.props, kOffsetHeader);
+void stream_facts::take(const incoming& m, std::int64_t place) {
+  place_ = place;
   if (first_ < 0) {
     first_ = place;
-    whole_ = place == 0;
+    whole_ = whole_ || place == 0;
   }
   const std::string id(text_header(m.props, kStepHeader));
   const std::int64_t part = number_header(m.props, kPartHeader);
   const std::int64_t count = number_header(m.props, kPartsHeader);
-  if (id.empty() || part < 1 || part > count || seen_.count(id) != 0) return;
+  const std::int64_t until = number_header(m.props, kUntilHeader);
+  if (until > 0) {
+    snapshot_moved_ = reactor::clock::now();
+  } else {
+    since_snapshot_ += kMessageBytes + m.data.size();
+    write_snapshot_later();
+  }
+  if (id.empty() || part < 1 || part > count) return;
   parts& p = open_[id];
-  p.bytes += m.data.size();
-  p.texts.emplace(part, m.data.view());
+  p.of_snapshot = until > 0;
+  p.texts.emplace(part, p.of_snapshot && whole_ ? std::string_view() : m.data.view());
   if (static_cast<std::int64_t>(p.texts.size()) < count) return;
   std::string text;
   for (const auto& [number, one] : p.texts) text += one;
   open_.erase(id);
-  if (seen_.size() >= kMaxSeen) seen_.clear();
-  seen_.insert(id);
-  const std::int64_t until = number_header(m.props, kUntilHeader);
-  if (until > 0) {
-    take_snapshot(take_facts(text), until);
-    return;
-  }
-  since_snapshot_ += text.size();
-  step s{place + 1, take_facts(text)};
+  if (is_copy(id)) return;
+  until > 0 ? take_snapshot(text, until) : take_step(id, {place + 1, take_facts(text)});
+}
+
+bool stream_facts::is_copy(const std::string& id) {
+  if (seen_before_.count(id) != 0 || !seen_.insert(id).second) return true;
+  if (seen_.size() >= kMaxSeen) seen_before_ = std::exchange(seen_, {});
+  return false;
+}
+
+void stream_facts::take_step(const std::string& id, step s) {
   if (!reading_) {
     facts_.set(std::move(s.changes), s.revision);
   } else if (whole_) {
@@ -180,79 +225,93 @@ void stream_facts::take(const incoming& m) {
   } else {
     steps_.push_back(std::move(s));
   }
-  saw(id);
+  const auto own = own_.find(id);
+  if (own == own_.end()) return;
+  if (own->second == own_change::confirmed) {
+    own_.erase(own);
+  } else {
+    own->second = own_change::read;
+  }
+  if (!reading_ && !misses_own()) answer_all();
 }
 
-void stream_facts::take_snapshot(std::vector<fact> all, std::int64_t until) {
+void stream_facts::take_snapshot(std::string_view text, std::int64_t until) {
   since_snapshot_ = 0;
+  snapshot_moved_.reset();
   // If reading started later than that revision, some changes after it are missing.
-  if (!reading_ || whole_ || until < first_) return;
+  if (whole_ || until < first_) return;
+  if (!reading_) return reader_->begin_again();
   whole_ = true;
-  fresh_ = fact_map(std::move(all), until);
-  for (step& s : steps_) {
+  fresh_ = fact_map(take_facts(text), until);
+  for (step& s : std::exchange(steps_, {})) {
     if (s.revision > until) fresh_.set(std::move(s.changes), s.revision);
   }
-  steps_.clear();
+}
+
+// Reading may have begun within a change that is not in the snapshot.
+bool stream_facts::has_enough() const {
+  return whole_ && std::all_of(open_.begin(), open_.end(), [](const auto& each) {
+           return each.second.of_snapshot || each.second.texts.count(1) != 0;
+         });
 }
 
 void stream_facts::become_current() {
-  if (!std::exchange(reading_, false)) return;
-  for (step& s : steps_) fresh_.set(std::move(s.changes), s.revision);
-  steps_.clear();
-  if (fresh_.revision() < facts_.revision()) base_ += facts_.revision();
-  facts_ = std::exchange(fresh_, {});
+  if (std::exchange(reading_, false)) {
+    whole_ = whole_ || first_ < 0;
+    if (!whole_) {
+      control_.warn("facts_lost", std::string("the stream \"") + kFactsStream +
+                                      "\" has lost messages, so pauses and schedules may be missing; " + kStreamPolicy);
+    }
+    for (step& s : std::exchange(steps_, {})) fresh_.set(std::move(s.changes), s.revision);
+    // The stream may be another one, so every caller gets all facts.
+    if (current_) base_ += facts_.revision() + 1;
+    facts_ = std::exchange(fresh_, {});
+  }
   current_ = true;
-  last_news_ = reactor::clock::now();
   late_ = {};
+  on_problem_();
+  if (!misses_own()) answer_all();
+  for (const auto& then : std::exchange(until_tried_, {})) then();
+  for (const auto& then : std::exchange(until_read_, {})) then();
+  write_snapshot_later();
+}
+
+void stream_facts::become_late(failure why) {
+  late_ = std::move(why);
+  on_problem_();
   answer_all();
+  for (const auto& then : std::exchange(until_tried_, {})) then();
 }
 
 bool stream_facts::misses_own() const {
-  return std::any_of(own_.begin(), own_.end(), [](const auto& own) { return own.second; });
+  return std::any_of(own_.begin(), own_.end(), [](const auto& own) { return own.second == own_change::confirmed; });
 }
 
-void stream_facts::saw(const std::string& id) {
-  const auto own = own_.find(id);
-  if (own == own_.end()) return;
-  if (own->second) own_.erase(own);
-  if (reading_) return;
-  if (!misses_own()) answer_all();
-  write_snapshot_if_due();
+void stream_facts::forget_confirmed() {
+  for (auto own = own_.begin(); own != own_.end();) {
+    own = own->second == own_change::confirmed ? own_.erase(own) : std::next(own);
+  }
 }
 
 // ---- answering ----
 
 void stream_facts::read(std::int64_t after, reply then) {
-  follow();
-  // A program that only reads would not notice that messages stopped coming.
-  const auto now = reactor::clock::now();
-  if (current_ && now > last_news_ + kQuiet) {
-    last_news_ = now;
-    control_.read_again(kFactsStream);
-  }
-  question q{after, std::move(then), 0};
-  if (current_ ? !misses_own() : late_.has_value()) {
-    answer(q);
-    return;
-  }
-  const std::uint64_t number = ++last_question_;
-  // Answers with what is known by then.
-  if (current_) {
-    q.timer = reactor_.after(kPatience, [this, number] {
-      const auto found = questions_.find(number);
-      if (found == questions_.end()) return;
-      const question late = std::move(found->second);
-      questions_.erase(found);
-      answer(late);
-      control_.read_again(kFactsStream);
+  when_tried([this, after, then = std::move(then)] {
+    question q{after, then, 0};
+    if (!current_ || !misses_own()) return answer(q);
+    // Answers with what is known by then.
+    q.timer = reactor_.after(kPatience, [this] {
+      forget_confirmed();
+      answer_all();
+      reader_->catch_up();
     });
-  }
-  questions_.emplace(number, std::move(q));
+    questions_.push_back(std::move(q));
+  });
 }
 
 void stream_facts::answer_all() {
-  for (const auto& [number, q] : std::exchange(questions_, {})) {
-    if (q.timer != 0) reactor_.cancel(q.timer);
+  for (const question& q : std::exchange(questions_, {})) {
+    reactor_.cancel(q.timer);
     answer(q);
   }
 }
@@ -268,9 +327,6 @@ void stream_facts::answer(const question& q) {
   q.then(std::move(found), {});
 }
 
-void stream_facts::close() {
-  if (!current_) late_ = failure{errc::closed, "cannot read facts: the transport is closed"};
-  answer_all();
-}
+void stream_facts::close() { become_late({errc::closed, "cannot read facts: the transport is closed"}); }
 
 }  // namespace leveret::core::rabbitmq

@@ -8,7 +8,11 @@ namespace {
 constexpr const char* kRoleHeader = "x-leveret-role";
 constexpr const char* kLeaderHeader = "x-leveret-leader";
 constexpr const char* kReadHeader = "x-leveret-read";
-constexpr const char* kLastSeconds = "3s";  // the last message of a leader is never older
+constexpr const char* kPulseHeader = "x-leveret-pulse";
+constexpr const char* kLastMinutes = "150s";  // the last two messages of a leader are never older
+constexpr std::chrono::seconds kSaysSoWithPulse{60};
+constexpr std::chrono::seconds kPulseAfter{3};
+constexpr std::chrono::seconds kSameBeatsAfter{8};  // the number of a pulse may come again after this time
 constexpr std::chrono::milliseconds kLeadsFor{2500};
 constexpr std::chrono::milliseconds kSilent{2600};
 constexpr std::chrono::milliseconds kSaysSo{600};  // leaders are asked about once a second
@@ -17,14 +21,13 @@ constexpr std::chrono::seconds kComesBy{2};        // for a confirmed message to
 }  // namespace
 
 void leaders::follow() {
-  if (std::exchange(following_, true)) return;
+  if (reader_) return;
   followed_stream s;
   s.name = kLeadersStream;
-  s.offset = kLastSeconds;
+  s.age = kLastMinutes;
   s.on_begin = [this] { begin(); };
-  s.on_message = [this](const incoming& m) { take(m); };
-  s.on_current = [this](const incoming& m) {
-    read_up_to_ = number_header(m.props, kOffsetHeader);
+  s.on_message = [this](const incoming& m, std::int64_t place) { take(m, place); };
+  s.on_current = [this] {
     current_ = true;
     late_ = {};
     for (auto& [name, r] : roles_) {
@@ -35,7 +38,7 @@ void leaders::follow() {
     late_ = std::move(why);
     for (auto& [name, r] : roles_) answer(r, late_);
   };
-  control_.follow(std::move(s));
+  reader_ = control_.follow(std::move(s));
 }
 
 // What was written in the meantime is unknown, and the stream may be another one.
@@ -46,11 +49,11 @@ void leaders::begin() {
     r.leader.clear();
     r.place = -1;
     r.led = {};
+    r.sending = false;
   }
 }
 
-void leaders::take(const incoming& m) {
-  const std::int64_t place = number_header(m.props, kOffsetHeader);
+void leaders::take(const incoming& m, std::int64_t place) {
   read_up_to_ = std::max(read_up_to_, place);
   const std::string name(text_header(m.props, kRoleHeader));
   if (name.empty()) return;
@@ -59,10 +62,11 @@ void leaders::take(const incoming& m) {
   if (number_header(m.props, kReadHeader) >= r.place) {
     r.place = place;
     r.leader = leader;
+    r.pulses = !text_header(m.props, kPulseHeader).empty();
     r.read = reactor::clock::now();
-    if (leader == me_ && r.sending) r.led = r.sent;
+    if (leader == me_ && r.sending) r.led = std::max(r.led, r.sent);
   }
-  if (leader != me_) return;
+  if (leader != me_ || !current_) return;
   r.sending = false;
   answer(r);
 }
@@ -72,6 +76,7 @@ bool leaders::leads(const role& r) const { return r.leader == me_ && reactor::cl
 void leaders::lead(const std::string& role_name, reply then) {
   follow();
   role& r = roles_[role_name];
+  r.asked = reactor::clock::now();
   r.asking.push_back(std::move(then));
   if (current_) {
     ask(role_name, r);
@@ -82,13 +87,64 @@ void leaders::lead(const std::string& role_name, reply then) {
 
 void leaders::ask(const std::string& name, role& r) {
   const time now = reactor::clock::now();
-  const bool others = !r.leader.empty() && r.leader != me_ && now < r.read + kSilent;
-  if (!others && !r.sending && (!leads(r) || now >= r.sent + kSaysSo)) {
+  if (r.leader.empty() || r.leader == me_ || !r.pulses) return decide(name, r, now);
+  if (std::exchange(r.looking, true)) return;
+  pulse_.read(r.leader, [this, name, &r, now](std::optional<std::uint32_t> beats) {
+    r.looking = false;
+    if (beats) {
+      if (beats != r.beats || now > r.looked + kSameBeatsAfter) r.read = reactor::clock::now();
+      r.beats = beats;
+      r.looked = now;
+    }
+    if (current_) decide(name, r, now);
+  });
+}
+
+void leaders::decide(const std::string& name, role& r, time known) {
+  const time now = reactor::clock::now();
+  if (!r.leader.empty() && r.leader != me_ && known < r.read + kSilent) return answer(r);
+  const bool leading = leads(r);
+  if (!leading) r.since = now;
+  const bool pulses = now >= r.since + kPulseAfter && pulse_.works();
+  const bool says_so = !leading || now >= r.sent + (pulses && r.pulses ? kSaysSoWithPulse : kSaysSo);
+  if (says_so && !r.sending) {
     r.sending = true;
     r.sent = now;
-    tell(name, me_, [this, name, now](const maybe_failure& why) { sent(name, now, why); });
+    tell(name, me_, pulses, [this, name, now](const maybe_failure& why) { sent(name, now, why); });
   }
-  if (others || leads(r)) answer(r);
+  if (pulses) beat();
+  if (leading) answer(r);
+}
+
+// One pulse serves all roles of this transport.
+void leaders::beat() {
+  const time now = reactor::clock::now();
+  if (now < last_beat_ + kSaysSo) return;
+  last_beat_ = now;
+  pulse_.beat(me_, [this, now] {
+    for (auto& [name, r] : roles_) {
+      if (r.pulses && leads(r)) r.led = std::max(r.led, now);
+    }
+  });
+  if (!std::exchange(watches_pulse_, true)) watch_pulse();
+}
+
+// Gives up roles for which the program has stopped asking, because the pulse may go on for others.
+void leaders::watch_pulse() {
+  reactor_.after(kSaysSo, [this] {
+    watches_pulse_ = false;
+    for (auto& [name, r] : roles_) {
+      if (r.leader != me_ || !r.pulses || !current_) continue;
+      if (reactor::clock::now() < r.asked + kLeadsFor) {
+        watches_pulse_ = true;
+      } else {
+        r.led = {};
+        r.pulses = false;
+        tell(name, {}, false, [](const maybe_failure&) {});
+      }
+    }
+    watches_pulse_ ? watch_pulse() : pulse_.stop();
+  });
 }
 
 void leaders::sent(const std::string& name, time when, const maybe_failure& why) {
@@ -97,7 +153,7 @@ void leaders::sent(const std::string& name, time when, const maybe_failure& why)
     if (!r.sending || r.sent != when) return;
     r.sending = false;
     answer(r, failed);
-    if (!failed) control_.read_again(kLeadersStream);
+    if (!failed) reader_->catch_up();
   };
   if (why) {
     give_up(why);
@@ -111,13 +167,12 @@ void leaders::answer(role& r, const maybe_failure& why) {
   for (const reply& then : std::exchange(r.asking, {})) then(yes, why);
 }
 
-void leaders::tell(const std::string& name, const std::string& leader, control::done then) {
+void leaders::tell(const std::string& name, const std::string& leader, bool pulses, control::done then) {
   message m;
   m.data = body(std::string_view("{}\n"));
   m.headers = {{kRoleHeader, name}, {kLeaderHeader, leader}, {kReadHeader, std::to_string(read_up_to_)}};
-  std::vector<message> one;
-  one.push_back(std::move(m));
-  control_.tell(kLeadersStream, std::move(one), std::move(then));
+  if (pulses) m.headers.push_back({kPulseHeader, "1"});
+  control_.tell(kLeadersStream, std::move(m), std::move(then));
 }
 
 void leaders::stop(const std::string& role_name, control::done then) {
@@ -127,7 +182,7 @@ void leaders::stop(const std::string& role_name, control::done then) {
     return;
   }
   found->second.led = {};
-  tell(role_name, {}, std::move(then));
+  tell(role_name, {}, false, std::move(then));
 }
 
 void leaders::stop_all() {

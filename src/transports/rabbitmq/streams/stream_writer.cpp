@@ -74,6 +74,10 @@ void stream_writer::leave_channel() {
 
 // If a channel did not learn of the stream's new leader, it would wait forever. A new channel asks for the leader.
 void stream_writer::late(const std::shared_ptr<call>& c) {
+  if (const auto until = last_confirmed_ + kConfirmedIn; reactor::clock::now() < until) {
+    c->timer = reactor_.at(until, [this, c] { late(c); });
+    return;
+  }
   std::string why = "the broker did not confirm it";
   if (link_.up() == nullptr) {
     why = "there is no connection (" + link_.detail() + ")";
@@ -99,6 +103,7 @@ void stream_writer::on_confirm(std::uint64_t tag, bool multiple, bool acked) {
         {errc::broker_unavailable, "cannot write to the stream \"" + stream_ + "\": the broker refuses it for now"});
     return;
   }
+  if (multiple || tag == first_tag_) last_confirmed_ = reactor::clock::now();
   const auto last = static_cast<std::size_t>(tag - first_tag_);
   for (std::size_t i = multiple ? 0 : last; i <= last; ++i) {
     const std::shared_ptr<call> c = std::exchange(items_[i].of, nullptr);

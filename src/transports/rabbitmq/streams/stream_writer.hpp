@@ -24,8 +24,8 @@ class stream_writer final : public channel_events, public std::enable_shared_fro
   stream_writer(reactor& r, link& publishing, std::string stream)
       : reactor_(r), link_(publishing), stream_(std::move(stream)) {}
 
-  /// Calls `then` when all messages are durable, or after a while with the reason why that is unknown. Unconfirmed
-  /// messages are sent again after a lost connection, so the stream may have a message twice.
+  /// Calls `then` when all messages are durable, or with the reason why that is unknown if the broker confirms nothing
+  /// for a while. Unconfirmed messages are sent again after a lost connection, so the stream may have a message twice.
   void write(std::vector<message> messages, done then);
   /// Sends what may be sent now. Call it when the state of the connection has changed.
   void pump();
@@ -60,6 +60,7 @@ class stream_writer final : public channel_events, public std::enable_shared_fro
   std::deque<item> items_;  // the first `sent_` ones are on the channel, with tags from `first_tag_`
   std::size_t sent_ = 0;
   std::uint64_t first_tag_ = 1;
+  reactor::clock::time_point last_confirmed_;
 };
 
 }  // namespace leveret::core::rabbitmq

@@ -1,0 +1,28 @@
+/// Reports on RabbitMQ. Those of workers are in the stream `leveret.workers`, of which readers need the last minute.
+/// The progress of a job goes to the program that sent it. Used on the I/O thread only.
+#pragma once
+
+#include <functional>
+#include <string>
+#include <vector>
+
+#include "transports/rabbitmq/publishing/sender.hpp"
+#include "transports/rabbitmq/streams/control.hpp"
+
+namespace leveret::core::rabbitmq {
+
+class stream_reports {
+ public:
+  stream_reports(control& c, sender& s, const loop& l) : control_(c), sender_(s), loop_(l) {}
+
+  void publish(const report& r, const control::done& then);
+  /// The latest reports of workers. An empty `id` means all.
+  void read(std::string id, std::function<void(std::vector<report>, maybe_failure)> then);
+
+ private:
+  control& control_;
+  sender& sender_;
+  const loop& loop_;
+};
+
+}  // namespace leveret::core::rabbitmq
