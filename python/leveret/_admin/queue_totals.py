@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from leveret._admin.brokers import abilities
 from leveret._admin.names import is_priority, is_suspects, main_queue
-from leveret._admin.queues import Queue, beside, known_queues, oldest_wait, prioritized, stats_of, with_pauses
+from leveret._admin.queues import Queue, beside, known_queues, maybe, oldest_wait, prioritized, with_pauses
 from leveret._base.errors import NotFound
 
 if TYPE_CHECKING:
@@ -57,25 +57,21 @@ class Queues:
 
     def _named(self, client: Client, names: Iterable[str]) -> list[QueueStats]:
         now = time.monotonic()
-        for name in names:
+        for name in set(map(main_queue, names)):
             when, wait = self._asked.get(name, (now, _SOON))
             if now >= when:
                 self._parts[name] = _parts(client, name)
                 wait = _AGAIN if self._parts[name] else wait
                 self._asked[name] = now + wait, min(2 * wait, _AGAIN)
-        found: list[QueueStats] = []
-        for part in [part for parts in self._parts.values() for part in parts]:
-            with suppress(NotFound):
-                found += stats_of(client, part)
-        return found
+        return [stats for parts in self._parts.values() for part in parts for stats in maybe(client, part, _SOON)]
 
 
 def _parts(client: Client, name: str) -> list[str]:
     """Return the broker's queues that belong to one of a user's; none if it is not there."""
     found = prioritized(client, name)
     with suppress(NotFound):
-        stats_of(client, name)
-        found += [name, *(stats.name for stats in beside(client, name))]
+        if maybe(client, name, _SOON):
+            found += [name, *(stats.name for stats in beside(client, name))]
     return found
 
 

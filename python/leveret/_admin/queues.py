@@ -21,6 +21,7 @@ from leveret._admin.names import (
     without_suspects,
 )
 from leveret._admin.pauses import paused_queues
+from leveret._admin.queue_notes import notes_of
 from leveret._admin.workers import workers
 from leveret._base.errors import NotFound
 
@@ -40,6 +41,7 @@ __all__ = [
     "has_some",
     "known_queues",
     "list_queues",
+    "maybe",
     "oldest_wait",
     "prioritized",
     "shards",
@@ -52,8 +54,10 @@ _NAMED = 10
 
 _SOON, _AGAIN = 5.0, 60.0
 """Seconds after which a broker that cannot list its queues is asked again for a missing queue, and a missing part."""
-_missing: dict[tuple[str, str], float] = {}
-"""When each queue was last found missing, by broker and queue."""
+_UNLESS_NOTED = 600.0
+"""The same where programs note their queues. Only older versions and other programs create one without a note."""
+_missing: dict[tuple[str, str], tuple[float, int]] = {}
+"""By broker and queue: when the queue was last found missing, and the revision of its note at that time."""
 
 
 @dataclass(frozen=True)
@@ -131,28 +135,46 @@ def known_queues(client: Client, named: Iterable[str] = (), *, likely: Iterable[
     if abilities(client).lists_queues:
         return [stats for stats in stats_of(client, "") if stats.dead or not is_notice(stats.name)]
     # Show the queues that tasks have by default, and those that workers take from.
-    read = (queue for worker in workers(client) for queue in worker.main_queues)
+    read = dict.fromkeys(queue for worker in workers(client) for queue in worker.main_queues)
     found: list[QueueStats] = []
     for name, again in (dict.fromkeys(["default", "native", *read], _SOON) | dict.fromkeys(likely, 0.0)).items():
-        if there := _maybe(client, name, again):
+        if there := maybe(client, name, again, is_read=name in read):
             found += [*there, *_all_beside(client, name)]
     return found
 
 
-def _maybe(client: Client, name: str, again: float = _AGAIN) -> list[QueueStats]:
+def maybe(client: Client, name: str, again: float = _AGAIN, *, is_read: bool = False) -> list[QueueStats]:
     """Return the statistics of a queue, or an empty list if it does not exist.
 
-    RabbitMQ logs an error for each request for a missing queue, so the request is repeated only after `again` seconds.
+    RabbitMQ logs an error for each request for a missing queue, so there is none if the notes rule the queue out.
+
+    Args:
+        client: The connection.
+        name: The queue.
+        again: Seconds after which a missing queue is asked for again.
+        is_read: A worker says that it reads the queue, which counts for more than the notes.
     """
-    asked = (client.where(), name)
-    now = time.monotonic()
-    if now - _missing.get(asked, -again) < again:
+    if abilities(client).lists_queues:
+        return _if_there(client, name)
+    notes = notes_of(client)
+    if notes and not is_read:
+        if notes.rule_out(name):
+            return []
+        again = again and _UNLESS_NOTED
+    asked, now, revision = (client.where(), name), time.monotonic(), notes.revision_of(name)
+    missed, noted = _missing.get(asked, (now, -1))
+    if noted == revision and now - missed < again:
         return []
+    found = _if_there(client, name)
+    if not found:
+        _missing[asked] = now, revision
+    return found
+
+
+def _if_there(client: Client, name: str) -> list[QueueStats]:
     try:
         return stats_of(client, name)
     except NotFound:
-        if not abilities(client).lists_queues:
-            _missing[asked] = now
         return []
 
 
@@ -222,12 +244,12 @@ def shards(client: Client, name: str) -> list[str]:
     """Return the queues that a queue is spread over, itself first. Raises NotFound if there is no such queue."""
     check_exists(client, name)
     others = (_core.shard_queue(name, shard) for shard in count(1))
-    return [name, *takewhile(lambda other: _maybe(client, other), others)]
+    return [name, *takewhile(lambda other: maybe(client, other), others)]
 
 
 def prioritized(client: Client, name: str) -> list[str]:
     """Return the queues in which the urgent and the unimportant jobs of a queue wait, if there are any."""
-    return [stats.name for priority in ("high", "low") for stats in _maybe(client, priority_queue(name, priority))]
+    return [stats.name for priority in ("high", "low") for stats in maybe(client, priority_queue(name, priority))]
 
 
 def _all_beside(client: Client, name: str) -> list[QueueStats]:
@@ -253,7 +275,7 @@ def beside(client: Client, name: str) -> list[QueueStats]:
     """
     found = [stats for one in shards(client, name)[1:] for stats in stats_of(client, one)]
     for shard in range(_core.ordered_shards):
-        there = _maybe(client, ordered_queue(name, shard))
+        there = maybe(client, ordered_queue(name, shard))
         if not there:
             break
         found += there

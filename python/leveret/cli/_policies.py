@@ -41,9 +41,16 @@ _HARM_TO_DEAD_JOBS = {
     "max-length": "deletes the oldest dead jobs if there are more",
     "max-length-bytes": "deletes the oldest dead jobs if they take more",
 }
+_HARM_TO_STREAMS = {
+    "leveret.cancelled": "deletes cancellations, so that cancelled jobs may run",
+    "leveret.facts": "may delete pauses, schedules and priorities",
+}
+"""The streams whose old messages count. A policy's retention wins over a stream's own."""
+_FACTS_BYTES = 40_000_000
 _ENDINGS = ("", ".dead", ".suspects", ".shard.1", ".ordered.0", ".priority.high")
 """Of the queues that belong to one: an example of each kind."""
 _OF_QUEUES = {"all", "queues", "quorum_queues"}
+_OF_STREAMS = {"all", "queues", "streams"}
 
 
 @dataclass(frozen=True)
@@ -60,7 +67,7 @@ class Policy:
 
     def matches(self, queue: str) -> bool:
         """Return whether the policy matches a queue. A pattern that only Erlang can parse counts as a match."""
-        if self.apply_to not in _OF_QUEUES:
+        if self.apply_to not in (_OF_STREAMS if queue in _HARM_TO_STREAMS else _OF_QUEUES):
             return False
         try:
             return re.search(self.pattern, queue) is not None
@@ -86,7 +93,7 @@ def policies(queues: Sequence[str], version: tuple[int, int], longest_job: float
     held: dict[str, Any] = {}
     if longest_job is not None and version >= _WITH_CONSUMER_TIMEOUT:
         held["consumer-timeout"] = int(longest_job * 1000)
-    own = ("leveret.lost", "leveret.lost.dead", "leveret.reply.0", "leveret.delay.32ms.v2.0")
+    own = ("leveret.lost", "leveret.lost.dead", "leveret.reply.0", "leveret.delay.32ms.v2.0", *_HARM_TO_STREAMS)
     wanted = [Policy("leveret", r"^leveret\.", spread, queues=own)]
     for queue in queues:
         name = re.escape(queue).replace(r"\-", "-")
@@ -114,6 +121,12 @@ def winning(policy: Policy, found: Sequence[Policy]) -> Policy:
 
 def harm(policy: Policy, queue: str) -> list[str]:
     """Return the ways in which a policy makes a Leveret queue lose or repeat jobs, one clause for each."""
+    if queue in _HARM_TO_STREAMS:
+        return [
+            f"{key} {value} {_HARM_TO_STREAMS[queue]}"
+            for key, value in policy.definition.items()
+            if key == "max-age" or (key == "max-length-bytes" and (queue != "leveret.facts" or value < _FACTS_BYTES))
+        ]
     told = _HARM_TO_DEAD_JOBS if queue.endswith(".dead") else _HARM_TO_JOBS
     if queue.startswith("leveret.delay."):
         told = {**told, "message-ttl": "shortens longer delays"}
@@ -264,9 +277,9 @@ class Management:
 def _stands_for(other: Policy, policy: Policy) -> bool:
     """Tell whether a user's own policy does what one of Leveret's would."""
     return (
-        all(map(other.matches, policy.queues))
+        all(other.matches(queue) for queue in policy.queues if queue not in _HARM_TO_STREAMS)
         and policy.definition.items() <= other.definition.items()
-        and not any(harm(other, queue) for queue in policy.queues)
+        and not any(harm(other, queue) for queue in policy.queues if other.matches(queue))
     )
 
 

@@ -14,7 +14,7 @@ from urllib.parse import unquote, urlsplit
 import click
 
 from leveret._admin.brokers import file_of, kind_of
-from leveret.cli import _common, _policies, _redis, _service
+from leveret.cli import _common, _policies, _redis, _schedules_check, _service, _streams
 from leveret.cli.build import compiler
 
 if TYPE_CHECKING:
@@ -79,6 +79,8 @@ class Checks:
     "--queue",
     "queues",
     multiple=True,
+    type=_common.Names(),
+    callback=_common.names,
     envvar="LEVERET_QUEUE",
     metavar="QUEUE",
     help="The queue whose permissions and policies to check; can be repeated. Default: default and native.",
@@ -139,7 +141,8 @@ def examine(
         checks.add("broker", OK, f"{path} does not exist yet: the first job creates it")
         return checks
     checks.run("content", lambda: content_status(path, full=full))
-    checks.run("broker", lambda: broker_status(chosen))
+    if checks.run("broker", lambda: broker_status(chosen)):
+        checks.run("schedules", lambda: _schedules_check.status(chosen))
     return checks
 
 
@@ -153,7 +156,9 @@ def examine_rabbitmq(checks: Checks, url: str, queues: Sequence[str], management
         return
     if results.startswith("redis"):
         checks.run("results", lambda: redis_status(results))
-    checks.run("permissions", lambda: permission_status(url, queues))
+    allowed = checks.run("permissions", lambda: permission_status(url, queues))
+    if allowed and checks.run("streams", lambda: _streams.status(url)):
+        checks.run("schedules", lambda: _schedules_check.status(url))
     # A plugin at the default address may be behind a firewall that does not answer, and a startup probe has 5 s.
     plugin = _policies.Management(url, management) if management else _policies.Management(url, None, timeout=1.0)
     if absent := plugin.here():

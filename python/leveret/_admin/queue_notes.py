@@ -1,0 +1,76 @@
+"""Which queues a broker has that cannot list them: the notes of src/transports/rabbitmq/streams/queue_notes.hpp.
+
+RabbitMQ logs an error for each question about a missing queue. With the notes, few such questions are asked.
+"""
+
+from __future__ import annotations
+
+import threading
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from leveret._admin.names import is_ordered, main_queue, ordered_queue
+from leveret._base.errors import Error
+
+if TYPE_CHECKING:
+    from leveret._core import Client
+
+__all__ = ["Notes", "notes_of"]
+
+_KINDS = ("queue/", "priority/")
+_MISSING = b"missing"
+
+
+class Notes:
+    """The notes of one broker. Any thread may use it."""
+
+    def __init__(self) -> None:
+        """Begin without notes."""
+        self._lock = threading.Lock()
+        self._revision = 0
+        self._notes: dict[str, tuple[bool, int]] = {}
+        """By queue: whether it exists, and the note's revision."""
+
+    def __bool__(self) -> bool:
+        """Tell whether programs note their queues at this broker."""
+        return bool(self._notes)
+
+    def read(self, client: Client) -> None:
+        """Read what has changed. If the facts cannot be read, the notes stay as they are."""
+        after = self._revision
+        with suppress(Error):
+            revision, everything, facts = client.facts(after)
+            with self._lock:
+                if self._revision == after:  # otherwise another thread was quicker
+                    self._take(facts, {} if everything else self._notes)
+                    self._revision = revision
+
+    def _take(self, facts: list[tuple[str, bytes | None, int]], notes: dict[str, tuple[bool, int]]) -> None:
+        for name, value, revision in facts:
+            if not name.startswith(_KINDS):
+                continue
+            if value is None:
+                notes.pop(name.partition("/")[2], None)
+            else:
+                notes[name.partition("/")[2]] = value != _MISSING, revision
+        self._notes = notes
+
+    def revision_of(self, queue: str) -> int:
+        """Return a number that changes when a queue is created."""
+        return self._notes.get(queue, (False, 0))[1]
+
+    def rule_out(self, queue: str) -> bool:
+        """Tell whether a queue does not exist. A note on a main queue says that its parts have notes too."""
+        main = main_queue(queue)
+        note = self._notes.get(queue) or (self._notes.get(ordered_queue(main, 0)) if is_ordered(queue) else None)
+        return main in self._notes if note is None else not note[0]
+
+
+_of_brokers: dict[str, Notes] = {}
+
+
+def notes_of(client: Client) -> Notes:
+    """Return the current notes of a connection's broker."""
+    notes = _of_brokers.setdefault(client.where(), Notes())
+    notes.read(client)
+    return notes
