@@ -86,11 +86,13 @@ class rabbitmq_transport final : public transport {
     });
     consuming_.on_change([this] { update_health(); });
     consumers_.on_problem([this] { update_health(); });
-    facts_.on_problem([this] { update_health(); });
-    cancellations_.on_problem([this] {
-      loop_.post([gate = gate_, open = cancellations_.problem().empty()] { gate->set_open(open); });
+    const auto on_streams = [this] {
+      const bool open = cancellations_.problem().empty() && !(cancellations_.watched() && facts_.problem());
+      loop_.post([gate = gate_, open] { gate->set_open(open); });
       update_health();
-    });
+    };
+    facts_.on_problem(on_streams);
+    cancellations_.on_problem(on_streams);
     reactor_.set_round_hook([this] { close_when_done(); });
   }
 

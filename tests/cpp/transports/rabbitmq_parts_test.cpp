@@ -19,6 +19,7 @@
 #include "transports/rabbitmq/consuming/moderation.hpp"
 #include "transports/rabbitmq/operations/topology.hpp"
 #include "transports/rabbitmq/publishing/fitting.hpp"
+#include "transports/rabbitmq/streams/control.hpp"
 
 namespace leveret::core::rabbitmq::rabbitmq_parts_test {
 namespace {
@@ -410,6 +411,13 @@ TEST(properties, a_header_is_a_number_only_if_it_is_one_whole) {
   EXPECT_EQ(number_header(p, "a"), 7);
   for (const char* name : {"b", "c", "d", "none"}) EXPECT_EQ(number_header(p, name), 0) << name;
   EXPECT_EQ(number_header(p, "e"), -7);
+}
+
+TEST(streams, amazon_mq_is_known_by_its_host) {
+  EXPECT_TRUE(is_amazon_mq("b-1.mq.eu-west-1.amazonaws.com"));
+  EXPECT_TRUE(is_amazon_mq("b-1.mq.us-east-2.on.aws"));
+  EXPECT_FALSE(is_amazon_mq("ec2-1.compute.amazonaws.com"));
+  EXPECT_FALSE(is_amazon_mq("rabbit.mq.example.org"));
 }
 
 TEST(frames, refuse_what_does_not_fit) {

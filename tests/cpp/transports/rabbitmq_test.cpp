@@ -901,7 +901,7 @@ TEST(rabbitmq_faults, who_watches_for_cancelled_jobs_hears_of_them_when_a_blocke
         if (job.id == id) heard.set_value();
       },
       [&](maybe_failure why) { begun.set_value(std::move(why)); });
-  EXPECT_TRUE(wait(begun.get_future(), "watch_cancelled"));
+  EXPECT_FALSE(wait(begun.get_future(), "watch_cancelled")) << "reading needs no publish";
   rabbitmq_node::shared().command("ctl set_vm_memory_high_watermark absolute 1500MB");
   peer other;
   std::promise<maybe_failure> told;

@@ -1,5 +1,6 @@
 /// Holds deliveries back while the cancellations are read after a lost connection. The broker may deliver a job before
-/// the news that it was cancelled in the meantime. Used on the loop only, except for `guard`.
+/// the news that it was cancelled in the meantime. It also holds them while the facts cannot be read. Used on the loop
+/// only, except for `guard`.
 #pragma once
 
 #include <deque>
