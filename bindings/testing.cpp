@@ -1,4 +1,4 @@
-/// The engine of leveret.testing: a worker on the test's own thread, in virtual time.
+/// The engine of leveret.testing: a worker on the test's own threads, in virtual time.
 #include <nanobind/stl/optional.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/vector.h>
@@ -17,6 +17,7 @@
 #include "gil.hpp"
 #include "handlers.hpp"
 #include "handlers/plugin.hpp"
+#include "message/queue_names.hpp"
 #include "worker/inline_worker.hpp"
 
 namespace leveret::bindings {
@@ -46,16 +47,34 @@ class test_worker {
   test_worker& operator=(const test_worker&) = delete;
   ~test_worker() { close(); }
 
-  void run_until_idle() {
+  void run_until_idle(std::uint64_t older) {
     const gil_released released;
-    get().run_until_idle();
+    get().run_until_idle(older);
   }
-  void advance(std::int64_t ms) {
+  void advance(std::int64_t ms, std::uint64_t older) {
     const gil_released released;
-    get().advance(std::chrono::milliseconds(ms));
+    get().advance(std::chrono::milliseconds(ms), older);
+  }
+  [[nodiscard]] std::uint64_t received() const { return get().received(); }
+  [[nodiscard]] nb::tuple take_settled() {
+    const core::settled_jobs settled = get().take_settled();
+    nb::list again;
+    for (const core::message& m : settled.again) {
+      again.append(nb::make_tuple(m.due, nb::bytes(m.data.data(), m.data.size())));
+    }
+    nb::list dead;
+    for (const core::dead_job& job : settled.dead) dead.append(nb::bytes(job.record.data(), job.record.size()));
+    return nb::make_tuple(again, dead);
+  }
+  [[nodiscard]] nb::dict tasks() const {
+    nb::dict out;
+    for (const auto& task : tasks_.tasks()) {
+      out[nb::cast(task->name)] = task->queue.empty() ? std::string(core::kNativeQueue) : task->queue;
+    }
+    return out;
   }
   [[nodiscard]] nb::dict counts() const {
-    const core::tally& counts = get().counts();
+    const core::tally counts = get().counts();
     nb::dict out;
     out["succeeded"] = counts.succeeded;
     out["retried"] = counts.retried;
@@ -92,9 +111,16 @@ void init_testing(nb::module_& m) {
            nb::arg("url"), nb::arg("queues"), nb::arg("plugins"), nb::arg("handlers"), nb::arg("seed"),
            nb::arg("log_level"), nb::arg("ordered_by_tasks"), nb::arg("ended_queues") = std::vector<std::string>(),
            nb::arg("now") = nb::none(), nb::arg("nests") = false)
-      .def("run_until_idle", &test_worker::run_until_idle, "Runs the jobs that are ready, and those that they send.")
-      .def("advance", &test_worker::advance, nb::arg("ms"),
+      .def("run_until_idle", &test_worker::run_until_idle, nb::arg("older") = 0,
+           "Runs the jobs that are ready, and those that they send, but not the first `older` messages. Any thread.")
+      .def("advance", &test_worker::advance, nb::arg("ms"), nb::arg("older") = 0,
            "Lets time pass. Jobs that become due run at their own time.")
+      .def("received", &test_worker::received, "How many messages it has received.")
+      .def("take_settled", &test_worker::take_settled,
+           nb::sig("def take_settled(self) -> tuple[list[tuple[int, bytes]], list[bytes]]"),
+           "With `nests`: (due time, lines) of the retries since the last call, and the records of the dead jobs.")
+      .def("tasks", &test_worker::tasks, nb::sig("def tasks(self) -> dict[str, str]"),
+           "The queue of each task that it can run.")
       .def("counts", &test_worker::counts, nb::sig("def counts(self) -> dict[str, int]"),
            "The counts of the jobs that it has run.")
       .def("wall", &test_worker::wall, "The virtual time, milliseconds since 1970.")

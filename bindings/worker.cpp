@@ -101,6 +101,7 @@ class embedded_worker {
     out["grace_exceeded"] = summary.grace_exceeded;
     return out;
   }
+  void hurry() { get().hurry(); }
 
   /// For the child after a fork: the worker's threads do not exist there, so it can neither be used nor stopped.
   void abandon() noexcept {
@@ -174,6 +175,7 @@ void init_worker(nb::module_& m) {
       .def("stop", &embedded_worker::stop, nb::arg("grace"),
            nb::sig("def stop(self, grace: float) -> dict[str, typing.Any]"),
            "Lets running jobs finish within `grace` seconds. Returns the counts.")
+      .def("hurry", &embedded_worker::hurry, "Ends the grace period of a `stop` that another thread has called.")
       .def("take_log", &embedded_worker::take_log, nb::arg("seconds"),
            nb::sig("def take_log(self, seconds: float) -> list[tuple[int, str, str, str]]"),
            "Returns (level, event, job, text) for each log entry since the last call. Waits for the first one. Needs "

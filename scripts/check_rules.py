@@ -64,7 +64,7 @@ errors
 _tasks
 _admin _handlers logs
 otel schedules
-_monitoring worker
+_monitoring _testing worker
 app testing
 __init__
 _programs dashboard pytest_plugin

@@ -27,40 +27,43 @@ Some code sends jobs and then uses what they did. For its tests, `Engine(app, ea
 
 from __future__ import annotations
 
-import asyncio
 import threading
-from asyncio import CancelledError
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from leveret._base.blocking import without_loop_warning
 from leveret._base.clock import told_by
 from leveret._base.durations import milliseconds, moment
 from leveret._handlers.ended_hooks import ENDED_TASK
-from leveret._handlers.handler import REJECTED, RETRY_AFTER, Handlers
+from leveret._handlers.handler import Handlers
 from leveret._tasks.publishing import connection_of
+from leveret._testing.runs import Runs
+from leveret._testing.sent import Sent
 from leveret._types.arguments import JobLine, arguments
 from leveret._types.reference_codec import decode_line, split_lines
-from leveret.errors import Reject, RetryAfter
 from leveret.worker import WorkerCounts
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
     from os import PathLike
     from types import TracebackType
     from typing import Self
 
     from leveret import _core
-    from leveret._handlers.handler import Handler, Verdict
     from leveret._tasks.registry import AnyApp
     from leveret._tasks.task import Sender
+    from leveret._testing.sent import Message
     from leveret.schedules.leader import TestKeeper
 
 __all__ = ["Engine", "SentJob"]
 
+_EAGER_COROUTINES = 10_000
+"""In eager mode, coroutines wait for the jobs that they send, so several run at the same time."""
 _numbers = count(1)
 _started: list[Engine] = []
 """The running engine. There is only one clock."""
@@ -86,27 +89,6 @@ class SentJob(NamedTuple):
     """The time between sending the job and its start."""
     headers: dict[str, Any] = {}  # noqa: RUF012 - nobody changes it
     """The headers, including those from `Middleware.sending`."""
-
-
-class _EagerClient:
-    """The app's connection in eager mode. Each job runs before the call that sent it returns."""
-
-    def __init__(self, client: _core.Client, run: Callable[[], None]) -> None:
-        self._client = client
-        self._run = run
-
-    def __getattr__(self, name: str) -> Any:
-        """Return an attribute of the connection. Methods that send also run the jobs."""
-        found = getattr(self._client, name)
-        if not name.startswith("send") or name.endswith("soon"):
-            return found
-
-        def send(*args: Any, **kwargs: Any) -> Any:
-            sent = found(*args, **kwargs)
-            self._run()
-            return sent
-
-        return send
 
 
 class Engine:
@@ -135,12 +117,12 @@ class Engine:
         Args:
             app: The app whose tasks are run.
             queues: The queues to take jobs from. By default the queues of the tasks.
-            plugins: Compiled C++ tasks to run as well.
+            plugins: Compiled C++ tasks to run as well. Without its plugin a job stays in its queue, with a warning.
             seed: For the random part of retry delays. The same seed leads to the same times.
             log_level: The lowest level of log lines on standard error: debug, info, warning or error.
             eager: Run each job inside its `send`, with its retries, and raise the exception of its last attempt there.
-                It does not wait for delays: the clock moves to the job's time, and retries follow immediately.
-                Exceptions are retried only if the task sets `max_retries`.
+                Any thread may send. Nothing waits: the clock moves past delays and `RetryAfter`. Exceptions are
+                retried only if the task sets `max_retries`, and then immediately.
             now: The time at the start, a datetime with a time zone. By default the computer's time.
 
         Raises:
@@ -158,13 +140,12 @@ class Engine:
         self._worker: _core.TestWorker | None = None
         self._keeper: TestKeeper | None = None
         self._thread = 0
+        self._runs = Runs(eager=eager)
+        self._messages = Sent(app, {}, ())
+        self._lock = threading.Lock()
         self._sent: list[SentJob] = []
-        self._interruption: BaseException | None = None
-        self._runs = False
-        self._raised: BaseException | None = None
-        """In eager mode: the exception of a job's last attempt."""
-        self._seen = 0
-        """In eager mode: how many of the sent jobs are due."""
+        self._read = 0
+        """How many of the messages have their jobs in `_sent`."""
         self._parameters: dict[str, Any] = {}
 
     def __enter__(self) -> Self:
@@ -187,7 +168,10 @@ class Engine:
         url = f"memory://leveret-testing-{next(_numbers)}"
         with ExitStack() as stack:
             stack.enter_context(self._connection.redirected(url))
-            handlers = stack.enter_context(Handlers([self._app], concurrency=1, told=self._judge))
+            concurrency = _EAGER_COROUTINES if self._eager else 1
+            handlers = stack.enter_context(Handlers([self._app], concurrency=concurrency, told=self._runs.judge))
+            for handler in handlers:
+                self._runs.watch(handler)
             self._parameters = {handler.name: handler.parameters for handler in handlers}
             self._connection.client()  # the broker exists only while a program is connected
             worker = _core.TestWorker(
@@ -205,7 +189,8 @@ class Engine:
             stack.callback(worker.close)
             stack.enter_context(told_by(worker.wall))
             if self._eager:
-                stack.enter_context(self._sending_eagerly())
+                stack.enter_context(without_loop_warning())  # a send blocks the loop here, as it should
+                stack.enter_context(self._connection.sending_eagerly(self._runs))
             self._keeper = TestKeeper(self._app, worker.wall())
             self._connection.engine_thread = threading.get_ident()
             stack.callback(setattr, self._connection, "engine_thread", 0)
@@ -214,14 +199,16 @@ class Engine:
             self._stack = stack.pop_all()
         self._worker = worker
         self._thread = threading.get_ident()
-        self._sent = []
-        self._seen = 0
+        self._messages = Sent(self._app, worker.tasks(), self._queues)
+        self._sent, self._read = [], 0
+        self._runs.start(worker, self._messages)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None, /
     ) -> None:
         """End it. Jobs that did not run are lost."""
+        self._runs.stop()
         self._worker = None
         self._stack.close()
 
@@ -232,7 +219,7 @@ class Engine:
         the exceptions with which pytest ends a test are raised in the test, after all jobs have run.
 
         Raises:
-            RuntimeError: If a handler calls it.
+            RuntimeError: If a handler calls it, or a job asks for uncounted retries without a delay 10,000 times.
         """
         return self._run(lambda worker: worker.run_until_idle())
 
@@ -257,96 +244,22 @@ class Engine:
         worker.advance(end - worker.wall())
 
     def _run(self, jobs: Callable[[_core.TestWorker], None]) -> WorkerCounts:
-        worker, before = self._running()
-        if self._runs:
+        worker = self._running()
+        if self._thread != threading.get_ident():
+            raise RuntimeError("cannot use this engine in this thread: it belongs to the one that started it")
+        if self._runs.in_handler:
             raise RuntimeError(
                 "cannot run this engine's jobs from one of them: one runs at a time, the others after it"
             )
-        self._runs = True
-        try:
-            with _outside_the_loop():
-                jobs(worker)
-        finally:
-            self._runs = False
-        self._pass_on()
-        return _since(before, worker)
-
-    @contextmanager
-    def _sending_eagerly(self) -> Generator[None]:
-        """Run the app's jobs where they are sent."""
-        from leveret._base import blocking as module
-
-        connection: Any = self._connection
-        waiting: Any = module
-        client = connection.client()
-        warned, waiting._warned = waiting._warned, True  # noqa: SLF001 - `send_async` blocks the loop here, as it should
-        eager: Any = _EagerClient(client, self._run_sent)
-        connection._client = eager  # noqa: SLF001 - the test's connection
-        connection.eager = True
-        try:
-            yield
-        finally:
-            connection.eager = False
-            waiting._warned = warned  # noqa: SLF001 - as above
-            if connection._client is not None:  # noqa: SLF001 - as above
-                connection._client = client  # noqa: SLF001 - as above
-
-    def _run_sent(self) -> None:
-        """Run the jobs that were just sent. Handlers may call this, and their jobs then run inside of them."""
-        worker = self._worker
-        if worker is None or threading.get_ident() != self._thread:
-            return  # a job from a coroutine or another thread runs at the test's next call
-        before, self._runs = self._runs, True
-        self._raised = None
-        try:
-            with _outside_the_loop():
-                worker.run_until_idle()
-                sent = self.sent()
-                delays, self._seen = [job.delay for job in sent[self._seen :]], len(sent)
-                if wait := max(delays, default=timedelta(0)):
-                    worker.advance(milliseconds(wait, "delay"))
-        finally:
-            self._runs = before
-        self._pass_on()
-        error, self._raised = self._raised, None
-        if error is not None:
-            raise error
-
-    def _judge(self, handler: Handler, error: BaseException, verdict: Verdict, last_attempt: bool) -> Verdict:  # noqa: FBT001 - of Handler
-        """Note the exception of an attempt, and return the verdict on its job."""
-        self._note(error)
-        if not self._eager:
-            return verdict
-        outcome, text, _, following = verdict
-        asked = isinstance(error, RetryAfter) and outcome == RETRY_AFTER
-        if not asked and outcome != REJECTED:
-            retried = handler.max_retries >= 0 and handler.name != ENDED_TASK and not isinstance(error, RecursionError)
-            outcome = RETRY_AFTER if retried else REJECTED
-        charged = following is None or following[0]
-        if outcome == REJECTED or (last_attempt and charged):
-            self._raised = error
-            if asked:  # the handler that sent this job must not raise it too
-                self._raised = RuntimeError(f'"{handler.name}" asked for another attempt after its last one: {error}')
-        return outcome, text, 0, following
-
-    def _note(self, error: BaseException) -> None:
-        """Keep an exception that was meant for the test and reached a handler: Ctrl-C, a timeout, `pytest.fail`."""
-        meant_for_the_job = isinstance(
-            error, (Exception, Reject, RetryAfter, SystemExit, GeneratorExit, CancelledError)
-        )
-        if not meant_for_the_job and threading.get_ident() == self._thread:
-            self._interruption = error
-
-    def _pass_on(self) -> None:
-        """Raise the exception that was meant for the test. Its job has failed too."""
-        error, self._interruption = self._interruption, None
-        if error is not None:
-            raise error
+        before = worker.counts()
+        self._runs.run(partial(jobs, worker))
+        after = worker.counts()
+        return WorkerCounts(**{name: after[name] - before[name] for name in WorkerCounts._fields})
 
     @property
     def now(self) -> datetime:
         """The engine's time in UTC: the computer's time at the start plus the time that `advance` added."""
-        return datetime.fromtimestamp(self._running()[0].wall() / 1000, UTC)
+        return datetime.fromtimestamp(self._running().wall() / 1000, UTC)
 
     def sent(self, task: Sender[..., Any] | str | None = None) -> list[SentJob]:
         """Return the jobs sent since the start, by the test and by handlers, in order; run or not.
@@ -355,53 +268,28 @@ class Engine:
             task: Only those of this task, or of the task of this name.
         """
         self._running()
-        for message, queue, delay_ms, body in self._connection.client().take_recorded():
-            delay = timedelta(milliseconds=delay_ms)
-            for number, line in enumerate(split_lines(body), 1):
-                job = decode_line(line)
-                if job.task == ENDED_TASK:
-                    continue
-                name = job.id or f"{message}/{number}"
-                carried = msgspec.json.decode(line, type=JobLine)
-                args, kwargs = arguments(carried, self._parameters.get(job.task, ()))
-                self._sent.append(SentJob(name, job.task, args, kwargs, queue, delay, carried.headers or {}))
+        with self._lock:
+            for message in self._messages.messages()[self._read :]:
+                self._sent += self._jobs_of(message)
+                self._read += 1
         wanted = task if isinstance(task, str) or task is None else task.name
         return [job for job in self._sent if wanted is None or job.task == wanted]
 
-    def _running(self) -> tuple[_core.TestWorker, dict[str, int]]:
+    def _jobs_of(self, message: Message) -> Iterator[SentJob]:
+        delay = timedelta(milliseconds=message.delay_ms)
+        for number, line in enumerate(split_lines(message.lines), 1):
+            job = decode_line(line)
+            if job.task != ENDED_TASK:
+                name = job.id or f"{message.id}/{number}"
+                carried = msgspec.json.decode(line, type=JobLine)
+                args, kwargs = arguments(carried, self._parameters.get(job.task, ()))
+                yield SentJob(name, job.task, args, kwargs, message.queue, delay, carried.headers or {})
+
+    def _running(self) -> _core.TestWorker:
         if self._worker is None:
             raise RuntimeError("cannot use this engine: it does not run; use it in a with block, or by leveret_engine")
-        if self._thread != threading.get_ident():
-            raise RuntimeError("cannot use this engine in this thread: it belongs to the one that started it")
-        return self._worker, self._worker.counts()
+        return self._worker
 
     def __repr__(self) -> str:
         """Return its app."""
         return f"<Engine of {self._app!r}>"
-
-
-@contextmanager
-def _outside_the_loop() -> Generator[None]:
-    """Run without an event loop in this thread for a while, as in a worker, because handlers may start one.
-
-    Uses the functions that asyncio provides for other event loops.
-    """
-    loop = asyncio._get_running_loop()  # noqa: SLF001 - documented
-    if loop is None:
-        yield
-        return
-    task = asyncio.current_task()
-    if task is not None:
-        asyncio.tasks._leave_task(loop, task)  # noqa: SLF001 - documented
-    asyncio._set_running_loop(None)  # noqa: SLF001 - documented
-    try:
-        yield
-    finally:
-        asyncio._set_running_loop(loop)  # noqa: SLF001 - documented
-        if task is not None:
-            asyncio.tasks._enter_task(loop, task)  # noqa: SLF001 - documented
-
-
-def _since(before: dict[str, int], worker: _core.TestWorker) -> WorkerCounts:
-    after = worker.counts()
-    return WorkerCounts(**{name: after[name] - before[name] for name in WorkerCounts._fields})

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import math
 import threading
+import time
+import warnings
+from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
+from leveret._base.blocking import in_cell
 from leveret._base.durations import seconds
 from leveret._base.former_names import with_former_names
 from leveret._jobs.connection import RunningWorker, notice_fork, running_workers
 from leveret._tasks.publishing import connection_of
+from leveret._tasks.registry import is_from_cell, ordered_queues
 from leveret.errors import ResultTimeout
 
 if TYPE_CHECKING:
@@ -21,7 +26,6 @@ if TYPE_CHECKING:
 
     from leveret import _core
     from leveret._handlers.handler import Handlers
-    from leveret._handlers.worker_logs import LogPump
     from leveret._tasks.registry import AnyApp
     from leveret.schedules.leader import Thread
 
@@ -29,6 +33,11 @@ __all__ = ["Worker", "WorkerCounts"]
 
 _GRACE = 25.0
 _MOST_THREADS = 4096
+_UPDATE_AFTER = 0.5
+"""Seconds after a task's definition until a running worker has it, unless a send needs it earlier."""
+_STOPS_WITHIN = 1.0
+"""Seconds in which a core that is told to stop has certainly stopped to start jobs."""
+_UNLIMITED = 1e9
 
 
 class WorkerCounts(NamedTuple):
@@ -48,6 +57,47 @@ class WorkerCounts(NamedTuple):
     """Returned to the queue without running: the worker stopped, or did not know the task."""
 
 
+class _Core:
+    """A running worker of the C++ core, with its log. Its tasks cannot change, so another one replaces it."""
+
+    def __init__(self, core: _core.Worker) -> None:
+        """Start it."""
+        from leveret._handlers.worker_logs import LogPump
+
+        self.core = core
+        self.counts: dict[str, int] = {}
+        """Empty until it has stopped."""
+        self._retiring: threading.Thread | None = None
+        self._log = LogPump(core)
+        try:
+            core.start()
+        except BaseException:
+            self._log.stop()
+            raise
+
+    def retire(self) -> None:
+        """Start no more jobs. Running ones may take as long as they need, and the caller does not wait for them."""
+        self._retiring = threading.Thread(target=self._stop, args=(_UNLIMITED,), name="leveret-retiring", daemon=True)
+        self._retiring.start()
+        self._retiring.join(_STOPS_WITHIN)
+
+    def stop(self, grace: float) -> None:
+        """Do what `Worker.stop` describes."""
+        if self._retiring is None:
+            self._stop(grace)
+            return
+        self._retiring.join(grace)
+        self.core.hurry()
+        self._retiring.join()
+
+    def _stop(self, grace: float) -> None:
+        try:
+            counts = self.core.stop(grace)
+            self.counts = {name: counts[name] for name in WorkerCounts._fields}
+        finally:
+            self._log.stop()
+
+
 @with_former_names
 class Worker:
     """Runs an app's jobs on threads of this process: its Python tasks, and those of plugins.
@@ -55,6 +105,8 @@ class Worker:
     In a `with` block it runs while the program continues. `run_until_idle` runs the waiting jobs, and returns. Python
     tasks share this program's interpreter lock, and a job that crashes also ends the program. `leveret worker` uses
     separate processes instead.
+
+    It also runs tasks that are defined, or defined again, after `start`, as in a notebook.
 
     Example:
         >>> import leveret
@@ -93,74 +145,153 @@ class Worker:
         self._log_level = log_level
         self._lock = threading.Lock()
         self._handlers: Handlers | None = None
-        self._core: _core.Worker | None = None
-        self._log: LogPump | None = None
+        """Set while it runs."""
         self._schedules: Thread | None = None
+        self._cores: list[_Core] = []
+        """The last one takes jobs. The others finish those that they had started."""
+        self._counts: Counter[str] = Counter()
+        """Of the cores that have stopped."""
+        self._updating = threading.RLock()
+        """Guards `_cores` while it runs. Handlers wait for this lock when they send, so `stop` cannot keep it."""
+        self._follows = False
+        """Whether it takes over the tasks that are defined later."""
+        self._outdated = False
 
     def start(self) -> None:
         """Connect and start to run jobs. When this returns, the worker takes jobs.
 
         Raises:
             RuntimeError: If it is already running.
-            ValueError: If there is no task to run, or a plugin cannot be loaded.
+            ValueError: If a plugin cannot be loaded, or there is no task to run. A notebook may define its tasks later.
             BrokerUnavailable: If the broker cannot be reached.
         """
         self._start(burst=False)
         try:
             self._look_for_schedules()
+            self._warn_of_earlier_workers()
         except BaseException:
             self.stop(0)
             raise
 
-    def _start(self, *, burst: bool) -> _core.Worker:
-        from leveret import _core
+    def _start(self, *, burst: bool) -> None:
         from leveret._handlers.handler import Handlers
-        from leveret._handlers.worker_logs import LogPump
-        from leveret._tasks.registry import ordered_queues
 
         notice_fork()
         with self._lock:
-            if self._core is not None:
+            if self._handlers is not None:
                 raise RuntimeError(f"cannot start a worker of {self._app!r}: it runs already; stop it first")
             connection = connection_of(self._app)
             handlers = Handlers([self._app], concurrency=self._concurrency)
             handlers.__enter__()
             try:
                 connection.client()  # memory:// exists only while a program is connected, and results may be read later
-                core = _core.Worker(
-                    self._plugins,
-                    connection.broker_url(),
-                    self._queues,
-                    self._threads,
-                    burst=burst,
-                    log_level=self._log_level,
-                    handlers=handlers,
-                    keep_log=True,
-                    ordered_by_tasks=ordered_queues(self._app),
-                    first_queues=handlers.ended_queues,
-                    ended_queue=next(iter(handlers.ended_queues), ""),
-                )
-                log = LogPump(core)
-                try:
-                    core.start()
-                except BaseException:
-                    log.stop()
-                    raise
+                if len(handlers) or self._plugins:
+                    self._cores = [self._new_core(handlers, burst=burst)]
+                elif burst or not in_cell():
+                    raise ValueError(  # noqa: TRY301 - the lifespans must be left
+                        f"cannot start a worker of {self._app!r}: no task is registered; import the modules that "
+                        "declare its tasks, name them in App(include=[...]), or pass plugins=[...] for tasks in C++"
+                    )
             except BaseException:
                 handlers.__exit__()
                 raise
-            self._handlers, self._core, self._log = handlers, core, log
+            self._handlers, self._follows = handlers, not burst
             running_workers[self] = RunningWorker(
-                connection, self._look_for_schedules, self._leave_to_parent, self.stop
+                connection, self._look_for_schedules, self._leave_to_parent, self.stop, self._tasks_changed
             )
-            return core
+
+    def _new_core(self, handlers: Handlers, *, burst: bool = False) -> _Core:
+        from leveret import _core
+
+        return _Core(
+            _core.Worker(
+                self._plugins,
+                connection_of(self._app).broker_url(),
+                self._queues,
+                self._threads,
+                burst=burst,
+                log_level=self._log_level,
+                handlers=handlers,
+                keep_log=True,
+                ordered_by_tasks=ordered_queues(self._app),
+                first_queues=handlers.ended_queues,
+                ended_queue=next(iter(handlers.ended_queues), ""),
+            )
+        )
+
+    def _warn_of_earlier_workers(self) -> None:
+        """Warn if a cell has created its app again, while a worker of the earlier app takes the same jobs."""
+        url = connection_of(self._app).broker_url()
+        apps = [each._app for each in list(running_workers) if isinstance(each, Worker)]  # noqa: SLF001 - a Worker
+        for app in (app for app in apps if app is not self._app and connection_of(app).broker_url() == url):
+            for name in (name for name, task in app.tasks.items() if name in self._app.tasks and is_from_cell(task)):
+                warnings.warn(
+                    f'another worker of this notebook still runs an earlier definition of "{name}"; call its stop() '
+                    "before you create the app again, or restart the kernel",
+                    RuntimeWarning,
+                    stacklevel=3,
+                )
+                return
+
+    def _tasks_changed(self) -> None:
+        """Update soon, once for all tasks that a cell or a module defines."""
+        with self._updating:
+            if self._follows and not self._outdated:
+                self._outdated = True
+                connection_of(self._app).outdated.add(self._update)
+                timer = threading.Timer(_UPDATE_AFTER, self._update_with_schedules)
+                timer.daemon = True
+                timer.start()
+
+    def _update(self) -> None:
+        """Replace the core by one that has the app's present tasks. If that fails, the earlier core goes on."""
+        with self._updating:
+            if not self._outdated or self._handlers is None:
+                return
+            self._outdated = False
+            try:
+                self._handlers.compile()
+                if len(self._handlers) or self._plugins:
+                    self._replace_core(self._new_core(self._handlers))
+            except Exception as error:  # noqa: BLE001 - no caller has asked for this
+                import logging
+
+                logging.getLogger("leveret.worker").error(  # noqa: TRY400 - the message has the cause
+                    "a worker of %r cannot take over the tasks that were just defined, and runs the earlier ones: %s; "
+                    "define them again, or restart the worker",
+                    self._app,
+                    error,
+                )
+            finally:
+                if not self._outdated:
+                    connection_of(self._app).outdated.discard(self._update)
+
+    def _replace_core(self, new: _Core) -> None:
+        self._cores.append(new)
+        for core in self._cores[-2:-1]:
+            core.retire()
+        for core in [core for core in self._cores if core.counts]:
+            self._counts.update(core.counts)
+            self._cores.remove(core)
+
+    def _update_with_schedules(self) -> None:
+        """Update, and read the schedules again. Their thread sends, so `_update` itself cannot wait for it."""
+        self._update()
+        with self._lock:
+            self._stop_schedules()
+        self._look_for_schedules()
+
+    def _stop_schedules(self) -> None:
+        schedules, self._schedules = self._schedules, None
+        if schedules is not None:
+            schedules.stop()
 
     def _look_for_schedules(self) -> None:
         """Start a thread for the schedules, if there are any."""
         from leveret._base.config import lookup
 
         with self._lock:
-            if self._schedules is None and self._core is not None and lookup("schedules").value:
+            if self._schedules is None and self._handlers is not None and lookup("schedules").value:
                 from leveret.schedules.leader import keep
 
                 self._schedules = keep(self._app)
@@ -178,32 +309,32 @@ class Worker:
         limit = self._grace if grace is None else seconds(grace, "grace")
         notice_fork()
         with self._lock:
-            core, self._core = self._core, None
-            handlers, self._handlers = self._handlers, None
+            with self._updating:
+                self._follows = self._outdated = False
+                connection_of(self._app).outdated.discard(self._update)
+                handlers, self._handlers = self._handlers, None
+                cores, self._cores = self._cores, []
+                counts, self._counts = self._counts, Counter()
             running_workers.pop(self, None)
-            if core is None or handlers is None:
-                return WorkerCounts(0, 0, 0, 0, 0, 0)
-            log, self._log = self._log, None
-            schedules, self._schedules = self._schedules, None
-            if schedules is not None:
-                schedules.stop()
-            try:
-                counts = core.stop(limit)
-            finally:
-                handlers.__exit__()
-                if log is not None:
-                    log.stop()
+            if handlers is not None:
+                self._stop_schedules()
+                end = time.monotonic() + limit
+                try:
+                    for core in reversed(cores):
+                        core.stop(max(0.0, end - time.monotonic()))
+                        counts.update(core.counts)
+                finally:
+                    handlers.__exit__()
         return WorkerCounts(**{name: counts[name] for name in WorkerCounts._fields})
 
     def _leave_to_parent(self) -> None:
         """Forget everything in a child process after a fork."""
-        self._lock = threading.Lock()
-        core, self._core = self._core, None
-        self._handlers = None
-        self._log = None
-        self._schedules = None
-        if core is not None:
-            core.abandon()
+        self._lock, self._updating = threading.Lock(), threading.RLock()
+        self._follows = self._outdated = False
+        self._handlers = self._schedules = None
+        cores, self._cores, self._counts = self._cores, [], Counter()
+        for each in cores:
+            each.core.abandon()
 
     def run_until_idle(self, timeout: float | timedelta | None = None) -> WorkerCounts:
         """Run all waiting jobs, the jobs that they send, and their retries, and return.
@@ -218,7 +349,8 @@ class Worker:
             RuntimeError: If it is already running.
         """
         limit = math.inf if timeout is None else seconds(timeout, "timeout")
-        core = self._start(burst=True)
+        self._start(burst=True)
+        core = self._cores[0].core
         try:
             finished = core.wait_finished(limit)
         finally:
@@ -243,4 +375,4 @@ class Worker:
 
     def __repr__(self) -> str:
         """Return its app, and whether it runs."""
-        return f"<Worker of {self._app!r}, {'running' if self._core is not None else 'stopped'}>"
+        return f"<Worker of {self._app!r}, {'running' if self._handlers is not None else 'stopped'}>"

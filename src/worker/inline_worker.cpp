@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <condition_variable>
-#include <deque>
 #include <functional>
 #include <map>
 #include <mutex>
@@ -20,6 +19,7 @@
 #include "pools/pool.hpp"
 #include "pools/threads.hpp"
 #include "transports/default_url.hpp"
+#include "transports/forwarding_transport.hpp"
 #include "worker/pauses.hpp"
 #include "worker/tracker.hpp"
 #include "worker/worker.hpp"
@@ -30,8 +30,9 @@ namespace {
 /// Valid at any time of the sender's clock, which may be years away from the test's clock.
 constexpr std::chrono::hours kProgressKept{24 * 365 * 100};
 
-/// How deeply handlers may run each other's jobs. Python's own limit for recursion is lower.
-constexpr std::uint32_t kMaxNested = 1'000;
+/// A job that a handler sends must not wait behind older ones in its queue, so the worker takes all messages.
+constexpr std::uint32_t kAllMessages = 1U << 30;
+constexpr std::uint64_t kAllBytes = std::uint64_t{1} << 60;
 
 /// A manual loop whose thread can wait for posts from other threads.
 class waiting_loop final : public loop {
@@ -70,21 +71,22 @@ class waiting_loop final : public loop {
   std::uint64_t posts_ = 0;
 };
 
-/// Runs lines on the thread that calls `run_waiting`.
+/// Runs lines on the threads that call `run_waiting`. Each call needs the worker's turn.
 class inline_pool final : public pool {
  public:
   inline_pool(run_settings& settings, loop& l, bool nests)
-      : settings_(settings), loop_(l), threads_(nests ? kMaxNested : 1) {}
+      : settings_(settings), loop_(l), threads_(nests ? kAllMessages : 1) {}
 
   [[nodiscard]] std::uint32_t threads() const override { return threads_; }
   std::shared_ptr<work> run(delivery d, work::ended on_ended) override {
-    ++unended_;
-    auto w = std::make_shared<thread_work>(std::move(d), 1, loop_,
-                                           [this, then = std::move(on_ended)](const std::shared_ptr<work>& ended) {
-                                             --unended_;
-                                             then(ended);
-                                           });
-    waiting_.push_back(w);
+    const std::uint64_t number = ++received_;
+    auto w = std::make_shared<thread_work>(
+        std::move(d), 1, loop_, [this, number, then = std::move(on_ended)](const std::shared_ptr<work>& ended) {
+          unended_.erase(number);
+          then(ended);
+        });
+    unended_.insert(number);
+    waiting_.emplace(number, w);
     return w;
   }
   void prioritize(const std::string& queue, job_priority priority) override { priorities_[queue] = priority; }
@@ -92,45 +94,71 @@ class inline_pool final : public pool {
   [[nodiscard]] bool abandon() override { return false; }
   void stop() override {}
 
-  /// Returns whether there was anything to run. A handler may call this, and its jobs then run inside of it.
-  bool run_waiting() {
-    if (waiting_.empty()) return false;
-    if (runners_.size() == running_) runners_.push_back(std::make_unique<attempt_runner>(settings_, loop_));
-    attempt_runner& runner = *runners_[running_++];
-    while (!waiting_.empty()) run_lines(runner, take_next(), 0);
-    runner.rest();
-    --running_;
+  /// Runs the works after the first `older`, and returns whether there were any. Unlocks `turn` while handlers run,
+  /// because they may call this too.
+  bool run_waiting(std::unique_lock<std::mutex>& turn, std::uint64_t older) {
+    std::shared_ptr<thread_work> next = take_next(older);
+    if (!next) return false;
+    if (free_runners_.empty()) free_runners_.push_back(std::make_unique<attempt_runner>(settings_, loop_));
+    std::unique_ptr<attempt_runner> runner = std::move(free_runners_.back());
+    free_runners_.pop_back();
+    for (; next; next = take_next(older)) {
+      turn.unlock();
+      run_lines(*runner, next, 0);
+      runner->rest();  // no thread waits for the turn while it has an interpreter's lock
+      turn.lock();
+    }
+    free_runners_.push_back(std::move(runner));
     return true;
   }
-  /// The number of works that have not ended, without those that have called this: some of their lines run without a
-  /// thread.
-  [[nodiscard]] bool has_unended() const noexcept { return unended_ > running_; }
+  [[nodiscard]] std::uint64_t received() const noexcept { return received_; }
+  /// Whether a work after the first `older` has not ended.
+  [[nodiscard]] bool has_unended(std::uint64_t older) const { return unended_.upper_bound(older) != unended_.end(); }
 
  private:
   [[nodiscard]] job_priority priority_of(const std::shared_ptr<thread_work>& w) const {
     const auto found = priorities_.find(w->what().msg.queue);
     return found == priorities_.end() ? job_priority::normal : found->second;
   }
-  /// The first one with the highest priority.
-  std::shared_ptr<thread_work> take_next() {
-    auto next = waiting_.begin();
+  /// Of the works after the first `older`, the first one with the highest priority. Null if none waits.
+  std::shared_ptr<thread_work> take_next(std::uint64_t older) {
+    auto next = waiting_.upper_bound(older);
+    if (next == waiting_.end()) return nullptr;
     for (auto each = next; !priorities_.empty() && each != waiting_.end(); ++each) {
-      if (priority_of(*each) < priority_of(*next)) next = each;
+      if (priority_of(each->second) < priority_of(next->second)) next = each;
     }
-    std::shared_ptr<thread_work> taken = std::move(*next);
-    waiting_.erase(next);
-    return taken;
+    return std::move(waiting_.extract(next).mapped());
   }
 
   run_settings& settings_;
   loop& loop_;
   // How many messages the worker takes, because handlers that run others still have their own.
   const std::uint32_t threads_;
-  std::vector<std::unique_ptr<attempt_runner>> runners_;
-  std::size_t running_ = 0;  // how many of them are running, each inside a handler of the previous one
-  std::deque<std::shared_ptr<thread_work>> waiting_;
+  std::vector<std::unique_ptr<attempt_runner>> free_runners_;
   std::map<std::string, job_priority> priorities_;  // by queue; all others are normal
-  std::size_t unended_ = 0;
+  std::uint64_t received_ = 0;                      // numbers the works, from 1
+  std::map<std::uint64_t, std::shared_ptr<thread_work>> waiting_;
+  std::set<std::uint64_t> unended_;
+};
+
+/// Notes the retries and the dead jobs that a worker stores.
+class watched_broker final : public forwarding_transport {
+ public:
+  watched_broker(std::unique_ptr<transport> broker, settled_jobs& noted)
+      : forwarding_transport(std::move(broker)), noted_(noted) {}
+
+  void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) override {
+    for (const settlement& one : settlements) {
+      for (const message& m : one.publish) {
+        if (m.find_header(kHeaderUnknownSince) == nullptr) noted_.again.push_back(m);
+      }
+      noted_.dead.insert(noted_.dead.end(), one.dead.begin(), one.dead.end());
+    }
+    forwarding_transport::settle(std::move(settlements), std::move(then));
+  }
+
+ private:
+  settled_jobs& noted_;
 };
 
 /// Stops the process's wall clock while it exists.
@@ -161,21 +189,23 @@ struct inline_worker::state {
     running.log = &log;
   }
 
-  /// Runs everything that can run now.
-  void settle_down() {
+  /// Runs everything that can run now. `held` has the turn.
+  void settle_down(std::unique_lock<std::mutex>& held, std::uint64_t older) {
     // Another part of the program may have paused a queue, or sent the first job of a priority. Handlers may do so too,
     // so this is checked once more at the end.
     for (bool looked = false;;) {
       if (!std::exchange(looked, true)) paused->look([](const maybe_failure&) {});
       const std::uint64_t seen = events.posts();
       events.inner().run_until_idle();
-      if (runs->run_waiting()) {
+      if (runs->run_waiting(held, older)) {
         looked = false;
         continue;
       }
       if (!events.inner().idle()) continue;
-      if (!runs->has_unended()) return;
+      if (!runs->has_unended(older)) return;
+      held.unlock();
       events.wait_for_post(seen);
+      held.lock();
     }
   }
 
@@ -203,6 +233,8 @@ struct inline_worker::state {
   };
 
   const broker_in_use in_use;
+  std::mutex turn;  // held by the thread that runs the loop or uses the pool, but not while a handler runs
+  settled_jobs settled;
   stopped_clock clock;
   jobs_of_test jobs{*this};
   run_settings running;
@@ -221,6 +253,7 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   check_worker_options(checked, tasks);
   state& s = *state_;
   s.broker = open_memory(options.url, s.events, {});
+  if (options.nests) s.broker = std::make_unique<watched_broker>(std::move(s.broker), s.settled);
   s.running.control = &s.jobs;
   s.runs = std::make_unique<inline_pool>(s.running, s.events, options.nests);
   tracker_settings settings;
@@ -228,7 +261,7 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   if (!options.ended_queues.empty()) settings.settling.ended_queue = options.ended_queues.front();
   settings.first = options.ended_queues;
   checked.first_queues = std::move(options.ended_queues);
-  if (options.nests) settings.most.messages = kMaxNested;
+  if (options.nests) settings.most = {kAllMessages, kAllBytes};
   for (const std::string& queue : options.ordered_by_tasks) {
     if (std::count(checked.queues.begin(), checked.queues.end(), queue) > 0) checked.ordered.push_back(queue);
   }
@@ -267,23 +300,40 @@ inline_worker::~inline_worker() {
   }
 }
 
-void inline_worker::run_until_idle() { state_->settle_down(); }
+void inline_worker::run_until_idle(std::uint64_t older) {
+  std::unique_lock<std::mutex> held(state_->turn);
+  state_->settle_down(held, older);
+}
 
-void inline_worker::advance(std::chrono::milliseconds time) {
+void inline_worker::advance(std::chrono::milliseconds time, std::uint64_t older) {
   state& s = *state_;
-  s.settle_down();
+  std::unique_lock<std::mutex> held(s.turn);
+  s.settle_down(held, older);
   const loop::clock::time_point end = s.events.now() + time;
   for (;;) {
     const std::optional<loop::clock::time_point> next = s.events.inner().next_timer();
     if (!next || *next > end) break;
     s.pass_to(*next);
-    s.settle_down();
+    s.settle_down(held, older);
   }
   s.pass_to(end);
-  s.settle_down();
+  s.settle_down(held, older);
 }
 
-const tally& inline_worker::counts() const { return state_->decisions->counts(); }
+std::uint64_t inline_worker::received() const {
+  const std::lock_guard<std::mutex> held(state_->turn);
+  return state_->runs->received();
+}
+
+settled_jobs inline_worker::take_settled() {
+  const std::lock_guard<std::mutex> held(state_->turn);
+  return std::exchange(state_->settled, {});
+}
+
+tally inline_worker::counts() const {
+  const std::lock_guard<std::mutex> held(state_->turn);
+  return state_->decisions->counts();
+}
 
 unix_ms inline_worker::wall() const { return state_->events.wall(); }
 

@@ -11,6 +11,7 @@
 
 #include "handlers/call_frame.hpp"
 #include "handlers/registry.hpp"
+#include "message/message.hpp"
 #include "worker/settling.hpp"
 
 namespace leveret::core {
@@ -26,8 +27,14 @@ struct inline_worker_options {
   bool nests = false;                     ///< handlers call `run_until_idle` for the jobs that they send
 };
 
-/// Create, use and destroy it on one thread. Only one may exist in a process, because it stops the wall clock, so that
-/// jobs from other threads follow the virtual time too.
+/// What became of jobs that did not succeed.
+struct settled_jobs {
+  std::vector<message> again;  ///< retries, without jobs of unknown tasks
+  std::vector<dead_job> dead;
+};
+
+/// Create and destroy it on one thread. In between, several threads may run jobs at the same time. Only one may exist
+/// in a process, because it stops the wall clock, so that jobs from other threads follow the virtual time too.
 class inline_worker {
  public:
   /// Opens the broker and subscribes. `tasks` and `log` must outlive it. Throws as worker and its `start` do.
@@ -36,13 +43,18 @@ class inline_worker {
   inline_worker(const inline_worker&) = delete;
   inline_worker& operator=(const inline_worker&) = delete;
 
-  /// Runs all ready jobs and those that they send, until there is nothing left to do at this time. Waits for attempts
-  /// that continue without a thread. `counts` has the outcomes. A handler may call it on its own thread.
-  void run_until_idle();
-  /// Lets time pass. Everything that becomes due runs at its own time.
-  void advance(std::chrono::milliseconds time);
+  /// Runs all ready jobs and those that they send, until there is nothing left to do at this time. `counts` has the
+  /// outcomes. It also waits for jobs that run on other threads or without a thread. It neither runs nor waits for the
+  /// first `older` messages, so a handler, or a thread that a handler waits for, may call it with `received()`.
+  void run_until_idle(std::uint64_t older = 0);
+  /// Lets time pass. Everything that becomes due runs at its own time, as by `run_until_idle`.
+  void advance(std::chrono::milliseconds time, std::uint64_t older = 0);
+  /// How many messages it has received.
+  [[nodiscard]] std::uint64_t received() const;
+  /// The jobs since the last call. Empty without `nests`.
+  [[nodiscard]] settled_jobs take_settled();
 
-  [[nodiscard]] const tally& counts() const;
+  [[nodiscard]] tally counts() const;
   [[nodiscard]] unix_ms wall() const;
 
  private:

@@ -5,12 +5,25 @@ from __future__ import annotations
 import sys
 import threading
 import time
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Generator
+    from types import FrameType
 
-__all__ = ["is_green", "new_lock", "original", "refuse_in_loop", "start_thread", "tell_of_wait", "wait", "warn_in_loop"]
+__all__ = [
+    "in_cell",
+    "is_green",
+    "new_lock",
+    "original",
+    "refuse_in_loop",
+    "start_thread",
+    "tell_of_wait",
+    "wait",
+    "warn_in_loop",
+    "without_loop_warning",
+]
 
 T = TypeVar("T")
 
@@ -19,6 +32,9 @@ _LOOK_AGAIN = 0.02
 _TOLD_EVERY = 60.0
 """Seconds between two log messages about handlers that wait."""
 _told = -_TOLD_EVERY
+# Flags of code objects. `inspect` has them too, but takes long to import.
+_FUNCTION = 0x2
+_COROUTINE = 0x80 | 0x200
 
 
 def is_green() -> bool:
@@ -113,9 +129,26 @@ def _in_loop() -> bool:
     return running is not None and running() is not None
 
 
+def in_cell() -> bool:
+    """Return whether a cell of a notebook has called this, directly or through plain functions.
+
+    Notebooks run their cells from a coroutine, and expect them to block. So a cell is top-level code of `__main__` that
+    comes before any coroutine in the stack.
+    """
+    frame: FrameType | None = sys._getframe(1)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - documented
+    found = False
+    while frame is not None:
+        flags = frame.f_code.co_flags
+        found = found or (not flags & _FUNCTION and frame.f_globals.get("__name__") == "__main__")
+        if flags & _COROUTINE:
+            return found
+        frame = frame.f_back
+    return False
+
+
 def refuse_in_loop(instead: str) -> None:
-    """Raise RuntimeError if this thread runs an event loop."""
-    if _in_loop():
+    """Raise RuntimeError if this thread runs an event loop, except in a cell of a notebook."""
+    if _in_loop() and not in_cell():
         raise RuntimeError(
             f"cannot wait for a result here: this thread runs an event loop, which would be blocked; use: {instead}"
         )
@@ -125,10 +158,10 @@ _warned = False
 
 
 def warn_in_loop(instead: str) -> None:
-    """Warn if this thread runs an event loop. Only the first call of a process warns."""
+    """Warn if this thread runs an event loop, except in a cell. Only the first call of a process warns."""
     global _warned  # noqa: PLW0603 - one word, of this module
     running = getattr(sys.modules.get("asyncio.events"), "_get_running_loop", None)  # as _in_loop, without a call
-    if running is None or _warned or running() is None:
+    if running is None or _warned or running() is None or in_cell():
         return
     _warned = True
     import warnings
@@ -138,3 +171,14 @@ def warn_in_loop(instead: str) -> None:
         RuntimeWarning,
         stacklevel=3,
     )
+
+
+@contextmanager
+def without_loop_warning() -> Generator[None]:
+    """Turn off `warn_in_loop` inside a `with` block."""
+    global _warned  # noqa: PLW0603 - one word, of this module
+    before, _warned = _warned, True
+    try:
+        yield
+    finally:
+        _warned = before

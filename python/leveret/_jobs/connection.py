@@ -7,7 +7,7 @@ import os
 import threading
 import weakref
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
 
 from leveret._base import config
 from leveret._base.durations import seconds
@@ -21,7 +21,9 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._jobs.receiver import Kept, Pump
 
-__all__ = ["GRACE", "Connection", "RunningWorker", "notice_fork", "running_workers"]
+__all__ = ["GRACE", "Connection", "EagerSends", "RunningWorker", "notice_fork", "running_workers"]
+
+T = TypeVar("T")
 
 _LARGEST_MESSAGE = 1 << 20
 _LONGEST_LINGER = 1.0
@@ -29,13 +31,34 @@ GRACE = 5.0
 """Seconds that `close` waits for messages that are being published."""
 
 
+class EagerSends(Protocol):
+    """Runs jobs inside their sends, for `leveret.testing`."""
+
+    def around(self, client: Client) -> Client:
+        """Return a connection whose sends run their jobs."""
+        ...
+
+    def send(self, publish: Callable[[], T]) -> T:
+        """Call a function that returns what `Client.send_many` does, and run its jobs."""
+        ...
+
+    async def send_async(self, send: Callable[[], T]) -> T:
+        """Call a function that sends eagerly, for a coroutine."""
+        ...
+
+
 class Connection:
     """An app's connection to its broker. It connects at the first use. Any thread may use it."""
 
-    eager = False
-    """Whether a test runs each job inside its send. For leveret.testing."""
+    eager_sends: EagerSends | None = None
+    """Set while a test runs each job inside its send. For leveret.testing."""
     engine_thread = 0
     """The thread in which a test runs the jobs when it wants to. 0: there is none. For leveret.testing."""
+
+    @property
+    def eager(self) -> bool:
+        """Whether a test runs each job inside its send."""
+        return self.eager_sends is not None
 
     def patience(self, timeout: float | None) -> float | None:
         """Return how long to wait for results. Not at all in a test's thread, where no job runs meanwhile."""
@@ -73,6 +96,8 @@ class Connection:
         self._client: Client | None = None
         self._pump: Pump | None = None
         self._uses = 0  # `with` blocks and running workers
+        self.outdated: set[Callable[[], None]] = set()
+        """Updates the workers of this process that lack a task's definition. No job may be sent before that."""
         self.looked_up: weakref.WeakValueDictionary[tuple[str, int], Kept] = weakref.WeakValueDictionary()
         """What jobs of one message share when they are looked up one by one, by message id and result type."""
 
@@ -88,8 +113,10 @@ class Connection:
         if _process != os.getpid():  # checked inline, because every send runs this
             _after_fork_in_child()
         client = self._client
-        if client is not None:
+        if client is not None and not self.outdated:
             return client
+        for update in list(self.outdated):
+            update()
         with self._lock:
             if self._closed:
                 raise Closed(
@@ -99,14 +126,31 @@ class Connection:
                 from leveret import _core
 
                 deadline, size, linger = self._publish_deadline, self._batch_bytes, self._linger
-                self._client = _core.Client(
+                client = _core.Client(
                     self.broker_url(),
                     config.lookup("publish_deadline").value if deadline is None else deadline,
                     config.lookup("batch_bytes").value if size is None else size,
                     config.lookup("linger").value if linger is None else linger,
                     record=self._record,
                 )
+                self._client = client if self.eager_sends is None else self.eager_sends.around(client)
             return self._client
+
+    @contextmanager
+    def sending_eagerly(self, sends: EagerSends) -> Generator[None]:
+        """Let `sends` run the jobs inside a `with` block, also after the app was closed and opened again."""
+        self._client = sends.around(self.client())
+        self.eager_sends = sends
+        try:
+            yield
+        finally:
+            self.eager_sends = None
+
+    def tasks_changed(self) -> None:
+        """Tell this process's workers of the app that a task was defined."""
+        for worker in list(running_workers.values()):
+            if worker.connection is self:
+                worker.tasks_changed()
 
     @contextmanager
     def redirected(self, url: str) -> Generator[None]:
@@ -136,9 +180,9 @@ class Connection:
 
     @property
     def connected(self) -> Client | None:
-        """The connection, or None if it is not open."""
+        """The connection, or None if `client` would have to wait."""
         notice_fork()
-        return self._client
+        return None if self.outdated else self._client
 
     @property
     def pump(self) -> Pump:
@@ -208,6 +252,7 @@ class RunningWorker(NamedTuple):
     look_for_schedules: Callable[[], None]
     leave_to_parent: Callable[[], None]
     stop: Callable[[float], object]
+    tasks_changed: Callable[[], None]
 
 
 running_workers: dict[object, RunningWorker] = {}

@@ -157,7 +157,8 @@ class Job(Generic[C]):
             ResultTimeout: If the job did not finish in time. It may still finish later.
             ResultMismatch: If the result does not have the return type of the task's signature.
             Unsupported: If the job was sent with `ignore_result=True`.
-            RuntimeError: In a thread that runs an event loop, which this would block. Write `await job` there.
+            RuntimeError: In a thread that runs an event loop, which this would block. Write `await job` there. The
+                cells of a notebook may block.
         """
         limit = None if timeout is None else seconds(timeout, "timeout")
         refuse_in_loop("await job")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from leveret._base.durations import milliseconds
 from leveret._tasks.declare import check_defaults, configure, declare, shared_tasks, unknown_task
-from leveret._tasks.publishing import Connected, including
+from leveret._tasks.publishing import Connected, connection_of, including
 from leveret._tasks.spec import spec_of
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     Row: TypeAlias = tuple[str, When, Args[Any]]
     """A schedule as programs give it: its name, when it is due, its job."""
 
-__all__ = ["AnyApp", "Registry", "has_schedules", "ordered_queues", "registry_of", "sender_of"]
+__all__ = ["AnyApp", "Registry", "has_schedules", "is_from_cell", "ordered_queues", "registry_of", "sender_of"]
 
 
 class AnyApp(Connected, Protocol):
@@ -73,6 +73,8 @@ class Registry:
         """After how long workers delete dead jobs. None: never."""
         self.tasks: dict[str, Task[..., Any] | NativeTask[..., Any]] = {}
         """The tasks by name; those of `include` as soon as they are loaded."""
+        self._imports: dict[str, object] = {}
+        """For each task, the `__spec__` of its module when it was defined. Reloading gives a module another one."""
         if schedules is not None and not callable(schedules):
             raise TypeError(
                 "cannot create an app: schedules must be a function that returns rows of (name, when, task.args(...)), "
@@ -103,17 +105,25 @@ class Registry:
         """Make a function a task of the app. Raises as `App.task`."""
         made = declare(kind, name, given, function, self)
         spec_of(made).bind(app)
-        self._add(made)
+        self._add(app, made)
         return made
 
-    def _add(self, made: Task[..., Any] | NativeTask[..., Any]) -> None:
-        """Note a task by its name. Raises ValueError if the name is taken."""
+    def _add(self, app: Connected, made: Task[..., Any] | NativeTask[..., Any]) -> None:
+        """Note a task by its name. Raises ValueError if the name is taken, unless the same code runs again."""
+        module = spec_of(made).function.__module__
+        imported = getattr(sys.modules.get(module), "__spec__", None)
         first = self.tasks.setdefault(made.name, made)  # atomic, so it needs no lock
         if first is not made:
-            raise ValueError(
-                f'cannot add a second task "{made.name}": one is defined at {spec_of(first).place}, the other at '
-                f"{spec_of(made).place}; rename one, or give it another name=..."
-            )
+            earlier = self._imports.get(made.name, imported)
+            reloaded = spec_of(first).function.__module__ == module and earlier is not imported
+            if not (reloaded or _is_corrected(first, made)):
+                raise ValueError(
+                    f'cannot add a second task "{made.name}": one is defined at {spec_of(first).place}, the other at '
+                    f"{spec_of(made).place}; rename one, or give it another name=..."
+                )
+            self.tasks[made.name] = made
+        self._imports[made.name] = imported
+        connection_of(app).tasks_changed()
 
     def _bind(self, app: Connected, module: str) -> None:
         """Give the app the tasks that a module declared without an app."""
@@ -126,7 +136,29 @@ class Registry:
             known = self.tasks.get(task.name)
             if known is not None and known not in tasks and spec_of(known).function.__module__ == module:
                 del self.tasks[task.name]  # left from an earlier import of the module
-            self._add(task)
+            self._add(app, task)
+
+
+def _written(task: Sender[..., Any]) -> Any:
+    """Return a task's function without its decorators."""
+    from inspect import unwrap
+
+    return unwrap(spec_of(task).function)
+
+
+def is_from_cell(task: Sender[..., Any]) -> bool:
+    """Tell whether a task was defined in a notebook or an interactive shell: in `__main__`, but not in its file."""
+    function = _written(task)
+    names = getattr(function, "__globals__", {})
+    return names.get("__name__") == "__main__" and function.__code__.co_filename != names.get("__file__")
+
+
+def _is_corrected(first: Sender[..., Any], second: Sender[..., Any]) -> bool:
+    """Tell whether a cell defines the task of an earlier cell again. Each text of a cell has its own file name."""
+    if not (is_from_cell(first) and is_from_cell(second)):
+        return False
+    old, new = _written(first).__code__, _written(second).__code__
+    return bool(old.co_filename != new.co_filename or old.co_firstlineno == new.co_firstlineno)
 
 
 def sender_of(app: AnyApp, name: str) -> Sender[..., Any]:
@@ -145,4 +177,5 @@ def has_schedules(app: AnyApp) -> bool:
 
 def ordered_queues(*apps: AnyApp) -> list[str]:
     """Return the queues of the apps' ordered tasks."""
-    return sorted({task.queue for app in apps for task in app.load().values() if spec_of(task).settings.ordered})
+    tasks = [task for app in apps for task in list(app.load().values())]  # another thread may declare a task
+    return sorted({task.queue for task in tasks if spec_of(task).settings.ordered})

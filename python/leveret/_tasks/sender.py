@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, TypeVarTuple, cast, overload
 
 from leveret._base.blocking import warn_in_loop
@@ -205,8 +206,8 @@ class Sender(Generic[P, C]):
         else:
             one = await spec.prepared_async(args, kwargs)
             settings = settings._replace(queue=one.queue)
-        if connection.eager:
-            return self._send_prepared(one)
+        if connection.eager_sends is not None:
+            return await connection.eager_sends.send_async(partial(self._send_prepared, one))
         sends = connection.sends.of_loop()
         client = connection.connected
         if client is None or sends.connecting:
@@ -258,7 +259,8 @@ class Sender(Generic[P, C]):
             stored = True
             from leveret._tasks.publishing import send_once
 
-            accepted, failed, raised, behind = send_once(client, ones, want_results=settings.want_results)
+            send, eager = partial(send_once, client, ones, want_results=settings.want_results), connection.eager_sends
+            accepted, failed, raised, behind = send() if eager is None else eager.send(send)
         elif settings.ordered:
             key = settings.key_of(spec.name)
             accepted, places, failed, raised, behind = client.send_many_keyed(

@@ -162,7 +162,7 @@ class Spec:
         try:
             job.headers = dict(checked_headers(job.headers))
             if job.id is not None:
-                check_id(job.id)
+                job.id = check_id(job.id)
         except (TypeError, ValueError) as error:
             raise type(error)(f'cannot send "{self.name}": {error}') from None
         return job
