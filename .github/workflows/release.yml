@@ -20,11 +20,11 @@ jobs:
           - { machine: ubuntu-24.04-arm, files: "dist/*.whl" } # the source distribution is the same
     runs-on: ${{ matrix.machine }}
     container:
-      image: debian:12
+      image: python:3.12-slim-bookworm # Debian 12 with both Pythons: a newer system needs a newer glibc
       options: --privileged # debootstrap and chroot make the machines that use the wheels
     timeout-minutes: 180
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make python3
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make python3-dev python3-venv
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false

@@ -197,6 +197,12 @@ bool database_error::read_only() const noexcept {
 }
 
 connection::connection(const std::string& path) {
+  // A wheel uses the system's library. An older one would take a file with STRICT tables for a damaged one.
+  if (sqlite3_libversion_number() < 3'037'000) {
+    throw database_error(SQLITE_ERROR, std::string("this system has SQLite ") + sqlite3_libversion() +
+                                           ", and Leveret needs 3.37 or later; install a newer libsqlite3, or use "
+                                           "RabbitMQ");
+  }
   // NOMUTEX, because only one thread uses a connection at a time. NOFOLLOW is not needed, because the path is already
   // resolved.
   const int code = sqlite3_open_v2(path.c_str(), &handle_, SQLITE_OPEN_READWRITE | SQLITE_OPEN_NOMUTEX, nullptr);
@@ -380,7 +386,7 @@ std::int64_t statement::finish() {
       throw;
     }
   }
-  const std::int64_t changed = sqlite3_changes64(on_->handle());
+  const std::int64_t changed = sqlite3_changes(on_->handle());  // without "64", older libraries can be loaded
   reset();
   return changed;
 }
