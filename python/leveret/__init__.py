@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING
 
 from leveret import _moved
 from leveret._jobs.job import Ended, Job, Jobs, JobState, Progress
-from leveret._options.options import DefaultSettings, Priority, SendOptions, UniqueUntil
+from leveret._options.options import Priority, UniqueUntil
 from leveret._tasks.current_job import CurrentJob, current_job
-from leveret._tasks.declare import NativeDecorator, NativeSettings, TaskDecorator, TaskSettings, native, task
+from leveret._tasks.declare import NativeDecorator, TaskDecorator, native, task
 from leveret._tasks.middleware import EndedJob, Middleware, Outgoing
 from leveret._tasks.task import Args, NativeTask, Sender, Task
 from leveret.app import App
@@ -45,7 +45,9 @@ from leveret.errors import (
 
 if TYPE_CHECKING:
     from leveret._admin.info import QueueInfo, RunningJob, WorkerInfo
+    from leveret._options.options import DefaultSettings, SendOptions
     from leveret._tasks.cron import Cron, Every, When, cron, every
+    from leveret._tasks.declare import NativeSettings, TaskSettings
     from leveret.schedules.control import Schedule, Schedules
     from leveret.worker import Worker, WorkerCounts
 
@@ -114,6 +116,7 @@ __all__ = [
 _LAZY = {
     **dict.fromkeys(("QueueInfo", "RunningJob", "WorkerInfo"), "leveret._admin.info"),
     **dict.fromkeys(("Cron", "Every", "When", "cron", "every"), "leveret._tasks.cron"),
+    **dict.fromkeys(("DefaultSettings", "NativeSettings", "SendOptions", "TaskSettings"), "leveret._tasks.hints"),
     **dict.fromkeys(("Schedule", "Schedules"), "leveret.schedules.control"),
     **dict.fromkeys(("Worker", "WorkerCounts"), "leveret.worker"),
 }
