@@ -47,8 +47,9 @@ _KEPT = {1: 2 * _DAY, 10: 8 * _DAY, 60: 31 * _DAY}
 _LONGEST_GAP = _HOUR
 """Jobs of a longer time without a report are not counted: when they ran is not known."""
 _MOST_WORKERS = 1000
+"""Workers whose last report is kept for longer than a day."""
 _MOST_ERRORS = 50
-"""Kinds of failures noted for each time. Texts with ids in them would fill the disk."""
+"""Kinds of failures noted for each time, plus one for each further task. Texts with ids would fill the disk."""
 _MOST_TEXT = 300
 _PATIENCE = 5.0
 _VERSION = 1
@@ -82,22 +83,23 @@ def _columns(names: Iterable[str]) -> str:
     return ", ".join(f"{name} {'REAL' if name == 'seconds' else 'INTEGER'} NOT NULL DEFAULT 0" for name in names)
 
 
+# The SQL of this file must work with SQLite 3.34, which RHEL 9 has: no STRICT, and each ON CONFLICT names its columns.
 _SCHEMA = f"""
-CREATE TABLE name(id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE) STRICT;
+CREATE TABLE name(id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE);
 CREATE TABLE task(
   width INTEGER NOT NULL, time INTEGER NOT NULL, name INTEGER NOT NULL, {_columns(_TASK_SUMS)},
-  PRIMARY KEY(width, time, name)) STRICT, WITHOUT ROWID;
+  PRIMARY KEY(width, time, name)) WITHOUT ROWID;
 CREATE TABLE queue(
   width INTEGER NOT NULL, time INTEGER NOT NULL, name INTEGER NOT NULL, {_columns(_QUEUE_SUMS)},
-  PRIMARY KEY(width, time, name)) STRICT, WITHOUT ROWID;
+  PRIMARY KEY(width, time, name)) WITHOUT ROWID;
 CREATE TABLE look(
   width INTEGER NOT NULL, time INTEGER NOT NULL, looks INTEGER NOT NULL, waiting INTEGER NOT NULL,
-  PRIMARY KEY(width, time)) STRICT, WITHOUT ROWID;
+  PRIMARY KEY(width, time)) WITHOUT ROWID;
 CREATE TABLE failure(
   width INTEGER NOT NULL, time INTEGER NOT NULL, task INTEGER NOT NULL, kind TEXT NOT NULL, count INTEGER NOT NULL,
   last INTEGER NOT NULL, error TEXT NOT NULL, job TEXT NOT NULL, queue TEXT NOT NULL,
-  PRIMARY KEY(width, time, task, kind)) STRICT, WITHOUT ROWID;
-CREATE TABLE worker(id TEXT PRIMARY KEY, reported INTEGER NOT NULL, measures BLOB NOT NULL) STRICT, WITHOUT ROWID;
+  PRIMARY KEY(width, time, task, kind)) WITHOUT ROWID;
+CREATE TABLE worker(id TEXT PRIMARY KEY, reported INTEGER NOT NULL, measures BLOB NOT NULL) WITHOUT ROWID;
 CREATE INDEX worker_by_report ON worker(reported);
 PRAGMA user_version = {_VERSION};
 """
@@ -237,8 +239,8 @@ class History:
                     self._add_worker(worker, now)
             for width in _KEPT:
                 self._db.execute(
-                    "INSERT INTO look VALUES(?1, ?2, 1, ?3) ON CONFLICT DO UPDATE SET looks = looks + 1,"
-                    " waiting = waiting + ?3",
+                    "INSERT INTO look VALUES(?1, ?2, 1, ?3) ON CONFLICT(width, time)"
+                    " DO UPDATE SET looks = looks + 1, waiting = waiting + ?3",
                     (width, _slot(now, width), waiting),
                 )
             if now - self._trimmed > _HOUR:
@@ -283,7 +285,8 @@ class History:
             for time_, part in _spread(changes, times, width):
                 self._db.execute(
                     f"INSERT INTO {table}(width, time, name, {', '.join(columns)}) VALUES({_marks(len(columns) + 3)})"
-                    f" ON CONFLICT DO UPDATE SET {', '.join(f'{each} = {each} + excluded.{each}' for each in columns)}",
+                    " ON CONFLICT(width, time, name)"
+                    f" DO UPDATE SET {', '.join(f'{each} = {each} + excluded.{each}' for each in columns)}",
                     (width, time_, number, *part),
                 )
 
@@ -294,15 +297,17 @@ class History:
         for width in _KEPT:
             slot = _slot(failure["time"], width)
             here = "FROM failure WHERE width = ? AND time = ?"
+            kinds = self._db.execute(f"SELECT kind {here} AND task = ?", (width, slot, task)).fetchall()
             if (
-                self._db.execute(f"SELECT 1 {here} AND task = ? AND kind = ?", (width, slot, task, kind)).fetchone()
-                is None
+                kinds
+                and (kind,) not in kinds
                 and self._db.execute(f"SELECT count(*) {here}", (width, slot)).fetchone()[0] >= _MOST_ERRORS
             ):
                 continue
             self._db.execute(
-                "INSERT INTO failure VALUES(?, ?, ?, ?, 1, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET count = count + 1,"
-                " last = max(last, excluded.last), error = excluded.error, job = excluded.job, queue = excluded.queue",
+                "INSERT INTO failure VALUES(?, ?, ?, ?, 1, ?, ?, ?, ?) ON CONFLICT(width, time, task, kind)"
+                " DO UPDATE SET count = count + 1, last = max(last, excluded.last), error = excluded.error,"
+                " job = excluded.job, queue = excluded.queue",
                 (width, slot, task, kind, failure["time"], error, failure["job"], failure["queue"]),
             )
 
@@ -312,8 +317,9 @@ class History:
             for width, kept in _KEPT.items():
                 self._db.execute(f"DELETE FROM {table} WHERE width = ? AND time < ?", (width, now - kept))  # noqa: S608
         self._db.execute(
-            "DELETE FROM worker WHERE id NOT IN (SELECT id FROM worker ORDER BY reported DESC LIMIT ?)",
-            (_MOST_WORKERS,),
+            "DELETE FROM worker WHERE reported < ?"
+            " AND id NOT IN (SELECT id FROM worker ORDER BY reported DESC LIMIT ?)",
+            (now - _DAY, _MOST_WORKERS),
         )
         self._trimmed = now
 

@@ -175,3 +175,23 @@ def test_each_broker_has_a_file_of_its_own_and_unused_ones_go(
     monkeypatch.setenv("XDG_STATE_HOME", "/proc")
     open_history(None, "sqlite:////a.db").close()
     assert "the history ends with the dashboard" in caplog.text
+
+
+def test_the_jobs_of_very_many_workers_are_counted_once(opened) -> None:
+    history = opened(None)
+    workers = [report(str(number), NOON, NOON + 5000, 1) for number in range(1100)]
+    for now in (NOON + 5000, NOON + 7000):
+        history.add(workers, 0, now)
+    assert succeeded(history, NOON + 7000) == 1100
+
+
+def test_a_task_with_many_kinds_of_errors_does_not_hide_the_failure_of_another(opened) -> None:
+    history = opened(None)
+    errors = [("noisy", "x" * length) for length in range(1, 61)] + [("quiet", "ValueError")] * 2
+    failures = [
+        {"task": task, "error": error, "job": str(number), "queue": "images", "time": NOON}
+        for number, (task, error) in enumerate(errors)
+    ]
+    history.add([report("a", NOON, NOON + 5000, 0, failures=failures)], 0, NOON + 5000)
+    found = history.failures(SPANS["hour"], NOON + 5000, [], most=100)
+    assert (found[0]["task"], found[0]["count"], len(found)) == ("quiet", 2, 51)
