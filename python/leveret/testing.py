@@ -191,7 +191,7 @@ class Engine:
             if self._eager:
                 stack.enter_context(without_loop_warning())  # a send blocks the loop here, as it should
                 stack.enter_context(self._connection.sending_eagerly(self._runs))
-            self._keeper = TestKeeper(self._app, worker.wall())
+            self._keeper = TestKeeper(self._app, worker.wall(), handlers.context)
             self._connection.engine_thread = threading.get_ident()
             stack.callback(setattr, self._connection, "engine_thread", 0)
             _started.append(self)

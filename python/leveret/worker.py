@@ -294,7 +294,7 @@ class Worker:
             if self._schedules is None and self._handlers is not None and lookup("schedules").value:
                 from leveret.schedules.leader import keep
 
-                self._schedules = keep(self._app)
+                self._schedules = keep(self._app, self._handlers.context)
 
     def stop(self, grace: float | timedelta | None = None) -> WorkerCounts:
         """Stop taking jobs, let running ones finish, return the others to the queue, and leave the lifespans.
@@ -339,7 +339,7 @@ class Worker:
     def run_until_idle(self, timeout: float | timedelta | None = None) -> WorkerCounts:
         """Run all waiting jobs, the jobs that they send, and their retries, and return.
 
-        It waits for delayed jobs only if they are retries.
+        It waits for delayed jobs only if they are retries. It sends no jobs of schedules.
 
         Args:
             timeout: Seconds or a timedelta. None waits forever.

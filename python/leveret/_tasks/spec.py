@@ -169,7 +169,8 @@ class Spec:
 
     def address(self) -> tuple[str, int]:
         """Return the queue for notices of finished jobs (empty if none), and the crash limit (0 for the default)."""
-        return ended_queue([*self._connection().middleware, *self.middleware]) or "", self.settings.max_crashes
+        around = [*self._connection().middleware, *self.middleware]
+        return ended_queue(around, self.app) or "", self.settings.max_crashes
 
     def prepared(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> OneSend:
         """Run a job's middleware, and return what is sent. Raises as `send`."""
@@ -270,7 +271,8 @@ class Spec:
         around = [*connection.middleware, *self.middleware]
         self.sending = that_define("sending", around)
         # What middleware may change is written for each job.
-        writer = (s._replace(headers=NO_HEADERS) if self.sending else s).writer(compiled, ended_queue(around) or "")
+        fixed = s._replace(headers=NO_HEADERS) if self.sending else s
+        writer = fixed.writer(compiled, ended_queue(around, self.app) or "")
         each_alike = not (
             s.ordered or s.once or s.at_ms is not None or s.id is not None or s.priority != "normal" or self.sending
         )
