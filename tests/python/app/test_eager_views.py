@@ -277,7 +277,9 @@ def test_a_job_that_dies_without_a_python_exception_raises_in_its_send(demo_plug
             assert caught.value.reason == reason
 
 
-def test_each_of_many_messages_runs_the_jobs_that_it_sends_before_the_next_starts(shop):
+def test_each_of_many_messages_runs_the_jobs_that_it_sends_before_the_next_starts():
+    shop = Shop("plain")
+
     @shop.app.task(idempotency_key="n")  # each job is a message
     def parent(n: int) -> str:
         return shop.welcome.send(str(n)).result(0)
