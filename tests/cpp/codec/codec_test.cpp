@@ -813,8 +813,8 @@ TEST(EndedNotice, HasListsForJobsThatSucceededAtOnce) {
 
   const std::vector<std::string> singles = single_notices(line);
   ASSERT_EQ(singles.size(), 7U);
-  EXPECT_EQ(singles[1], R"({"args":[{"message":"m","task":"t","jobs":[{"started":5,"lines":[3],"results":[null],)"
-                        R"("jobs":[{}]}]}],"task":"leveret.ended","retry_count":0})");
+  EXPECT_EQ(singles[1], R"({"task":"leveret.ended","args":[{"message":"m","task":"t","jobs":[{"started":5,"lines":[3],)"
+                        R"("results":[null],"jobs":[{}]}]}],"retry_count":0})");
   EXPECT_TRUE(single_notices(singles[1]).empty());
 }
 
