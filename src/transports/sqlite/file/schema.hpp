@@ -65,7 +65,7 @@ inline constexpr const char* kFirstDue = "SELECT due FROM delayed ORDER BY due L
 inline constexpr const char* kDue =
     "SELECT due, msg, queue, jobs, bytes FROM delayed WHERE due <= ?1 ORDER BY due, msg LIMIT ?2";
 inline constexpr const char* kDropDelayed = "DELETE FROM delayed WHERE due = ?1 AND msg = ?2";
-inline constexpr const char* kFirstReady = "SELECT seq FROM ready WHERE queue = ?1 ORDER BY seq LIMIT 1";
+inline constexpr const char* kFirstReady = "SELECT queue FROM ready WHERE queue >= ?1 ORDER BY queue LIMIT 1";
 inline constexpr const char* kRunning = "SELECT running FROM queue WHERE queue = ?1";
 inline constexpr const char* kReady =
     "SELECT seq, msg, jobs, bytes, returns FROM ready WHERE queue = ?1 ORDER BY seq LIMIT ?2";
@@ -107,7 +107,8 @@ inline constexpr const char* kSetConsumer =
 inline constexpr const char* kDropConsumer = "DELETE FROM consumer WHERE owner = ?1 AND queue = ?2";
 inline constexpr const char* kDropConsumersOf = "DELETE FROM consumer WHERE owner = ?1";
 inline constexpr const char* kConsumers =
-    "SELECT c.queue, c.count, o.boot, o.bell, o.slot, o.nonce FROM consumer c JOIN owner o USING(owner)";
+    "SELECT c.queue, c.count, o.boot, o.bell, o.slot, o.nonce FROM owner o CROSS JOIN consumer c "
+    "ON c.owner = o.owner AND c.queue BETWEEN ?1 AND ?2";
 inline constexpr const char* kQueues =
     "SELECT queue, name, ready, ready_jobs, delayed, running, dead FROM queue ORDER BY name";
 inline constexpr const char* kOneQueue =

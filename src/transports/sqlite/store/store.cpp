@@ -417,8 +417,7 @@ std::optional<unix_ms> store::first_due() {
   return r.integer(0);
 }
 
-// Whether a message of an ordered queue is delivered at the moment. The counts are exact, because each changes in the
-// transaction that it counts.
+// The counts are exact, because each changes in the transaction that it counts.
 bool store::is_held_back(queue_key queue) {
   if (ordered_.count(queue) == 0) return false;
   const auto uncommitted = tallies_.find(queue);
@@ -426,10 +425,9 @@ bool store::is_held_back(queue_key queue) {
   return (r.next() ? r.integer(0) : 0) + (uncommitted == tallies_.end() ? 0 : uncommitted->second.running) > 0;
 }
 
-bool store::has_ready(queue_key queue) {
-  if (is_held_back(queue)) return false;
-  rows r = first_ready_.query(queue);
-  return r.next();
+queue_key store::next_ready(queue_key from) {
+  rows r = first_ready_.query(from);
+  return r.next() ? r.integer(0) : INT64_MAX;
 }
 
 std::vector<lease> store::lease_messages(owner_key owner, queue_key queue, std::size_t messages, std::uint64_t bytes,

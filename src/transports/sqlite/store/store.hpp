@@ -134,8 +134,10 @@ class store {
   /// Moves up to `limit` due messages to their queues. Returns their number.
   std::size_t move_due(unix_ms now, std::size_t limit);
   [[nodiscard]] std::optional<unix_ms> first_due();
-  /// Whether a message can be leased.
-  [[nodiscard]] bool has_ready(queue_key queue);
+  /// The first queue from this key on that has ready messages; INT64_MAX if there is none.
+  [[nodiscard]] queue_key next_ready(queue_key from);
+  /// Whether no message can be leased from an ordered queue, because a consumer has one.
+  [[nodiscard]] bool is_held_back(queue_key queue);
   /// Leases messages from the head of the queue: up to `messages`, with up to `bytes` in total. `one_at_least`: the
   /// first one whatever its size. `more`: there were others. From an ordered queue it leases one message, and none
   /// while any consumer has one.
@@ -198,8 +200,9 @@ class store {
   // Looking.
   /// An empty name means all queues. `here` shows which consumers are alive.
   [[nodiscard]] std::vector<queue_stats> stats(const std::string& name, const seat& here);
-  /// The number of living consumers of each queue that has any.
-  [[nodiscard]] std::map<queue_key, std::uint64_t> live_consumers(const seat& here);
+  /// The number of living consumers of each queue that has any, among the keys from `first` to `last`.
+  [[nodiscard]] std::map<queue_key, std::uint64_t> live_consumers(const seat& here, queue_key first = 0,
+                                                                  queue_key last = INT64_MAX);
 
   // Purging.
   /// One limited step. Returns false at the end.
@@ -245,7 +248,6 @@ class store {
   void reserve();
   void return_row(const lease& l, bool charge);
   void know(const std::string& name, queue_key queue);
-  [[nodiscard]] bool is_held_back(queue_key queue);
   /// Call this before deleting the body of a message that did not run.
   void release_key_of(message_key msg);
   bool remove_waiting(message_key msg, queue_key queue, unix_ms due, std::int64_t jobs);

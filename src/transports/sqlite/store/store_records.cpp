@@ -2,6 +2,7 @@
 #include <unistd.h>
 
 #include <algorithm>
+#include <array>
 
 #include "transports/sqlite/store/store.hpp"
 
@@ -182,19 +183,24 @@ void store::set_consumers(owner_key owner, queue_key queue, std::int64_t count) 
   }
 }
 
-std::map<queue_key, std::uint64_t> store::live_consumers(const seat& here) {
+std::map<queue_key, std::uint64_t> store::live_consumers(const seat& here, queue_key first, queue_key last) {
   std::map<queue_key, std::uint64_t> consumers;
-  rows r = consumers_.query();
+  std::map<std::array<std::int64_t, 3>, bool> lives;  // by seat, because each answer takes a system call
+  rows r = consumers_.query(first, last);
   while (r.next()) {
+    if (r.text(2) != boot_) continue;
+    const auto [known, fresh] = lives.try_emplace({r.integer(3), r.integer(4), r.integer(5)}, false);
     std::uint32_t beats = 0;
-    if (r.text(2) != boot_ || here.judge({r.integer(3), r.integer(4), r.integer(5)}, beats) == life::dead) continue;
-    consumers[r.integer(0)] += static_cast<std::uint64_t>(r.count(1));
+    if (fresh) known->second = here.judge({r.integer(3), r.integer(4), r.integer(5)}, beats) != life::dead;
+    if (known->second) consumers[r.integer(0)] += static_cast<std::uint64_t>(r.count(1));
   }
   return consumers;
 }
 
 std::vector<queue_stats> store::stats(const std::string& name, const seat& here) {
-  const std::map<queue_key, std::uint64_t> consumers = live_consumers(here);
+  const std::optional<queue_key> one = name.empty() ? std::nullopt : find_queue(name);
+  if (!name.empty() && !one) return {};
+  const std::map<queue_key, std::uint64_t> consumers = one ? live_consumers(here, *one, *one) : live_consumers(here);
   std::vector<queue_stats> out;
   const auto read = [&](rows r) {
     while (r.next()) {

@@ -64,11 +64,12 @@ void writer::serve(subscribe_op& op) {
   s.w = op.w;
   s.events = std::move(events);
   ++consumers_[s.key];
+  recounted_.insert(s.key);
   consumers_changed_ = true;
   ++active_subs_;
   update_interest();
-  // Leases of other transports may be waiting for a check.
-  next_tick_ = {};
+  // Leases of other transports may be waiting for a check. With subscriptions, each tick makes it.
+  if (active_subs_ == 1) next_tick_ = {};
 }
 
 void writer::serve(resize_op& op) {
@@ -88,6 +89,7 @@ void writer::serve(resize_op& op) {
 void writer::serve(unsubscribe_op& op) {
   if (const auto found = subs_.find(op.id); found != subs_.end() && found->second.active) {
     --consumers_[found->second.key];
+    recounted_.insert(found->second.key);
     consumers_changed_ = true;
     --active_subs_;
     found->second.active = false;

@@ -120,9 +120,18 @@ bool writer::needs_transaction() {
     look_for_due_ = false;
   }
   if (first_due_ && *first_due_ <= loop_.wall()) return true;
+  // One query answers for all queues up to the next one with ready messages, so idle queues cost almost nothing.
+  queue_key from = INT64_MAX;
+  queue_key ready = 0;
   for (auto& [id, s] : subs_) {
-    if (!s.maybe_ready || !has_room(s)) continue;
-    if (store_.has_ready(s.key)) return true;
+    if (!s.maybe_ready) continue;
+    if (s.base.empty() && !has_room(s)) continue;  // for an ordered queue this takes longer than the query
+    if (s.key < from || s.key > ready) {
+      from = s.key;
+      ready = store_.next_ready(from);
+    }
+    if (s.key == ready && !has_room(s)) continue;
+    if (s.key == ready && !store_.is_held_back(s.key)) return true;
     s.maybe_ready = false;
   }
   return false;
@@ -405,9 +414,7 @@ void writer::step_owners() {
   }
   if (!had) return;
   if (owner_moved_) store_.move_owner(owner_, seat_.identity());
-  if (consumers_changed_) {
-    for (const auto& [queue, count] : consumers_) store_.set_consumers(owner_, queue, count);
-  }
+  for (const queue_key queue : recounted_) store_.set_consumers(owner_, queue, consumers_[queue]);
 }
 
 void writer::step_leases() {
@@ -463,7 +470,9 @@ void writer::committed() {
   if (gone_done_) gone_.clear();
   owner_moved_ = false;
   consumers_changed_ = false;
-  for (auto i = consumers_.begin(); i != consumers_.end();) i = i->second == 0 ? consumers_.erase(i) : std::next(i);
+  for (const queue_key queue : std::exchange(recounted_, {})) {
+    if (consumers_[queue] == 0) consumers_.erase(queue);
+  }
   if (new_owner_ != 0) {
     if (owner_ != 0) lose_everything();
     owner_ = new_owner_;

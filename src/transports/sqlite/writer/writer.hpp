@@ -260,6 +260,7 @@ class writer {
   bool owner_moved_ = false;
   std::map<queue_key, std::int64_t> consumers_;  // as the database should have them
   bool consumers_changed_ = false;
+  std::unordered_set<queue_key> recounted_;  // the queues for which the database has another number
   std::vector<owner_key> gone_;
   std::optional<unix_ms> first_due_;
   bool look_for_due_ = true;
