@@ -361,31 +361,30 @@ bool pool_child::retired() const noexcept { return state_.child(index_).retired.
 void pool_child::serve(std::uint32_t thread, const std::function<void()>& on_signal) {
   const std::uint32_t number = state_.first_writer(index_) + thread;
   shared_writer& w = state_.writer(number);
-  shared_lane& lane = state_.header().lanes[lane_];
+  const shared_lane& lane = state_.lane(lane_);
   const fault_stack stack;
   this_writer = &w;
   {
     attempt_runner runner(settings_, *clock_, &state_.times(number));
-    std::uint64_t next[kLanes] = {};
-    queue_turn turn;
+    thread_state own{number, runner};
     bool first = false;  // the last lines were urgent ones; other lanes then get a turn
-    bool woken = false;
     while (!retired()) {
       const std::uint32_t rung = lane.bell.load(std::memory_order_acquire);
       if (lane_ == kQuarantineLane) {
-        if (run_lane(lane_, next[lane_], number, runner, woken)) continue;
+        if (run_lane(lane_, own)) continue;
       } else {
+        if (run_lane(kReservedLane, own)) continue;
         const bool again = std::exchange(first, false);
-        if (!again) first = run_lane(kFirstLane, next[kFirstLane], number, runner, woken);
+        if (!again) first = run_lane(kFirstLane, own);
         if (first) continue;
-        if (run_queues(next, turn, number, runner, woken) || again) continue;
+        if (run_queues(own) || again) continue;
       }
       if (state_.header().closed.load(std::memory_order_acquire) != 0 || retired()) break;
       runner.rest();
       if (futex_wait(lane.bell, rung) && on_signal) on_signal();
-      woken = true;
+      own.woken = true;
     }
-    if (woken) futex_wake(lane.bell, 1);  // the wake-up may have been meant for a thread that continues
+    if (own.woken) futex_wake(lane.bell, 1);  // the wake-up may have been meant for a thread that continues
   }
   this_writer = nullptr;
   const std::lock_guard<std::mutex> lock(ended_mutex_);
@@ -393,56 +392,72 @@ void pool_child::serve(std::uint32_t thread, const std::function<void()>& on_sig
   ended_.notify_all();
 }
 
-bool pool_child::run_queues(std::uint64_t (&next)[kLanes], queue_turn& turn, std::uint32_t writer,
-                            attempt_runner& runner, bool& woken) {
-  const auto run = [&](std::uint32_t lane) { return run_lane(lane, next[lane], writer, runner, woken); };
-  const auto run_normal = [&] {
-    const std::uint32_t queues = state_.header().queues.load(std::memory_order_acquire);
+bool pool_child::run_queues(thread_state& thread) {
+  const auto run = [&](job_priority priority) {
+    const auto level = static_cast<std::size_t>(priority);
+    const std::uint32_t queues = state_.header().queues[level].load(std::memory_order_acquire);
+    std::uint32_t& turn = thread.turns[level];
     for (std::uint32_t i = 0; i < queues; ++i) {
-      turn.queue = turn.queue + 1 < queues ? turn.queue + 1 : 0;
-      if (run(kQueueLane + turn.queue)) return true;
+      turn = turn + 1 < queues ? turn + 1 : 0;
+      if (run_lane(queue_lane(priority, turn), thread)) return true;
     }
     return false;
   };
-  if (state_.header().prioritized.load(std::memory_order_relaxed) == 0) return run_normal();
-  const std::atomic<std::uint64_t>& started = state_.writer(writer).started;
-  const std::uint64_t before = started.load(std::memory_order_relaxed);
-  for (const job_priority priority : turn.order.now()) {
-    if (!(priority == job_priority::normal ? run_normal()
-                                           : run(priority == job_priority::high ? kHighLane : kLowLane))) {
-      continue;
-    }
-    if (started.load(std::memory_order_relaxed) != before) turn.order.started();
-    return true;
-  }
-  return false;
+  if (state_.header().prioritized.load(std::memory_order_relaxed) == 0) return run(job_priority::normal);
+  if (std::none_of(thread.order.now().begin(), thread.order.now().end(), run)) return false;
+  thread.order.started();
+  return true;
 }
 
-bool pool_child::run_lane(std::uint32_t number, std::uint64_t& next, std::uint32_t writer, attempt_runner& runner,
-                          bool& woken) {
-  shared_lane& lane = state_.header().lanes[number];
-  next = std::max(next, lane.head.load(std::memory_order_acquire));
-  if (next >= lane.tail.load(std::memory_order_acquire)) return false;
-  shared_writer& w = state_.writer(writer);
-  const block_key key = make_key(number, next);
-  const shared_lane::entry& entry = lane.entries[next % kLaneEntries];
-  w.at.store(key, std::memory_order_seq_cst);
-  // In this order, because the entry may become another block's while this thread is stopped here.
-  const std::uint64_t at = entry.block.load(std::memory_order_acquire);
-  faults::hit(faults::point::in_block);
-  bool all = true;
-  if (entry.key.load(std::memory_order_seq_cst) == key) {
-    enter_block();
-    const block_view block = state_.block(at);
-    if (woken) wake_next(lane, next, block, woken);
-    all = run_block(writer, runner, block, key);
-    leave_block();
+bool pool_child::run_lane(std::uint32_t number, thread_state& thread) {
+  shared_lane& lane = state_.lane(number);
+  shared_writer& w = state_.writer(thread.writer);
+  const std::uint64_t before = w.started.load(std::memory_order_relaxed);
+  // A block whose lines other threads have taken does not use up the lane's turn.
+  while (w.started.load(std::memory_order_relaxed) == before) {
+    std::uint64_t next = lane.head.load(std::memory_order_acquire);
+    if (next >= lane.tail.load(std::memory_order_acquire) || retired()) return false;
+    const block_key key = make_key(number, next);
+    const shared_lane::entry& entry = lane.entries[next % kLaneEntries];
+    w.at.store(key, std::memory_order_seq_cst);
+    // In this order, because the entry may become another block's while this thread is stopped here.
+    const std::uint64_t at = entry.block.load(std::memory_order_acquire);
+    faults::hit(faults::point::in_block);
+    bool all = true;
+    if (key != 0 && entry.key.load(std::memory_order_seq_cst) == key) {
+      enter_block();
+      const block_view block = state_.block(at);
+      if (thread.woken) wake_next(lane, next, block, thread.woken);
+      if (block.head().reserves.load(std::memory_order_relaxed) == static_cast<std::uint32_t>(reservation::none)) {
+        all = run_block(thread.writer, thread.runner, block, key);
+      } else {
+        hold_thread(thread, block, key);
+      }
+      leave_block();
+    }
+    w.at.store(0, std::memory_order_release);
+    // Otherwise it is retired, or other lines go first.
+    if (all) lane.head.compare_exchange_strong(next, next + 1, std::memory_order_acq_rel);
   }
-  w.at.store(0, std::memory_order_release);
-  if (!all) return true;  // retired, or other lines go first
-  std::uint64_t expected = next++;
-  lane.head.compare_exchange_strong(expected, expected + 1, std::memory_order_acq_rel);
   return true;
+}
+
+void pool_child::hold_thread(thread_state& thread, block_view block, block_key key) {
+  shared_writer& w = state_.writer(thread.writer);
+  shared_block& head = block.head();
+  w.running.store(pack(key, kTaking), std::memory_order_release);
+  if (head.cursor.fetch_add(1, std::memory_order_acq_rel) == 0) {
+    w.running.store(pack(key, 0), std::memory_order_release);
+    w.started.fetch_add(1, std::memory_order_relaxed);
+    thread.runner.rest();
+    constexpr auto kHeld = static_cast<std::uint32_t>(reservation::held);
+    auto wanted = static_cast<std::uint32_t>(reservation::wanted);
+    if (head.reserves.compare_exchange_strong(wanted, kHeld)) parked_out_.notify();
+    while (head.reserves.load(std::memory_order_acquire) == kHeld) futex_wait(head.reserves, kHeld);
+    block.set_ended(thread.writer, 0);
+  }
+  w.running.store(0, std::memory_order_release);
+  check_complete(block);
 }
 
 // Wakes one thread at a time, as thread_pool does, because threads that are woken for a group of quick lines usually
@@ -455,22 +470,24 @@ void pool_child::wake_next(const shared_lane& lane, std::uint64_t number, block_
                     lane.tail.load(std::memory_order_relaxed) > number + 1;
   if (!more) return;
   woken = false;
-  futex_wake(state_.header().lanes[lane_].bell, 1);
+  futex_wake(state_.lane(lane_).bell, 1);
 }
 
 bool pool_child::has_blocks(std::uint32_t lane) const noexcept {
-  const shared_lane& l = state_.header().lanes[lane];
+  const shared_lane& l = state_.lane(lane);
   return l.head.load(std::memory_order_acquire) < l.tail.load(std::memory_order_acquire);
 }
 
 bool pool_child::chooses_again(std::uint32_t lane) const noexcept {
   if (state_.header().prioritized.load(std::memory_order_relaxed) == 0) return false;
-  const auto waits = [&](std::uint32_t other) { return other != lane && has_blocks(other); };
-  const std::uint32_t queues = state_.header().queues.load(std::memory_order_acquire);
-  for (std::uint32_t i = 0; i < queues; ++i) {
-    if (waits(kQueueLane + i)) return true;
+  for (std::uint32_t level = 0; level < kPriorities; ++level) {
+    const std::uint32_t first = queue_lane(static_cast<job_priority>(level), 0);
+    const std::uint32_t end = first + state_.header().queues[level].load(std::memory_order_acquire);
+    for (std::uint32_t other = first; other < end; ++other) {
+      if (other != lane && has_blocks(other)) return true;
+    }
   }
-  return waits(kHighLane) || waits(kLowLane);
+  return false;
 }
 
 bool pool_child::run_block(std::uint32_t writer, attempt_runner& runner, block_view block, block_key key) {

@@ -1,6 +1,7 @@
 /// A child process of a process pool. It runs handlers for the worker process that started it.
 #pragma once
 
+#include <array>
 #include <atomic>
 #include <condition_variable>
 #include <cstdint>
@@ -59,23 +60,26 @@ class pool_child {
   void serve(std::uint32_t thread, const std::function<void()>& on_signal = {});
   /// Passes on requests to interrupt handlers.
   void watch_interrupts();
-  /// Runs lines of the lane's next block, starting at `next`. Returns false if there is none. `woken`: this thread was
-  /// woken, and has not woken another one since.
-  bool run_lane(std::uint32_t number, std::uint64_t& next, std::uint32_t writer, attempt_runner& runner, bool& woken);
-  /// The queue from which a thread last took a line, and the priority that goes first next.
-  struct queue_turn {
-    std::uint32_t queue = 0;
-    priority_order order;
+  /// What a thread keeps between blocks.
+  struct thread_state {
+    std::uint32_t writer;
+    attempt_runner& runner;
+    std::array<std::uint32_t, kPriorities> turns{};  ///< by priority: the place of the last lane that it ran
+    priority_order order = {};
+    bool woken = false;  ///< it was woken, and has not woken another thread since
   };
+  /// Runs lines of the lane's first block that has any left. Returns false if there is none, or this child is retired.
+  bool run_lane(std::uint32_t number, thread_state& thread);
   /// Runs lines of the next queue that has any.
-  bool run_queues(std::uint64_t (&next)[kLanes], queue_turn& turn, std::uint32_t writer, attempt_runner& runner,
-                  bool& woken);
+  bool run_queues(thread_state& thread);
   void wake_next(const shared_lane& lane, std::uint64_t number, block_view block, bool& woken) noexcept;
   [[nodiscard]] bool has_blocks(std::uint32_t lane) const noexcept;
   /// Whether a thread must choose again after each line, because there are priorities and other queues have blocks.
   [[nodiscard]] bool chooses_again(std::uint32_t lane) const noexcept;
   /// Returns false if some of its lines may not have started.
   bool run_block(std::uint32_t writer, attempt_runner& runner, block_view block, block_key key);
+  /// For a block that reserves a thread: waits until the worker process releases it.
+  void hold_thread(thread_state& thread, block_view block, block_key key);
   [[nodiscard]] bool retired() const noexcept;
   void check_complete(block_view block) const noexcept;
   void check_copy() const;

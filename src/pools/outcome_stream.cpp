@@ -7,6 +7,11 @@
 #include <cstring>
 
 namespace leveret::core {
+namespace {
+
+constexpr std::uint32_t kLookForClosedMs = 100;
+
+}  // namespace
 
 void outcome_writer::begin(outcome_record::kind what) {
   buffer_.clear();
@@ -111,8 +116,10 @@ void outcome_writer::send() {
       // between.
       w.blocked.store(1, std::memory_order_seq_cst);
       if (written - w.read.load(std::memory_order_seq_cst) == kRingBytes) {
+        // A closed pool reads nothing any more. A child that was still starting must be able to end.
+        if (state_.header().closed.load(std::memory_order_acquire) != 0) return;
         notify();
-        futex_wait(w.space, space);
+        futex_wait(w.space, space, kLookForClosedMs);
       }
       w.blocked.store(0, std::memory_order_relaxed);
       continue;

@@ -46,6 +46,13 @@ class pool {
   virtual std::shared_ptr<work> run_next(delivery d, work::ended on_ended) {
     return run(std::move(d), std::move(on_ended));
   }
+  /// As `run`, for a delivery with one line that is not a job. The thread that takes it waits until
+  /// `work::release_thread`, if the pool has threads. `then` is posted when the thread waits, and when the work ends.
+  virtual std::shared_ptr<work> reserve(delivery d, work::ended then) { return run(std::move(d), std::move(then)); }
+  /// As `run`, but before all lines that have not started. Call it just before the reserved thread is released.
+  virtual std::shared_ptr<work> run_reserved(delivery d, work::ended on_ended) {
+    return run_next(std::move(d), std::move(on_ended));
+  }
   /// Jobs of this queue start before or after the jobs of other queues, except for one in ten. Call it before `run`
   /// gets any of them. On the loop.
   virtual void prioritize(const std::string&, job_priority) {}

@@ -62,7 +62,7 @@ void process_pool::on_child_end(const child_end& end) {
     return;
   }
   sort_out(end, taken);
-  for (std::uint32_t lane = 0; lane < kLanes; ++lane) place(lane);
+  place();
   respawn(end.child);
 }
 
@@ -144,7 +144,7 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
     if (!again.which.empty()) {
       ++block.owner->open_;
       // In front of lines that have not started, because these had.
-      waiting_[lane_for(block.owner->what().msg.queue)].push_front(std::move(again));
+      waiting_[block.owner->lane_].push_front(std::move(again));
     }
     touched.push_back(key);
   }
@@ -236,10 +236,7 @@ void process_pool::respawn(std::uint32_t child) {
   const std::uint32_t failures = was_ready ? 0 : record.failures + 1;
   record.running = false;
   if (child == quarantine()) {
-    const bool wanted = !waiting_[kQuarantineLane].empty() ||
-                        std::any_of(placed_.begin(), placed_.end(),
-                                    [](const auto& placed) { return lane_of(placed.first) == kQuarantineLane; });
-    if (!wanted) return;  // started when it is needed
+    if (waiting_.count(kQuarantineLane) == 0 && !is_quarantine_used()) return;  // started when it is needed
   }
   if (failures == 0) {
     start_child(child);
@@ -278,9 +275,7 @@ void process_pool::check_recycling() {
     state_.child(child).retired.store(1, std::memory_order_seq_cst);
     ring(kQueueLane, INT_MAX);
   }
-  const bool idle = records_[quarantine()].running && waiting_[kQuarantineLane].empty() &&
-                    std::none_of(placed_.begin(), placed_.end(),
-                                 [](const auto& placed) { return lane_of(placed.first) == kQuarantineLane; });
+  const bool idle = records_[quarantine()].running && waiting_.count(kQuarantineLane) == 0 && !is_quarantine_used();
   if (idle && loop_->now() - quarantine_used_ > std::chrono::seconds(30)) {
     state_.child(quarantine()).retired.store(1, std::memory_order_seq_cst);
     ring(kQuarantineLane, INT_MAX);

@@ -1,6 +1,7 @@
 // Reads the outcomes from the children, finds blocks that have ended, and does periodic checks. Part of processes.hpp.
 #include <algorithm>
 #include <climits>
+#include <set>
 #include <utility>
 
 #include "base/faults.hpp"
@@ -23,10 +24,14 @@ void process_pool::look() {
   std::vector<block_key> ended;
   for (const auto& [key, block] : placed_) {
     if (block.view.head().complete.load(std::memory_order_acquire) != 0) ended.push_back(key);
+    if (block.view.head().reserves.load(std::memory_order_acquire) == static_cast<std::uint32_t>(reservation::held) &&
+        block.owner) {
+      block.owner->thread_waits();
+    }
   }
   drain();
   for (const block_key key : ended) end_block(key);
-  for (std::uint32_t lane = 0; lane < kLanes; ++lane) place(lane);
+  place();
 }
 
 void process_pool::drain() {
@@ -71,9 +76,9 @@ void process_pool::end_block(block_key key) {
   if (found == placed_.end()) return;
   placed_block block = std::move(found->second);
   placed_.erase(found);
-  if (block.owner) block.owner->note_tasks(block.view);
-  const std::uint32_t lane = lane_of(key);
-  state_.header().lanes[lane].entries[key / kLanes % kLaneEntries].key.store(0, std::memory_order_seq_cst);
+  if (block.owner) block.owner->forget_block(block.view);
+  std::atomic<block_key>& entry = state_.lane(lane_of(key)).entries[key / kLanes % kLaneEntries].key;
+  if (entry.load(std::memory_order_relaxed) == key) entry.store(0, std::memory_order_seq_cst);
   leaving_block leaving{key, block.offset, block.bytes, std::move(block.data)};
   if (looked_at(key)) {
     leaving_.push_back(std::move(leaving));
@@ -106,17 +111,15 @@ void process_pool::tick() {
   // A child may have died or stopped between an outcome and its notification, or after it got the only wake-up for a
   // line.
   look();
-  bool waits[kLanes] = {};
+  std::set<std::uint32_t> waits;
   for (const auto& [key, block] : placed_) {
     const shared_block& head = block.view.head();
-    if (head.cursor.load(std::memory_order_relaxed) < head.lines) waits[lane_of(key)] = true;
+    if (head.cursor.load(std::memory_order_relaxed) < head.lines) waits.insert(lane_of(key));
   }
-  for (std::uint32_t lane = 0; lane < kLanes; ++lane) {
-    if (waits[lane]) ring(lane, INT_MAX);
-  }
-  if (std::count(waits + kQueueLane, waits + kLanes, true) > 1) {
-    state_.header().turn.fetch_add(1, std::memory_order_relaxed);
-  }
+  if (waits.erase(kQuarantineLane) != 0) ring(kQuarantineLane, INT_MAX);
+  if (!waits.empty()) ring(kQueueLane, INT_MAX);
+  if (waits.size() > 1) state_.header().turn.fetch_add(1, std::memory_order_relaxed);
+  lanes_.trim();
   if (closing_) return;
   limits_.check();
   check_recycling();

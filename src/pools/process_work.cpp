@@ -7,34 +7,38 @@
 
 namespace leveret::core {
 
-process_work::process_work(delivery d, process_pool& pool, ended on_ended)
-    : work(std::move(d)), pool_(pool), on_ended_(std::move(on_ended)), results_(what().msg.id, what().msg.reply) {}
+process_work::process_work(delivery d, process_pool& pool, std::uint32_t lane, ended on_ended)
+    : work(std::move(d)),
+      pool_(pool),
+      lane_(lane),
+      on_ended_(std::move(on_ended)),
+      results_(what().msg.id, what().msg.reply) {}
+
+block_view process_work::view_at(block_key key) const { return pool_.placed_.at(key).view; }
 
 bool process_work::started() const noexcept {
-  for (const auto& [key, block] : pool_.placed_) {
-    if (block.owner.get() == this && block.view.head().cursor.load(std::memory_order_relaxed) > 0) return true;
+  for (const block_key key : placed_) {
+    if (view_at(key).head().cursor.load(std::memory_order_relaxed) > 0) return true;
   }
   // Whether lines have ended or must run again.
   return open_ == 0 || failed_ > 0;
 }
 
 bool process_work::has_unstarted() const noexcept {
-  for (const auto& lane : pool_.waiting_) {
-    for (const auto& lines : lane) {
-      if (lines.owner.get() == this) return true;
-    }
-  }
-  for (const auto& [key, block] : pool_.placed_) {
-    if (block.owner.get() != this) continue;
-    if (block.view.head().cursor.load(std::memory_order_relaxed) < block.view.head().lines) return true;
-  }
-  return false;
+  if (finished_) return false;
+  return open_ > placed_.size() || std::any_of(placed_.begin(), placed_.end(), [this](block_key key) {
+           const shared_block& head = view_at(key).head();
+           return head.cursor.load(std::memory_order_relaxed) < head.lines;
+         });
 }
 
 void process_work::stop_starting() {
   const auto self = shared_from_this();
   std::uint32_t closed = 0;
-  for (auto& lane : pool_.waiting_) {
+  for (const std::uint32_t number : {lane_, kQuarantineLane}) {
+    const auto found = pool_.waiting_.find(number);
+    if (found == pool_.waiting_.end()) continue;
+    auto& lane = found->second;
     for (auto it = lane.begin(); it != lane.end();) {
       if (it->owner.get() != this) {
         ++it;
@@ -48,18 +52,18 @@ void process_work::stop_starting() {
       it = lane.erase(it);
       ++closed;
     }
+    if (lane.empty()) pool_.waiting_.erase(found);
   }
   const std::uint32_t own = pool_.state_.writers();  // the bitmap of the worker process
-  std::vector<block_key> touched;
-  for (const auto& [key, block] : pool_.placed_) {
-    if (block.owner.get() != this) continue;
-    const std::uint32_t all = block.view.head().lines;
-    const std::uint32_t from = block.view.head().cursor.exchange(all, std::memory_order_acq_rel);
+  const std::vector<block_key> touched = placed_;
+  for (const block_key key : touched) {
+    const block_view view = view_at(key);
+    const std::uint32_t all = view.head().lines;
+    const std::uint32_t from = view.head().cursor.exchange(all, std::memory_order_acq_rel);
     for (std::uint32_t i = from; i < all; ++i) {
-      unstarted_.push_back(block.view.index(i));
-      block.view.set_ended(own, i);
+      unstarted_.push_back(view.index(i));
+      view.set_ended(own, i);
     }
-    touched.push_back(key);
   }
   std::sort(unstarted_.begin(), unstarted_.end());
   for (std::uint32_t i = 0; i < closed; ++i) close_block();
@@ -69,17 +73,30 @@ void process_work::stop_starting() {
   }
 }
 
+void process_work::thread_waits() {
+  if (std::exchange(reserves_, false)) pool_.loop_->post([self = shared_from_this()] { self->on_ended_(self); });
+}
+
+void process_work::release_thread() {
+  reserves_ = false;
+  for (const block_key key : placed_) {
+    std::atomic<std::uint32_t>& state = view_at(key).head().reserves;
+    state.store(static_cast<std::uint32_t>(reservation::released), std::memory_order_release);
+    futex_wake(state, 1);
+  }
+}
+
 void process_work::abandon_running() {
   const auto self = shared_from_this();
   stop_starting();
   pool_.drain();
-  for (auto& [key, block] : pool_.placed_) {
-    if (block.owner.get() != this) continue;
-    for (std::uint32_t i = 0; i < block.view.head().lines; ++i) {
-      if (!block.view.has_ended(i)) unstarted_.push_back(block.view.index(i));
+  while (!placed_.empty()) {
+    process_pool::placed_block& last = pool_.placed_.at(placed_.back());
+    for (std::uint32_t i = 0; i < last.view.head().lines; ++i) {
+      if (!last.view.has_ended(i)) unstarted_.push_back(last.view.index(i));
     }
-    note_tasks(block.view);
-    block.owner.reset();  // the outcomes of its lines are dropped
+    forget_block(last.view);
+    last.owner.reset();  // the outcomes of its lines are dropped
   }
   std::sort(unstarted_.begin(), unstarted_.end());
   finish();
@@ -94,6 +111,7 @@ std::vector<result_chunk> process_work::take_results() {
 
 std::vector<std::uint32_t> process_work::running_lines(std::size_t most) const {
   std::vector<std::uint32_t> lines;
+  if (!started()) return lines;
   for (std::uint32_t child = 0; child < pool_.records_.size(); ++child) {
     for (const packed_line line : pool_.running_of(child)) {
       const process_pool::placed_block& block = pool_.placed_.at(key_of(line));
@@ -108,10 +126,10 @@ std::vector<std::uint32_t> process_work::running_lines(std::size_t most) const {
 // A line that a child has just taken is not marked as running anywhere.
 std::vector<std::uint32_t> process_work::unended() const {
   std::vector<std::uint32_t> lines;
-  for (const auto& [key, block] : pool_.placed_) {
-    if (block.owner.get() != this) continue;
-    for (std::uint32_t i = 0; i < block.view.head().lines; ++i) {
-      if (!block.view.has_ended(i)) lines.push_back(block.view.index(i));
+  for (const block_key key : placed_) {
+    const block_view view = view_at(key);
+    for (std::uint32_t i = 0; i < view.head().lines; ++i) {
+      if (!view.has_ended(i)) lines.push_back(view.index(i));
     }
   }
   std::sort(lines.begin(), lines.end());
@@ -133,7 +151,8 @@ void process_work::fail(failed_line failure, std::string_view result_id, std::ui
   ++failed_;
 }
 
-void process_work::note_tasks(const block_view& block) noexcept {
+void process_work::forget_block(const block_view& block) noexcept {
+  placed_.erase(std::find(placed_.begin(), placed_.end(), block.head().key));
   for (std::uint32_t w = 0; w < block.head().bitmaps; ++w) {
     task_ = join(task_, block.task(w).load(std::memory_order_relaxed));
   }
@@ -145,6 +164,7 @@ void process_work::close_block() {
 
 void process_work::finish() {
   if (std::exchange(finished_, true)) return;
+  pool_.lanes_.leave(lane_);
   pool_.loop_->post([self = shared_from_this()] { self->on_ended_(self); });
 }
 

@@ -13,12 +13,13 @@ class process_pool;
 
 class process_work final : public work, public std::enable_shared_from_this<process_work> {
  public:
-  process_work(delivery d, process_pool& pool, ended on_ended);
+  process_work(delivery d, process_pool& pool, std::uint32_t lane, ended on_ended);
 
   [[nodiscard]] bool started() const noexcept override;
   [[nodiscard]] bool has_unstarted() const noexcept override;
   void stop_starting() override;
   void abandon_running() override;
+  void release_thread() override;
   [[nodiscard]] std::vector<result_chunk> take_results() override;
   [[nodiscard]] std::vector<failed_line> take_failures() override;
   [[nodiscard]] std::vector<std::uint32_t> running_lines(std::size_t most) const override;
@@ -33,15 +34,21 @@ class process_work final : public work, public std::enable_shared_from_this<proc
 
   void fail(failed_line failure, std::string_view result_id, std::uint32_t result_line, std::string_view dead_reason,
             std::uint32_t attempts);
-  /// Notes the tasks of one of its blocks, which is about to be freed.
-  void note_tasks(const block_view& block) noexcept;
+  /// One of its blocks does not belong to it any more. Notes the tasks that ran.
+  void forget_block(const block_view& block) noexcept;
+  /// The thread that it reserves is waiting.
+  void thread_waits();
+  [[nodiscard]] block_view view_at(block_key key) const;
   /// One of its blocks has ended. The last one ends the work.
   void close_block();
   void finish();
 
   process_pool& pool_;
+  const std::uint32_t lane_;
   ended on_ended_;
-  std::uint32_t open_ = 0;  // blocks that are in shared memory or wait for a place there
+  std::vector<block_key> placed_;  // its blocks in shared memory
+  bool reserves_ = false;          // it is to hold a thread, and has not posted that it does
+  std::uint32_t open_ = 0;         // blocks that are in shared memory or wait for a place there
   std::uint64_t failed_ = 0;
   task_key task_ = kNoTask;  // for all lines of blocks that were freed
   bool finished_ = false;

@@ -6,6 +6,7 @@
 #include <climits>
 #include <csignal>
 #include <cstring>
+#include <iterator>
 #include <stdexcept>
 #include <utility>
 
@@ -73,6 +74,7 @@ child_description process_pool::start() {
   std::uint32_t started = 1;
   start_child(0);
   const auto deadline = clock::now() + settings_.start_patience;
+  child_description first;
   std::unique_lock<std::mutex> lock(mutex_);
   for (;;) {
     if (!early_ends_.empty()) {
@@ -90,6 +92,10 @@ child_description process_pool::start() {
     for (std::uint32_t i = 0; i < settings_.processes; ++i) {
       const auto state = static_cast<child_state>(state_.child(i).state.load(std::memory_order_acquire));
       if (state == child_state::ready && children_->pid(i) != 0) ++ready;
+      // Also before the child is ready, because its tasks may not fit into the ring.
+      const std::uint32_t writer = state_.first_writer(i);
+      child_description others;  // the same as the first
+      readers_[writer].read(state_, writer, [](const outcome_record&) {}, i == 0 ? first : others);
     }
     if (ready == settings_.processes) break;
     if (ready == started) {
@@ -112,12 +118,6 @@ child_description process_pool::start() {
     }
   }
   lock.unlock();
-  child_description first;
-  for (std::uint32_t i = 0; i < settings_.processes; ++i) {
-    const std::uint32_t writer = state_.first_writer(i);
-    child_description others;  // the same as the first
-    readers_[writer].read(state_, writer, [](const outcome_record&) {}, i == 0 ? first : others);
-  }
   defers_ = first.facts.count(kFactDefers) != 0;
   limits_.learn(first.facts[kFactLimits]);
   return first;
@@ -190,7 +190,7 @@ bool process_pool::has_free_thread() const {
 }
 
 std::shared_ptr<work> process_pool::run(delivery d, work::ended on_ended) {
-  const std::uint32_t lane = lane_for(d.msg.queue);
+  const std::uint32_t lane = lanes_.enter(d.msg.queue);
   return run_in(lane, std::move(d), std::move(on_ended));
 }
 
@@ -198,26 +198,21 @@ std::shared_ptr<work> process_pool::run_next(delivery d, work::ended on_ended) {
   return run_in(kFirstLane, std::move(d), std::move(on_ended));
 }
 
-std::uint32_t process_pool::lane_for(const std::string& queue) {
-  const auto found =
-      std::find_if(queues_.begin(), queues_.end(), [&](const known_queue& known) { return known.name == queue; });
-  if (found != queues_.end()) return found->lane;
-  const std::uint32_t lane = kQueueLane + normal_queues_++ % kQueueLanes;
-  queues_.push_back({queue, lane});
-  state_.header().queues.store(std::min(normal_queues_, kQueueLanes), std::memory_order_release);
-  return lane;
+std::shared_ptr<work> process_pool::reserve(delivery d, work::ended then) {
+  const std::uint32_t lane = lanes_.enter(d.msg.queue);
+  return run_in(lane, std::move(d), std::move(then), true);
 }
 
-void process_pool::prioritize(const std::string& queue, job_priority priority) {
-  queues_.push_back({queue, priority == job_priority::high ? kHighLane : kLowLane});
-  state_.header().prioritized.store(1, std::memory_order_release);
+std::shared_ptr<work> process_pool::run_reserved(delivery d, work::ended on_ended) {
+  return run_in(kReservedLane, std::move(d), std::move(on_ended));
 }
 
-std::shared_ptr<work> process_pool::run_in(std::uint32_t lane, delivery d, work::ended on_ended) {
-  auto w = std::make_shared<process_work>(std::move(d), *this, std::move(on_ended));
+std::shared_ptr<work> process_pool::run_in(std::uint32_t lane, delivery d, work::ended on_ended, bool reserves) {
+  auto w = std::make_shared<process_work>(std::move(d), *this, lane, std::move(on_ended));
+  w->reserves_ = reserves;
   ++w->open_;
-  waiting_[lane].push_back({w, {}});
-  place(lane);
+  waiting_lines all{w, {}};
+  if (waiting_.count(lane) != 0 || !place_one(lane, all)) waiting_[lane].push_back(std::move(all));
   return w;
 }
 
@@ -234,28 +229,39 @@ bool process_pool::kill_job(std::string_view job_id) {
   return true;
 }
 
-void process_pool::place(std::uint32_t lane) {
-  auto& waiting = waiting_[lane];
-  while (!waiting.empty()) {
-    if (lane == kQuarantineLane) {
-      // Only one suspect at a time, even if attempts continue without a thread.
-      const auto in_lane = [](const auto& placed) { return lane_of(placed.first) == kQuarantineLane; };
-      if (std::any_of(placed_.begin(), placed_.end(), in_lane)) return;
-      quarantine_used_ = loop_->now();
-      start_child(quarantine());
-    }
-    if (!place_one(lane, waiting.front())) return;  // placed when another one has ended
-    waiting.pop_front();
+bool process_pool::is_quarantine_used() const {
+  return std::any_of(placed_.begin(), placed_.end(),
+                     [](const auto& placed) { return lane_of(placed.first) == kQuarantineLane; });
+}
+
+void process_pool::place() {
+  for (auto each = waiting_.begin(); each != waiting_.end();) {
+    auto& [lane, waiting] = *each;
+    // What has no room is placed when another block has ended.
+    while (!waiting.empty() && place_one(lane, waiting.front())) waiting.pop_front();
+    each = waiting.empty() ? waiting_.erase(each) : std::next(each);
   }
 }
 
 bool process_pool::place_one(std::uint32_t lane_number, const waiting_lines& what) {
-  shared_lane& lane = state_.header().lanes[lane_number];
-  const std::uint64_t number = lane.tail.load(std::memory_order_relaxed);
+  if (lane_number == kQuarantineLane) {
+    // Only one suspect at a time, even if attempts continue without a thread.
+    if (is_quarantine_used()) return false;
+    quarantine_used_ = loop_->now();
+    start_child(quarantine());
+  }
+  shared_lane& lane = state_.lane(lane_number);
+  std::uint64_t number = lane.tail.load(std::memory_order_relaxed);
+  while (make_key(lane_number, number) == 0 || placed_.count(make_key(lane_number, number)) != 0) ++number;
   shared_lane::entry& entry = lane.entries[number % kLaneEntries];
-  if (entry.key.load(std::memory_order_relaxed) != 0) return false;
+  if (const block_key older = entry.key.load(std::memory_order_relaxed); older != 0) {
+    // Threads need the entry only to find lines. So a long job does not hold up the blocks behind it.
+    const shared_block& head = placed_.at(older).view.head();
+    if (head.cursor.load(std::memory_order_relaxed) < head.lines) return false;
+    entry.key.store(0, std::memory_order_seq_cst);
+  }
 
-  const process_work& w = *what.owner;
+  process_work& w = *what.owner;
   const message& m = w.what().msg;
   const bool prioritized = state_.header().prioritized.load(std::memory_order_relaxed) != 0;
   const std::string_view queue = prioritized ? without_priority(m.queue) : m.queue;  // as handlers see it
@@ -293,6 +299,8 @@ bool process_pool::place_one(std::uint32_t lane_number, const waiting_lines& wha
   head.renumbered = some ? 1 : 0;
   head.cursor.store(0, std::memory_order_relaxed);
   head.complete.store(0, std::memory_order_relaxed);
+  head.reserves.store(static_cast<std::uint32_t>(w.reserves_ ? reservation::wanted : reservation::none),
+                      std::memory_order_relaxed);
   for (std::uint32_t b = 0; b < bitmaps; ++b) {
     for (std::uint32_t i = 0; i < head.words; ++i) view.bitmap(b)[i].store(0, std::memory_order_relaxed);
     view.task(b).store(kNoTask, std::memory_order_relaxed);
@@ -321,17 +329,20 @@ bool process_pool::place_one(std::uint32_t lane_number, const waiting_lines& wha
   std::memset(body + body_size, 0, body::kPadding);
 
   placed_.emplace(key, placed_block{what.owner, *at, bytes, view, shared ? m.data : core::body()});
+  w.placed_.push_back(key);
   entry.block.store(*at, std::memory_order_release);
   entry.key.store(key, std::memory_order_seq_cst);
   lane.tail.store(number + 1, std::memory_order_release);
   // Makes threads in the middle of a message check which lines go first.
-  if (lane_number == kHighLane) state_.header().turn.fetch_add(1, std::memory_order_relaxed);
+  if (lane_number >= queue_lane(job_priority::high, 0) && lane_number < queue_lane(job_priority::normal, 0)) {
+    state_.header().turn.fetch_add(1, std::memory_order_relaxed);
+  }
   ring(lane_number, 1);  // a woken thread wakes the next one if there is more to do
   return true;
 }
 
 void process_pool::ring(std::uint32_t lane, int sleepers) noexcept {
-  std::atomic<std::uint32_t>& bell = state_.header().lanes[lane == kQuarantineLane ? kQuarantineLane : kQueueLane].bell;
+  std::atomic<std::uint32_t>& bell = state_.lane(lane == kQuarantineLane ? kQuarantineLane : kQueueLane).bell;
   bell.fetch_add(1, std::memory_order_seq_cst);
   futex_wake(bell, sleepers);
 }
@@ -367,7 +378,7 @@ void process_pool::stop() {
     loop_ = nullptr;
   }
   state_.header().closed.store(1, std::memory_order_seq_cst);
-  for (std::uint32_t lane = 0; lane < kLanes; ++lane) ring(lane, INT_MAX);
+  for (const std::uint32_t lane : {kQuarantineLane, kQueueLane}) ring(lane, INT_MAX);
   {
     std::unique_lock<std::mutex> lock(mutex_);
     // The time for exit functions and destructors in the libraries of handlers.

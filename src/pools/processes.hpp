@@ -36,6 +36,7 @@
 #include "pools/outcome_stream.hpp"
 #include "pools/pool.hpp"
 #include "pools/process_work.hpp"
+#include "pools/queue_lanes.hpp"
 #include "pools/shared_state.hpp"
 
 namespace leveret::core {
@@ -101,7 +102,9 @@ class process_pool final : public pool {
   [[nodiscard]] bool has_free_thread() const override;
   std::shared_ptr<work> run(delivery d, work::ended on_ended) override;
   std::shared_ptr<work> run_next(delivery d, work::ended on_ended) override;
-  void prioritize(const std::string& queue, job_priority priority) override;
+  std::shared_ptr<work> reserve(delivery d, work::ended then) override;
+  std::shared_ptr<work> run_reserved(delivery d, work::ended on_ended) override;
+  void prioritize(const std::string& queue, job_priority priority) override { lanes_.prioritize(queue, priority); }
   [[nodiscard]] std::vector<const times_table*> times() const override;
   [[nodiscard]] child_deaths deaths() const override { return deaths_; }
   [[nodiscard]] std::atomic<bool>& stopping() override { return state_.header().stopping; }
@@ -146,9 +149,10 @@ class process_pool final : public pool {
   void look();
   void drain();
   void tick();
-  std::shared_ptr<work> run_in(std::uint32_t lane, delivery d, work::ended on_ended);
-  [[nodiscard]] std::uint32_t lane_for(const std::string& queue);
-  void place(std::uint32_t lane);
+  std::shared_ptr<work> run_in(std::uint32_t lane, delivery d, work::ended on_ended, bool reserves = false);
+  /// Places waiting lines as far as there is room.
+  void place();
+  [[nodiscard]] bool is_quarantine_used() const;
   bool place_one(std::uint32_t lane, const waiting_lines& lines);
   void end_block(block_key key);
   void free_block(const leaving_block& block);
@@ -185,13 +189,8 @@ class process_pool final : public pool {
   run_settings charging_;  // for the line_returner
   line_returner returner_;
   std::map<block_key, placed_block> placed_;
-  std::deque<waiting_lines> waiting_[kLanes];
-  struct known_queue {
-    std::string name;
-    std::uint32_t lane = 0;
-  };
-  std::vector<known_queue> queues_;
-  std::uint32_t normal_queues_ = 0;  // the number of lanes for normal queues
+  std::map<std::uint32_t, std::deque<waiting_lines>> waiting_;  // by lane; none is empty
+  queue_lanes lanes_{state_.header()};
   std::vector<leaving_block> leaving_;
   std::vector<child_record> records_;
   line_limits limits_{*this};

@@ -11,6 +11,7 @@
 #include <climits>
 #include <cstring>
 #include <ctime>
+#include <memory>
 #include <new>
 #include <stdexcept>
 #include <system_error>
@@ -21,7 +22,7 @@ namespace leveret::core {
 namespace {
 
 // The version of the layout. Both sides use the same library, but a child may have another version by mistake.
-constexpr std::uint64_t kMagic = 0x4c65767265740009ULL;
+constexpr std::uint64_t kMagic = 0x4c6576726574000aULL;
 
 constexpr std::size_t round_up(std::size_t n, std::size_t to) noexcept { return (n + to - 1) / to * to; }
 
@@ -107,14 +108,11 @@ shared_state::shared_state(shape s) {
   h->threads = s.threads;
   h->parked = s.parked;
   h->parent = getpid();
-  for (shared_lane& lane : h->lanes) {
-    lane.tail.store(1, std::memory_order_relaxed);
-    lane.head.store(1, std::memory_order_relaxed);
-  }
 }
 
 shared_state::shared_state(int memory) : memory_(memory) {
-  shared_header head{};
+  const auto start = std::make_unique<shared_header>();  // too large for a stack
+  shared_header& head = *start;
   if (pread(memory_, static_cast<void*>(&head), offsetof(shared_header, max_retries), 0) <
           static_cast<ssize_t>(offsetof(shared_header, max_retries)) ||
       head.magic != kMagic) {
@@ -138,7 +136,8 @@ void shared_state::lay_out(shape s) noexcept {
   parked_at_ = round_up(writers_at_ + writers * sizeof(shared_writer), 4096);
   rings_at_ = round_up(parked_at_ + std::size_t{s.children} * s.parked * sizeof(shared_parked), 4096);
   times_at_ = round_up(rings_at_ + writers * kRingBytes, 4096);
-  arena_at_ = round_up(times_at_ + writers * sizeof(times_table), 4096);
+  lanes_at_ = round_up(times_at_ + writers * sizeof(times_table), 4096);
+  arena_at_ = round_up(lanes_at_ + kLanes * sizeof(shared_lane), 4096);
   bytes_ = arena_at_ + kArenaBytes;
 }
 

@@ -9,16 +9,17 @@
 ///   parked     one for each attempt of a child that may continue without a thread
 ///   rings      one for each writer: a stream of outcomes from the child to the worker process
 ///   times      one for each writer: how long its attempts take (attempt_times.hpp)
+///   lanes      the blocks that wait, in order
 ///   arena      blocks: one for each message in work. Only the worker process allocates and frees them
 ///   (behind)   the cancelled jobs: not mapped, so that the list can grow (shared_cancellations.hpp)
 ///
 /// Most large bodies have their own memory (shared_bodies), which children only read.
 ///
 /// A *lane* is a queue of blocks in the given order. One lane belongs to the quarantine child, and all other children
-/// share the rest: a lane for messages that continue something, which is checked after every line, and a lane for each
-/// of the worker's queues, which take turns. A thread moves on to the next lane after each block, or in the middle of
-/// one when the header's `turn` has changed. Threads look for blocks starting at the lane's `head`, and take lines one
-/// by one from a block's cursor.
+/// share the rest: a lane for jobs for which a thread was reserved, which goes first; a lane for messages that continue
+/// something, which is checked after every line; and a lane for each queue with work (queue_lanes.hpp), which take
+/// turns. A thread moves on to the next lane after each block, or in the middle of one when the header's `turn` has
+/// changed. Threads look for blocks starting at the lane's `head`, and take lines one by one from a block's cursor.
 ///
 /// A child may be killed at any instruction, so these rules must always hold:
 /// - A line that was taken is either marked as running by its writer (or in a parked slot), or has ended (its bit is
@@ -41,27 +42,35 @@
 #include <string_view>
 
 #include "handlers/attempt_times.hpp"
+#include "message/queue_names.hpp"
 #include "pools/shared_cancellations.hpp"
 
 namespace leveret::core {
 
 inline constexpr std::uint32_t kQuarantineLane = 0;
 inline constexpr std::uint32_t kFirstLane = 1;
-inline constexpr std::uint32_t kQueueLane = 2;  // the first of them; its bell is for all children
-inline constexpr std::uint32_t kLanes = 16;
-inline constexpr std::uint32_t kQueueLanes = kLanes - kQueueLane - 2;  // any further queues share them
-inline constexpr std::uint32_t kHighLane = kQueueLane + kQueueLanes;   // for all queues with that priority
-inline constexpr std::uint32_t kLowLane = kHighLane + 1;
+inline constexpr std::uint32_t kReservedLane = 2;
+inline constexpr std::uint32_t kQueueLane = 3;  // the first of them; its bell is for all children
+inline constexpr std::uint32_t kLanes = 16'384;
+inline constexpr std::uint32_t kPriorities = 3;
+inline constexpr std::uint32_t kQueueLanes = (kLanes - kQueueLane) / kPriorities;  // for each priority
+[[nodiscard]] constexpr std::uint32_t queue_lane(job_priority priority, std::uint32_t place) noexcept {
+  return kQueueLane + static_cast<std::uint32_t>(priority) * kQueueLanes + place;
+}
+/// The blocks of a lane that have lines to start. Further ones wait in the worker process.
 inline constexpr std::uint64_t kLaneEntries = 1024;
 inline constexpr std::size_t kRingBytes = 256u << 10;
 inline constexpr std::uint64_t kInterruptedIds = 64;
 /// Address space, not memory: pages that were never written cost nothing.
 inline constexpr std::size_t kArenaBytes = 512u << 20;
 
-/// Identifies a block forever: its number in its lane, and the lane. Never 0.
+inline constexpr unsigned kLineBits = 22;  // a message of 1 MiB has at most 2^20 lines
+
+/// Identifies a block: its number in its lane, and the lane. Never 0. It leaves room for a line's number, so a lane's
+/// keys repeat after 2^28 blocks. The key of a block that still exists is left out then.
 using block_key = std::uint64_t;
 [[nodiscard]] constexpr block_key make_key(std::uint32_t lane, std::uint64_t number) noexcept {
-  return number * kLanes + lane;
+  return (number * kLanes + lane) & (UINT64_MAX >> kLineBits);
 }
 [[nodiscard]] constexpr std::uint32_t lane_of(block_key key) noexcept {
   return static_cast<std::uint32_t>(key % kLanes);
@@ -69,7 +78,6 @@ using block_key = std::uint64_t;
 
 /// A line of a block in one word: what a writer runs. 0: nothing.
 using packed_line = std::uint64_t;
-inline constexpr unsigned kLineBits = 22;                        // a message of 1 MiB has at most 2^20 lines
 inline constexpr std::uint32_t kTaking = (1u << kLineBits) - 1;  // in place of the line's number
 [[nodiscard]] constexpr packed_line pack(block_key key, std::uint32_t line) noexcept { return key << kLineBits | line; }
 [[nodiscard]] constexpr block_key key_of(packed_line packed) noexcept { return packed >> kLineBits; }
@@ -112,10 +120,9 @@ struct shared_header {
   std::atomic<std::uint32_t> news;    ///< 1: the worker process was notified, and has not started to look
 
   // Read whenever lines are taken, so it is separate from what changes often.
-  alignas(64) std::atomic<std::uint32_t> queues;  ///< lanes of queues that were used at least once
-  std::atomic<std::uint32_t> turn;                ///< changes from time to time while blocks of several queues wait
-  std::atomic<std::uint32_t> prioritized;         ///< 1: there are queues of high or low priority
-  shared_lane lanes[kLanes];
+  alignas(64) std::atomic<std::uint32_t> queues[kPriorities];  ///< how many lanes of queues are in use
+  std::atomic<std::uint32_t> turn;         ///< changes from time to time while blocks of several queues wait
+  std::atomic<std::uint32_t> prioritized;  ///< 1: there are queues of high or low priority
 
   struct job_name {
     std::uint8_t size;
@@ -156,6 +163,10 @@ struct alignas(16) shared_parked {
   std::atomic<std::int64_t> limit;
 };
 
+/// For a block whose only line reserves a thread (pool::reserve). The thread changes `wanted` to `held`, and waits
+/// until the worker process has stored `released`.
+enum class reservation : std::uint32_t { none, wanted, held, released };
+
 /// A message, or some of its lines that run again. It is followed by: the original index of each line if `renumbered`;
 /// the offsets of the lines (one more than there are lines); the bitmaps (one for each writer and one for the worker
 /// process, each followed by the task of all lines that this writer ran); message id, queue and reply address; and the
@@ -180,6 +191,7 @@ struct shared_block {
   std::int64_t due;
   alignas(64) std::atomic<std::uint32_t> cursor;
   std::atomic<std::uint32_t> complete;  ///< 1: the bits of all lines are set
+  std::atomic<std::uint32_t> reserves;  ///< a reservation, and a futex
 };
 
 static_assert(std::atomic<std::uint64_t>::is_always_lock_free && std::atomic<std::uint32_t>::is_always_lock_free &&
@@ -265,6 +277,9 @@ class shared_state {
   [[nodiscard]] shared_parked& parked(std::uint32_t child, std::uint32_t i) const noexcept;
   [[nodiscard]] char* ring(std::uint32_t writer) const noexcept;
   [[nodiscard]] times_table& times(std::uint32_t writer) const noexcept;
+  [[nodiscard]] shared_lane& lane(std::uint32_t i) const noexcept {
+    return reinterpret_cast<shared_lane*>(base_ + lanes_at_)[i];
+  }
   [[nodiscard]] std::uint64_t arena() const noexcept { return arena_at_; }
   [[nodiscard]] block_view block(std::uint64_t offset) const noexcept {
     return block_view(reinterpret_cast<shared_block*>(base_ + offset));
@@ -286,6 +301,7 @@ class shared_state {
   std::uint64_t parked_at_ = 0;
   std::uint64_t rings_at_ = 0;
   std::uint64_t times_at_ = 0;
+  std::uint64_t lanes_at_ = 0;
   std::uint64_t arena_at_ = 0;
 };
 

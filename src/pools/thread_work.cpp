@@ -31,6 +31,20 @@ bool thread_work::take(std::uint32_t thread, std::uint32_t& line) noexcept {
   return taken;
 }
 
+void thread_work::hold(std::uint32_t thread) {
+  std::uint32_t line = 0;
+  if (!take(thread, line)) return;
+  loop_.post([self = shared_from_this()] { self->on_ended_(self); });
+  released_.wait();
+  succeeded(thread);
+  leave(thread);
+}
+
+void thread_work::release_thread() {
+  if (release_) release_->set_value();
+  release_.reset();
+}
+
 std::uint32_t thread_work::end_line(slot& s) noexcept { return s.running.exchange(kIdle, std::memory_order_acq_rel); }
 
 std::uint32_t thread_work::end_line_locked(slot& s) noexcept {

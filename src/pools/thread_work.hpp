@@ -7,8 +7,10 @@
 #pragma once
 
 #include <atomic>
+#include <future>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <set>
 #include <string_view>
 #include <vector>
@@ -32,6 +34,11 @@ class thread_work final : public work, public std::enable_shared_from_this<threa
   /// The thread takes no more lines of this work for now. Call it after `take` has returned false. It may end the work.
   void leave(std::uint32_t thread);
 
+  /// Whether its only line reserves a thread (pool::reserve). Then call `hold` instead of running the line.
+  [[nodiscard]] bool reserves() const noexcept { return released_.valid(); }
+  /// Takes the line, and waits until `release_thread`.
+  void hold(std::uint32_t thread);
+
   /// The thread's next lines belong to this task.
   void of_task(std::uint32_t thread, task_key task) noexcept;
   /// The line from `take` has ended. Returns false if it was abandoned in the meantime; then its outcome is dropped.
@@ -53,6 +60,9 @@ class thread_work final : public work, public std::enable_shared_from_this<threa
 
   // ---- the loop ----
 
+  /// Makes it reserve a thread. Call it before any thread has the work.
+  void reserve_thread() { released_ = release_.emplace().get_future(); }
+  void release_thread() override;
   [[nodiscard]] bool started() const noexcept override { return cursor_.load(std::memory_order_relaxed) > 0; }
   /// Any thread.
   [[nodiscard]] bool has_unstarted() const noexcept override {
@@ -116,6 +126,8 @@ class thread_work final : public work, public std::enable_shared_from_this<threa
   const std::uint32_t threads_;
   std::unique_ptr<slot[]> slots_;
   parking parked_;
+  std::optional<std::promise<void>> release_;  // until the reserved thread is released
+  std::future<void> released_;
   cache_line before_cursor_;
   std::atomic<std::uint32_t> cursor_{0};
   cache_line behind_cursor_;

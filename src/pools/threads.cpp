@@ -97,11 +97,24 @@ thread_pool::thread_pool(std::uint32_t threads, run_settings& settings, loop& l)
 thread_pool::~thread_pool() { stop(); }
 
 std::shared_ptr<work> thread_pool::run(delivery d, work::ended on_ended) {
-  return add(std::make_shared<thread_work>(std::move(d), count_, loop_, std::move(on_ended)), false);
+  lane& to = lanes_[d.msg.queue];
+  return add(to, std::make_shared<thread_work>(std::move(d), count_, loop_, std::move(on_ended)));
 }
 
 std::shared_ptr<work> thread_pool::run_next(delivery d, work::ended on_ended) {
-  return add(std::make_shared<thread_work>(std::move(d), count_, loop_, std::move(on_ended)), true);
+  lane& to = lanes_[d.msg.queue];
+  return add(to, std::make_shared<thread_work>(std::move(d), count_, loop_, std::move(on_ended)), true);
+}
+
+std::shared_ptr<work> thread_pool::reserve(delivery d, work::ended then) {
+  lane& to = lanes_[d.msg.queue];
+  auto w = std::make_shared<thread_work>(std::move(d), count_, loop_, std::move(then));
+  w->reserve_thread();
+  return add(to, std::move(w));
+}
+
+std::shared_ptr<work> thread_pool::run_reserved(delivery d, work::ended on_ended) {
+  return add(reserved_, std::make_shared<thread_work>(std::move(d), count_, loop_, std::move(on_ended)));
 }
 
 std::vector<const times_table*> thread_pool::times() const {
@@ -119,16 +132,15 @@ bool thread_pool::kill_job(std::string_view job_id) {
   return !contexts.empty();
 }
 
-std::shared_ptr<work> thread_pool::add(std::shared_ptr<thread_work> w, bool first) {
-  const std::string& queue = w->what().msg.queue;
-  // Threads never add a lane or change its name, so the loop can search without the lock.
-  auto to = std::find_if(lanes_.begin(), lanes_.end(), [&](const lane& l) { return l.queue == queue; });
+std::shared_ptr<work> thread_pool::add(lane& to, std::shared_ptr<thread_work> w, bool first) {
   bool wake = false;
   {
     const std::lock_guard<std::mutex> lock(mutex_);
-    if (to == lanes_.end()) to = lanes_.insert(to, lane{queue, {}});
-    if (to->works.empty()) queues_.fetch_add(1, std::memory_order_relaxed);
-    first ? to->works.push_front(w) : to->works.push_back(w);
+    if (to.works.empty()) queues_.fetch_add(1, std::memory_order_relaxed);
+    first ? to.works.push_front(w) : to.works.push_back(w);
+    if (&to != &reserved_ && !std::exchange(to.listed, true)) {
+      turns_.at(static_cast<std::size_t>(to.priority)).push_back(&to);
+    }
     wake = must_wake();
   }
   if (wake) changed_.notify_one();
@@ -137,8 +149,7 @@ std::shared_ptr<work> thread_pool::add(std::shared_ptr<thread_work> w, bool firs
 
 void thread_pool::prioritize(const std::string& queue, job_priority priority) {
   const std::lock_guard<std::mutex> lock(mutex_);
-  const auto found = std::find_if(lanes_.begin(), lanes_.end(), [&](const lane& l) { return l.queue == queue; });
-  if (found == lanes_.end()) lanes_.push_back({queue, {}, priority});
+  lanes_[queue].priority = priority;
   prioritized_.store(true, std::memory_order_relaxed);
 }
 
@@ -152,15 +163,22 @@ void thread_pool::remove_front(lane& from) {
 bool thread_pool::must_wake() { return queues_ > 0 && idle_ > 0 && !std::exchange(waking_, true); }
 
 thread_pool::lane* thread_pool::next_lane(job_priority priority) {
-  std::size_t& turn = turns_.at(static_cast<std::size_t>(priority));
-  for (std::size_t i = 0; i < lanes_.size(); ++i) {
-    turn = turn + 1 < lanes_.size() ? turn + 1 : 0;
-    if (!lanes_[turn].works.empty() && lanes_[turn].priority == priority) return &lanes_[turn];
+  std::list<lane*>& turns = turns_.at(static_cast<std::size_t>(priority));
+  if (turns.empty()) return nullptr;
+  turns.splice(turns.end(), turns, turns.begin());
+  while (turns.front()->works.empty()) {
+    turns.front()->listed = false;
+    turns.pop_front();
+    if (turns.empty()) return nullptr;
   }
-  return nullptr;
+  // A message whose lines have all started does not use up the lane's turn.
+  auto& works = turns.front()->works;
+  while (works.size() > 1 && !works.front()->has_unstarted()) works.pop_front();
+  return turns.front();
 }
 
 thread_pool::lane* thread_pool::next_lane() {
+  if (!reserved_.works.empty()) return &reserved_;
   if (!prioritized_.load(std::memory_order_relaxed)) return next_lane(job_priority::normal);
   for (const job_priority priority : order_.now()) {
     lane* next = next_lane(priority);
@@ -207,7 +225,12 @@ void thread_pool::serve(std::uint32_t thread) {
   lane* from = nullptr;
   while ((current = next(current, from, runner)) != nullptr) {
     if (current->lines() == 1) {
-      run_lines(runner, current, thread);
+      if (current->reserves()) {
+        runner.rest();
+        current->hold(thread);
+      } else {
+        run_lines(runner, current, thread);
+      }
       current = nullptr;  // usually freed on the thread that created it
       continue;
     }

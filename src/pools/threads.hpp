@@ -6,9 +6,12 @@
 #include <chrono>
 #include <condition_variable>
 #include <deque>
+#include <list>
 #include <mutex>
 #include <string>
 #include <thread>
+#include <unordered_map>
+#include <utility>
 #include <vector>
 
 #include "handlers/attempt.hpp"
@@ -27,9 +30,8 @@ class thread_turn {
       : queues_(queues), prioritized_(prioritized) {}
   /// Called before each line. Returns false before the first one, so that each turn starts something.
   [[nodiscard]] bool is_over() noexcept {
-    const std::uint32_t started = started_++;
-    over_ = started > 0 && queues_.load(std::memory_order_relaxed) > 1 &&
-            (prioritized_.load(std::memory_order_relaxed) || is_late(started));
+    over_ = std::exchange(started_, true) && queues_.load(std::memory_order_relaxed) > 1 &&
+            (prioritized_.load(std::memory_order_relaxed) || is_late(++contested_));
     return over_;
   }
   /// The last result of `is_over`. If true, the thread may have left lines that it could have taken.
@@ -38,15 +40,17 @@ class thread_turn {
  private:
   static constexpr std::chrono::milliseconds kLength{10};
 
-  /// Reading the clock costs as much as a short line. So it is read after 1, 2, 4 and 8 lines, and then after every 8.
-  [[nodiscard]] bool is_late(std::uint32_t started) const noexcept {
-    return (started % 8 == 0 || (started & (started - 1)) == 0) && std::chrono::steady_clock::now() - since_ >= kLength;
+  /// Reading the clock costs as much as a short line. So it is read after 1, 2, 4 and 8 lines during which another
+  /// queue waited, and then after every 8.
+  [[nodiscard]] bool is_late(std::uint32_t lines) const noexcept {
+    return (lines % 8 == 0 || (lines & (lines - 1)) == 0) && std::chrono::steady_clock::now() - since_ >= kLength;
   }
 
   const std::atomic<std::uint32_t>& queues_;
   const std::atomic<bool>& prioritized_;
   const std::chrono::steady_clock::time_point since_ = std::chrono::steady_clock::now();
-  std::uint32_t started_ = 0;
+  std::uint32_t contested_ = 0;
+  bool started_ = false;
   bool over_ = false;
 };
 
@@ -69,6 +73,8 @@ class thread_pool final : public pool {
   }
   std::shared_ptr<work> run(delivery d, work::ended on_ended) override;
   std::shared_ptr<work> run_next(delivery d, work::ended on_ended) override;
+  std::shared_ptr<work> reserve(delivery d, work::ended then) override;
+  std::shared_ptr<work> run_reserved(delivery d, work::ended on_ended) override;
   void prioritize(const std::string& queue, job_priority priority) override;
   [[nodiscard]] std::vector<const times_table*> times() const override;
   [[nodiscard]] std::atomic<bool>& stopping() override { return settings_.stopping; }
@@ -80,12 +86,12 @@ class thread_pool final : public pool {
  private:
   // The works of one queue. Threads run the first one together.
   struct lane {
-    std::string queue;
     std::deque<std::shared_ptr<thread_work>> works;
     job_priority priority = job_priority::normal;
+    bool listed = false;  // it is in `turns_`
   };
 
-  std::shared_ptr<work> add(std::shared_ptr<thread_work> w, bool first);
+  std::shared_ptr<work> add(lane& to, std::shared_ptr<thread_work> w, bool first = false);
   void remove_front(lane& from);
   /// The next lane of this priority with works. Null if there is none.
   [[nodiscard]] lane* next_lane(job_priority priority);
@@ -107,8 +113,12 @@ class thread_pool final : public pool {
   // Guards everything below. Locked once for each message and thread, never while a handler runs.
   alignas(64) mutable std::mutex mutex_;
   std::condition_variable changed_;
-  std::deque<lane> lanes_;              // one for each queue, created by the loop at first use
-  std::array<std::size_t, 3> turns_{};  // by priority: the last lane that was used
+  // One for each queue. Only the loop uses the map itself, so it searches without the lock.
+  std::unordered_map<std::string, lane> lanes_;
+  lane reserved_;  // jobs for which a thread was reserved, which go first
+  // By priority: the lanes with works in the order of their turns, starting with the one that had the last turn. Lanes
+  // that have become empty are removed when their turn comes.
+  std::array<std::list<lane*>, 3> turns_;
   priority_order order_;
   std::uint32_t idle_ = 0;  // waiting threads
   bool waking_ = false;     // one of them was notified, and has not run yet

@@ -49,6 +49,8 @@ class work {
   /// Takes the running lines away from their threads, and drops their outcomes. Adds them to `unstarted()`. Includes
   /// stop_starting. Ends the work.
   virtual void abandon_running() = 0;
+  /// For a work of `pool::reserve`: its thread goes on, or does not wait when it comes. Idempotent.
+  virtual void release_thread() {}
   /// The indexes of returned lines. Sorted after the work has ended.
   [[nodiscard]] const std::vector<std::uint32_t>& unstarted() const noexcept { return unstarted_; }
   /// After stop_starting: lines that are running, and perhaps some that have just ended.

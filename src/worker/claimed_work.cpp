@@ -21,14 +21,13 @@ void claimed_work::wait_for_thread() {
   place.msg.data = body("\n");
   place.msg.jobs = 1;
   // A weak pointer, because this object owns the line. Its owner keeps it until it has ended.
-  place_ = pool_.run(std::move(place), [at = weak_from_this()](const std::shared_ptr<work>& line) {
+  place_ = pool_.reserve(std::move(place), [at = weak_from_this()](const std::shared_ptr<work>& line) {
     if (const auto self = at.lock()) self->has_thread(line);
   });
 }
 
 void claimed_work::has_thread(const std::shared_ptr<work>& place) {
-  place_ = nullptr;
-  if (ended_) return;
+  if (ended_ || std::exchange(has_thread_, true)) return;
   if (stop_ || !place->unstarted().empty()) {
     give_back();
     return;
@@ -44,15 +43,17 @@ void claimed_work::run_job(bool ours) {
     give_back();
     return;
   }
-  job_ = pool_.run_next(what(), [at = weak_from_this()](const std::shared_ptr<work>& job) {
+  job_ = pool_.run_reserved(what(), [at = weak_from_this()](const std::shared_ptr<work>& job) {
     const auto self = at.lock();
     if (!self) return;
     self->unstarted_ = job->unstarted();
     self->finish();
   });
+  place_->release_thread();
 }
 
 void claimed_work::give_back() {
+  place_->release_thread();
   unstarted_ = {0};
   finish();
 }
@@ -62,25 +63,23 @@ void claimed_work::finish() {
   loop_.post([self = shared_from_this()] { self->on_ended_(self); });
 }
 
-bool claimed_work::started() const noexcept { return job_ != nullptr && job_->started(); }
+// From the moment that it has a thread, so that it is not offered to other workers without its key.
+bool claimed_work::started() const noexcept { return has_thread_; }
 
-bool claimed_work::has_unstarted() const noexcept {
-  return !stop_ && !ended_ && (job_ == nullptr || job_->has_unstarted());
-}
+bool claimed_work::has_unstarted() const noexcept { return !stop_ && !ended_ && !has_thread_; }
 
 void claimed_work::stop_starting() {
   stop_ = true;
-  if (const auto job = job_ ? job_ : place_) job->stop_starting();
+  (job_ ? job_ : place_)->stop_starting();
 }
 
 void claimed_work::abandon_running() {
   stop_ = true;
   if (job_) {
     job_->abandon_running();
-  } else if (const auto place = place_) {
-    place->abandon_running();
   } else {
-    give_back();  // the answer about the key has not come
+    place_->stop_starting();
+    give_back();
   }
 }
 

@@ -2,8 +2,8 @@
 /// free for the job, and before its handler begins. If the key were released at the delivery, waiting jobs would have
 /// none. If it were released after the handler begins, a send could find a job that has already read outdated data.
 ///
-/// So the pool first gets a line in the job's place that no codec accepts, and that ends as soon as a thread takes it.
-/// Then the job itself runs, before all others that have not started.
+/// So the pool first gets an empty line in the job's place. The thread that takes it waits while the key is released,
+/// and then runs the job. A job that must not start twice is marked as begun in the same way.
 #pragma once
 
 #include <cstdint>
@@ -47,8 +47,9 @@ class claimed_work final : public work, public std::enable_shared_from_this<clai
   loop& loop_;
   const key_release release_key_;
   const ended on_ended_;
-  std::shared_ptr<work> place_;  // the line that waits for a thread
+  std::shared_ptr<work> place_;  // the line that reserves a thread
   std::shared_ptr<work> job_;    // kept after its end
+  bool has_thread_ = false;
   bool stop_ = false;
   bool ended_ = false;
 };

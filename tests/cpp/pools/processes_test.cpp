@@ -356,6 +356,38 @@ TEST(processes, a_flood_of_one_priority_leaves_one_start_in_ten_to_each_other) {
   EXPECT_EQ(order.substr(0, tens.size()), tens);
 }
 
+TEST(processes, each_of_many_queues_has_turns_of_its_own) {
+  session s(settings_for(1, 1));
+  gate held;
+  constexpr std::size_t kQueues = 100;
+  std::vector<std::shared_ptr<work>> works{s.run(held.job())};
+  s.until_running(works[0], 1);
+  for (std::size_t i = 0; i < 2 * kQueues; ++i) {
+    works.push_back(s.run(job("progress"), "r", false, "q" + std::to_string(i / 2)));
+  }
+  held.open();
+  for (const auto& w : works) EXPECT_EQ(s.wait(w).succeeded, 1U);
+  // The first messages of the queues are m2, m4 and so on.
+  std::istringstream said(s.control.said());
+  std::string line;
+  for (std::size_t i = 0; i < kQueues; ++i) {
+    ASSERT_TRUE(std::getline(said, line));
+    EXPECT_EQ(std::stoi(line.substr(1)) % 2, 0) << line;
+  }
+}
+
+TEST(processes, more_busy_queues_than_lanes_and_more_messages_than_a_lane_has_all_run) {
+  session s(settings_for(1, 1));
+  gate held;
+  std::vector<std::shared_ptr<work>> works{s.run(held.job())};
+  s.until_running(works[0], 1);
+  for (std::uint32_t i = 0; i < kQueueLanes + 10; ++i)
+    works.push_back(s.run(job("noop"), "r", false, std::to_string(i)));
+  for (std::uint32_t i = 0; i < kLaneEntries + 10; ++i) works.push_back(s.run(job("noop")));
+  held.open();
+  for (const auto& w : works) ASSERT_EQ(s.wait(w).succeeded, 1U);
+}
+
 // Each time that a line of an ordered one ends, others' wait to go on.
 TEST(processes, ordered_messages_keep_no_other_queue_waiting) {
   session s(settings_for(1, 1));
@@ -367,6 +399,13 @@ TEST(processes, ordered_messages_keep_no_other_queue_waiting) {
     for (const auto& w : row) w->stop_starting();
   });
   for (const auto& w : row) EXPECT_GT(s.wait(w).unstarted.size(), 250U);
+}
+
+TEST(processes, the_keys_of_a_lane_leave_room_for_a_line_however_many_blocks_it_has_had) {
+  const block_key key = make_key(kLanes - 1, UINT64_MAX / 3);
+  EXPECT_EQ(key_of(pack(key, 7)), key);
+  EXPECT_EQ(lane_of(key), kLanes - 1);
+  EXPECT_EQ(key / kLanes % kLaneEntries, UINT64_MAX / 3 % kLaneEntries);
 }
 
 TEST(processes, a_stack_overflow_is_a_crash_like_others) {
