@@ -53,7 +53,7 @@ struct times_sample {
 /// One thread writes to it, and the worker's loop may read it at any time. It can be in memory that processes share,
 /// where it outlives its thread. All zeros is an empty table.
 struct times_table {
-  static constexpr std::uint32_t kRows = 1'024;  ///< further tasks and queues are not measured
+  static constexpr std::uint32_t kRows = 16'384;  ///< further tasks and queues are not timed, and the worker says so
   static constexpr std::uint32_t kSamples = 16;
 
   std::atomic<std::uint32_t> used;     ///< the number of rows in use

@@ -87,7 +87,7 @@ std::string registry::add(const leveret_task& given, std::string_view source, ha
   added->abi.name = {added->name.data(), added->name.size()};
   added->abi.queue = {added->queue.data(), added->queue.size()};
   added->abi.signature = {added->signature.data(), added->signature.size()};
-  tasks_.reserve(tasks_.size() + 1);
+  if (tasks_.size() == tasks_.capacity()) tasks_.reserve(2 * tasks_.size() + 1);  // so that `push_back` cannot throw
   by_name_.emplace(added->name, added.get());
   tasks_.push_back(std::move(added));
   return {};

@@ -121,7 +121,7 @@ void measures::note(const failed_line& line, std::string_view queue, unix_ms now
 std::string measures::json(const std::vector<const times_table*>& times, unix_ms since) const {
   json_writer out;
   out.begin_object();
-  write(out, times, since);
+  write(out, times, since, tasks_.size() <= kReportedUnused);
   out.end_object();
   return out.text();
 }
@@ -129,7 +129,7 @@ std::string measures::json(const std::vector<const times_table*>& times, unix_ms
 std::string measures::json(const pool& handlers, std::size_t running) const {
   json_writer out;
   out.begin_object();
-  write(out, handlers.times(), 0);
+  write(out, handlers.times(), 0, true);
   write_number(out, "running", running);
   const std::uint32_t threads = handlers.handler_threads();
   const auto busy = static_cast<std::uint32_t>(std::min<std::size_t>(running, threads));
@@ -146,7 +146,7 @@ std::string measures::json(const pool& handlers, std::size_t running) const {
   return out.text();
 }
 
-void measures::write(json_writer& out, const std::vector<const times_table*>& times, unix_ms since) const {
+void measures::write(json_writer& out, const std::vector<const times_table*>& times, unix_ms since, bool unused) const {
   const summed_rows rows = sum_of(times);
   const auto row_of = [&rows](task_key key) {
     const auto found = rows.find(key);
@@ -155,6 +155,9 @@ void measures::write(json_writer& out, const std::vector<const times_table*>& ti
   (void)out.key("tasks");
   out.begin_object();
   for (const measured_task& task : tasks_) {
+    const tally& ends = task.ends;
+    const bool ended = ends.succeeded + ends.dead + ends.expired + ends.cancelled + ends.retried != 0;
+    if (!unused && !ended && rows.count(key_of(task.name)) == 0) continue;
     (void)out.key(task.name);
     out.begin_object();
     write_number(out, "succeeded", task.ends.succeeded);

@@ -29,6 +29,9 @@ class measures {
   /// The number of succeeded jobs in a report.
   static constexpr std::size_t kSamples = 10;
 
+  /// A worker with more tasks leaves those without jobs out of its reports, which it publishes every few seconds.
+  static constexpr std::size_t kReportedUnused = 100;
+
   explicit measures(const registry& tasks);
   /// Adds a queue from which the worker takes jobs.
   void add_queue(std::string_view queue);
@@ -56,7 +59,8 @@ class measures {
   };
 
   void note(const failed_line& line, std::string_view queue, unix_ms now);
-  void write(json_writer& out, const std::vector<const times_table*>& times, unix_ms since) const;
+  /// `unused`: also the tasks without jobs.
+  void write(json_writer& out, const std::vector<const times_table*>& times, unix_ms since, bool unused) const;
   void write_samples(json_writer& out, const std::vector<const times_table*>& times, unix_ms since) const;
 
   std::vector<measured_task> tasks_;  // by name
