@@ -3,6 +3,9 @@
 // While the worker has messages, the loop checks the threads every `patience_`. If all of them still run the same jobs,
 // the worker takes no more messages until one is free. For messages that have waited for that long, it asks the broker
 // whether another worker has room, and returns them if there is one.
+//
+// A thread that goes on with the next job of a batch is never free. So whenever threads have gone on, the queues that
+// take no messages get one for their turn, if no other worker has taken it.
 #include <algorithm>
 #include <utility>
 
@@ -20,7 +23,8 @@ void tracker::tick_threads() {
   if (stopping_) return;
   const bool free = pool_.has_free_thread();
   const std::uint64_t ran = free ? 0 : running_now();
-  const bool stuck = !free && !active_.empty() && std::exchange(ran_, ran) == ran;
+  const bool busy = !free && !active_.empty();
+  const bool stuck = busy && std::exchange(ran_, ran) == ran;
   if (free || active_.empty()) unthrottle();
   bool again = !free && !stuck;
   for (const auto& queue : queues_) {
@@ -32,23 +36,29 @@ void tracker::tick_threads() {
     }
     queue->peak = queue->held;
   }
-  std::vector<std::pair<consumed_queue*, loop::clock::time_point>> waiting;  // a queue, and since when
+  std::unordered_set<const consumed_queue*> served;
+  bool threads_go_on = false;  // they have jobs to start that are not here for a turn
   for (const auto& [token, a] : active_) {
     // A thread may become free in the middle of a message, without an event.
     again = again || (stuck && a.running->lines() > 1);
+    if (a.lost || a.shared || !a.running->has_unstarted()) continue;
+    served.insert(a.queue);
+    threads_go_on = threads_go_on || !a.for_turn || a.running->started();
+  }
+  const loop::clock::time_point now = loop_.now();
+  waiting_queues waiting;
+  for (const auto& [token, a] : active_) {
     if (a.lost || a.shared || a.queue->ordered || !a.running->has_unstarted()) continue;
     again = true;
     // If the queue is throttled, messages that have just arrived are returned too.
-    if (loop_.now() - a.since < patience_ && !a.queue->throttled) continue;
-    const auto of =
-        std::find_if(waiting.begin(), waiting.end(), [&a = a](const auto& w) { return w.first == a.queue; });
-    if (of == waiting.end()) {
-      waiting.emplace_back(a.queue, a.since);
-    } else {
-      of->second = std::min(of->second, a.since);
-    }
+    if (now - a.since < patience_ && !a.queue->throttled) continue;
+    const bool too_long = broker_.delivery_timeout && now - a.since >= settings_.most_waiting;
+    if (a.for_turn && threads_go_on && !a.running->started() && !too_long) continue;
+    loop::clock::time_point& since = waiting.emplace(a.queue, a.since).first->second;
+    since = std::min(since, a.since);
   }
-  for (const auto& [queue, since] : waiting) offer(*queue, loop_.now() - since);
+  offer_some(waiting);
+  if (busy && !stuck && !served.empty()) give_turns(served);
   // The queue is throttled and no job runs, because the message whose end would unthrottle it was returned.
   if (again || (throttled_ > 0 && !stuck)) watch_threads();
 }
@@ -87,7 +97,7 @@ bool tracker::adapt(consumed_queue& queue, bool free) {
 // returned. Not for queues with different priorities: a thread that becomes free chooses among the jobs that are here.
 void tracker::throttle(consumed_queue& queue) {
   if (broker_.pushes_messages || queue.throttled || queue.held >= window_of(queue).messages) return;
-  if (has_rivals(queue)) return;
+  if (has_rivals(queue) || loop_.now() < queue.turn_until) return;
   queue.throttled = true;
   ++throttled_;
   resize(queue);
@@ -96,8 +106,50 @@ void tracker::throttle(consumed_queue& queue) {
 void tracker::unthrottle() {
   if (throttled_ == 0) return;
   throttled_ = 0;
+  std::vector<consumed_queue*> all;
   for (const auto& queue : queues_) {
-    if (std::exchange(queue->throttled, false)) resize(*queue);
+    if (std::exchange(queue->throttled, false)) all.push_back(queue.get());
+  }
+  // The free thread takes the message that comes first.
+  std::stable_sort(all.begin(), all.end(),
+                   [](const auto* one, const auto* other) { return one->last_settled < other->last_settled; });
+  for (const consumed_queue* const queue : all) resize(*queue);
+}
+
+void tracker::give_turns(const std::unordered_set<const consumed_queue*>& served) {
+  constexpr std::chrono::seconds kComesWithin{1};
+  if (throttled_ == 0 || giving_turns_) return;
+  std::vector<consumed_queue*> without;
+  for (const auto& queue : queues_) {
+    if (queue->throttled && queue->subscription != 0 && served.count(queue.get()) == 0) without.push_back(queue.get());
+  }
+  giving_turns_ = true;
+  find_ready(std::move(without), [this, within = kComesWithin](const std::vector<consumed_queue*>& ready) {
+    giving_turns_ = false;
+    for (consumed_queue* const queue : ready) {
+      if (stopping_ || !std::exchange(queue->throttled, false)) continue;
+      --throttled_;
+      queue->turn_until = loop_.now() + within;
+      resize(*queue);
+    }
+  });
+}
+
+// Each offer is a question to the broker. If many queues wait, they take turns at asking.
+void tracker::offer_some(const waiting_queues& waiting) {
+  constexpr std::size_t kOffersAtOnce = 16;
+  std::vector<consumed_queue*> queues;
+  for (const auto& queue : queues_) {
+    if (waiting.count(queue.get()) != 0) queues.push_back(queue.get());
+  }
+  if (queues.size() > kOffersAtOnce) {
+    std::stable_sort(queues.begin(), queues.end(),
+                     [](const auto* one, const auto* other) { return one->offered < other->offered; });
+    queues.resize(kOffersAtOnce);
+  }
+  for (consumed_queue* const queue : queues) {
+    queue->offered = loop_.now();
+    offer(*queue, queue->offered - waiting.at(queue));
   }
 }
 
@@ -124,11 +176,6 @@ bool tracker::goes_before(const consumed_queue& queue, const consumed_queue& oth
   const consumed_queue* const family = queue.shard_of == nullptr ? &queue : queue.shard_of;
   const bool first = queue.priority == job_priority::high && queue.shard_of == nullptr;
   return first || &other == family || other.shard_of == family;
-}
-
-bool tracker::has_rivals(const consumed_queue& queue) const noexcept {
-  return std::any_of(queues_.begin(), queues_.end(),
-                     [&](const auto& each) { return goes_before(queue, *each) || goes_before(*each, queue); });
 }
 
 // A worker with room takes ready messages of any priority. So if any are ready, no worker has room. A broker that

@@ -146,6 +146,7 @@ void tracker::run(consumed_queue& queue, delivery&& d) {
   a.running = std::move(w);
   a.queue = &queue;
   a.since = loop_.now();
+  a.for_turn = a.since < std::exchange(queue.turn_until, {});
   // A return would count as its start.
   a.republish = broker_.release_counts_as_return && starts_once(a.running->what().msg);
   queue.peak = std::max(queue.peak, ++queue.held);
@@ -244,7 +245,7 @@ void tracker::on_lost(consumed_queue& queue, const std::vector<delivery_token>& 
     // next one too. Not after a long time either, because a broker that takes back messages after a timeout would do so
     // forever.
     if (a.flushing == 0 && loop_.now() - a.since < settings_.forgiven) {
-      if (survived_.size() >= settings_.deduplication) survived_.clear();
+      if (survived_.size() >= settings_.deduplication + active_.size()) survived_.clear();
       ++survived_[a.running->what().msg.id];
     }
     a.lost = true;
@@ -284,7 +285,7 @@ void tracker::tick_results() {
 // ---- ending ----
 
 void tracker::schedule_burst_check() {
-  if (!settings_.burst || burst_timer_ || stopping_ || !idle()) return;
+  if (!settings_.burst || burst_timer_ || starting_ || stopping_ || !idle()) return;
   burst_timer_ = true;
   // RabbitMQ may count no messages for a moment after a queue has got another leader.
   loop_.after(broker_.remote ? settings_.remote_burst_check : settings_.burst_check, [this] {
@@ -301,30 +302,22 @@ void tracker::check_burst() {
     schedule_burst_check();
     return;
   }
-  struct round {
-    std::size_t open;
-    bool empty = true;
-  };
-  const auto state = std::make_shared<round>(round{queues_.size()});
-  const auto told = [this, state](const std::vector<queue_stats>& stats, const maybe_failure& why) {
-    if (why || stats.empty() || stats.front().ready > 0) state->empty = false;
-    if (--state->open > 0) return;
-    // The queue was empty twice without a delivery in between. A message that was on its way at the first check has
+  std::vector<consumed_queue*> queues;
+  for (const auto& queue : queues_) {
+    if (!is_paused(*queue)) queues.push_back(queue.get());
+  }
+  burst_timer_ = true;
+  find_ready(std::move(queues), [this](const std::vector<consumed_queue*>& ready) {
+    burst_timer_ = false;
+    // The queues were empty twice without a delivery in between. A message that was on its way at the first check has
     // arrived by the second.
-    if (state->empty && idle() && deliveries_at_check_ == deliveries_) {
+    if (ready.empty() && idle() && deliveries_at_check_ == deliveries_) {
       end_burst();
       return;
     }
-    deliveries_at_check_ = state->empty ? deliveries_ : UINT64_MAX;
+    deliveries_at_check_ = ready.empty() ? deliveries_ : UINT64_MAX;
     schedule_burst_check();
-  };
-  for (const auto& queue : queues_) {
-    if (is_paused(*queue)) {
-      loop_.post([told] { told({queue_stats{}}, std::nullopt); });
-    } else {
-      transport_.stats(queue->name, told);
-    }
-  }
+  });
 }
 
 // The last jobs may have been sent with a priority that was not used before.

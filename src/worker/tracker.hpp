@@ -104,13 +104,17 @@ class tracker {
     /// shards, the queue to which they belong. The queues for its priorities belong to it too, and are not counted.
     std::uint32_t shards = 1;
     consumed_queue* shard_of = nullptr;
-    bool looking = false;    ///< searches for its shards, or did so recently
-    bool heard = false;      ///< a message has reported more of them since
-    std::uint32_t most = 1;  ///< see window
-    std::uint32_t held = 0;  ///< messages that run, wait for a thread or are being settled
-    std::uint32_t peak = 0;  ///< the highest number of them since the last check of the threads
-    bool throttled = false;  ///< takes no more messages, because all threads are busy with slow jobs
-    bool offering = false;   ///< is asking whether other workers have room
+    std::uint32_t family = 1;  ///< the number of queues that belong to this one, and itself
+    bool rivals = false;       ///< see has_rivals
+    bool looking = false;      ///< searches for its shards, or did so recently
+    bool heard = false;        ///< a message has reported more of them since
+    std::uint32_t most = 1;    ///< see window
+    std::uint32_t held = 0;    ///< messages that run, wait for a thread or are being settled
+    std::uint32_t peak = 0;    ///< the highest number of them since the last check of the threads
+    bool throttled = false;    ///< takes no more messages, because all threads are busy with slow jobs
+    bool offering = false;     ///< is asking whether other workers have room
+    loop::clock::time_point offered{};
+    loop::clock::time_point turn_until{};  ///< a message that comes before this time is here for the queue's turn
     /// For an ordered queue: messages that came while lines of a lost delivery are still running here.
     std::deque<delivery> behind;
     subscription_id subscription = 0;
@@ -124,6 +128,7 @@ class tracker {
     loop::clock::time_point since;
     bool lost = false;
     bool shared = false;     ///< the jobs that had not started go to other workers
+    bool for_turn = false;   ///< no other worker had room for it, so it waits here for its queue's turn
     bool republish = false;  ///< published again instead, if none of its jobs had started
     /// Unanswered settlements: the end waits for them, because it could otherwise fence them.
     std::uint32_t flushing = 0;
@@ -142,8 +147,10 @@ class tracker {
   };
 
   // The queues (tracker_queues.cpp).
-  consumed_queue& add_queue(std::string name);
+  consumed_queue& add_queue(std::string name, consumed_queue* shard_of = nullptr, bool suspects = false);
   void add_priorities();
+  /// Adds the queues for the priorities of `queue` that exist although no fact names them. Only during the start.
+  void look_for_priorities(const consumed_queue& queue, const std::function<void()>& then);
   void subscribe_next(std::size_t index, std::function<void(maybe_failure)> ready);
   /// Subscribes to an existing queue, once. Returns the queue for its suspects if that is new and must still be
   /// consumed.
@@ -163,6 +170,10 @@ class tracker {
   void add_shards(consumed_queue& queue, std::uint32_t shards);
   void hear_of_shards(consumed_queue& queue, const message& m);
   void look_for_shards(consumed_queue& queue);
+  /// Asks the broker which of these queues have ready messages. A queue without an answer counts as one that has.
+  void find_ready(std::vector<consumed_queue*> queues, std::function<void(const std::vector<consumed_queue*>&)> then);
+  struct ready_search;
+  void ask_next(const std::shared_ptr<ready_search>& search);
 
   // Queues that are paused by users (pauses.cpp).
   [[nodiscard]] bool is_paused(const consumed_queue& queue) const;
@@ -202,12 +213,17 @@ class tracker {
   void throttle(consumed_queue& queue);
   void unthrottle();
   void resize(const consumed_queue& queue);
+  /// Since when the messages of each queue have waited for a thread, for those that could go to other workers.
+  using waiting_queues = std::unordered_map<consumed_queue*, loop::clock::time_point>;
+  void offer_some(const waiting_queues& waiting);
   void offer(consumed_queue& queue, loop::clock::duration waited);
+  /// Lets throttled queues take a message if they have ready ones. `served`: those with jobs that wait here.
+  void give_turns(const std::unordered_set<const consumed_queue*>& served);
   void share(consumed_queue& queue, bool republish);
   /// Whether jobs of `other` wait for those of `queue`.
   [[nodiscard]] static bool goes_before(const consumed_queue& queue, const consumed_queue& other) noexcept;
   /// Whether another queue has a different priority, so that threads choose between their jobs.
-  [[nodiscard]] bool has_rivals(const consumed_queue& queue) const noexcept;
+  [[nodiscard]] static bool has_rivals(const consumed_queue& queue) noexcept { return queue.rivals; }
   /// Returns its messages, unless lower-priority ones are waiting in one of `queues_`, starting at `next`.
   void share_if_none_waits(consumed_queue& queue, std::size_t next);
   void give_back_unstarted(delivery_token token, bool republish);
@@ -258,7 +274,8 @@ class tracker {
   bool threads_timer_ = false;
   std::uint64_t ran_ = 0;      ///< `running_now` at the last check
   std::size_t throttled_ = 0;  ///< queues
-  bool burst_timer_ = false;
+  bool giving_turns_ = false;
+  bool burst_timer_ = false;  ///< until the check is answered
   bool keys_stay_logged_ = false;
   bool tasks_asked_ = false;  ///< recently
   std::uint64_t deliveries_ = 0;

@@ -1,6 +1,7 @@
 // The queues that a tracker consumes: the given ones, their suspects, and the shards and priorities that it finds.
 
 #include <algorithm>
+#include <stdexcept>
 #include <utility>
 
 #include "message/ordered.hpp"
@@ -21,10 +22,12 @@ void tracker::start(std::function<void(maybe_failure)> ready) {
   });
 }
 
-tracker::consumed_queue& tracker::add_queue(std::string name) {
+tracker::consumed_queue& tracker::add_queue(std::string name, consumed_queue* shard_of, bool suspects) {
   auto queue = std::make_unique<consumed_queue>();
   queue->name = std::move(name);
   queue->ordered = is_ordered(queue->name);
+  queue->shard_of = shard_of;
+  queue->suspects = suspects;
   // Messages that a broker pushes wait here, where they are visible, and nowhere else.
   queue->size = start_window(settings_.most.messages,
                              broker_.pushes_messages ? settings_.most.messages : pool_.threads(), patience_);
@@ -33,9 +36,14 @@ tracker::consumed_queue& tracker::add_queue(std::string name) {
   queue->priority = first ? job_priority::high : priority_of(queue->name);
   if (queue->priority != job_priority::normal) {
     pool_.prioritize(queue->name, queue->priority);
-    const auto base = std::find_if(queues_.begin(), queues_.end(),
-                                   [&](const auto& each) { return each->name == without_priority(queue->name); });
+    const std::string_view name_of_base = without_priority(queue->name);
+    const auto base =
+        std::find_if(queues_.begin(), queues_.end(), [&](const auto& each) { return each->name == name_of_base; });
     if (base != queues_.end()) queue->shard_of = base->get();
+  }
+  if (queue->shard_of != nullptr) ++queue->shard_of->family;
+  for (const auto& each : queues_) {
+    if (goes_before(*queue, *each) || goes_before(*each, *queue)) queue->rivals = each->rivals = true;
   }
   return *queues_.emplace_back(std::move(queue));
 }
@@ -47,15 +55,35 @@ void tracker::find_priorities(std::set<std::string> queues) {
 
 // Any program may write this fact, so only queues that belong to one of this worker's queues are consumed.
 void tracker::add_priorities() {
+  std::unordered_set<std::string_view> here;
+  for (const auto& each : queues_) here.insert(each->name);
+  const std::size_t before = queues_.size();
   for (const std::string& name : priorities_) {
-    const auto is_here = [this](std::string_view queue) {
-      return std::any_of(queues_.begin(), queues_.end(), [&](const auto& each) { return each->name == queue; });
-    };
-    if (priority_of(name) == job_priority::normal || is_here(name) || !is_here(without_priority(name))) continue;
-    consumed_queue& added = add_queue(name);
-    if (starting_) continue;  // `subscribe_next` will handle it
-    for (const auto& each : queues_) resize(*each);
-    consume(added);
+    if (priority_of(name) == job_priority::normal || here.count(name) != 0) continue;
+    if (here.count(without_priority(name)) != 0) add_queue(name);
+  }
+  if (starting_) return;  // `subscribe_next` will handle them
+  const std::size_t after = queues_.size();
+  for (std::size_t i = 0; i < after && after > before; ++i) i < before ? resize(*queues_[i]) : consume(*queues_[i]);
+}
+
+// A remote broker keeps the facts apart from the queues, so it may have lost them.
+void tracker::look_for_priorities(const consumed_queue& queue, const std::function<void()>& then) {
+  std::vector<std::string> names;
+  if (!broker_.list_queues && queue.priority == job_priority::normal && may_have_shards(queue)) {
+    try {
+      for (const char* const priority : {"low", "high"}) names.push_back(priority_queue(queue.name, priority));
+    } catch (const std::invalid_argument&) {  // NOLINT(bugprone-empty-catch): no sender can use so long a name either
+    }
+  }
+  if (names.empty()) then();
+  const auto open = std::make_shared<std::size_t>(names.size());
+  for (const std::string& name : names) {
+    transport_.stats(name, [this, name, open, then](const std::vector<queue_stats>&, const maybe_failure& why) {
+      const auto is_it = [&name](const auto& each) { return each->name == name; };
+      if (!why && std::none_of(queues_.begin(), queues_.end(), is_it)) add_queue(name);
+      if (--*open == 0) then();
+    });
   }
 }
 
@@ -77,7 +105,7 @@ void tracker::subscribe_next(std::size_t index, std::function<void(maybe_failure
                                        "Leveret declares; delete it, or send to another queue"});
       return;
     }
-    const auto go_on = [this, index, is, ready = std::move(ready)]() mutable {
+    const auto begin = [this, index, is, ready = std::move(ready)]() mutable {
       // The worker has stopped in the meantime. A new subscription would never end, and would return messages forever.
       if (stopping_) {
         ready(std::nullopt);
@@ -86,6 +114,7 @@ void tracker::subscribe_next(std::size_t index, std::function<void(maybe_failure
       subscribe_declared(*queues_[index], is);
       subscribe_next(index + 1, std::move(ready));
     };
+    const auto go_on = [this, &queue, begin] { look_for_priorities(queue, begin); };
     may_have_shards(queue) ? find_shards(queue, 1, go_on) : std::function<void()>(go_on)();
   });
 }
@@ -124,7 +153,7 @@ void tracker::add_shards(consumed_queue& queue, std::uint32_t shards) {
   for (; queue.shards < shards; ++queue.shards) {
     std::string name = shard_queue(queue.name, queue.shards);
     const bool told = std::any_of(queues_.begin(), queues_.end(), [&](const auto& each) { return each->name == name; });
-    if (!told) add_queue(std::move(name)).shard_of = &queue;
+    if (!told) add_queue(std::move(name), &queue);
   }
 }
 
@@ -158,14 +187,55 @@ void tracker::look_for_shards(consumed_queue& queue) {
   });
 }
 
+struct tracker::ready_search {
+  std::vector<consumed_queue*> queues;
+  std::function<void(const std::vector<consumed_queue*>&)> then;
+  std::vector<consumed_queue*> ready = {};
+  std::size_t asked = 0;
+  std::size_t answered = 0;
+};
+
+void tracker::find_ready(std::vector<consumed_queue*> queues,
+                         std::function<void(const std::vector<consumed_queue*>&)> then) {
+  // On RabbitMQ each open question takes a channel, and so does each subscription.
+  constexpr std::size_t kOpenQuestions = 16;
+  const auto search = std::make_shared<ready_search>(ready_search{std::move(queues), std::move(then)});
+  if (search->queues.empty()) {
+    loop_.post([search] { search->then({}); });
+  } else if (broker_.list_queues && search->queues.size() > kOpenQuestions) {
+    transport_.stats("", [search](const std::vector<queue_stats>& all, const maybe_failure&) {
+      std::unordered_set<std::string_view> empty;
+      for (const queue_stats& each : all) {
+        if (each.ready == 0) empty.insert(each.queue);
+      }
+      for (consumed_queue* const queue : search->queues) {
+        if (empty.count(queue->name) == 0) search->ready.push_back(queue);
+      }
+      search->then(search->ready);
+    });
+  } else {
+    while (search->asked < std::min(search->queues.size(), kOpenQuestions)) ask_next(search);
+  }
+}
+
+void tracker::ask_next(const std::shared_ptr<ready_search>& search) {
+  consumed_queue* const queue = search->queues[search->asked++];
+  transport_.stats(queue->name, [this, search, queue](const std::vector<queue_stats>& found, const maybe_failure& why) {
+    if (why || found.empty() || found.front().ready > 0) search->ready.push_back(queue);
+    if (++search->answered == search->queues.size()) {
+      search->then(search->ready);
+    } else if (search->asked < search->queues.size() && !stopping_) {
+      ask_next(search);
+    }
+  });
+}
+
 window tracker::window_of(const consumed_queue& queue) const {
   if (queue.suspects || queue.ordered) return {queue.throttled ? 0u : 1u, settings_.most.bytes, 1};
   // A worker takes the same number of messages in advance, however many shards a queue has. The queues for its
   // priorities share the bytes too.
   const std::uint32_t shards = shards_of(queue);
-  const auto family_of = [](const consumed_queue& of) { return of.shard_of == nullptr ? &of : of.shard_of; };
-  const auto family = std::count_if(queues_.begin(), queues_.end(),
-                                    [&](const auto& each) { return family_of(*each) == family_of(queue); });
+  const std::uint32_t family = queue.shard_of == nullptr ? queue.family : queue.shard_of->family;
   const std::uint32_t size = queue.size.size();
   std::uint32_t messages = std::max(size / shards, std::min(size, pool_.threads()));
   // If the broker pushes messages, the window is large anyway. Otherwise all of these jobs may be running, and a free
@@ -173,8 +243,7 @@ window tracker::window_of(const consumed_queue& queue) const {
   if (!broker_.pushes_messages && has_rivals(queue)) {
     messages = std::min(messages + pool_.threads(), settings_.most.messages);
   }
-  return {queue.throttled ? 0 : messages,
-          std::max<std::uint64_t>(settings_.most.bytes / static_cast<std::uint64_t>(family), 1), queue.most};
+  return {queue.throttled ? 0 : messages, std::max<std::uint64_t>(settings_.most.bytes / family, 1), queue.most};
 }
 
 void tracker::resize(const consumed_queue& queue) {
@@ -207,8 +276,7 @@ tracker::consumed_queue* tracker::subscribe_declared(consumed_queue& queue, cons
   // need for one.
   if (is.ours && !queue.isolate && may_have_shards(queue) && broker_.delivery_count) {
     queue.isolate = true;
-    suspects = &add_queue(suspects_queue(base_queue(queue.name)));
-    suspects->suspects = true;
+    suspects = &add_queue(suspects_queue(base_queue(queue.name)), nullptr, true);
   }
   if (queue.subscription == 0 && !is_paused(queue)) {
     queue.most = first_most(queue);
