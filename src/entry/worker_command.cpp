@@ -22,6 +22,7 @@
 #include <stdexcept>
 #include <thread>
 
+#include "base/cores.hpp"
 #include "codec/codec.hpp"
 #include "entry/stderr_log.hpp"
 #include "pools/processes.hpp"
@@ -35,6 +36,10 @@ namespace {
 // the process.
 volatile std::sig_atomic_t signals_seen = 0;
 int signal_fd = -1;
+
+/// Signals within this time are one request to stop: `timeout` sends one to the worker and one to its process group,
+/// and programs that start the worker pass on the Ctrl-C that the terminal sends as well.
+constexpr std::chrono::milliseconds kOneRequest{250};
 
 void on_signal(int) {
   const int saved = errno;
@@ -140,6 +145,15 @@ std::string join(const std::vector<std::string>& names) {
   return all;
 }
 
+/// The first names of a list with commas, and how many more it has.
+std::string shortened(const std::string& names) {
+  constexpr std::size_t kBytes = 2'000;
+  const std::size_t end = names.find(", ", kBytes);
+  if (end == std::string::npos) return names;
+  const auto more = std::count(names.begin() + static_cast<std::ptrdiff_t>(end), names.end(), ',');
+  return names.substr(0, end) + " and " + std::to_string(more) + " more";
+}
+
 void print_banner(const worker& w, const registry& tasks, const std::string& threads, std::chrono::milliseconds grace) {
   std::fprintf(stderr,
                "leveret %s worker %s\n"
@@ -148,9 +162,10 @@ void print_banner(const worker& w, const registry& tasks, const std::string& thr
                "  tasks    %s\n"
                "  threads  %s\n"
                "  stop     Ctrl-C or SIGTERM: running jobs get %.3g s, a second one ends them\n",
-               LEVERET_VERSION, w.options().name.c_str(), w.where().c_str(), join(w.options().queues).c_str(),
+               LEVERET_VERSION, w.options().name.c_str(), w.where().c_str(),
+               shortened(join(w.options().queues)).c_str(),
                w.options().ordered.empty() ? "" : ("; in order " + join(w.options().ordered)).c_str(),
-               tasks.names().c_str(), threads.c_str(), static_cast<double>(grace.count()) / 1000.0);
+               shortened(tasks.names()).c_str(), threads.c_str(), static_cast<double>(grace.count()) / 1000.0);
 }
 
 void print_summary(const worker_summary& s, bool json) {
@@ -191,7 +206,7 @@ std::unique_ptr<process_pool> start_children(const worker_command_options& optio
   process_settings settings;
   settings.command = options.child_command;
   settings.processes = options.processes;
-  settings.threads = options.threads != 0 ? options.threads : std::max(1u, std::thread::hardware_concurrency());
+  settings.threads = options.threads != 0 ? options.threads : usable_cores();
   // A thread that waits for room among the coroutines has already parked its attempt.
   settings.parked = options.concurrency + settings.threads;
   settings.worker = name;
@@ -263,6 +278,7 @@ int run(const worker_command_options& options, const registry& own_tasks) {
 
   const signal_watch signals;
   chosen.on_finished = [&signals] { signals.wake(); };
+  chosen.stopped = [] { return signals_seen != 0; };
   registry childrens_tasks;
   std::unique_ptr<process_pool> children;
   if (!options.child_command.empty()) {
@@ -279,7 +295,7 @@ int run(const worker_command_options& options, const registry& own_tasks) {
   if (chosen.url.empty()) chosen.url = default_url();
   worker w(std::move(chosen), tasks, log, std::move(children));
   w.start();
-  if (!options.quiet) {
+  if (!options.quiet && signals_seen == 0) {
     std::string threads = std::to_string(w.options().threads);
     if (!options.child_command.empty()) {
       threads += " in each of " + std::to_string(options.processes) + " process" + (options.processes == 1 ? "" : "es");
@@ -290,7 +306,7 @@ int run(const worker_command_options& options, const registry& own_tasks) {
   if (options.default_task.empty()) tell_queues_without_tasks(options.queues, tasks, log);
 
   const announced known(w);
-  tell_systemd("READY=1");
+  if (signals_seen == 0) tell_systemd("READY=1");
   const int watchdog = watchdog_ms();
   while (signals_seen == 0 && !w.finished()) {
     signals.wait(watchdog > 0 ? watchdog : -1);
@@ -298,8 +314,7 @@ int run(const worker_command_options& options, const registry& own_tasks) {
     if (watchdog > 0 && w.look(std::chrono::milliseconds(watchdog)).live) tell_systemd("WATCHDOG=1");
   }
   tell_systemd("STOPPING=1");
-  const int before = signals_seen;
-  if (before > 0) log.log(LEVERET_INFO, "stopping", {}, "receiving ends; running jobs may end");
+  const bool asked = signals_seen > 0;
 
   // `stop` blocks during the grace period, and this thread continues to wait for a second signal.
   worker_summary summary;
@@ -309,6 +324,13 @@ int run(const worker_command_options& options, const registry& own_tasks) {
     stopped.store(true);
     signals.wake();
   });
+  int before = 0;
+  if (asked) {
+    const auto until = std::chrono::steady_clock::now() + kOneRequest;
+    while (!stopped.load() && std::chrono::steady_clock::now() < until) signals.wait(10);
+    before = signals_seen;
+    log.log(LEVERET_INFO, "stopping", {}, "receiving ends; running jobs may end");
+  }
   while (!stopped.load()) {
     if (signals_seen >= before + (before > 0 ? 1 : 2)) w.hurry();
     signals.wait();

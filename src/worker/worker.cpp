@@ -13,10 +13,10 @@
 #include <random>
 #include <set>
 #include <stdexcept>
-#include <thread>
 #include <utility>
 #include <vector>
 
+#include "base/cores.hpp"
 #include "base/thread_loop.hpp"
 #include "base/wall_clock.hpp"
 #include "codec/notices.hpp"
@@ -91,6 +91,7 @@ namespace {
 constexpr std::chrono::milliseconds kProgressEvery{100};
 constexpr std::chrono::hours kProgressTtl{24};
 constexpr std::chrono::milliseconds kLookForPauses{500};
+constexpr std::chrono::milliseconds kLookForStop{100};
 
 /// The state of the worker that started last, until it stops.
 std::mutex newest_mutex;
@@ -252,7 +253,7 @@ worker::worker(worker_options options, const registry& tasks, log_sink& log, std
   }
   std::sort(options.ordered.begin(), options.ordered.end());
   options.ordered.erase(std::unique(options.ordered.begin(), options.ordered.end()), options.ordered.end());
-  if (options.threads == 0) options.threads = std::max(1u, std::thread::hardware_concurrency());
+  if (options.threads == 0) options.threads = usable_cores();
   if (options.name.empty()) options.name = default_worker_name();
   state_ = std::make_shared<state>(std::move(options), tasks, log);
   run_settings& run = state_->running;
@@ -273,6 +274,9 @@ worker::~worker() { stop(std::chrono::milliseconds(0)); }
 
 void worker::start() {
   state& s = *state_;
+  s.options.lim.warn = [&s](const char* event, const std::string& text) {
+    s.log.log(LEVERET_WARNING, event, {}, text);
+  };
   s.broker = open_transport(s.options.url, s.events, s.options.lim);
   if (s.children) {
     s.children->attach(s.events, s.tasks, s.log, s.jobs);
@@ -298,6 +302,12 @@ void worker::start() {
   settings.settling.default_task = s.options.default_task;
   settings.settling.measured = &s.measured;
   for (const std::string& queue : settings.queues) s.measured.add_queue(queue);
+  if (s.tasks.tasks().size() + settings.queues.size() > times_table::kRows) {
+    s.log.log(
+        LEVERET_WARNING, "not_all_timed", {},
+        "each thread times at most " + std::to_string(times_table::kRows) +
+            " tasks and queues, and only counts the jobs of further ones; divide the queues among several workers");
+  }
   settings.max_crashes = s.options.max_crashes;
   settings.burst = s.options.burst;
   s.decisions = std::make_unique<tracker>(*s.broker, s.events, *s.handlers, std::move(settings),
@@ -308,8 +318,9 @@ void worker::start() {
                                       [&s](const std::set<std::string>& queues) { s.decisions->set_paused(queues); });
   s.paused->on_priorities([&s](std::set<std::string> queues) { s.decisions->find_priorities(std::move(queues)); });
 
-  std::promise<maybe_failure> ready;
-  s.events.post([&s, &ready] {
+  const auto ready = std::make_shared<std::promise<maybe_failure>>();
+  std::future<maybe_failure> consumes = ready->get_future();
+  s.events.post([&s, ready] {
     s.decisions->when_empty([&s] {
       {
         const std::lock_guard<std::mutex> lock(s.mutex);
@@ -321,14 +332,22 @@ void worker::start() {
     s.decisions->before_empty(
         [&s](const std::function<void()>& then) { s.paused->look([then](const maybe_failure&) { then(); }); });
     // Cancelled jobs and paused queues must be known before the first delivery.
-    const auto begin = [&s, &ready, open = std::make_shared<int>(2)] {
+    const auto begin = [&s, ready, open = std::make_shared<int>(2), unknown = std::make_shared<maybe_failure>()](
+                           const char* event, const maybe_failure& why) {
+      if (why) {
+        s.log.log(LEVERET_WARNING, event, {}, why->text + "; this worker starts no job until it can read that");
+        s.paused->hold();
+        *unknown = why;
+      }
       if (--*open > 0) return;
-      s.decisions->start([&ready](maybe_failure failed) { ready.set_value(std::move(failed)); });
+      // A burst would end as if its queues were empty.
+      s.decisions->start([&s, ready, unknown](const maybe_failure& failed) {
+        ready->set_value(failed || !s.options.burst ? failed : *unknown);
+      });
     };
     s.paused->look([&s, begin](const maybe_failure& why) {
-      if (why) s.log.log(LEVERET_WARNING, "pauses_unknown", {}, why->text);
       s.paused->follow(kLookForPauses);
-      begin();
+      begin("pauses_unknown", why);
     });
     s.broker->watch_cancelled(
         [&s](const cancelled_job& job) {
@@ -336,12 +355,13 @@ void worker::start() {
           s.handlers->cancel(job.id, s.jobs.cancelled.time_of(job.id));
           if (job.terminate && !s.handlers->kill_job(job.id)) s.tell_not_terminated(job.id);
         },
-        [&s, begin](const maybe_failure& why) {
-          if (why) s.log.log(LEVERET_WARNING, "cancelled_jobs_unknown", {}, why->text);
-          begin();
-        });
+        [begin](const maybe_failure& why) { begin("cancelled_jobs_unknown", why); });
   });
-  if (maybe_failure why = ready.get_future().get()) {
+  // Declaring hundreds of queues can take minutes.
+  while (s.options.stopped && consumes.wait_for(kLookForStop) != std::future_status::ready) {
+    if (s.options.stopped()) return;
+  }
+  if (maybe_failure why = consumes.get()) {
     stop(std::chrono::milliseconds(0));
     throw_error(why->code, why->text);
   }

@@ -34,7 +34,7 @@ struct worker_options {
   std::vector<std::string> start_once;
   /// The queue for notices of ended jobs whose messages name none. Empty: there are none.
   std::string ended_queue;
-  std::uint32_t threads = 0;  ///< 0: one for each core
+  std::uint32_t threads = 0;  ///< 0: one for each core that the process can use
   bool burst = false;
   std::string default_task;
   retry_policy retries;
@@ -46,6 +46,8 @@ struct worker_options {
   std::chrono::milliseconds report_every = kReportEvery;  ///< how often it reports; 0: never
   /// Called once, on the worker's loop, when a burst has emptied its queues. Must not block.
   std::function<void()> on_finished;
+  /// Called from time to time by `start`. If it returns true, `start` returns early, and the caller must call `stop`.
+  std::function<bool()> stopped;
 };
 
 /// A message needs several times its size: as it was received, where processes read it, and in what is published.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import resource
 import subprocess
@@ -17,7 +18,7 @@ _TIMEOUT = 2.0
 def findings(own: Path = Path("/proc/self/cgroup"), root: Path = Path("/sys/fs/cgroup")) -> tuple[list[str], list[str]]:
     """Return the limits of this process, and the problems of its set-up, each with the remedy.
 
-    Only control groups of version 2 are read: the kernel ends single processes where there is version 1.
+    Of control groups of version 1, only the CPU quota is read: the kernel ends single processes there.
 
     Args:
         own: The file that names this process's control group.
@@ -37,17 +38,9 @@ def findings(own: Path = Path("/proc/self/cgroup"), root: Path = Path("/sys/fs/c
         )
     elif policy := _stopping_unit(own):
         wrong.append(policy)
-    cores = len(os.sched_getaffinity(0))
-    share = min(
-        (int(quota) / int(period) for quota, period in map(str.split, _values(groups, "cpu.max")) if quota.isdigit()),
-        default=float(cores),
-    )
-    limits.append(f"{min(share, cores):g} of {cores} cores")
-    if share < cores:
-        threads = max(1, round(share))
-        wrong.append(
-            f"a worker would run {cores} jobs at the same time on {share:g} cores: leveret worker --threads {threads}"
-        )
+    share = min([len(os.sched_getaffinity(0)), *_quotas(own, root)])
+    threads = math.ceil(share)  # as src/base/cores.cpp chooses them
+    limits.append(f"{share:g} of {os.cpu_count()} cores ({threads} thread{'s' * (threads != 1)} by default)")
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     limits.append("any number of open files" if files == resource.RLIM_INFINITY else f"{files:,} open files")
     if files != resource.RLIM_INFINITY and files < _LEAST_FILES:
@@ -55,20 +48,30 @@ def findings(own: Path = Path("/proc/self/cgroup"), root: Path = Path("/sys/fs/c
     return limits, wrong
 
 
-def _groups(own: Path, root: Path) -> list[Path]:
+def _quotas(own: Path, root: Path) -> list[float]:
+    """Return the CPU quotas of this process's control groups, in cores."""
+    pairs = [text.split() for text in _values(_groups(own, root), "cpu.max")]
+    for group in _groups(own, root / "cpu", "cpu"):
+        pairs += [_values([group], "cpu.cfs_quota_us") + _values([group], "cpu.cfs_period_us")]
+    return [int(pair[0]) / int(pair[-1]) for pair in pairs if pair and pair[0].isdigit()]
+
+
+def _groups(own: Path, root: Path, controller: str = "") -> list[Path]:
     """Return this process's control group and those above it, as far as they can be seen."""
-    folder = root / _name(own).lstrip("/")
+    folder = root / _name(own, controller).lstrip("/")
     # A container may see a name that is the host's, and only its own group.
     folder = folder if folder.is_dir() else root
     return [folder, *(above for above in folder.parents if above == root or root in above.parents)]
 
 
-def _name(own: Path) -> str:
+def _name(own: Path, controller: str = "") -> str:
+    """Return the name of this process's control group: of version 2, or of version 1 for a controller."""
     try:
         lines = own.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
     except OSError:
         return ""
-    return next((line.removeprefix("0::") for line in lines if line.startswith("0::")), "")
+    groups = (line.partition(":")[2].partition(":") for line in lines)
+    return next((name for controllers, _, name in groups if controller in controllers.split(",")), "")
 
 
 def _values(groups: list[Path], name: str) -> list[str]:

@@ -58,7 +58,25 @@ def test_a_share_of_the_cores_is_named_with_the_threads_that_fit(groups: Path) -
     (groups / SERVICE / "cpu.max").write_text("50000 100000\n")
     limits, wrong = look(groups)
     assert "0.5 of " in limits
-    assert "leveret worker --threads 1" in wrong
+    assert "(1 thread by default)" in limits
+    assert not wrong
+
+
+def test_a_share_of_the_cores_is_found_in_control_groups_of_version_1(groups: Path) -> None:
+    (groups / "own").write_text("3:cpuset:/\n2:cpu,cpuacct:/pod\n0::/\n")
+    (groups / "cpu" / "pod").mkdir(parents=True)
+    (groups / "cpu" / "pod" / "cpu.cfs_quota_us").write_text("25000\n")
+    (groups / "cpu" / "pod" / "cpu.cfs_period_us").write_text("100000\n")
+    assert "0.25 of " in look(groups)[0]
+
+
+def test_the_cores_that_the_process_may_use_are_compared_with_those_of_the_machine(groups: Path) -> None:
+    cores = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, {min(cores)})
+    try:
+        assert f"1 of {os.cpu_count()} cores (1 thread by default)" in look(groups)[0]
+    finally:
+        os.sched_setaffinity(0, cores)
 
 
 def test_a_unit_that_systemd_stops_is_named(groups: Path, monkeypatch: pytest.MonkeyPatch) -> None:
