@@ -71,7 +71,9 @@ nav:
       - troubleshooting.md
   - Frameworks:
       - django.md
+      - fastapi.md
       - asyncio.md
+      - notebooks.md
       - celery.md
       - examples.md
   - Production:
