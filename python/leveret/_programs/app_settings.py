@@ -6,6 +6,7 @@ variables that the apps changed, and exits. The worker takes them and starts its
 
 from __future__ import annotations
 
+import ctypes
 import json
 import os
 from typing import TYPE_CHECKING
@@ -51,7 +52,10 @@ class Report:
 
     def __enter__(self) -> Self:
         """Create the file."""
-        self.descriptor = os.memfd_create("leveret-settings", 0)
+        # Not os.memfd_create: builds of Python for old systems, such as conda's, lack it.
+        self.descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"leveret-settings", 0)
+        if self.descriptor < 0:
+            raise OSError(f"cannot start a worker: memfd_create: {os.strerror(ctypes.get_errno())}")
         return self
 
     def __exit__(self, *_error: object) -> None:
