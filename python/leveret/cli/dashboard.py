@@ -174,7 +174,7 @@ def _password(file: Path | None) -> str:
     else:
         found = os.environ.get(_PASSWORD, "")
     found = found.replace("\r", "\n").lstrip("\n").partition("\n")[0]  # nobody can type a line end into the form
-    if not found:
+    if not found.strip():
         raise ValueError(
             f"a login needs a password: put it into a file, and name that by --password-file, or set {_PASSWORD}"
         )

@@ -53,7 +53,8 @@ class Login:
 
     def _digest(self, user: str, password: str) -> bytes:
         """Return a digest that has the same length for every password and does not reveal it."""
-        return hmac.digest(self._key, f"{user}\0{password}".encode(errors="replace"), "sha256")
+        # Files get spaces at the end of a line without anyone seeing them.
+        return hmac.digest(self._key, f"{user}\0{password.strip()}".encode(errors="replace"), "sha256")
 
     def __call__(self, environ: WSGIEnvironment) -> str | None:
         """Return the user of a request's session."""

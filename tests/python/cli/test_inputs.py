@@ -20,6 +20,7 @@ from leveret._base import config
 from leveret.cli import main
 from leveret.cli.dashboard import _password
 from leveret.dashboard.filters import time_of
+from leveret.dashboard.login import Login
 
 ENCODINGS = ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
 
@@ -106,6 +107,15 @@ def test_a_uuid_is_an_id_and_a_key(app) -> None:
 def test_a_password_file_is_read_however_an_editor_saved_it(tmp_path, encoding) -> None:
     (tmp_path / "password").write_bytes("gehe1m ö#\r\n".encode(encoding))
     assert _password(tmp_path / "password") == "gehe1m ö#"
+
+
+def test_a_space_behind_a_password_locks_nobody_out(tmp_path) -> None:
+    (tmp_path / "password").write_text("gehe1m \n")
+    login = Login("ann", _password(tmp_path / "password"), "session")
+    assert all(login.begin({}, "ann", typed).startswith("session=") for typed in ("gehe1m", "gehe1m "))
+    (tmp_path / "password").write_text(" \n")
+    with pytest.raises(ValueError, match="a login needs a password"):
+        _password(tmp_path / "password")
 
 
 def test_a_line_end_is_not_a_part_of_a_password(monkeypatch) -> None:
