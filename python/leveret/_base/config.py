@@ -104,7 +104,7 @@ class Key(NamedTuple):
             return number if fits and self.low <= cast("float", number) <= self.high else None
         if self.kind == "names":
             found = [value] if isinstance(value, str) else value
-            if not isinstance(found, list) or not all(map(_is_text, cast("list[Any]", found))):
+            if not isinstance(found, list) or not all(map(_is_text, cast("list[object]", found))):
                 return None
             return [name for each in cast("list[str]", found) for name in names(each)] or None
         if self.choices:

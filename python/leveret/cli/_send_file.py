@@ -184,9 +184,9 @@ class _Job(NamedTuple):
 
     @classmethod
     def of(cls, sender: Sender[..., Any], line: bytes) -> _Job:
-        members = _MEMBERS.decode(line)
+        members = {name: value for name, value in _MEMBERS.decode(line).items() if bytes(value) != b"null"}
         del members["task"]
-        if bytes(members["retry_count"]) == b"0":
+        if bytes(members.get("retry_count", b"")) == b"0":
             del members["retry_count"]
         args, kwargs = (
             msgspec.json.decode(members.pop(name, none)) for name, none in (("args", b"[]"), ("kwargs", b"{}"))
@@ -195,7 +195,7 @@ class _Job(NamedTuple):
             sender = sender.options(headers=msgspec.json.decode(members.pop("headers")))
         if "id" in members and b"/" not in bytes(members["id"]):  # with a slash it is copied from an earlier job
             sender = sender.options(id=msgspec.json.decode(members.pop("id")))
-        return cls(sender, tuple(args or ()), kwargs or {}, members)
+        return cls(sender, tuple(args), kwargs, members)
 
     def prepared(self) -> tuple[_Envelope, bytes]:
         spec = spec_of(self.sender)

@@ -105,7 +105,10 @@ def test_jobs_of_one_task_share_messages(send) -> None:
 
 
 def test_the_members_of_a_line_and_the_options_win_over_the_task(send) -> None:
-    jobs = [{"task": "resize", "args": ["a"], "max_retries": 1, "id": "file-1"}, {"task": "resize", "args": ["b"]}]
+    jobs = [
+        {"task": "resize", "args": ["a"], "max_retries": 1, "id": "file-1"},
+        {"task": "resize", "args": ["b"], "max_retries": None},
+    ]
     assert send(jobs, "--queue", "other")["queue"] == "other"
     assert [(job["max_retries"], job.get("id")) for job in waiting("other")] == [(1, "file-1/1"), (7, None)]
 
