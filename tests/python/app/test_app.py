@@ -259,7 +259,7 @@ def test_ctrl_c_ends_a_wait_for_a_result(url: str) -> None:
     script = """
 import os, signal, sys, threading, leveret
 signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background jobs start with it ignored
-job = leveret.App(sys.argv[1]).send_task("f")
+job = leveret.App(sys.argv[1]).send_task("f", queue="native")
 try:
     threading.Timer(0.3, os.kill, (os.getpid(), signal.SIGINT)).start()
     job.result()
