@@ -108,7 +108,9 @@ def _start_again(variables: list[str]) -> int:
     metavar="DURATION",
     help="The time that running jobs have to finish after SIGTERM or Ctrl-C.",
 )
-@click.option("--burst", is_flag=True, help="Exit when the queues are empty and no job runs.")
+@click.option(
+    "--burst", is_flag=True, help="Exit when the queues are empty and no job runs. Sends no jobs of schedules."
+)
 @click.option(
     "--log-level",
     type=_common.Word(["debug", "info", "warning", "error"]),
@@ -292,10 +294,12 @@ def command(
     with ExitStack() as stack:
         report = stack.enter_context(Report())
         schedules_to = ""
-        if schedules and apps and not burst:
+        if schedules and apps:
             from leveret.schedules.supervisor import KeepingSchedules
 
-            keeping = KeepingSchedules(apps, log_level=log_level, log_format=log_format, one_url=bool(broker))
+            keeping = KeepingSchedules(
+                apps, log_level=log_level, log_format=log_format, one_url=bool(broker), burst=burst
+            )
             schedules_to = stack.enter_context(keeping).address
         code = _core.run_worker_command(
             plugins=own,
