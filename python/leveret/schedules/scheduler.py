@@ -50,9 +50,9 @@ _AT_ONCE = 2_000
 _TOGETHER = 10_000
 """The most states in one fact."""
 _MANY = 200
-"""If more states than this have changed, all states are recorded together."""
+"""If more states than this have changed, and more than a tenth of all, all states are recorded together."""
 _MOST_SINGLE = 2_000
-"""The same if more states than this have facts of their own, and more than a tenth of all."""
+"""The same if more states than this have facts of their own."""
 _CONFIRMS_EVERY = 200
 """After so many jobs have passed middleware, which may be slow, the leadership is renewed."""
 _MOST_NAMES = 3
@@ -317,7 +317,7 @@ class Scheduler:
         gone = self._unsaved - changed
         facts: list[Change] = [(TICKS + name, None) for name in gone]
         together = (
-            len(self._unsaved) > _MANY
+            len(self._unsaved) > max(_MANY, len(self.entries) // 10)
             or len(self._single) > max(_MOST_SINGLE, len(self.entries) // 10)
             or (gone and any(name.startswith(STATES) for name in self._facts.values))
         )
@@ -474,6 +474,8 @@ class Scheduler:
             first = jobs[0]
             definition = first.entry.definition
             tick_key = message if noted else f"{definition.name} {first.tick}"
+            # Until its next time has come, a new leader may send this tick again.
+            lasts = max(each.entry.following for each in jobs) - now + _HOUR
             client.send_line_soon(
                 b"".join([each.entry.definition.body(now, each.line) for each in jobs]),
                 definition.queue,
@@ -481,7 +483,7 @@ class Scheduler:
                 want_results=can["fetch"] or not definition.overlap,
                 into=answers,
                 ticket=ticket,
-                once=(definition.once or (f"0::schedule {tick_key}", 0, _HOUR)) if can["claims"] else None,
+                once=(definition.once or (f"0::schedule {tick_key}", 0, lasts)) if can["claims"] else None,
                 shards=definition.shards,
                 id=message,
                 ended=definition.ended,

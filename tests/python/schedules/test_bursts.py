@@ -304,3 +304,24 @@ def test_a_removed_schedule_leaves_no_state_among_those_of_others(site: Site) ->
     site.app.schedules.remove("more")
     site.at(1, seconds=30)
     assert names_of_states() == {f"number-{number}" for number in range(MANY)}
+
+
+def test_many_states_in_facts_of_their_own_are_put_together(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scheduler, "_MOST_SINGLE", 30)
+    for number in range(50):
+        site.app.schedules.add(f"more-{number}", cron("@yearly"), site.app.tasks["note"].args(-1))
+        site.at(0, seconds=number)
+    facts = site.client.facts(0)[2]
+    assert len([name for name, _, _ in facts if name.startswith(TICKS)]) <= 31
+    known = Known()
+    known.take(facts)
+    assert len(known.states) == MANY + 50
+
+
+def test_the_newer_state_applies_if_two_have_one_revision() -> None:
+    old, new = b'{"when":"","next":2,"done":1}', b'{"when":"","next":3,"done":2}'
+    facts = [(TICKS + "a", old, 7), (STATES + "/0", b'{"states":{"a":%s}}' % new, 7)]
+    for order in (facts, facts[::-1]):
+        known = Known()
+        known.take(order)
+        assert known.states["a"].done == 2

@@ -556,3 +556,18 @@ def test_a_task_that_needs_arguments_cannot_have_a_schedule_of_its_own() -> None
 
         @app.task(schedule=every(seconds=1))
         def add(x: int) -> None: ...
+
+
+def test_a_tick_that_was_sent_and_not_recorded_is_not_repeated_days_later() -> None:
+    app = leveret.App()
+
+    @app.task(schedule=cron("@monthly"))
+    def invoice() -> None: ...
+
+    with Engine(app, now=datetime(2027, 1, 31, tzinfo=UTC)) as engine:
+        client = connection_of(app).client()
+        before = [(name, value) for name, value, _ in client.facts(0)[2] if name.startswith(TICKS)]
+        assert engine.advance(timedelta(days=5)).succeeded == 1
+        client.set_facts(before)  # as if the only worker had been killed before it recorded the tick
+        Scheduler("").step(int(engine.now.timestamp() * SECOND), client)
+        assert engine.run_until_idle().succeeded == 0
