@@ -64,3 +64,9 @@ def test_hundreds_of_schedules_are_listed_and_searched(url: str, capsys: pytest.
     assert capsys.readouterr().out.count("number-") == 1
     assert ask("list", "nothing") == 0
     assert capsys.readouterr().out == "no schedule has nothing in its name\n"
+
+
+def test_a_time_of_day_is_a_daily_schedule(url: str) -> None:
+    assert ask("add", "a", "9:00", "remind", '["all"]', "--tz", "Europe/Berlin") == 0
+    with leveret.App(url) as app:
+        assert app.schedules.list()[0].when == cron("0 9 * * *", tz="Europe/Berlin")

@@ -41,3 +41,24 @@ def test_all_times_are_those_of_the_engine(year: int) -> None:
         assert advance(1) == []
         assert advance(2) == [("hourly", 6), ("hourly", 8)]
         assert sorted(advance(16)) == [("daily", 0), ("hourly", 0), *(("hourly", hour) for hour in range(9, 24))]
+
+
+def test_a_job_knows_its_time_in_the_zone_of_its_schedule() -> None:
+    app = leveret.App()
+    ran: list[str] = []
+
+    @app.task
+    def note() -> None:
+        job = leveret.current_job()
+        ran.append(f"{job.local_tick} {job.tick} {job.headers}")
+
+    app.schedule("month", cron("0 23 L * *", tz="America/New_York"), note.options(headers={"by": "me"}).args())
+    app.schedule("utc", cron("0 0 2 * *"), note.args())
+    with Engine(app, now=datetime(2027, 2, 20, tzinfo=UTC)) as engine:
+        note.send()
+        engine.advance(timedelta(days=11))
+    assert ran == [
+        "None None {}",
+        "2027-02-28 23:00:00-05:00 2027-03-01 04:00:00+00:00 {'by': 'me'}",
+        "2027-03-02 00:00:00+00:00 2027-03-02 00:00:00+00:00 {}",
+    ]
