@@ -6,7 +6,7 @@ import re
 from functools import partial
 from typing import TYPE_CHECKING, Any, overload
 
-from leveret._base.blocking import refuse_in_loop
+from leveret._base.blocking import in_cell, refuse_in_loop
 from leveret._base.durations import seconds
 from leveret._base.errors import Unsupported
 from leveret._base.former_names import with_former_names
@@ -242,9 +242,10 @@ class App:
         from leveret._tasks.schedule import check
 
         check(name, when, job)
-        if name in self._registry.scheduled:
+        if name in self._registry.scheduled and not in_cell():
             raise ValueError(f'cannot add a second schedule "{name}": give it another name')
         self._registry.scheduled[name] = (name, when, job)
+        self._connection.tasks_changed()  # a running app.worker() reads its schedules again
 
     @property
     def schedules(self) -> Schedules:
