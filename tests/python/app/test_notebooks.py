@@ -176,3 +176,14 @@ def test_the_cells_of_the_manual_run(notebook, tmp_path, monkeypatch, capsys):
         else:
             assert capsys.readouterr().out == block.text
     names["app"].close()
+
+
+def test_a_cell_may_declare_its_schedule_again_and_the_running_worker_keeps_it(notebook):
+    schedule = "app.schedule('tick', leveret.every(seconds={}), note.args())"
+    names = notebook(
+        "import threading\nran = threading.Event()\n@app.task\ndef note() -> None: ran.set()",
+        schedule.format(86_400),
+        "worker = app.worker(); worker.start()",
+        schedule.format(0.2),
+    )
+    assert names["ran"].wait(PATIENCE)
