@@ -61,6 +61,7 @@ def test_they_are_checked_against_plugins(python, demo_plugin) -> None:
     assert "3 in apps" in python("-m", "leveret", "check", "tasks:app", demo_plugin)
 
 
+@pytest.mark.long("starts three programs, one of them a worker")
 def test_they_are_sent_and_run(python) -> None:
     assert python("-c", PROGRAM) == "12 9\n"
     python("-m", "leveret", "send", "total", "[[1], [2]]")

@@ -54,6 +54,7 @@ def send(url, text, queue="default"):
         return app.send_task("note", [text], queue=queue).id
 
 
+@pytest.mark.long("starts a worker twice, and another command")
 def test_a_worker_uses_the_settings_that_its_app_sets_and_options_win(tmp_path, url, monkeypatch) -> None:
     write_app(tmp_path, url=url, signing_keys=KEY, queue="a,b\r", grace="7s", threads="5", log_format="JSON")
     unsigned = send(url, "unsigned", "a")
