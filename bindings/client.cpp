@@ -245,6 +245,16 @@ core::message_state state_of(const std::string& name) {
   throw std::invalid_argument("there is no state " + name + " of messages: ready, delayed or running");
 }
 
+/// Frees each record as soon as Python has it, because a page may be a whole dead queue.
+nb::list take_records(core::browse_page& page) {
+  nb::list entries;
+  for (core::browse_entry& entry : page.entries) {
+    const std::string record = std::move(entry.record);
+    entries.append(nb::make_tuple(lossy_text(entry.cursor), lossy_text(record)));
+  }
+  return entries;
+}
+
 template <class Function>
 auto without_gil(const client_handle& self, Function&& function) {
   const std::shared_ptr<core::client> client = self.get();
@@ -385,16 +395,24 @@ void init_client(nb::module_& m) {
       .def(
           "dead",
           [](const client_handle& self, const std::string& queue, const std::string& cursor, std::size_t limit) {
-            const core::browse_page page =
-                without_gil(self, [&](core::client& c) { return c.dead(queue, cursor, limit); });
-            nb::list entries;
-            for (const core::browse_entry& entry : page.entries)
-              entries.append(nb::make_tuple(lossy_text(entry.cursor), lossy_text(entry.record)));
-            return nb::make_tuple(entries, page.more);
+            core::browse_page page = without_gil(self, [&](core::client& c) { return c.dead(queue, cursor, limit); });
+            return nb::make_tuple(take_records(page), page.more);
           },
           nb::arg("queue"), nb::arg("cursor"), nb::arg("limit"),
           nb::sig("def dead(self, queue: str, cursor: str, limit: int) -> tuple[list[tuple[str, str]], bool]"),
           "([(cursor, dead record as JSON)…], whether there are more)")
+      .def(
+          "find_dead",
+          [](const client_handle& self, const std::string& queue, const std::vector<std::string>& ids,
+             std::size_t enough) {
+            core::browse_page page =
+                without_gil(self, [&](core::client& c) { return c.find_dead(queue, ids, enough); });
+            return take_records(page);
+          },
+          nb::arg("queue"), nb::arg("ids"), nb::arg("enough"),
+          nb::sig("def find_dead(self, queue: str, ids: collections.abc.Sequence[str], enough: int) -> "
+                  "list[tuple[str, str]]"),
+          "[(cursor, dead record as JSON)…] of the jobs with these ids. It may stop after `enough` different ids.")
       .def(
           "purge",
           [](const client_handle& self, const std::string& queue) {
@@ -410,8 +428,8 @@ void init_client(nb::module_& m) {
       .def(
           "browse",
           [](const client_handle& self, const std::string& queue, const std::string& state, const std::string& id,
-             const std::string& cursor, std::size_t limit) {
-            core::browse_query query{queue, state_of(state), id, cursor, limit};
+             const std::string& cursor, std::size_t limit, bool counts) {
+            core::browse_query query{queue, state_of(state), id, cursor, limit, counts};
             const core::message_page page = without_gil(self, [&](core::client& c) { return c.browse(query); });
             nb::list entries;
             for (const core::browsed_message& entry : page.entries) {
@@ -433,24 +451,30 @@ void init_client(nb::module_& m) {
             return nb::make_tuple(entries, page.more);
           },
           nb::arg("queue"), nb::arg("state"), nb::arg("id"), nb::arg("cursor"), nb::arg("limit"),
-          nb::sig("def browse(self, queue: str, state: str, id: str, cursor: str, limit: int) -> "
+          nb::arg("counts") = true,
+          nb::sig("def browse(self, queue: str, state: str, id: str, cursor: str, limit: int, counts: bool = True) -> "
                   "tuple[list[dict[str, typing.Any]], bool]"),
-          "Messages that are `ready`, `delayed` or `running`, and whether there are more.")
+          "Messages that are `ready`, `delayed` or `running`, and whether there are more. Without `counts`, "
+          "`jobs_before` may be missing.")
       .def(
           "replay",
-          [](const client_handle& self, const std::string& queue, const std::vector<std::string>& ids, bool all) {
-            return without_gil(self, [&](core::client& c) { return c.replay(queue, ids, all); });
+          [](const client_handle& self, const std::string& queue, const std::vector<std::string>& ids, bool all,
+             const std::vector<std::string>& cursors) {
+            return without_gil(self, [&](core::client& c) { return c.replay(queue, ids, all, cursors); });
           },
-          nb::arg("queue"), nb::arg("ids"), nb::arg("all"),
-          nb::sig("def replay(self, queue: str, ids: collections.abc.Sequence[str], all: bool) -> int"),
+          nb::arg("queue"), nb::arg("ids"), nb::arg("all"), nb::arg("cursors") = std::vector<std::string>(),
+          nb::sig("def replay(self, queue: str, ids: collections.abc.Sequence[str], all: bool, "
+                  "cursors: collections.abc.Sequence[str] = ()) -> int"),
           "Puts dead jobs back into their queue. Returns their number.")
       .def(
           "drop_dead",
-          [](const client_handle& self, const std::string& queue, const std::vector<std::string>& ids, bool all) {
-            return without_gil(self, [&](core::client& c) { return c.drop_dead(queue, ids, all); });
+          [](const client_handle& self, const std::string& queue, const std::vector<std::string>& ids, bool all,
+             const std::vector<std::string>& cursors) {
+            return without_gil(self, [&](core::client& c) { return c.drop_dead(queue, ids, all, cursors); });
           },
-          nb::arg("queue"), nb::arg("ids"), nb::arg("all"),
-          nb::sig("def drop_dead(self, queue: str, ids: collections.abc.Sequence[str], all: bool) -> int"),
+          nb::arg("queue"), nb::arg("ids"), nb::arg("all"), nb::arg("cursors") = std::vector<std::string>(),
+          nb::sig("def drop_dead(self, queue: str, ids: collections.abc.Sequence[str], all: bool, "
+                  "cursors: collections.abc.Sequence[str] = ()) -> int"),
           "Removes dead jobs for good. Returns their number.")
       .def(
           "cancel",

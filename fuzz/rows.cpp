@@ -239,7 +239,7 @@ extern "C" int LLVMFuzzerTestOneInput(const unsigned char* data, std::size_t siz
     bool goes_on = true;
     for (int i = 0; i < 10 && goes_on; ++i) {
       goes_on = s.revise_step(
-          walk, "q",
+          walk, "q", {},
           [](const browse_entry& e) {
             dead_fate fate;
             fate.stays = e.record.size() % 2 == 0;

@@ -90,6 +90,9 @@ class client {
   void declare(const std::string& queue);
   [[nodiscard]] std::vector<queue_stats> stats(const std::string& queue);
   [[nodiscard]] browse_page dead(const std::string& queue, const std::string& cursor, std::size_t limit);
+  /// As transport::find_dead.
+  [[nodiscard]] browse_page find_dead(const std::string& queue, const std::vector<std::string>& ids,
+                                      std::size_t enough);
   [[nodiscard]] std::uint64_t purge(const std::string& queue);
   /// Throws refused, with the reason, if the URL's user may not use a queue with this name.
   void check_access(const std::string& queue);
@@ -98,9 +101,13 @@ class client {
   /// Returns dead jobs to `queue`: all of them, or those in `ids`. Each keeps its id, starts again with all its
   /// retries, does not expire, and sends its result to the same address. A job that no worker would accept (malformed)
   /// stays. Returns how many were replayed. Throws not_found.
-  [[nodiscard]] std::uint64_t replay(const std::string& queue, const std::vector<std::string>& ids, bool all);
-  /// Deletes dead jobs: all of them, or those in `ids`. Returns how many. Throws not_found.
-  [[nodiscard]] std::uint64_t drop_dead(const std::string& queue, const std::vector<std::string>& ids, bool all);
+  ///
+  /// Several dead jobs may have the same id. With `cursors`, only the jobs that were listed with them are meant.
+  [[nodiscard]] std::uint64_t replay(const std::string& queue, const std::vector<std::string>& ids, bool all,
+                                     const std::vector<std::string>& cursors = {});
+  /// Deletes dead jobs, chosen as for `replay`. Returns how many. Throws not_found.
+  [[nodiscard]] std::uint64_t drop_dead(const std::string& queue, const std::vector<std::string>& ids, bool all,
+                                        const std::vector<std::string>& cursors = {});
   /// Cancels jobs. Returns, in the order of `job_ids`, whether each one has ended immediately. Throws
   /// std::invalid_argument for an invalid id, and unsupported.
   [[nodiscard]] std::vector<bool> cancel(const std::vector<std::string>& job_ids, bool terminate = false);

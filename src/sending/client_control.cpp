@@ -36,6 +36,14 @@ void wait_done(const std::function<void(const transport::done&)>& ask) {
 /// Cancellations and `id_since` have times in milliseconds. After this call, times are later than all before it.
 void wait_for_next_millisecond() { std::this_thread::sleep_for(std::chrono::milliseconds(1)); }
 
+/// Tells which of the dead jobs that a transport offers are meant. It offers all if it gets no ids.
+auto meant_dead(const std::vector<std::string>& ids, bool all, const std::vector<std::string>& cursors) {
+  const auto listed = std::make_shared<const std::unordered_set<std::string>>(cursors.begin(), cursors.end());
+  return [listed, all, none = ids.empty()](const browse_entry& entry) {
+    return all || (!none && (listed->empty() || listed->count(entry.cursor) != 0));
+  };
+}
+
 }  // namespace
 
 void client::declare(const std::string& queue) {
@@ -55,6 +63,12 @@ browse_page client::dead(const std::string& queue, const std::string& cursor, st
   return wait->get();
 }
 
+browse_page client::find_dead(const std::string& queue, const std::vector<std::string>& ids, std::size_t enough) {
+  const auto wait = answer<browse_page>::make();
+  state_->ask([&](transport& t) { t.find_dead(queue, ids, enough, wait->callback(wait)); });
+  return wait->get();
+}
+
 std::uint64_t client::purge(const std::string& queue) {
   const auto wait = answer<std::uint64_t>::make();
   state_->ask([&](transport& t) { t.purge(queue, wait->callback(wait)); });
@@ -71,14 +85,14 @@ message_page client::browse(const browse_query& query) {
   return wait->get();
 }
 
-std::uint64_t client::replay(const std::string& queue, const std::vector<std::string>& ids, bool all) {
+std::uint64_t client::replay(const std::string& queue, const std::vector<std::string>& ids, bool all,
+                             const std::vector<std::string>& cursors) {
   state& s = *state_;
   s.prepare({queue, 0, 0, false});
   wait_for_next_millisecond();
-  const auto wanted = std::make_shared<std::unordered_set<std::string>>(ids.begin(), ids.end());
-  const auto decide = [wanted, all, queue, &s](const browse_entry& entry) {
+  const auto decide = [meant = meant_dead(ids, all, cursors), queue, &s](const browse_entry& entry) {
     dead_fate fate;
-    if (!all && wanted->count(entry.id) == 0) return fate;
+    if (!meant(entry)) return fate;
     std::optional<replayed_job> job = replay_record(entry.record);
     if (!job) return fate;
     set_id_since(job->line, s.events.wall());
@@ -96,19 +110,23 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
     return fate;
   };
   const auto wait = answer<std::uint64_t>::make();
-  s.ask([&](transport& t) { t.revise_dead(queue, decide, wait->callback(wait)); });
+  s.ask([&](transport& t) {
+    t.revise_dead(queue, all ? std::vector<std::string>() : ids, decide, wait->callback(wait));
+  });
   return wait->get();
 }
 
-std::uint64_t client::drop_dead(const std::string& queue, const std::vector<std::string>& ids, bool all) {
-  const auto wanted = std::make_shared<std::unordered_set<std::string>>(ids.begin(), ids.end());
-  const auto decide = [wanted, all](const browse_entry& entry) {
+std::uint64_t client::drop_dead(const std::string& queue, const std::vector<std::string>& ids, bool all,
+                                const std::vector<std::string>& cursors) {
+  const auto decide = [meant = meant_dead(ids, all, cursors)](const browse_entry& entry) {
     dead_fate fate;
-    fate.stays = !all && wanted->count(entry.id) == 0;
+    fate.stays = !meant(entry);
     return fate;
   };
   const auto wait = answer<std::uint64_t>::make();
-  state_->ask([&](transport& t) { t.revise_dead(queue, decide, wait->callback(wait)); });
+  state_->ask([&](transport& t) {
+    t.revise_dead(queue, all ? std::vector<std::string>() : ids, decide, wait->callback(wait));
+  });
   return wait->get();
 }
 

@@ -26,6 +26,10 @@ class forwarding_transport : public transport {
                    reply<browse_page> then) override {
     broker_->browse_dead(queue, cursor, limit, std::move(then));
   }
+  void find_dead(const std::string& queue, std::vector<std::string> ids, std::size_t enough,
+                 reply<browse_page> then) override {
+    broker_->find_dead(queue, std::move(ids), enough, std::move(then));
+  }
   void purge(const std::string& queue, reply<std::uint64_t> then) override { broker_->purge(queue, std::move(then)); }
   void check_access(const std::string& queue, done then) override { broker_->check_access(queue, std::move(then)); }
   void publish(std::vector<message> messages, loop::clock::time_point deadline,
@@ -49,8 +53,9 @@ class forwarding_transport : public transport {
   void browse(browse_query query, reply<message_page> then) override {
     broker_->browse(std::move(query), std::move(then));
   }
-  void revise_dead(const std::string& queue, dead_decision decide, reply<std::uint64_t> then) override {
-    broker_->revise_dead(queue, std::move(decide), std::move(then));
+  void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
+                   reply<std::uint64_t> then) override {
+    broker_->revise_dead(queue, std::move(ids), std::move(decide), std::move(then));
   }
   void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
     broker_->cancel(std::move(jobs), std::move(then));

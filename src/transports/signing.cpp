@@ -68,9 +68,10 @@ class signed_transport final : public forwarding_transport {
     }
     forwarding_transport::settle(std::move(settlements), std::move(then));
   }
-  void revise_dead(const std::string& queue, dead_decision decide, reply<std::uint64_t> then) override {
+  void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
+                   reply<std::uint64_t> then) override {
     forwarding_transport::revise_dead(
-        queue,
+        queue, std::move(ids),
         [keys = keys_, decide = std::move(decide)](const browse_entry& e) {
           dead_fate fate = decide(e);
           if (fate.publish) keys->sign(*fate.publish);

@@ -170,6 +170,7 @@ struct browse_query {
   std::string id;      ///< only this message; empty: all
   std::string cursor;  ///< of an earlier page's last entry; empty: start at the beginning
   std::size_t limit = 100;
+  bool counts = true;  ///< false: `browsed_message::jobs_before` is not needed, which saves reading the queue
 };
 struct browsed_message {
   std::string cursor;
@@ -276,9 +277,14 @@ class transport {
   /// An unknown queue gives errc::not_found. An empty name means all queues, which needs the capability `list_queues`.
   virtual void stats(const std::string& queue, reply<std::vector<queue_stats>> then) = 0;
   /// Dead jobs of `queue`, oldest first, behind `cursor` (empty: from the start). On SQLite and memory, the cursor "-"
-  /// starts with the newest job.
+  /// starts with the newest job. On RabbitMQ each page reads all jobs in front of it, and starts with the oldest one if
+  /// the cursor's job is gone.
   virtual void browse_dead(const std::string& queue, const std::string& cursor, std::size_t limit,
                            reply<browse_page> then) = 0;
+  /// The dead jobs of `queue` with these ids, oldest first, with the cursors of `browse_dead`. A broker that must read
+  /// them one by one stops when it has found `enough` different ids.
+  virtual void find_dead(const std::string& queue, std::vector<std::string> ids, std::size_t enough,
+                         reply<browse_page> then) = 0;
   /// Removes all waiting messages of `queue`: ready ones and, if the broker can, delayed ones. `queue`.dead means the
   /// dead jobs. Returns the number of removed messages or dead records.
   virtual void purge(const std::string& queue, reply<std::uint64_t> then) = 0;
@@ -339,8 +345,10 @@ class transport {
   /// Waiting and running messages, in order. Without `browse_live`: errc::unsupported.
   virtual void browse(browse_query query, reply<message_page> then) = 0;
   /// Calls `decide` for each dead job of `queue`, oldest first. A job is removed in the transaction that publishes its
-  /// replacement (RabbitMQ: after that is confirmed). Returns the number of removed jobs.
-  virtual void revise_dead(const std::string& queue, dead_decision decide, reply<std::uint64_t> then) = 0;
+  /// replacement (RabbitMQ: after that is confirmed). Returns the number of removed jobs. With `ids`, only for
+  /// the jobs that have one of them; a broker that must read them one by one stops when it has removed a job for each.
+  virtual void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
+                           reply<std::uint64_t> then) = 0;
   /// Cancels jobs. Answers in the given order. The cancellation is durable when `then` is called, and the key of a
   /// chosen id is free (claim.hpp).
   virtual void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) = 0;

@@ -341,7 +341,7 @@ TEST_P(claims, a_replayed_job_is_stored_whoever_has_its_key) {
     again.headers = first.headers;
     auto [then, answered] = s.once<std::uint64_t, core::maybe_failure>("revise_dead");
     s.transport().revise_dead(
-        queue, [again](const core::browse_entry&) { return core::dead_fate{false, again}; }, std::move(then));
+        queue, {}, [again](const core::browse_entry&) { return core::dead_fate{false, again}; }, std::move(then));
     EXPECT_EQ(std::get<0>(answered.get()), 1u);
     EXPECT_EQ(c.next().msg.id, again.id);
     // RabbitMQ's store can't be asked in the step that replays: the job goes on without a key.

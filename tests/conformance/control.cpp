@@ -31,9 +31,10 @@ std::pair<message_page, maybe_failure> browse(side& s, browse_query query) {
   return {page, why};
 }
 
-std::pair<std::uint64_t, maybe_failure> revise(side& s, const std::string& queue, dead_decision decide) {
+std::pair<std::uint64_t, maybe_failure> revise(side& s, const std::string& queue, dead_decision decide,
+                                               std::vector<std::string> ids = {}) {
   auto [then, answered] = s.once<std::uint64_t, maybe_failure>("revise_dead");
-  s.transport().revise_dead(queue, std::move(decide), std::move(then));
+  s.transport().revise_dead(queue, std::move(ids), std::move(decide), std::move(then));
   const auto [left, why] = answered.get();
   return {left, why};
 }
@@ -124,6 +125,23 @@ std::vector<std::string> dead_ids(side& s, const std::string& queue) {
   std::vector<std::string> ids;
   for (const browse_entry& e : s.browse_dead(queue, "", 100).first.entries) ids.push_back(e.id);
   return ids;
+}
+
+TEST_P(conformance, dead_jobs_are_found_and_revised_by_their_ids) {
+  side s(broker());
+  const std::string queue = declared(s);
+  make_three_dead(s, queue);
+  auto [then, answered] = s.once<core::browse_page, maybe_failure>("find_dead");
+  s.transport().find_dead(queue, {"job/2", "unknown/1", "job/0", "job/2"}, 3, std::move(then));
+  const auto [found, why] = answered.get();
+  ASSERT_FALSE(why) << why->text;
+  const core::browse_page all = s.browse_dead(queue, "", 100).first;
+  ASSERT_EQ(found.entries.size(), 2u);
+  EXPECT_EQ(found.entries[0].cursor, all.entries.at(0).cursor);
+  EXPECT_EQ(found.entries[1].record, all.entries.at(2).record);
+  const auto drop = [](const browse_entry&) { return dead_fate{false, std::nullopt}; };
+  EXPECT_EQ(revise(s, queue, drop, {"job/1", "unknown/1"}).first, 1u);
+  EXPECT_EQ(dead_ids(s, queue), (std::vector<std::string>{"job/0", "job/2"}));
 }
 
 TEST_P(conformance, waiting_and_running_messages_are_listed_in_pages_or_unsupported) {

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from leveret._admin.brokers import abilities
-from leveret._admin.jobs import NEWEST, RECORDS, records
+from leveret._admin.jobs import NEWEST, page_for_all, records
 from leveret._admin.names import without_suspects
 from leveret._admin.queues import family, has_some, known_queues
 from leveret._admin.read_ahead import ahead
-from leveret._admin.search import Filter
+from leveret._admin.search import Filter, dead_records
 from leveret._base.errors import NotFound
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from leveret._admin.jobs import DeadJob
     from leveret._admin.queues import QueueStats
@@ -27,10 +28,10 @@ _MOST = 10_000
 
 
 class Selection:
-    """The dead jobs that matched a filter, so that a person can confirm their number before they are changed."""
+    """The dead jobs that match a filter. A person can confirm their number before they are changed."""
 
     def __init__(self, client: Client, meant: Filter, *, every: bool = False) -> None:
-        """Find the jobs.
+        """Make it. It reads the jobs when they are first needed.
 
         Args:
             client: The connection.
@@ -38,39 +39,61 @@ class Selection:
             every: Change all dead jobs of their queues, including those that die before the change.
         """
         self._client = client
+        self._meant = meant
         self._every = every
-        queues = _queues(client, meant)
-        reader = ahead(client, queues)
-        found = {stats.name: [job.id for job in _matching(reader, stats.name, meant)] for stats in queues}
-        self._ids = {queue: ids for queue, ids in found.items() if ids}
-        self.count = sum(map(len, found.values()))
+        self._found: dict[str, dict[str, str]] | None = None
+
+    @property
+    def count(self) -> int:
+        """How many they are. A change after this question concerns only these jobs."""
+        return sum(map(len, self._read().values()))
+
+    @property
+    def missing(self) -> list[str]:
+        """The ids of the filter that none of the jobs has."""
+        return _missing(self._meant, (id_ for jobs in self._read().values() for id_ in jobs.values()))
 
     def replay(self) -> int:
         """Run them again, with all their retries. Return how many; malformed ones stay dead."""
-        return sum(self._client.replay(queue, ids, self._every) for queue, ids in self._ids.items())
+        return self._change(self._client.replay)
 
     def drop(self) -> int:
         """Delete them for good. Return how many."""
-        return sum(self._client.drop_dead(queue, ids, self._every) for queue, ids in self._ids.items())
+        return self._change(self._client.drop_dead)
+
+    def _read(self) -> dict[str, dict[str, str]]:
+        """Return the ids of the jobs, by queue and cursor. Two dead jobs may have the same id."""
+        if self._found is None:
+            self._found = {}
+            for queue, cursor, job in _matching(self._client, _queues(self._client, self._meant), self._meant):
+                self._found.setdefault(queue, {})[cursor] = job.id
+        return self._found
+
+    def _change(self, change: Callable[[str, Sequence[str], bool, Sequence[str]], int]) -> int:
+        meant, every = self._meant, self._every
+        if self._found is None and (every or (meant.ids and meant._replace(ids=()).all)):  # no need to read them
+            ids = sorted(meant.spelled)
+            return sum(change(stats.name, ids, every, ()) for stats in _queues(self._client, meant))
+        return sum(change(queue, list(jobs.values()), every, list(jobs)) for queue, jobs in self._read().items())
 
 
 def replay_by_id(client: Client, queue: str, ids: Sequence[str], *, every: bool) -> int:
     """Run some or all dead jobs of a queue again, without reading them first. Return how many."""
-    return sum(client.replay(name, ids, every) for name in family(client, queue))
+    return sum(client.replay(name, sorted(Filter(ids=ids).spelled), every) for name in family(client, queue))
 
 
 def list_dead(client: Client, meant: Filter, limit: int, search: Search) -> list[DeadJob]:
     """Return the matching dead jobs queue by queue: at most `limit` of each, oldest first."""
     can = abilities(client)
     backwards = can.numbers_dead_jobs and meant.newer is not None  # the newest are found first
-    page = min(limit + 1, RECORDS) if meant.all else RECORDS
     queues = _queues(client, meant)
     reader = ahead(client, queues)
     jobs: list[DeadJob] = []
     for stats in queues:
-        texts = records(reader, stats.name, NEWEST if backwards else "", page)
+        texts = dead_records(reader, stats.name, NEWEST if backwards else "", meant, limit)
         found: list[DeadJob] = []
-        for _, text in search.through(stats.name, "dead", stats.dead if can.has_true_counts else None, texts):
+        # Other brokers send all records at once, so that stopping early would save little.
+        for _, text in search.through(stats.name, "dead", stats.dead, texts) if can.numbers_dead_jobs else texts:
             if (job := meant.match_record(text)) is None:
                 continue
             if len(found) == limit:
@@ -86,22 +109,16 @@ def dead_with_id(client: Client, id_: str, queue: str | None = None) -> Iterator
     """Yield the dead jobs that an id may mean, of one queue or of all. Raises NotFound if there is no such queue."""
     for name in [stats.name for stats in known_queues(client)] if queue is None else family(client, queue):
         with suppress(NotFound):
-            yield from _matching(client, name, Filter(ids=[id_]))
+            yield from (job for _, job in _with_ids(client, name, Filter(ids=[id_])))
 
 
 def count_dead(client: Client, meant: Filter, most: int = _MOST) -> tuple[int, bool]:
     """Count dead jobs. The second value tells whether there are more than `most`, at which counting stops."""
-    count = 0
     queues = _queues(client, meant)
-    reader = ahead(client, queues)
-    for stats in queues:
-        if meant.all and abilities(client).has_true_counts:
-            count += stats.dead or 0
-            continue
-        for _ in _matching(reader, stats.name, meant):
-            count += 1
-            if count > most:
-                return most, True
+    if meant.all and abilities(client).has_true_counts:
+        count = sum(stats.dead or 0 for stats in queues)
+    else:
+        count = sum(1 for _ in islice(_matching(client, queues, meant), most + 1))
     return min(count, most), count > most
 
 
@@ -110,6 +127,31 @@ def _queues(client: Client, meant: Filter) -> list[QueueStats]:
     return [stats for stats in found if has_some(client, stats, "dead")]
 
 
-def _matching(client: Client, queue: str, meant: Filter) -> Iterator[DeadJob]:
-    """Yield the matching dead jobs of a queue, oldest first."""
-    return (job for _, text in records(client, queue) if (job := meant.match_record(text)))
+def _matching(client: Client, queues: list[QueueStats], meant: Filter) -> Iterator[tuple[str, str, DeadJob]]:
+    """Yield the matching dead jobs with their queues and cursors: queue by queue, oldest first."""
+    reader = ahead(client, queues)
+    for stats in queues:
+        if meant.ids:
+            found: Iterable[tuple[str, DeadJob]] = _with_ids(client, stats.name, meant)
+        else:
+            found = _fitting(records(reader, stats.name, "", page_for_all(client)), meant)
+        yield from ((stats.name, cursor, job) for cursor, job in found)
+
+
+def _with_ids(client: Client, queue: str, meant: Filter) -> list[tuple[str, DeadJob]]:
+    """Return the matches of a filter that has ids. RabbitMQ reads only up to the first match of each."""
+    ids, others = sorted(meant.spelled), meant._replace(ids=())
+    texts = client.find_dead(queue, ids, len(set(meant.ids)))
+    found = list(_fitting(texts, others))
+    if len(found) < len(texts) and _missing(meant, (job.id for _, job in found)):  # a later job of that id may match
+        return list(_fitting(client.find_dead(queue, ids, len(ids) + 1), others))
+    return found
+
+
+def _fitting(texts: Iterable[tuple[str, str]], meant: Filter) -> Iterator[tuple[str, DeadJob]]:
+    return ((cursor, job) for cursor, text in texts if (job := meant.match_record(text)))
+
+
+def _missing(meant: Filter, found: Iterable[str]) -> list[str]:
+    there = set(found)
+    return [id_ for id_ in dict.fromkeys(meant.ids) if there.isdisjoint(Filter(ids=[id_]).spelled)]

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import base64
 import json
+import sys
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 
+from leveret._admin.brokers import abilities
 from leveret._base.job_ids import is_made
 
 if TYPE_CHECKING:
@@ -27,6 +29,7 @@ __all__ = [
     "Outcome",
     "browse",
     "messages",
+    "page_for_all",
     "records",
     "sent",
 ]
@@ -214,6 +217,11 @@ def messages(client: Client, queue: str, state: str, cursor: str = "", page: int
             return
         yield from msgspec.convert(entries, list[Message])
         cursor = entries[-1]["cursor"]
+
+
+def page_for_all(client: Client) -> int:
+    """Return the size of pages for reading all dead records of a queue. RabbitMQ reads it from its start for each."""
+    return RECORDS if abilities(client).numbers_dead_jobs else sys.maxsize
 
 
 def records(client: Client, queue: str, cursor: str = "", page: int = RECORDS) -> Iterator[tuple[str, str]]:

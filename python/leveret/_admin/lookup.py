@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from leveret._admin.brokers import abilities
-from leveret._admin.jobs import NEWEST, DeadJob, Outcome, browse, messages, records, sent
+from leveret._admin.jobs import DeadJob, Outcome, browse, messages
 from leveret._admin.queues import family, has_some, known_queues, stats_of
 from leveret._admin.read_ahead import ahead
-from leveret._admin.search import member
 from leveret._base.errors import NotFound
 from leveret._jobs.result_chunks import ChunkReader, Row
 from leveret._jobs.state import REPLAYED
@@ -31,8 +30,6 @@ __all__ = ["Details", "cancel", "final_state", "find_job", "locate"]
 
 _WAITING = ("scheduled", "queued", "running")
 """In the order in which a message passes through them, so that a message that moves during the search is found."""
-_CLOCKS = 60_000
-"""Milliseconds that the clocks of programs may differ by."""
 _MOST_SEARCHED = 10_000
 _MOST_BYTES = 64 << 20
 """The most messages and bytes that are searched for a job with an id of its own."""
@@ -67,10 +64,22 @@ def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
     if found is None:
         raise NotFound(
             f"cannot find the job {id_} at {client.where()}: it was never sent there, or it has finished and its "
-            f"result is not kept{'' if can.shows_waiting_jobs else '; RabbitMQ can show only dead jobs'}"
+            f"result is not kept{_not_searched(client)}"
         )
     progress = client.progress(found.id) if can.keeps_progress else ""
     return Details(found._replace(id=id_), json.loads(progress or "null"))
+
+
+def _not_searched(client: Client) -> str:
+    """Return where else a job that was not found may be."""
+    if not abilities(client).shows_waiting_jobs:
+        return "; RabbitMQ can show only dead jobs"
+    if sum(stats.count(state) or 0 for stats in known_queues(client) for state in _WAITING) <= _MOST_SEARCHED:
+        return ""
+    return (
+        f"; or it waits for a retry or has an id of its own: only {_MOST_SEARCHED:,} messages are searched for such a "
+        "job, so try leveret jobs list --task"
+    )
 
 
 def final_state(client: Client, id_: str) -> str | None:
@@ -218,18 +227,8 @@ def _by_line(client: Client, id_: str) -> Iterator[tuple[Job, Message]]:
 
 
 def _dead(client: Client, queues: list[QueueStats], id_: str) -> Iterator[Job]:
-    """Yield the job if it is dead. Search newest first where the broker can, back to when the job was sent."""
-    part = member("id", id_)
-    newest = abilities(client).numbers_dead_jobs
-    since = (sent(id_) or 0) - _CLOCKS
+    """Yield the job if it is dead: its latest death first, where the broker finds all of them."""
     reader = ahead(client, queues)
     for stats in queues:
-        if not has_some(client, stats, "dead"):
-            continue
-        for number, (_, text) in enumerate(records(reader, stats.name, NEWEST if newest else "")):
-            if part in text:
-                dead = DeadJob.read(text)
-                if dead.id == id_:
-                    yield dead.job()
-            elif newest and number % 1000 == 0 and (DeadJob.read(text).time or since) < since:
-                break
+        if has_some(client, stats, "dead"):
+            yield from (DeadJob.read(text).job() for _, text in reversed(reader.find_dead(stats.name, [id_], 1)))

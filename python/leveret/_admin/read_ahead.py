@@ -9,7 +9,7 @@ from leveret._admin.brokers import abilities
 from leveret._admin.queues import has_some
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from leveret._admin.queues import QueueStats
     from leveret._core import Client
@@ -32,7 +32,7 @@ def ahead(client: Client, queues: Sequence[QueueStats]) -> Client:
 
 
 class _Ahead:
-    """Does what a client does. One thread at a time may use it."""
+    """Does what a client does. One thread at a time may use it, with the same question for all queues."""
 
     def __init__(self, client: Client, names: list[str]) -> None:
         self._client = client
@@ -45,19 +45,28 @@ class _Ahead:
 
     def dead(self, queue: str, cursor: str, limit: int) -> Any:
         """Return a page of dead records, as `Client.dead` does."""
-        if not cursor and queue in self._names and queue not in self._found:
+        if cursor:
+            return self._client.dead(queue, cursor, limit)
+        return self._ask(queue, lambda name: self._client.dead(name, "", limit))
+
+    def find_dead(self, queue: str, ids: Sequence[str], enough: int) -> Any:
+        """Return dead records by their ids, as `Client.find_dead` does."""
+        return self._ask(queue, lambda name: self._client.find_dead(name, ids, enough))
+
+    def _ask(self, queue: str, ask: Callable[[str], Any]) -> Any:
+        if queue in self._names and queue not in self._found:
             at = self._names.index(queue)
-            self._read(self._names[at : at + _AT_ONCE], limit)
+            self._read(self._names[at : at + _AT_ONCE], ask)
             del self._names[: at + _AT_ONCE]
-        found = None if cursor else self._found.pop(queue, None)
+        found = self._found.pop(queue, None)
         if isinstance(found, Exception):
             raise found
-        return self._client.dead(queue, cursor, limit) if found is None else found
+        return ask(queue) if found is None else found
 
-    def _read(self, names: list[str], limit: int) -> None:
+    def _read(self, names: list[str], ask: Callable[[str], Any]) -> None:
         def read(name: str) -> None:
             try:
-                self._found[name] = self._client.dead(name, "", limit)
+                self._found[name] = ask(name)
             except Exception as error:  # noqa: BLE001 - raised when the page is asked for
                 self._found[name] = error
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from leveret._admin.brokers import abilities
+from leveret._admin.jobs import page_for_all
 from leveret._admin.names import ordered_queue
 from leveret._admin.queues import stats_of
 from leveret._admin.workers import reports
@@ -28,7 +29,7 @@ __all__ = ["OldDead"]
 _SHORTEST = 1000
 _LONGEST = 3_600_000
 """The most milliseconds between two checks."""
-_PAGE = 1000
+_FIRST_PAGE = 100
 
 _log = logging.getLogger("leveret.schedules")
 
@@ -68,8 +69,8 @@ class OldDead:
         count = 0
         for queue in sorted(self._queues()):
             with suppress(NotFound):  # the queue does not exist yet
-                old = list(self._old(queue, now - self._keep))
-                count += self._client.drop_dead(queue, old, False) if old else 0  # noqa: FBT003 - by its position alone
+                if old := dict(self._old(queue, now - self._keep)):
+                    count += self._client.drop_dead(queue, list(old.values()), all=False, cursors=list(old))
         return count
 
     def _queues(self) -> set[str]:
@@ -86,8 +87,8 @@ class OldDead:
         found.update(queue for worker in reports(self._client) for queue in worker.queues)
         return found
 
-    def _old(self, queue: str, before: int) -> Iterator[str]:
-        """Give the ids of the app's jobs in a queue that died before a time.
+    def _old(self, queue: str, before: int) -> Iterator[tuple[str, str]]:
+        """Give the cursors and ids of the app's jobs in a queue that died before a time.
 
         They are listed in the order in which they died. One without a time is at least as old as the next one with one.
         """
@@ -95,10 +96,12 @@ class OldDead:
         queues = {task.queue for task in tasks.values()}
         cursor, more = "", True
         while more:
-            entries, more = self._client.dead(queue, cursor, _PAGE)
+            entries, more = self._client.dead(queue, cursor, page_for_all(self._client) if cursor else _FIRST_PAGE)
             records = [msgspec.json.decode(text, type=_Record) for _, text in entries]
             old = max((place for place, each in enumerate(records, 1) if each.time < before), default=0)
-            yield from (each.id for each in records[:old] if each.task in tasks or each.queue in queues)
+            for (at, _), each in zip(entries[:old], records, strict=False):
+                if each.task in tasks or each.queue in queues:
+                    yield at, each.id
             more = more and old > 0
             cursor = entries[-1][0] if entries else ""
 

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import heapq
 import json
+import re
 import time
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from leveret._admin.brokers import abilities
-from leveret._admin.jobs import NEWEST, STATES, DeadJob, messages, records, sent
+from leveret._admin.jobs import NEWEST, STATES, DeadJob, messages, page_for_all, records, sent
 from leveret._admin.queues import has_some, known_queues
 from leveret._admin.read_ahead import ahead
 
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
-__all__ = ["Filter", "LeftOut", "Page", "Search", "find_jobs", "list_jobs", "member"]
+__all__ = ["Filter", "LeftOut", "Page", "Search", "dead_records", "find_jobs", "list_jobs"]
 
 T = TypeVar("T")
 
@@ -31,6 +32,8 @@ _MANY = 1000
 """Messages of a page that is only searched."""
 _AT_LEAST = 20_000
 """The fewest jobs to examine before giving up, so that a small broker is searched fully even on a busy machine."""
+_FRAME = re.compile(r'^(  File ".*)(?:\n    .*)+', re.MULTILINE)
+"""A frame of a Python traceback, and the source lines below it."""
 
 
 class Filter(NamedTuple):
@@ -43,7 +46,7 @@ class Filter(NamedTuple):
     reasons: Sequence[str] = ()
     """Why they are dead."""
     error: str = ""
-    """A part of their last error, in upper or lower case."""
+    """A part of their last error, in upper or lower case. The source lines of a traceback do not count."""
     ids: Sequence[str] = ()
     newer: int | None = None
     """Milliseconds since 1970. Dead jobs count from when they died, others from when they were sent."""
@@ -80,10 +83,10 @@ class Filter(NamedTuple):
     def _may_fit_record(self, text: str) -> bool:
         """Tell from its text alone whether a dead record may match. Parsing it costs much more."""
         return all(
-            any(member(name, value) in text for value in values)
+            any(_member(name, value) in text for value in values)
             for name, values in (("id", self.spelled), ("task", self.tasks), ("reason", self.reasons))
             if values
-        ) and (member("", self.error)[4:-1].lower() in text.lower() if self.error else True)
+        ) and (_member("", self.error)[4:-1].lower() in text.lower() if self.error else True)
 
     def may_fit_message(self, message: Message) -> bool:
         """Tell whether a message may contain a matching job. Its sender may have escaped any character."""
@@ -195,7 +198,7 @@ def list_jobs(client: Client, meant: Filter, limit: int, search: Search) -> list
     for stats in queues:
         room = limit
         for state in states:
-            for job in _search(reader, state, [stats], meant, search):
+            for job in _search(reader, state, [stats], meant, search, limit):
                 if room == 0:
                     search.full(stats.name, state)
                     break
@@ -233,7 +236,7 @@ def find_jobs(client: Client, meant: Filter, limit: int = 100, after: str = "", 
     stats = known_queues(client, meant.queues)
     reader = ahead(client, stats)
     for state, queues in _sources(client, stats, states, place):
-        for job in _search(reader, state, queues, meant, search):
+        for job in _search(reader, state, queues, meant, search, limit):
             if len(jobs) == limit:
                 return _page(client, jobs, place, meant, search)
             jobs.append(job)
@@ -270,7 +273,9 @@ def _sources(
     yield from found[first:]
 
 
-def _search(client: Client, state: str, queues: list[QueueStats], meant: Filter, search: Search) -> Iterator[Job]:
+def _search(  # noqa: PLR0913, PLR0917 - two callers
+    client: Client, state: str, queues: list[QueueStats], meant: Filter, search: Search, limit: int
+) -> Iterator[Job]:
     """Yield the matching jobs of queues in one state, from `search.place` until the search is over.
 
     Args:
@@ -279,6 +284,7 @@ def _search(client: Client, state: str, queues: list[QueueStats], meant: Filter,
         queues: Their statistics. Several only for dead jobs, if the broker numbers them.
         meant: Which jobs; its queues and states are not looked at.
         search: Decides when to stop, and records what was left out.
+        limit: The most jobs that the caller wants.
     """
     queues = [stats for stats in queues if has_some(client, stats, state)]
     if not queues:
@@ -295,11 +301,19 @@ def _search(client: Client, state: str, queues: list[QueueStats], meant: Filter,
         found = search.through(name, state, of, messages(client, name, state, cursor, page))
         yield from _meant_in(found, meant, search, search.place)
         return
-    streams = (records(client, stats.name, cursor or (NEWEST if can.numbers_dead_jobs else "")) for stats in queues)
-    for cursor, text in search.through(name, state, of, heapq.merge(*streams, key=_number)):
+    first = cursor or (NEWEST if can.numbers_dead_jobs else "")
+    streams = [dead_records(client, stats.name, first, meant, limit) for stats in queues]
+    texts = search.through(name, state, of, heapq.merge(*streams, key=_number)) if can.numbers_dead_jobs else streams[0]
+    for cursor, text in texts:
         search.place = here._replace(cursor=cursor)
         if dead := meant.match_record(text):
             yield dead.job()
+
+
+def dead_records(client: Client, queue: str, cursor: str, meant: Filter, limit: int) -> Iterator[tuple[str, str]]:
+    """Yield the dead records among which to look for `limit` jobs, and for one that shows that there are more."""
+    page = page_for_all(client)
+    return records(client, queue, cursor, min(limit + 1, page) if meant.all else page)
 
 
 def _number(record: tuple[str, str]) -> int:
@@ -335,7 +349,7 @@ def _page(client: Client, jobs: list[Job], place: _Place | None, meant: Filter, 
     return Page(jobs, None if place is None else json.dumps(place), " ".join(said))
 
 
-def member(name: str, value: str) -> str:
+def _member(name: str, value: str) -> str:
     """Return a member of a JSON object as Leveret writes it. A text without it does not have the member.
 
     Return "", which every text contains, for a value that may be written in several ways.
@@ -344,4 +358,4 @@ def member(name: str, value: str) -> str:
 
 
 def _last_error(job: Job | DeadJob) -> str:
-    return job.error or next((attempt.error for attempt in reversed(job.attempts)), "")
+    return _FRAME.sub(r"\1", job.error or next((attempt.error for attempt in reversed(job.attempts)), ""))

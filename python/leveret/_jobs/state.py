@@ -33,18 +33,18 @@ def whereabouts(client: Client, queue: str, job: str) -> str:
     if not client.capabilities()["browse_live"]:
         return "pending"
     message = job.rpartition("/")[0]
-    every = [stats["queue"] for stats in client.stats("")]
+    every = [each["queue"] for each in client.stats("") if each["ready"] or each["delayed"] or each["running"]]
     # In the order in which a message passes through these states, so that a message that moves is not missed.
     for where, state in _STATES.items():
         for name in [queue] if queue else every:
             with suppress(NotFound):
-                if client.browse(name, where, message, "", 1)[0]:
+                if client.browse(name, where, message, "", 1, counts=False)[0]:
                     return state
     # After a failed attempt or a replay, the job is in another message, whose line has the job's id.
     missed = False
     for where, state in _STATES.items():
         for name in every:
-            found, more = client.browse(name, where, job, "", 1)
+            found, more = client.browse(name, where, job, "", 1, counts=False)
             if found:
                 return state
             missed = missed or more

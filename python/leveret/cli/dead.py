@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from leveret._admin.dead_jobs import Selection, dead_with_id, list_dead
+from leveret._admin.losses import lost_dead_jobs
 from leveret._admin.queues import check_name
 from leveret._admin.search import Filter, Search
 from leveret.cli import _common, _search
@@ -68,6 +69,8 @@ def show_all(
         _common.print_table(["queue", "id", "task", "reason", "attempts", "error"], rows, title=broker.where())
     if not as_json:
         _search.say(search, limit)
+    for text in lost_dead_jobs(broker, meant.queues):
+        print(f"warning: {text}", file=sys.stderr)
     broker.close(1.0)
 
 
@@ -121,9 +124,13 @@ def _change(
     broker = _common.client(url, must_exist=True)
     found = Selection(broker, meant, every=every)
     named = len(set(jobs))
-    if found.count < named:
+    # There is nothing to check or to ask first, which saves RabbitMQ a pass through the dead jobs.
+    if yes and (named == 1 or (every and verb == "drop")) and (done := do(found)):
+        broker.close(5.0)
+        return done, done
+    if missing := found.missing:
         raise NotFound(
-            f"cannot find {named - found.count} of the {named} jobs among the dead jobs of {queue} at "
+            f"cannot find {len(missing)} of the {named} jobs among the dead jobs of {queue} at "
             f"{broker.where()} that fit the filters: see leveret dead list {queue}"
         )
     count = f"{found.count:,} dead job{'s' * (found.count != 1)}"

@@ -214,9 +214,12 @@ void store_result(connection& c, result_chunk chunk, unix_ms now, bool at_any_ra
 void remove_consumer(queue& q, const subscription& s);
 [[nodiscard]] queue_stats stats_of(broker& b, queue& q, unix_ms now);
 [[nodiscard]] message_page browse(broker& b, queue& q, const browse_query& query, std::uint64_t after, unix_ms now);
-// Applies `decide` to each dead job. Returns the number of removed jobs, and adds the queues that got messages.
-std::uint64_t revise_dead(connection& c, const std::string& name, const dead_decision& decide, unix_ms now,
-                          touched_queues& touched);
+[[nodiscard]] browse_page dead_page(const std::deque<dead_entry>& list, bool newest, std::uint64_t after,
+                                    std::size_t limit);
+[[nodiscard]] browse_page dead_with_ids(const broker& b, const std::string& name, const std::vector<std::string>& ids);
+// As transport::revise_dead. Adds the queues that got messages.
+std::uint64_t revise_dead(connection& c, const std::string& name, const std::vector<std::string>& ids,
+                          const dead_decision& decide, unix_ms now, touched_queues& touched);
 [[nodiscard]] cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touched_queues& touched);
 void drop_reports(broker& b, unix_ms now);
 [[nodiscard]] bool lead(connection& c, const std::string& role);

@@ -1,5 +1,6 @@
 // Operations of the memory transport for people and other processes: list messages, decide on dead jobs, cancel jobs.
 #include <algorithm>
+#include <unordered_set>
 #include <utility>
 
 #include "message/claim.hpp"
@@ -66,14 +67,52 @@ message_page browse(broker& b, queue& q, const browse_query& query, std::uint64_
   return page;
 }
 
-std::uint64_t revise_dead(connection& c, const std::string& name, const dead_decision& decide, unix_ms now,
-                          touched_queues& touched) {
+browse_page dead_page(const std::deque<dead_entry>& list, bool newest, std::uint64_t after, std::size_t limit) {
+  browse_page page;
+  if (newest) {
+    auto entry = std::lower_bound(list.begin(), list.end(), after,
+                                  [](const dead_entry& e, std::uint64_t number) { return e.number < number; });
+    while (entry != list.begin() && page.entries.size() < limit) {
+      --entry;
+      page.entries.push_back({"-" + std::to_string(entry->number), entry->job.id, entry->job.queue, entry->job.record});
+    }
+    page.more = entry != list.begin();
+    return page;
+  }
+  auto entry = std::upper_bound(list.begin(), list.end(), after,
+                                [](std::uint64_t number, const dead_entry& e) { return number < e.number; });
+  for (; entry != list.end() && page.entries.size() < limit; ++entry) {
+    page.entries.push_back({std::to_string(entry->number), entry->job.id, entry->job.queue, entry->job.record});
+  }
+  page.more = entry != list.end();
+  return page;
+}
+
+browse_page dead_with_ids(const broker& b, const std::string& name, const std::vector<std::string>& ids) {
+  browse_page page;
+  const auto found = b.dead.find(name);
+  if (found == b.dead.end()) return page;
+  const std::unordered_set<std::string> wanted(ids.begin(), ids.end());
+  for (const dead_entry& e : found->second) {
+    if (wanted.count(e.job.id) != 0)
+      page.entries.push_back({std::to_string(e.number), e.job.id, e.job.queue, e.job.record});
+  }
+  return page;
+}
+
+std::uint64_t revise_dead(connection& c, const std::string& name, const std::vector<std::string>& ids,
+                          const dead_decision& decide, unix_ms now, touched_queues& touched) {
   broker& b = *c.at;
   const auto found = b.dead.find(name);
   if (found == b.dead.end()) return 0;
   std::deque<dead_entry> stay;
   std::uint64_t left = 0;
+  const std::unordered_set<std::string> wanted(ids.begin(), ids.end());
   for (dead_entry& e : found->second) {
+    if (!wanted.empty() && wanted.count(e.job.id) == 0) {
+      stay.push_back(std::move(e));
+      continue;
+    }
     const browse_entry dead{std::to_string(e.number), e.job.id, e.job.queue, e.job.record};
     dead_fate fate = decide_with_reply(decide, dead, [&b](const std::string& id) { return b.results.find(id); });
     std::optional<result_chunk> again;

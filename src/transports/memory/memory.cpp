@@ -146,26 +146,18 @@ class memory_transport final : public transport {
       answer(std::move(then), std::move(page), std::move(why));
       return;
     }
-    const std::deque<dead_entry>& list = found->second;
-    if (newest) {
-      auto entry = std::lower_bound(list.begin(), list.end(), after,
-                                    [](const dead_entry& e, std::uint64_t number) { return e.number < number; });
-      while (entry != list.begin() && page.entries.size() < limit) {
-        --entry;
-        page.entries.push_back(
-            {"-" + std::to_string(entry->number), entry->job.id, entry->job.queue, entry->job.record});
-      }
-      page.more = entry != list.begin();
-      answer(std::move(then), std::move(page), std::nullopt);
-      return;
+    answer(std::move(then), dead_page(found->second, newest, after, limit), std::nullopt);
+  }
+
+  void find_dead(const std::string& name, std::vector<std::string> ids, std::size_t, reply<browse_page> then) override {
+    const std::lock_guard lock(broker_->mutex);
+    maybe_failure why;
+    if (!c_->open) {
+      why = is_closed(*broker_, "find dead jobs");
+    } else if (broker_->dead.count(name) == 0 && find_queue(*broker_, name) == nullptr) {
+      why = no_such_queue(*broker_, "find dead jobs of", name);
     }
-    auto entry = std::upper_bound(list.begin(), list.end(), after,
-                                  [](std::uint64_t number, const dead_entry& e) { return number < e.number; });
-    for (; entry != list.end() && page.entries.size() < limit; ++entry) {
-      page.entries.push_back({std::to_string(entry->number), entry->job.id, entry->job.queue, entry->job.record});
-    }
-    page.more = entry != list.end();
-    answer(std::move(then), std::move(page), std::nullopt);
+    answer(std::move(then), why ? browse_page{} : dead_with_ids(*broker_, name, ids), why);
   }
 
   void purge(const std::string& name, reply<std::uint64_t> then) override {
@@ -371,7 +363,8 @@ class memory_transport final : public transport {
     answer(std::move(then), std::move(page), std::move(why));
   }
 
-  void revise_dead(const std::string& name, dead_decision decide, reply<std::uint64_t> then) override {
+  void revise_dead(const std::string& name, std::vector<std::string> ids, dead_decision decide,
+                   reply<std::uint64_t> then) override {
     const std::lock_guard lock(broker_->mutex);
     std::uint64_t left = 0;
     maybe_failure why;
@@ -382,7 +375,7 @@ class memory_transport final : public transport {
     } else if (broker_->dead.count(name) == 0 && find_queue(*broker_, name) == nullptr) {
       why = no_such_queue(*broker_, "change the dead jobs of", name);
     } else {
-      left = memory::revise_dead(*c_, name, decide, now, touched);
+      left = memory::revise_dead(*c_, name, ids, decide, now, touched);
     }
     answer(std::move(then), left, std::move(why));
     hand_out(*broker_, touched, now);

@@ -170,17 +170,22 @@ class rabbitmq_transport final : public transport {
                    reply<browse_page> then) override {
     run([this, queue, cursor, limit, then](bool open) {
       if (!open) return answer(then, browse_page{}, closed_failure("list dead jobs"));
-      browse_dead_queue(
-          operations_, queue, cursor, limit, replacing_dead(),
-          [this, then](browse_page page, maybe_failure why) { answer(then, std::move(page), std::move(why)); });
+      browse_dead_queue(operations_, queue, cursor, limit, replacing_dead(), answering(then));
+    });
+  }
+
+  void find_dead(const std::string& queue, std::vector<std::string> ids, std::size_t enough,
+                 reply<browse_page> then) override {
+    run([this, queue, ids = std::move(ids), enough, then](bool open) {
+      if (!open) return answer(then, browse_page{}, closed_failure("find dead jobs"));
+      find_in_dead_queue(operations_, queue, ids, enough, replacing_dead(), answering(then));
     });
   }
 
   void purge(const std::string& queue, reply<std::uint64_t> then) override {
     run([this, queue, then](bool open) {
       if (!open) return answer(then, std::uint64_t{0}, closed_failure("purge queue \"" + queue + "\""));
-      purge_queue(operations_, queue,
-                  [this, then](std::uint64_t count, maybe_failure why) { answer(then, count, std::move(why)); });
+      purge_queue(operations_, queue, answering(then));
     });
   }
 
@@ -312,11 +317,11 @@ class rabbitmq_transport final : public transport {
     });
   }
 
-  void revise_dead(const std::string& queue, dead_decision decide, reply<std::uint64_t> then) override {
-    run([this, queue, decide = std::move(decide), then](bool open) {
+  void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
+                   reply<std::uint64_t> then) override {
+    run([this, queue, ids = std::move(ids), decide = std::move(decide), then](bool open) {
       if (!open) return answer(then, std::uint64_t{0}, closed_failure("change dead jobs"));
-      revise_dead_queue(operations_, queue, decide, replacing_dead(),
-                        [this, then](std::uint64_t left, maybe_failure why) { answer(then, left, std::move(why)); });
+      revise_dead_queue(operations_, queue, ids, decide, replacing_dead(), answering(then));
     });
   }
 
@@ -454,7 +459,12 @@ class rabbitmq_transport final : public transport {
 
   template <class T, class V>
   void answer(const reply<T>& then, V value, maybe_failure why) {
-    loop_.post([then, value = T(std::move(value)), why = std::move(why)] { then(value, why); });
+    loop_.post([then, value = T(std::move(value)), why = std::move(why)]() mutable { then(std::move(value), why); });
+  }
+
+  template <class T>
+  [[nodiscard]] reply<T> answering(const reply<T>& then) {
+    return [this, then](T value, maybe_failure why) { answer(then, std::move(value), std::move(why)); };
   }
 
   [[nodiscard]] std::int64_t expires() const { return std::chrono::milliseconds(limits_.result_ttl).count(); }

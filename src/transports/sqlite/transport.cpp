@@ -65,6 +65,12 @@ class sqlite_transport final : public transport {
     answer_closed("list the dead jobs of \"" + queue + "\"", [then](const failure& why) { then({}, why); });
   }
 
+  void find_dead(const std::string& queue, std::vector<std::string> ids, std::size_t,
+                 reply<browse_page> then) override {
+    if (writer_.hand_in(other_op(browse_op{queue, {}, 0, then, std::set<std::string>(ids.begin(), ids.end())}))) return;
+    answer_closed("find dead jobs of \"" + queue + "\"", [then](const failure& why) { then({}, why); });
+  }
+
   void purge(const std::string& queue, reply<std::uint64_t> then) override {
     purge_op op;
     op.queue = queue;
@@ -168,9 +174,11 @@ class sqlite_transport final : public transport {
     answer_closed("list the jobs of \"" + queue + "\"", [then](const failure& why) { then({}, why); });
   }
 
-  void revise_dead(const std::string& queue, dead_decision decide, reply<std::uint64_t> then) override {
+  void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
+                   reply<std::uint64_t> then) override {
     revise_op op;
     op.queue = queue;
+    op.ids = std::move(ids);
     op.decide = std::move(decide);
     op.then = then;
     if (writer_.hand_in(write_op(std::move(op)))) return;

@@ -200,8 +200,12 @@ class faulty_transport final : public transport {
   void browse(browse_query query, reply<message_page> then) override {
     inner_->browse(std::move(query), std::move(then));
   }
-  void revise_dead(const std::string& q, dead_decision decide, reply<std::uint64_t> then) override {
-    inner_->revise_dead(q, std::move(decide), std::move(then));
+  void find_dead(const std::string& q, std::vector<std::string> ids, std::size_t n, reply<browse_page> then) override {
+    inner_->find_dead(q, std::move(ids), n, std::move(then));
+  }
+  void revise_dead(const std::string& q, std::vector<std::string> ids, dead_decision decide,
+                   reply<std::uint64_t> then) override {
+    inner_->revise_dead(q, std::move(ids), std::move(decide), std::move(then));
   }
   void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
     inner_->cancel(std::move(jobs), std::move(then));

@@ -342,7 +342,7 @@ TEST(frames, split_large_bodies_and_keep_their_bytes) {
         EXPECT_EQ(back.jobs, 3);
         ASSERT_EQ(back.headers.size(), 1u);
         EXPECT_EQ(back.headers[0].name, "k");
-        EXPECT_EQ(back.delivery_count, -1);
+        EXPECT_EQ(back.returns, -1);
       }
       if (frames > 1) {
         EXPECT_EQ(type, AMQP_FRAME_BODY);

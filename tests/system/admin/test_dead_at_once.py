@@ -132,7 +132,7 @@ def test_purge_deletes_jobs_that_another_program_lists(node: RabbitNode, client:
 
 def test_jobs_that_another_program_lists_are_counted(node: RabbitNode, client: Client, queue: str) -> None:
     fail(node.url, queue)
-    for _ in range(2):  # the second listing packs them into one message, and RabbitMQ counts messages
+    for _ in range(2):  # the second listing publishes them again
         assert len(listed(client, queue)) == JOBS
     counts: list[int | None] = []
     with watched(node.url, queue):
@@ -142,7 +142,7 @@ def test_jobs_that_another_program_lists_are_counted(node: RabbitNode, client: C
             count = client.stats(queue)[0]["dead"]
             if time.monotonic() - begun < 1:  # after a second, it counts without waiting for the other program
                 counts.append(count)
-    assert counts == [1] * 5
+    assert counts == [JOBS] * 5
 
 
 def test_a_program_that_keeps_the_jobs_is_named_and_its_end_frees_them(

@@ -297,8 +297,10 @@ bool decode_properties(std::string_view payload, properties& out) {
       (void)as_integer(entry.value, out.jobs);
     } else if (name == kDueHeader) {
       (void)as_integer(entry.value, out.due);
-    } else if (name == "x-delivery-count") {
-      (void)as_integer(entry.value, out.delivery_count);
+    } else if (name == "x-delivery-count" || name == "x-acquired-count") {
+      // From RabbitMQ 4.3, only the second one counts a nack, a consumer timeout and the loss of a consumer's server.
+      std::int64_t count = -1;
+      if (as_integer(entry.value, count)) out.returns = std::max(out.returns, count);
     } else if (name == "x-death") {
       read_last_death(entry.value, out);
     } else if (!brokers_own(name)) {

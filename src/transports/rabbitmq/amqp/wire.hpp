@@ -58,11 +58,11 @@ struct properties {
   std::string content_type;  ///< only for sent messages
   std::string reply_to;
   std::string type;
-  std::vector<header> headers;       ///< without the broker's own headers (x-death …) and the ones below
-  std::int64_t jobs = 0;             ///< x-leveret-jobs; 0: unknown
-  std::int64_t due = 0;              ///< x-leveret-due, unix_ms; 0: none
-  std::int64_t delivery_count = -1;  ///< x-delivery-count; -1: absent
-  std::string death_reason;          ///< of the last death (the first entry of x-death)
+  std::vector<header> headers;  ///< without the broker's own headers (x-death …) and the ones below
+  std::int64_t jobs = 0;        ///< x-leveret-jobs; 0: unknown
+  std::int64_t due = 0;         ///< x-leveret-due, unix_ms; 0: none
+  std::int64_t returns = -1;    ///< the larger of x-delivery-count and x-acquired-count; -1: both are absent
+  std::string death_reason;     ///< of the last death (the first entry of x-death)
   std::string death_queue;
   std::int64_t death_time = 0;  ///< unix_ms in whole seconds; 0: unknown
 };

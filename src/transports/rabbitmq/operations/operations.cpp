@@ -28,17 +28,17 @@ void operation::publish(const std::string& queue) {
   if (!ended_ && channel_) (void)channel_->publish("", queue, {}, body(""));
 }
 
-void operation::fresh_channel() {
+void operation::fresh_channel(std::weak_ptr<channel_events> events) {
   ++attempt_;  // ignores late answers of the old channel
   if (channel_) channel_->close();
-  channel_ = open_channel();
+  channel_ = open_channel(std::move(events));
 }
 
-std::shared_ptr<channel> operation::open_channel() {
+std::shared_ptr<channel> operation::open_channel(std::weak_ptr<channel_events> events) {
   connection* const c = owner_->link_.up();
   if (c == nullptr) return nullptr;
-  std::shared_ptr<channel> opened = c->open_channel();
-  if (!opened) fail({errc::broker_unavailable, "cannot " + what_ + ": no channel of the connection is free"});
+  std::shared_ptr<channel> opened = c->open_channel(std::move(events));
+  if (!opened) fail({errc::broker_unavailable, "cannot " + what_ + ": " + kNoChannel});
   return opened;
 }
 

@@ -18,6 +18,8 @@
 namespace leveret::core::rabbitmq {
 
 inline constexpr std::chrono::seconds kOperationTimeout{30};
+inline constexpr const char* kNoChannel =
+    "no channel of the connection is free; give each worker fewer queues, or raise channel_max in rabbitmq.conf";
 
 class operations;
 
@@ -36,14 +38,13 @@ class operation final : public std::enable_shared_from_this<operation> {
   void lock_dead(const std::string& dead, std::function<void()> then);
   /// As `count`, for a dead queue. If the queue has messages, the operation takes its lock first.
   void count_dead_alone(const std::string& dead, const on_counts& then);
-  /// Acknowledges a message from basic.get.
-  void ack(std::uint64_t tag) {
-    if (!ended_ && channel_) channel_->ack(tag, false);
+  void ack(std::uint64_t tag, bool multiple) {
+    if (!ended_ && channel_) channel_->ack(tag, multiple);
   }
   /// Publishes an empty message through the default exchange.
   void publish(const std::string& queue);
-  /// Opens a new channel, because the broker closes the channel with each refusal.
-  void fresh_channel();
+  /// Opens a new channel, because the broker closes the channel with each refusal. `events` gets its deliveries.
+  void fresh_channel(std::weak_ptr<channel_events> events = {});
   /// The permission that later calls need.
   void needs(const char* permission) { permission_ = permission; }
   /// Ends the operation with an error from the broker. `remedy` may be empty.
@@ -63,7 +64,7 @@ class operation final : public std::enable_shared_from_this<operation> {
   class locking;
   void call_on(const std::shared_ptr<channel>& on, amqp_method_number_t id, void* method, step then);
   /// Returns null without a connection, or if the operation fails because no channel is free.
-  [[nodiscard]] std::shared_ptr<channel> open_channel();
+  [[nodiscard]] std::shared_ptr<channel> open_channel(std::weak_ptr<channel_events> events = {});
 
   operations* owner_ = nullptr;
   std::string what_;
@@ -128,8 +129,12 @@ using replace_dead =
 /// Lists dead records of `queue`, which is the name of the base queue. See dead.cpp.
 void browse_dead_queue(operations& ops, const std::string& queue, const std::string& cursor, std::size_t limit,
                        replace_dead replace, std::function<void(browse_page, maybe_failure)> then);
-/// Revises the dead jobs of `queue`.
-void revise_dead_queue(operations& ops, const std::string& queue, dead_decision decide, replace_dead replace,
+/// As transport::find_dead.
+void find_in_dead_queue(operations& ops, const std::string& queue, const std::vector<std::string>& ids,
+                        std::size_t enough, replace_dead replace, std::function<void(browse_page, maybe_failure)> then);
+/// As transport::revise_dead.
+void revise_dead_queue(operations& ops, const std::string& queue, const std::vector<std::string>& ids,
+                       dead_decision decide, replace_dead replace,
                        std::function<void(std::uint64_t, maybe_failure)> then);
 
 }  // namespace leveret::core::rabbitmq

@@ -73,6 +73,11 @@ CREATE TABLE leader(
   role TEXT PRIMARY KEY, bell INTEGER NOT NULL, slot INTEGER NOT NULL, nonce INTEGER NOT NULL) STRICT, WITHOUT ROWID;
 )";
 
+/// Not part of any version: programs that do not know the index keep it up to date, and queries work without it. It has
+/// only one column, because their `recover` would take the rows of an index (id, queue) for ids of messages.
+constexpr const char* kDeadById = "CREATE INDEX IF NOT EXISTS dead_by_id ON dead(id)";
+constexpr int kIndexPatienceMs = 100;
+
 struct named_sql {
   const char* name;
   const char* text;
@@ -106,6 +111,7 @@ constexpr named_sql kHot[] = {
     {"drop result", sql::kDropResult},
     {"add dead", sql::kAddDead},
     {"dead", sql::kDead},
+    {"dead with an id", sql::kDeadWithId},
     {"oldest dead", sql::kOldestDead},
     {"drop dead", sql::kDropDead},
     {"ready up to", sql::kReadyUpTo},
@@ -168,6 +174,17 @@ void upgrade(connection& db) {
   db.execute("COMMIT");
 }
 
+void add_index(connection& db) {
+  if (db.integer("SELECT count(*) FROM sqlite_schema WHERE name = 'dead_by_id'") != 0) return;
+  db.execute("PRAGMA wal_autocheckpoint = 0");  // see store::try_checkpoint
+  db.busy_timeout(kIndexPatienceMs);
+  try {
+    db.execute(kDeadById);
+  } catch (const database_error&) {
+    return;  // the file is locked, damaged or on a full disk; the next program that opens it tries again
+  }
+}
+
 bool empty(connection& db) {
   return db.integer("PRAGMA application_id") == 0 && db.integer("PRAGMA user_version") == 0 &&
          db.integer("SELECT count(*) FROM sqlite_schema") == 0;
@@ -182,6 +199,7 @@ void make_schema(connection& db, const std::string& path) {
     db.execute(kSchema3);
     db.execute(kSchema4);
     db.execute(kSchema5);
+    db.execute(kDeadById);
     db.execute(("PRAGMA application_id = " + std::to_string(kApplicationId)).c_str());
     set_version(db);
   } else {
@@ -226,6 +244,7 @@ connection open_once(const location& at, int patience_ms) {
   }
   locks.keep_in_use();
   db.execute("PRAGMA synchronous = FULL");
+  add_index(db);
   db.busy_timeout(0);
   return db;
 }

@@ -17,7 +17,7 @@
 ///     leased     (owner, msg): `lease` is the fencing token, which a settlement must name
 ///     body       msg; `id` is unique in its queue while the message exists, so sending it again has no effect
 ///     result     n; by reply address in order of n, and by message id
-///     dead       n; by queue in order of n
+///     dead       n; by queue in order of n, and by job id
 ///     owner      a transport with leases: how other transports see whether it is alive (bell.hpp)
 ///     consumer   the subscriptions of an owner
 ///     cancelled  n; ids of jobs that end as cancelled when a worker or a command finds them
@@ -90,6 +90,8 @@ inline constexpr const char* kOldestResults = "SELECT n, expires, length(data) F
 inline constexpr const char* kDropResult = "DELETE FROM result WHERE n = ?1";
 inline constexpr const char* kAddDead = "INSERT INTO dead(n, queue, id, record) VALUES(?1, ?2, ?3, ?4)";
 inline constexpr const char* kDead = "SELECT n, id, record FROM dead WHERE queue = ?1 AND n > ?2 ORDER BY n LIMIT ?3";
+// The plus keeps SQLite from the index of queues.
+inline constexpr const char* kDeadWithId = "SELECT n, record FROM dead WHERE id = ?2 AND +queue = ?1";
 inline constexpr const char* kOldestDead = "SELECT n FROM dead WHERE queue = ?1 ORDER BY n LIMIT ?2";
 inline constexpr const char* kDropDead = "DELETE FROM dead WHERE n = ?1";
 inline constexpr const char* kReadyUpTo =

@@ -70,6 +70,7 @@ constexpr root kRoots[] = {
     {"sqlite_autoindex_fact_1", 0, 20, 0, 0},
     {"leader", 0, 21, 0, 0},
     {"fact_removed", 0, 26, 0, 0},
+    {"dead_by_id", 0, 0, 0, 0},
 };
 constexpr page_number kDiffers = 11;
 constexpr page_number kDiffersFrom3 = 17;

@@ -8,6 +8,7 @@
 #include <map>
 #include <optional>
 #include <random>
+#include <set>
 #include <string>
 #include <unordered_map>
 #include <unordered_set>
@@ -72,7 +73,7 @@ struct purge_state {
 /// A walk through the dead jobs of a queue, in steps.
 struct revise_state {
   queue_key queue = 0;
-  std::int64_t after = 0;
+  std::int64_t after = 0;   ///< the last job, or with ids the number of those that are done
   std::int64_t up_to = -1;  ///< jobs that die during the walk stay
   std::uint64_t left = 0;   ///< how many were removed
 };
@@ -166,8 +167,8 @@ class store {
   [[nodiscard]] std::vector<result_chunk> results_of(const std::string& message_id);
   /// Dead jobs behind `after`. If it is negative: in front of that number, newest first.
   [[nodiscard]] browse_page dead_page(queue_key queue, const std::string& name, std::int64_t after, std::size_t limit);
-  /// The dead job with that id, as a page with one entry.
-  browse_page dead_job_of(queue_key queue, const std::string& name, const std::string& id);
+  /// The dead jobs with these ids, oldest first.
+  [[nodiscard]] browse_page dead_with_ids(queue_key queue, const std::string& name, const std::set<std::string>& ids);
 
   // Idempotency keys (store_claims.cpp).
   /// Reserves the key that a message claims. If another job has the key, returns that job.
@@ -210,7 +211,8 @@ class store {
 
   // Queries and changes by people (store_control.cpp).
   /// One limited step. Returns false at the end.
-  [[nodiscard]] bool revise_step(revise_state& r, const std::string& name, const dead_decision& decide, unix_ms now);
+  [[nodiscard]] bool revise_step(revise_state& r, const std::string& name, const std::vector<std::string>& ids,
+                                 const dead_decision& decide, unix_ms now);
   [[nodiscard]] cancel_outcome cancel(const cancellation& job, unix_ms now);
   /// Cancelled jobs behind `cursor`, at most `limit`. Moves the cursor.
   [[nodiscard]] std::vector<cancelled_job> cancelled_after(std::int64_t& cursor, std::size_t limit);

@@ -69,13 +69,36 @@ sought seek_line(connection& db, const browse_query& query, queue_key queue) {
 
 }  // namespace
 
-bool store::revise_step(revise_state& r, const std::string& name, const dead_decision& decide, unix_ms now) {
+browse_page store::dead_with_ids(queue_key queue, const std::string& name, const std::set<std::string>& ids) {
+  statement with_id(db_, sql::kDeadWithId);
+  std::map<std::int64_t, browse_entry> found;
+  for (const std::string& id : ids) {
+    for (rows r = with_id.query(queue, id); r.next();) {
+      found[r.integer(0)] = {std::to_string(r.integer(0)), id, name, std::string(r.text(1))};
+    }
+  }
+  browse_page page;
+  for (auto& each : found) page.entries.push_back(std::move(each.second));
+  return page;
+}
+
+bool store::revise_step(revise_state& r, const std::string& name, const std::vector<std::string>& ids,
+                        const dead_decision& decide, unix_ms now) {
   if (r.up_to < 0) r.up_to = last_seq();
-  const browse_page page = dead_page(r.queue, name, r.after, kReviseRows);
+  browse_page page;
+  if (ids.empty()) {
+    page = dead_page(r.queue, name, r.after, kReviseRows);
+  } else {
+    const auto first = ids.begin() + r.after;
+    const auto last = first + std::min(ids.end() - first, static_cast<std::ptrdiff_t>(kReviseRows));
+    page = dead_with_ids(r.queue, name, {first, last});
+    page.more = last != ids.end();
+    r.after = last - ids.begin();
+  }
   for (const browse_entry& e : page.entries) {
     const std::int64_t n = std::stoll(e.cursor);
-    if (n > r.up_to) return false;
-    r.after = n;
+    if (n > r.up_to) return !ids.empty() && page.more;
+    if (ids.empty()) r.after = n;
     const dead_fate fate = decide_with_reply(decide, e, [this](const std::string& id) { return results_of(id); });
     if (fate.stays) continue;
     if (fate.publish) {
@@ -346,7 +369,8 @@ message_page store::browse(const browse_query& query, queue_key queue, const bro
     if (query.state == message_state::delayed) b.cursor += "/" + std::to_string(found[i].l.msg);
     b.msg = std::move(bodies[i]);
     b.msg.queue = query.queue;
-    if (!query.id.empty()) describe(b, found[i].l.msg, queue, query.state, here);
+    if (!query.id.empty() && (query.counts || query.state != message_state::ready))
+      describe(b, found[i].l.msg, queue, query.state, here);
     page.entries.push_back(std::move(b));
   }
   return page;

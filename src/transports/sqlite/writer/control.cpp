@@ -43,7 +43,7 @@ void writer::step(revise_op& op) {
     op.found = true;
     op.state.queue = op.before.queue = *queue;
   }
-  op.finished = !store_.revise_step(op.state, op.queue, op.decide, loop_.wall());
+  op.finished = !store_.revise_step(op.state, op.queue, op.ids, op.decide, loop_.wall());
 }
 
 void writer::step(cancel_op& op) {

@@ -4,6 +4,7 @@
 #include <cstddef>
 #include <functional>
 #include <optional>
+#include <set>
 #include <string>
 #include <utility>
 #include <variant>
@@ -45,6 +46,7 @@ struct purge_op {
 };
 struct revise_op {
   std::string queue;
+  std::vector<std::string> ids;
   dead_decision decide;
   transport::reply<std::uint64_t> then;
   revise_state state;
@@ -120,6 +122,7 @@ struct browse_op {
   std::string cursor;
   std::size_t limit = 0;
   transport::reply<browse_page> then;
+  std::optional<std::set<std::string>> ids = {};  // these jobs instead of a page
 };
 struct fetch_op {
   std::vector<std::string> ids;

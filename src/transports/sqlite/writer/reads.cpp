@@ -143,7 +143,7 @@ void writer::serve(browse_op& op) {
     why = failure{errc::invalid_argument, "cannot list the dead jobs of \"" + name + "\": \"" + op.cursor +
                                               "\" is not a cursor; pass one that an earlier page gave"};
   } else {
-    page = store_.dead_page(*queue, name, *after, op.limit);
+    page = op.ids ? store_.dead_with_ids(*queue, name, *op.ids) : store_.dead_page(*queue, name, *after, op.limit);
   }
   post([then = std::move(op.then), page = std::move(page), why]() mutable { then(std::move(page), why); });
 }
