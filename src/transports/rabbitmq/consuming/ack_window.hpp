@@ -4,6 +4,7 @@
 /// one by one. The tag of a multiple ack must not be acknowledged yet, or else the broker closes the channel.
 #pragma once
 
+#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <deque>
@@ -25,7 +26,7 @@ class ack_window {
   }
   /// Marks a delivery to be acknowledged at the next flush.
   void finish(std::uint64_t tag) {
-    if (change(tag, state::finished)) ++finished_;
+    if (change(tag, state::finished)) finished_.push_back(tag);
   }
   /// Marks a delivery that was settled in another way (requeued).
   void gone(std::uint64_t tag) { (void)change(tag, state::gone); }
@@ -44,18 +45,18 @@ class ack_window {
       ++base_;
     }
     if (run > 0) acks.push_back({last, run > 1});
-    finished_ -= run;
-    for (std::size_t i = 0; finished_ > 0 && i < slots_.size(); ++i) {
-      if (slots_[i] != state::finished) continue;
-      acks.push_back({base_ + i, false});
-      slots_[i] = state::gone;
-      --finished_;
+    // Not a search of the slots: millions of them may lie behind a slow job.
+    if (run < finished_.size()) std::sort(finished_.begin(), finished_.end());
+    for (std::size_t i = run; i < finished_.size(); ++i) {
+      acks.push_back({finished_[i], false});
+      slots_[static_cast<std::size_t>(finished_[i] - base_)] = state::gone;
     }
+    finished_.clear();
     return acks;
   }
 
   /// The number of deliveries that wait for a flush.
-  [[nodiscard]] std::size_t finished() const noexcept { return finished_; }
+  [[nodiscard]] std::size_t finished() const noexcept { return finished_.size(); }
   /// The number of deliveries that are neither finished nor gone.
   [[nodiscard]] std::size_t out() const noexcept { return out_; }
 
@@ -73,7 +74,7 @@ class ack_window {
 
   std::deque<state> slots_;
   std::uint64_t base_ = 1;
-  std::size_t finished_ = 0;
+  std::vector<std::uint64_t> finished_;  // tags
   std::size_t out_ = 0;
 };
 

@@ -94,6 +94,7 @@ void consumers::consume(const std::shared_ptr<subscription>& s) {
   const auto st = std::make_shared<stream>(*this, s, wanted_prefetch(*s));
   st->ch = c->open_channel(st);
   if (!st->ch) {
+    tell_problem(*s, kNoChannel);
     retry_later(s);
     return;
   }
@@ -231,14 +232,14 @@ void consumers::arrived(const std::shared_ptr<stream>& st, incoming&& message) {
   st->acks.delivered();
   ++st->arrivals;
   const auto s = st->sub;
+  if (s->running) {
+    take_over(st, message);
+    return;
+  }
   if (draining_ || st->leaving) return;  // the broker returns it when the channel closes
   if (st->holding) {
     s->waiting.push_back({st, std::move(message)});
     if (starts_once(s->waiting.back().message.props.headers)) hand_over(s);
-    return;
-  }
-  if (s->running) {
-    take_over(st, message);
     return;
   }
   if (s->stopping) {
@@ -249,8 +250,10 @@ void consumers::arrived(const std::shared_ptr<stream>& st, incoming&& message) {
   const auto size = static_cast<double>(message.data.size());
   s->mean_size = s->sizes == 0 ? size : s->mean_size * 0.875 + size * 0.125;
   ++s->sizes;
-  if (message.props.delivery_count >= 0) s->counts = true;
-  if (s->waiting.empty() && has_room(*s, message.data.size())) {
+  if (message.props.returns >= 0) s->counts = true;
+  // The worker must know of each job that would be dead if the worker were killed (worker/start_once.cpp).
+  const bool at_risk = st->prefetch > 1 && starts_once(message.props.headers);
+  if (at_risk || (s->waiting.empty() && has_room(*s, message.data.size()))) {
     hand_out(*s, st, std::move(message));
   } else {
     s->waiting.push_back({st, std::move(message)});
@@ -311,10 +314,9 @@ delivery consumers::make_delivery(subscription& s, const std::shared_ptr<stream>
   d.redelivered = message.redelivered;
   const auto known = known_.find(s.queue);
   const bool classic = known != known_.end() && known->second.classic;
-  if (p.delivery_count >= 0) {
-    d.returns = static_cast<std::int32_t>(std::min<std::int64_t>(p.delivery_count, INT32_MAX));
-  } else if (s.counts) {
-    d.returns = 0;  // since 3.13 the header is missing until there is something to count
+  if (p.returns >= 0 || s.counts) {
+    // Since 3.13 the headers are missing until there is something to count.
+    d.returns = static_cast<std::int32_t>(std::clamp<std::int64_t>(p.returns, d.redelivered ? 1 : 0, INT32_MAX));
   } else {
     // The queue is not known to count, but a first delivery was never returned in any case.
     d.returns = classic || d.redelivered ? -1 : 0;
@@ -529,8 +531,9 @@ void consumers::drain() {
 }
 
 bool consumers::idle() const noexcept {
-  return std::all_of(streams_.begin(), streams_.end(),
-                     [](const auto& st) { return st->waiting.empty() && st->releases.empty() && st->asking == 0; });
+  return !expects_rest() && std::all_of(streams_.begin(), streams_.end(), [](const auto& st) {
+    return st->waiting.empty() && st->releases.empty() && st->asking == 0;
+  });
 }
 
 void consumers::close() {

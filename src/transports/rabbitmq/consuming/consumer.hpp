@@ -18,7 +18,8 @@
 /// *leaves* (consumer_order.cpp).
 ///
 /// The subscription keeps its window even if the broker sends more (the prefetch counts messages and not bytes, and
-/// deliveries of an old stream count too). These messages wait here in order, and count as not delivered.
+/// deliveries of an old stream count too). These messages wait here in order, and count as not delivered. Only jobs
+/// that may start only once do not wait.
 #pragma once
 
 #include <deque>
@@ -74,7 +75,7 @@ class consumers {
 
   /// Stops receiving, and sends acknowledgements without delay. `close` returns what is not settled.
   void drain();
-  /// Whether no acknowledgement or return is waiting.
+  /// Whether no acknowledgement or return is waiting, and no message of `replace` is on its way.
   [[nodiscard]] bool idle() const noexcept;
   void close();
 
@@ -115,6 +116,7 @@ class consumers {
   void end(const std::shared_ptr<subscription>& s, failure why);
   void arrived(const std::shared_ptr<stream>& st, incoming&& message);
   void take_over(const std::shared_ptr<stream>& st, const incoming& message);
+  [[nodiscard]] bool expects_rest() const noexcept;
   /// Whether the window has room for a delivery of `size` bytes.
   [[nodiscard]] bool has_room(const subscription& s, std::size_t size) const;
   /// Delivers waiting messages as far as there is room.
@@ -155,6 +157,7 @@ class consumers {
   bool draining_ = false;
   std::function<void()> on_problem_;
   reactor::timer_id watch_ = 0;
+  std::uint64_t watched_ = 0;      // how often its timer has fired
   bool all_had_problems_ = false;  // at the link's last check
   std::unordered_map<subscription_id, std::shared_ptr<subscription>> subscriptions_;
   std::unordered_map<delivery_token, handed> deliveries_;
@@ -170,7 +173,11 @@ class consumers {
   /// The queues for the rest of slow messages (consumer_running.cpp), by the jobs' queue; and the deliveries that will
   /// continue there, by the mark of the expected message.
   std::map<std::string, subscription_id> running_;
-  std::unordered_map<std::string, delivery_token> expected_;
+  struct rest {
+    delivery_token token;
+    reactor::clock::time_point published;
+  };
+  std::unordered_map<std::string, rest> expected_;
   struct making {
     bool done = false;
     std::vector<std::function<void()>> waiting;

@@ -6,6 +6,8 @@
 // so the broker immediately sends it to the jobs' own queue.
 //
 // Each step may fail. Until the old message is acknowledged, all its jobs return after a crash.
+#include <algorithm>
+#include <iterator>
 #include <utility>
 
 #include "transports/rabbitmq/consuming/consumer_state.hpp"
@@ -15,7 +17,9 @@ namespace leveret::core::rabbitmq {
 namespace {
 
 constexpr subscription_id kFirstRunning = subscription_id{1} << 62;  // outside of the transport's own range
-constexpr std::size_t kMaxExpected = 1'000;
+// A rest that has not come after this time is probably lost.
+constexpr std::chrono::milliseconds kRestLate{kRunningKept};
+constexpr std::chrono::hours kRestForgotten{1};
 
 }  // namespace
 
@@ -25,10 +29,14 @@ void consumers::replace(delivery_token token, const std::string& mark,
   if (found == deliveries_.end() || draining_) return;
   const std::shared_ptr<subscription> of = found->second.from->sub;
   if (of->stopping || of->running) return;
-  if (expected_.size() >= kMaxExpected) expected_.clear();
-  expected_[mark] = token;
-  const auto go_on = [this, token, publish](const std::string& queue) {
-    if (holds(token)) publish(queue);
+  const auto go_on = [this, token, mark, publish](const std::string& queue) {
+    if (!holds(token) || draining_) return;
+    const auto now = reactor::clock::now();
+    for (auto each = expected_.begin(); each != expected_.end();) {
+      each = now - each->second.published > kRestForgotten ? expected_.erase(each) : std::next(each);
+    }
+    expected_[mark] = {token, now};
+    publish(queue);
   };
   const auto [place, first] = running_.emplace(of->queue, kFirstRunning + running_.size());
   if (first) {
@@ -51,6 +59,13 @@ void consumers::replace(delivery_token token, const std::string& mark,
   }
 }
 
+// A worker that stops must wait for the rest and acknowledge it. Otherwise its jobs, which have finished, run again.
+bool consumers::expects_rest() const noexcept {
+  return std::any_of(expected_.begin(), expected_.end(), [now = reactor::clock::now()](const auto& each) {
+    return now - each.second.published < kRestLate;
+  });
+}
+
 void consumers::take_over(const std::shared_ptr<stream>& st, const incoming& message) {
   const auto expected = expected_.find(message.props.type);
   if (expected == expected_.end()) {  // lost with a connection: its jobs do not run any more
@@ -58,7 +73,7 @@ void consumers::take_over(const std::shared_ptr<stream>& st, const incoming& mes
     st->ch->pass_on(message.tag);
     return;
   }
-  const auto found = deliveries_.find(expected->second);
+  const auto found = deliveries_.find(expected->second.token);
   expected_.erase(expected);
   std::shared_ptr<stream> done = st;  // the stream whose delivery has ended, or whose message came back as a whole
   std::uint64_t tag = message.tag;

@@ -16,7 +16,9 @@ struct consumers::stream final : channel_events, std::enable_shared_from_this<st
   void count(on_counts then);
 
   void on_cancelled() override {
-    owner->stream_ended(shared_from_this(), AMQP_NOT_FOUND, "the broker cancelled the consumer (queue deleted?)");
+    owner->stream_ended(
+        shared_from_this(), AMQP_NOT_FOUND,
+        "the broker cancelled the consumer: its queue was deleted, or a job took longer than consumer_timeout");
   }
   void on_closed(std::uint16_t code, const std::string& text) override {
     owner->stream_ended(shared_from_this(), code, text);

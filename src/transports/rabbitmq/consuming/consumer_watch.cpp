@@ -4,6 +4,8 @@
 // Known causes: the broker's process for a channel ended silently; a queue forgot its consumer (after network
 // partitions, rabbitmq-server had several such bugs); basic.consume for a queue without a leader is never answered. If
 // a whole connection is silent, its heartbeat detects that.
+#include <algorithm>
+
 #include "transports/rabbitmq/consuming/consumer_state.hpp"
 
 namespace leveret::core::rabbitmq {
@@ -17,6 +19,10 @@ constexpr int kLooksToMiss = 2;
 // without messages is replaced after a long time. Closing the old one returns the messages that it got.
 constexpr int kHeartbeatsToRenew = 6;
 
+// With more subscriptions, the healthy ones take turns at being checked, and are replaced more rarely in proportion. So
+// an idle worker costs the broker the same, however many queues it has.
+constexpr std::size_t kLooksAtOnce = 32;
+
 std::string seconds(reactor::clock::duration time) {
   return std::to_string(std::chrono::duration_cast<std::chrono::seconds>(time).count()) + " s";
 }
@@ -25,6 +31,7 @@ std::string seconds(reactor::clock::duration time) {
 
 void consumers::watch() {
   watch_ = reactor_.after(limits_.heartbeat / 2, [this] {
+    ++watched_;
     const auto all = subscriptions_;
     for (const auto& entry : all) watch(entry.second);
     rebalance();
@@ -60,9 +67,11 @@ void consumers::watch(const std::shared_ptr<subscription>& s) {
     st->idle_since = now;
     return;
   }
+  const std::size_t turns = std::max<std::size_t>((subscriptions_.size() + kLooksAtOnce - 1) / kLooksAtOnce, 1);
+  if (s->problem.empty() && (s->id + watched_) % turns != 0) return;
+  const auto lifetime = static_cast<int>(turns) * kHeartbeatsToRenew * limits_.heartbeat;
   // The consumer of an ordered queue may wait for its turn for any length of time.
-  if (!s->ordered && now - st->idle_since > kHeartbeatsToRenew * limits_.heartbeat && st->acks.out() == 0 &&
-      st->waiting.empty()) {
+  if (!s->ordered && now - st->idle_since > lifetime && st->acks.out() == 0 && st->waiting.empty()) {
     st->idle_since = now;
     renew(s, true);
     return;
