@@ -29,6 +29,7 @@ void tracker::tick_threads() {
   bool again = !free && !stuck;
   for (const auto& queue : queues_) {
     if (queue->ordered || queue->subscription == 0) continue;
+    if (!free) limit_start_once(*queue, stuck);
     if (stuck) {
       throttle(*queue);
     } else if (adapt(*queue, free)) {
@@ -78,8 +79,7 @@ std::uint64_t tracker::running_now() const {
 bool tracker::adapt(consumed_queue& queue, bool free) {
   if (queue.suspects || queue.throttled) return false;
   bool changed = false;
-  // Nothing is known of the pace before a message has finished.
-  const std::uint32_t pace = queue.last_settled == loop::clock::time_point{} ? 0 : queue.size.pace();
+  const std::uint32_t pace = queue.size.pace();
   if (broker_.pushes_messages && ((free && queue.held >= queue.most) || pace / 2 >= queue.most)) {
     const std::uint32_t most = std::min(std::max(2 * queue.most, pace), settings_.most.messages);
     changed = std::exchange(queue.most, most) != most;

@@ -24,8 +24,10 @@ class start_window {
         pace_(most_) {}
 
   [[nodiscard]] std::uint32_t size() const noexcept { return std::min(grown_, std::max(pace_, threads_)); }
-  /// How many messages the worker finishes in `ahead` at its current speed.
-  [[nodiscard]] std::uint32_t pace() const noexcept { return pace_; }
+  /// How many messages the worker finishes in `ahead` at its current speed. 0 while that is unknown.
+  [[nodiscard]] std::uint32_t pace() const noexcept { return seconds_ == 0 ? 0 : pace_; }
+  /// The messages that have finished say nothing about the next ones.
+  void forget_pace() noexcept { seconds_ = 0; }
 
   /// Returns true if the size has changed.
   bool unclean() noexcept { return set_grown(1); }

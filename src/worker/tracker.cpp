@@ -95,7 +95,9 @@ void tracker::on_delivery(consumed_queue& queue, delivery&& d) {
   const redelivery_action action =
       on_return(d, queue.suspects, queue.isolate, settings_.max_crashes, broker_.replaces_in_place);
   if (action == redelivery_action::run) {
+    const bool once = starts_once(d.msg);
     run(queue, std::move(d));
+    if (once) hear_of_start_once(queue);
     return;
   }
   pending p;

@@ -112,6 +112,7 @@ class tracker {
     std::uint32_t held = 0;    ///< messages that run, wait for a thread or are being settled
     std::uint32_t peak = 0;    ///< the highest number of them since the last check of the threads
     bool throttled = false;    ///< takes no more messages, because all threads are busy with slow jobs
+    bool start_once = false;   ///< a job that may start only once has come
     bool offering = false;     ///< is asking whether other workers have room
     loop::clock::time_point offered{};
     loop::clock::time_point turn_until{};  ///< a message that comes before this time is here for the queue's turn
@@ -202,6 +203,11 @@ class tracker {
   void unclean(consumed_queue& queue);
   void release(delivery_token token);
   void tick_results();
+
+  // Keeps few jobs that may start only once waiting (start_once.cpp).
+  void hear_of_start_once(consumed_queue& queue);
+  /// `stuck`: no job has finished for a while.
+  void limit_start_once(consumed_queue& queue, bool stuck);
 
   // Returns waiting messages if other workers have room (sharing.cpp).
   void watch_threads();
