@@ -306,6 +306,7 @@ class Handlers:
             for task in list(app.load().values()):  # a copy, because another thread may declare a task
                 if isinstance(task, Task):
                     self._add(task)
+        _log.disabled = False  # logging.config.dictConfig disables all loggers that it does not name
         self._hear_of_ends()
 
     def _add(self, task: Task[..., Any]) -> None:

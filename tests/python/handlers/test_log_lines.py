@@ -128,3 +128,15 @@ def test_the_worker_command_logs_a_chosen_id_as_it_was_chosen(app, url, demo_plu
     log = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False).stderr
     assert "job_dead job=order-17 " in log
     assert "\x9b" not in log
+
+
+def test_the_workers_logger_works_after_dict_config_has_disabled_it(app, caplog, monkeypatch):
+    monkeypatch.setattr(logging.getLogger("leveret.worker"), "disabled", True)
+
+    @app.task(max_retries=0)
+    def work() -> None:
+        raise ValueError
+
+    work.send()
+    app.worker().run_until_idle(timeout=60)
+    assert [each.event for each in caplog.records] == ["job_dead"]
