@@ -11,6 +11,7 @@
 #include "bindings.hpp"
 #include "codec/codec.hpp"
 #include "contexts.hpp"
+#include "encode.hpp"
 
 namespace leveret::bindings {
 
@@ -33,7 +34,7 @@ struct python_handler {
   nb::object failed;       ///< callable(exception, retry_count, last_attempt) -> (outcome, text, delay in ms, next)
   nb::object mismatch;     ///< callable(exception) -> (path, text)
   nb::object to_builtins;  ///< leveret._types.encoding.to_builtins
-  nb::object result_types = nb::none();  ///< as encoder::write_result takes it
+  describer result_types;
   nb::object spawn;      ///< of a coroutine function: callable(coroutine, context, pending); otherwise None
   nb::object context;    ///< a contextvars.Context, copied for each attempt
   nb::object current;    ///< the ContextVar of current_job

@@ -8,6 +8,7 @@
 #include <cstdint>
 #include <string_view>
 #include <unordered_map>
+#include <utility>
 
 #include "codec/codec.hpp"
 
@@ -76,13 +77,23 @@ std::string take_error_text() {
   return nb::cast<std::string>(nb::str(error.value()));
 }
 
-bool encoder::write_result(PyObject* value, std::size_t depth, PyObject* types) {
+bool encoder::describe(PyObject* value, std::size_t start, const describer& types, nb::object& type) {
+  const nb::bytes json(out_.data() + start, out_.size() - start);
+  type = nb::steal(PyObject_CallFunctionObjArgs(types.call.ptr(), value, json.ptr(), nullptr));
+  if (type.is_valid()) return true;
+  if (PyErr_ExceptionMatches(PyExc_TypeError) == 0) return fail(encode_failure::kind::python, {});
+  const std::string said = take_error_text();  // "PATH: TEXT"
+  const std::size_t colon = said.find(": ");
+  if (colon == std::string::npos) return fail(encode_failure::kind::type, said);
+  fail(encode_failure::kind::type, said.substr(colon + 2));
+  return at(said.substr(0, colon));
+}
+
+bool encoder::write_result(PyObject* value, std::size_t depth, const describer& types) {
   const std::size_t start = out_.size();
-  if (!write(value, depth)) return false;
-  if (!take_changed() || types == Py_None) return true;
-  const nb::object type = nb::steal(call_one(types, value));
-  if (!type.is_valid()) return fail(encode_failure::kind::python, {});
-  if (type.is_none()) return true;
+  nb::object type;
+  if (!write_described(value, depth, types, type)) return false;
+  if (!type.is_valid() || type.is_none()) return true;
   const std::string plain(out_.view().substr(start));
   out_.truncate(start);
   out_.append("{,\"value_type\":");
@@ -278,7 +289,8 @@ bool encoder::write_other(PyObject* value, std::size_t depth) {
   if (write_builtin(value, depth, known)) return true;
   if (known) return false;
   changed_ = true;
-  const nb::object plain = nb::steal(call_one(to_builtins_, value));
+  const nb::object plain =
+      nb::steal(PyObject_CallFunctionObjArgs(to_builtins_, value, described_ ? Py_True : Py_False, nullptr));
   if (!plain.is_valid()) {
     if (PyErr_ExceptionMatches(PyExc_RecursionError) != 0) {
       PyErr_Clear();

@@ -2,13 +2,11 @@
 /// refused, with its path.
 ///
 /// Exact int, float, str, bool, None, list, tuple and dict are written here. All other types (subclasses, dataclasses,
-/// msgspec and attrs classes, datetime, UUID, Decimal, Enum, bytes, sets, numpy scalars) are converted by
+/// msgspec and attrs classes, datetime, UUID, Decimal, Enum, bytes, sets, NumPy's values) are converted by
 /// leveret._types.encoding.to_builtins first, and then written and checked in the same way.
 #pragma once
 
 #include <string>
-#include <utility>
-#include <vector>
 
 #include "bindings.hpp"
 #include "codec/text_buffer.hpp"
@@ -20,6 +18,19 @@ struct encode_failure {
   enum class kind { value, type, python } what = kind::value;  ///< ValueError, TypeError, or a Python error that is set
   std::string path;
   std::string text;
+};
+
+/// A leveret._types.describing.Describer, which finds the types that travel with a value. Empty if the annotation says
+/// everything.
+struct describer {
+  describer() = default;
+  /// `given` may be None.
+  explicit describer(const nb::object& given)
+      : call(given.is_none() ? nb::object() : given),
+        of_plain_values(call.is_valid() && nb::cast<bool>(call.attr("of_plain_values"))) {}
+
+  nb::object call;               ///< callable(value, its JSON as bytes) -> None or its type as JSON
+  bool of_plain_values = false;  ///< also needed for a value of JSON's own types: text for `UUID | str`
 };
 
 class encoder {
@@ -38,17 +49,22 @@ class encoder {
   /// Writes a str with quotes.
   [[nodiscard]] bool write_string(PyObject* value);
 
-  /// Writes the result of a job, with its type if JSON has none for it. `types` is
-  /// leveret._types.type_tags.written_type, called with the value if it may have such a type. None: the type is not
-  /// needed. With a type, the text is
-  /// `{,"value_type":…,"result":…}`, which is not JSON, but `append_result` accepts it.
-  [[nodiscard]] bool write_result(PyObject* value, std::size_t depth, PyObject* types);
+  /// As `write`. If the value may need a type, `type` becomes what `types` returns: None, or the type as JSON.
+  [[nodiscard]] bool write_described(PyObject* value, std::size_t depth, const describer& types, nb::object& type) {
+    const std::size_t start = out_.size();
+    changed_ = false;
+    described_ = types.call.is_valid();
+    if (!write(value, depth)) return false;
+    return !described_ || !(changed_ || types.of_plain_values) || describe(value, start, types, type);
+  }
+  /// Writes the result of a job. If it needs a type, the text is `{,"value_type":…,"result":…}`, which is not JSON,
+  /// but `append_result` accepts it.
+  [[nodiscard]] bool write_result(PyObject* value, std::size_t depth, const describer& types);
 
   [[nodiscard]] const encode_failure& failure() const noexcept { return failure_; }
-  /// Whether something was written since the last call that would be read as another type.
-  [[nodiscard]] bool take_changed() noexcept { return std::exchange(changed_, false); }
 
  private:
+  bool describe(PyObject* value, std::size_t start, const describer& types, nb::object& type);
   bool write_integer(PyObject* value);
   bool write_real(PyObject* value);
   bool write_sequence(PyObject* value, std::size_t depth);
@@ -69,7 +85,8 @@ class encoder {
   core::text_buffer& out_;
   PyObject* to_builtins_;
   encode_failure failure_;
-  bool changed_ = false;
+  bool changed_ = false;    // something was written that would be read as another type
+  bool described_ = false;  // the value's type travels with it
 };
 
 /// Returns the text of the current Python error, and clears it.

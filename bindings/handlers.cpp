@@ -221,7 +221,7 @@ bool write_result(const python_handler& handler, PyObject* result, bool stored, 
                   std::string& why) {
   out.clear();
   encoder enc(out, handler.to_builtins.ptr());
-  const bool written = enc.write_result(result, kResultDepth, handler.result_types.ptr());
+  const bool written = enc.write_result(result, kResultDepth, handler.result_types);
   if (written && (stored || out.size() <= core::kMaxResultBytes)) return true;
   if (!stored) {
     PyErr_Clear();
@@ -440,7 +440,7 @@ std::unique_ptr<python_handler> make_handler(nb::handle described) {
   h->failed = described.attr("failed");
   h->mismatch = described.attr("mismatch");
   h->to_builtins = described.attr("to_builtins");
-  h->result_types = described.attr("result_types");
+  h->result_types = describer(described.attr("result_types"));
   h->spawn = described.attr("spawn");
   h->context = described.attr("context");
   h->current = described.attr("current");

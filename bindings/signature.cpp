@@ -121,7 +121,9 @@ bool line_writer::write_arguments(call& c) const { return write_positional(c) &&
 
 bool line_writer::write_value(call& c, const parameter& p, PyObject* value, const place& where) const {
   const std::size_t start = c.out.size();
-  if (!c.enc.write(value, 3)) {
+  const bool exact = (p.mask & mask_of(value)) != 0;
+  nb::object type;
+  if (!(exact ? c.enc.write(value, 3) : c.enc.write_described(value, 3, p.types, type))) {
     const encode_failure& failure = c.enc.failure();
     if (failure.what == encode_failure::kind::python) return false;
     PyErr_SetString(
@@ -129,8 +131,12 @@ bool line_writer::write_value(call& c, const parameter& p, PyObject* value, cons
         ("cannot send \"" + sig_->task + "\": " + where.text() + failure.path + ": " + failure.text).c_str());
     return false;
   }
-  if (c.enc.take_changed() && !p.types.is_none() && !note_type(c, p, value, where)) return false;
-  if (p.check.is_none() || (p.mask & mask_of(value)) != 0) return true;
+  if (exact) return true;
+  if (type.is_valid() && !type.is_none()) {
+    note_type(c, type, where);
+    return true;
+  }
+  if (p.check.is_none()) return true;
   // Not one of the exact types, so the text that a worker would read is compared with the annotation.
   const nb::object text =
       nb::steal(PyBytes_FromStringAndSize(c.out.data() + start, static_cast<Py_ssize_t>(c.out.size() - start)));
@@ -141,15 +147,11 @@ bool line_writer::write_value(call& c, const parameter& p, PyObject* value, cons
   return refuse(where.text() + nb::cast<std::string>(why[0]) + ": " + nb::cast<std::string>(why[1]));
 }
 
-bool line_writer::note_type(call& c, const parameter& p, PyObject* value, const place& where) const {
-  const nb::object type = nb::steal(call_one(p.types, value));
-  if (!type.is_valid()) return PyErr_ExceptionMatches(PyExc_TypeError) != 0 && refuse(where.text() + take_error_text());
-  if (type.is_none()) return true;
+void line_writer::note_type(call& c, const nb::object& type, const place& where) {
   std::string& types = where.name != nullptr ? c.kwarg_types : c.arg_types;
   core::json_writer name;
-  if (!name.string(where.name != nullptr ? std::string(where.name) : std::to_string(where.index))) return true;
+  if (!name.string(where.name != nullptr ? std::string(where.name) : std::to_string(where.index))) return;
   types += name.text() + ":" + nb::cast<std::string>(type) + ",";
-  return true;
 }
 
 bool line_writer::write_positional(call& c) const {
@@ -264,7 +266,7 @@ void init_signature(nb::module_& m) {
             p.name_object = nb::steal(PyUnicode_InternFromString(name.c_str()));
             p.mask = static_cast<std::uint8_t>(mask);
             p.check = check;
-            p.types = types;
+            p.types = describer(types);
             p.required = required;
             if (self.native && !required) {
               core::text_buffer out;
@@ -290,8 +292,8 @@ void init_signature(nb::module_& m) {
           nb::arg("kind"), nb::arg("name"), nb::arg("mask"), nb::arg("check").none(), nb::arg("required"),
           nb::arg("default").none(), nb::arg("types").none() = nb::none(),
           "Adds a parameter. `mask` has the exact types that fit (1 int, 2 float, 4 str, 8 bool, 16 None). `check` "
-          "gets the JSON of other values, and returns None or (path, error); without it, all values fit. `types` gets "
-          "values that JSON has no type for, and returns None or their type; it may be None if no type is needed.");
+          "gets the JSON of other values, and returns None or (path, error); without it, all values fit. `types` is a "
+          "Describer, or None if no type is needed. A value for which it returns a type is not checked again.");
   nb::class_<line_writer>(m, "LineWriter", "Writes a task's job lines.")
       .def(
           "__init__",

@@ -24,8 +24,7 @@ struct parameter {
   nb::object name_object;  ///< interned str
   std::uint8_t mask = 0;
   nb::object check;  ///< callable(bytes) -> None or the error (leveret._types.signature); None: any value
-  nb::object
-      types;  ///< leveret._types.type_tags.written_type for types that the annotation leaves open; None: there are none
+  describer types;   ///< checks the values for which it returns a type
   bool required = true;
   std::string default_json;  ///< of a native task: written if a call omits the argument
 };
@@ -70,7 +69,7 @@ class line_writer {
   bool write_positional(call& c) const;
   bool write_keywords(call& c) const;
   bool write_value(call& c, const parameter& p, PyObject* value, const place& where) const;
-  bool note_type(call& c, const parameter& p, PyObject* value, const place& where) const;
+  static void note_type(call& c, const nb::object& type, const place& where);
   const parameter* find(PyObject* name, std::size_t& position) const;
   bool refuse(const std::string& text) const;
 

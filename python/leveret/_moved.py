@@ -78,7 +78,7 @@ MOVED = {
     "leveret.sends": "leveret._tasks.publishing",
     "leveret.sentry": "leveret._handlers.sentry",
     "leveret.settings": "leveret._options.settings",
-    "leveret.shapes": "leveret._types.untyped_parts",
+    "leveret.shapes": "leveret._types.shapes",
     "leveret.signature": "leveret._types.signature",
     "leveret.tasks": "leveret._tasks.task",
     "leveret.telemetry": "leveret._handlers.observers",

@@ -38,10 +38,9 @@ from leveret._tasks.task import Task
 from leveret._types.annotations import hints_of, signature_of
 from leveret._types.arguments import parameters_of, readable_or_any
 from leveret._types.decoding import mismatch
+from leveret._types.describing import describer_of
 from leveret._types.encoding import to_builtins
 from leveret._types.names import type_words
-from leveret._types.type_tags import written_result
-from leveret._types.untyped_parts import keeps_types
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -119,7 +118,7 @@ class Handler:
         typed = spec.policy.typed
         self.parameters = parameters_of(spec.function, task.name, typed=typed)
         returns = hints_of(spec.function).get("return", Any) if typed else Any
-        self.result_types = written_result if keeps_types(returns) else None
+        self.result_types = describer_of(returns, result=True)
         if returns is not typing.NoReturn and returns is not typing.Never:
             readable_or_any(returns, "the result", task.name)
         self.signature = json.dumps(_signature(task), ensure_ascii=False)

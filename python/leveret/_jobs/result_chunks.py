@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
-from typing import Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import msgspec
 
 from leveret._jobs.state import REPLAYED
 from leveret._types.decoding import decode_hook
+
+if TYPE_CHECKING:
+    from leveret._types.shapes import Shape
 
 __all__ = ["ChunkReader", "Row"]
 
@@ -45,6 +48,8 @@ class Row(msgspec.Struct, Generic[T], gc=False):
 _ROW: Any = Row
 """`Row` for subscripts that type checkers cannot know."""
 _RAW = msgspec.json.Decoder(Row[msgspec.Raw])
+_PLAIN = msgspec.json.Decoder(Row[Any])
+_TYPED = b'"value_type"'
 
 
 class ChunkReader:
@@ -53,11 +58,12 @@ class ChunkReader:
     def __init__(self, returns: Any) -> None:
         """Create it for a return annotation. If msgspec cannot read the annotation, results stay plain JSON."""
         self._returns = returns
+        self._shape: Shape | None = None
         try:
             self._decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(_ROW[returns], dec_hook=decode_hook)
         except Exception:  # noqa: BLE001 - as above
             self._returns = Any
-            self._decoder = msgspec.json.Decoder(Row[Any])
+            self._decoder = _PLAIN
 
     def read(self, chunk: bytes, jobs: int, outcomes: dict[int, Row[Any]], *, replays: bool = False) -> None:
         """Add the outcomes of a message's jobs by their lines; those that are known stay, unless they are `dead`.
@@ -80,8 +86,6 @@ class ChunkReader:
             elif replays and row.state == REPLAYED:
                 outcomes[row.line] = row
             elif row.result is not msgspec.UNSET or row.state != "succeeded":
-                if row.value_type is not None and type(row.result) is not msgspec.Raw:
-                    self._restore(row)
                 for line in range(max(row.line, 1), min(row.line + row.count, jobs + 1, _MOST_LINES + 1)):
                     known = outcomes.setdefault(line, row)
                     if known is not row and known.state in _PASSING:
@@ -92,22 +96,30 @@ class ChunkReader:
                     row.line,
                 )
 
-    def _restore(self, row: Row[Any]) -> None:
-        """Convert a result to the type that the handler returned, if the annotation does not give one."""
-        from leveret._types.encoding import to_builtins
-        from leveret._types.type_tags import restored
-
-        with suppress(Exception):  # another program may have written anything; then the result stays plain JSON
-            row.result = restored(to_builtins(row.result), row.value_type, self._returns)
-
     def _rows(self, chunk: bytes) -> list[Row[Any]]:
-        try:
-            return self._decoder.decode_lines(chunk)
-        except Exception:  # noqa: BLE001 - a type's own code may raise anything
-            # One result has a wrong type. Only its job must fail.
-            return [row for text in chunk.split(b"\n") if text and (row := self._row(text)) is not None]
+        if _TYPED not in chunk:
+            try:
+                return self._decoder.decode_lines(chunk)
+            except Exception:  # noqa: BLE001, S110 - a type's own code may raise anything; only its job must fail
+                pass
+        return [row for text in chunk.split(b"\n") if text and (row := self._row(text)) is not None]
+
+    def _restored(self, text: bytes) -> Row[Any] | None:
+        """Return the row of a result that has a type with it, with the value that the handler returned."""
+        from leveret._types.shapes import shape_of
+        from leveret._types.type_tags import restore
+
+        row = _PLAIN.decode(text)
+        if row.value_type is None:
+            return None
+        self._shape = self._shape or shape_of(self._returns)
+        row.result = restore(row.result, row.value_type, self._shape)
+        return row
 
     def _row(self, text: bytes) -> Row[Any] | None:
+        with suppress(Exception):  # another program may have written anything; then only the JSON counts
+            if _TYPED in text and (row := self._restored(text)) is not None:
+                return row
         with suppress(Exception):
             return cast("Row[Any]", self._decoder.decode(text))
         try:

@@ -16,12 +16,14 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from leveret._types.arrays import as_declared, is_numpy
 from leveret._types.encoding import is_text, to_builtins
+from leveret._types.objects import MOST_CLASSES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["UNIONS", "decode_hook", "meaning", "mismatch", "readable"]
+__all__ = ["UNIONS", "decode_hook", "meaning", "mismatch", "model_options", "readable"]
 
 UNIONS = {typing.Union, types.UnionType}
 
@@ -100,7 +102,7 @@ def _member(kind: type[enum.Enum], form: Any) -> Any:
     return member
 
 
-@functools.lru_cache
+@functools.lru_cache(MOST_CLASSES)
 def _members(kind: type[enum.Enum]) -> dict[bytes, enum.Enum]:
     return {msgspec.json.encode(to_builtins(each), enc_hook=to_builtins): each for each in kind}
 
@@ -184,7 +186,7 @@ def decode_hook(kind: Any, value: Any, read: dict[Any, Any] | None = None) -> An
     validate: Any = getattr(kind, "model_validate_json", None)
     if validate is not None:
         # In the same way as pydantic reads JSON. Its ValidationError is a ValueError, to which msgspec adds a path.
-        return validate(msgspec.json.encode(value), **_names(kind))
+        return validate(msgspec.json.encode(value), **model_options(kind))
     read = {} if read is None else read
     key = kind, id(value)
     if key not in read:
@@ -205,6 +207,8 @@ def _decoded(annotation: Any, value: Any, hook: _Hook) -> Any:
     if origin in _ITERABLES:
         rows = _converted(value, readable(types.GenericAlias(list, typing.get_args(annotation))), hook)
         return _ITERABLES[origin](rows)
+    if is_numpy(origin or annotation):
+        return as_declared(annotation, value)
     if not isinstance(annotation, type):
         return value
     kind: Any = annotation
@@ -213,13 +217,11 @@ def _decoded(annotation: Any, value: Any, hook: _Hook) -> Any:
     for plain in _PLAIN:
         if issubclass(kind, plain):
             return kind(msgspec.convert(value, plain))
-    if is_text(kind):
-        return kind(msgspec.convert(value, str))
-    return kind(value) if kind.__module__ == "numpy" else value
+    return kind(msgspec.convert(value, str)) if is_text(kind) else value
 
 
-@functools.lru_cache
-def _names(model: Any) -> dict[str, bool]:
+@functools.lru_cache(MOST_CLASSES)
+def model_options(model: Any) -> dict[str, bool]:
     """Return the option that makes pydantic 2.11 and later accept a model's fields by name too."""
     known = inspect.signature(model.model_validate_json).parameters
     return {"by_alias": True, "by_name": True} if "by_name" in known else {}

@@ -5,9 +5,13 @@ from __future__ import annotations
 import datetime as dt
 import enum
 import functools
+import inspect
 from typing import TYPE_CHECKING, Any
 
 import msgspec
+
+from leveret._types import arrays
+from leveret._types.objects import MOST_CLASSES
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -21,17 +25,18 @@ TEXT_MODULES = {"pathlib", "ipaddress", "fractions", "zoneinfo"}
 _MINUTE = dt.timedelta(minutes=1)
 
 
-@functools.lru_cache
+@functools.lru_cache(MOST_CLASSES)
 def is_text(kind: type[Any]) -> bool:
     """Return whether objects of a class are sent as text: paths, IP addresses, fractions, time zones."""
     return any(base.__module__.partition(".")[0] in TEXT_MODULES for base in kind.__mro__)
 
 
-def to_builtins(value: object) -> Any:
+def to_builtins(value: object, typed: bool = True) -> Any:  # noqa: FBT001, FBT002 - the extension module calls it
     """Return `value` as str, int, float, bool, None, list, tuple or dict, including all its parts.
 
     Supports what msgspec does (dataclasses, attrs, msgspec structures, datetime, UUID, Decimal, Enum, bytes, sets),
-    pydantic's models, subclasses of the plain types, paths, and numpy's scalars and arrays.
+    pydantic's models, subclasses of the plain types, paths, and NumPy's scalars and arrays. Their NaN and infinities
+    become words and their complex numbers pairs, unless the value is sent without its type (not `typed`).
 
     Raises:
         TypeError: If the value has no such form. The message names the type.
@@ -42,41 +47,51 @@ def to_builtins(value: object) -> Any:
             value = value.astimezone(dt.UTC)
     elif isinstance(value, enum.Enum):
         value = value.value
-    return msgspec.to_builtins(value, enc_hook=_encode)
+    return msgspec.to_builtins(value, enc_hook=_encode_typed if typed else _encode)
 
 
-def _encode(value: object) -> Any:
+def _encode(value: object, *, typed: bool = False) -> Any:
     """Convert a value that msgspec does not support."""
+    kind: Any = type(value)
+    if arrays.is_numpy(kind):
+        return arrays.plain(value, typed=typed)
     if isinstance(value, str):
         return str.__str__(value)
     if isinstance(value, int):
         return int.__int__(value)
     if isinstance(value, float):
         return float.__float__(value)
-    kind: Any = type(value)
     if is_text(kind):
         return str(value)
     dump = getattr(kind, "model_dump", None)
     if dump is not None and hasattr(kind, "model_validate_json"):
-        return _of_model(value, dump)
-    if kind.__module__ == "numpy":
-        # numpy is not imported here, because its values can convert themselves.
-        convert = getattr(value, "tolist", None)
-        if convert is not None:
-            return convert()
+        return _of_model(value, dump, typed=typed)
     name = (
         kind.__qualname__ if kind.__module__ in {"builtins", "__main__"} else f"{kind.__module__}.{kind.__qualname__}"
     )
     raise TypeError(f"a value of type {name} cannot be written as JSON; send its data as dict, list, str or numbers")
 
 
-def _of_model(model: Any, dump: Callable[..., Any]) -> Any:
+_encode_typed = functools.partial(_encode, typed=True)
+
+
+@functools.lru_cache(MOST_CLASSES)
+def _has_fallback(dump: Callable[..., Any]) -> bool:
+    """Return whether pydantic can ask for the form of values that it does not know, as 2.11 and later do."""
+    return "fallback" in inspect.signature(dump).parameters
+
+
+def _of_model(model: Any, dump: Callable[..., Any], *, typed: bool) -> Any:
     """Return pydantic's form of a model, by field names and without computed fields, so that it can be read again.
 
     Raises:
-        TypeError: If it contains a secret, which would be lost.
+        TypeError: If it has no JSON form, or contains a secret, which would be lost.
     """
-    form = dump(model, mode="json", by_alias=False, round_trip=True)
+    options = {"fallback": functools.partial(to_builtins, typed=typed)} if _has_fallback(dump) else {}
+    try:
+        form = dump(model, mode="json", by_alias=False, round_trip=True, **options)
+    except ValueError as error:
+        raise TypeError(f"pydantic cannot write {type(model).__name__} as JSON: {error}") from error
     try:
         masked = _MASK.encode() in msgspec.json.encode(form)
     except Exception:  # noqa: BLE001 - the extension module says what is wrong with it, and where

@@ -72,11 +72,13 @@ def type_words(annotation: Any, depth: int = 0) -> str:
     if origin in {typing.Union, types.UnionType}:
         return _joined([type_words(each, depth) for each in arguments])
     if origin is typing.Literal:
-        return _joined([json.dumps(each, ensure_ascii=False) for each in arguments])
+        return _joined([json.dumps(each, default=str, ensure_ascii=False) for each in arguments])
     return _container_words(origin, arguments, depth)
 
 
 def _container_words(origin: Any, arguments: tuple[Any, ...], depth: int) -> str:
+    if not arguments and origin is not tuple:  # typing.Sequence
+        arguments = (Any, Any)
     if origin is tuple:
         if len(arguments) == 2 and arguments[1] is Ellipsis:  # noqa: PLR2004 - tuple[int, ...]
             return f"array of {type_words(arguments[0], depth)}"
@@ -99,7 +101,7 @@ def _class_words(kind: Any, depth: int) -> str:
         supertype = getattr(kind, "__supertype__", None) or getattr(kind, "__value__", None)  # NewType, `type X = …`
         return "anything" if supertype is None else type_words(supertype, depth)
     text = _TEXTS.get(f"{kind.__module__}.{kind.__qualname__}")
-    if text is None and issubclass(kind, enum.Enum):
+    if text is None and issubclass(kind, enum.Enum) and len(kind):
         text = _joined([json.dumps(member.value, default=str, ensure_ascii=False) for member in kind])
     if text is None:
         text = next((_PLAIN[plain] for plain in (bool, int, float, str) if issubclass(kind, plain)), None)

@@ -7,7 +7,6 @@ reads it back as the annotation, as a worker will do.
 
 from __future__ import annotations
 
-import functools
 import inspect
 import typing
 from typing import TYPE_CHECKING, Any
@@ -17,9 +16,8 @@ import msgspec
 from leveret import _core
 from leveret._types.annotations import hints_of, signature_of
 from leveret._types.decoding import UNIONS, decode_hook, mismatch, readable
+from leveret._types.describing import Describer, describer_of
 from leveret._types.encoding import to_builtins
-from leveret._types.type_tags import written_type
-from leveret._types.untyped_parts import keeps_types
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -34,7 +32,7 @@ __all__ = [
 ]
 
 _Check = typing.Callable[[bytes], "tuple[str, str] | None"]
-_Types = typing.Callable[[Any], "str | None"]
+_UNTYPED = describer_of(Any)
 
 # The exact types that need no further check, as bits for signature.hpp. For type checkers, an int is also a float.
 _MASKS: dict[object, int] = {int: 1, float: 2 | 1, str: 4, bool: 8, None: 16, type(None): 16}
@@ -88,15 +86,15 @@ def compile_signature(function: Callable[..., Any], task: str, *, native: bool, 
 def any_signature(task: str) -> Compiled:
     """Return the signature for a task of which only the name is known. It accepts any arguments."""
     compiled = _core.Signature(task, False, to_builtins)  # noqa: FBT003 - positional in the extension module
-    compiled.add("var_positional", "args", 0, None, False, None, written_type)  # noqa: FBT003
-    compiled.add("var_keyword", "kwargs", 0, None, False, None, written_type)  # noqa: FBT003
+    compiled.add("var_positional", "args", 0, None, False, None, _UNTYPED)  # noqa: FBT003
+    compiled.add("var_keyword", "kwargs", 0, None, False, None, _UNTYPED)  # noqa: FBT003
     return Compiled(compiled, Any)
 
 
-def _checks(annotation: Any) -> tuple[int, _Check | None, _Types | None]:
-    """Return the mask of exact types that fit, the check for other values, and the function that finds their types."""
+def _checks(annotation: Any) -> tuple[int, _Check | None, Describer | None]:
+    """Return the mask of exact types that fit, the check for other values, and what finds their types."""
     if annotation is Any or annotation is object or annotation is inspect.Parameter.empty:
-        return 0, None, written_type
+        return 0, None, _UNTYPED
     mask = 0
     for member in typing.get_args(annotation) if typing.get_origin(annotation) in UNIONS else (annotation,):
         # msgspec checks other members. They neither add nor remove an exact type.
@@ -104,7 +102,7 @@ def _checks(annotation: Any) -> tuple[int, _Check | None, _Types | None]:
     try:
         decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(readable(annotation), dec_hook=decode_hook)
     except Exception:  # noqa: BLE001 - an annotation that can't be read checks nothing
-        return 0, None, written_type
+        return 0, None, _UNTYPED
 
     def check(data: bytes) -> tuple[str, str] | None:
         try:
@@ -113,7 +111,10 @@ def _checks(annotation: Any) -> tuple[int, _Check | None, _Types | None]:
             return mismatch(error)
         return None
 
-    return mask, check, functools.partial(written_type, annotation=annotation) if keeps_types(annotation) else None
+    types = describer_of(annotation)
+    for kind in () if types is None else types.confused:
+        mask &= ~_MASKS[kind]
+    return mask, check, types
 
 
 def is_hashable(value: object) -> bool:

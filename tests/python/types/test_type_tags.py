@@ -19,10 +19,10 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from leveret import _core
 from leveret._tasks.publishing import connection_of
+from leveret._types.describing import describer_of
 from leveret._types.reference_codec import decode_line
 from leveret._types.signature import any_signature, compile_signature
-from leveret._types.type_tags import restored, written_type
-from leveret._types.untyped_parts import keeps_types
+from leveret._types.type_tags import restored
 from leveret.testing import Engine
 from support.paths import ROOT
 
@@ -229,7 +229,7 @@ def test_what_an_annotation_says_is_not_said_again() -> None:
     ],
 )
 def test_open_annotations_are_known(annotation: Any, *, keeps: bool) -> None:
-    assert keeps_types(annotation) is keeps
+    assert (describer_of(annotation) is not None) is keeps
 
 
 def test_golden_vectors_hold() -> None:
@@ -246,9 +246,9 @@ def test_golden_vectors_hold() -> None:
         vector = json.loads(text)
         value = eval(vector["python"], names)  # noqa: S307 - the project's own file
         assert _exactly(restored(vector["value"], vector["type"])) == _exactly(value), vector["name"]
-        assert json.loads(written_type(value) or "null") == vector["type"], vector["name"]
         line = json.loads(_core.LineWriter(any_signature("t").native).line((value,), {}))
         assert line["args"] == [vector["value"]], vector["name"]
+        assert line.get("value_types", {"args": {"0": None}})["args"]["0"] == vector["type"], vector["name"]
         found += 1
     assert found > 15
 

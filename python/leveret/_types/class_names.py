@@ -1,0 +1,64 @@
+"""The names by which jobs refer to classes. Looking for a class runs no code, and imports nothing."""
+
+from __future__ import annotations
+
+import enum
+import functools
+import pathlib
+import sys
+from typing import Any
+
+from leveret._types.objects import MOST_CLASSES, is_object, origin_of
+
+__all__ = ["find_class", "find_subclass", "is_findable", "name_of"]
+
+
+@functools.lru_cache(MOST_CLASSES)
+def name_of(kind: Any) -> str:
+    """Return `module:name` of a class."""
+    module = _main_name() if kind.__module__ == "__main__" else kind.__module__
+    return f"{module}:{kind.__qualname__}"
+
+
+def is_findable(kind: Any) -> bool:
+    """Return whether a program that has loaded the module of a class finds the class by its name."""
+    return origin_of(find_class(name_of(kind))) is origin_of(kind)
+
+
+def find_class(name: str) -> Any:
+    """Return the enum, dataclass or model with this name from a loaded module, or None.
+
+    For a generic model such as `Page[int]` that this program has not used, return `Page`.
+    """
+    module, _, path = name.partition("[")[0].partition(":")
+    each = _inside(sys.modules.get(module), path)
+    if each is None and module == _main_name():
+        each = _inside(sys.modules.get("__main__"), path)
+    return each if each is None or "[" not in name else find_subclass(each, name) or each
+
+
+def _inside(found: Any, path: str) -> Any:
+    for part in path.split("."):
+        found = getattr(found, "__dict__", {}).get(part)
+    return found if issubclass(type(found), type) and (issubclass(found, enum.Enum) or is_object(found)) else None
+
+
+def find_subclass(base: Any, name: str) -> Any:
+    """Return the class with this name among those that inherit from `base`, or None. Of several, the newest."""
+    left: list[Any] = type.__subclasses__(base)
+    while left:
+        each = left.pop()
+        if name_of(each) == name:
+            return each
+        left += type.__subclasses__(each)
+    return None
+
+
+def _main_name() -> str | None:
+    """Return the name under which other programs import the main module."""
+    main: Any = sys.modules.get("__main__")
+    spec = getattr(main, "__spec__", None)
+    if spec is not None:
+        return str(spec.name).removesuffix(".__main__")
+    file = getattr(main, "__file__", None)
+    return "__main__" if file is None else pathlib.Path(file).stem

@@ -1,0 +1,194 @@
+"""One view of objects with fields: dataclasses, named tuples, and the classes of pydantic, msgspec and attrs."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import re
+import types
+import typing
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import msgspec
+
+__all__ = [
+    "MOST_CLASSES",
+    "Field",
+    "attributes",
+    "fields",
+    "has_own_code",
+    "is_model",
+    "is_object",
+    "origin_of",
+    "parts_of",
+    "unchecked",
+    "with_attributes",
+]
+
+MOST_CLASSES = 8192
+"""The size of the caches of facts about classes. With more classes, facts are found again."""
+_CODE_IN_SCHEMA = re.compile(r"'function-|'post_init': (True|')|'custom_init': True")
+_PLAIN: tuple[Any, ...] = (str, int, float)
+
+
+class Field(NamedTuple):
+    """A field of a class."""
+
+    name: str
+    key: str
+    """Its name in JSON, or its position as text."""
+    annotation: Any
+    parameter: str | None
+    """Its name in the constructor, if it has one there."""
+
+
+def is_model(kind: Any) -> bool:
+    """Return whether a class is a pydantic model."""
+    return hasattr(kind, "__pydantic_fields_set__")
+
+
+@functools.lru_cache(MOST_CLASSES)
+def is_object(kind: Any) -> bool:
+    """Return whether a class has fields."""
+    marks = ("__dataclass_fields__", "__struct_fields__", "__attrs_attrs__")
+    is_named_tuple = issubclass(kind, tuple) and hasattr(kind, "_field_defaults")
+    return is_named_tuple or is_model(kind) or any(hasattr(kind, each) for each in marks)
+
+
+def origin_of(kind: Any) -> Any:
+    """Return `Page` for a generic model `Page[int]`, and any other class itself. pydantic compares models so."""
+    return getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind
+
+
+@functools.lru_cache(MOST_CLASSES)
+def fields(kind: Any) -> tuple[Field, ...]:
+    """Return the fields of a class. If its annotations cannot be evaluated, they are Any."""
+    if is_model(kind):
+        kind.model_rebuild(raise_errors=False)  # resolves names that were not defined yet, as its first use does
+        return tuple(Field(name, name, info.annotation, name) for name, info in kind.model_fields.items())
+    hints: dict[str, Any] = {}
+    with suppress(Exception):  # annotations can run any code
+        hints = typing.get_type_hints(kind, include_extras=True)
+    found: list[tuple[str, str, str | None]]
+    if dataclasses.is_dataclass(kind):
+        found = [(each.name, each.name, each.name if each.init else None) for each in dataclasses.fields(kind)]
+    elif hasattr(kind, "__attrs_attrs__"):
+        found = [(each.name, each.name, each.alias if each.init else None) for each in kind.__attrs_attrs__]
+    elif hasattr(kind, "__struct_fields__"):
+        names, keys, config = kind.__struct_fields__, kind.__struct_encode_fields__, kind.__struct_config__
+        if config.array_like:
+            keys = [str(place + (config.tag is not None)) for place in range(len(names))]
+        found = list(zip(names, keys, names, strict=True))
+    elif hasattr(kind, "_field_defaults"):
+        found = [(name, str(place), name) for place, name in enumerate(kind._fields)]
+    else:
+        found = [(name, name, name) for name in hints] if issubclass(kind, dict) else []  # a TypedDict
+    return tuple(Field(name, key, hints.get(name, Any), parameter) for name, key, parameter in found)
+
+
+@functools.lru_cache(MOST_CLASSES)
+def has_own_code(kind: Any) -> bool:
+    """Return whether making an object may do more than store the arguments: validators, `__post_init__` and such."""
+    if hasattr(kind, "__pydantic_core_schema__"):
+        return _CODE_IN_SCHEMA.search(repr(kind.__pydantic_core_schema__)) is not None
+    if issubclass(kind, tuple):
+        return False  # named tuples are made without their constructor
+    written = getattr(getattr(kind.__init__, "__code__", None), "co_filename", "<")
+    return (
+        not written.startswith("<")
+        or not is_object(kind)
+        or any(hasattr(kind, each) for each in ("__post_init__", "__attrs_post_init__", "__attrs_pre_init__"))
+        or any(each.converter is not None for each in getattr(kind, "__attrs_attrs__", ()))
+        or any(each.parameter is None for each in fields(kind))
+    )
+
+
+def parts_of(form: Any, kind: Any = None) -> dict[str, Any]:
+    """Return the parts of the JSON of an object by `Field.key`."""
+    if getattr(kind, "__pydantic_root_model__", False):
+        return {"root": form}
+    if issubclass(type(form), list):
+        return {str(place): each for place, each in enumerate(form)}
+    parts: dict[str, Any] = form if issubclass(type(form), dict) else {}
+    return parts
+
+
+def attributes(value: Any) -> dict[str, Any]:
+    """Return all that an object stores, also outside of its fields, but not what it has only cached."""
+    kind: Any = type(value)
+    slots, cached = _storage(kind)
+    found: dict[str, Any] = dict(zip(getattr(kind, "_fields", ()), value, strict=False)) if _is_tuple(kind) else {}
+    for name, slot in slots.items():
+        with suppress(AttributeError):  # it was never set
+            found[name] = slot.__get__(value)
+    found |= getattr(value, "__dict__", {})
+    if is_model(kind):
+        found |= (value.__pydantic_extra__ or {}) | (value.__pydantic_private__ or {})
+    return found if cached.isdisjoint(found) else {name: each for name, each in found.items() if name not in cached}
+
+
+def _is_tuple(kind: Any) -> bool:
+    return issubclass(kind, tuple)
+
+
+@functools.lru_cache(MOST_CLASSES)
+def _storage(kind: Any) -> tuple[dict[str, Any], set[str]]:
+    """Return the slots of a class, and the names of attributes that are computed again when they are missing."""
+    members = {name: each for base in reversed(kind.__mro__) for name, each in vars(base).items()}
+    slots = {
+        name: each
+        for name, each in members.items()
+        if type(each) is types.MemberDescriptorType and not name.startswith("__")
+    }
+    cached = {name for name, each in members.items() if isinstance(each, functools.cached_property)}
+    return slots, cached | {"__orig_class__", "_attrs_cached_hash", "__pydantic_extra__", "__pydantic_private__"}
+
+
+def unchecked(kind: Any, form: Any, values: dict[str, Any]) -> Any:
+    """Return an object for `with_attributes` to fill. Its class's code does not run, except a msgspec Struct's."""
+    if issubclass(kind, msgspec.Struct):  # it has no other constructor
+        return kind(**{each.name: values[each.name] for each in fields(kind)})
+    if _is_tuple(kind):
+        return tuple.__new__(kind, [values[each.name] for each in fields(kind)])
+    for plain in _PLAIN:
+        if issubclass(kind, plain):
+            return plain.__new__(kind, msgspec.convert(form, plain))
+    made: Any = object.__new__(kind)
+    if is_model(kind):
+        stores = {"extra": kind.model_config.get("extra") == "allow", "private": kind.__private_attributes__}
+        for name, is_used in stores.items():
+            if is_used or not kind.__pydantic_root_model__:
+                object.__setattr__(made, f"__pydantic_{name}__", {} if is_used else None)
+        object.__setattr__(made, "__pydantic_fields_set__", set[str]())
+    return made
+
+
+def with_attributes(made: Any, values: dict[str, Any]) -> Any:
+    """Return the object with these attributes, without running its code. Leave out those that it has no place for."""
+    kind: Any = type(made)
+    names = [each.name for each in fields(kind)]
+    if _is_tuple(kind):
+        made = tuple.__new__(kind, [values.get(name, each) for name, each in zip(names, made, strict=True)])
+        values = {name: each for name, each in values.items() if name not in names}
+    slots = _storage(kind)[0]
+    for name, each in values.items():
+        if issubclass(kind, msgspec.Struct) and name in names:
+            msgspec.structs.force_setattr(made, name, each)
+        elif name in slots:
+            slots[name].__set__(made, each)
+        elif (store := _store(made, name, is_field=name in names)) is not None:
+            store[name] = each
+    return made
+
+
+def _store(made: Any, name: str, *, is_field: bool) -> Any:
+    """Return the dict that has an attribute of this name, or None."""
+    if name.startswith("__"):
+        return None
+    if is_model(made) and not is_field:
+        if name in made.__private_attributes__ or name in (made.__pydantic_private__ or ()):
+            return made.__pydantic_private__
+        if name in (made.__pydantic_extra__ or ()) or not name.startswith("_"):
+            return made.__pydantic_extra__
+    return getattr(made, "__dict__", None)
