@@ -175,6 +175,14 @@ leveret_outcome fail(leveret_call* frame, leveret_outcome outcome, std::string_v
   return outcome;
 }
 
+/// Fails a job because of its arguments or its result.
+leveret_outcome fail_for_good(const python_handler& handler, leveret_call* frame, leveret_outcome outcome,
+                              std::string_view why) {
+  tell_refused(handler.name, frame->job_id,
+               outcome == LEVERET_BAD_RESULT ? core::kReasonBadResult : core::kReasonBadArguments, why);
+  return fail(frame, outcome, why);
+}
+
 /// The outcome of an attempt.
 struct verdict {
   leveret_outcome outcome = LEVERET_FAILED;
@@ -263,11 +271,16 @@ std::string_view not_run(PyObject* result) {
 }
 
 leveret_outcome succeed(const python_handler& handler, leveret_call* frame, PyObject* result) {
-  if (const std::string_view why = not_run(result); !why.empty()) return fail(frame, LEVERET_BAD_RESULT, why);
+  if (const std::string_view why = not_run(result); !why.empty()) {
+    return fail_for_good(handler, frame, LEVERET_BAD_RESULT, why);
+  }
   if (!frame->wants_result) return LEVERET_SUCCEEDED;
   core::text_buffer& out = result_buffer();
   std::string why;
-  if (!write_result(handler, result, !frame->reply.empty(), out, why)) return fail(frame, LEVERET_BAD_RESULT, why);
+  if (!write_result(handler, result, !frame->reply.empty(), out, why)) {
+    return fail_for_good(handler, frame, LEVERET_BAD_RESULT, why);
+  }
+  tell_if_too_large(handler.name, frame->job_id, out.size());
   frame->result.raw_trusted(out.view());
   return LEVERET_SUCCEEDED;
 }
@@ -318,6 +331,8 @@ class pending_job {
     flag_->stopping.store(nullptr, std::memory_order_release);
     const std::unique_ptr<core::pending_attempt> attempt = std::move(attempt_);
     if (!attempt) return;
+    if (outcome == LEVERET_BAD_RESULT) tell_refused(handler_.name, flag_->id, core::kReasonBadResult, why);
+    tell_if_too_large(handler_.name, flag_->id, result.size());
     const gil_released released;  // another thread that waits for this job may need the GIL
     attempt->finish(outcome, result, why, delay_ms);
   }
@@ -383,7 +398,7 @@ leveret_outcome defer(const python_handler& handler, leveret_call* frame, job_sc
 leveret_outcome run(const python_handler& handler, leveret_call* frame) {
   argument_list arguments;
   binder bound(handler, *frame->job, arguments);
-  if (!bound.bind()) return fail(frame, LEVERET_BAD_ARGUMENTS, bound.why());
+  if (!bound.bind()) return fail_for_good(handler, frame, LEVERET_BAD_ARGUMENTS, bound.why());
 
   running_job job{frame, handler.name, &arguments, &bound, nullptr};
   job_scope scope(handler, job);

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 import leveret
 import pytest
 import sentry_sdk
+from leveret._tasks.declare import unknown_task
 from leveret.testing import Engine
 from sentry_sdk.transport import Transport
 
@@ -128,3 +129,26 @@ def test_events_are_not_marked_as_handled(events: list[dict[str, Any]], app: lev
     mechanisms = [each["mechanism"] for each in events[0]["exception"]["values"]]
     assert [each["handled"] for each in mechanisms] == [False, False]
     assert mechanisms[-1]["type"] == "leveret"
+
+
+def test_bad_arguments_and_bad_results_are_captured(events: list[dict[str, Any]], app: leveret.App) -> None:
+    results = {"object": object(), "large": "x" * (1 << 20)}
+
+    @app.task
+    def plain(kind: str) -> Any:
+        return results[kind]
+
+    @app.task
+    async def coroutine(kind: str) -> Any:
+        return results[kind]
+
+    with Engine(app) as engine:
+        for task in (plain, coroutine):
+            for kind in (*results, 17):
+                unchecked = unknown_task(app, task.name, {})
+                unchecked.options(id=f"{task.name}-{kind}", queue=task.queue).send(kind)
+        assert engine.run_until_idle().dead == 6
+    found = dict(zip((event["tags"]["leveret.job"] for event in events), _exceptions(events), strict=True))
+    kinds = {"object": "BadResult", "large": "BadResult", "17": "BadArguments"}
+    assert found == {f"{task}-{kind}": error for task in ("plain", "coroutine") for kind, error in kinds.items()}
+    assert not any(event["exception"]["values"][0]["mechanism"]["handled"] for event in events)
