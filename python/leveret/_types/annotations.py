@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["hints_of", "signature_of"]
+__all__ = ["field_hints_of", "hints_of", "signature_of"]
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
@@ -31,21 +31,38 @@ def hints_of(function: Callable[..., Any]) -> dict[str, Any]:
     """Return the annotations of a function. Those that cannot be evaluated are strings."""
     with suppress(Exception):  # annotations can run any code
         return typing.get_type_hints(function, include_extras=True)
-    return {name: _resolved(annotation, function) for name, annotation in _annotations(function).items()}
+    names = getattr(function, "__globals__", {})
+    return {name: _resolved(annotation, names) for name, annotation in _annotations(function).items()}
 
 
-def _annotations(function: Callable[..., Any]) -> dict[str, Any]:
+def field_hints_of(kind: type[Any]) -> dict[str, Any]:
+    """Return the annotations of a class and its bases. Those that cannot be evaluated are Any."""
+    with suppress(Exception):  # annotations can run any code
+        return typing.get_type_hints(kind, include_extras=True)
+    hints: dict[str, Any] = {}
+    for base in reversed(kind.__mro__):
+        names = {**vars(base), **getattr(sys.modules.get(base.__module__), "__dict__", {})}
+        hints |= {name: _resolved(annotation, names) for name, annotation in _annotations(base).items()}
+    return {name: Any if isinstance(hint, str) else hint for name, hint in hints.items()}
+
+
+def _annotations(owner: Any) -> dict[str, Any]:
+    """Return the annotations of a function or class. Those with a name that is not defined are strings."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format, get_annotations
 
-        return get_annotations(function, format=Format.FORWARDREF)
-    return inspect.get_annotations(function)
+        written = get_annotations(owner, format=Format.STRING)
+        found = get_annotations(owner, format=Format.FORWARDREF)
+        return {name: written[name] if _is_unresolved(each) else each for name, each in found.items()}
+    return inspect.get_annotations(owner)
 
 
-def _resolved(annotation: Any, function: Any) -> Any:
-    if isinstance(annotation, typing.ForwardRef):
-        return annotation.__forward_arg__
+def _is_unresolved(annotation: Any) -> bool:
+    return isinstance(annotation, typing.ForwardRef) or any(map(_is_unresolved, typing.get_args(annotation)))
+
+
+def _resolved(annotation: Any, names: dict[str, Any]) -> Any:
     if isinstance(annotation, str):
         with suppress(Exception):
-            return eval(annotation, function.__globals__)  # noqa: S307 - the author's own code
+            return eval(annotation, names)  # noqa: S307 - the author's own code
     return annotation

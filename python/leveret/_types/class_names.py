@@ -22,7 +22,8 @@ def name_of(kind: Any) -> str:
 
 def is_findable(kind: Any) -> bool:
     """Return whether a program that has loaded the module of a class finds the class by its name."""
-    return origin_of(find_class(name_of(kind))) is origin_of(kind)
+    name = name_of(kind)
+    return not name.startswith("__main__:") and origin_of(find_class(name)) is origin_of(kind)
 
 
 def find_class(name: str) -> Any:
@@ -54,8 +55,8 @@ def find_subclass(base: Any, name: str) -> Any:
     return None
 
 
-def _main_name() -> str | None:
-    """Return the name under which other programs import the main module."""
+def _main_name() -> str:
+    """Return the name under which other programs import the main module. `__main__` if they cannot."""
     main: Any = sys.modules.get("__main__")
     spec = getattr(main, "__spec__", None)
     if spec is not None:

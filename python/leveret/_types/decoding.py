@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from leveret._types.annotations import field_hints_of
 from leveret._types.arrays import as_declared, is_numpy
 from leveret._types.encoding import is_text, to_builtins
 from leveret._types.objects import MOST_CLASSES
@@ -65,7 +66,7 @@ def readable(annotation: Any, known: dict[Any, Any] | None = None) -> Any:
     origin, members = typing.get_origin(annotation), typing.get_args(annotation)
     try:
         msgspec.json.Decoder(annotation)
-    except TypeError:
+    except (TypeError, NameError):
         if isinstance(annotation, type) and dataclasses.is_dataclass(annotation):
             return known[annotation] if annotation in known else _fields_apart(annotation, known)
         if isinstance(annotation, type) and issubclass(annotation, enum.Enum):
@@ -150,7 +151,7 @@ def _looseness(member: Any) -> int:
 def _fields_apart(kind: type[Any], known: dict[Any, Any]) -> _Custom:
     """Return the reader for a dataclass. It uses a msgspec structure with the same fields and readable types."""
     custom = known[kind] = _custom(kind.__name__, None, kind)
-    hints = typing.get_type_hints(kind, include_extras=True)
+    hints = field_hints_of(kind)
     fields: list[Any] = []
     for field in dataclasses.fields(kind):
         required = field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING

@@ -398,8 +398,9 @@ class _State:
 
     def _may_differ(self, key: str | None, value: Any) -> bool:
         """Return whether the class's code may give an attribute another value in a worker: a date, a host, a user."""
+        kind: Any = type(value)
         if key is None:
-            return has_own_code(self._shape.kind) and not (isinstance(value, (*ARRAYS, dict)) or is_object(type(value)))
+            return has_own_code(self._shape.kind) and not (issubclass(kind, (*ARRAYS, dict)) or is_object(kind))
         return has_own_code(self._shape.kind) or (self._is_model and key not in self._parts)
 
     def _carry(self, name: str, key: str | None, value: Any) -> None:

@@ -6,11 +6,12 @@ import dataclasses
 import functools
 import re
 import types
-import typing
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgspec
+
+from leveret._types.annotations import field_hints_of
 
 __all__ = [
     "MOST_CLASSES",
@@ -63,13 +64,11 @@ def origin_of(kind: Any) -> Any:
 
 @functools.lru_cache(MOST_CLASSES)
 def fields(kind: Any) -> tuple[Field, ...]:
-    """Return the fields of a class. If its annotations cannot be evaluated, they are Any."""
+    """Return the fields of a class. An annotation that cannot be evaluated is Any."""
     if is_model(kind):
         kind.model_rebuild(raise_errors=False)  # resolves names that were not defined yet, as its first use does
         return tuple(Field(name, name, info.annotation, name) for name, info in kind.model_fields.items())
-    hints: dict[str, Any] = {}
-    with suppress(Exception):  # annotations can run any code
-        hints = typing.get_type_hints(kind, include_extras=True)
+    hints = field_hints_of(kind)
     found: list[tuple[str, str, str | None]]
     if dataclasses.is_dataclass(kind):
         found = [(each.name, each.name, each.name if each.init else None) for each in dataclasses.fields(kind)]

@@ -125,7 +125,7 @@ def _class_of(said: dict[str, Any], shape: Shape) -> Any:
 
 def _of_own_type(form: Any, said: dict[str, Any], shape: Shape, kind: Any) -> Any:
     """Return a value as its type says. `kind` is the result of `_class_of`."""
-    own = said.get("is")
+    own: Any = said.get("is")
     if "dtype" in said:
         return arrays.build(restore(form, said.get("items"), OPEN), said)
     if kind is not None:
@@ -142,7 +142,7 @@ def _as_member(form: Any, said: dict[str, Any], member: Shape) -> Any:
     if member.is_closed or said.get("invalid"):
         return member.read(form)
     kind = _class_of(said, member)
-    own = said.get("is")
+    own: Any = said.get("is")
     if kind is not None and member.admitting(kind):
         return _of_own_type(form, said, member, kind)
     if kind is None and (member.has_fields or ("state" in said and own is None)):
@@ -182,7 +182,7 @@ def _container(form: Any, said: dict[str, Any], member: Shape) -> Any:
         fits = all(each in form for each in required) if is_dict else len(form) == len(member.at)
     if not fits:
         return member.read(form)
-    own = said.get("is")
+    own: Any = said.get("is")
     kind = _ARRAYS.get(own) if type(own) is str and not is_dict else None
     return (kind if kind and member.admitting(kind) else member.container)(_elements(form, said, member))
 
