@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from leveret._types.objects import class_of
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -166,13 +168,13 @@ def as_declared(annotation: Any, form: Any) -> Any:
     if is_array and kind is not np.ndarray:
         raise ValueError(f"cannot make a {kind.__qualname__} of JSON; annotate it as numpy.ndarray")
     declared = _declared(annotation)
-    if type(form) is str and is_array and declared == [np.uint8]:  # C++ writes vector<unsigned char> as bytes
+    if class_of(form) is str and is_array and declared == [np.uint8]:  # C++ writes vector<unsigned char> as bytes
         form = list(msgspec.convert(form, bytes))
     shape: list[int] = []
-    first = form
-    while is_array and issubclass(type(first), list):
+    first: Any = form
+    while is_array and issubclass(class_of(first), list):
         shape.append(len(first))
-        first = first[0] if first else None
+        first = next(iter(first), ())
     if is_array and not shape:
         raise ValueError(f"expected array, got {type(form).__name__}")
     flat = _flat(form, shape)

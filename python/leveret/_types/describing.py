@@ -22,7 +22,7 @@ from leveret._types.decoding import mismatch
 from leveret._types.encoding import to_builtins
 from leveret._types.equality import is_same
 from leveret._types.leaves import NAMES, built, leaf_type
-from leveret._types.objects import attributes, fields, has_own_code, is_model, is_object, origin_of, parts_of
+from leveret._types.objects import attributes, class_of, fields, has_own_code, is_model, is_object, origin_of, parts_of
 from leveret._types.shapes import ARRAYS, NOTHING, OPEN, PLAIN, Shape, shape_of, shape_of_class
 from leveret._types.type_tags import as_object, restore
 
@@ -86,7 +86,7 @@ class Describer:
         Raises:
             TypeError: If the value would not arrive as it was sent. The message starts with the path of the part.
         """
-        kind: Any = type(value)
+        kind = class_of(value)
         shape = self._shape
         if kind in self._by_class:
             return self._by_class[kind]
@@ -171,7 +171,7 @@ class _Walk:
 
     def type_of(self, value: Any, form: Any, shape: Shape) -> Any:  # noqa: PLR0911 - one for each kind
         """Return the type of a value in its JSON form. None if JSON and the annotation are enough."""
-        kind: Any = type(value)
+        kind = class_of(value)
         if shape.is_open:
             if kind in ARRAYS and PLAIN.issuperset(map(type, value)):
                 return NAMES.get(kind)
@@ -227,7 +227,7 @@ class _Walk:
 
     def _own(self, value: Any, form: Any, shape: Shape) -> Any:
         """Return the type of a value that arrives with its own class. `shape` is open, or admits the value."""
-        kind: Any = type(value)
+        kind = class_of(value)
         if kind in NAMES and kind not in ARRAYS and shape.is_open:  # the usual case, without the questions below
             return NAMES[kind]
         if shape.is_closed:
@@ -242,7 +242,7 @@ class _Walk:
         return self._of_leaf(value, form, shape)
 
     def _of_leaf(self, value: Any, form: Any, shape: Shape) -> Any:
-        kind: Any = type(value)
+        kind = class_of(value)
         if not shape.is_open and is_same(value, _tried(form, shape)):
             return None
         is_plain, is_enum = issubclass(kind, (str, int, float)), issubclass(kind, enum.Enum)
@@ -309,7 +309,7 @@ class _Walk:
         return own if said.keys() == {"is"} else said or None
 
     def _of_object(self, value: Any, form: Any, shape: Shape) -> Any:
-        kind: Any = type(value)
+        kind = class_of(value)
         own, is_open = None, shape.is_open
         is_usual = kind is shape.kind and self.annotated and not self.has_words
         if is_usual and shape.is_flat and len(getattr(value, "__dict__", form)) == len(form) == len(shape.at):
@@ -398,7 +398,7 @@ class _State:
 
     def _may_differ(self, key: str | None, value: Any) -> bool:
         """Return whether the class's code may give an attribute another value in a worker: a date, a host, a user."""
-        kind: Any = type(value)
+        kind = class_of(value)
         if key is None:
             return has_own_code(self._shape.kind) and not (issubclass(kind, (*ARRAYS, dict)) or is_object(kind))
         return has_own_code(self._shape.kind) or (self._is_model and key not in self._parts)
@@ -456,7 +456,7 @@ class _State:
 
 def _parts(value: Any, form: Any) -> Iterable[tuple[Any, Any, Any]]:
     """Return the place, the value and the JSON of each part of a value."""
-    kind: Any = type(value)
+    kind = class_of(value)
     if issubclass(kind, (*ARRAYS, dict)):
         is_dict = issubclass(kind, dict)
         if not issubclass(type(form), dict if is_dict else list) or len(form) != len(value):
@@ -481,7 +481,7 @@ def _of_keys(value: Any, form: Any, shape: Shape) -> Any:
 
 
 def _of_key(key: Any, shape: Shape) -> Any:
-    kind: Any = type(key)
+    kind = class_of(key)
     if kind is str:
         return "str" if shape.is_union else None
     if not issubclass(kind, enum.Enum) or is_findable(kind):

@@ -9,7 +9,7 @@ from typing import Any
 
 from leveret._types.arrays import is_numpy
 from leveret._types.class_names import is_findable
-from leveret._types.objects import attributes, is_model, is_object, origin_of
+from leveret._types.objects import attributes, class_of, is_model, is_object, origin_of
 
 __all__ = ["is_same"]
 
@@ -26,8 +26,8 @@ def is_same(sent: Any, arrived: Any) -> bool:
 
 
 def _same(sent: Any, arrived: Any, seen: set[tuple[int, int]]) -> bool:  # noqa: PLR0911 - one for each kind
-    kind: Any = type(sent)
-    other: Any = type(arrived)
+    kind = class_of(sent)
+    other = class_of(arrived)
     if kind is other and kind in _SCALARS:
         return bool(sent == arrived)
     if sent is arrived:
@@ -49,7 +49,7 @@ def _same(sent: Any, arrived: Any, seen: set[tuple[int, int]]) -> bool:  # noqa:
 
 
 def _same_leaves(sent: Any, arrived: Any, seen: set[tuple[int, int]]) -> bool:
-    kind: Any = type(arrived)
+    kind = class_of(arrived)
     if issubclass(kind, enum.Enum):
         return bool(sent == arrived)
     if kind.__eq__ is object.__eq__:  # a lock or a client, which is made again

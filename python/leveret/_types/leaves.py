@@ -17,6 +17,7 @@ import msgspec
 from leveret._types.class_names import find_class, name_of
 from leveret._types.decoding import decode_hook
 from leveret._types.encoding import TEXT_MODULES, is_text
+from leveret._types.objects import class_of
 
 __all__ = ["NAMES", "built", "leaf_type"]
 
@@ -51,7 +52,7 @@ _READ: dict[str, Any] = {
 
 def leaf_type(value: Any) -> Any:
     """Return the name of a value's type, with its detail. None if it has none."""
-    kind: Any = type(value)
+    kind = class_of(value)
     if kind is dt.datetime or kind is dt.time:
         zone = getattr(value.tzinfo, "key", None)  # of a ZoneInfo
         return kind.__name__ if zone is None else [kind.__name__, zone]

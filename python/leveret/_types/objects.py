@@ -7,20 +7,25 @@ import functools
 import re
 import types
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 
 from leveret._types.annotations import field_hints_of
 
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
 __all__ = [
     "MOST_CLASSES",
     "Field",
     "attributes",
+    "class_of",
     "fields",
     "has_own_code",
     "is_model",
     "is_object",
+    "new_tuple",
     "origin_of",
     "parts_of",
     "unchecked",
@@ -31,6 +36,10 @@ MOST_CLASSES = 8192
 """The size of the caches of facts about classes. With more classes, facts are found again."""
 _CODE_IN_SCHEMA = re.compile(r"'function-|'post_init': (True|')|'custom_init': True")
 _PLAIN: tuple[Any, ...] = (str, int, float)
+class_of = cast("Callable[[Any], Any]", type)
+"""`type`, for a value of which type checkers know nothing."""
+new_tuple = cast("Callable[[Any, Iterable[Any]], Any]", vars(tuple)["__new__"])
+"""Makes a named tuple without its constructor."""
 
 
 class Field(NamedTuple):
@@ -53,7 +62,7 @@ def is_model(kind: Any) -> bool:
 def is_object(kind: Any) -> bool:
     """Return whether a class has fields."""
     marks = ("__dataclass_fields__", "__struct_fields__", "__attrs_attrs__")
-    is_named_tuple = issubclass(kind, tuple) and hasattr(kind, "_field_defaults")
+    is_named_tuple = _is_tuple(kind) and hasattr(kind, "_field_defaults")
     return is_named_tuple or is_model(kind) or any(hasattr(kind, each) for each in marks)
 
 
@@ -115,7 +124,7 @@ def parts_of(form: Any, kind: Any = None) -> dict[str, Any]:
 
 def attributes(value: Any) -> dict[str, Any]:
     """Return all that an object stores, also outside of its fields, but not what it has only cached."""
-    kind: Any = type(value)
+    kind = class_of(value)
     slots, cached = _storage(kind)
     found: dict[str, Any] = dict(zip(getattr(kind, "_fields", ()), value, strict=False)) if _is_tuple(kind) else {}
     for name, slot in slots.items():
@@ -134,8 +143,10 @@ def _is_tuple(kind: Any) -> bool:
 @functools.lru_cache(MOST_CLASSES)
 def _storage(kind: Any) -> tuple[dict[str, Any], set[str]]:
     """Return the slots of a class, and the names of attributes that are computed again when they are missing."""
-    members = {name: each for base in reversed(kind.__mro__) for name, each in vars(base).items()}
-    slots = {
+    members: dict[str, Any] = {
+        name: each for base in reversed(kind.__mro__) for name, each in cast("dict[str, Any]", vars(base)).items()
+    }
+    slots: dict[str, Any] = {
         name: each
         for name, each in members.items()
         if type(each) is types.MemberDescriptorType and not name.startswith("__")
@@ -149,7 +160,7 @@ def unchecked(kind: Any, form: Any, values: dict[str, Any]) -> Any:
     if issubclass(kind, msgspec.Struct):  # it has no other constructor
         return kind(**{each.name: values[each.name] for each in fields(kind)})
     if _is_tuple(kind):
-        return tuple.__new__(kind, [values[each.name] for each in fields(kind)])
+        return new_tuple(kind, [values[each.name] for each in fields(kind)])
     for plain in _PLAIN:
         if issubclass(kind, plain):
             return plain.__new__(kind, msgspec.convert(form, plain))
@@ -165,10 +176,10 @@ def unchecked(kind: Any, form: Any, values: dict[str, Any]) -> Any:
 
 def with_attributes(made: Any, values: dict[str, Any]) -> Any:
     """Return the object with these attributes, without running its code. Leave out those that it has no place for."""
-    kind: Any = type(made)
+    kind = class_of(made)
     names = [each.name for each in fields(kind)]
     if _is_tuple(kind):
-        made = tuple.__new__(kind, [values.get(name, each) for name, each in zip(names, made, strict=True)])
+        made = new_tuple(kind, [values.get(name, each) for name, each in zip(names, made, strict=True)])
         values = {name: each for name, each in values.items() if name not in names}
     slots = _storage(kind)[0]
     for name, each in values.items():

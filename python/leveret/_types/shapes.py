@@ -27,7 +27,7 @@ from leveret._types.objects import MOST_CLASSES, fields, has_own_code, is_model,
 __all__ = ["ARRAYS", "NOTHING", "OPEN", "PLAIN", "Shape", "shape_of", "shape_of_class"]
 
 PLAIN = {str, int, float, bool, type(None)}
-ARRAYS = (list, tuple, set, frozenset)
+ARRAYS: tuple[Any, ...] = (list, tuple, set, frozenset)
 _EXACT = {*PLAIN, bytes, bytearray, dt.date, dt.timedelta, decimal.Decimal, uuid.UUID, typing.Literal}
 """Their JSON has all that their values have."""
 _CONTAINERS: dict[Any, Any] = {

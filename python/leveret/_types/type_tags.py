@@ -24,6 +24,7 @@ from leveret._types.objects import (
     attributes,
     fields,
     is_model,
+    new_tuple,
     origin_of,
     parts_of,
     unchecked,
@@ -35,7 +36,8 @@ __all__ = ["as_object", "parse", "read", "restore", "restored"]
 
 _log = logging.getLogger("leveret.worker")
 
-_ARRAYS = {each.__name__: each for each in ARRAYS}
+_ANNOTATED: Any = typing.Annotated
+_ARRAYS: dict[str, Any] = {each.__name__: each for each in ARRAYS}
 
 
 def parse(types: bytes) -> dict[str, dict[str, Any]]:
@@ -94,8 +96,7 @@ def restore(form: Any, described: Any, shape: Shape) -> Any:
         return shape.read(form)
     value = _as_member(form, said, member)
     if member.constraints:
-        limited: Any = typing.Annotated[(member.kind, *member.constraints)]
-        msgspec.convert(value, limited)
+        msgspec.convert(value, _ANNOTATED[(member.kind, *member.constraints)])
     return value
 
 
@@ -120,7 +121,7 @@ def _class_of(said: dict[str, Any], shape: Shape) -> Any:
     if not issubclass(type(own), list) or own[0] not in {"class", "enum"}:
         return None
     bases = [origin_of(each.kind) for each in shape.members if each.has_fields]
-    return find_class(own[1]) or next(filter(None, (find_subclass(each, own[1]) for each in bases)), None)
+    return find_class(own[1]) or next((found for each in bases if (found := find_subclass(each, own[1]))), None)
 
 
 def _of_own_type(form: Any, said: dict[str, Any], shape: Shape, kind: Any) -> Any:
@@ -146,7 +147,7 @@ def _as_member(form: Any, said: dict[str, Any], member: Shape) -> Any:
     if kind is not None and member.admitting(kind):
         return _of_own_type(form, said, member, kind)
     if kind is None and (member.has_fields or ("state" in said and own is None)):
-        if issubclass(type(own), list) and own[0] == "class":
+        if own is not None and own[0] == "class":
             _warn_of_missing(own[1], member.name)
         return _object(form, said, member)
     if kind is None and (own is not None or "dtype" in said):
@@ -241,8 +242,8 @@ def _object(form: Any, said: dict[str, Any], shape: Shape) -> Any:
         for field in fields(kind)
         if field.key in parts
     }
-    if issubclass(kind, tuple) and len(given) == len(shape.at):
-        return tuple.__new__(kind, given.values())
+    if hasattr(kind, "_field_defaults") and len(given) == len(shape.at):
+        return new_tuple(kind, given.values())
     made = kind(**{field.parameter: value for field, value in given.items() if field.parameter is not None})
     return with_attributes(made, {field.name: value for field, value in given.items() if field.parameter is None})
 
