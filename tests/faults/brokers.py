@@ -49,6 +49,10 @@ class FaultyBroker(ABC):
     def faults(self) -> dict[str, tuple[float, Callable[[random.Random, Callable[[float], object]], None]]]:
         """Return a weight and a function for each fault's name. The function returns when the fault is over."""
 
+    @abstractmethod
+    def empty(self) -> None:
+        """Lose all data, like a container without a volume."""
+
     def start(self) -> None:  # noqa: B027 - a file needs none of these
         """Start it."""
 
@@ -85,6 +89,11 @@ class FaultySqlite(FaultyBroker):
             "long reader": (1.0, self._read),
             "foreign writer": (1.0, self._write),
         }
+
+    def empty(self) -> None:
+        """Remove the file and its sidecars."""
+        for suffix in ("", "-wal", "-shm", "-bell"):
+            Path(f"{self._file}{suffix}").unlink(missing_ok=True)
 
     def _lose_sidecar(self, _chance: random.Random, _wait: Callable[[float], object]) -> None:
         Path(f"{self._file}-bell").unlink(missing_ok=True)
@@ -204,6 +213,11 @@ class FaultyRabbit(FaultyBroker):
             wait(chance.uniform(0.1, 1))
         finally:
             self._node.ctl("set_vm_memory_high_watermark", "absolute", "1500MB")
+
+    def empty(self) -> None:
+        """Replace the node by a new one on the same port."""
+        self._node.stop()
+        self._node.start()
 
     def heal(self) -> None:
         """Resume the server and let the proxy forward again."""

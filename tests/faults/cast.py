@@ -75,11 +75,20 @@ class Actor:
             return False
         return True
 
+    def signal_all(self, number: signal.Signals) -> None:
+        """Send a signal to it and to all processes below it."""
+        left = [] if (first := self.pid) is None else [first]
+        while left:
+            pid = left.pop()
+            with suppress(ProcessLookupError):  # it may end meanwhile
+                os.kill(pid, number)
+            left += children_of(pid)
+
     def retire(self, patience: float) -> bool:
         """Stop it for good with SIGTERM. Return False if it had to be killed."""
         with self._lock:
             self._retired.set()
-        self.signal(signal.SIGCONT)
+        self.signal_all(signal.SIGCONT)
         self.signal(signal.SIGTERM)
         self._thread.join(patience)
         ended = not self._thread.is_alive()

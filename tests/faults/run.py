@@ -6,12 +6,16 @@ Without a broker's name, it runs both, one after the other. It prints a table fo
 fault: how often it was injected, how many jobs were accepted until the next fault, how many of those were lost, how
 many runs were repeats, and how long it took until jobs ran again. The exit code is 1 if a guarantee was broken. The
 seed decides the faults, their times and what the producers send. Which events coincide depends on the machine.
+
+One more worker is suspended during all faults, and must then do all work alone, schedules included. At last the broker
+loses all data while no job waits, and the same worker must go on with new jobs and with its schedule.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import math
 import os
 import random
 import shutil
@@ -23,7 +27,7 @@ import tempfile
 import threading
 import time
 from bisect import bisect_right
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -36,7 +40,7 @@ from support.compiled import compiled
 from support.processes import LEVERET
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
 from faults.brokers import FaultyBroker, FaultyRabbit, FaultySqlite
 from faults.cast import Actor, children_of, python
@@ -111,6 +115,10 @@ class Run:
         self._calm_over = folder / "calm-over"
         """This file exists from the first fault on."""
         self._indexes = iter(range(1, 1_000_000))
+        self._paused_at = 0.0
+        self._emptied_at = math.inf
+        self._dead_before: list[int] = []
+        """The jobs that were dead when the broker was emptied."""
         self.injected: list[Injected] = []
         self.notes: list[str] = []
 
@@ -170,35 +178,69 @@ class Run:
     def go(self) -> None:
         """Start everything, break things, let all jobs end."""
         calm_until = time.monotonic() + STARTS
+        sleeper = self._worker(WORKERS)
         self._workers += [self._worker(number) for number in range(WORKERS)]
-        self._producers += [self._producer(number) for number in range(PRODUCERS)]
         try:
-            if not self._wait_for_growth(0, 240):
-                self.notes.append(f"no job ran within 240 s of the start: see the logs in {self._folder}")
-                return
-            self._ended.wait(max(CALM, calm_until - time.monotonic()))
-            faults = self._faults()
-            names, weights = list(faults), [weight for weight, _ in faults.values()]
-            end = time.monotonic() + self._options.seconds
-            while time.monotonic() < end or len(self.injected) < LEAST_FAULTS:
-                name = self._chance.choices(names, weights)[0]
-                # Drawn before anything runs: how long things take must not change what comes next.
-                inner, pause = random.Random(self._chance.random()), self._chance.expovariate(1 / self._options.every)
-                self._inject(name, faults[name][1], inner)
-                self._ended.wait(min(pause, 5 * self._options.every))
-            self._broker.heal()
-        finally:
-            self._broker.heal()
-            for producer in self._producers:
-                if not producer.retire(120):
-                    self.notes.append("a producer did not end by SIGTERM within 120 s")
-        try:
+            with self._producing():
+                if not self._wait_for_growth(0, 240):
+                    self.notes.append(f"no job ran within 240 s of the start: see the logs in {self._folder}")
+                    return
+                self._ended.wait(max(CALM, calm_until - time.monotonic()))
+                self._inject("worker suspended", lambda *_: sleeper.signal_all(signal.SIGSTOP), self._chance)
+                wakes_at = time.monotonic() + self._options.suspend
+                self._break_things()
+                self._ended.wait(wakes_at - time.monotonic())
+                self._inject("worker wakes, alone", lambda *_: self._leave_alone(sleeper), self._chance)
             self._end_schedule()
-            self._drain()
+            self._drain(2 if isinstance(self._broker, FaultySqlite) else LAST_RETRY)
+            self._empty_broker(sleeper)
+            self._end_schedule()
+            self._drain(2)
         finally:
-            for worker in self._workers:
-                if not worker.retire(120):
-                    self.notes.append("a worker did not end by SIGTERM within 120 s")
+            self._retire([*self._workers, sleeper], "worker")
+
+    @contextmanager
+    def _producing(self) -> Iterator[None]:
+        self._producers[:] = [self._producer(number) for number in range(PRODUCERS)]
+        try:
+            yield
+        finally:
+            self._broker.heal()
+            self._retire(self._producers, "producer")
+
+    def _retire(self, actors: list[Actor], kind: str) -> None:
+        for actor in actors:
+            if not actor.retire(120):
+                self.notes.append(f"a {kind} did not end by SIGTERM within 120 s")
+
+    def _break_things(self) -> None:
+        faults = self._faults()
+        names, weights = list(faults), [weight for weight, _ in faults.values()]
+        end = time.monotonic() + self._options.seconds
+        while time.monotonic() < end or len(self.injected) <= LEAST_FAULTS:
+            name = self._chance.choices(names, weights)[0]
+            # Drawn before anything runs: how long things take must not change what comes next.
+            inner, pause = random.Random(self._chance.random()), self._chance.expovariate(1 / self._options.every)
+            self._inject(name, faults[name][1], inner)
+            self._ended.wait(min(pause, 5 * self._options.every))
+        self._broker.heal()
+
+    def _leave_alone(self, sleeper: Actor) -> None:
+        sleeper.signal_all(signal.SIGCONT)
+        self._retire(self._workers, "worker")
+
+    def _empty_broker(self, worker: Actor) -> None:
+        self._dead_before = self.dead()
+        self._calm_over.unlink()  # no more jobs that crash their process, and so no retries
+        self._broker.empty()
+        self._emptied_at = time.time() * 1000
+        if isinstance(self._broker, FaultySqlite):
+            worker.signal(signal.SIGTERM)  # it refuses another file than the one that it opened, and asks for a restart
+        fault = Injected("broker emptied", self._paused_at, self._effects.stat().st_size, time.monotonic())
+        self.injected.append(fault)
+        with self._producing():
+            if self._wait_for_growth(fault.place, 4 * self._heals_within):
+                fault.back = time.monotonic() - fault.over
 
     def _inject(
         self, name: str, do: Callable[[random.Random, Callable[[float], object]], None], chance: random.Random
@@ -220,6 +262,7 @@ class Run:
                 self.notes.append("the schedule did not go on within 120 s after the last fault")
                 break
             time.sleep(0.1)
+        self._paused_at = time.monotonic()
         self._ask("schedules", "pause", "tick")
 
     def _wait_for_growth(self, size: int, patience: float) -> bool:
@@ -241,11 +284,11 @@ class Run:
             self.notes.append(f"leveret {words[0]}: {done.stderr.strip()}")
         return None
 
-    def _drain(self) -> None:
-        """Wait until every queue stays empty. RabbitMQ does not count retries that are not due yet."""
+    def _drain(self, seconds: int) -> None:
+        """Wait until every queue stays empty for so long. RabbitMQ does not count retries that are not due yet."""
         deadline = time.monotonic() + 300
         empty = 0
-        while empty < (2 if isinstance(self._broker, FaultySqlite) else LAST_RETRY):
+        while empty < seconds:
             busy = []
             for group in GROUPS:
                 found = self._ask("queues", *group)
@@ -264,7 +307,7 @@ class Run:
 
     def dead(self) -> list[int]:
         """Return the numbers of the jobs on record as dead."""
-        numbers = []
+        numbers = list(self._dead_before)
         for group in ([QUEUE], [QUEUE + PYTHON_QUEUE], ORDERED):
             found = self._ask("dead", "list", *group, "--limit", "100000") or {"jobs": []}
             for job in found["jobs"]:
@@ -311,15 +354,19 @@ class Run:
             if not fault.name.startswith("producer")
         ]
         late = TAKEOVER + self._heals_within
-        found = check_ticks(read_ticks(self._folder / TICKS), TICKS_EVERY, broken, late=round(late * 1000))
-        for what, ticks in (
-            ("are not at the schedule's times", found.off_grid),
-            ("were sent twice", found.sent_twice),
-            ("ran twice before the first fault", found.again),
-            (f"were the last for more than {late:.0f} s in which nothing was broken", found.silent),
-        ):
-            if ticks:
-                self.notes.append(f"{len(ticks)} ticks {what}, among them {ticks[:10]}")
+        runs = read_ticks(self._folder / TICKS)
+        # The broker keeps the offset of the schedule's times, so an emptied one may give it others.
+        for emptied in (False, True):
+            part = [run for run in runs if (run.at > self._emptied_at) == emptied]
+            found = check_ticks(part, TICKS_EVERY, broken, late=round(late * 1000))
+            for what, ticks in (
+                ("are not at the schedule's times", found.off_grid),
+                ("were sent twice", found.sent_twice),
+                ("ran twice before the first fault", found.again),
+                (f"were the last for more than {late:.0f} s in which nothing was broken", found.silent),
+            ):
+                if ticks:
+                    self.notes.append(f"{len(ticks)} ticks {what}, among them {ticks[:10]}")
 
     def _rows(self, verdict: Verdict, effects: Effects, events: list[Event]) -> dict[str, Row]:
         """Count for each fault what happened from it to the next one."""
@@ -380,6 +427,9 @@ def parse(words: list[str] | None = None) -> argparse.Namespace:
     parser.add_argument(
         "--slack", type=float, default=0.0, help="seconds that a busy machine may take longer to run jobs again"
     )
+    parser.add_argument(
+        "--suspend", type=float, default=40.0, help="seconds for which one worker is suspended, at least"
+    )
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--keep", action="store_true", help="keep what the run wrote")
     arguments = parser.parse_args(words)
@@ -395,7 +445,7 @@ def one(name: str, arguments: argparse.Namespace) -> dict[str, Any]:
     """Do one run and return its results."""
     folder = Path(tempfile.mkdtemp(prefix="leveret-faults-"))
     again = f"python tests/faults/run.py {name} --seconds {arguments.seconds:g} --seed {arguments.seed}"
-    again += f" --every {arguments.every:g} --rate {arguments.rate:g}"
+    again += f" --every {arguments.every:g} --rate {arguments.rate:g} --suspend {arguments.suspend:g}"
     print(f"{name}: seed {arguments.seed}; again: {again}", file=sys.stderr, flush=True)
     broker = BROKERS[name](folder)
     try:
