@@ -17,7 +17,7 @@ FILES = sorted(
 CHECK_A_BROKER = {"cli/doctor.py", "cli/setup.py", "cli/_policies.py", "cli/_redis.py"}
 """They check or set up one kind of broker, so they may know it and the names of its queues."""
 
-METHODS = {"capabilities", "stats", "dead", "browse", "known", "facts", "progress"}
+METHODS = {"capabilities", "stats", "dead", "find_dead", "browse", "known", "facts", "progress"}
 METHODS |= {"purge", "replay", "drop_dead", "cancel", "set_facts"}
 """Of the core's client."""
 PART_NAMES = {"shard_queue", "ordered_queue", "priority_queue", "suspects_queue", "dead_queue", "ordered_shards"}
