@@ -162,7 +162,7 @@ def test_a_job_that_was_cancelled_while_its_worker_was_away_does_not_start(host,
 
 def test_a_worker_warns_of_streams_that_have_lost_what_it_needs(host, jobs, effects):
     for stream in (FACTS, CANCELLED):
-        host.declare(stream, {"x-max-length-bytes": 60_000})
+        host.declare(stream, {"x-max-length-bytes": 200_000})
         host.mark(stream, 10, 30_000)
         until(lambda stream=stream: host.first_place(stream) > 0, "the stream has lost its start")
     with jobs.worker(effects) as worker:
