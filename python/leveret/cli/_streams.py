@@ -6,6 +6,7 @@ import re
 from urllib.parse import urlsplit
 
 from leveret._admin.losses import lost_dead_jobs
+from leveret._admin.pauses import paused_queues
 from leveret._base.errors import Error
 from leveret.cli import _common
 
@@ -29,7 +30,7 @@ def status(url: str) -> tuple[str, str]:
         )
     broker = _common.client(url)
     try:
-        broker.facts(0)
+        paused_queues(broker)  # raises if they cannot be read
         lost = lost_dead_jobs(broker)
     except Error as error:
         return "failed", f"workers start no job: {error}"
