@@ -206,7 +206,7 @@ def test_everything_outlasts_a_year_of_idle_workers_and_a_start_does_not_grow(ho
         until(lambda month=month: host.first_place(CONTROL) > 10 * month + 2, "the cancellations are gone there")
     print(f"messages for each start: {starts}; published for 500 signs of life: {loads}")  # noqa: T201
     assert max(starts) < 400
-    assert max(loads) < 520
+    assert max(loads) < 550, "snapshots add at most a tenth"
     assert jobs.times_run() == {}
     with leveret.App(host.url) as later:
         assert [schedule.name for schedule in later.schedules.list()] == ["yearly"]
