@@ -58,6 +58,22 @@ TEST_F(measured, all_registered_tasks_are_there_from_the_start_and_no_other_come
   EXPECT_FALSE(has(json, "nobody"));
 }
 
+TEST_F(measured, a_report_of_many_tasks_has_only_those_with_jobs) {
+  for (std::size_t i = 0; i < measures::kReportedUnused; ++i) {
+    const std::string name = "unused" + std::to_string(i);
+    leveret_task task = tasks_.tasks().front()->abi;
+    task.name = {name.data(), name.size()};
+    ASSERT_EQ(tasks_.add(task, "test"), "");
+  }
+  measures all(tasks_);
+  planned plan;
+  plan.of(key_of("resize")).cancelled = 1;
+  all.count(plan, "native", 1);
+  const std::string json = all.json(std::vector<const times_table*>(), 0);
+  EXPECT_TRUE(has(json, R"({"tasks":{"resize":{)"));
+  EXPECT_FALSE(has(json, "unused"));
+}
+
 TEST_F(measured, keeps_the_newest_ten_failures_with_the_first_line_of_their_errors) {
   measures all(tasks_);
   for (int i = 0; i < 12; ++i) {
