@@ -1,8 +1,14 @@
 #include "worker/claimed_work.hpp"
 
+#include <chrono>
 #include <utility>
 
 namespace leveret::core {
+namespace {
+
+constexpr std::chrono::seconds kKeyPatience{1};
+
+}  // namespace
 
 std::shared_ptr<claimed_work> claimed_work::run(delivery d, pool& p, loop& l, key_release key, ended on_ended) {
   auto w = std::make_shared<claimed_work>(std::move(d), p, l, std::move(key), std::move(on_ended));
@@ -14,6 +20,7 @@ claimed_work::claimed_work(delivery d, pool& p, loop& l, key_release key, ended 
     : work(std::move(d)), pool_(p), loop_(l), release_key_(std::move(key)), on_ended_(std::move(on_ended)) {}
 
 void claimed_work::wait_for_thread() {
+  asked_ = false;
   delivery place;
   place.token = what().token;
   place.msg.id = what().msg.id;
@@ -27,22 +34,32 @@ void claimed_work::wait_for_thread() {
 }
 
 void claimed_work::has_thread(const std::shared_ptr<work>& place) {
-  if (ended_ || std::exchange(has_thread_, true)) return;
+  if (ended_ || place != place_ || std::exchange(asked_, true)) return;
+  has_thread_ = true;
   if (stop_ || !place->unstarted().empty()) {
     give_back();
     return;
   }
-  release_key_([at = weak_from_this()](bool ours) {
-    if (const auto self = at.lock()) self->run_job(ours);
+  patience_ = loop_.after(kKeyPatience, [place] { place->release_thread(); });
+  release_key_([at = weak_from_this()](key_answer answer) {
+    if (const auto self = at.lock()) self->on_answer(answer);
   });
 }
 
-void claimed_work::run_job(bool ours) {
+void claimed_work::on_answer(key_answer answer) {
+  loop_.cancel(patience_);
   if (ended_) return;
-  if (stop_ || !ours) {
-    give_back();
-    return;
-  }
+  if (stop_ || answer == key_answer::give_back) return give_back();
+  if (answer == key_answer::start) return run_job();
+  place_->release_thread();
+  has_thread_ = false;
+  loop_.after(kKeyPatience, [at = weak_from_this()] {
+    const auto self = at.lock();
+    if (self && !self->ended_) self->stop_ ? self->give_back() : self->wait_for_thread();
+  });
+}
+
+void claimed_work::run_job() {
   job_ = pool_.run_reserved(what(), [at = weak_from_this()](const std::shared_ptr<work>& job) {
     const auto self = at.lock();
     if (!self) return;

@@ -4,6 +4,9 @@
 ///
 /// So the pool first gets an empty line in the job's place. The thread that takes it waits while the key is released,
 /// and then runs the job. A job that must not start twice is marked as begun in the same way.
+///
+/// Other jobs must run while the store of keys is down. So the thread waits for a second at most, and after a failure
+/// the job waits for a second and reserves a thread again.
 #pragma once
 
 #include <cstdint>
@@ -16,10 +19,13 @@
 
 namespace leveret::core {
 
+/// What became of the request to release a key: the job may start; the worker has lost the delivery, or must return it;
+/// or the request must be repeated.
+enum class key_answer : std::uint8_t { start, give_back, again };
+
 class claimed_work final : public work, public std::enable_shared_from_this<claimed_work> {
  public:
-  /// Releases the key, and reports whether this worker still has the delivery.
-  using key_release = std::function<void(std::function<void(bool)> then)>;
+  using key_release = std::function<void(std::function<void(key_answer)> then)>;
 
   /// The pool and the loop must outlive the work.
   [[nodiscard]] static std::shared_ptr<claimed_work> run(delivery d, pool& p, loop& l, key_release key, ended on_ended);
@@ -39,7 +45,8 @@ class claimed_work final : public work, public std::enable_shared_from_this<clai
  private:
   void wait_for_thread();
   void has_thread(const std::shared_ptr<work>& place);
-  void run_job(bool ours);
+  void on_answer(key_answer answer);
+  void run_job();
   void give_back();
   void finish();
 
@@ -49,6 +56,8 @@ class claimed_work final : public work, public std::enable_shared_from_this<clai
   const ended on_ended_;
   std::shared_ptr<work> place_;  // the line that reserves a thread
   std::shared_ptr<work> job_;    // kept after its end
+  loop::timer_id patience_ = 0;  // ends the thread's wait
+  bool asked_ = false;           // `place_` has reported its thread
   bool has_thread_ = false;
   bool stop_ = false;
   bool ended_ = false;

@@ -171,12 +171,12 @@ std::shared_ptr<work> tracker::start(consumed_queue& queue, delivery&& d) {
       }
     } else if (claimed->until == held_until::start && split_lines(d.msg.data.view()).size() == 2) {
       const auto key = [this, token = d.token, key = claimed_key{claimed->key, claimed->job}](
-                           const std::function<void(bool)>& let) { release_key(token, key, let); };
+                           const std::function<void(key_answer)>& let) { release_key(token, key, let); };
       return claimed_work::run(std::move(d), pool_, loop_, key, then);
     }
   }
   if (broker_.replaces_in_place && starts_once(d.msg) && split_lines(d.msg.data.view()).size() == 2) {
-    const auto note = [this, token = d.token](const std::function<void(bool)>& go) { note_begin(token, go); };
+    const auto note = [this, token = d.token](const std::function<void(key_answer)>& go) { note_begin(token, go); };
     return claimed_work::run(std::move(d), pool_, loop_, note, then);
   }
   if (queue.ordered) return ordered_work::run(std::move(d), pool_, loop_, returner_, then);
@@ -184,7 +184,7 @@ std::shared_ptr<work> tracker::start(consumed_queue& queue, delivery&& d) {
 }
 
 // Not with `settle`, because this does not settle the running jobs.
-void tracker::release_key(delivery_token token, const claimed_key& key, const std::function<void(bool)>& then) {
+void tracker::release_key(delivery_token token, const claimed_key& key, const std::function<void(key_answer)>& then) {
   settlement s;
   s.token = token;
   s.final = false;
@@ -194,11 +194,11 @@ void tracker::release_key(delivery_token token, const claimed_key& key, const st
     const settle_outcome& outcome = outcomes.front();
     const auto found = active_.find(token);
     if (outcome.status != settle_status::failed || found == active_.end() || found->second.lost || stopping_) {
-      then(outcome.status == settle_status::settled);
+      then(outcome.status == settle_status::settled ? key_answer::start : key_answer::give_back);
       return;
     }
     log_.log(LEVERET_ERROR, "key_not_let_go", key.job, outcome.why + "; tried again");
-    loop_.after(settings_.settle_retry, [this, token, key, then] { release_key(token, key, then); });
+    then(key_answer::again);
   });
 }
 
@@ -212,7 +212,7 @@ void tracker::note_begin(settlement& s) {
   s.publish.push_back(std::move(begun));
 }
 
-void tracker::note_begin(delivery_token token, const std::function<void(bool)>& then) {
+void tracker::note_begin(delivery_token token, const std::function<void(key_answer)>& then) {
   settlement s;
   s.token = token;
   s.final = false;
@@ -220,7 +220,7 @@ void tracker::note_begin(delivery_token token, const std::function<void(bool)>& 
   transport_.settle({std::move(s)}, [this, then](const std::vector<settle_outcome>& outcomes) {
     const settle_outcome& outcome = outcomes.front();
     if (outcome.status == settle_status::failed) log_.log(LEVERET_ERROR, "begin_not_noted", {}, outcome.why);
-    then(outcome.status == settle_status::settled);
+    then(outcome.status == settle_status::settled ? key_answer::start : key_answer::give_back);
   });
 }
 
@@ -311,13 +311,15 @@ void tracker::check_burst() {
   burst_timer_ = true;
   find_ready(std::move(queues), [this](const std::vector<consumed_queue*>& ready) {
     burst_timer_ = false;
+    // While a transport connects, it may have messages that it does not deliver yet.
+    const bool empty = ready.empty() && transport_.how_it_is().state != health_state::connecting;
     // The queues were empty twice without a delivery in between. A message that was on its way at the first check has
     // arrived by the second.
-    if (ready.empty() && idle() && deliveries_at_check_ == deliveries_) {
+    if (empty && idle() && deliveries_at_check_ == deliveries_) {
       end_burst();
       return;
     }
-    deliveries_at_check_ = ready.empty() ? deliveries_ : UINT64_MAX;
+    deliveries_at_check_ = empty ? deliveries_ : UINT64_MAX;
     schedule_burst_check();
   });
 }

@@ -23,6 +23,7 @@
 #include "message/queue_names.hpp"
 #include "pools/pool.hpp"
 #include "transports/transport.hpp"
+#include "worker/claimed_work.hpp"
 #include "worker/recent_ids.hpp"
 #include "worker/redelivery.hpp"
 #include "worker/settling.hpp"
@@ -189,9 +190,9 @@ class tracker {
   void run_behind(consumed_queue& queue);
   /// For a job that no fault may start twice.
   void note_begin(settlement& s);
-  void note_begin(delivery_token token, const std::function<void(bool)>& then);
+  void note_begin(delivery_token token, const std::function<void(key_answer)>& then);
   [[nodiscard]] std::shared_ptr<work> start(consumed_queue& queue, delivery&& d);
-  void release_key(delivery_token token, const claimed_key& key, const std::function<void(bool)>& then);
+  void release_key(delivery_token token, const claimed_key& key, const std::function<void(key_answer)>& then);
   void on_lost(consumed_queue& queue, const std::vector<delivery_token>& tokens);
   void forgive(delivery& d) const;
   void on_ended(const std::shared_ptr<work>& w);

@@ -342,10 +342,10 @@ MUTANTS = (
     Mutant(
         "a job that is unique until its start keeps its key",
         "src/worker/claimed_work.cpp",
-        "  release_key_([at = weak_from_this()](bool ours) {\n"
-        "    if (const auto self = at.lock()) self->run_job(ours);\n"
+        "  release_key_([at = weak_from_this()](key_answer answer) {\n"
+        "    if (const auto self = at.lock()) self->on_answer(answer);\n"
         "  });",
-        "  run_job(true);",
+        "  on_answer(key_answer::start);",
         "producer_keys_test",
     ),
     Mutant(

@@ -5,10 +5,13 @@ from __future__ import annotations
 import contextlib
 import os
 import runpy
+import subprocess
+import uuid
 from types import SimpleNamespace
 
 import pytest
 from support.processes import PATIENCE, Broker, Worker, until
+from support.redis_server import RedisServer
 
 APP = """
 import os, time
@@ -123,6 +126,43 @@ def test_jobs_that_wait_for_a_thread_keep_the_keys_that_they_hold_until_the_star
         finally:
             gate.touch()
         until(lambda: len(site.begun()) == 112 + threads, "all jobs begin")
+
+
+@pytest.mark.long("waits for a store that is down")
+def test_other_jobs_run_while_the_store_of_keys_is_down(node, tmp_path) -> None:
+    with RedisServer() as store:
+        site = Site(Broker(f"{node.url}?results={store.url}", f"jobs-{uuid.uuid4().hex[:12]}", tmp_path))
+        gate = tmp_path / "gate"
+        with site.tasks.app, site.worker("processes", threads=1) as worker:
+            site.tasks.gated.options(ignore_result=True).send(str(gate))
+            until(lambda: site.begun() == ["gated"], "the thread is busy")
+            site.tasks.rebuild.options(ignore_result=True).send("keyed", str(gate))
+            store.kill()
+            gate.touch()
+            worker.wait_log("key_not_let_go")
+            site.tasks.slow.options(ignore_result=True).send(0)
+            until(lambda: site.begun() == ["gated", "slow"], "the job without a key runs")
+            store.start()
+            until(lambda: "keyed" in site.begun(), "the job with a key runs")
+
+
+@pytest.mark.long("lets a burst look at its queues several times")
+def test_a_burst_waits_for_the_messages_that_are_held_back_after_a_lost_connection(node, tmp_path) -> None:
+    host = f"burst-{uuid.uuid4().hex[:12]}"
+    site = Site(Broker(node.add_vhost(host), "jobs", tmp_path))
+    gate = tmp_path / "gate"
+    with site.tasks.app:
+        site.tasks.gated.options(ignore_result=True).send(str(gate))
+    with Worker("turns:app", "--burst", cwd=tmp_path) as worker:
+        until(lambda: site.begun() == ["gated"], "the job runs")
+        node.ctl("set_permissions", "-p", host, "guest", ".*", ".*", "^jobs")  # it cannot read the cancellations
+        node.ctl("eval", 'rabbit_networking:close_all_connections("a test")')
+        worker.wait_log("cancelled_jobs_unknown")
+        gate.touch()
+        with pytest.raises(subprocess.TimeoutExpired):
+            worker.process.wait(2)
+        node.ctl("set_permissions", "-p", host, "guest", ".*", ".*", ".*")
+        assert worker.summary()["succeeded"] == 1
 
 
 @pytest.mark.parametrize("broker", ["sqlite"], indirect=True)
