@@ -100,7 +100,7 @@ struct dead_job {
 struct claimed_key {
   std::string key;
   std::string job;
-  bool cancelled = false;  ///< the job ends as cancelled, so its key may be released already: see `released_note`
+  bool cancelled = false;  ///< the job was cancelled, so its key may be released already: see `released_note`
 };
 
 /// Everything that follows from one delivery. SQLite does it in one transaction. RabbitMQ publishes, waits for the

@@ -46,4 +46,14 @@ envelope claiming_id(envelope e) {
   return e;
 }
 
+unix_ms id_clock::for_job(unix_ms now) {
+  const std::lock_guard<std::mutex> lock(mutex_);
+  return job_ = std::max(now, cancellation_ + 1);
+}
+
+unix_ms id_clock::for_cancellation(unix_ms now) {
+  const std::lock_guard<std::mutex> lock(mutex_);
+  return cancellation_ = std::max({now, job_, cancellation_});
+}
+
 }  // namespace leveret::core

@@ -2,6 +2,7 @@
 /// of all ids. So results, cancellations, retries and dead records find the job like any other.
 #pragma once
 
+#include <mutex>
 #include <string>
 #include <string_view>
 
@@ -17,5 +18,20 @@ inline constexpr std::size_t kMaxChosenIdBytes = 250;
 
 /// The envelope of a job with a chosen id. Its idempotency key makes a second send find the job until it has ended.
 [[nodiscard]] envelope claiming_id(envelope e);
+
+/// Orders the sends and cancellations of one client, also while the clock stands still in a test, or is behind that of
+/// another machine: see codec/id_since.hpp. Thread-safe.
+class id_clock {
+ public:
+  /// The `id_since` of a job that is sent or replayed now. It is later than all cancellations so far.
+  [[nodiscard]] unix_ms for_job(unix_ms now);
+  /// The time of a cancellation. It is not before any job so far.
+  [[nodiscard]] unix_ms for_cancellation(unix_ms now);
+
+ private:
+  std::mutex mutex_;  // a leaf
+  unix_ms job_ = 0;
+  unix_ms cancellation_ = 0;
+};
 
 }  // namespace leveret::core

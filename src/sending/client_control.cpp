@@ -95,7 +95,7 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
     if (!meant(entry)) return fate;
     std::optional<replayed_job> job = replay_record(entry.record);
     if (!job) return fate;
-    set_id_since(job->line, s.events.wall());
+    set_id_since(job->line, s.ids.for_job(s.events.wall()));
     fate.stays = false;
     message m;
     m.id = make_message_id(s.events.wall(), s.random);
@@ -133,7 +133,7 @@ std::uint64_t client::drop_dead(const std::string& queue, const std::vector<std:
 std::vector<bool> client::cancel(const std::vector<std::string>& job_ids, bool terminate) {
   std::vector<cancellation> jobs;
   jobs.reserve(job_ids.size());
-  bool chosen = false;
+  std::vector<std::string> chosen;
   for (const std::string& id : job_ids) {
     cancellation job;
     job.id = id;
@@ -143,15 +143,24 @@ std::vector<bool> client::cancel(const std::vector<std::string>& job_ids, bool t
       throw std::invalid_argument("cannot cancel \"" + id + "\": that is not a job id (<message id>/<line>)");
     }
     job.message_id = root;
-    chosen = chosen || !is_unique_id(root);
+    if (!is_unique_id(root)) chosen.emplace_back(root);
     append_cancelled_result(job.result, job.line);
     jobs.push_back(std::move(job));
   }
+  // The sender's clock may be ahead of this one. The store has its time in the note of the send.
+  unix_ms now = state_->events.wall();
+  if (!chosen.empty() && state_->keeps_results) {
+    const auto noted = answer<std::vector<result_chunk>>::make();
+    state_->ask([&](transport& t) { t.fetch(chosen, noted->callback(noted)); });
+    for (result_chunk& note : noted->get()) now = std::max(now, take_mark(note));
+  }
+  now = state_->ids.for_cancellation(now);
+  for (cancellation& job : jobs) job.not_before = now;
   const auto wait = answer<std::vector<cancel_outcome>>::make();
   state_->ask([&](transport& t) { t.cancel(std::move(jobs), wait->callback(wait)); });
   std::vector<bool> ended;
   for (const cancel_outcome outcome : wait->get()) ended.push_back(outcome == cancel_outcome::ended);
-  if (chosen) wait_for_next_millisecond();
+  if (!chosen.empty()) wait_for_next_millisecond();
   return ended;
 }
 

@@ -151,7 +151,7 @@ message client::state::compose(const envelope& e, std::uint32_t shard, std::stri
     m.data = body(lines);
   } else {
     std::string line(lines);
-    set_id_since(line, events.wall());
+    set_id_since(line, ids.for_job(events.wall()));
     m.data = body(line);
   }
   m.jobs = jobs;

@@ -21,6 +21,7 @@
 #include "base/thread_loop.hpp"
 #include "message/ids.hpp"
 #include "message/shards.hpp"
+#include "sending/chosen_id.hpp"
 #include "sending/client.hpp"
 #include "sending/staggered_wakeup.hpp"
 
@@ -58,7 +59,8 @@ struct client::state final : message_publisher {
   std::vector<std::function<void(const maybe_failure&)>> wait_for_reply;
 
   shard_chooser shards;
-  bool keeps_results = false;        ///< the broker stores results for later queries, so they need not be read
+  bool keeps_results = false;  ///< the broker stores results for later queries, so they need not be read
+  id_clock ids;
   bool makes_queue = false;          ///< the broker creates a queue for the results of this client alone
   staggered_wakeup senders{events};  // threads that wait for a single job to be stored
   coalescer one_by_one;              // last, because its calls use everything above

@@ -203,6 +203,7 @@ struct cancellation {
   std::uint32_t line = 0;
   std::string result;      ///< the result line that says that the job is cancelled, as in the contract
   bool terminate = false;  ///< kill the process of a worker's pool that runs the job
+  unix_ms not_before = 0;  ///< the cancellation gets this time if the clock is behind it
 };
 /// What workers learn about a cancelled job.
 struct cancelled_job {

@@ -258,6 +258,7 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   s.runs = std::make_unique<inline_pool>(s.running, s.events, options.nests);
   tracker_settings settings;
   checked.queues = options.queues.empty() ? queues_of(tasks) : std::move(options.queues);
+  settings.settling.control = &s.jobs;
   if (!options.ended_queues.empty()) settings.settling.ended_queue = options.ended_queues.front();
   settings.first = options.ended_queues;
   checked.first_queues = std::move(options.ended_queues);

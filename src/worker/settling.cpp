@@ -73,12 +73,13 @@ void keep_dead(planned& plan, const message& m, const std::string& id, std::stri
 }
 
 /// Marks the result of a job that has ended, and releases its key. A dead job's record keeps the key for a replay.
-void end_claim(planned& plan, const message& m, std::size_t lines) {
+void end_claim(planned& plan, const message& m, std::size_t lines, const job_control* control = nullptr) {
   for (result_chunk& result : plan.what.results) mark_result(result, m);
   if (m.headers.empty() || lines != 1 || !plan.what.publish.empty()) return;
   const std::optional<claim> held = claim_of(m);
   if (!held || held->until == held_until::window) return;
-  plan.what.released.push_back({held->key, held->job, plan.counts.cancelled != 0});
+  const bool cancelled = control != nullptr && control->is_cancelled(held->job, id_since(m.data.view()));
+  plan.what.released.push_back({held->key, held->job, cancelled});
   for (dead_job& dead : plan.what.dead) add_claim_to_record(dead.record, claim_text(*held));
 }
 
@@ -251,7 +252,7 @@ planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
   tell_ends(plan, w, failures, now, returner);
   if (plan.counts.succeeded == w.lines()) {
     count_succeeded(plan, w, settings.default_task, returner);
-    end_claim(plan, m, w.lines());
+    end_claim(plan, m, w.lines(), settings.control);
     return plan;
   }
 
@@ -350,7 +351,7 @@ planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
     shared = {m.queue, 0, false, m.reply, m.priority, m.headers};
     publish_all(plan.what, rest, shared, now, random);
   }
-  end_claim(plan, m, w.lines());
+  end_claim(plan, m, w.lines(), settings.control);
   return plan;
 }
 

@@ -48,6 +48,7 @@ struct settling_settings {
   /// The tasks in the reports of live workers. Nullopt: not known yet.
   std::optional<std::string> known_tasks = {};
   std::chrono::milliseconds due_bucket{50};  ///< retries that are due within one bucket share a message
+  const job_control* control = nullptr;      ///< null: no job is cancelled
   std::string ended_queue;                   ///< the queue for notices of jobs whose message names none; empty: none
 };
 

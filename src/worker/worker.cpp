@@ -301,6 +301,7 @@ void worker::start() {
   settings.settling.ended_queue = s.options.ended_queue;
   settings.settling.default_task = s.options.default_task;
   settings.settling.measured = &s.measured;
+  settings.settling.control = &s.jobs;
   for (const std::string& queue : settings.queues) s.measured.add_queue(queue);
   if (s.tasks.tasks().size() + settings.queues.size() > times_table::kRows) {
     s.log.log(

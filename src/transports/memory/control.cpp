@@ -164,7 +164,7 @@ cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touch
   }
   if (!removed) {
     b.claimed.release_key({key_of_id(job.message_id), job.id});
-    b.cancelled.push_back({job.id, job.terminate, now});
+    b.cancelled.push_back({job.id, job.terminate, std::max(now, job.not_before)});
     for (const listener& l : b.listeners) {
       l.owner->call([to = l.on_cancelled, told = b.cancelled.back()] { (*to)(told); });
     }

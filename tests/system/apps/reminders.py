@@ -32,6 +32,20 @@ def hold(text):
     return text
 
 
+@app.task(name="go_on", queue=QUEUE)
+def go_on(text):
+    """Run until a file named `text` exists, and succeed even if the job was cancelled."""
+    note(text)
+    while not Path(text).exists():
+        time.sleep(0.01)
+    return text
+
+
+@app.task(name="measure", queue=QUEUE)
+def measure(text):
+    return len(text)
+
+
 @app.task(name="postpone", queue=QUEUE)
 def postpone(text, seconds):
     note(text)

@@ -4,9 +4,11 @@ import os
 import sqlite3
 import uuid
 from contextlib import closing
+from datetime import UTC, datetime, timedelta
 
 import leveret
 import pytest
+from leveret.testing import Engine
 from support.paths import APPS
 from support.processes import PATIENCE, Worker, until
 from support.processes import leveret as command
@@ -97,22 +99,24 @@ def test_cancelling_an_id_without_a_job_spares_the_next_job(site, terminate):
         assert second.result(PATIENCE) == "second"
 
 
-def test_the_late_end_of_a_cancelled_job_leaves_the_next_job_its_id_and_its_state(site):
+@pytest.mark.parametrize(("task", "end"), [("hold", "cancelled"), ("go_on", "succeeded")])
+def test_the_late_end_of_a_cancelled_job_leaves_the_next_job_its_id_and_its_state(site, task, end):
     with site.worker() as worker:
-        site.send("hold", "old", id=site.id)
+        site.send(task, "old", id=site.id)
         until(lambda: site.began() == ["old"], "the old job runs")
         site.app.job(site.id).cancel()
         site.send("remind", "new", id=site.id, delay=3600)
+        assert site.send("remind", "beside").result(PATIENCE) == "beside"  # the worker has heard of it by then
         (site.folder / "old").touch()
-        assert worker.stop()["cancelled"] == 1
-    assert site.app.job(site.id).state() != "cancelled"
+        assert worker.stop()["cancelled"] == (end == "cancelled")
+    assert site.app.job(site.id).state() != end
     site.sql("DELETE FROM result WHERE CAST(data AS TEXT) LIKE '%replayed%'")  # a day later
     with leveret.App(site.url) as other:
         assert other.job(site.id).state() != "cancelled"
     site.send("remind", "twice", id=site.id)
     with site.worker(threads=1):
         site.send("remind", "last").result(PATIENCE)
-    assert site.began() == ["old", "last"]
+    assert site.began() == ["old", "beside", "last"]
 
 
 def test_a_job_that_waits_for_its_next_attempt_frees_its_id_when_it_is_cancelled(site):
@@ -135,6 +139,30 @@ def test_a_dead_job_that_was_cancelled_in_vain_runs_when_it_is_replayed(site):
         command("dead", "replay", "--queue", site.queue, "--all", "--yes", "--url", site.url)
         until(lambda: job.state() in {"succeeded", "cancelled"}, "the replayed job has ended")
         assert job.result(PATIENCE) == "there"
+
+
+def test_a_job_is_cancelled_although_the_clock_of_its_sender_is_ahead(site):
+    clock = leveret.App()  # an engine sets the clock of the whole process
+    clock.task(name="nothing")(lambda: None)
+    with leveret.App(site.url) as sender, Engine(clock, now=datetime.now(UTC) + timedelta(hours=1)):
+        sender.send_task("remind", ("early",), queue=site.queue, id=site.id)
+    site.app.job(site.id).cancel()
+    site.send("remind", "new", id=site.id)
+    with site.worker(threads=1):
+        assert site.app.job(site.id).result(PATIENCE) == "new"
+    assert site.began() == ["new"]
+
+
+def test_a_job_of_the_largest_size_runs_with_a_chosen_id(site):
+    size = 2**20
+    while True:
+        try:
+            job = site.send("measure", "x" * size, id=site.id)
+            break
+        except (ValueError, leveret.PublishRefused):
+            size -= 8
+    with site.worker():
+        assert job.result(PATIENCE) == size
 
 
 @on_sqlite
@@ -165,3 +193,18 @@ def test_none_of_200_000_cancelled_jobs_starts(site):
     with site.worker("--burst") as worker:
         assert worker.summary()["succeeded"] == 1
     assert site.began() == ["wanted"]
+
+
+def test_a_job_can_be_cancelled_and_sent_again_while_the_test_clock_stands_still():
+    app = leveret.App()
+    ran = []
+
+    @app.task
+    def remind(text):
+        ran.append(text)
+
+    with Engine(app) as engine:
+        app.job("order").cancel()
+        remind.options(id="order").send("new")
+        engine.run_until_idle()
+    assert ran == ["new"]

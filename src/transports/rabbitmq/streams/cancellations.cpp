@@ -1,5 +1,6 @@
 #include "transports/rabbitmq/streams/cancellations.hpp"
 
+#include <algorithm>
 #include <memory>
 #include <utility>
 
@@ -46,9 +47,11 @@ void cancellations::cancel(const std::vector<cancellation>& jobs, done then) {
   std::vector<message> messages;
   std::string text;
   std::uint32_t count = 0;
+  unix_ms time = loop_.wall();
+  for (const cancellation& job : jobs) time = std::max(time, job.not_before);
   const auto close_pack = [&] {
     message& m = messages.emplace_back();
-    m.id = make_message_id(loop_.wall(), random_);
+    m.id = make_message_id(time, random_);
     m.data = body(text);
     m.jobs = std::exchange(count, 0);
     m.headers = {{kKeptHeader, "1"}};

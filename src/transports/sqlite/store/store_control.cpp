@@ -177,7 +177,7 @@ cancel_outcome store::cancel(const cancellation& job, unix_ms now) {
   }
   if (!removed) {
     if (!is_unique_id(job.message_id)) release_id(job, now);
-    add_cancelled_.run(next_seq(), job.id, now + kCancelledTtl, std::int64_t{job.terminate});
+    add_cancelled_.run(next_seq(), job.id, std::max(now, job.not_before) + kCancelledTtl, std::int64_t{job.terminate});
     rings_ |= reply_interest(kCancelledBell);
   }
   if (!waits) return cancel_outcome::asked;
