@@ -77,6 +77,8 @@ void dead_losses::compare() {
     } else if (added != added_) {
       compare();
     }
+    // A person may replay jobs before the next one dies, so that one needs a new first count.
+    if (!counting_) until_ = {};
   });
 }
 
