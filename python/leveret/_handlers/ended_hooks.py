@@ -355,12 +355,10 @@ def _log_failure(job: EndedJob, error: BaseException) -> None:
 
 
 def _plain(method: Callable[[EndedJob], Any], loop: GetLoop) -> Callable[[EndedJob], None]:
-    """Return a function that calls an `ended` method, and waits for it if it is async."""
-    if not (inspect.iscoroutinefunction(method) or inspect.iscoroutinefunction(inspect.unwrap(method))):
-        return method
+    """Return a function that calls an `ended` method, and awaits what it returns."""
 
     def call(job: EndedJob) -> None:
-        if inspect.isawaitable(pending := method(job)):  # a decorator may have run it already
+        if (pending := method(job)) is not None and inspect.isawaitable(pending):
             awaited(pending, loop())
 
     return call

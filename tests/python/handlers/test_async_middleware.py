@@ -273,3 +273,21 @@ def test_a_lifespan_whose_task_group_fails_is_logged_immediately(url):
         logging.getLogger("leveret.worker").removeHandler(handler)
     assert record.event == "lifespan_ended"
     assert isinstance(record.exc_info[1].exceptions[0], ConnectionError)
+
+
+def test_a_plain_ended_that_returns_a_coroutine_is_awaited(url):
+    seen = []
+
+    async def note(job):
+        seen.append(job.result)
+
+    class Audit(leveret.Middleware):
+        def ended(self, job):
+            return note(job)
+
+    app = leveret.App(url, middleware=[Audit()])
+    task = app.task(name="seven")(lambda: 7)
+    with Engine(app) as engine:
+        task.send()
+        engine.run_until_idle()
+    assert seen == [7]
