@@ -11,6 +11,8 @@ import copy
 import datetime as dt
 import enum
 from contextlib import suppress
+from contextvars import Context
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -327,13 +329,26 @@ class _Walk:
             if is_simple and len(attributes(value)) == len(shape.at) and shape.at.keys() <= parts_of(form).keys():
                 return self._of_parts(value, form, shape, own)
             invalid = self._invalid
-            said = self._of_state(value, form, shape)
+            said = self._of_state_or_fields(value, form, shape)
             if is_open and self._invalid > invalid:
                 said = {**(said or {}), "invalid": True}
             return own if said is None else said if own is None else {"is": own, **said}
         finally:
             self.annotated = annotated
             self._inside.discard(id(value))
+
+    def _of_state_or_fields(self, value: Any, form: Any, shape: Shape) -> Any:
+        """Return an object's state. If that cannot travel, its class may still make it from fields with their types."""
+        try:
+            return self._of_state(value, form, shape)
+        except (_InvalidError, _UnnamedError):
+            raise
+        except _RefusedError:
+            with suppress(_RefusedError):
+                said = self._of_parts(value, form, shape, None)
+                if is_same(value, _restored(form, said, shape), only_fields=True):
+                    return said
+            raise
 
     def _of_state(self, value: Any, form: Any, shape: Shape) -> dict[str, Any] | None:
         """Return what a worker must put into the object after its class has made it from JSON."""
@@ -373,6 +388,7 @@ class _State:
 
     def __init__(self, walk: _Walk, form: Any, shape: Shape) -> None:
         self._walk = walk
+        self._form = form
         self._shape = shape
         self._parts = parts_of(form, shape.kind)
         self._keys = {each.name: each.key for each in fields(shape.kind)}
@@ -386,15 +402,27 @@ class _State:
         """Note an attribute, if it needs that."""
         is_field = name in self._keys or (self._is_model and name in self._parts)
         key = self._keys.get(name, name) if is_field else None
-        agrees = name in self.there and is_same(value, self.there[name])
+        agrees = name in self.there and is_same(value, self.there[name], remade=key not in self._parts)
         if agrees and not self._may_differ(key, value):
             return
+        if agrees and not is_field and name.startswith("_") and is_same(value, self._elsewhere.get(name, _MISSING)):
+            return  # a worker makes its own, and it may be a secret from the settings
+        # `==` ignores what a dataclass has outside of its fields, such as a connection.
+        is_needed = not agrees and (is_field or self._is_model or self.arrived is _MISSING)
         try:
             self._carry(name, key, value)
+            if not is_needed and name in self.more:
+                _written({"more": self.more})
         except _RefusedError:
-            # `==` ignores what a dataclass has outside of its fields, such as a connection.
-            if not agrees and (is_field or self._is_model or self.arrived is _MISSING):
+            if is_needed:
                 raise
+            self.more.pop(name, None)
+
+    @cached_property
+    def _elsewhere(self) -> dict[str, Any]:
+        """The attributes that the class makes without the sender's context variables."""
+        made = Context().run(_tried, self._form, self._shape)
+        return {} if made is _MISSING else attributes(made)
 
     def _may_differ(self, key: str | None, value: Any) -> bool:
         """Return whether the class's code may give an attribute another value in a worker: a date, a host, a user."""
@@ -409,7 +437,7 @@ class _State:
             with suppress(_RefusedError):  # the model may write it in a form of its own
                 found = self._walk.type_of(value, self._parts[key], shape)
                 rebuilt = _restored(self._parts[key], found, shape)
-                if is_same(value, rebuilt):
+                if is_same(value, rebuilt, only_fields=self._is_model):
                     self._kept[key] = found
                     return
                 if self._walk.annotated and not self._is_model and is_same(self.there.get(name, _MISSING), rebuilt):
@@ -462,7 +490,7 @@ def _parts(value: Any, form: Any) -> Iterable[tuple[Any, Any, Any]]:
         if not issubclass(type(form), dict if is_dict else list) or len(form) != len(value):
             raise _lost(value)
         if is_dict:
-            return zip(form, value.values(), form.values(), strict=True)
+            return zip(form, _in_order_of(form, value).values(), form.values(), strict=True)
         return zip(range(len(form)), value, form, strict=True)
     if not is_object(kind):
         return ()
@@ -470,8 +498,19 @@ def _parts(value: Any, form: Any) -> Iterable[tuple[Any, Any, Any]]:
     return [(each.key, getattr(value, each.name, None), parts[each.key]) for each in fields(kind) if each.key in parts]
 
 
+def _in_order_of(form: Any, value: Any) -> Any:
+    """Return what a dict stores, in the order of its JSON. A subclass may iterate in another order."""
+    if class_of(value) is dict:
+        return value
+    stored = {str(to_builtins(key)): (key, each) for key, each in vars(dict)["items"](value)}
+    if stored.keys() != form.keys():
+        raise _lost(value)
+    return dict(stored[name] for name in form)
+
+
 def _of_keys(value: Any, form: Any, shape: Shape) -> Any:
     """Return the type of a dict's keys, or of those that are not strings."""
+    value = _in_order_of(form, value)
     types = {name: found for key, name in zip(value, form, strict=True) if (found := _of_key(key, shape)) is not None}
     if not types:
         return None

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import datetime as dt
 import enum
+import functools
+import types
 from collections import deque
-from typing import Any
+from typing import Any, NamedTuple
 
 from leveret._types.arrays import is_numpy
 from leveret._types.class_names import is_findable
-from leveret._types.objects import attributes, class_of, is_model, is_object, origin_of
+from leveret._types.objects import MOST_CLASSES, attributes, class_of, fields, is_model, is_object, origin_of
 
 __all__ = ["is_same"]
 
@@ -17,15 +19,28 @@ _SCALARS = {str, int, bool, type(None)}
 _BASES = {str, int, float, list, tuple, dict, set, frozenset}
 
 
-def is_same(sent: Any, arrived: Any) -> bool:
-    """Return whether two values are the same, in all their parts."""
+class _How(NamedTuple):
+    seen: set[tuple[int, int]]
+    remade: bool
+    only_fields: bool
+
+
+def is_same(sent: Any, arrived: Any, *, remade: bool = False, only_fields: bool = False) -> bool:
+    """Return whether two values are the same, in all their parts.
+
+    Args:
+        sent: The value.
+        arrived: What a worker would get.
+        remade: The value is an attribute that is not in the JSON of its object, so the class has made it again.
+        only_fields: Ignore what a dataclass has outside of its fields, as `==` does.
+    """
     try:
-        return _same(sent, arrived, set())
+        return _same(sent, arrived, _How(set(), remade, only_fields))
     except Exception:  # noqa: BLE001 - a type's own `==` may raise anything
         return False
 
 
-def _same(sent: Any, arrived: Any, seen: set[tuple[int, int]]) -> bool:  # noqa: PLR0911 - one for each kind
+def _same(sent: Any, arrived: Any, how: _How) -> bool:  # noqa: PLR0911 - one for each kind
     kind = class_of(sent)
     other = class_of(arrived)
     if kind is other and kind in _SCALARS:
@@ -33,30 +48,35 @@ def _same(sent: Any, arrived: Any, seen: set[tuple[int, int]]) -> bool:  # noqa:
     if sent is arrived:
         return True
     if is_numpy(kind) and is_numpy(other):
-        return _same_arrays(sent, arrived, seen)
+        return _same_arrays(sent, arrived, how)
     if kind is not other and not _may_become(kind, other):
         return False
     if is_object(other):
-        return _same_objects(sent, arrived, seen)
+        return _same_objects(sent, arrived, how)
     if issubclass(kind, dict):
-        return _same_rows([*sent], [*arrived], seen) and _same_rows([*sent.values()], [*arrived.values()], seen)
+        if kind is not other:  # JSON may have the order of the subclass, or that in which its keys were added
+            places = {key: place for place, key in enumerate(arrived)}
+            sent = dict(sorted(sent.items(), key=lambda item: places[item[0]]))
+        return _same_rows([*sent], [*arrived], how) and _same_rows([*sent.values()], [*arrived.values()], how)
     if issubclass(kind, (list, tuple, deque)):
-        return _same_rows(sent, arrived, seen)
+        return _same_rows(sent, arrived, how)
     if issubclass(kind, (set, frozenset)):
         equal = {each: each for each in arrived}
-        return len(sent) == len(equal) and all(_same(each, equal[each], seen) for each in sent)
-    return _same_leaves(sent, arrived, seen)
+        return len(sent) == len(equal) and all(_same(each, equal[each], how) for each in sent)
+    return _same_leaves(sent, arrived, how)
 
 
-def _same_leaves(sent: Any, arrived: Any, seen: set[tuple[int, int]]) -> bool:
+def _same_leaves(sent: Any, arrived: Any, how: _How) -> bool:
     kind = class_of(arrived)
     if issubclass(kind, enum.Enum):
         return bool(sent == arrived)
+    if kind is types.FunctionType or kind is types.MethodType:
+        return sent.__code__ is arrived.__code__
     if kind.__eq__ is object.__eq__:  # a lock or a client, which is made again
-        return _same(_settings(sent), _settings(arrived), seen)
+        return _same(_settings(sent, how), _settings(arrived, how), how)
     if issubclass(kind, (dt.datetime, dt.time)):
         return _clock(sent) == _clock(arrived)
-    if kind not in _BASES and issubclass(kind, (str, int, float)) and not _same_objects(sent, arrived, seen):
+    if kind not in _BASES and issubclass(kind, (str, int, float)) and not _same_objects(sent, arrived, how):
         return False
     return bool(sent == arrived or (sent != sent and repr(sent) == repr(arrived)))  # noqa: PLR0124 - NaN
 
@@ -68,31 +88,47 @@ def _may_become(kind: Any, other: Any) -> bool:
     return other in _BASES and issubclass(kind, other) and not (kind is bool or is_numpy(kind) or is_findable(kind))
 
 
-def _same_rows(sent: Any, arrived: Any, seen: set[tuple[int, int]]) -> bool:
-    return len(sent) == len(arrived) and all(_same(one, other, seen) for one, other in zip(sent, arrived, strict=True))
+def _same_rows(sent: Any, arrived: Any, how: _How) -> bool:
+    return len(sent) == len(arrived) and all(_same(one, other, how) for one, other in zip(sent, arrived, strict=True))
 
 
-def _same_arrays(sent: Any, arrived: Any, seen: set[tuple[int, int]]) -> bool:
+def _same_arrays(sent: Any, arrived: Any, how: _How) -> bool:
     is_array = hasattr(sent, "__array_finalize__")
     if (is_array, sent.dtype, sent.shape) != (hasattr(arrived, "__array_finalize__"), arrived.dtype, arrived.shape):
         return False
-    return sent.tobytes() == arrived.tobytes() or _same(sent.tolist(), arrived.tolist(), seen)
+    return sent.tobytes() == arrived.tobytes() or _same(sent.tolist(), arrived.tolist(), how)
 
 
-def _same_objects(sent: Any, arrived: Any, seen: set[tuple[int, int]]) -> bool:
-    if (id(sent), id(arrived)) in seen:  # a part refers to the whole
+def _same_objects(sent: Any, arrived: Any, how: _How) -> bool:
+    if (id(sent), id(arrived)) in how.seen:  # a part refers to the whole
         return True
-    seen.add((id(sent), id(arrived)))
+    how.seen.add((id(sent), id(arrived)))
     if is_model(sent) and sent.model_fields_set != arrived.model_fields_set:
         return False
     ours, theirs = attributes(sent), attributes(arrived)
-    return ours.keys() == theirs.keys() and all(_same(each, theirs[name], seen) for name, each in ours.items())
+    kind = class_of(sent)
+    written = _written(kind)
+    if how.only_fields and is_object(kind) and not is_model(kind):
+        return all(_same(getattr(sent, name), getattr(arrived, name), how) for name in written)
+    return ours.keys() == theirs.keys() and all(
+        _same(each, theirs[name], how if name in written else how._replace(remade=True)) for name, each in ours.items()
+    )
+
+
+@functools.lru_cache(MOST_CLASSES)
+def _written(kind: Any) -> set[str]:
+    """Return the names of the fields that are in the JSON of an object."""
+    return {each.name for each in fields(kind) if not (is_model(kind) and kind.model_fields[each.name].exclude)}
 
 
 def _clock(value: Any) -> tuple[Any, ...]:
     return value.replace(tzinfo=None), value.utcoffset(), getattr(value.tzinfo, "key", None)
 
 
-def _settings(value: Any) -> dict[str, Any]:
-    """Return the texts and numbers of an object whose class cannot compare objects."""
-    return {name: each for name, each in attributes(value).items() if type(each) in _SCALARS or type(each) is float}
+def _settings(value: Any, how: _How) -> dict[str, Any]:
+    """Return the texts and numbers of an object whose class cannot compare objects.
+
+    The numbers of a client that is made again are left out, because it has counters, times and file descriptors.
+    """
+    kinds = {str} if how.remade else {*_SCALARS, float}
+    return {name: each for name, each in attributes(value).items() if type(each) in kinds}

@@ -25,6 +25,7 @@ __all__ = [
     "has_own_code",
     "is_model",
     "is_object",
+    "is_typed_dict",
     "new_tuple",
     "origin_of",
     "parts_of",
@@ -64,6 +65,11 @@ def is_object(kind: Any) -> bool:
     marks = ("__dataclass_fields__", "__struct_fields__", "__attrs_attrs__")
     is_named_tuple = _is_tuple(kind) and hasattr(kind, "_field_defaults")
     return is_named_tuple or is_model(kind) or any(hasattr(kind, each) for each in marks)
+
+
+def is_typed_dict(kind: Any) -> bool:
+    """Return whether a class is a `TypedDict`, also one of typing_extensions, which pydantic needs on Python 3.11."""
+    return hasattr(kind, "__required_keys__") and hasattr(kind, "__total__")
 
 
 def origin_of(kind: Any) -> Any:
@@ -151,7 +157,11 @@ def _storage(kind: Any) -> tuple[dict[str, Any], set[str]]:
         for name, each in members.items()
         if type(each) is types.MemberDescriptorType and not name.startswith("__")
     }
-    cached = {name for name, each in members.items() if isinstance(each, functools.cached_property)}
+    cached = {  # by its name, because Django and others have their own
+        name
+        for name, each in members.items()
+        if any(base.__name__ == "cached_property" for base in class_of(each).__mro__)
+    }
     return slots, cached | {"__orig_class__", "_attrs_cached_hash", "__pydantic_extra__", "__pydantic_private__"}
 
 

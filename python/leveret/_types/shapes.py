@@ -22,7 +22,7 @@ import msgspec
 from leveret._types.arrays import is_numpy
 from leveret._types.class_names import name_of
 from leveret._types.decoding import UNIONS, decode_hook, meaning, readable
-from leveret._types.objects import MOST_CLASSES, fields, has_own_code, is_model, is_object, origin_of
+from leveret._types.objects import MOST_CLASSES, fields, has_own_code, is_model, is_object, is_typed_dict, origin_of
 
 __all__ = ["ARRAYS", "NOTHING", "OPEN", "PLAIN", "Shape", "shape_of", "shape_of_class"]
 
@@ -56,7 +56,7 @@ class Shape:
         if self.kind in UNIONS:
             self.members = [member for each in self._arguments for member in Shape(each).members]
             self.is_open = any(each.is_open for each in self.members)
-        self.container: Any = dict if typing.is_typeddict(self.kind) else _CONTAINERS.get(self.kind)
+        self.container: Any = dict if is_typed_dict(self.kind) else _CONTAINERS.get(self.kind)
         """What makes a value of its elements. None for other types."""
         kinds = [each.kind for each in self.members if each.kind is not type(None)]
         self.is_union = len(kinds) > 1
@@ -96,7 +96,7 @@ class Shape:
     @cached_property
     def at(self) -> dict[str, Shape]:
         """The parts that have an annotation of their own, by their name in JSON or their position."""
-        if self.has_fields or typing.is_typeddict(self.kind):
+        if self.has_fields or is_typed_dict(self.kind):
             given = dict(zip(getattr(self.kind, "__parameters__", ()), self._arguments, strict=False))
             return {each.key: shape_of(_filled_in(each.annotation, given)) for each in fields(self.kind)}
         if self.kind is tuple and Ellipsis not in self._arguments:
@@ -143,7 +143,7 @@ class Shape:
             return True
         if self.kind is typing.Literal:
             return any(type(each) is kind for each in self._arguments)
-        if typing.is_typeddict(self.kind):
+        if is_typed_dict(self.kind):
             return issubclass(kind, dict)
         if (kind, self.kind) in {(bool, int), (dt.datetime, dt.date)}:
             return False
