@@ -54,7 +54,7 @@ def send_by_name(
     sender, registry = sender_of(app, name), registry_of(app)
     check = app not in _checked and options.get("queue") is None and registry.defaults.get("queue") is None
     if check and name not in registry.tasks:
-        with suppress(ImportError):  # a program may send by name because it cannot import the tasks
+        with suppress(Exception):  # a program may send by name because it cannot import the tasks
             app.load()
         sender = sender_of(app, name)
     job: Job[Any] = sender.options(**options).send(*args, **kwargs)

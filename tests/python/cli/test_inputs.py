@@ -103,6 +103,21 @@ def test_a_uuid_is_an_id_and_a_key(app) -> None:
     assert app.send_task("work", queue="q", idempotency_key=str(chosen)).id == once.id
 
 
+def test_a_uuid_of_version_7_is_an_id_behind_a_word(app) -> None:
+    chosen = uuid.UUID("019b2c1e-8f4b-7d0a-9c53-0a4f6f1c2c1e")
+    with pytest.raises(ValueError, match='begin it with a word of yours, such as "order-"'):
+        app.send_task("work", queue="q", id=chosen)
+    for text in (f"order-{chosen}", chosen.hex):
+        assert app.send_task("work", queue="q", id=text).id == app.job(text).id == text
+
+
+def test_a_job_is_sent_by_name_although_an_included_module_raises(tmp_path, url, monkeypatch) -> None:
+    (tmp_path / "only_for_workers.py").write_text("import os\nos.environ['ONLY_WORKERS_HAVE_THIS']\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    with leveret.App(url, include=["only_for_workers"]) as app:
+        assert app.send_task("work").state() == "queued"
+
+
 @pytest.mark.parametrize("encoding", ENCODINGS)
 def test_a_password_file_is_read_however_an_editor_saved_it(tmp_path, encoding) -> None:
     (tmp_path / "password").write_bytes("gehe1m ö#\r\n".encode(encoding))
