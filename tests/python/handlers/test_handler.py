@@ -676,7 +676,7 @@ def test_a_lifespan_that_fails_starts_no_worker() -> None:
 
 
 def test_workers_are_refused_with_the_reason(app: leveret.App) -> None:
-    with pytest.raises(ValueError, match="no task is registered"):
+    with pytest.raises(ValueError, match=r"no task is registered; import the modules .*App\(include="):
         app.worker().start()
     app.task(fails)
     for wrong in ({"threads": 0}, {"concurrency": 0}, {"threads": 1.5}, {"grace": -1}, {"log_level": "loud"}):

@@ -101,6 +101,15 @@ def test_it_may_start_before_anything_else_of_an_app(tmp_path: Path) -> None:
         until(lambda: page.get("/data/queues").json["queues"] != [], "the job is shown")
 
 
+def test_the_app_may_set_the_password(tmp_path: Path, url: str) -> None:
+    (tmp_path / "shop.py").write_text(
+        "import os, leveret\nos.environ['LEVERET_DASHBOARD_PASSWORD'] = 'correct horse'\napp = leveret.App()\n"
+    )
+    with dashboard(tmp_path, "shop:app", "--url", url, "--user", "ann") as page:
+        assert page.get("/data/about").status == 401
+        assert page.act("login", {"user": "ann", "password": "correct horse"}).status == 200
+
+
 def test_a_login_is_needed_where_one_was_asked_for(tmp_path: Path, url: str) -> None:
     (tmp_path / "password").write_text("correct horse\n")
     with dashboard(tmp_path, "--url", url, "--user", "ann", "--password-file", "password") as page:
