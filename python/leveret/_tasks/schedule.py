@@ -28,11 +28,13 @@ __all__ = [
     "Maker",
     "application_of",
     "check",
+    "checksum",
     "decode",
     "define",
     "define_line",
     "encode",
     "given_name",
+    "package_of",
 ]
 
 ANYBODYS = ""
@@ -89,6 +91,11 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
         return f'{{"expires_at":{now + self.expires_ms},{line[1:]}\n'.encode()
 
 
+def checksum(name: str) -> int:
+    """Return what a `Maker` has in place of a name."""
+    return zlib.crc32(name.encode(errors="replace"))
+
+
 class Maker(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a version says about its application, to tell it from another application of the same name."""
 
@@ -96,10 +103,10 @@ class Maker(msgspec.Struct, frozen=True, omit_defaults=True):
     """Checksums of the names of its tasks' queues."""
     tasks: tuple[int, ...]
     """Checksums of the names of its tasks."""
-    place: int
-    """The checksum of the path of its first task's module."""
-    named: bool = False
-    """Whether it has `App(name=…)`."""
+    modules: tuple[int, ...]
+    """Checksums of the names of its tasks' modules."""
+    package: str | None = None
+    """With `App(name=…)`: what the application is called without it."""
     table: bool = False
     sends: bool = False
     """Whether its middleware sees the job of a schedule in its code."""
@@ -110,14 +117,18 @@ class Maker(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return which work needs this version's code. The version with the greatest value leads its application."""
         return self.table, self.sends, self.keeps_dead
 
-    def is_another(self, other: Maker) -> bool:
-        """Tell whether two makers are different applications, and not two versions of one."""
-        if self.named or other.named:
+    def may_be_another(self, other: Maker) -> bool:
+        """Tell whether two makers look like different applications. A deployment can look the same."""
+        if self.package is not None or other.package is not None:
             return False
-        moved = self.place != other.place
-        if set(self.queues).isdisjoint(other.queues):
-            return moved or self.tasks != other.tasks
-        return moved and set(self.tasks).isdisjoint(other.tasks)
+        return set(self.queues).isdisjoint(other.queues) or set(self.tasks).isdisjoint(other.tasks)
+
+    def is_another(self, other: Maker) -> bool:
+        """Tell whether two makers are different applications, and neither versions nor parts of one."""
+        if not self.may_be_another(other) or set(self.modules).isdisjoint(other.modules):
+            return False
+        common = len(set(self.tasks).intersection(other.tasks))
+        return set(self.queues).isdisjoint(other.queues) and 2 * common <= min(len(self.tasks), len(other.tasks))
 
 
 class Group(msgspec.Struct, omit_defaults=True):
@@ -148,8 +159,11 @@ given_name: Callable[[AnyApp], str | None] = attrgetter("_name")
 
 def application_of(app: AnyApp) -> str:
     """Return what an application is called among schedules: its name, or else its outermost package."""
-    if name := given_name(app):
-        return name
+    return given_name(app) or package_of(app)
+
+
+def package_of(app: AnyApp) -> str:
+    """Return the outermost package of an application's tasks, or their module."""
     rows = registry_of(app).rows
     functions = [spec_of(task).function for task in app.tasks.values()] + ([rows] if rows else [])
     return outermost_package(str(getattr(functions[0], "__module__", ""))) if functions else ANYBODYS

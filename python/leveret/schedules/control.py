@@ -292,12 +292,14 @@ def _states(client: Client, jobs: dict[str, str], chosen: dict[str, tuple[Defini
 def _without(known: Known, name: str, application: str) -> list[Change]:
     """Return the fact changes that remove a schedule of code or a table; none if a worker still declares it."""
     changes: list[Change] = []
+    has_a_name_now = any(each.maker and each.maker.package == application for each in known.groups.values())
     for key, group in known.groups.items():
         left = [each for each in group.schedules if name not in {each.name, f"{application}.{each.name}"}]
         if group.application != application or len(left) == len(group.schedules):
             continue
         # Earlier releases do not note that they read a table.
-        if now() - known.alive.get(group.version, 0 if group.source == "code" else now()) < FORGOTTEN:
+        unnoted = 0 if group.source == "code" or has_a_name_now else now()
+        if now() - known.alive.get(group.version, unnoted) < FORGOTTEN:
             return []
         rest = encode(msgspec.structs.replace(group, schedules=left, version=""))
         if group.source == "code" and group.maker is None:  # a worker of an earlier release stores only a missing fact

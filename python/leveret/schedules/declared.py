@@ -9,14 +9,12 @@ without workers removes nothing.
 from __future__ import annotations
 
 import hashlib
-import sys
-import zlib
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from leveret._tasks.registry import registry_of
-from leveret._tasks.schedule import Group, Maker, application_of, decode, define, given_name
+from leveret._tasks.schedule import Group, Maker, application_of, checksum, decode, define, given_name, package_of
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Args
 from leveret.schedules.facts import Facts, split
@@ -113,6 +111,8 @@ def _defined(name: str, when: When, job: Args[Any]) -> Definition:
             raise
         kind = TypeError if isinstance(error, TypeError) else ValueError
         raise kind(f'cannot schedule "{name}": {error}') from error
+    except Exception as error:  # from the application's own code, such as a task's key function
+        raise ValueError(f'cannot schedule "{name}": {type(error).__name__}: {error}') from error
 
 
 def _mark(when: When, job: Args[Any]) -> tuple[Any, ...] | None:
@@ -167,16 +167,15 @@ class Declared:
 
 def _maker(app: AnyApp, schedules: list[Definition]) -> Maker:
     def checksums(names: Iterable[str]) -> tuple[int, ...]:
-        return tuple(sorted({zlib.crc32(name.encode(errors="replace")) for name in names})[:_MOST_CHECKSUMS])
+        return tuple(sorted(set(map(checksum, names)))[:_MOST_CHECKSUMS])
 
     registry = registry_of(app)
     tasks = list(app.load().values())
-    module = sys.modules.get(getattr(spec_of(tasks[0]).function, "__module__", "")) if tasks else None
     return Maker(
         queues=checksums(task.queue for task in tasks),
         tasks=checksums(task.name for task in tasks),
-        place=checksums([str(getattr(module, "__file__", ""))])[0],
-        named=given_name(app) is not None,
+        modules=checksums(str(getattr(spec_of(task).function, "__module__", "")) for task in tasks),
+        package=package_of(app) if given_name(app) else None,
         table=registry.rows is not None,
         sends=any(each.application for each in schedules),
         keeps_dead=registry.keep_dead_ms is not None,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from leveret._tasks.schedule import Maker, decode
+from leveret._tasks.schedule import Maker, checksum, decode
 from leveret.schedules.state import ADDED, ALIVE, ANSWERED_IN, CALL, GROUPS, SILENT, version_of
 
 if TYPE_CHECKING:
@@ -25,10 +25,15 @@ __all__ = ["Head", "Versions"]
 _NOTED_EVERY = 30_000
 
 
+class _Target(msgspec.Struct):
+    queue: str
+
+
 class Head(msgspec.Struct):
-    """A stored `Group` without its schedules."""
+    """A stored `Group`, with only the queues of its schedules."""
 
     application: str
+    schedules: list[_Target]
     maker: Maker | None = None
 
 
@@ -87,6 +92,9 @@ class Versions:
     def _is_of_earlier_release(self, version: str) -> bool:
         """Tell whether all workers of the version's application are of a release that answers no calls."""
         head = self.heads.get(version)
-        return head is not None and not any(
-            each.maker for each in self.heads.values() if each.application == head.application
-        )
+        if head is None or any(each.maker for each in self.heads.values() if each.application == head.application):
+            return False
+        # The application may have got its name together with the new release.
+        makers = (each.maker for each in self.heads.values() if each.maker)
+        renamed = {queue for maker in makers if maker.package == head.application for queue in maker.queues}
+        return not renamed or renamed.isdisjoint(map(checksum, {each.queue for each in head.schedules}))

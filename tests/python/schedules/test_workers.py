@@ -15,6 +15,7 @@ from leveret._base.clock import told_by
 from leveret._base.tick_ids import tick_of
 from leveret._monitoring.broker_metrics import Reader
 from leveret._tasks.publishing import connection_of
+from leveret._tasks.schedule import Group, define_line, encode
 from leveret.schedules import table as tables
 from leveret.schedules.leader import Keeper
 from leveret.schedules.troubles import troubles
@@ -56,10 +57,15 @@ class Site:
         self.running = []
         self.seen = set()
 
-    def start(self, schedules=(), *, when=MINUTELY, queue="default", task="note", table=None, **settings):
-        """Start a worker whose code has schedules: their names, or their arguments by name."""
+    def start(self, schedules=(), *, queue="default", task="note", module="test_workers", table=None, **settings):
+        """Start a worker whose code has schedules: their names, or their arguments by name. They use its first task."""
+        when = settings.pop("when", MINUTELY)
         app = self.stack.enter_context(leveret.App(self.url, schedules=table, **settings))
-        note = app.task(name=task, queue=queue)(lambda _text: None)
+
+        def function(_text): ...
+
+        function.__module__ = module
+        note, *_ = [app.task(name=name, queue=queue)(function) for name in task.split()]
         for name in schedules:
             app.schedule(name, when, note.args(schedules[name] if isinstance(schedules, dict) else name))
         connection = Connection(connection_of(app).client(), plain=True)
@@ -315,6 +321,16 @@ def test_a_bad_row_stops_no_other_and_is_named(site):
     assert len(set(rows.threads)) == 1
 
 
+def test_a_row_whose_key_cannot_be_computed_stops_no_other(site):
+    @site.app.task(ordered=True, key=lambda text: {"a": 1, "c": 3}[text])
+    def keyed(text): ...
+
+    site.start(table=lambda: [(text, MINUTELY, keyed.args(text)) for text in "abc"])
+    site.until(lambda: troubles(site.client))
+    assert site.listed() == ["a", "c"]
+    assert 'cannot schedule "b": KeyError' in troubles(site.client)[0]
+
+
 def test_the_next_worker_keeps_the_rows_while_the_database_is_away(site):
     rows = Rows(site)
     first, _ = (site.start(name="shop", table=rows) for _ in range(2))
@@ -371,6 +387,46 @@ def test_a_second_application_of_the_same_name_is_refused(site, shared):
     start("blog", name="blog")
     cleanups = ["blog cleanup", "shop cleanup"] if "schedules" in shared else []
     assert site.advance(61) == sorted(["blog", "shop", *cleanups])
+
+
+def test_applications_with_one_task_in_common_are_two_applications(site):
+    site.start(["cleanup"], task="cleanup order", queue="shop")
+    site.start(["cleanup"], task="cleanup post", queue="blog")
+    with pytest.raises(ValueError, match=r"App\(name="):
+        site.advance(3)
+
+
+@pytest.mark.parametrize(
+    "changed",
+    [{"queue": "new"}, {"queue": "new", "task": "a b c d"}, {"queue": "new", "task": "a b d"}, {"task": "d e f"}],
+    ids=["queues", "queues and a new task", "queues and a renamed task", "tasks"],
+)
+def test_a_rolling_deployment_may_change_all_queues_or_all_tasks(site, changed, caplog):
+    old = site.start({"cleanup": "old"}, task="a b c", table=list)
+    site.advance(20)
+    site.start({"cleanup": "new"}, **{"task": "a b c", **changed}, table=list)
+    assert site.advance(41) == ["new"]
+    assert caplog.text.count("App(name=") == 2  # once by each
+    site.stop(old)
+    assert site.advance(60) == ["new"]
+
+
+def test_parts_of_an_application_that_share_only_the_table_run_together(site):
+    for part in ("mail", "reports"):
+        site.start([part], task=part, queue=part, module=f"shop.{part}", table=list)
+    assert site.advance(61) == ["mail", "reports"]
+
+
+@pytest.mark.parametrize(("queue", "sent"), [("shop", ["kept"]), ("blog", ["kept", "removed", "row"])])
+def test_an_application_that_gets_its_name_at_an_upgrade_ends_only_its_own_old_schedules(site, queue, sent):
+    for key, source, name in (("0123456789abcdef", "code", "removed"), ("table", "table", "row")):
+        line = json.dumps({"task": "note", "args": [name], "retry_count": 0}).encode()
+        group = Group(source, "test_workers", site.now, [define_line(name, MINUTELY, "note", queue, line)])
+        site.client.set_facts([(f"schedules/test_workers/{key}", encode(group))])
+    site.start(["kept"], queue="shop", name="shop")
+    assert site.advance(61) == sent
+    site.app.schedules.remove("row")
+    assert "row" not in site.listed()
 
 
 def test_a_version_with_other_tasks_and_queues_starts_when_the_old_one_has_stopped(site):

@@ -47,9 +47,9 @@ def worker(folder, url, *words):
         process.wait(PATIENCE)
 
 
-def write_app(folder, queue="jobs", settings="", more=""):
+def write_app(folder, queue="jobs", settings="", more="", after=""):
     folder.mkdir(exist_ok=True)
-    (folder / "tasks.py").write_text(more + APP.format(queue=queue, settings=settings))
+    (folder / "tasks.py").write_text(more + APP.format(queue=queue, settings=settings) + after)
     return folder
 
 
@@ -83,17 +83,30 @@ def test_a_bad_row_is_in_the_log_the_list_and_the_doctors_checks(tmp_path, url):
     assert {"check": "schedules", "status": "warning", "detail": trouble} in checks
 
 
+def own_task(name):
+    return f'@app.task(queue="{name}")\ndef work_of_{name}() -> None: ...\n'
+
+
 def test_a_second_application_in_a_module_of_the_same_name_runs_once_it_has_a_name(tmp_path, url):
-    shop, blog = (write_app(tmp_path / name, name) for name in ("shop", "blog"))
+    shop, blog = (write_app(tmp_path / name, name, after=own_task(name)) for name in ("shop", "blog"))
     with worker(shop, url):
         until(lambda: ran(shop), "the first application runs")
         with worker(blog, url) as refused:
             assert refused.wait(PATIENCE) == 2
         assert "give this one a name: App(name=...)" in (blog / "log").read_text()
-        with worker(write_app(blog, "blog", 'name="blog"'), url):
+        with worker(write_app(blog, "blog", 'name="blog"', after=own_task("blog")), url):
             until(lambda: ran(blog), "the second application runs")
             before = len(ran(shop))
             until(lambda: len(ran(shop)) > before + 1, "the first one goes on")
+
+
+def test_a_new_version_in_another_directory_may_have_other_queues(tmp_path, url):
+    old, new = (write_app(tmp_path / name, name) for name in ("old", "new"))
+    with worker(old, url):
+        until(lambda: ran(old), "the old version runs")
+        with worker(new, url) as process:
+            until(lambda: ran(new) and "App(name=...)" in (new / "log").read_text(), "the new version runs, and warns")
+            assert process.poll() is None
 
 
 def test_schedules_go_on_after_rabbitmq_has_lost_its_streams(tmp_path, node):
@@ -110,6 +123,7 @@ def test_schedules_go_on_after_rabbitmq_has_lost_its_streams(tmp_path, node):
         until(lambda: min(map(ran(tmp_path).count, ("jobs", "added"))) > 1, "both schedules go on")
 
 
+@pytest.mark.nightly("waits for reports; tests/python/schedules/test_workers.py has a smaller twin")
 def test_no_job_starts_beside_the_last_one_after_a_takeover_on_rabbitmq_without_a_store(tmp_path, node):
     url = node.add_vhost(f"takeover-{time.time_ns()}")
     write_app(tmp_path, more="import os, time\n")
