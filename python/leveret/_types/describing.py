@@ -337,7 +337,7 @@ class _Walk:
             self.annotated = annotated
             self._inside.discard(id(value))
 
-    def _of_state_or_fields(self, value: Any, form: Any, shape: Shape) -> Any:
+    def _of_state_or_fields(self, value: Any, form: Any, shape: Shape) -> dict[str, Any] | None:
         """Return an object's state. If that cannot travel, its class may still make it from fields with their types."""
         try:
             return self._of_state(value, form, shape)
@@ -345,7 +345,7 @@ class _Walk:
             raise
         except _RefusedError:
             with suppress(_RefusedError):
-                said = self._of_parts(value, form, shape, None)
+                said: dict[str, Any] | None = self._of_parts(value, form, shape, None)
                 if is_same(value, _restored(form, said, shape), only_fields=True):
                     return said
             raise

@@ -109,7 +109,7 @@ def _member(form: Any, said: dict[str, Any], shape: Shape) -> Shape | None:
     found: list[Shape] = []
     with suppress(Exception):  # this program does not know the type
         if said.get("is") is not None or "dtype" in said:
-            found = shape.admitting(_class_of(said, shape) or type(restore(form, said, OPEN)))
+            found = shape.admitting(_class_of(said, shape) or type(restore(form, _without_parts(said), OPEN)))
     if not found or found[0].container:
         found = shape.admitting(type(shape.read(form)))
     return found[0] if found and not (found[0].container and found[1:]) else None
@@ -151,11 +151,17 @@ def _as_member(form: Any, said: dict[str, Any], member: Shape) -> Any:
             _warn_of_missing(own[1], member.name)
         return _object(form, said, member)
     if kind is None and (own is not None or "dtype" in said):
+        is_array = "dtype" in said and arrays.is_numpy(member.kind)
         with suppress(Exception):  # the annotation may accept the JSON all the same
-            value = _of_own_type(form, said, OPEN, None)
+            value = _of_own_type(form, said if is_array else _without_parts(said), OPEN, None)
             if member.admitting(type(value)) and ("dtype" not in said or _has_dtype(value, member)):
                 return value
     return member.read(form)
+
+
+def _without_parts(said: dict[str, Any]) -> dict[str, Any]:
+    """Return a type without those of its parts, which could name classes that the annotation does not allow."""
+    return {name: said[name] for name in ("is", "dtype", "shape") if name in said}
 
 
 def _has_dtype(value: Any, member: Shape) -> bool:

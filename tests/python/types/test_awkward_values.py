@@ -8,12 +8,16 @@ import os
 import threading
 from collections import OrderedDict
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
+from uuid import UUID
 
+import msgspec
 import pydantic
 import pytest
 from leveret import _core
 from leveret._types.signature import compile_signature
+from leveret._types.type_tags import restored
 from support.sent_values import DAY, Box, Event, travelled
 from typing_extensions import TypedDict
 
@@ -151,3 +155,21 @@ def test_a_secret_that_the_class_reads_itself_is_not_stored(monkeypatch: pytest.
     for value in (shop, Bank()):
         assert b"hush" not in (line_of(type(value), value) + line_of(Any, value)).lower()
         assert [each._token for each in arrivals(value)] == ["hush"] * 4  # noqa: SLF001
+
+
+@dataclasses.dataclass
+class Alarm:
+    def __post_init__(self) -> None:
+        pytest.fail("a job has made an object that its annotation does not allow")
+
+
+ALARM = ["class", f"{__name__}:Alarm"]
+
+
+@pytest.mark.parametrize("annotation", [Path, UUID | str, list[Path] | int])
+@pytest.mark.parametrize(
+    "types", [{"is": "tuple", "each": ALARM}, {"dtype": "|O", "shape": [1], "items": {"at": {"0": ALARM}}}]
+)
+def test_a_job_cannot_make_objects_for_an_annotation_without_classes(annotation: Any, types: Any) -> None:
+    with pytest.raises(msgspec.ValidationError):
+        restored([{}], types, annotation)
