@@ -1,4 +1,8 @@
-"""Ten times a large site, in each direction: everything works, and the cost grows no faster than the work."""
+"""Ten times a large site, in each direction: everything works, and the cost grows no faster than the work.
+
+Here are 5,000 tasks and 500 queues. The other directions are beside the fixtures that they need: 200,000 cancellations
+in jobs/test_cancellations.py, 200,000 dead jobs in admin/test_many_dead.py, 20,000 schedules in schedules/test_many.py.
+"""
 
 from __future__ import annotations
 
