@@ -73,11 +73,10 @@ void drop_earlier_ends(std::vector<result_chunk>& results) {
   kept.reserve(results.size());
   for (result_chunk& result : results) {
     if (const unix_ms since = take_mark(result); since != 0) {
-      // The note of a new send always counts, because its sender's clock may be behind that of the earlier one.
-      const bool sent_again = result.data.rfind(R"({"line":1,"count":0,"state":"replayed")", 0) == 0;
+      // Only the note of a send makes earlier jobs obsolete. A replayed job may exist beside one that was sent later.
       unix_ms& newest = current[result.id];
-      if (since < newest && !sent_again) continue;
-      newest = since;
+      if (result.data.rfind(R"({"line":1,"count":0,"state":"replayed")", 0) == 0) newest = since;
+      if (since < newest) continue;
     }
     kept.push_back(std::move(result));
   }

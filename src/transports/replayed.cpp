@@ -35,7 +35,6 @@ std::optional<result_chunk> replayed_chunk(const browse_entry& dead, const messa
   chunk.reply = again.reply;
   chunk.last_line = chunk.first_line;
   append_replayed_result(chunk.data, chunk.first_line, again.id);
-  mark_result(chunk, again);
   return chunk;
 }
 
@@ -57,7 +56,9 @@ std::optional<result_chunk> restarted_chunk(const message& m) {
   if (!c || !has_chosen_id(m)) return std::nullopt;
   browse_entry earlier;
   earlier.id = c->job;
-  return replayed_chunk(earlier, m);
+  std::optional<result_chunk> chunk = replayed_chunk(earlier, m);
+  if (chunk) mark_result(*chunk, m);
+  return chunk;
 }
 
 }  // namespace leveret::core
