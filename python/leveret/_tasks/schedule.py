@@ -71,6 +71,8 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
     """The queue that gets a notice when the job finishes."""
     max_crashes: int = 0
     """After how many crashes the job is dead; 0 uses the worker's setting."""
+    unread: bool = False
+    """Whether it is a row of a table that cannot be read now. It sends nothing, and keeps its state."""
 
     @property
     def when(self) -> When:

@@ -98,7 +98,7 @@ class Scheduler:
         self._living: dict[str, bool | None] = {}
         self._renamed: set[str] = set()
         self._held: set[str] = set()
-        """The schedules that are due but not in the heap, because they are paused or their version sends nothing."""
+        """The schedules that are due but not in the heap, because they are paused or unread, or of a silent version."""
         self._unsaved: set[str] = set()
         self._single: set[str] = set()
         """The schedules whose states have facts of their own."""
@@ -163,7 +163,12 @@ class Scheduler:
             entry.due = now + _SECOND  # it is due again unless this step handles it
             pause = self._known.pauses.get(name)
             is_paused = pause is not None and pause.until is None and pause.holds(now)
-            if is_paused or name in self._renamed or not self._living.get(entry.version, True):
+            if (
+                is_paused
+                or entry.definition.unread
+                or name in self._renamed
+                or not self._living.get(entry.version, True)
+            ):
                 self._held.add(name)
             else:
                 due.append(entry)

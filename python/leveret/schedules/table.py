@@ -17,7 +17,7 @@ from leveret.schedules.declared import defined, table_changes
 from leveret.schedules.state import GROUPS, TROUBLES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
     from contextvars import Context
 
     from leveret._tasks.registry import AnyApp, Row
@@ -182,18 +182,24 @@ class Table:
         rows, invalid, error = answer
         if rows or invalid or error is None or isinstance(error, ValueError):
             self._worked, self._limit = time.monotonic(), _LIMIT
-        before = stored if self.rows is None and self._trusts_stored else self.rows
+        before = stored if self.rows is None else self.rows
+        is_current = self.rows is not None or self._trusts_stored
         troubles = list(invalid.values())
+        given = {each.name for each in rows}
         if error is None:
-            self.rows = rows
+            self.rows = _unread(each for each in before if each.name in invalid and each.name not in given) + rows
         else:
+            reached = _reached(before, {*invalid, *given}) if is_current else len(before)
+            waiting, later = _unread(each for each in before[:reached] if each.name not in given), before[reached:]
             where = f' after the row "{rows[-1].name}"' if rows else ""
-            kept = ", the last ones stay" if before else ""
+            kept = ", the unread rows wait" if waiting or later else ""
+            if not all(each.unread for each in later):
+                kept = ", the last ones stay"
             troubles.insert(
                 0, f"cannot read the application's table of schedules{where}{kept}: {type(error).__name__}: {error}"
             )
-            if rows or before is not None:
-                self.rows = rows + _not_reached(before or [], {*invalid, *(each.name for each in rows)})
+            if rows or is_current:
+                self.rows = waiting + rows + later
         more = f" (and {len(troubles) - 1:,} more invalid rows)" if len(troubles) > 1 else ""
         trouble = troubles[0].partition("\n")[0][:_MOST_TEXT] + more if troubles else ""
         if trouble and trouble != self._trouble:
@@ -201,7 +207,11 @@ class Table:
         self._trouble = trouble
 
 
-def _not_reached(before: list[Definition], given: set[str]) -> list[Definition]:
-    """Return the rows that followed the last of the given ones. An earlier row that was not given is deleted."""
-    reached = max((place for place, each in enumerate(before, 1) if each.name in given), default=0)
-    return before[reached:]
+def _reached(before: list[Definition], given: set[str]) -> int:
+    """Return how many rows there were up to the last of the given ones."""
+    return max((place for place, each in enumerate(before, 1) if each.name in given), default=0)
+
+
+def _unread(rows: Iterable[Definition]) -> list[Definition]:
+    """Mark rows that may have been edited or deleted. Removing them would lose their missed ticks."""
+    return [msgspec.structs.replace(each, unread=True) for each in rows]

@@ -321,6 +321,43 @@ def test_a_bad_row_stops_no_other_and_is_named(site):
     assert len(set(rows.threads)) == 1
 
 
+@pytest.mark.parametrize("bad", [ValueError("31 February"), None], ids=["raises", "invalid"])
+@pytest.mark.parametrize("restarts", [1, 2])
+def test_a_row_that_could_not_be_read_sends_its_missed_job_when_it_can(site, caplog, bad, restarts):
+    rows = Rows(site)
+    worker = site.start(name="shop", table=rows)
+    rows.are(a="a", b="b", c="c", deleted="deleted")
+    assert site.advance(61) == ["a", "b", "c", "deleted"]
+    site.stop(worker)
+    site.advance(60)
+    rows.rows = {"a": "a", "b": bad, "c": "c"}
+    sent = []
+    for _ in range(restarts):
+        if site.running:
+            site.stop(worker)
+        worker = site.start(name="shop", table=rows)
+        rows.are(**rows.rows)
+        sent += site.advance(10)
+    assert sent == (["a"] if bad else ["a", "c"])
+    assert {"a", "b", "c"} <= set(site.listed())
+    assert "stay" not in caplog.text
+    assert ("the unread rows wait" in troubles(site.client)[0]) == bool(bad)
+    rows.are(a="a", b="b", c="c")
+    assert site.advance(2) == (["b", "c"] if bad else ["b"])
+    assert site.listed() == ["a", "b", "c"]
+
+
+def test_a_row_that_the_function_skips_before_it_raises_sends_its_missed_job_later(site):
+    rows = Rows(site)
+    site.start(name="shop", table=rows)
+    rows.are(a="a", b="b")
+    assert site.advance(61) == ["a", "b"]
+    rows.are(b="b", end=ValueError("a: 31 February"))
+    assert site.advance(65) == ["b"]
+    rows.are(a="a", b="b")
+    assert site.advance(2) == ["a"]
+
+
 def test_a_row_whose_key_cannot_be_computed_stops_no_other(site):
     @site.app.task(ordered=True, key=lambda text: {"a": 1, "c": 3}[text])
     def keyed(text): ...

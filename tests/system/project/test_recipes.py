@@ -79,6 +79,22 @@ with Engine(app) as engine:
     assert printed("periodic-tasks.md", program) == ["[('cooks',)]"]
 
 
+def test_an_invalid_expression_in_the_table_stops_no_later_row(printed):
+    program = """
+import sqlite3
+from shop import rows
+database = sqlite3.connect("shop.db", isolation_level=None)
+database.execute("CREATE TABLE reminders (name, cron, people, enabled)")
+database.execute("INSERT INTO reminders VALUES ('a', '61 9 * * *', 'cooks', 1), ('b', '@daily', 'guests', 1)")
+try:
+    for name, _, _ in rows():
+        print(name)
+except ValueError as error:
+    print(str(error).partition(":")[0])
+"""
+    assert printed("periodic-tasks.md", program) == ["b", 'row "a"']
+
+
 def test_the_code_is_mailed_before_the_newsletter(printed):
     program = """
 from mails import app, send_code, send_newsletter
