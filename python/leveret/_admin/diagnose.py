@@ -101,7 +101,7 @@ def why(client: Client, job_id: str, queue: str | None = None) -> str | None:
     """
     job_id = with_slash(job_id)
     job, message = locate(client, job_id, queue, sure=False)
-    if job is not None and message is None:
+    if job is not None and message is None and job.state != "pending":
         return _of_ended(job)
     running = workers(client)
     if not isinstance(job, Job) or message is None:

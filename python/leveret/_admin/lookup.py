@@ -15,6 +15,7 @@ from leveret._admin.jobs import DeadJob, Outcome, browse, messages
 from leveret._admin.queues import family, has_some, known_queues, stats_of
 from leveret._admin.read_ahead import ahead
 from leveret._base.errors import NotFound
+from leveret._base.job_ids import is_made
 from leveret._jobs.result_chunks import ChunkReader, Row
 from leveret._jobs.state import REPLAYED
 from leveret._types.encoding import to_builtins
@@ -112,6 +113,9 @@ def locate(
         job, message = next(_candidates(client, spelled, queues), (None, None))
         found = job or _end(client, spelled)  # it may have finished during the search
         if found is not None:
+            # The store has the same note for a send with a chosen id as for a replay.
+            if found.state == REPLAYED and not is_made(spelled) and not abilities(client).shows_waiting_jobs:
+                return Outcome(spelled, "pending"), None
             return found, message
     return None, None
 
@@ -133,6 +137,8 @@ def _cancellable(client: Client, id_: str) -> str:
     """
     if _place(id_)[0]:
         return id_
+    if _end(client, f"{id_}/1") is not None:  # a store notes each send with a chosen id
+        return f"{id_}/1"
     if abilities(client).shows_waiting_jobs:
         if locate(client, f"{id_}/1")[0] is not None:
             return f"{id_}/1"

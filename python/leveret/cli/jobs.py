@@ -144,6 +144,8 @@ def cancel(jobs: tuple[str, ...], terminate: bool, url: str | None, as_json: boo
     """Cancel the jobs with the ids JOB.
 
     Waiting jobs do not run any more. Running jobs are asked to stop: their handlers see `current_job().cancelled`.
+
+    On RabbitMQ without a results store, add /1 to an id that your application chose: order-17/1.
     """
     broker = _common.client(url, must_exist=True)
     ended = lookup.cancel(broker, jobs, terminate=terminate)

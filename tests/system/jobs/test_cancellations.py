@@ -1,5 +1,6 @@
 """A cancelled job never starts, and a cancellation does not reach a later job with the same id."""
 
+import json
 import os
 import sqlite3
 import uuid
@@ -82,6 +83,33 @@ def test_a_job_that_is_sent_again_can_be_cancelled_again(site):
     with site.worker(threads=1):
         last.result(PATIENCE)
     assert site.began() == ["other"]
+
+
+@pytest.mark.long("starts commands and a worker")
+@pytest.mark.parametrize(("site", "end"), [("rabbitmq-with-store", ""), ("rabbitmq", "/1")], indirect=["site"])
+def test_the_command_cancels_a_job_by_its_chosen_id(site, end):
+    site.send("remind", "cancelled", id=site.id)
+    refused = command("jobs", "cancel", site.id if end else "never-sent", "--url", site.url, expect=2)
+    assert "/1" in refused.stderr
+    command("jobs", "cancel", site.id + end, "--url", site.url)
+    last = site.send("remind", "other")
+    with site.worker(threads=1):
+        last.result(PATIENCE)
+    assert site.began() == ["other"]
+
+
+@pytest.mark.parametrize("site", ["rabbitmq-with-store"], indirect=True)
+def test_a_waiting_job_with_a_chosen_id_is_not_shown_as_replayed(site):
+    job = site.send("remind", "waits", id=site.id)
+    shown = json.loads(command("jobs", "show", job.id, "--json", "--url", site.url).stdout)
+    assert shown["job"]["state"] == job.state() == "pending"
+    assert "no worker reads it" in command("jobs", "why", job.id, "--queue", site.queue, "--url", site.url).stdout
+
+
+@pytest.mark.parametrize("site", ["rabbitmq"], indirect=True)
+def test_without_a_store_only_the_job_that_send_returned_can_be_used(site):
+    with pytest.raises(leveret.Unsupported, match="keep them in a store"):
+        site.app.job(site.send("remind", "waits").id)
 
 
 @pytest.mark.parametrize("terminate", [False, True])
