@@ -42,6 +42,13 @@ class Selection:
         self._meant = meant
         self._every = every
         self._found: dict[str, dict[str, str]] | None = None
+        self._reasons: set[str] = set()
+
+    @property
+    def reasons(self) -> set[str]:
+        """Why they are dead."""
+        self._read()
+        return self._reasons
 
     @property
     def count(self) -> int:
@@ -67,6 +74,7 @@ class Selection:
             self._found = {}
             for queue, cursor, job in _matching(self._client, _queues(self._client, self._meant), self._meant):
                 self._found.setdefault(queue, {})[cursor] = job.id
+                self._reasons.add(job.reason)
         return self._found
 
     def _change(self, change: Callable[[str, Sequence[str], bool, Sequence[str]], int]) -> int:

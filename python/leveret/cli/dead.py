@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from typing import TYPE_CHECKING
 
@@ -11,6 +12,7 @@ from leveret._admin.dead_jobs import Selection, dead_with_id, list_dead
 from leveret._admin.losses import lost_dead_jobs
 from leveret._admin.queues import check_name
 from leveret._admin.search import Filter, Search
+from leveret._base.config import KEYS
 from leveret.cli import _common, _search
 
 if TYPE_CHECKING:
@@ -132,6 +134,13 @@ def _change(
         raise NotFound(
             f"cannot find {len(missing)} of the {named} jobs among the dead jobs of {queue} at "
             f"{broker.where()} that fit the filters: see leveret dead list {queue}"
+        )
+    keys = KEYS["signing_keys"].variable
+    if verb == "replay" and found.reasons & {"unsigned", "bad_signature"} and not os.environ.get(keys):
+        print(
+            "warning: workers have refused jobs among these for their signatures, and this command has no keys. "
+            f"Workers with keys will refuse the replayed jobs as unsigned: set {keys}",
+            file=sys.stderr,
         )
     count = f"{found.count:,} dead job{'s' * (found.count != 1)}"
     if found.count and not yes:

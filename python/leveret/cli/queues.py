@@ -19,6 +19,8 @@ def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, as
 
     Without names, it shows all queues. RabbitMQ cannot list its queues: there it shows `default`, `native` and those
     that workers read. A dash means that the broker cannot tell.
+
+    `dead` counts jobs. On RabbitMQ it counts messages, so there may be more dead jobs.
     """
     broker = _common.client(url, must_exist=True)
     found = list_queues(broker, [*names, *queues])
