@@ -10,7 +10,7 @@ from typing import Any
 
 from leveret._types.objects import MOST_CLASSES, is_object, origin_of
 
-__all__ = ["find_class", "find_subclass", "is_findable", "name_of"]
+__all__ = ["find_class", "find_subclass", "is_findable", "is_namesake", "name_of"]
 
 
 @functools.lru_cache(MOST_CLASSES)
@@ -24,6 +24,12 @@ def is_findable(kind: Any) -> bool:
     """Return whether a program that has loaded the module of a class finds the class by its name."""
     name = name_of(kind)
     return not name.startswith("__main__:") and origin_of(find_class(name)) is origin_of(kind)
+
+
+@functools.lru_cache(MOST_CLASSES)
+def is_namesake(kind: Any, base: Any) -> bool:
+    """Return whether a class or one of its bases has the name of `base`, as after a notebook's cell has run again."""
+    return is_object(kind) and is_object(base) and name_of(origin_of(base)) in map(name_of, kind.__mro__)
 
 
 def find_class(name: str) -> Any:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import copy
 import datetime as dt
 import enum
+import json
 from contextlib import suppress
 from contextvars import Context
 from functools import cached_property
@@ -19,10 +20,10 @@ import msgspec
 
 from leveret import _core
 from leveret._types import arrays
-from leveret._types.class_names import find_subclass, is_findable, name_of
+from leveret._types.class_names import find_class, find_subclass, is_findable, name_of
 from leveret._types.decoding import mismatch
 from leveret._types.encoding import to_builtins
-from leveret._types.equality import is_same
+from leveret._types.equality import changed_field, is_same
 from leveret._types.leaves import NAMES, built, leaf_type
 from leveret._types.objects import attributes, class_of, fields, has_own_code, is_model, is_object, origin_of, parts_of
 from leveret._types.shapes import ARRAYS, NOTHING, OPEN, PLAIN, Shape, shape_of, shape_of_class
@@ -94,7 +95,7 @@ class Describer:
             return self._by_class[kind]
         if kind is tuple and shape.is_open and PLAIN.issuperset(map(type, value)):
             return '"tuple"'
-        if kind is shape.kind is dt.datetime and not hasattr(value.tzinfo, "key"):
+        if kind is shape.kind is dt.datetime and not (value.fold or hasattr(value.tzinfo, "key")):
             return None
         form, walk = msgspec.json.decode(data), _Walk(data)
         try:
@@ -143,7 +144,26 @@ def _restored(form: Any, found: Any, shape: Shape) -> Any:
         raise invalid from None
 
 
+def _check_fields(value: Any, form: Any, found: Any, shape: Shape) -> None:
+    """Raise if the class that a worker makes of an object would change the value of a field."""
+    path = None
+    with suppress(_InvalidError):  # the check of the whole value reports it
+        path = changed_field(value, _restored(form, found, shape))
+    if path is not None:
+        error = _InvalidError(
+            f"it would arrive with another value, because its object is converted to another class for the annotation "
+            f"{shape.kind.__qualname__}; create the object with the annotated class, or send a dict"
+        )
+        error.path = path
+        raise error
+
+
 def _lost(value: Any) -> _RefusedError:
+    with suppress(TypeError, ValueError, RecursionError):
+        words: list[str] = []
+        json.loads(json.dumps(to_builtins(value)), parse_constant=words.append)
+        if words:
+            return _RefusedError("NaN and infinities cannot be written as JSON; send None or text in their place")
     return _RefusedError(
         f"a value of type {type(value).__qualname__} would not arrive as it was sent; send its data as dict, list, "
         "str or numbers"
@@ -222,6 +242,12 @@ class _Walk:
                     "NaN, infinities and complex numbers can be sent only as NumPy's types; annotate it with one"
                 )
             return None
+        found = self._of_converted_parts(value, form, member)
+        if self.annotated and member.has_fields and (is_model(member.kind) or is_object(class_of(value))):
+            _check_fields(value, form, found, member)
+        return found
+
+    def _of_converted_parts(self, value: Any, form: Any, member: Shape) -> Any:
         if is_model(member.kind) and issubclass(type(value), dict):  # the model gets the dict as it is
             with suppress(_UnnamedError):
                 return self._of_parts(value, form, OPEN, None)
@@ -237,7 +263,10 @@ class _Walk:
         if arrays.is_numpy(kind):
             return self._of_array(value, form, shape)
         if is_object(kind) and shape.container is None:
-            return self._of_object(value, form, shape)
+            found = self._of_object(value, form, shape)
+            if self.annotated and shape.has_fields and kind is not shape.kind and not is_findable(kind):
+                _check_fields(value, form, found, shape)  # a worker takes the newest class of this name
+            return found
         if issubclass(kind, (*ARRAYS, dict)) and (shape.is_open or shape.container is not None):
             base = next((each for each in ARRAYS[1:] if issubclass(kind, each)), shape.container)
             return self._of_parts(value, form, shape, None if base is shape.container else NAMES[base])
@@ -538,8 +567,11 @@ def _check_findable(kind: Any, shape: Shape) -> None:
         return
     if shape.is_open:
         raise _UnnamedError(_unfound(kind))
-    # A function that defines both classes does so in the worker too.
-    if is_findable(shape.kind) or find_subclass(origin_of(shape.kind), name_of(kind)) is not kind:
+    base, name = origin_of(shape.kind), name_of(kind)
+    if shape.has_fields and not issubclass(kind, base):  # one of the two was defined again
+        return
+    # A function or a notebook that defines both classes does so in the worker too.
+    if is_findable(shape.kind) or (find_subclass(base, name) is not kind and find_class(name) is None):
         raise _RefusedError(_unfound(kind))
 
 

@@ -20,6 +20,7 @@ __all__ = ["TEXT_MODULES", "is_text", "to_builtins"]
 
 _MASK = "**********"
 """The text that pydantic writes for a secret."""
+_FOR_BYTES = '; for bytes that are not text, set ser_json_bytes="base64" and val_json_bytes="base64" in model_config'
 TEXT_MODULES = {"pathlib", "ipaddress", "fractions", "zoneinfo"}
 """Modules with classes whose objects can be created from their text."""
 _MINUTE = dt.timedelta(minutes=1)
@@ -91,7 +92,8 @@ def _of_model(model: Any, dump: Callable[..., Any], *, typed: bool) -> Any:
     try:
         form = dump(model, mode="json", by_alias=False, round_trip=True, **options)
     except ValueError as error:
-        raise TypeError(f"pydantic cannot write {type(model).__name__} as JSON: {error}") from error
+        remedy = _FOR_BYTES if "utf-8" in str(error).lower() and "surrogate" not in str(error) else ""
+        raise TypeError(f"pydantic cannot write {type(model).__name__} as JSON: {error}{remedy}") from error
     try:
         masked = _MASK.encode() in msgspec.json.encode(form)
     except Exception:  # noqa: BLE001 - the extension module says what is wrong with it, and where

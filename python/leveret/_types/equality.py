@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import decimal
 import enum
 import functools
 import types
@@ -10,12 +11,13 @@ from collections import deque
 from typing import Any, NamedTuple
 
 from leveret._types.arrays import is_numpy
-from leveret._types.class_names import is_findable
+from leveret._types.class_names import is_findable, name_of
 from leveret._types.objects import MOST_CLASSES, attributes, class_of, fields, is_model, is_object, origin_of
 
-__all__ = ["is_same"]
+__all__ = ["changed_field", "is_same"]
 
 _SCALARS = {str, int, bool, type(None)}
+_NUMBERS = {int, float, decimal.Decimal}
 _BASES = {str, int, float, list, tuple, dict, set, frozenset}
 
 
@@ -38,6 +40,35 @@ def is_same(sent: Any, arrived: Any, *, remade: bool = False, only_fields: bool 
         return _same(sent, arrived, _How(set(), remade, only_fields))
     except Exception:  # noqa: BLE001 - a type's own `==` may raise anything
         return False
+
+
+def changed_field(sent: Any, arrived: Any, *, in_object: bool = False) -> str | None:
+    """Return the path of a field that has another value after its object has become one of another class, or None.
+
+    A field that only one class has does not count. Nor does a value that is converted to another type.
+    """
+    kind, other = class_of(sent), class_of(arrived)
+    if is_same(sent, arrived):
+        return None
+    parts: list[tuple[str, Any, Any]]
+    if all(is_object(each) or issubclass(each, dict) for each in (kind, other)):
+        ours, theirs = _by_name(sent), _by_name(arrived)
+        parts = [(f".{name}", each, theirs[name]) for name, each in ours.items() if name in theirs]
+        in_object = is_object(kind) or (in_object and not is_object(other))  # a class may convert what a dict has
+    elif issubclass(kind, (list, tuple)) and issubclass(other, (list, tuple)) and len(sent) == len(arrived):
+        parts = [(f"[{place}]", each, arrived[place]) for place, each in enumerate(sent)]
+    elif kind is not other and {kind, other} <= _NUMBERS:
+        return "" if in_object and float(sent) != float(arrived) else None
+    else:
+        is_comparable = (kind is other and not is_numpy(kind)) or sent is None or arrived is None
+        return "" if in_object and is_comparable else None
+    paths = ((place, changed_field(one, two, in_object=in_object)) for place, one, two in parts)
+    return next((place + path for place, path in paths if path is not None), None)
+
+
+def _by_name(value: Any) -> dict[Any, Any]:
+    kind = class_of(value)
+    return {each.name: getattr(value, each.name, None) for each in fields(kind)} if is_object(kind) else dict(value)
 
 
 def _same(sent: Any, arrived: Any, how: _How) -> bool:  # noqa: PLR0911 - one for each kind
@@ -85,6 +116,8 @@ def _may_become(kind: Any, other: Any) -> bool:
     """Return whether a value may arrive with another class: 1 as 1.0, and a subclass that has no name in jobs."""
     if (kind, other) == (int, float) or origin_of(kind) is origin_of(other):
         return True
+    if is_object(kind) and name_of(kind) == name_of(other):  # the class was defined again
+        return True
     return other in _BASES and issubclass(kind, other) and not (kind is bool or is_numpy(kind) or is_findable(kind))
 
 
@@ -122,7 +155,8 @@ def _written(kind: Any) -> set[str]:
 
 
 def _clock(value: Any) -> tuple[Any, ...]:
-    return value.replace(tzinfo=None), value.utcoffset(), getattr(value.tzinfo, "key", None)
+    zone = value.fold if value.tzinfo is None else getattr(value.tzinfo, "key", None)
+    return value.replace(tzinfo=None), value.utcoffset(), zone
 
 
 def _settings(value: Any, how: _How) -> dict[str, Any]:

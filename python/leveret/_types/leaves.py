@@ -34,6 +34,8 @@ NAMES: dict[type, str] = {
     set: "set",
     frozenset: "frozenset",
 }
+_FOLD = "fold"
+"""In place of a time zone: the second of two equal local times. Workers ignore a zone that they do not know."""
 _READ: dict[str, Any] = {
     "int": int,
     "str": str,
@@ -55,6 +57,8 @@ def leaf_type(value: Any) -> Any:
     kind = class_of(value)
     if kind is dt.datetime or kind is dt.time:
         zone = getattr(value.tzinfo, "key", None)  # of a ZoneInfo
+        if value.fold and value.tzinfo is None:
+            zone = _FOLD
         return kind.__name__ if zone is None else [kind.__name__, zone]
     if issubclass(kind, enum.Enum):
         return ["enum", name_of(kind)]
@@ -76,6 +80,8 @@ def built(own: Any, form: Any) -> Any:
         return decode_hook(_text_class(detail), form)
     if name in {"datetime", "time"}:
         value = msgspec.convert(form, getattr(dt, name))
+        if detail == _FOLD:
+            return value.replace(fold=1)
         return value if detail is None else _in_zone(value, detail)
     if name == "enum":
         kind = find_class(detail)

@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 
 from leveret._types.arrays import is_numpy
-from leveret._types.class_names import name_of
+from leveret._types.class_names import is_namesake, name_of
 from leveret._types.decoding import UNIONS, decode_hook, meaning, readable
 from leveret._types.objects import MOST_CLASSES, fields, has_own_code, is_model, is_object, is_typed_dict, origin_of
 
@@ -139,7 +139,7 @@ class Shape:
         )
 
     def _admits(self, kind: Any) -> bool:
-        if kind is self.kind:
+        if kind is self.kind or (self.has_fields and is_namesake(kind, self.kind)):
             return True
         if self.kind is typing.Literal:
             return any(type(each) is kind for each in self._arguments)

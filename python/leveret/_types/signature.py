@@ -8,6 +8,7 @@ reads it back as the annotation, as a worker will do.
 from __future__ import annotations
 
 import inspect
+import re
 import typing
 from typing import TYPE_CHECKING, Any
 
@@ -32,6 +33,7 @@ __all__ = [
 ]
 
 _Check = typing.Callable[[bytes], "tuple[str, str] | None"]
+_DECIMAL = re.compile(rb'"-?[0-9][0-9.E+-]*"')
 _UNTYPED = describer_of(Any)
 
 # The exact types that need no further check, as bits for signature.hpp. For type checkers, an int is also a float.
@@ -108,7 +110,10 @@ def _checks(annotation: Any) -> tuple[int, _Check | None, Describer | None]:
         try:
             decoder.decode(data)
         except msgspec.ValidationError as error:
-            return mismatch(error)
+            path, text = mismatch(error)
+            if text.startswith("expected float") and text.endswith("got str") and _DECIMAL.search(data):
+                text += "; a Decimal is sent as str too: convert the value with float(), or annotate it with Decimal"
+            return path, text
         return None
 
     types = describer_of(annotation)

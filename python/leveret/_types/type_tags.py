@@ -147,7 +147,7 @@ def _as_member(form: Any, said: dict[str, Any], member: Shape) -> Any:
     if kind is not None and member.admitting(kind):
         return _of_own_type(form, said, member, kind)
     if kind is None and (member.has_fields or ("state" in said and own is None)):
-        if own is not None and own[0] == "class":
+        if own is not None and own[0] == "class" and own[1] != member.name:
             _warn_of_missing(own[1], member.name)
         return _object(form, said, member)
     if kind is None and (own is not None or "dtype" in said):

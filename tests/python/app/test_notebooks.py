@@ -187,3 +187,42 @@ def test_a_cell_may_declare_its_schedule_again_and_the_running_worker_keeps_it(n
         schedule.format(0.2),
     )
     assert names["ran"].wait(PATIENCE)
+
+
+MODELS = """
+import pydantic
+class Price(pydantic.BaseModel):
+    amount: int
+    @pydantic.field_validator("amount")
+    @classmethod
+    def in_cents(cls, euros): return euros * 100
+class Offer(Price):
+    days: int = 0
+"""
+DATACLASSES = """
+import dataclasses
+@dataclasses.dataclass
+class Price:
+    amount: int
+    def __post_init__(self): self.amount *= 100
+@dataclasses.dataclass
+class Offer(Price):
+    days: int = 0
+"""
+
+
+@pytest.mark.parametrize("classes", [MODELS, DATACLASSES], ids=["models", "dataclasses"])
+def test_objects_keep_their_values_when_the_cell_of_their_class_runs_again(notebook, classes):
+    task = "@app.task\ndef echo(price: Price) -> Price: return price"
+    make = "made += [Price(amount=5), Offer(amount=5, days=3)]"
+    send = "got += [repr(echo.send(each).result(PATIENCE)) for each in made]; sent += map(repr, made)"
+    start = "made, sent, got = [], [], []; worker = app.worker(); worker.start()"
+    names = notebook(classes, task, start, make, classes, make, send, task, send)
+    assert names["got"] == names["sent"]
+    assert len(names["got"]) == 8
+
+
+def test_an_earlier_object_is_refused_if_the_corrected_class_would_change_it(notebook):
+    earlier = "import dataclasses\n@dataclasses.dataclass\nclass Price: amount: int\nold = Price(5)"
+    with pytest.raises(TypeError, match=r"args\[0\]\.amount: it would arrive with another value"):
+        notebook(earlier, DATACLASSES, "@app.task\ndef show(price: Price): pass", "show.send(old)")

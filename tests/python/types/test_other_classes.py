@@ -1,0 +1,115 @@
+"""Objects whose class is not the annotated one, the hour that occurs twice, and errors that must name the remedy."""
+
+import dataclasses
+import datetime as dt
+from decimal import Decimal
+from typing import Any
+
+import pydantic
+import pytest
+from support.sent_values import Page, Price, exactly, travelled
+
+
+class Sale(Price):
+    pass
+
+
+class Gift(Price):
+    pass
+
+
+@dataclasses.dataclass
+class Fee:
+    amount: int
+
+    def __post_init__(self):
+        self.amount *= 100
+
+
+class Form(pydantic.BaseModel):
+    link: str
+    size: int
+    tags: tuple[str, ...]
+    unused: int = 0
+
+
+class Record(pydantic.BaseModel):
+    link: pydantic.HttpUrl
+    size: Decimal
+    tags: list[str]
+    note: str = ""
+
+
+class Loose(pydantic.BaseModel):
+    anything: Any = None
+    when: dt.datetime | None = None
+    data: bytes = b""
+
+
+class Binary(Loose):
+    model_config = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "path"),
+    [
+        (Sale, Price(amount=5), ""),
+        (Sale | None, Gift(amount=5), ""),
+        (Sale | int, Fee(5), ""),
+        (list[Fee], [Price(amount=5)], r"\[0\]"),
+        (Page[Sale], {"items": [Gift(amount=5)]}, r"\.items\[0\]"),
+    ],
+)
+def test_an_object_that_another_class_would_convert_again_is_refused(annotation, value, path):
+    with pytest.raises(TypeError, match=rf"args\[0\]{path}\.amount: it would arrive with another value"):
+        travelled([(annotation, value)])
+
+
+def test_an_object_of_another_class_is_converted_if_its_values_stay():
+    given = {"link": "https://example.org", "size": 1, "tags": ("a",)}
+    assert travelled([(Record, Form(**given))]) == [(Record(**given),) * 2]
+
+
+def test_a_class_that_a_function_has_defined_twice_does_not_convert_again(caplog):
+    def define():
+        class Local(Price):
+            pass
+
+        return Local
+
+    ((got, result),) = travelled([(define(), define()(amount=5))])
+    assert (got.amount, result.amount, caplog.text) == (500, 500, "")
+
+
+def test_a_time_without_a_zone_stays_in_the_second_of_two_equal_hours():
+    late = dt.datetime(2026, 10, 25, 2, 30, fold=1)  # noqa: DTZ001 - the point of this test
+    cases = [
+        (dt.datetime, late),
+        (dt.datetime | str, late),
+        (dt.time, late.time()),
+        (dict[dt.datetime, int], {late: 1}),
+        (Any, [late, {late: 1}]),
+        (Loose, Loose(anything=late, when=late)),
+    ]
+    assert exactly(travelled(cases)) == exactly([(value, value) for _, value in cases])
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "text"),
+    [
+        (Loose, Loose(data=b"\xff"), 'ser_json_bytes="base64"'),
+        (Loose, Loose(anything=b"\xff"), 'ser_json_bytes="base64"'),
+        (Loose, Loose(anything=float("nan")), r"\.anything: NaN and infinities .*; send None"),
+        (Loose, Loose(anything=[float("inf")]), r"\.anything: NaN and infinities .*; send None"),
+        (float, Decimal("1.5"), r"a Decimal is sent as str.*float\(\)"),
+        (list[float | None], [Decimal(2)], r"a Decimal is sent as str.*float\(\)"),
+    ],
+)
+def test_a_refusal_has_the_remedy(annotation, value, text):
+    with pytest.raises(TypeError, match=text):
+        travelled([(annotation, value)])
+
+
+def test_the_remedy_for_bytes_in_a_model_works():
+    value = Binary(anything=b"\xff", data=b"\xfe")
+    assert travelled([(Binary, value)]) == [(value, value)]
