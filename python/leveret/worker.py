@@ -37,6 +37,8 @@ _UPDATE_AFTER = 0.5
 """Seconds after a task's definition until a running worker has it, unless a send needs it earlier."""
 _STOPS_WITHIN = 1.0
 """Seconds in which a core that is told to stop has certainly stopped to start jobs."""
+_LOOK_AGAIN = 0.5
+"""Seconds after which `run_until_idle` checks that its core has not retired."""
 _UNLIMITED = 1e9
 
 
@@ -74,6 +76,14 @@ class _Core:
         except BaseException:
             self._log.stop()
             raise
+
+    def wait_finished(self, limit: float) -> bool:
+        """Wait until its queues are empty or it has retired. Return False if `limit` seconds pass first."""
+        end = time.monotonic() + limit
+        while not (self.counts or self.core.wait_finished(max(0.0, min(end - time.monotonic(), _LOOK_AGAIN)))):
+            if time.monotonic() >= end:
+                return False
+        return True
 
     def retire(self) -> None:
         """Start no more jobs. Running ones may take as long as they need, and the caller does not wait for them."""
@@ -182,6 +192,8 @@ class Worker:
                 raise RuntimeError(f"cannot start a worker of {self._app!r}: it runs already; stop it first")
             connection = connection_of(self._app)
             handlers = Handlers([self._app], concurrency=self._concurrency)
+            # On a thread, because `stop` keeps the lock while it waits for the event loop.
+            handlers.stop_worker = lambda: threading.Thread(target=self._retire, args=(handlers,), daemon=True).start()
             handlers.__enter__()
             try:
                 connection.client()  # memory:// exists only while a program is connected, and results may be read later
@@ -199,6 +211,15 @@ class Worker:
             running_workers[self] = RunningWorker(
                 connection, self._look_for_schedules, self._leave_to_parent, self.stop, self._tasks_changed
             )
+
+    def _retire(self, handlers: Handlers) -> None:
+        """Take no more jobs, because a lifespan has ended. `stop` raises its error."""
+        with self._lock, self._updating:
+            if self._handlers is handlers:
+                self._follows = self._outdated = False
+                connection_of(self._app).outdated.discard(self._update)
+                for core in self._cores[-1:]:
+                    core.retire()
 
     def _new_core(self, handlers: Handlers, *, burst: bool = False) -> _Core:
         from leveret import _core
@@ -350,7 +371,7 @@ class Worker:
         """
         limit = math.inf if timeout is None else seconds(timeout, "timeout")
         self._start(burst=True)
-        core = self._cores[0].core
+        core = self._cores[0]
         try:
             finished = core.wait_finished(limit)
         finally:

@@ -246,11 +246,14 @@ def delay_of(policy: Policy, failures: int) -> int:
     return round(random.uniform(0, longest) * 1000)  # noqa: S311 - no secret
 
 
-def _log_early_end(app: AnyApp, error: BaseException | None) -> None:
+def _end_early(app: AnyApp, stop: Callable[[], None] | None, error: BaseException | None) -> None:
+    if stop is not None:
+        stop()
     _log.error(
-        "the lifespan of %r has ended before its worker, so jobs run without it; catch the exceptions of the tasks "
-        "that it starts, and restart the worker",
+        "the lifespan of %r has ended before its worker, so %s; catch the exceptions of the tasks that it starts, and "
+        "restart the worker",
         app,
+        "the program goes on without it" if stop is None else "the worker takes no more jobs",
         exc_info=error,
         extra={"event": "lifespan_ended"},
     )
@@ -278,6 +281,8 @@ class Handlers:
         self._handlers: list[Handler] = []
         self.context = copy_context()
         """The context variables with which each job starts, including those that lifespans have set."""
+        self.stop_worker: Callable[[], None] | None = None
+        """Called in the event loop if an async lifespan ends early. Set it before the `with` block."""
         self.ended_queues: list[str] = []
         """The queues that carry the apps' notices of finished jobs, those of whole apps first."""
 
@@ -329,7 +334,7 @@ class Handlers:
             return
         made: Any = context.run(function, app)
         if hasattr(made, "__aenter__"):
-            made = context.run(Entered, made, self._coroutines.loop(), partial(_log_early_end, app))
+            made = context.run(Entered, made, self._coroutines.loop(), partial(_end_early, app, self.stop_worker))
         elif not hasattr(made, "__enter__"):
             raise TypeError(
                 f"cannot start a worker: the lifespan of {app!r} returned {type(made).__name__}, not a context "

@@ -2,6 +2,8 @@
 
 A worker imports no app itself, but it reads and checks the jobs. So its first child process reports the environment
 variables that the apps changed, and exits. The worker takes them and starts its processes again.
+
+The same file tells the worker that a child has stopped it, because a lifespan has ended early.
 """
 
 from __future__ import annotations
@@ -9,6 +11,7 @@ from __future__ import annotations
 import ctypes
 import json
 import os
+import signal
 from typing import TYPE_CHECKING
 
 from leveret._base.config import KEYS
@@ -24,6 +27,8 @@ if TYPE_CHECKING:
 __all__ = ["Report", "Reporter", "SettingsChanged", "load_apps"]
 
 _URL = KEYS["url"].variable
+_STOPPED = b"{}\n"
+"""No settings, and a mark that stays if another child writes `{}`."""
 _NOT_OF_WORKERS = {"app", "dashboard_password", "publish_deadline", "batch_bytes", "linger"}
 _VARIABLES = (
     *(key.variable for key in KEYS.values() if key.name not in _NOT_OF_WORKERS),
@@ -62,6 +67,10 @@ class Report:
         """Close the file."""
         os.close(self.descriptor)
 
+    def was_stopped(self) -> bool:
+        """Return whether a child has stopped the worker."""
+        return _was_stopped(self.descriptor)
+
     def take(self) -> list[str]:
         """Set the reported variables in this process, and return their names."""
         changed: dict[str, str] = json.loads(os.pread(self.descriptor, os.fstat(self.descriptor).st_size, 0) or "{}")
@@ -80,6 +89,7 @@ class Reporter:
         """Note the settings as the worker has them."""
         os.set_inheritable(descriptor, False)  # noqa: FBT003 - positional only
         self._descriptor = descriptor
+        self._worker = os.getppid()
         # A worker that runs keeps its settings, also if a later process finds an edited file.
         self._first = os.fstat(descriptor).st_size == 0
         self._before = _settings()
@@ -96,7 +106,16 @@ class Reporter:
         self.check()
         if self._first:
             os.pwrite(self._descriptor, b"{}", 0)
-        os.close(self._descriptor)
+
+    def stop_worker(self) -> None:
+        """Make the worker stop as after SIGTERM, but exit with an error."""
+        if not _was_stopped(self._descriptor):  # a second signal would end the grace period
+            os.pwrite(self._descriptor, _STOPPED, 0)
+            os.kill(self._worker, signal.SIGTERM)
+
+
+def _was_stopped(descriptor: int) -> bool:
+    return os.pread(descriptor, len(_STOPPED), 0) == _STOPPED
 
 
 def _settings() -> dict[str, str]:

@@ -121,7 +121,9 @@ def _serve(arguments: argparse.Namespace) -> None:
     settings.check()
     if arguments.schedules_to and any(has_schedules(app) for app in apps):
         _tell_of_schedules(arguments, apps)
-    with Handlers(apps, concurrency=arguments.concurrency) as handlers:
+    handlers = Handlers(apps, concurrency=arguments.concurrency)
+    handlers.stop_worker = settings.stop_worker
+    with handlers:
         settings.close()  # a lifespan may have set some too
         if not tasks and not handlers and not arguments.plugin:
             raise ValueError(

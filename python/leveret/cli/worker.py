@@ -334,7 +334,7 @@ def command(
             log_level=log_level,
             log_format=log_format,
         )
-        changed = report.take()
+        code, changed = (code or 1, []) if report.was_stopped() else (code, report.take())
     if not changed:
         return code
     if server is not None:
