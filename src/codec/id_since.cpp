@@ -15,8 +15,8 @@ constexpr std::string_view kSinceField = R"(,"id_since":)";
 /// 0 unless all of `digits` is an integer.
 unix_ms time_in(std::string_view digits) noexcept {
   unix_ms time = 0;
-  const char* const end = digits.data() + digits.size();
-  return std::from_chars(digits.data(), end, time).ptr == end ? time : 0;
+  const auto read = std::from_chars(digits.data(), digits.data() + digits.size(), time);
+  return read.ptr == digits.data() + digits.size() ? time : 0;
 }
 
 void append_since(std::string& object, unix_ms time) {

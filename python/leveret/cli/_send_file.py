@@ -143,7 +143,7 @@ class _Tasks:
         names = [task for task in self._others if task]
         reported = queues_of(client, names) if names and not given else {}
         for task in self._others:
-            options = {**self._options, "queue": given or reported.get(task, DEFAULT_QUEUE)}
+            options: dict[str, Any] = {**self._options, "queue": given or reported.get(task, DEFAULT_QUEUE)}
             self._others[task] = Settings(DEFAULT_QUEUE).changed(**options)
             if task in self.senders:
                 self.senders[task] = sender_of(self._app, task).options(**options)
