@@ -14,6 +14,8 @@ from support.paths import APPS
 from support.processes import PATIENCE, Worker, until
 from support.processes import leveret as command
 
+pytestmark = pytest.mark.long("each test starts workers")
+
 
 class Site:
     """An app, and workers for the tasks of apps/reminders.py."""
@@ -225,7 +227,6 @@ def test_old_cancellations_are_forgotten_only_when_their_jobs_are_gone(site):
     assert "cancelled" not in site.began()
 
 
-@pytest.mark.long("ten times the cancellations of a large site")
 @pytest.mark.parametrize("site", ["sqlite", "rabbitmq"], indirect=True)
 def test_none_of_200_000_cancelled_jobs_starts(site):
     site.remind.send_many((number,) for number in range(200_000)).cancel()

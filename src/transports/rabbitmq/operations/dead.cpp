@@ -4,9 +4,18 @@
 #include <unordered_set>
 #include <utility>
 
+#include "message/ids.hpp"
 #include "transports/rabbitmq/operations/dead_pass.hpp"
 
 namespace leveret::core::rabbitmq {
+namespace {
+
+/// Whether each id can have only one dead job. An id that an application chose may have several.
+bool die_once(const std::vector<std::string>& ids) {
+  return std::all_of(ids.begin(), ids.end(), [](std::string_view id) { return is_unique_id(id.substr(0, 36)); });
+}
+
+}  // namespace
 namespace {
 
 bool is_dead_cursor(const std::string& text) {
@@ -71,7 +80,7 @@ void find_in_dead_queue(operations& ops, const std::string& queue, const std::ve
     }
     return dead_fate{};
   };
-  visitor.enough = [s, enough] { return s->found.size() >= enough; };
+  visitor.enough = [s, enough, once = die_once(ids)] { return once && s->found.size() >= enough; };
   visitor.then = [s, then = std::move(then)](std::uint64_t, const maybe_failure& why) {
     then(why ? browse_page{} : std::move(s->page), why);
   };
@@ -92,7 +101,7 @@ void revise_dead_queue(operations& ops, const std::string& queue, const std::vec
     if (const auto one = missing->find(job.id); !fate.stays && one != missing->end()) missing->erase(one);
     return fate;
   };
-  visitor.enough = [wanted, missing] { return !wanted->empty() && missing->empty(); };
+  visitor.enough = [missing, once = !ids.empty() && die_once(ids)] { return once && missing->empty(); };
   visitor.then = std::move(then);
   pass_dead_queue(ops, "change the dead jobs of \"" + queue + "\"", queue, std::move(replace), std::move(visitor));
 }
