@@ -55,7 +55,7 @@ extern "C" int LLVMFuzzerTestOneInput(const unsigned char* data, std::size_t siz
   for (const header& h : read.headers) check(h.name.size() <= 255 && h.value.size() <= size + 350);
 
   delivery d;
-  d.returns = static_cast<std::int32_t>(read.delivery_count > INT32_MAX ? INT32_MAX : read.delivery_count);
+  d.returns = static_cast<std::int32_t>(read.returns > INT32_MAX ? INT32_MAX : read.returns);
   d.msg.headers = read.headers;
   check(crashes_of(d) >= 0);
   for (const bool suspects : {false, true}) (void)on_return(d, suspects, true, 3);
@@ -71,7 +71,7 @@ extern "C" int LLVMFuzzerTestOneInput(const unsigned char* data, std::size_t siz
   check(again.message_id == read.message_id && again.reply_to == read.reply_to && again.type == read.type);
   check(again.content_type == read.content_type && equal(again.headers, read.headers));
   check(again.due == read.due && again.jobs == (read.jobs > 0 ? read.jobs : 0));
-  check(again.delivery_count == -1 && again.death_reason.empty() && again.death_queue.empty());
+  check(again.returns == -1 && again.death_reason.empty() && again.death_queue.empty());
   out.consumed(out.size());
   return 0;
 }
