@@ -208,7 +208,8 @@ extern "C" int LLVMFuzzerTestOneInput(const unsigned char* data, std::size_t siz
   f.look([](store& s) {
     s.move_due(kNow, 20);
     (void)s.first_due();
-    (void)s.has_ready(f.queue);
+    (void)s.next_ready(f.queue);
+    (void)s.is_held_back(f.queue);
   });
   for (const message_state state : {message_state::ready, message_state::delayed, message_state::running}) {
     for (const char* id : {"", "m"}) {
