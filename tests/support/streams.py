@@ -47,7 +47,10 @@ class Host:
         return self._count("[{protocol,amqp091},{queue_type,rabbit_stream_queue}]", "messages_delivered_total")
 
     def _count(self, group, name):
-        return int(self.node.ctl("eval", f"maps:get({name}, maps:get({group}, rabbit_global_counters:overview()))"))
+        # A group is a list in RabbitMQ 3, and a map in 4.2.
+        groups = "rabbit_global_counters:overview()"
+        counters = f"maps:get({group}, {groups}, maps:get(maps:from_list({group}), {groups}, none))"
+        return int(self.node.ctl("eval", f"maps:get({name}, {counters})"))
 
     def errors(self):
         """Return the channel errors that the broker has logged for this host."""

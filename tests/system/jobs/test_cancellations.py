@@ -171,16 +171,18 @@ def test_a_dead_job_that_was_cancelled_in_vain_runs_when_it_is_replayed(site):
         assert job.result(PATIENCE) == "there"
 
 
-def test_a_replay_does_not_hide_the_result_of_a_later_job_with_the_same_id(site):
-    with site.worker():
+def test_a_replayed_job_runs_beside_a_later_job_with_its_id_and_the_first_result_stands(site):
+    with site.worker() as worker:
         with pytest.raises(leveret.JobDead):
             site.send("need", "input", id=site.id).result(PATIENCE)
         later = site.send("hold", "later", id=site.id)
+        until(lambda: site.began() == ["later"], "the later job runs")
         (site.folder / "input").write_text("replayed")
         command("dead", "replay", "--queue", site.queue, "--all", "--yes", "--url", site.url)
         assert site.app.job(site.id).result(PATIENCE) == "replayed"
         (site.folder / "later").touch()
-        until(lambda: later.result(PATIENCE) == "later", "the id has the result that came last")
+        assert worker.stop()["succeeded"] == 2
+    assert later.result(PATIENCE) == "replayed"
 
 
 def test_a_job_is_cancelled_although_the_clock_of_its_sender_is_ahead(site):
