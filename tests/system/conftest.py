@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 from support.compiled import compiled
 from support.paths import PLUGINS, PROGRAMS
+from support.postgresql_server import PostgresServer
 from support.processes import Broker
 from support.rabbitmq_node import RabbitNode
 
@@ -20,6 +21,13 @@ if TYPE_CHECKING:
 def node() -> Iterator[RabbitNode]:
     """A RabbitMQ node for the whole run; each test has a queue of its own."""
     with RabbitNode() as running:
+        yield running
+
+
+@pytest.fixture(scope="session")
+def postgres() -> Iterator[PostgresServer]:
+    """A PostgreSQL server for the whole run; each test takes a schema of its own with `new_url`."""
+    with PostgresServer() as running:
         yield running
 
 
