@@ -57,7 +57,6 @@ TO_BUILD = (
     Need("g++", program("g++")),
     Need("pkg-config", program("pkg-config")),
     Need("libhiredis-dev", library("hiredis")),
-    Need("libpq-dev", library("libpq")),  # only for its header: the library is loaded at run time
     Need("librabbitmq-dev", library("librabbitmq")),
     Need("libsimdjson-dev", library("simdjson")),
     Need("libsqlite3-dev", library("sqlite3")),

@@ -46,7 +46,7 @@ def test_pip_is_told_in_one_line_which_debian_packages_are_missing(tmp_path: Pat
             (programs / name).symlink_to(str(shutil.which(name)))
     known = tmp_path / "known"
     known.mkdir()
-    for module in ("hiredis", "libpq", "librabbitmq", "sqlite3", "libssl"):
+    for module in ("hiredis", "librabbitmq", "sqlite3", "libssl"):
         (known / f"{module}.pc").write_text(f"Name: {module}\nDescription: here\nVersion: 9\n")
     environment = {name: value for name, value in os.environ.items() if name not in {"CXX", "CMAKE_ARGS"}}
     answer = subprocess.run(
@@ -58,8 +58,7 @@ def test_pip_is_told_in_one_line_which_debian_packages_are_missing(tmp_path: Pat
         text=True,
     )
     assert answer.returncode == 1
-    everything = "g++ pkg-config libhiredis-dev libpq-dev librabbitmq-dev libsimdjson-dev"
-    packages = "libsimdjson-dev" if compiler else everything
+    packages = "libsimdjson-dev" if compiler else "g++ pkg-config libhiredis-dev librabbitmq-dev libsimdjson-dev"
     expected = f"cannot build leveret: Debian packages are missing; run: apt-get install {packages}"
     assert answer.stderr.startswith(expected)
     assert answer.stderr.count("\n") == 1

@@ -75,7 +75,6 @@ def test_without_apt_it_lists_every_package_and_exits_with_2(
         "ninja-build",
         "pkg-config",
         "libhiredis-dev",
-        "libpq-dev",
         "librabbitmq-dev",
         "libsimdjson-dev",
         "libsqlite3-dev",
