@@ -340,7 +340,7 @@ class rabbitmq_transport final : public transport {
     run([this, on_cancelled = std::move(on_cancelled), then](bool open) {
       const auto tell = [this, then](const maybe_failure& why) { loop_.post([then, why] { then(why); }); };
       if (!open) return tell(closed_failure("watch for cancelled jobs"));
-      control_.warn_of_host(servers_.front().host);
+      if (!cancellations_.watched()) control_.warn_of_host(servers_.front().host);
       cancellations_.watch(on_cancelled, tell);
     });
   }
@@ -511,7 +511,7 @@ class rabbitmq_transport final : public transport {
     if (phase_ == phase::draining && sender_.idle() && control_.idle() && facts_.idle() && publisher_->idle() &&
         operations_.idle() && consumers_.idle()) {
       drained();
-    } else if (phase_ == phase::goodbye && publishing_.ended() && consuming_.ended()) {
+    } else if (phase_ == phase::goodbye && publishing_.ended() && consuming_.ended() && control_.ended()) {
       finish_close();
     }
   }
@@ -540,8 +540,8 @@ class rabbitmq_transport final : public transport {
   void finish_close() {
     if (phase_ == phase::closed) return;
     phase_ = phase::closed;
-    publishing_.cut();
-    consuming_.cut();
+    for (link* each : {&publishing_, &consuming_}) each->cut();
+    control_.cut();
     update_health();
     const std::lock_guard lock(closed_mutex_);
     closed_ = true;

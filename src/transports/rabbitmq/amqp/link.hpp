@@ -30,6 +30,11 @@ class link {
 
   link(reactor& r, std::vector<endpoint> servers, const limits& lim, random_source random, std::string purpose);
 
+  /// Returns another link to the same servers, without users.
+  [[nodiscard]] std::unique_ptr<link> twin(std::string purpose) const {
+    return std::make_unique<link>(reactor_, servers_, limits_, random_, std::move(purpose));
+  }
+
   void add(user u) { users_.push_back(std::move(u)); }
   /// Connects if there is no connection, and reconnects until `close`.
   void need();
@@ -46,6 +51,7 @@ class link {
   [[nodiscard]] bool needed() const noexcept { return needed_; }
   [[nodiscard]] bool ended() const noexcept { return closing_ && !connection_; }
   [[nodiscard]] const std::string& server() const noexcept { return server_; }
+  [[nodiscard]] std::size_t server_count() const noexcept { return servers_.size(); }
 
   /// Closes the connection at the end of the round, and tries the URL's next server. Returns false if the URL has no
   /// other one.

@@ -37,7 +37,7 @@ cancellations::cancellations(reactor& r, link& l, control& c, loop& to, random_s
   link::user u;
   u.on_down = [this](const failure&) {
     current_.clear();
-    if (watched()) set_problem(kReading);
+    if (watched() && problem_.empty()) set_problem(kReading);
   };
   l.add(std::move(u));
 }
@@ -76,35 +76,44 @@ void cancellations::cancel(const std::vector<cancellation>& jobs, done then) {
 }
 
 void cancellations::watch(std::function<void(cancelled_job)> on_cancelled, done then) {
-  on_cancelled_ = std::make_shared<std::function<void(cancelled_job)>>(std::move(on_cancelled));
   then_ = std::move(then);
+  if (watched()) {
+    current_.clear();
+    for (const auto& [stream, reader] : followed_) reader->catch_up();
+    return;
+  }
+  on_cancelled_ = std::make_shared<std::function<void(cancelled_job)>>(std::move(on_cancelled));
   set_problem(kReading);
   follow(kCancelledStream, [this](const incoming& m, std::int64_t place) { take_kept(m, place); });
 }
 
 void cancellations::follow(const char* stream, std::function<void(const incoming&, std::int64_t)> on_message) {
-  if (!followed_.insert(stream).second) return;
+  if (followed_.count(stream) != 0) return;
   followed_stream s;
   s.name = stream;
   s.on_message = std::move(on_message);
   s.on_current = [this, stream] { become_current(stream); };
+  s.on_behind = [this, stream] {
+    current_.erase(stream);
+    if (problem_.empty()) set_problem(kReading);
+  };
   s.on_late = [this, stream](failure why) {
     current_.erase(stream);
     set_problem(why.text);
     if (then_) {
       std::exchange(then_, nullptr)(std::move(why));
     } else if (why.code != errc::closed) {
-      control_.warn("cancelled_jobs_unknown", why.text);
+      control_.warn("cancelled_jobs_unknown", why.text + kStartsNoJob);
     }
   };
-  control_.follow(std::move(s));
+  followed_[stream] = control_.follow(std::move(s));
 }
 
 // `leveret.control` is read second, when it is known which of its messages have a copy.
 void cancellations::become_current(const std::string& stream) {
   current_.insert(stream);
   follow(kControlStream, [this](const incoming& m, std::int64_t) { take_recent(m); });
-  if (current_ != followed_) return;
+  if (current_.size() != followed_.size()) return;
   set_problem({});
   if (then_) std::exchange(then_, nullptr)({});
 }

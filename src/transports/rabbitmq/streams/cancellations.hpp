@@ -28,7 +28,8 @@ class cancellations {
   cancellations(reactor& r, link& l, control& c, loop& to, random_source random);
 
   void cancel(const std::vector<cancellation>& jobs, done then);
-  /// `then` gets a failure if earlier cancellations could not be read. Reading goes on in any case.
+  /// `then` gets a failure if earlier cancellations could not be read. Reading goes on in any case. A further call
+  /// reads up to the present end of the streams.
   void watch(std::function<void(cancelled_job)> on_cancelled, done then);
   [[nodiscard]] bool watched() const noexcept { return on_cancelled_ != nullptr; }
   /// Why the watcher may not know all cancellations. Empty if it does.
@@ -57,7 +58,7 @@ class cancellations {
   done then_;  // of `watch`
   std::function<void()> on_problem_;
   std::string problem_;
-  std::set<std::string> followed_;
+  std::map<std::string, std::shared_ptr<stream_reader>> followed_;
   std::set<std::string> current_;
   bool has_first_ = false;  // the first message of `leveret.cancelled` was read
   // By the hash of their id and body:

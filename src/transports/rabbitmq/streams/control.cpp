@@ -1,11 +1,12 @@
 #include "transports/rabbitmq/streams/control.hpp"
 
+#include <algorithm>
 #include <utility>
 
 namespace leveret::core::rabbitmq {
 namespace {
 
-constexpr std::size_t kMaxServersLeft = 8;
+constexpr std::chrono::seconds kLinkClosesIn{1};
 // RabbitMQ removes only whole segments from a stream.
 constexpr std::int64_t kSegmentBytes = 1'000'000;
 constexpr std::int64_t kStreamBytes = 100'000'000;
@@ -126,8 +127,22 @@ void control::forget(const std::shared_ptr<stream_reader>& reader) {
   readers_.erase(reader);
 }
 
-bool control::leave_server(const std::string& stream) {
-  return servers_left_[stream]++ < kMaxServersLeft && link_.leave("this server has no replica of the stream " + stream);
+link& control::open_link(std::function<void()> on_up) {
+  link& own = *own_links_.emplace_back(link_.twin("stream"));
+  link::user u;
+  u.on_up = std::move(on_up);
+  own.add(std::move(u));
+  own.need();
+  return own;
+}
+
+void control::close_link(link& own) {
+  own.close();
+  reactor_.after(kLinkClosesIn, [this, &own] {
+    own.cut();
+    own_links_.erase(
+        std::find_if(own_links_.begin(), own_links_.end(), [&](const auto& l) { return l.get() == &own; }));
+  });
 }
 
 void control::warn(const char* event, std::string text) {
@@ -144,6 +159,14 @@ void control::close() {
   closed_ = true;
   for (const auto& reader : std::exchange(readers_, {})) reader->close();
   for (const auto& [stream, writer] : writers_) writer->close();
+}
+
+bool control::ended() const {
+  return std::all_of(own_links_.begin(), own_links_.end(), [](const auto& own) { return own->ended(); });
+}
+
+void control::cut() {
+  for (const auto& own : own_links_) own->cut();
 }
 
 }  // namespace leveret::core::rabbitmq

@@ -1,8 +1,5 @@
 /// Declares, writes and reads the streams in which processes tell each other what is not a job: cancellations.hpp,
 /// reports.hpp, facts.hpp and leaders.hpp. Used on the I/O thread only.
-///
-/// Only servers with a replica of a stream can read it. Servers that joined the cluster later have none. If the
-/// connection leads to such a server, it moves to another one.
 #pragma once
 
 #include <functional>
@@ -26,6 +23,7 @@ inline constexpr const char* kWorkersStream = "leveret.workers";
 inline constexpr const char* kFactsStream = "leveret.facts";
 inline constexpr const char* kLeadersStream = "leveret.leaders";
 inline constexpr const char* kNeedsStreams = "Workers need a RabbitMQ with streams, which Amazon MQ does not support";
+inline constexpr const char* kStartsNoJob = "; this worker starts no job until it can read that";
 /// The remedy if a stream has lost messages that are still needed.
 inline constexpr const char* kStreamPolicy =
     "a policy with max-age or max-length-bytes does that: see rabbitmqctl list_policies, and run leveret setup";
@@ -53,6 +51,9 @@ class control {
   void pump();
   [[nodiscard]] bool idle() const noexcept { return writing_ == 0; }
   void close();
+  /// Whether the links of readers have ended.
+  [[nodiscard]] bool ended() const;
+  void cut();
 
   // ---- for readers ----
 
@@ -61,9 +62,9 @@ class control {
   void doubt(const std::string& stream) { declared_.erase(stream); }
   /// Whether the broker accepts no messages now.
   [[nodiscard]] bool blocked() const noexcept { return publishing_.blocked(); }
-  /// Leaves a server that has no replica of the stream. Returns false if no other server is left to try.
-  [[nodiscard]] bool leave_server(const std::string& stream);
-  void has_read(const std::string& stream) { servers_left_.erase(stream); }
+  /// Connects a link for one reader. Use it until `close_link`.
+  [[nodiscard]] link& open_link(std::function<void()> on_up);
+  void close_link(link& own);
 
  private:
   void write(const std::string& stream, std::vector<message> messages, bool may_repeat, const done& then);
@@ -79,7 +80,7 @@ class control {
   std::map<std::string, std::shared_ptr<stream_writer>> writers_;  // by stream
   std::set<std::shared_ptr<stream_reader>> readers_;
   std::size_t writing_ = 0;
-  std::map<std::string, std::size_t> servers_left_;  // by stream: servers in a row without a replica
+  std::vector<std::unique_ptr<link>> own_links_;
   bool closed_ = false;
 };
 

@@ -277,6 +277,8 @@ void stream_facts::become_current() {
 }
 
 void stream_facts::become_late(failure why) {
+  // Before the first reading, the worker gets the failure as an answer.
+  if (current_ && why.code != errc::closed) control_.warn("pauses_unknown", why.text + kStartsNoJob);
   late_ = std::move(why);
   on_problem_();
   answer_all();

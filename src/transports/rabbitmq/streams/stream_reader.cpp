@@ -20,6 +20,8 @@ constexpr std::chrono::seconds kIsEmpty{1};
 constexpr std::chrono::seconds kNoNews{10};  // a busy broker may be slow
 constexpr std::chrono::seconds kReadTimeout{30};
 constexpr int kQuietSteps = 12;  // of half a heartbeat interval
+// While a stream gets another leader, no server has a running replica. These rounds take about 2 s.
+constexpr std::uint32_t kRoundsWithoutReplica = 6;
 
 }  // namespace
 
@@ -58,7 +60,7 @@ void stream_reader::leave_channel() {
 }
 
 void stream_reader::consume(const table& from, std::uint16_t prefetch) {
-  connection* const c = link_.up();
+  connection* const c = used_link().up();
   if (c == nullptr) {
     phase_ = phase::waiting;  // for the next connection
     return;
@@ -141,7 +143,6 @@ void stream_reader::on_deliver(incoming&& message) {
   const auto self = shared_from_this();
   const std::int64_t place = number_header(message.props, kOffset);
   const bool first = std::exchange(last_tag_, message.tag) == 0;
-  control_.has_read(stream_.name);
   if (phase_ == phase::finding_end) {
     end_ = place;
     if (first) after_deliveries([this] { read_to_end(); });
@@ -180,12 +181,13 @@ void stream_reader::reach_end() {
   from_ = back_ = 0;
   behind_ = told_late_ = false;
   failures_ = 0;
+  servers_tried_ = 0;
   problem_.clear();
   stream_.on_current();
 }
 
 // When a stream gets another leader, RabbitMQ may silently stop sending to its readers. So a reader without news takes
-// a new channel, which costs the broker no message.
+// a new channel, which costs the broker no message. It also gives up its own link, whose server may be cut off.
 void stream_reader::watch() {
   const auto step = std::clamp<std::chrono::milliseconds>(limits_.heartbeat, kIsEmpty, kNoNews) / 2;
   timer_ = reactor_.after(step, [this, self = shared_from_this(), step] {
@@ -194,14 +196,15 @@ void stream_reader::watch() {
     const auto quiet = now - std::max(last_news_, last_attempt_);
     if (channel_ && phase_ == phase::current && quiet >= kQuietSteps * step) {
       leave_channel();
+      close_own_link();
       consume_from(place_ + 1);
     } else if (channel_ && phase_ != phase::current && quiet >= kNoNews) {
       catch_up();
     }
     if (!behind_ || now < last_news_ + kReadTimeout) return;
-    const std::string why = link_.up() == nullptr ? "there is no connection (" + link_.detail() + ")"
-                            : problem_.empty()    ? std::string("the broker did not answer")
-                                                  : problem_;
+    const std::string why = used_link().up() == nullptr ? "there is no connection (" + used_link().detail() + ")"
+                            : problem_.empty()          ? std::string("the broker did not answer")
+                                                        : problem_;
     fail({errc::broker_unavailable, "cannot read the stream \"" + stream_.name + "\" within " +
                                         std::to_string(kReadTimeout.count()) + " s: " + why});
   });
@@ -214,24 +217,43 @@ void stream_reader::on_closed(std::uint16_t code, const std::string& text) {
   leave_channel();
   phase_ = phase::waiting;
   if (!std::exchange(behind_, true)) last_news_ = reactor::clock::now();
+  if (stream_.on_behind) stream_.on_behind();
   if (code == 0) return;  // for the next connection
   problem_ = text;
+  if (text.find("replica on the local node") != std::string::npos) return find_replica();
   control_.doubt(stream_.name);
-  const bool no_replica = text.find("replica on the local node") != std::string::npos;
-  if (no_replica && control_.leave_server(stream_.name)) return;
   try_again();
   const std::string cannot = "cannot read the stream \"" + stream_.name + "\": " + text;
-  if (no_replica) {
-    fail({errc::broker_unavailable,
-          cannot + "; give this server one: rabbitmq-streams add_replica -p VHOST " + stream_.name + " NODE"});
-  } else if (code == AMQP_ACCESS_REFUSED) {
+  if (code == AMQP_ACCESS_REFUSED) {
     fail({errc::refused, cannot + " (" + std::to_string(code) + "); " + access_remedy(code, text, "read")});
   } else if (text.find(kOffset) != std::string::npos) {
     fail({errc::refused, cannot + "; it is not a stream: delete that queue. " + kNeedsStreams});
   }
 }
 
+void stream_reader::find_replica() {
+  const std::string& name = stream_.name;
+  problem_ =
+      "no server of the URL has a running replica; start the servers that rabbitmq-streams stream_status -p VHOST " +
+      name + " lists, and give each server a replica: rabbitmq-streams add_replica -p VHOST " + name + " NODE";
+  if (own_link_ == nullptr) {
+    servers_tried_ = 0;
+    own_link_ = &control_.open_link([weak = weak_from_this()] {
+      if (const auto self = weak.lock()) self->catch_up();
+    });
+  } else if (++servers_tried_ >= own_link_->server_count() || !own_link_->leave("it has no replica of " + name)) {
+    try_again();
+    if (failures_ < kRoundsWithoutReplica) return;
+    fail({errc::broker_unavailable, "cannot read the stream \"" + name + "\": " + problem_});
+  }
+}
+
+void stream_reader::close_own_link() {
+  if (link* const own = std::exchange(own_link_, nullptr)) control_.close_link(*own);
+}
+
 void stream_reader::try_again() {
+  close_own_link();
   phase_ = phase::waiting;
   reactor_.after(full_jitter(failures_++, limits_.reconnect_min, limits_.reconnect_max, random_),
                  in_this_attempt([this] { catch_up(); }));
@@ -244,6 +266,7 @@ void stream_reader::fail(failure why) {
 void stream_reader::stop() {
   phase_ = phase::stopped;
   leave_channel();
+  close_own_link();
   reactor_.cancel(timer_);
 }
 

@@ -4,6 +4,10 @@
 /// has read up to their place. Only if the broker sends nothing, it publishes a *mark*, so that there is a message to
 /// wait for. After a lost connection it goes on from its place, unless the stream is another one or has lost that
 /// place.
+///
+/// Only servers with a running replica of a stream can read it, and servers that joined the cluster later have none. So
+/// if the shared link leads to such a server, the reader tries all servers with a link of its own. Moving the shared
+/// link would return the jobs that a worker holds.
 #pragma once
 
 #include <cstdint>
@@ -29,6 +33,8 @@ struct followed_stream {
   std::function<void(const incoming&, std::int64_t place)> on_message;
   /// Called each time the reader has become current.
   std::function<void()> on_current;
+  /// Called each time the reader has lost its channel. May be null.
+  std::function<void()> on_behind;
   /// Called once if the reader does not become current. It keeps trying.
   std::function<void(failure)> on_late;
 };
@@ -70,6 +76,9 @@ class stream_reader final : public channel_events, public std::enable_shared_fro
   void take(const incoming& message, std::int64_t place);
   void reach_end();
   void watch();
+  void find_replica();
+  void close_own_link();
+  [[nodiscard]] link& used_link() const noexcept { return own_link_ != nullptr ? *own_link_ : link_; }
   void try_again();
   void fail(failure why);
 
@@ -82,6 +91,8 @@ class stream_reader final : public channel_events, public std::enable_shared_fro
 
   phase phase_ = phase::waiting;
   std::uint64_t attempt_ = 0;
+  link* own_link_ = nullptr;       // belongs to `control_`
+  std::size_t servers_tried_ = 0;  // with `own_link_`
   std::shared_ptr<channel> channel_;
   std::uint64_t last_tag_ = 0;  // 0: the channel has delivered nothing
   bool ack_armed_ = false;
