@@ -10,6 +10,7 @@ import ssl
 import urllib.error
 import urllib.request
 from dataclasses import dataclass, field, replace
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote, urlsplit
 
@@ -261,6 +262,26 @@ class Management:
         if what == "connections":  # not in pages, but no more than the limit
             return len(self._ask("GET", f"vhosts/{self._vhost}/connections?columns=name"))
         return int(self._ask("GET", f"queues/{self._vhost}?page=1&page_size=1&columns=name")["total_count"])
+
+    def servers(self) -> int | None:
+        """Return how many servers the cluster has, or None if the user lacks the tag monitoring."""
+        answer = self._ask_unless("nodes?columns=name", HTTPStatus.UNAUTHORIZED)
+        return None if answer is None else len(answer)
+
+    def replicas(self, stream: str) -> list[str]:
+        """Return the servers with a replica of a stream; none if it does not exist, or has no statistics yet."""
+        answer: dict[str, list[str]] | None = self._ask_unless(f"queues/{self._vhost}/{stream}", HTTPStatus.NOT_FOUND)
+        return answer.get("members", []) if answer else []
+
+    def _ask_unless(self, path: str, status: HTTPStatus) -> Any:
+        """Return the answer, or None if it has this status."""
+        try:
+            return self._ask("GET", path)
+        except urllib.error.HTTPError as error:
+            error.close()
+            if error.code != status:
+                raise
+            return None
 
     def make(self, policy: Policy) -> None:
         """Make a policy, or change it. Raises OSError if the broker refuses."""

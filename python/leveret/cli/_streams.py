@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import re
+import shlex
 from urllib.parse import urlsplit
 
 from leveret._admin.losses import lost_dead_jobs
 from leveret._admin.pauses import paused_queues
 from leveret._base.errors import Error
-from leveret.cli import _common
+from leveret.cli import _common, _policies
 
-__all__ = ["amazon_host", "status"]
+__all__ = ["amazon_host", "replica_status", "status"]
 
 _AMAZON_MQ = re.compile(r"[^,@]*\.mq\.[^,:]*\.(?:amazonaws\.com(?:\.cn)?|on\.aws)(?=$|[:,])", re.IGNORECASE)
+_STREAMS = ("leveret.cancelled", "leveret.control", "leveret.facts", "leveret.leaders", "leveret.workers")
+_ENOUGH_REPLICAS = 3
+"""A stream runs while a majority of its replicas does."""
 
 
 def amazon_host(url: str) -> str:
@@ -37,3 +41,20 @@ def status(url: str) -> tuple[str, str]:
     finally:
         broker.close(1.0)
     return ("warning", "; ".join(lost)) if lost else ("ok", "they can be read")
+
+
+def replica_status(url: str, plugin: _policies.Management) -> tuple[str, str]:
+    """Tell whether the streams outlast the loss of one server of a cluster."""
+    servers = plugin.servers() or len(urlsplit(url).netloc.rpartition("@")[2].split(","))
+    if servers == 1:
+        return "ok", "there is one server"
+    enough = min(servers, _ENOUGH_REPLICAS)
+    replicas = {stream: plugin.replicas(stream) for stream in _STREAMS}
+    few = [f"{stream} is only on {', '.join(on)}" for stream, on in replicas.items() if 0 < len(on) < enough]
+    if not few:
+        return "ok", f"no stream has fewer than {enough}"
+    return "warning", (
+        f"{'; '.join(few)}: a stream stops with such a server, and workers start no job without cancellations and "
+        f"pauses; for each other server run rabbitmq-streams add_replica -p {shlex.quote(_policies.vhost_of(url))} "
+        "STREAM NODE"
+    )

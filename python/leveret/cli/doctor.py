@@ -172,6 +172,7 @@ def examine_rabbitmq(checks: Checks, url: str, queues: Sequence[str], management
         return
     checks.run("policies", lambda: policy_status(url, queues, plugin))
     checks.run("limits", lambda: limit_status(url, plugin))
+    checks.run("replicas", lambda: _streams.replica_status(url, plugin))
 
 
 def demo_status() -> tuple[str, str]:
