@@ -137,14 +137,22 @@ def test_the_majority_is_lost_and_comes_back(cluster: RabbitCluster, load: Load)
 
 def test_the_leader_is_cut_off_with_a_minority(cluster: RabbitCluster, load: Load) -> None:
     leader = cluster.leader_of(load.queue)
+    pauses = not cluster.has_khepri()
     cluster.cut_off(leader)
     try:
-        until(lambda: not can_log_in(leader.port), "the node that is alone takes no more clients")
+        if pauses:
+            until(lambda: not can_log_in(leader.port), "the node that is alone takes no more clients")
         assert load.wait_runs() < 30
         assert cluster.leader_of(load.queue, asked=cluster.others(leader)[0]) is not leader
+        # There are never two leaders: the old one accepts no job.
+        with pytest.raises(library.Error), library.App(leader.url, publish_deadline=5) as alone:
+            Effects(alone, load.queue, ignore_result=True).effect.send(str(load.broker.effects_file), 0)
     finally:
         cluster.join_again(leader)
-    until(lambda: can_log_in(leader.port), "the node is back")
+    until(lambda: can_log_in(leader.port) and cluster.is_whole(), "the node is back")
+    until(
+        lambda: len({cluster.leader_of(load.queue, asked=node) for node in cluster.nodes}) == 1, "all know the leader"
+    )
     load.wait_runs()
 
 
@@ -161,40 +169,11 @@ def test_a_server_that_is_cut_off_and_goes_on_is_left(cluster: RabbitCluster, lo
         assert not load.failures
     finally:
         cluster.join_again(leader)
-        leader.restart()
+        leader.kill()  # a clean stop hangs on RabbitMQ 4.2 so soon after a partition
+        leader.start()
         for node in cluster.nodes:
             node.ctl("eval", handling.format("pause_minority"))
     load.wait_runs()
-
-
-def test_a_worker_hears_of_cancelled_jobs_by_servers_that_have_no_replica_of_the_stream(
-    cluster: RabbitCluster, tmp_path: Path, effects: Path
-) -> None:
-    """As on servers that joined the cluster when the stream was there."""
-    first, *others = cluster.nodes
-    queue = f"cancelled-{uuid.uuid4().hex[:12]}"
-    with library.App(cluster.url) as app:
-        effect = Effects(app, queue).effect
-        effect.send(str(tmp_path / "effects"), 0).cancel()  # makes the stream
-        for node in others:
-            delete = f'rabbit_stream_queue:delete_replica(<<"/">>, <<"leveret.control">>, \'{node.name}\').'
-            first.ctl("eval", delete)
-        # Only servers without one: the worker says at once what helps.
-        hosts = ",".join(f"127.0.0.1:{node.port}" for node in others)
-        alone = Broker(f"amqp://guest:guest@{hosts}/", queue, tmp_path)
-        began = time.monotonic()
-        with alone.worker(effects) as worker:
-            assert time.monotonic() - began < 25
-            worker.wait_log("rabbitmq-streams add_replica")
-            worker.stop()
-        jobs = effect.send_many((str(tmp_path / "effects"), n) for n in range(1, 20))
-        jobs[7].cancel()
-        for _ in range(3):  # each begins with a server of its own choice
-            with Broker(cluster.url, queue, tmp_path).worker(effects) as worker:
-                until(lambda: len(alone.times_run()) >= 18, "the others run")
-                worker.stop()
-                assert not any("cancelled_jobs_unknown" in line for line in worker.log), worker.log
-        assert 8 not in alone.times_run()
 
 
 def test_the_nodes_are_restarted_one_after_the_other(cluster: RabbitCluster, load: Load) -> None:

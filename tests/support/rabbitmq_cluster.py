@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Self
 
+from .ports import free_port
 from .rabbitmq_node import RabbitNode
 
 if TYPE_CHECKING:
@@ -25,13 +26,23 @@ class RabbitCluster:
 
     def __init__(self) -> None:
         """Make it; `start` starts it."""
-        first = RabbitNode(_CONFIG)
-        self.nodes = [first, RabbitNode(_CONFIG, joins=first), RabbitNode(_CONFIG, joins=first)]
+        port = free_port()
+        self.management = f"http://127.0.0.1:{port}"
+        """The address of the first node's management plugin."""
+        first = RabbitNode(
+            f"{_CONFIG}management.tcp.port = {port}\nmanagement.tcp.ip = 127.0.0.1", ("rabbitmq_management",)
+        )
+        self.nodes = [first, *(RabbitNode(_CONFIG, ("rabbitmq_management_agent",), joins=first) for _ in range(2))]
 
     @property
     def url(self) -> str:
         """The url of all three."""
-        return f"amqp://guest:guest@{','.join(f'127.0.0.1:{node.port}' for node in self.nodes)}/?heartbeat=2"
+        return self.url_of("")
+
+    def url_of(self, vhost: str, nodes: list[RabbitNode] | None = None) -> str:
+        """Return the URL of a virtual host, with these nodes or all three."""
+        hosts = ",".join(f"127.0.0.1:{node.port}" for node in nodes or self.nodes)
+        return f"amqp://guest:guest@{hosts}/{vhost}?heartbeat=2"
 
     def start(self) -> None:
         """Start the nodes one after the other."""
@@ -47,12 +58,27 @@ class RabbitCluster:
         """Return the two other nodes."""
         return [other for other in self.nodes if other is not node]
 
+    def has_khepri(self) -> bool:
+        """Return whether the nodes keep their definitions in Khepri, the default from RabbitMQ 4.2 on."""
+        return self.nodes[0].ctl("eval", "catch rabbit_khepri:is_enabled().").strip() == "true"
+
+    def is_whole(self) -> bool:
+        """Return whether each node sees all three running."""
+        return all(node.ctl("eval", "length(rabbit_nodes:all_running()).").strip() == "3" for node in self.nodes)
+
     def leader_of(self, queue: str, asked: RabbitNode | None = None) -> RabbitNode:
         """Return the leader of a quorum queue in vhost /, as seen by the node `asked` (default: the first node)."""
         lookup = f'{{ok, Q}} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"{queue}">>)), '
         said = (asked or self.nodes[0]).ctl("eval", lookup + "{_, Node} = amqqueue:get_pid(Q), Node.")
         name = re.sub(r"[\s']", "", said)
         return next(node for node in self.nodes if node.name == name)
+
+    def keep_only_replica(self, vhost: str, stream: str, node: RabbitNode) -> None:
+        """Delete the replicas that the two other nodes have of a stream."""
+        for other in self.others(node):
+            node.ctl(
+                "eval", f'ok = rabbit_stream_queue:delete_replica(<<"{vhost}">>, <<"{stream}">>, \'{other.name}\').'
+            )
 
     def cut_off(self, node: RabbitNode) -> None:
         """Disconnect a node from the other two, as a network partition would. Its clients still reach it."""
