@@ -475,12 +475,13 @@ TEST_P(store_claims, another_programs_value_is_left_alone) {
 }
 
 INSTANTIATE_TEST_SUITE_P(transports, store_claims,
-                         testing::Values(rabbitmq_with_sqlite_kind(), rabbitmq_with_redis_kind()),
+                         testing::Values(rabbitmq_with_sqlite_kind(), rabbitmq_with_postgresql_kind(),
+                                         rabbitmq_with_redis_kind()),
                          [](const testing::TestParamInfo<kind>& of) { return of.param.name; });
 
 INSTANTIATE_TEST_SUITE_P(transports, claims,
-                         testing::Values(memory_kind(), sqlite_kind(), rabbitmq_with_sqlite_kind(),
-                                         rabbitmq_with_redis_kind()),
+                         testing::Values(memory_kind(), sqlite_kind(), postgresql_kind(), rabbitmq_with_sqlite_kind(),
+                                         rabbitmq_with_postgresql_kind(), rabbitmq_with_redis_kind()),
                          [](const testing::TestParamInfo<kind>& of) { return of.param.name; });
 
 }  // namespace

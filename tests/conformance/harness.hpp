@@ -82,9 +82,11 @@ struct kind {
 // One each, in its harness' source.
 [[nodiscard]] kind memory_kind();
 [[nodiscard]] kind sqlite_kind();
+[[nodiscard]] kind postgresql_kind();
 [[nodiscard]] kind rabbitmq_kind();
 /// RabbitMQ with a store beside it, for what it can't do alone.
 [[nodiscard]] kind rabbitmq_with_sqlite_kind();
+[[nodiscard]] kind rabbitmq_with_postgresql_kind();
 [[nodiscard]] kind rabbitmq_with_redis_kind();
 
 }  // namespace leveret::conformance

@@ -42,6 +42,18 @@ kind rabbitmq_with_sqlite_kind() {
   return k;
 }
 
+kind rabbitmq_with_postgresql_kind() {
+  kind k = rabbitmq_kind();
+  k.name = "rabbitmq_with_postgresql";
+  k.promises.windows_by_loop = false;
+  k.promises.replay_claims = false;
+  k.make = [make = k.make] {
+    static const std::string store = testing_support::postgresql_server::shared().new_url();
+    return std::make_unique<stored_harness>(make(), store);
+  };
+  return k;
+}
+
 kind rabbitmq_with_redis_kind() {
   kind k = rabbitmq_kind();
   k.name = "rabbitmq_with_redis";

@@ -2,7 +2,8 @@
 #include "conformance/fixture.hpp"
 
 namespace leveret::conformance {
-INSTANTIATE_TEST_SUITE_P(transports, conformance, testing::Values(memory_kind(), sqlite_kind(), rabbitmq_kind()),
+INSTANTIATE_TEST_SUITE_P(transports, conformance,
+                         testing::Values(memory_kind(), sqlite_kind(), postgresql_kind(), rabbitmq_kind()),
                          [](const testing::TestParamInfo<kind>& of) { return of.param.name; });
 
 }  // namespace leveret::conformance

@@ -117,8 +117,8 @@ void rabbitmq_node::command(const std::string& line) {
 
 namespace {
 
-std::vector<std::string> redis_arguments(const std::vector<std::string>& config) {
-  std::vector<std::string> arguments{"python3", std::string(LEVERET_SOURCE_DIR) + "/tests/support/redis_server.py"};
+std::vector<std::string> server_arguments(const std::string& script, const std::vector<std::string>& config) {
+  std::vector<std::string> arguments{"python3", std::string(LEVERET_SOURCE_DIR) + "/tests/support/" + script};
   arguments.insert(arguments.end(), config.begin(), config.end());
   return arguments;
 }
@@ -126,9 +126,19 @@ std::vector<std::string> redis_arguments(const std::vector<std::string>& config)
 }  // namespace
 
 redis_server::redis_server(const std::vector<std::string>& config)
-    : process_(redis_arguments(config)), url_(process_.read_line()) {}
+    : process_(server_arguments("redis_server.py", config)), url_(process_.read_line()) {}
 
 int redis_server::port() const { return std::stoi(url_.substr(url_.rfind(':') + 1)); }
+
+postgresql_server& postgresql_server::shared() {
+  static postgresql_server server;
+  return server;
+}
+
+postgresql_server::postgresql_server(const std::vector<std::string>& config)
+    : process_(server_arguments("postgresql_server.py", config)), url_(process_.read_line()) {}
+
+int postgresql_server::port() const { return std::stoi(url_.substr(url_.rfind(':') + 1)); }
 
 proxy::proxy(int port)
     : process_({"python3", std::string(LEVERET_SOURCE_DIR) + "/tests/support/proxy.py", std::to_string(port)}),

@@ -68,6 +68,28 @@ class redis_server {
   std::string url_;
 };
 
+/// A private PostgreSQL server. tests/support/postgresql_server.py lists its commands.
+class postgresql_server {
+ public:
+  /// One for all tests of this process that leave it running. It starts at first use.
+  static postgresql_server& shared();
+  /// Starts it, with more lines of configuration.
+  explicit postgresql_server(const std::vector<std::string>& config = {});
+  /// It has no query.
+  [[nodiscard]] const std::string& url() const { return url_; }
+  /// `url` with the name of a schema that does not exist yet.
+  [[nodiscard]] std::string new_url() { return url_ + "?schema=test_" + std::to_string(++schemas_); }
+  [[nodiscard]] int port() const;
+  std::string command(const std::string& line) { return process_.command(line); }
+  /// Runs statements of one line as a superuser. Returns their rows, with spaces between rows and `|` between columns.
+  std::string sql(const std::string& statements) { return command("sql " + statements); }
+
+ private:
+  program process_;
+  std::string url_;
+  int schemas_ = 0;
+};
+
 /// Runs tests/support/proxy.py in front of `port`.
 class proxy {
  public:

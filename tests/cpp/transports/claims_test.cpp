@@ -112,7 +112,9 @@ TEST(killed_sender, has_sent_its_job_when_sqlite_has_committed) {
 class killed_sender_with_a_store : public testing::TestWithParam<const char*> {
  protected:
   [[nodiscard]] std::string url() const {
-    const std::string store = GetParam() == std::string("redis") ? server().url() : files_.url("store.db");
+    std::string store = files_.url("store.db");
+    if (GetParam() == std::string("postgresql")) store = testing_support::postgresql_server::shared().url();
+    if (GetParam() == std::string("redis")) store = server().url();
     return rabbitmq_node::shared().url() + "?results=" + store;
   }
   static redis_server& server() {
@@ -146,7 +148,7 @@ TEST_P(killed_sender_with_a_store, between_broker_and_note_leaves_one_job_that_m
   EXPECT_EQ(taken(s, queue, 2), (std::vector<std::string>{kLost, kLost})) << "never two jobs";
 }
 
-INSTANTIATE_TEST_SUITE_P(stores, killed_sender_with_a_store, testing::Values("sqlite", "redis"),
+INSTANTIATE_TEST_SUITE_P(stores, killed_sender_with_a_store, testing::Values("sqlite", "postgresql", "redis"),
                          [](const testing::TestParamInfo<const char*>& of) { return std::string(of.param); });
 
 }  // namespace

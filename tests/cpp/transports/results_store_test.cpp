@@ -20,6 +20,7 @@ using leveret::test::folder;
 using leveret::test::patient;
 using leveret::test::shown;
 using leveret::test::store_session;
+using leveret::testing_support::postgresql_server;
 using leveret::testing_support::redis_server;
 
 namespace {
@@ -91,6 +92,7 @@ class every_store : public ::testing::TestWithParam<const char*> {
  protected:
   std::string url() {
     if (GetParam() == std::string("sqlite")) return files_.url();
+    if (GetParam() == std::string("postgresql")) return postgresql_server::shared().new_url();
     static redis_server server;
     // A database of its own for each test; a server has 16.
     static int database = 0;
@@ -101,7 +103,7 @@ class every_store : public ::testing::TestWithParam<const char*> {
   folder files_;
 };
 
-INSTANTIATE_TEST_SUITE_P(stores, every_store, ::testing::Values("sqlite", "redis"),
+INSTANTIATE_TEST_SUITE_P(stores, every_store, ::testing::Values("sqlite", "postgresql", "redis"),
                          [](const auto& info) { return std::string(info.param); });
 
 TEST_P(every_store, gives_chunks_of_a_message_in_the_order_stored_to_any_process) {
