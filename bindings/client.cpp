@@ -235,6 +235,7 @@ nb::dict stats_to_python(const core::queue_stats& stats) {
   out["running"] = stats.running;
   out["dead"] = stats.dead;
   out["consumers"] = stats.consumers;
+  out["approximate"] = stats.approximate;
   return out;
 }
 
@@ -444,6 +445,7 @@ void init_client(nb::module_& m) {
               one["jobs_before"] = entry.jobs_before;
               one["more_before"] = entry.more_before;
               one["holder"] = entry.holder;
+              one["holder_name"] = entry.holder_name;
               one["holder_gone"] = entry.holder_gone;
               one["data"] = nb::bytes(entry.msg.data.data(), entry.msg.data.size());
               entries.append(one);
@@ -568,6 +570,7 @@ void init_client(nb::module_& m) {
             out["exactly_one_end"] = can.exactly_one_end;
             out["claims"] = can.claims;
             out["facts"] = can.facts;
+            out["transactions"] = can.transactions;
             return out;
           },
           nb::sig("def capabilities(self) -> dict[str, bool]"))

@@ -3,11 +3,12 @@
 # absolute paths into them, so that ccache finds nothing from another checkout.
 
 # The folders that take longest. Ninja starts with them, so that no core has to wait for a long one at the end.
-set(LEVERET_LONG_FOLDERS src/transports/rabbitmq src/transports/sqlite src/entry src/pools src/worker src/codec
+set(LEVERET_LONG_FOLDERS src/transports/rabbitmq src/transports/sqlite src/transports/postgresql src/entry src/pools
+  src/worker src/codec
   tests/cpp/transports tests/cpp/worker tests/cpp/handlers tests/cpp/sending tests/cpp/pools)
 # Compiled with -O1, which takes half the time. This code runs at most once per message or single send.
 set(LEVERET_COLD_FOLDERS bindings src/entry src/net src/transports src/transports/memory src/transports/rabbitmq
-  src/transports/sqlite src/transports/stores)
+  src/transports/postgresql src/transports/sqlite src/transports/stores)
 # These run for each job, and are compiled separately from the rest of their directory. GCC stops inlining once a file
 # has grown by a certain percentage. In a whole directory, other code uses up that budget, and `send_many` takes 25%
 # longer.

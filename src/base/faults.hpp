@@ -14,8 +14,8 @@
 ///   after_result     the outcome is computed (a result, a retry's line or a dead record) and not passed on
 ///   in_io_process    a process pool has read a result or a failure that a child wrote, and has not used it
 ///   before_settle    a delivery's settlement is made, and the transport does not have it
-///   before_commit    SQLite: a transaction is complete except for its commit
-///   after_commit     SQLite: the transaction is committed, and no caller knows
+///   before_commit    SQLite: a transaction is complete except for its commit. PostgreSQL: it is about to be sent
+///   after_commit     SQLite, PostgreSQL: the transaction is committed, and no caller knows
 ///   after_reserve    a key is reserved in the store next to a broker, and its message is not published
 ///   before_mark      that message is confirmed, and the store does not know
 ///   before_ack       RabbitMQ: everything that a settlement publishes is confirmed, and no acknowledgement is sent

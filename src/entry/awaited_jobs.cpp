@@ -239,7 +239,7 @@ std::string awaited_jobs::state(std::size_t index) const {
   bool missed = false;
   for (const std::string& id : {at.message->id(), make_job_id(at.message->id(), at.line)}) {
     for (const auto& [where, word] : kWhere) {
-      for (const queue_stats& stats : client_->stats("")) {
+      for (const queue_stats& stats : client_->glance("")) {
         try {
           const message_page page = client_->browse({stats.queue, where, id, {}, 1});
           if (!page.entries.empty()) return word;
@@ -258,7 +258,7 @@ std::string awaited_jobs::why_missing() const {
   std::string text = " from " + client_->where();
   if (queue_.empty()) return text;
   try {
-    const std::vector<queue_stats> stats = client_->stats(queue_);
+    const std::vector<queue_stats> stats = client_->glance(queue_);
     if (stats.empty() || !stats.front().consumers) return text;
     const std::uint64_t workers = *stats.front().consumers;
     text += workers == 0   ? ": no worker takes"

@@ -89,6 +89,7 @@ class client {
 
   void declare(const std::string& queue);
   [[nodiscard]] std::vector<queue_stats> stats(const std::string& queue);
+  [[nodiscard]] std::vector<queue_stats> glance(const std::string& queue);
   [[nodiscard]] browse_page dead(const std::string& queue, const std::string& cursor, std::size_t limit);
   /// As transport::find_dead.
   [[nodiscard]] browse_page find_dead(const std::string& queue, const std::vector<std::string>& ids,

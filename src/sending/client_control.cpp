@@ -57,6 +57,12 @@ std::vector<queue_stats> client::stats(const std::string& queue) {
   return wait->get();
 }
 
+std::vector<queue_stats> client::glance(const std::string& queue) {
+  const auto wait = answer<std::vector<queue_stats>>::make();
+  state_->ask([&](transport& t) { t.glance(queue, wait->callback(wait)); });
+  return wait->get();
+}
+
 browse_page client::dead(const std::string& queue, const std::string& cursor, std::size_t limit) {
   const auto wait = answer<browse_page>::make();
   state_->ask([&](transport& t) { t.browse_dead(queue, cursor, limit, wait->callback(wait)); });

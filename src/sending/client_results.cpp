@@ -42,6 +42,7 @@ std::vector<result_chunk> client::take_results(const std::vector<std::string>& m
     }
     return !taken.empty() || s.closed || s.not_watching;
   };
+  s.broker->expect_results(deadline);
   std::unique_lock<std::mutex> lock(s.mutex);
   s.results_came.wait_until(lock, deadline, take);
   if (taken.empty() && s.closed) throw leveret::closed("closed while waiting for results from " + s.broker->where());

@@ -22,6 +22,9 @@ class forwarding_transport : public transport {
   void stats(const std::string& queue, reply<std::vector<queue_stats>> then) override {
     broker_->stats(queue, std::move(then));
   }
+  void glance(const std::string& queue, reply<std::vector<queue_stats>> then) override {
+    broker_->glance(queue, std::move(then));
+  }
   void browse_dead(const std::string& queue, const std::string& cursor, std::size_t limit,
                    reply<browse_page> then) override {
     broker_->browse_dead(queue, cursor, limit, std::move(then));
@@ -36,6 +39,10 @@ class forwarding_transport : public transport {
                std::function<void(std::vector<publish_outcome>)> then) override {
     broker_->publish(std::move(messages), deadline, std::move(then));
   }
+  [[nodiscard]] publish_query query_to_publish(std::vector<message> messages) override {
+    return broker_->query_to_publish(std::move(messages));
+  }
+  void expect_results(loop::clock::time_point until) override { broker_->expect_results(until); }
   void lend_thread(const std::function<void()>& hand_over) override { broker_->lend_thread(hand_over); }
   subscription_id subscribe(const std::string& queue, window w, subscriber events) override {
     return broker_->subscribe(queue, w, std::move(events));

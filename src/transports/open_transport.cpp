@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "base/typed_text.hpp"
+#include "transports/postgresql/client/url.hpp"
 #include "transports/results_store.hpp"
 #include "transports/signing.hpp"
 #include "transports/transport.hpp"
@@ -20,9 +21,10 @@ struct known_scheme {
   open_function open;
 };
 
-constexpr std::array<known_scheme, 4> kSchemes{{
+constexpr std::array<known_scheme, 5> kSchemes{{
     {"memory", open_memory},
     {"sqlite", open_sqlite},
+    {"postgresql", open_postgresql},
     {"amqp", open_rabbitmq},
     {"amqps", open_rabbitmq},
 }};
@@ -31,6 +33,7 @@ constexpr std::array<known_scheme, 4> kSchemes{{
 
 std::unique_ptr<results_store> open_results_store(const std::string& url, loop& l, const limits& lim) {
   (void)display_results_url(url);  // throws for an invalid URL, without repeating a password
+  if (postgresql::is_postgresql_url(url)) return results_in(open_postgresql(url, l, lim));
   return url.compare(0, 5, "redis") == 0 ? open_redis(url, l, lim) : results_in(open_sqlite(url, l, lim));
 }
 
@@ -38,7 +41,9 @@ std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const
   (void)display_url(url);  // throws for an invalid URL, without repeating a password
   const broker_and_results split = split_results(std::string(trimmed(url)));
   std::shared_ptr<const signing_keys> keys = signing_keys_of_environment();
-  const std::string_view scheme = std::string_view(split.broker).substr(0, split.broker.find("://"));
+  const std::string_view scheme = postgresql::is_postgresql_url(split.broker)
+                                      ? "postgresql"
+                                      : std::string_view(split.broker).substr(0, split.broker.find("://"));
   for (const known_scheme& known : kSchemes) {
     if (known.name != scheme) continue;
     std::unique_ptr<transport> broker = known.open(split.broker, l, lim);

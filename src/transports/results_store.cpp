@@ -16,6 +16,7 @@
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "transports/forwarding_transport.hpp"
+#include "transports/postgresql/client/url.hpp"
 #include "transports/replayed.hpp"
 #include "transports/store_claims.hpp"
 #include "transports/stores/redis/url.hpp"
@@ -396,12 +397,13 @@ broker_and_results split_results(const std::string& url) {
 }
 
 std::string display_results_url(const std::string& url) {
-  if (begins(url, "sqlite:///")) return display_url(url);
+  if (begins(url, "sqlite:///") || postgresql::is_postgresql_url(url)) return display_url(url);
   if (begins(url, "redis://") || begins(url, "rediss://")) return redis::parse_url(url).where();
   // The message does not repeat the value, which may contain a password.
   throw std::invalid_argument(
-      "cannot keep results: the value of results= names neither a SQLite file nor a Redis server; write "
-      "results=sqlite:///path or results=redis://user:password@host:port/db");
+      "cannot keep results: the value of results= names neither a SQLite file nor a PostgreSQL or Redis server; write "
+      "results=sqlite:///path, results=postgresql://user:password@host:port/database or "
+      "results=redis://user:password@host:port/db");
 }
 
 std::unique_ptr<transport> with_results(std::unique_ptr<transport> broker, std::unique_ptr<results_store> store,

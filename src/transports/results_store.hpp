@@ -40,8 +40,8 @@ class results_store {
   virtual void close(loop::clock::time_point deadline) = 0;
 };
 
-/// Opens `sqlite:///path`, `redis://[user:password@]host[:port][/db]` or `rediss://…` (TLS). Blocks until connected.
-/// Throws as open_transport does. `loop` must outlive the store.
+/// Opens `sqlite:///path`, `postgresql://…`, `redis://[user:password@]host[:port][/db]` or `rediss://…` (TLS). Blocks
+/// until connected. Throws as open_transport does. `loop` must outlive the store.
 [[nodiscard]] std::unique_ptr<results_store> open_results_store(const std::string& url, loop& l, const limits& lim);
 
 /// open_results_store calls one of these.

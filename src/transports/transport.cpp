@@ -1,6 +1,7 @@
 #include "transports/transport.hpp"
 
 #include <algorithm>
+#include <charconv>
 #include <filesystem>
 #include <stdexcept>
 #include <string>
@@ -8,14 +9,15 @@
 #include <system_error>
 
 #include "base/typed_text.hpp"
+#include "transports/postgresql/client/url.hpp"
 #include "transports/results_store.hpp"
 
 namespace leveret::core {
 namespace {
 
 constexpr const char* kForms =
-    "write memory://[name], sqlite:///relative/path, sqlite:////absolute/path, amqp://user:password@host:port/vhost or "
-    "amqps://…";
+    "write memory://[name], sqlite:///relative/path, sqlite:////absolute/path, "
+    "postgresql://user:password@host:port/database, amqp://user:password@host:port/vhost or amqps://…";
 
 // Hides everything between the scheme and the last '@', even if a '/' or '?' in an unescaped password would end the
 // authority. It is better to hide a host than to show part of a password.
@@ -52,6 +54,27 @@ void refuse_list(std::string_view rest) {
 void transport::exchange(exchanged_value what, reply<std::string> then) {
   then({},
        failure{errc::unsupported, "cannot change the key " + what.key + ": " + where() + " is not a results store"});
+}
+
+// NOLINTNEXTLINE(performance-unnecessary-value-param): those that do it take them along
+publish_query transport::query_to_publish(std::vector<message> /*messages*/) {
+  throw unsupported("cannot send in a transaction: " + where() +
+                    " is not a PostgreSQL broker; use a postgresql:// URL, or send after the commit");
+}
+
+// The text has `<index>:<job id in hexadecimal>,` for each.
+std::map<std::size_t, std::string> read_key_holders(std::string_view answer) {
+  std::map<std::size_t, std::string> holders;
+  for (std::size_t end = answer.find(','); end != std::string_view::npos; end = answer.find(',')) {
+    std::size_t index = 0;
+    const char* digits = std::from_chars(answer.data(), answer.data() + end, index).ptr + 1;
+    for (unsigned char byte = 0; answer.data() + end - digits >= 2; digits += 2) {
+      std::from_chars(digits, digits + 2, byte, 16);
+      holders[index] += static_cast<char>(byte);
+    }
+    answer.remove_prefix(end + 1);
+  }
+  return holders;
 }
 
 maybe_failure wrong_facts(const std::vector<fact>& changes, const limits& lim) {
@@ -106,6 +129,7 @@ std::string display_url(const std::string& url) {
   const broker_and_results split = split_results(url);
   const std::string_view rest = std::string_view(url).substr(colon + 3);
   if (scheme == "memory") return url;
+  if (postgresql::is_postgresql_url(url)) return postgresql::parse_url(url).shown;
   if (scheme == "amqp" || scheme == "amqps") {
     refuse_list(std::string_view(split.broker).substr(colon + 3));
     std::string shown = without_password(scheme, std::string_view(split.broker).substr(colon + 3));
@@ -133,7 +157,7 @@ std::string display_url(const std::string& url) {
         "amqp://host?results=redis://…, or App(\"amqp://host\", results=\"redis://…\")");
   }
   throw std::invalid_argument("cannot read the broker's url: unknown scheme \"" + std::string(scheme) +
-                              "\"; the known ones are memory, sqlite, amqp, amqps: " + kForms);
+                              "\"; the known ones are memory, sqlite, postgresql, amqp, amqps: " + kForms);
 }
 
 }  // namespace leveret::core

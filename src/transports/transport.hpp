@@ -12,9 +12,11 @@
 #include <cstdint>
 #include <functional>
 #include <leveret/error.hpp>
+#include <map>
 #include <memory>
 #include <optional>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include "base/loop.hpp"
@@ -38,8 +40,9 @@ struct capabilities {
   bool job_reports = false;  ///< any process can read the progress of jobs with `known`
   /// A late settlement is rejected as fenced (RabbitMQ: the sender keeps the first result).
   bool exactly_one_end = false;
-  bool claims = false;  ///< messages can claim keys (claim.hpp)
-  bool facts = false;   ///< facts are stored, and each role has one leader
+  bool claims = false;        ///< messages can claim keys (claim.hpp)
+  bool facts = false;         ///< facts are stored, and each role has one leader
+  bool transactions = false;  ///< messages can be stored in a transaction of the caller: see `query_to_publish`
 
   // How the broker behaves. Each is independent of the others.
 
@@ -101,6 +104,7 @@ struct queue_stats {
   std::optional<std::uint64_t> running;     ///< messages that workers have
   std::optional<std::uint64_t> dead;        ///< dead jobs (RabbitMQ: messages in the dead queue)
   std::optional<std::uint64_t> consumers;
+  bool approximate = false;  ///< counts above 10,000 are from an earlier call
 };
 
 /// The answer of `publish` for one message.
@@ -115,6 +119,15 @@ struct publish_outcome {
   /// Only if accepted: another job has the key that the message claims. This is its id, and the message was not stored.
   std::string existing;
 };
+
+/// A query that stores messages, for a database connection of the caller. It returns one text for `read_key_holders`,
+/// or null if that connection leads to another database than the broker's.
+struct publish_query {
+  std::string sql;                      ///< has `$1`, `$2`, … in this order, and no other `$`, no `%` and no `:`
+  std::vector<std::string> parameters;  ///< ASCII text
+};
+/// The messages that were not stored, by their index, with the job that has their key: see `publish_outcome::existing`.
+[[nodiscard]] std::map<std::size_t, std::string> read_key_holders(std::string_view answer);
 
 enum class settle_status {
   settled,
@@ -179,6 +192,7 @@ struct browsed_message {
   std::optional<std::uint64_t> jobs_before;  ///< ready: the number of jobs in front of it in its queue
   bool more_before = false;                  ///< counting stopped there, and there are more
   std::int64_t holder = 0;                   ///< running: the process that has it; 0 if unknown
+  std::string holder_name = {};              ///< its `limits::client_name`, if the broker serves several machines
   bool holder_gone = false;                  ///< that process has ended, and the next consumer gets the message
 };
 /// A page may have fewer entries than `limit` if bodies are large. `more` says whether other entries follow.
@@ -277,7 +291,9 @@ class transport {
 
   /// An unknown queue gives errc::not_found. An empty name means all queues, which needs the capability `list_queues`.
   virtual void stats(const std::string& queue, reply<std::vector<queue_stats>> then) = 0;
-  /// Dead jobs of `queue`, oldest first, behind `cursor` (empty: from the start). On SQLite and memory, the cursor "-"
+  /// As `stats`, for callers that need only names, consumers, and whether `ready` is 0. It may leave out the rest.
+  virtual void glance(const std::string& queue, reply<std::vector<queue_stats>> then) { stats(queue, std::move(then)); }
+  /// Dead jobs of `queue`, oldest first, behind `cursor` (empty: from the start). Except on RabbitMQ, the cursor "-"
   /// starts with the newest job. On RabbitMQ each page reads all jobs in front of it, and starts with the oldest one if
   /// the cursor's job is gone.
   virtual void browse_dead(const std::string& queue, const std::string& cursor, std::size_t limit,
@@ -300,6 +316,11 @@ class transport {
   virtual void publish(std::vector<message> messages, loop::clock::time_point deadline,
                        std::function<void(std::vector<publish_outcome>)> then) = 0;
 
+  /// Returns the query that does what `publish` does, in the transaction in which it runs. The queues must have been
+  /// declared. Does not block. Throws as `publish` would refuse, and `unsupported` without the capability
+  /// `transactions`.
+  [[nodiscard]] virtual publish_query query_to_publish(std::vector<message> messages);
+
   /// Calls `hand_over`, which publishes, for a caller that only waits for the answer. The transport may do the work on
   /// the caller's thread, including callbacks, instead of waking its own thread. Blocks until the work is done. The
   /// caller must not hold a lock that a callback takes.
@@ -313,10 +334,10 @@ class transport {
   /// them.
   virtual void unsubscribe(subscription_id id, done then) = 0;
 
-  /// Settles deliveries. SQLite does each settlement in one transaction. RabbitMQ publishes everything in it, waits for
-  /// the confirmations, and then acknowledges. Answers in the given order. A settlement that is not final may publish
-  /// too: its first message replaces the content of the delivery, which stays with the consumer, and the others are
-  /// published.
+  /// Settles deliveries. SQLite and PostgreSQL do each settlement in one transaction. RabbitMQ publishes everything in
+  /// it, waits for the confirmations, and then acknowledges. Answers in the given order. A settlement that is not final
+  /// may publish too: its first message replaces the content of the delivery, which stays with the consumer, and the
+  /// others are published.
   virtual void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) = 0;
   /// Returns deliveries to their places in the queue. See `capabilities::release_counts_as_return`.
   virtual void release(std::vector<delivery_token> tokens, done then) = 0;
@@ -327,6 +348,8 @@ class transport {
   /// the loop until `unwatch`.
   virtual void watch(const std::string& reply, std::function<void(result_chunk)> on_result, done then) = 0;
   virtual void unwatch(const std::string& reply, done then) = 0;
+  /// Notes that a caller waits for results until then. A transport that polls looks more often.
+  virtual void expect_results(loop::clock::time_point /*until*/) {}
   /// Creates a reply address, which is durable before `then` is called. On RabbitMQ it exists until this transport is
   /// closed.
   virtual void make_reply(reply<std::string> then) = 0;
@@ -355,7 +378,8 @@ class transport {
   virtual void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) = 0;
   /// Calls `on_cancelled` on the loop for every cancelled job: first for earlier ones, then for new ones. `then` is
   /// called in between. For a job that was cancelled before its delivery, it is called before on_delivery. It may be
-  /// called twice for a job. Call this function once for each transport.
+  /// called twice for a job. After `then`, call this function again with the same `on_cancelled` to catch up: `then`
+  /// follows all jobs that were cancelled before that call.
   virtual void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) = 0;
   /// Publishes a report, which may be lost in a crash.
   virtual void publish_report(report r, done then) = 0;
@@ -382,15 +406,16 @@ class transport {
   virtual void close(loop::clock::time_point deadline) = 0;
 };
 
-/// Opens `url`: `memory://[name]`, `sqlite:///path`, `amqp://` or `amqps://`. The last two may have `?results=` with
-/// the URL of a store (results_store.hpp). Blocks until connected (RabbitMQ: at most limits.connect_timeout). Throws
-/// `error` (broker_unavailable, storage), or std::invalid_argument for an invalid URL. `loop` must outlive the
-/// transport.
+/// Opens `url`: `memory://[name]`, `sqlite:///path`, `postgresql://`, `amqp://` or `amqps://`. The last two may have
+/// `?results=` with the URL of a store (results_store.hpp). Blocks until connected (RabbitMQ: at most
+/// limits.connect_timeout). Throws `error` (broker_unavailable, storage), or std::invalid_argument for an invalid URL.
+/// `loop` must outlive the transport.
 [[nodiscard]] std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const limits& lim);
 
 /// open_transport calls one of these.
 [[nodiscard]] std::unique_ptr<transport> open_memory(const std::string& url, loop& l, const limits& lim);
 [[nodiscard]] std::unique_ptr<transport> open_sqlite(const std::string& url, loop& l, const limits& lim);
+[[nodiscard]] std::unique_ptr<transport> open_postgresql(const std::string& url, loop& l, const limits& lim);
 [[nodiscard]] std::unique_ptr<transport> open_rabbitmq(const std::string& url, loop& l, const limits& lim);
 
 /// The URL for people: the absolute path or host, never a password. Throws std::invalid_argument for an invalid URL.

@@ -156,7 +156,8 @@ void tracker::offer_some(const waiting_queues& waiting) {
 // A worker with room takes ready messages immediately. So if any are ready, no worker has room.
 void tracker::offer(consumed_queue& queue, loop::clock::duration waited) {
   if (std::exchange(queue.offering, true)) return;
-  transport_.stats(queue.name, [this, &queue, waited](const std::vector<queue_stats>& found, const maybe_failure& why) {
+  transport_.glance(queue.name, [this, &queue, waited](const std::vector<queue_stats>& found,
+                                                       const maybe_failure& why) {
     queue.offering = false;
     if (stopping_ || why || found.empty()) return;
     const bool none_ready = found.front().ready == 0;
@@ -187,12 +188,12 @@ void tracker::share_if_none_waits(consumed_queue& queue, std::size_t next) {
     return;
   }
   queue.offering = true;
-  transport_.stats(queues_[next]->name,
-                   [this, &queue, next](const std::vector<queue_stats>& found, const maybe_failure& why) {
-                     queue.offering = false;
-                     if (stopping_ || why || found.empty() || found.front().ready > 0) return;
-                     share_if_none_waits(queue, next + 1);
-                   });
+  transport_.glance(queues_[next]->name,
+                    [this, &queue, next](const std::vector<queue_stats>& found, const maybe_failure& why) {
+                      queue.offering = false;
+                      if (stopping_ || why || found.empty() || found.front().ready > 0) return;
+                      share_if_none_waits(queue, next + 1);
+                    });
 }
 
 void tracker::share(consumed_queue& queue, bool republish) {

@@ -79,7 +79,7 @@ void tracker::look_for_priorities(const consumed_queue& queue, const std::functi
   if (names.empty()) then();
   const auto open = std::make_shared<std::size_t>(names.size());
   for (const std::string& name : names) {
-    transport_.stats(name, [this, name, open, then](const std::vector<queue_stats>&, const maybe_failure& why) {
+    transport_.glance(name, [this, name, open, then](const std::vector<queue_stats>&, const maybe_failure& why) {
       const auto is_it = [&name](const auto& each) { return each->name == name; };
       if (!why && std::none_of(queues_.begin(), queues_.end(), is_it)) add_queue(name);
       if (--*open == 0) then();
@@ -133,7 +133,7 @@ void tracker::find_shards(consumed_queue& queue, std::uint32_t shard, std::funct
     then();
     return;
   }
-  transport_.stats(
+  transport_.glance(
       shard_queue(queue.name, shard),
       [this, &queue, shard, then = std::move(then)](const std::vector<queue_stats>&, const maybe_failure& why) mutable {
         if (!why) {
@@ -203,7 +203,7 @@ void tracker::find_ready(std::vector<consumed_queue*> queues,
   if (search->queues.empty()) {
     loop_.post([search] { search->then({}); });
   } else if (broker_.list_queues && search->queues.size() > kOpenQuestions) {
-    transport_.stats("", [search](const std::vector<queue_stats>& all, const maybe_failure&) {
+    transport_.glance("", [search](const std::vector<queue_stats>& all, const maybe_failure&) {
       std::unordered_set<std::string_view> empty;
       for (const queue_stats& each : all) {
         if (each.ready == 0) empty.insert(each.queue);
@@ -220,14 +220,15 @@ void tracker::find_ready(std::vector<consumed_queue*> queues,
 
 void tracker::ask_next(const std::shared_ptr<ready_search>& search) {
   consumed_queue* const queue = search->queues[search->asked++];
-  transport_.stats(queue->name, [this, search, queue](const std::vector<queue_stats>& found, const maybe_failure& why) {
-    if (why || found.empty() || found.front().ready > 0) search->ready.push_back(queue);
-    if (++search->answered == search->queues.size()) {
-      search->then(search->ready);
-    } else if (search->asked < search->queues.size() && !stopping_) {
-      ask_next(search);
-    }
-  });
+  transport_.glance(queue->name,
+                    [this, search, queue](const std::vector<queue_stats>& found, const maybe_failure& why) {
+                      if (why || found.empty() || found.front().ready > 0) search->ready.push_back(queue);
+                      if (++search->answered == search->queues.size()) {
+                        search->then(search->ready);
+                      } else if (search->asked < search->queues.size() && !stopping_) {
+                        ask_next(search);
+                      }
+                    });
 }
 
 window tracker::window_of(const consumed_queue& queue) const {

@@ -12,6 +12,7 @@
 #include "base/faults.hpp"
 #include "message/queue_names.hpp"
 #include "transports/sqlite/file/schema.hpp"
+#include "transports/stored_headers.hpp"
 
 namespace leveret::core::sqlite {
 
@@ -53,42 +54,7 @@ std::int64_t size_of(const std::string& path) {
   return ::stat(path.c_str(), &file) == 0 ? static_cast<std::int64_t>(file.st_size) : 0;
 }
 
-/// Headers as a BLOB. For each header: the length of the name (u32, little endian), the name, the length of the value,
-/// the value.
-void put_string(std::string& out, const std::string& s) {
-  const auto size = static_cast<std::uint32_t>(s.size());
-  for (unsigned shift = 0; shift < 32; shift += 8) out.push_back(static_cast<char>((size >> shift) & 0xffu));
-  out += s;
-}
-
-std::string encode_headers(const std::vector<header>& headers) {
-  std::string out;
-  for (const header& h : headers) {
-    put_string(out, h.name);
-    put_string(out, h.value);
-  }
-  return out;
-}
-
-bool take_string(std::string_view& from, std::string& out) {
-  if (from.size() < 4) return false;
-  std::uint32_t size = 0;
-  for (unsigned i = 0; i < 4; ++i) size |= static_cast<std::uint32_t>(static_cast<unsigned char>(from[i])) << (8 * i);
-  from.remove_prefix(4);
-  if (from.size() < size) return false;
-  out.assign(from.substr(0, size));
-  from.remove_prefix(size);
-  return true;
-}
-
 }  // namespace
-
-std::vector<header> decode_headers(std::string_view blob) {
-  std::vector<header> out;
-  header h;
-  while (take_string(blob, h.name) && take_string(blob, h.value)) out.push_back(h);
-  return out;
-}
 
 store::store(const location& at, store_options options)
     : db_(open_database(at, options.patience_ms)),

@@ -87,9 +87,6 @@ struct browse_place {
 /// The interest of transports that watch for cancelled jobs. No reply address has this name.
 inline constexpr const char* kCancelledBell = "leveret.cancelled";
 
-/// Decodes the BLOB of `body.headers`.
-[[nodiscard]] std::vector<header> decode_headers(std::string_view blob);
-
 class store {
  public:
   store(const location& at, store_options options);

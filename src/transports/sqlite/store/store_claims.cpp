@@ -4,6 +4,7 @@
 #include "message/claim.hpp"
 #include "transports/replayed.hpp"
 #include "transports/sqlite/store/store.hpp"
+#include "transports/stored_headers.hpp"
 
 namespace leveret::core::sqlite {
 

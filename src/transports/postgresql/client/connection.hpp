@@ -1,0 +1,82 @@
+/// One connection to a server. Its calls block, but never for long without asking the caller whether to go on. One
+/// thread. Statements are unnamed and each is its own transaction, so they work through a pooler.
+#pragma once
+
+#include <chrono>
+#include <functional>
+#include <stdexcept>
+#include <string>
+#include <vector>
+
+#include "transports/postgresql/client/url.hpp"
+#include "transports/postgresql/client/values.hpp"
+
+namespace leveret::core::postgresql {
+
+/// The connection could not be made, or is of no more use. A statement that it was running may have been committed.
+class connection_lost : public std::runtime_error {
+ public:
+  using std::runtime_error::runtime_error;
+};
+
+/// The server refused a statement, which changed nothing.
+class sql_error : public std::runtime_error {
+ public:
+  sql_error(std::string state, const std::string& text) : std::runtime_error(text), state_(std::move(state)) {}
+
+  /// Another transaction was in the way, so a later attempt may work.
+  [[nodiscard]] bool is_busy() const { return state_ == "55P03" || state_ == "57014" || state_.rfind("40", 0) == 0; }
+  [[nodiscard]] bool is_denied() const { return state_ == "42501"; }
+  /// The schema, or a function, type or table in it, does not exist.
+  [[nodiscard]] bool is_missing() const {
+    return state_ == "3F000" || state_ == "42883" || state_ == "42704" || state_ == "42P01";
+  }
+
+ private:
+  std::string state_;
+};
+
+struct patience {
+  std::chrono::milliseconds connect{10'000};  ///< for each host, unless the URL has connect_timeout
+  std::chrono::milliseconds silence{15'000};  ///< how long the server may send nothing during a statement
+  /// Called every few milliseconds during a wait. If it returns false, the call throws connection_lost.
+  std::function<bool()> go_on = [] { return true; };
+};
+
+class connection {
+ public:
+  /// Throws connection_lost, or broker_unavailable without libpq.
+  connection(const address& to, patience wait);
+  ~connection();
+  connection(const connection&) = delete;
+  connection& operator=(const connection&) = delete;
+
+  /// Runs one statement. Throws sql_error or connection_lost, like the next two.
+  rows query(const std::string& sql, const std::vector<argument>& arguments);
+  /// The same with text in place of binary values.
+  rows query_text(const std::string& sql, const std::vector<std::string>& arguments);
+  /// Runs several statements in one transaction, and returns the text of the last one's rows.
+  rows script(const std::string& sql);
+
+  /// Reads what has arrived. Returns whether a notification has come since the last call. Throws connection_lost.
+  [[nodiscard]] bool take_notifications(bool is_readable);
+  [[nodiscard]] int socket() const { return socket_; }
+  /// The server's process. A pooler makes one up.
+  [[nodiscard]] int backend_pid() const { return pq().backend_pid(conn_); }
+  [[nodiscard]] int server_version() const { return pq().server_version(conn_); }
+  /// Whether it was given up because the server did not answer.
+  [[nodiscard]] bool timed_out() const { return timed_out_; }
+
+ private:
+  rows send(const std::string& sql, const std::vector<std::string_view>& values, int format);
+  rows answer(int was_sent);
+  void await(short events);
+  [[noreturn]] void lose() const;
+
+  patience patience_;
+  pg_conn* conn_ = nullptr;
+  int socket_ = -1;
+  bool timed_out_ = false;
+};
+
+}  // namespace leveret::core::postgresql

@@ -1,0 +1,49 @@
+/// The functions of PostgreSQL's client library. It is loaded at the first use, so users of other brokers need neither
+/// the library nor its headers. These functions and numbers are the same in all its versions since 9.
+#pragma once
+
+namespace leveret::core::postgresql {
+
+struct pg_conn;
+struct pg_result;
+
+inline constexpr int kConnectionOk = 0;
+inline constexpr int kCommandOk = 1;
+inline constexpr int kTuplesOk = 2;
+inline constexpr int kFieldState = 'C';
+inline constexpr int kFieldMessage = 'M';
+
+struct libpq {
+  pg_conn* (*connect)(const char* const* keywords, const char* const* values, int expand_dbname);
+  void (*finish)(pg_conn*);
+  int (*status)(const pg_conn*);
+  char* (*error_message)(const pg_conn*);
+  int (*socket)(const pg_conn*);
+  int (*backend_pid)(const pg_conn*);
+  int (*server_version)(const pg_conn*);
+  int (*set_nonblocking)(pg_conn*, int);
+  void* (*set_notice_processor)(pg_conn*, void (*)(void*, const char*), void*);
+  int (*send_query)(pg_conn*, const char* text);
+  int (*send_query_params)(pg_conn*, const char* text, int count, const unsigned* types, const char* const* values,
+                           const int* lengths, const int* formats, int result_format);
+  int (*flush)(pg_conn*);
+  int (*consume_input)(pg_conn*);
+  int (*is_busy)(pg_conn*);
+  pg_result* (*get_result)(pg_conn*);
+  void* (*notifies)(pg_conn*);
+  void (*free_memory)(void*);
+  void (*clear)(pg_result*);
+  int (*result_status)(const pg_result*);
+  char* (*error_field)(const pg_result*, int field);
+  int (*row_count)(const pg_result*);
+  int (*column_count)(const pg_result*);
+  char* (*value)(const pg_result*, int row, int column);
+  int (*length)(const pg_result*, int row, int column);
+  int (*is_null)(const pg_result*, int row, int column);
+};
+
+/// Loads the library that LEVERET_LIBPQ names, or else the system's, or else the copy in psycopg's binary package.
+/// Throws broker_unavailable.
+[[nodiscard]] const libpq& pq();
+
+}  // namespace leveret::core::postgresql

@@ -1,0 +1,66 @@
+#include "transports/postgresql/client/records.hpp"
+
+#include <algorithm>
+#include <optional>
+#include <string_view>
+
+#include "message/claim.hpp"
+#include "transports/replayed.hpp"
+#include "transports/stored_headers.hpp"
+
+namespace leveret::core::postgresql {
+
+void add_message(array& to, std::int64_t ref, const message& m, unix_ms now) {
+  const claim c = claim_of(m).value_or(claim{});
+  const char* const until = c.until == held_until::window ? "window" : c.until == held_until::start ? "start" : "end";
+  const unix_ms key_ms = c.expires > now ? std::min<unix_ms>(c.expires - now, INT64_MAX / 2) : 0;
+  to.add_row(ref, word{m.queue}, m.id, m.reply, m.due, std::int64_t{m.jobs}, std::int64_t{m.priority}, word{until},
+             key_ms, c.key, c.job, encode_headers(m.headers), m.data.view());
+}
+
+void add_result(array& to, std::int64_t ref, const result_chunk& r, const limits& lim) {
+  const std::int64_t keep_ms = lim.result_ttl / std::chrono::milliseconds(1);
+  to.add_row(ref, r.id, r.reply, std::int64_t{r.first_line}, std::int64_t{r.last_line}, keep_ms, r.data);
+}
+
+message read_message(const row& from) {
+  message m;
+  m.queue = from.text(1);
+  m.id = from.text(2);
+  m.reply = from.text(3);
+  m.due = from.number(4);
+  m.jobs = static_cast<std::uint32_t>(from.number(5));
+  m.priority = static_cast<std::uint8_t>(from.number(6));
+  m.headers = decode_headers(from.view(7));
+  m.data = body(from.view(8));
+  return m;
+}
+
+result_chunk read_result(const row& from) {
+  return {from.text(0), from.text(1), static_cast<std::uint32_t>(from.number(2)),
+          static_cast<std::uint32_t>(from.number(3)), from.text(4)};
+}
+
+std::vector<result_chunk> fetch_results(session& db, const std::vector<std::string>& message_ids) {
+  std::vector<result_chunk> found;
+  for (const row& each : db.call("v1_fetch", {array(message_ids)})) found.push_back(read_result(each));
+  return found;
+}
+
+void publication::add(const message& m, unix_ms now, const limits& lim) {
+  add_message(messages, size, m, now);
+  if (const std::optional<result_chunk> again = restarted_chunk(m)) add_result(results, size, *again, lim);
+  ++size;
+}
+
+maybe_failure wrong_message(const message& m, const limits& lim) {
+  if (m.id.empty()) {
+    return failure{errc::invalid_argument, "cannot publish to \"" + m.queue + "\": the message has no id"};
+  }
+  if (m.data.size() <= lim.max_message_bytes) return std::nullopt;
+  return failure{errc::refused, "cannot publish to \"" + m.queue + "\": the message has " +
+                                    std::to_string(m.data.size()) + " bytes, the limit is " +
+                                    std::to_string(lim.max_message_bytes) + "; send smaller batches or arguments"};
+}
+
+}  // namespace leveret::core::postgresql

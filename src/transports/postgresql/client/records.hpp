@@ -1,0 +1,38 @@
+/// Messages and results as rows of the schema's types (tables.sql), and back.
+#pragma once
+
+#include <chrono>
+#include <cstdint>
+#include <string>
+#include <vector>
+
+#include "message/message.hpp"
+#include "transports/postgresql/client/session.hpp"
+#include "transports/postgresql/client/values.hpp"
+#include "transports/transport.hpp"
+
+namespace leveret::core::postgresql {
+
+/// `now` is this program's time. The server gets the window of a key as a duration, so its clock may differ.
+void add_message(array& to, std::int64_t ref, const message& m, unix_ms now);
+void add_result(array& to, std::int64_t ref, const result_chunk& r, const limits& lim);
+
+/// A row of v1_bodies, which has the message's number in its first column.
+[[nodiscard]] message read_message(const row& from);
+/// A row of v1_fetch or v1_results.
+[[nodiscard]] result_chunk read_result(const row& from);
+[[nodiscard]] std::vector<result_chunk> fetch_results(session& db, const std::vector<std::string>& message_ids);
+
+/// The arguments of `publish` in sending.sql.
+struct publication {
+  void add(const message& m, unix_ms now, const limits& lim);
+
+  array messages;
+  array results;
+  std::int64_t size = 0;
+};
+
+/// Why a message cannot be published, apart from its queue.
+[[nodiscard]] maybe_failure wrong_message(const message& m, const limits& lim);
+
+}  // namespace leveret::core::postgresql

@@ -1,0 +1,156 @@
+#include "transports/postgresql/client/session.hpp"
+
+#include <chrono>
+#include <utility>
+
+#include "message/ids.hpp"
+#include "transports/postgresql/client/schema.hpp"
+
+namespace leveret::core::postgresql {
+namespace {
+
+constexpr int kOldestServer = 140000;
+constexpr const char* kProcess = "pid || ' ' || date_part('epoch', backend_start)";
+
+unix_ms steady_ms() { return std::chrono::steady_clock::now().time_since_epoch() / std::chrono::milliseconds(1); }
+
+}  // namespace
+
+session::session(const address& to, patience wait) : to_(to), connection_(to, std::move(wait)), id_(random_id()) {
+  if (connection_.server_version() < kOldestServer) {
+    throw unsupported("cannot use " + to.shown + ": the server is PostgreSQL " +
+                      std::to_string(connection_.server_version() / 10000) + "; Leveret needs 14 or newer");
+  }
+  try {
+    const rows about = connection_.script(
+        std::string("SELECT pg_backend_pid(), current_setting('default_transaction_isolation'), (SELECT ") + kProcess +
+        " FROM pg_stat_get_activity(pg_backend_pid()))");
+    // A pooler passes on a client's own notifications, so only the process id shows that there is one.
+    if (about.first().text(0) == std::to_string(connection_.backend_pid()))
+      process_ = "(" + about.first().text(2) + ")";
+    sets_isolation_ = about.first().text(1) != "read committed";
+    greet();
+  } catch (const sql_error& e) {
+    const failure why = explain(e, "use the queues", to_);
+    throw_error(why.code, why.text);
+  }
+}
+
+void session::greet() {
+  std::string not_created;
+  for (bool is_first = true;; is_first = false) {
+    try {
+      const rows hello = call_once("v1_hello", {});
+      database_ = hello.first().text(0);
+      server_ = hello.first().number(1);
+      clock_offset_ = hello.first().number(2) - steady_ms();
+      return;
+    } catch (const sql_error& e) {
+      if (!e.is_missing()) throw;
+      if (!is_first) {
+        throw storage_failed("cannot create Leveret's tables in " + to_.shown + ": " + not_created +
+                             "; run leveret setup with the URL of a role that may create the schema \"" + to_.schema +
+                             "\"");
+      }
+    }
+    try {
+      connection_.script(setup_script(to_.schema));
+    } catch (const sql_error& e) {
+      not_created = e.what();  // it does not matter if another program has just created it
+    }
+  }
+}
+
+rows session::call_once(const char* function, const std::vector<argument>& arguments) {
+  std::string sql = "SELECT * FROM \"" + to_.schema + "\"." + function + "(";
+  for (std::size_t i = 1; i <= arguments.size(); ++i) sql.append(i == 1 ? "$" : ", $").append(std::to_string(i));
+  sql += ')';
+  if (!sets_isolation_) return connection_.query(sql, arguments);
+  // The functions need a new snapshot for each query. A setting of the session would reach other clients of a pooler.
+  connection_.script("BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '10s'");
+  try {
+    rows found = connection_.query(sql, arguments);
+    connection_.script("COMMIT");
+    return found;
+  } catch (const sql_error&) {
+    connection_.script("ROLLBACK");
+    throw;
+  }
+}
+
+rows session::call(const char* function, const std::vector<argument>& arguments) {
+  try {
+    return call_once(function, arguments);
+  } catch (const sql_error& e) {
+    if (e.is_missing()) throw connection_lost(e.what());  // the next session creates the schema again
+    throw;
+  }
+}
+
+bool session::has_queue(const std::string& name) {
+  if (queues_.count(name) != 0) return true;
+  if (!is_word(name) || !call("v1_has_queue", {word{name}}).first().flag(0)) return false;
+  queues_.insert(name);
+  return true;
+}
+
+void session::declare(const std::string& name) {
+  if (queues_.count(name) != 0) return;
+  call("v1_declare", {word{name}});
+  queues_.insert(name);
+}
+
+void session::listen() {
+  if (listens_ || !is_direct()) return;
+  connection_.script("LISTEN \"" + to_.schema + "\"");
+  listens_ = true;
+}
+
+// A commit that waits for a replica does not notice that its client has gone. Such processes would pile up.
+void session::end_process(const std::string& earlier) {
+  try {
+    connection_.query_text(
+        std::string("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE '(' || ") + kProcess + " || ')' = $1",
+        {earlier});
+  } catch (const sql_error&) {  // NOLINT(bugprone-empty-catch): hosted servers may forbid it
+  }
+}
+
+unix_ms session::now() const { return steady_ms() + clock_offset_; }
+
+std::int64_t random_id() { return static_cast<std::int64_t>(system_random()() >> 1 | 1); }
+
+std::string cannot_connect(const address& to, const std::string& why) {
+  const auto says = [&why](const char* text) { return why.find(text) != std::string::npos; };
+  const char* const remedy =
+      says("password") || says("role \"")    ? "check the user and the password in the URL"
+      : says("database \"") && says("exist") ? "create the database, or correct its name in the URL"
+      : says("pg_hba")                       ? "allow this client in the server's pg_hba.conf"
+      : says("certificate") || says("SSL")   ? "check sslmode and sslrootcert in the URL"
+      : says("too many") || says("slots")    ? "raise max_connections, or use a pooler: each process needs a connection"
+      : says("read-only")                    ? "name the primary server in the URL"
+      : says("connection option") || says("value:")
+          ? "correct the URL's parameters, which are those of libpq"
+          : "check that PostgreSQL runs there, and the host and port in the URL";
+  return "cannot connect to " + to.shown + ": " + why + "; " + remedy;
+}
+
+failure explain(const sql_error& e, const std::string& doing, const address& at) {
+  const std::string text = "cannot " + doing + " on " + at.shown + ": " + e.what();
+  if (e.is_denied()) {
+    return {errc::refused, text + "; the schema's owner can give this role its rights: SELECT " + at.schema +
+                               ".allow('ROLE', 'sender'), or 'reader' or 'worker'"};
+  }
+  if (e.is_busy()) {
+    return {errc::broker_unavailable,
+            text + "; an open transaction has sent a job with the same key, or has locked Leveret's tables: end it"};
+  }
+  return {errc::storage, text + "; look at the server's log and its free disk space"};
+}
+
+failure no_queue(const std::string& doing, const address& at) {
+  return {errc::not_found, "cannot " + doing + ": there is no such queue in " + at.shown +
+                               "; the first job that is sent to it makes it, and leveret queues lists those there are"};
+}
+
+}  // namespace leveret::core::postgresql

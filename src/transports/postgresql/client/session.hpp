@@ -1,0 +1,67 @@
+/// A connection to Leveret's schema, which is created if it does not exist. One thread.
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <unordered_set>
+#include <vector>
+
+#include "base/wall_clock.hpp"
+#include "transports/postgresql/client/connection.hpp"
+#include "transports/transport.hpp"
+
+namespace leveret::core::postgresql {
+
+class session {
+ public:
+  /// Throws connection_lost or `error`.
+  session(const address& to, patience wait);
+
+  /// Calls a function of the schema, in a transaction of its own. Throws sql_error or connection_lost, like all others.
+  rows call(const char* function, const std::vector<argument>& arguments);
+  /// Asks the server only until it has found the queue, because queues are never removed.
+  [[nodiscard]] bool has_queue(const std::string& name);
+  void declare(const std::string& name);
+  /// Asks for notifications of new messages. None come through a pooler.
+  void listen();
+  /// Ends the server's process of an earlier session, if it still runs: see `process`.
+  void end_process(const std::string& earlier);
+
+  [[nodiscard]] connection& raw() noexcept { return connection_; }
+  /// Random, and different for each session.
+  [[nodiscard]] std::int64_t id() const noexcept { return id_; }
+  /// Whether the connection has a server process to itself, without a pooler in between.
+  [[nodiscard]] bool is_direct() const noexcept { return !process_.empty(); }
+  /// Identifies that process; empty behind a pooler.
+  [[nodiscard]] const std::string& process() const noexcept { return process_; }
+  /// `database_id()` and `server_id()` of basics.sql.
+  [[nodiscard]] const std::string& database() const noexcept { return database_; }
+  [[nodiscard]] std::int64_t server() const noexcept { return server_; }
+  /// The server's time.
+  [[nodiscard]] unix_ms now() const;
+
+ private:
+  rows call_once(const char* function, const std::vector<argument>& arguments);
+  void greet();
+
+  const address to_;
+  connection connection_;
+  const std::int64_t id_;
+  std::string process_;
+  bool sets_isolation_ = false;
+  bool listens_ = false;
+  std::string database_;
+  std::int64_t server_ = 0;
+  unix_ms clock_offset_ = 0;
+  std::unordered_set<std::string> queues_;
+};
+
+/// A positive random number.
+[[nodiscard]] std::int64_t random_id();
+
+/// The error texts, with their remedies.
+[[nodiscard]] std::string cannot_connect(const address& to, const std::string& why);
+[[nodiscard]] failure explain(const sql_error& e, const std::string& doing, const address& at);
+[[nodiscard]] failure no_queue(const std::string& doing, const address& at);
+
+}  // namespace leveret::core::postgresql

@@ -1,0 +1,128 @@
+#include "transports/postgresql/client/url.hpp"
+
+#include <algorithm>
+#include <charconv>
+#include <stdexcept>
+
+namespace leveret::core::postgresql {
+namespace {
+
+constexpr std::string_view kNameSigns = "abcdefghijklmnopqrstuvwxyz_0123456789";
+constexpr std::size_t kMaxSchema = 63;
+
+[[noreturn]] void refuse_url(const std::string& why) {
+  throw std::invalid_argument("cannot use the PostgreSQL URL: " + why +
+                              "; the form is postgresql://user:password@host:port/database?schema=name");
+}
+
+/// Removes the text up to the first `separator`, and that too.
+std::string_view take_until(std::string_view& text, char separator) {
+  const std::string_view first = text.substr(0, text.find(separator));
+  text.remove_prefix(std::min(first.size() + 1, text.size()));
+  return first;
+}
+
+bool has_only(std::string_view text, std::string_view signs) {
+  return text.find_first_not_of(signs) == std::string_view::npos;
+}
+
+/// A '%' without two hexadecimal digits stays, because people paste passwords without escaping them.
+std::string unescaped(std::string_view text) {
+  std::string out;
+  for (std::size_t i = 0; i < text.size(); ++i) {
+    unsigned char byte = 0;
+    const char* const digits = text.data() + i + 1;
+    const bool escape =
+        text[i] == '%' && i + 2 < text.size() && std::from_chars(digits, digits + 2, byte, 16).ptr == digits + 2;
+    out += escape ? static_cast<char>(byte) : text[i];
+    if (escape) i += 2;
+  }
+  if (out.find('\0') != std::string::npos) refuse_url("it contains a zero byte");
+  return out;
+}
+
+/// The first '?' that is followed by `name=`. Others may be part of a password.
+std::size_t start_of_query(std::string_view text) {
+  for (std::size_t at = text.find('?'); at != std::string_view::npos; at = text.find('?', at + 1)) {
+    const std::size_t end = text.find_first_not_of(kNameSigns, at + 1);
+    if (end != std::string_view::npos && end > at + 1 && text[end] == '=') return at;
+    if (text.find('@', at) == std::string_view::npos) return at;
+  }
+  return text.size();
+}
+
+void read_hosts(std::string_view list, address& out) {
+  std::string hosts;
+  std::string ports;
+  for (const char* comma = ""; !list.empty(); comma = ",") {
+    std::string_view rest = take_until(list, ',');
+    std::string_view host;
+    if (rest.substr(0, 1) == "[" && rest.find(']') != std::string_view::npos) {
+      host = take_until(rest, ']').substr(1);
+      if (rest.substr(0, 1) == ":") rest.remove_prefix(1);
+    } else {
+      host = take_until(rest, ':');
+    }
+    if (!has_only(rest, "0123456789")) {
+      refuse_url("its port is not a number. In a password, write ? as %3F; put an IPv6 address in brackets");
+    }
+    hosts.append(comma).append(unescaped(host));
+    ports.append(comma).append(rest);
+  }
+  if (!has_only(hosts, ",")) out.settings.emplace_back("host", hosts);
+  if (!has_only(ports, ",")) out.settings.emplace_back("port", ports);
+}
+
+void read_query(std::string_view query, address& out) {
+  for (char separator = '?'; !query.empty();) {
+    const std::string_view pair = take_until(query, '&');
+    std::string_view value = pair;
+    const std::string name(take_until(value, '='));
+    if (pair.empty()) continue;
+    if (name.size() == pair.size() || name.empty() || !has_only(name, kNameSigns)) {
+      refuse_url("a parameter is not name=value with a name in lower case. In a value, write & as %26");
+    }
+    if (name == "schema") {
+      out.schema = value;
+    } else {
+      out.settings.emplace_back(name, unescaped(value));
+    }
+    if (name.find("password") != std::string::npos || name.find("secret") != std::string::npos) continue;
+    out.shown.append(1, std::exchange(separator, '&')).append(pair);
+  }
+  if (out.schema.empty() || out.schema.size() > kMaxSchema || !has_only(out.schema, kNameSigns)) {
+    refuse_url("its schema is invalid: use 1 to 63 lower-case letters, digits and '_'");
+  }
+}
+
+}  // namespace
+
+bool is_postgresql_url(std::string_view url) noexcept {
+  const std::size_t end = url.find("://");
+  const std::string_view scheme = url.substr(0, std::min(end, url.find('+')));
+  return end != std::string_view::npos && (scheme == "postgresql" || scheme == "postgres");
+}
+
+address parse_url(std::string_view url) {
+  if (!is_postgresql_url(url)) refuse_url("it has another scheme");
+  url.remove_prefix(url.find("://") + 3);
+  const std::size_t query = start_of_query(url);
+  std::string_view rest = url.substr(0, query);
+  address out;
+  out.shown = "postgresql://";
+  if (const std::size_t at = rest.rfind('@'); at != std::string_view::npos) {
+    std::string_view password = rest.substr(0, at);
+    const std::string_view user = take_until(password, ':');
+    if (!user.empty()) out.settings.emplace_back("user", unescaped(user));
+    if (!password.empty()) out.settings.emplace_back("password", unescaped(password));
+    out.shown.append(user).append("@");
+    rest.remove_prefix(at + 1);
+  }
+  out.shown += rest;
+  read_hosts(take_until(rest, '/'), out);
+  if (!rest.empty()) out.settings.emplace_back("dbname", unescaped(rest));
+  read_query(url.substr(std::min(query + 1, url.size())), out);
+  return out;
+}
+
+}  // namespace leveret::core::postgresql

@@ -1,0 +1,27 @@
+/// Reads `postgresql://user:password@host:port,host:port/database?schema=name&sslmode=…`. Leveret splits the URL
+/// itself, because libpq's errors quote it with its password.
+#pragma once
+
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+namespace leveret::core::postgresql {
+
+struct address {
+  /// The schema with Leveret's tables: lower-case letters, digits and '_', so it is safe in SQL.
+  std::string schema = "leveret";
+  /// libpq's keywords and their values. A later one overrides an earlier one.
+  std::vector<std::pair<std::string, std::string>> settings;
+  /// The URL without passwords.
+  std::string shown;
+};
+
+/// Whether the scheme is `postgresql` or `postgres`, perhaps with a driver as SQLAlchemy writes it (`+asyncpg`).
+[[nodiscard]] bool is_postgresql_url(std::string_view url) noexcept;
+
+/// Throws std::invalid_argument with a text that never contains a password.
+[[nodiscard]] address parse_url(std::string_view url);
+
+}  // namespace leveret::core::postgresql

@@ -1,0 +1,301 @@
+#include "transports/postgresql/driver/consumer.hpp"
+
+#include <unistd.h>
+
+#include <algorithm>
+#include <chrono>
+#include <optional>
+#include <unordered_map>
+#include <utility>
+
+#include "message/queue_names.hpp"
+#include "transports/postgresql/client/records.hpp"
+
+namespace leveret::core::postgresql {
+namespace {
+
+using std::chrono::milliseconds;
+
+constexpr milliseconds kLookEvery{500};
+constexpr milliseconds kLookEveryWithPooler{100};
+/// Senders leave out notifications that would follow another one closely. So after one, it looks often for a while.
+constexpr milliseconds kLookOften{20};
+constexpr milliseconds kLookOftenFor{200};
+constexpr milliseconds kLookSoonest{2};
+constexpr milliseconds kBeatEvery{1000};
+/// A longer pause between looks means that the server, the network or this process was away.
+constexpr milliseconds kAway{2500};
+/// Places rely on transaction ids. Starting again from time to time repairs whatever made them wrong unnoticed.
+constexpr milliseconds kForgetPlacesEvery{60'000};
+constexpr milliseconds kNoteConsumersEvery{50};
+constexpr milliseconds kRetryConsumer{200};
+constexpr std::int64_t kCancelledPage = 5000;
+/// The bodies that are read at a time. The pool starts with the first ones while the next ones are read.
+constexpr std::int64_t kBodyBytes = 512 << 10;
+
+}  // namespace
+
+bool consumer::command(std::function<void()> run) {
+  return driver_.hand_in([this, run = std::move(run)]() mutable { commands_.push_back(std::move(run)); });
+}
+
+void consumer::subscribe(subscription_id id, const std::string& queue, window w, subscriber events) {
+  const subscription s{queue, is_ordered(queue) ? std::string(unordered_queue(queue)) : std::string(), w,
+                       std::make_shared<subscriber>(std::move(events))};
+  if (command([this, id, s] { new_subs_.emplace(id, s); }) || !s.events->on_ended) return;
+  driver_.events().post([s, why = driver_.closed("consume \"" + queue + "\"")] { s.events->on_ended(why); });
+}
+
+void consumer::resize(subscription_id id, window w) {
+  static_cast<void>(command([this, id, w] {
+    for (auto* const all : {&subs_, &new_subs_}) {
+      const auto found = all->find(id);
+      if (found == all->end()) continue;
+      found->second.w = w;
+      found->second.may_take = true;
+    }
+  }));
+}
+
+void consumer::unsubscribe(subscription_id id, const transport::done& then) {
+  const auto run = [this, id, then] {
+    end_subscription(id, std::nullopt);
+    driver_.events().post([then] { then(std::nullopt); });
+  };
+  if (!command(run)) driver_.events().post([then, why = driver_.closed("unsubscribe")] { then(why); });
+}
+
+void consumer::watch_cancelled(std::function<void(cancelled_job)> on_cancelled, const transport::done& then) {
+  const auto run = [this, on_cancelled = std::move(on_cancelled), then] {
+    on_cancelled_ = on_cancelled;
+    catching_up_.push_back(then);
+  };
+  if (!command(run)) driver_.events().post([then, why = driver_.closed("watch for cancelled jobs")] { then(why); });
+}
+
+void consumer::end_subscription(subscription_id id, const maybe_failure& why) {
+  auto& all = new_subs_.count(id) != 0 ? new_subs_ : subs_;
+  const auto found = all.find(id);
+  if (found == all.end() || !std::exchange(found->second.is_active, false)) return;
+  const subscription& s = found->second;
+  if (why && s.events->on_ended) driver_.events().post([events = s.events, why = *why] { events->on_ended(why); });
+  const auto [first, last] = subs_by_queue_.equal_range(s.queue);
+  const auto entry = std::find_if(first, last, [id](const auto& each) { return each.second == id; });
+  if (entry != last) subs_by_queue_.erase(entry);
+  consumers_changed_ = is_owner_;
+  if (s.messages == 0) all.erase(found);
+}
+
+time_point consumer::prepare() {
+  for (; !commands_.empty(); commands_.pop_front()) commands_.front()();
+  if (driver_.take_notification()) {
+    notified_ = driver_.now();
+    must_look_ = true;
+  }
+  // A settlement that is certainly too late needs no server.
+  for (auto e = endings_.begin(); e != endings_.end();) {
+    const auto it = e++;
+    if (held_.count(it->what.token) != 0) continue;
+    answer(it, {settle_status::fenced, "the delivery was settled, released or lost before"});
+  }
+  const bool is_urgent = !new_subs_.empty() || !unread_.empty() || !catching_up_.empty();
+  if (!is_urgent && !is_owner_ && !on_cancelled_) return kNever;
+  const time_point consumers = consumers_changed_ ? note_consumers_at_ : kNever;
+  return std::max(retry_at_, is_urgent ? time_point() : std::min({next_look(), next_round(), consumers}));
+}
+
+void consumer::work(session& db) {
+  try {
+    db.listen();
+    is_direct_ = db.is_direct();
+    check_new_subscriptions(db);
+    if ((is_owner_ || !subs_.empty()) && joined_in_ != db.id()) join(db);
+    if (consumers_changed_ && note_consumers_at_ <= driver_.now()) note_consumers(db);
+    if (next_look() <= driver_.now()) look(db);
+    if (joined_in_ == db.id() && next_round() <= driver_.now()) round(db);
+    read_cancelled(db);
+    if (joined_in_ == db.id()) deliver(db);
+    if (retry_at_ != time_point()) driver_.set_health(health_state::connected, {});
+    retry_at_ = {};
+  } catch (const sql_error& e) {
+    on_error(e);
+  }
+}
+
+void consumer::on_error(const sql_error& e) {
+  retry_at_ = driver_.now() + kRetryConsumer;
+  const failure why = explain(e, "take jobs", driver_.at());
+  driver_.set_health(health_state::blocked, why.text);
+  if (!e.is_denied()) return;
+  for (const transport::done& then : std::exchange(catching_up_, {})) driver_.events().post([then, why] { then(why); });
+  for (const auto& [queue, id] : std::multimap(subs_by_queue_)) end_subscription(id, why);
+}
+
+void consumer::check_new_subscriptions(session& db) {
+  while (!new_subs_.empty()) {
+    const auto& [id, s] = *new_subs_.begin();
+    if (!db.has_queue(s.queue)) {
+      end_subscription(id, no_queue("consume \"" + s.queue + "\"", driver_.at()));
+      continue;
+    }
+    subs_by_queue_.emplace(s.queue, id);
+    subs_.insert(new_subs_.extract(new_subs_.begin()));
+    consumers_changed_ = true;
+  }
+}
+
+void consumer::join(session& db) {
+  array messages(array::of::numbers);
+  for (const auto& [token, l] : held_) messages.add(l.msg);
+  is_owner_ = true;
+  const limits& lim = driver_.lim();
+  const rows found = db.call("v1_join", {driver_.id(), db.id(), db.is_direct(), std::int64_t{lim.lease.count()},
+                                         std::int64_t{::getpid()}, lim.client_name, messages});
+  constexpr std::int64_t kEnded = -1;
+  std::unordered_map<std::int64_t, std::int64_t> steps;
+  for (const row& each : found) steps[each.number(0)] = each.is_null(1) ? kEnded : each.number(1);
+
+  for (auto e = endings_.begin(); e != endings_.end();) {
+    const auto it = e++;
+    if (!std::exchange(it->is_sent, false)) continue;
+    const lease& l = held_.at(it->what.token);
+    const auto now = steps.find(l.msg);
+    const bool is_held = now != steps.end() && now->second != kEnded;
+    const bool was_stored = it->is_release   ? !is_held
+                            : it->what.final ? now != steps.end() && !is_held
+                                             : is_held && now->second > l.steps;
+    if (was_stored) on_stored(it);
+  }
+  std::map<std::shared_ptr<subscriber>, std::vector<delivery_token>> lost;
+  for (const auto& [token, l] : std::map(held_)) {
+    if (const auto now = steps.find(l.msg); now != steps.end() && now->second != kEnded) continue;
+    if (l.is_delivered) lost[subs_.at(l.sub).events].push_back(token);
+    forget(token);
+  }
+  for (auto& [events, tokens] : lost) {
+    if (events->on_lost)
+      driver_.events().post([events = events, tokens = std::move(tokens)] { events->on_lost(tokens); });
+  }
+  joined_in_ = db.id();
+  consumers_changed_ = must_look_ = true;
+  forget_places_at_ = note_consumers_at_ = beat_at_ = {};
+}
+
+void consumer::note_consumers(session& db) {
+  array names(array::of::words);
+  for (const auto& [queue, id] : subs_by_queue_) names.add(word{queue});
+  db.call("v1_consume", {driver_.id(), names});
+  consumers_changed_ = false;
+  note_consumers_at_ = driver_.now() + kNoteConsumersEvery;
+}
+
+time_point consumer::next_look() const {
+  if (must_look_) return {};
+  loop::clock::duration pause = is_direct_ ? kLookEvery : kLookEveryWithPooler;
+  if (looked_ < notified_ + kLookOftenFor) pause = kLookOften;
+  // The next message often follows soon, and within 20 ms its sender would not notify.
+  if (looked_ < emptied_ + kLookOftenFor) {
+    pause = std::clamp<loop::clock::duration>((looked_ - emptied_) / 2, kLookSoonest, kLookOften);
+  }
+  return std::min({looked_ + pause, std::max(due_at_, looked_ + kLookSoonest), is_owner_ ? beat_at_ : kNever});
+}
+
+void consumer::look(session& db) {
+  const time_point now = driver_.now();
+  const milliseconds lease_time = driver_.lim().lease;
+  if (now >= forget_places_at_) {
+    forget_places_at_ = now + kForgetPlacesEvery;
+    seen_.clear();
+    first_due_ = INT64_MIN;
+    for (auto& [id, s] : subs_) s.place = 0;
+  }
+  // Whatever kept this consumer away may still keep others away.
+  if (looked_ != time_point() && now - looked_ > kAway) {
+    judge_from_ = std::max(judge_from_, now + std::min<loop::clock::duration>(3 * (now - looked_), lease_time));
+  }
+  // A little early, so that the beat shares a look that is due anyway.
+  const milliseconds beat_every = std::min(kBeatEvery, lease_time / 4);
+  const bool beats = is_owner_ && now >= beat_at_ - beat_every / 4;
+  const rows news = db.call("v1_look", {driver_.id(), db.id(), db.server(), seen_, is_owner_ ? first_due_ : kNoPlace,
+                                        beats, now >= judge_from_});
+  looked_ = now;
+  if (beats) beat_at_ = now + beat_every * 5 / 4;
+  for (const row& each : news) {
+    if (!each.is_null(0)) lower_places(each.text(0), each.number(1));
+  }
+  for (auto& [id, s] : subs_) s.may_take = true;
+  const row& rest = news.last();
+  first_due_ = rest.is_null(1) ? kNoPlace : rest.number(1);
+  const milliseconds until_due(std::min(first_due_, rest.number(3) + kForgetPlacesEvery.count()) - rest.number(3));
+  due_at_ = driver_.now() + std::max(until_due, milliseconds(0));
+  if (is_owner_) seen_ = rest.text(2);
+  last_cancelled_ = rest.number(4);
+  if (!rest.flag(5)) joined_in_ = 0;
+  must_look_ = !rest.flag(5) || rest.flag(6);
+}
+
+void consumer::read_cancelled(session& db) {
+  if (!on_cancelled_ || (catching_up_.empty() && read_cancelled_ >= last_cancelled_)) return;
+  for (bool more = true; more;) {
+    std::vector<cancelled_job> jobs;
+    for (const row& each : db.call("v1_cancelled", {read_cancelled_, kCancelledPage})) {
+      read_cancelled_ = each.number(0);
+      jobs.push_back({each.text(1), each.flag(2), each.number(3)});
+    }
+    more = jobs.size() == kCancelledPage;
+    driver_.events().post([on = on_cancelled_, jobs = std::move(jobs)]() mutable {
+      for (cancelled_job& job : jobs) on(std::move(job));
+    });
+  }
+  read_cancelled_ = std::max(read_cancelled_, last_cancelled_);
+  for (const transport::done& then : std::exchange(catching_up_, {})) {
+    driver_.events().post([then] { then(std::nullopt); });
+  }
+}
+
+// One batch of bodies, so that settlements need not wait for the others.
+void consumer::deliver(session& db) {
+  array messages(array::of::numbers);
+  std::size_t count = 0;
+  for (std::int64_t bytes = 0; count < unread_.size() && bytes < kBodyBytes; ++count) {
+    const auto l = held_.find(unread_[count]);
+    if (l == held_.end()) continue;
+    messages.add(l->second.msg);
+    bytes += l->second.bytes;
+  }
+  if (count == 0) return;
+  std::unordered_map<std::int64_t, message> bodies;
+  for (const row& each : db.call("v1_bodies", {messages})) bodies.emplace(each.number(0), read_message(each));
+  std::vector<std::pair<std::shared_ptr<subscriber>, delivery>> all;
+  for (; count > 0; --count, unread_.pop_front()) {
+    const auto found = held_.find(unread_.front());
+    if (found == held_.end()) continue;
+    lease& l = found->second;
+    const subscription& s = subs_.at(l.sub);
+    const auto body = bodies.find(l.msg);
+    if (body == bodies.end() || !s.is_active) {  // without a body, this consumer was taken for dead in the meantime
+      endings_.emplace_back().what.token = found->first;
+      endings_.back().is_release = true;
+      continue;
+    }
+    l.is_delivered = true;
+    const auto returns = static_cast<std::int32_t>(std::min<std::int64_t>(l.returns, INT32_MAX));
+    all.emplace_back(s.events, delivery{found->first, std::move(body->second), std::nullopt, returns, returns > 0});
+  }
+  driver_.events().post([all = std::move(all)]() mutable {
+    for (auto& [events, d] : all) events->on_delivery(std::move(d));
+  });
+}
+
+void consumer::finish(session* db) {
+  static_cast<void>(prepare());
+  while (!endings_.empty()) answer(endings_.begin(), {settle_status::failed, driver_.closed("settle").text});
+  for (const transport::done& then : catching_up_) {
+    driver_.events().post([then, why = driver_.closed("watch for cancelled jobs")] { then(why); });
+  }
+  subs_.merge(new_subs_);
+  for (const auto& [id, s] : std::map(subs_)) end_subscription(id, driver_.closed("consume \"" + s.queue + "\""));
+  if (db != nullptr && is_owner_) db->call("v1_leave", {driver_.id()});
+}
+
+}  // namespace leveret::core::postgresql

@@ -1,0 +1,143 @@
+/// Subscriptions, their leases, and cancellations. consuming.sql and owners.sql have the server's side.
+///
+/// The consumer *looks* for news: after a notification, and otherwise twice a second. A *round* stores all settlements
+/// that wait, and takes messages for the room that they free, in one commit. After a lost connection, the consumer
+/// *joins* again. This tells it which leases it still has, and so whether its last round was committed.
+#pragma once
+
+#include <cstdint>
+#include <deque>
+#include <functional>
+#include <list>
+#include <map>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "transports/postgresql/driver/driver.hpp"
+
+namespace leveret::core::postgresql {
+
+class consumer final : public activity {
+ public:
+  using settled = std::function<void(std::vector<settle_outcome>)>;
+
+  explicit consumer(driver& d) : driver_(d) {}
+
+  // Any thread. As in transport.hpp.
+  void subscribe(subscription_id id, const std::string& queue, window w, subscriber events);
+  void resize(subscription_id id, window w);
+  void unsubscribe(subscription_id id, const transport::done& then);
+  void settle(std::vector<settlement> settlements, settled then);
+  void release(const std::vector<delivery_token>& tokens, transport::done then);
+  void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, const transport::done& then);
+
+  [[nodiscard]] time_point prepare() override;
+  void work(session& db) override;
+  [[nodiscard]] bool has_work() const override { return !endings_.empty() || !commands_.empty(); }
+  void finish(session* db) override;
+
+ private:
+  /// The place of a queue without messages.
+  static constexpr std::int64_t kNoPlace = INT64_MAX;
+
+  struct subscription {
+    std::string queue;
+    std::string family;  // the queue to which an ordered queue belongs, or empty
+    window w;
+    std::shared_ptr<subscriber> events;
+    bool is_active = true;  // false: it stays only for the deliveries that it holds
+    std::int64_t place = 0;
+    bool may_take = true;      // false: nothing could be taken since the last look
+    time_point waits_since{};  // when `place` last changed
+    std::int64_t messages = 0;
+    std::int64_t bytes = 0;
+  };
+  struct lease {
+    subscription_id sub = 0;
+    std::int64_t msg = 0;
+    std::int64_t seq = 0;
+    std::int64_t bytes = 0;
+    std::int64_t returns = 0;
+    std::int64_t steps = 0;
+    bool is_delivered = false;
+  };
+  /// A call of `settle` or `release`.
+  struct call {
+    std::vector<settle_outcome> outcomes;
+    std::size_t open = 0;
+    settled then;
+  };
+  /// A settlement or a release that is not stored yet.
+  struct ending {
+    settlement what;
+    bool is_release = false;
+    std::shared_ptr<call> of = nullptr;  // null if no caller waits
+    std::size_t index = 0;
+    bool is_sent = false;   // in a round that runs, or that got no answer
+    bool is_alone = false;  // its round failed, so it gets one of its own
+    time_point retry_at{};
+
+    [[nodiscard]] bool frees_room() const { return is_release || what.final; }
+  };
+  using ending_at = std::list<ending>::iterator;
+
+  // consumer.cpp
+  /// Commands run between statements, so nothing changes during one.
+  [[nodiscard]] bool command(std::function<void()> run);
+  void join(session& db);
+  void check_new_subscriptions(session& db);
+  void end_subscription(subscription_id id, const maybe_failure& why);
+  void note_consumers(session& db);
+  void look(session& db);
+  [[nodiscard]] time_point next_look() const;
+  void read_cancelled(session& db);
+  void deliver(session& db);
+  void on_error(const sql_error& e);
+
+  // consumer_round.cpp
+  void add_endings(std::vector<settlement> settlements, bool is_release, settled then);
+  [[nodiscard]] time_point next_round() const;
+  void round(session& db);
+  [[nodiscard]] std::vector<ending_at> choose_endings(session& db);
+  [[nodiscard]] std::vector<subscription_id> choose_takes(const std::vector<ending_at>& chosen, array& takes);
+  void on_round(const rows& answer, const std::vector<ending_at>& chosen, const std::vector<subscription_id>& takers);
+  void on_stored(ending_at e);
+  void answer(ending_at e, settle_outcome outcome);
+  void forget(delivery_token token);
+  void lower_places(const std::string& queue, std::int64_t seq);
+
+  driver& driver_;
+  std::deque<std::function<void()>> commands_;
+  std::map<subscription_id, subscription> subs_;
+  std::multimap<std::string, subscription_id> subs_by_queue_;  // the active ones
+  std::map<subscription_id, subscription> new_subs_;           // their queues may not exist
+  std::map<delivery_token, lease> held_;
+  std::deque<delivery_token> unread_;
+  std::list<ending> endings_;
+  delivery_token last_token_ = 0;
+
+  std::int64_t joined_in_ = 0;  // the session; 0 if it must join again
+  bool is_owner_ = false;       // the server may have its row
+  bool is_direct_ = true;
+  bool consumers_changed_ = false;
+  std::string seen_;
+  std::int64_t first_due_ = INT64_MIN;
+  bool must_look_ = true;
+  time_point looked_;
+  time_point notified_;
+  time_point emptied_;  // when it took the last message of a queue
+  time_point due_at_ = kNever;
+  time_point beat_at_;
+  time_point judge_from_;
+  time_point forget_places_at_;
+  time_point note_consumers_at_;
+  time_point retry_at_;
+
+  std::function<void(cancelled_job)> on_cancelled_;
+  std::vector<transport::done> catching_up_;  // calls of `watch_cancelled`
+  std::int64_t last_cancelled_ = 0;
+  std::int64_t read_cancelled_ = 0;
+};
+
+}  // namespace leveret::core::postgresql

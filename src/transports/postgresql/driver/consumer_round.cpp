@@ -1,0 +1,292 @@
+// The part of consumer.hpp that settles, releases and takes messages.
+#include <algorithm>
+#include <chrono>
+#include <unordered_map>
+#include <unordered_set>
+#include <utility>
+
+#include "base/faults.hpp"
+#include "message/claim.hpp"
+#include "message/queue_names.hpp"
+#include "transports/join_notices.hpp"
+#include "transports/postgresql/client/records.hpp"
+#include "transports/postgresql/driver/consumer.hpp"
+
+namespace leveret::core::postgresql {
+namespace {
+
+/// No more settlements join a round of this size.
+constexpr std::size_t kRoundBytes = 2u << 20;
+/// The messages that a round takes from one queue.
+constexpr std::int64_t kTakeAtOnce = 1024;
+constexpr std::chrono::milliseconds kRetryEnding{50};
+/// If no worker has taken the first message of an ordered queue for so long, one may take more than its share.
+constexpr std::chrono::milliseconds kOverdue{250};
+
+std::size_t bytes_of(const settlement& s) {
+  std::size_t bytes = 0;
+  for (const message& m : s.publish) bytes += m.data.size();
+  for (const message& m : s.notices) bytes += m.data.size();
+  for (const result_chunk& r : s.results) bytes += r.data.size();
+  for (const dead_job& d : s.dead) bytes += d.record.size();
+  return bytes;
+}
+
+/// Declares the queues of dead jobs and notices. Returns what is wrong with the settlement, if anything.
+std::string check_queues(const settlement& s, session& db, const address& at) {
+  for (const message& m : s.publish) {
+    if (m.id.empty()) return "cannot settle: a message for \"" + m.queue + "\" has no id";
+    if (!db.has_queue(m.queue)) return no_queue("settle: cannot publish to \"" + m.queue + "\"", at).text;
+  }
+  for (const message& m : s.notices) db.declare(m.queue);
+  for (const dead_job& d : s.dead) db.declare(d.queue);
+  return {};
+}
+
+/// The arguments of v1_round that say what is settled.
+struct settling {
+  void add(std::int64_t ref, std::int64_t msg, const settlement& s, unix_ms now, const limits& lim) {
+    (s.final ? ended : stepped).add(msg);
+    for (const result_chunk& r : s.results) add_result(results, 0, r, lim);
+    for (const claimed_key& k : s.released) {
+      keys.add_row(ref, k.key, k.job, k.cancelled ? released_note(k.key) : std::string());
+    }
+    notices.insert(notices.end(), s.notices.begin(), s.notices.end());
+    if (!s.final && s.publish.empty()) return;
+    for (const message& m : s.publish) add_message(!s.final && &m == s.publish.data() ? parts : messages, msg, m, now);
+    for (const dead_job& d : s.dead) dead.add_row(word{d.queue}, d.id, d.record);
+  }
+
+  array ended{array::of::numbers};
+  array stepped{array::of::numbers};
+  array released{array::of::numbers};
+  array parts;
+  array messages;
+  array results;
+  array dead;
+  array keys;
+  std::vector<message> notices;
+};
+
+}  // namespace
+
+void consumer::settle(std::vector<settlement> settlements, settled then) {
+  add_endings(std::move(settlements), false, std::move(then));
+}
+
+void consumer::release(const std::vector<delivery_token>& tokens, transport::done then) {
+  std::vector<settlement> each(tokens.size());
+  for (std::size_t i = 0; i < tokens.size(); ++i) each[i].token = tokens[i];
+  // A release is repeated until it works, so it fails only if the transport closes.
+  add_endings(std::move(each), true, [then = std::move(then)](const std::vector<settle_outcome>& outcomes) {
+    const auto failed = std::find_if(outcomes.begin(), outcomes.end(),
+                                     [](const settle_outcome& o) { return o.status == settle_status::failed; });
+    then(failed == outcomes.end() ? maybe_failure() : failure{errc::closed, failed->why});
+  });
+}
+
+void consumer::add_endings(std::vector<settlement> settlements, bool is_release, settled then) {
+  const std::size_t count = settlements.size();
+  const auto c = std::make_shared<call>(call{std::vector<settle_outcome>(count), count, std::move(then)});
+  const auto run = [this, c, is_release, all = std::make_shared<std::vector<settlement>>(std::move(settlements))] {
+    for (std::size_t i = 0; i < all->size(); ++i) endings_.push_back({std::move((*all)[i]), is_release, c, i});
+  };
+  if (count > 0 && command(run)) return;
+  c->outcomes.assign(count, {settle_status::failed, driver_.closed("settle").text});
+  driver_.events().post([c] { c->then(c->outcomes); });
+}
+
+void consumer::answer(ending_at e, settle_outcome outcome) {
+  if (const std::shared_ptr<call> c = e->of) {
+    c->outcomes[e->index] = std::move(outcome);
+    if (--c->open == 0) driver_.events().post([c] { c->then(std::move(c->outcomes)); });
+  }
+  endings_.erase(e);
+}
+
+void consumer::forget(delivery_token token) {
+  const lease l = held_.at(token);
+  held_.erase(token);
+  subscription& s = subs_.at(l.sub);
+  --s.messages;
+  s.bytes -= l.bytes;
+  if (!s.is_active && s.messages == 0) subs_.erase(l.sub);
+}
+
+void consumer::lower_places(const std::string& queue, std::int64_t seq) {
+  const auto [first, last] = subs_by_queue_.equal_range(queue);
+  for (auto each = first; each != last; ++each) {
+    subscription& s = subs_.at(each->second);
+    if (s.place == kNoPlace) s.waits_since = driver_.now();
+    s.place = std::min(s.place, seq);
+    s.may_take = true;
+  }
+}
+
+time_point consumer::next_round() const {
+  time_point next = kNever;
+  std::unordered_set<delivery_token> waiting;
+  for (const ending& e : endings_) {
+    if (e.retry_at == time_point() && waiting.count(e.what.token) == 0) return {};
+    if (waiting.insert(e.what.token).second) next = std::min(next, e.retry_at);
+  }
+  const bool takes = std::any_of(subs_.begin(), subs_.end(), [](const auto& each) {
+    const subscription& s = each.second;
+    const bool has_room =
+        s.messages < s.w.messages && (s.messages == 0 || static_cast<std::uint64_t>(s.bytes) < s.w.bytes);
+    return s.is_active && s.may_take && s.place != kNoPlace && has_room;
+  });
+  return takes && !driver_.is_closing() ? time_point() : next;
+}
+
+// A round has at most one ending of a delivery, and later ones wait for the earlier ones.
+std::vector<consumer::ending_at> consumer::choose_endings(session& db) {
+  std::vector<ending_at> chosen;
+  std::unordered_set<delivery_token> tokens;
+  std::size_t bytes = 0;
+  const time_point now = driver_.now();
+  for (auto next = endings_.begin(); next != endings_.end() && bytes < kRoundBytes;) {
+    const auto e = next++;
+    if (!tokens.insert(e->what.token).second || e->retry_at > now || held_.count(e->what.token) == 0) continue;
+    if (std::string wrong = check_queues(e->what, db, driver_.at()); !wrong.empty()) {
+      answer(e, {settle_status::failed, std::move(wrong)});
+    } else if (e->is_alone) {
+      if (chosen.empty()) return {e};
+    } else {
+      chosen.push_back(e);
+      bytes += bytes_of(e->what);
+    }
+  }
+  return chosen;
+}
+
+std::vector<subscription_id> consumer::choose_takes(const std::vector<ending_at>& chosen, array& takes) {
+  if (driver_.is_closing()) return {};
+  struct load {
+    std::int64_t messages = 0;
+    std::int64_t bytes = 0;
+  };
+  std::unordered_map<subscription_id, load> freed;
+  for (const ending_at& e : chosen) {
+    if (!e->frees_room()) continue;
+    const lease& l = held_.at(e->what.token);
+    ++freed[l.sub].messages;
+    freed[l.sub].bytes += l.bytes;
+    subs_.at(l.sub).may_take = true;
+    if (e->is_release) lower_places(subs_.at(l.sub).queue, l.seq);
+  }
+  const auto load_of = [&freed](subscription_id id, const subscription& s) {
+    const auto found = freed.find(id);
+    const load less = found == freed.end() ? load{} : found->second;
+    return load{s.messages - less.messages, s.bytes - less.bytes};
+  };
+  std::unordered_map<std::string_view, std::int64_t> held_of_family;
+  for (const auto& [id, s] : subs_) {
+    if (!s.family.empty() && s.messages > 0) held_of_family[s.family] += load_of(id, s).messages;
+  }
+  std::vector<subscription_id> takers;
+  const time_point now = driver_.now();
+  for (const auto& [queue, id] : subs_by_queue_) {  // by name, so the ordered queues of a family follow each other
+    const subscription& s = subs_.at(id);
+    if (!s.may_take || s.place == kNoPlace) continue;
+    const load has = load_of(id, s);
+    const std::int64_t messages = std::min(s.w.messages - has.messages, kTakeAtOnce);
+    const std::int64_t bytes = static_cast<std::int64_t>(std::min<std::uint64_t>(s.w.bytes, INT64_MAX)) - has.bytes;
+    if (messages <= 0 || (bytes <= 0 && has.messages > 0)) continue;
+    const bool is_overdue = s.place != 0 && now >= s.waits_since + kOverdue;
+    const std::int64_t held = s.family.empty() ? 0
+                              : is_overdue     ? -std::int64_t{kOrderedShards}
+                                               : held_of_family[s.family];
+    takes.add_row(word{queue}, s.place, messages, bytes, has.messages == 0, word{s.family}, held);
+    takers.push_back(id);
+  }
+  return takers;
+}
+
+void consumer::round(session& db) {
+  const std::vector<ending_at> chosen = choose_endings(db);
+  array takes;
+  const std::vector<subscription_id> takers = choose_takes(chosen, takes);
+  if (chosen.empty() && takers.empty()) return;
+  settling all;
+  const unix_ms now = driver_.events().wall();
+  std::int64_t ref = 0;
+  for (const ending_at& e : chosen) {
+    const std::int64_t msg = held_.at(e->what.token).msg;
+    e->is_release ? all.released.add(msg) : all.add(ref, msg, e->what, now, driver_.lim());
+    e->is_sent = true;
+    ++ref;
+  }
+  for (const message& m : join_notices(std::move(all.notices))) add_message(all.messages, 0, m, now);
+  rows found;
+  try {
+    faults::hit(faults::point::before_commit);
+    found = db.call("v1_round", {driver_.id(), db.id(), all.ended, all.stepped, all.released, all.parts, all.messages,
+                                 all.results, all.dead, all.keys, takes});
+    faults::hit(faults::point::after_commit);
+  } catch (const sql_error& e) {
+    for (const ending_at& each : chosen) {
+      each->is_sent = false;
+      each->is_alone = !e.is_busy();
+    }
+    if (chosen.size() == 1 && !chosen.front()->is_release && !e.is_busy()) {
+      answer(chosen.front(), {settle_status::failed, explain(e, "settle", driver_.at()).text});
+    }
+    throw;
+  }
+  for (const ending_at& e : chosen) e->is_sent = false;
+  on_round(found, chosen, takers);
+}
+
+void consumer::on_round(const rows& answer, const std::vector<ending_at>& chosen,
+                        const std::vector<subscription_id>& takers) {
+  const time_point now = driver_.now();
+  if (answer.first().view(0) == "stale") {
+    joined_in_ = 0;
+    must_look_ = true;
+    return;
+  }
+  if (answer.first().view(0) == "blocked") {
+    for (const row& each : answer) chosen.at(each.count(1))->retry_at = now + kRetryEnding;
+    return;
+  }
+  for (const ending_at& e : chosen) on_stored(e);
+  bool took = false;
+  for (const row& each : answer) {
+    if (each.view(0) == "cancelled") {
+      last_cancelled_ = each.number(1);
+      continue;
+    }
+    const subscription_id id = takers.at(each.count(1));
+    subscription& s = subs_.at(id);
+    if (each.view(0) == "lease") {
+      held_.emplace(++last_token_, lease{id, each.number(2), each.number(3), each.number(4), each.number(5)});
+      unread_.push_back(last_token_);
+      ++s.messages;
+      s.bytes += each.number(4);
+      took = true;
+      continue;
+    }
+    const std::int64_t place = each.is_null(3) ? kNoPlace : each.number(3);
+    if (std::exchange(s.place, place) != place) s.waits_since = now;
+    if (took && place == kNoPlace) emptied_ = now;
+    s.may_take = std::exchange(took, false) && s.family.empty();
+  }
+}
+
+void consumer::on_stored(ending_at e) {
+  const settlement& what = e->what;
+  must_look_ = must_look_ || !what.publish.empty() || !what.notices.empty();
+  if (e->frees_room()) {
+    forget(what.token);
+  } else {
+    lease& l = held_.at(what.token);
+    ++l.steps;
+    const auto bytes = what.publish.empty() ? l.bytes : static_cast<std::int64_t>(what.publish.front().data.size());
+    subs_.at(l.sub).bytes += bytes - l.bytes;
+    l.bytes = bytes;
+  }
+  answer(e, {});
+}
+
+}  // namespace leveret::core::postgresql

@@ -1,0 +1,220 @@
+#include "transports/postgresql/driver/driver.hpp"
+
+#include <poll.h>
+#include <pthread.h>
+#include <sys/eventfd.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <utility>
+
+#include "base/faults.hpp"
+#include "base/signals_blocked.hpp"
+#include "message/ids.hpp"
+
+namespace leveret::core::postgresql {
+namespace {
+
+/// A worker must be back before others take it for dead.
+constexpr std::chrono::milliseconds kMaxReconnectPause{1000};
+/// How long a statement may run after the deadline of `close`. Without its end, held messages would count a crash.
+constexpr std::chrono::milliseconds kLastStatement{1000};
+/// How often deadlines are checked while work waits.
+constexpr std::chrono::milliseconds kCheckDeadlines{20};
+
+/// A program that has sent nothing for so long closes its connection.
+std::chrono::milliseconds max_idle() {
+  return std::chrono::milliseconds(faults::threshold("LEVERET_POSTGRESQL_IDLE_MS", 60'000));
+}
+
+}  // namespace
+
+driver::driver(const address& to, loop& l, const limits& lim)
+    : at_(to), loop_(l), limits_(lim), id_(random_id()), last_work_(l.now()) {
+  try {
+    connect();
+  } catch (const connection_lost& e) {
+    throw broker_unavailable(cannot_connect(at_, e.what()));
+  }
+  wakeup_ = ::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+  if (wakeup_ < 0) throw broker_unavailable("cannot use " + at_.shown + ": too many open files; raise ulimit -n");
+}
+
+driver::~driver() { ::close(wakeup_); }
+
+void driver::start(std::vector<activity*> activities) {
+  activities_ = std::move(activities);
+  const signals_blocked blocked;
+  thread_ = std::thread([this] { run(); });
+}
+
+bool driver::hand_in(std::function<void()> note) {
+  {
+    const std::lock_guard lock(mutex_);
+    if (is_closing_) return false;
+    inbox_.push_back(std::move(note));
+    if (inbox_.size() > 1) return true;
+  }
+  wake();
+  return true;
+}
+
+void driver::wake() const { ::eventfd_write(wakeup_, 1); }
+
+void driver::close(time_point deadline) {
+  {
+    const std::lock_guard lock(mutex_);
+    is_closing_ = true;
+    close_by_ = std::min(close_by_, std::max(deadline, now()));
+  }
+  wake();
+  const std::lock_guard lock(join_mutex_);
+  if (thread_.joinable()) thread_.join();
+}
+
+bool driver::is_closing() const {
+  const std::lock_guard lock(mutex_);
+  return is_closing_;
+}
+
+bool driver::is_past_close(std::chrono::milliseconds by) const {
+  const std::lock_guard lock(mutex_);
+  return now() - by >= close_by_;
+}
+
+health driver::how_it_is() const {
+  const std::lock_guard lock(mutex_);
+  return health_;
+}
+
+void driver::set_health(health_state state, const std::string& detail) {
+  const std::lock_guard lock(mutex_);
+  health_ = {state, detail};
+}
+
+std::string driver::database() const {
+  const std::lock_guard lock(mutex_);
+  return database_;
+}
+
+failure driver::closed(const std::string& doing) const {
+  return {errc::closed, "cannot " + doing + " on " + at_.shown + ": the transport is closed; open it again"};
+}
+
+failure driver::too_late(const std::string& doing) const {
+  const health is = how_it_is();
+  const std::string why = is.state == health_state::connecting
+                              ? is.detail
+                              : at_.shown + " did not answer in time; check the server's load and its replicas";
+  return {errc::broker_unavailable, "cannot " + doing + ": " + why};
+}
+
+bool driver::take_notification() noexcept { return std::exchange(is_notified_, false); }
+
+void driver::take_inbox() {
+  std::vector<std::function<void()>> notes;
+  {
+    const std::lock_guard lock(mutex_);
+    notes.swap(inbox_);
+  }
+  for (const auto& note : notes) note();
+  for (activity* const each : activities_) each->expire();
+}
+
+void driver::connect() {
+  const auto go_on = [this] {
+    const bool was_closing = is_closing();
+    take_inbox();
+    if (!was_closing) return true;
+    if (is_connected()) return !is_past_close(kLastStatement);
+    const auto has_work = [](const activity* each) { return each->has_work(); };
+    return !is_past_close({}) && std::any_of(activities_.begin(), activities_.end(), has_work);
+  };
+  session& db = session_.emplace(at_, patience{limits_.connect_timeout, limits_.heartbeat * 3 / 2, go_on});
+  if (!silent_process_.empty()) db.end_process(std::exchange(silent_process_, {}));
+  const std::lock_guard lock(mutex_);
+  database_ = db.database();
+  health_ = {};
+}
+
+void driver::try_to_connect() {
+  try {
+    connect();
+  } catch (const connection_lost& e) {
+    on_lost(cannot_connect(at_, e.what()));
+  } catch (const error& e) {
+    on_lost(e.what());
+  }
+}
+
+void driver::on_lost(const std::string& why) {
+  if (session_ && session_->raw().timed_out()) silent_process_ = session_->process();
+  session_.reset();
+  set_health(health_state::connecting, why);
+  const std::chrono::milliseconds most = std::min(limits_.reconnect_max, kMaxReconnectPause);
+  connect_at_ = now();
+  if (failures_ > 0) connect_at_ += full_jitter(failures_, limits_.reconnect_min, most, system_random());
+  ++failures_;
+}
+
+void driver::sleep(time_point until) {
+  const std::chrono::nanoseconds time = std::max<std::chrono::nanoseconds>(until - now(), {});
+  const timespec timeout{time / std::chrono::seconds(1), (time % std::chrono::seconds(1)).count()};
+  pollfd watched[] = {{wakeup_, POLLIN, 0}, {session_ ? session_->raw().socket() : -1, POLLIN, 0}};
+  if (::ppoll(watched, 2, &timeout, nullptr) <= 0) return;
+  eventfd_t ignored = 0;
+  if (watched[0].revents != 0) ::eventfd_read(wakeup_, &ignored);
+  if (session_ && watched[1].revents != 0 && session_->raw().take_notifications(true)) is_notified_ = true;
+}
+
+void driver::run() {
+  ::pthread_setname_np(::pthread_self(), "leveret-pg");
+  const std::chrono::milliseconds idle = max_idle();
+  while (true) {
+    const bool was_closing = is_closing();  // before the inbox is taken, so that nothing stays in it
+    take_inbox();
+    time_point next = kNever;
+    bool has_work = false;
+    try {
+      for (activity* const each : activities_) {
+        time_point due = each->prepare();
+        if (session_ && due <= now()) {
+          each->work(*session_);
+          last_work_ = now();
+          if (session_->raw().take_notifications(false)) is_notified_ = true;
+          due = {};
+        }
+        next = std::min(next, due);
+        has_work = has_work || each->has_work();
+      }
+      if (session_ && next > now()) failures_ = 0;
+      if (was_closing && (!has_work || is_past_close({}))) break;
+      // It connects again even without work, so that its health is known.
+      const bool connects = !session_ && (next <= now() || how_it_is().state == health_state::connecting);
+      if (connects && now() >= connect_at_) {
+        try_to_connect();
+        continue;
+      }
+      if (session_ && next == kNever && now() >= last_work_ + idle) session_.reset();
+      if (connects) next = connect_at_;
+      if (next > now()) sleep(std::min(next, now() + (has_work ? kCheckDeadlines : idle)));
+    } catch (const connection_lost& e) {
+      on_lost("the connection to " + at_.shown + " was lost (" + e.what() + "); Leveret connects again");
+    }
+  }
+  {
+    const std::lock_guard lock(mutex_);
+    close_by_ = std::min(close_by_, now() + limits_.connect_timeout);
+  }
+  for (activity* const each : activities_) {
+    try {
+      each->finish(session_ ? &*session_ : nullptr);
+    } catch (const std::runtime_error&) {
+      session_.reset();  // other workers see that its lock is gone
+    }
+  }
+  session_.reset();
+  set_health(health_state::closed, "closed");
+}
+
+}  // namespace leveret::core::postgresql

@@ -1,0 +1,114 @@
+/// The thread and the connection of a transport. It lets *activities* use the connection in turn, and connects again
+/// after a loss. docs/adr/0056-postgresql.md has the reasons.
+#pragma once
+
+#include <chrono>
+#include <functional>
+#include <mutex>
+#include <optional>
+#include <string>
+#include <thread>
+#include <vector>
+
+#include "base/loop.hpp"
+#include "transports/postgresql/client/session.hpp"
+#include "transports/transport.hpp"
+
+namespace leveret::core::postgresql {
+
+using time_point = loop::clock::time_point;
+inline constexpr time_point kNever = time_point::max();
+
+/// One kind of work. All functions are called on the driver's thread.
+class activity {
+ public:
+  activity() = default;
+  activity(const activity&) = delete;
+  activity& operator=(const activity&) = delete;
+  virtual ~activity() = default;
+
+  /// Does what needs no connection, and returns when `work` is due.
+  [[nodiscard]] virtual time_point prepare() = 0;
+  /// Runs a few statements. Handles sql_error, and lets connection_lost pass.
+  virtual void work(session& db) = 0;
+  /// Answers calls whose deadlines have passed. It is also called during `work`, while a statement runs.
+  virtual void expire() {}
+  /// Whether `close` should wait for it.
+  [[nodiscard]] virtual bool has_work() const = 0;
+  /// Answers all open calls with errc::closed. `db` is null without a connection.
+  virtual void finish(session* db) = 0;
+};
+
+class driver {
+ public:
+  /// Connects. Throws `error`.
+  driver(const address& to, loop& l, const limits& lim);
+  ~driver();
+  driver(const driver&) = delete;
+  driver& operator=(const driver&) = delete;
+
+  /// Starts the thread. The activities must live until `close` has returned.
+  void start(std::vector<activity*> activities);
+
+  // Any thread.
+
+  /// Runs `note` on the thread, perhaps while an activity waits for a statement. So it should only add to a queue.
+  /// Returns false if the transport is closing.
+  [[nodiscard]] bool hand_in(std::function<void()> note);
+  void close(time_point deadline);
+  [[nodiscard]] bool is_closing() const;
+  [[nodiscard]] health how_it_is() const;
+  /// `session::database` of the last session.
+  [[nodiscard]] std::string database() const;
+  [[nodiscard]] failure closed(const std::string& doing) const;
+  [[nodiscard]] const address& at() const noexcept { return at_; }
+  [[nodiscard]] loop& events() const noexcept { return loop_; }
+  [[nodiscard]] const limits& lim() const noexcept { return limits_; }
+  [[nodiscard]] time_point now() const { return loop_.now(); }
+  /// Identifies this transport as an owner and as a leader.
+  [[nodiscard]] std::int64_t id() const noexcept { return id_; }
+
+  // The driver's thread.
+
+  [[nodiscard]] bool is_connected() const noexcept { return session_.has_value(); }
+  /// Whether the server has sent a notification since the last call.
+  [[nodiscard]] bool take_notification() noexcept;
+  /// Why a call had to wait until its deadline.
+  [[nodiscard]] failure too_late(const std::string& doing) const;
+  void set_health(health_state state, const std::string& detail);
+
+ private:
+  void run();
+  void take_inbox();
+  [[nodiscard]] bool is_past_close(std::chrono::milliseconds by) const;
+  void connect();
+  void try_to_connect();
+  void on_lost(const std::string& why);
+  void sleep(time_point until);
+  void wake() const;
+
+  const address at_;
+  loop& loop_;
+  const limits limits_;
+  const std::int64_t id_;
+  std::vector<activity*> activities_;
+  std::optional<session> session_;
+  std::string silent_process_;  // of a session that timed out
+  std::uint32_t failures_ = 0;
+  time_point connect_at_;
+  time_point last_work_;
+  bool is_notified_ = false;
+  int wakeup_ = -1;
+
+  mutable std::mutex mutex_;  // a leaf; guards the next five
+  std::vector<std::function<void()>> inbox_;
+  time_point close_by_ = kNever;
+  bool is_closing_ = false;
+  health health_;
+  std::string database_;
+
+  std::mutex join_mutex_;
+  std::thread thread_;
+};
+
+}  // namespace leveret::core::postgresql

@@ -1,0 +1,189 @@
+#include "transports/postgresql/reading.hpp"
+
+#include <algorithm>
+#include <charconv>
+#include <optional>
+#include <string_view>
+#include <utility>
+
+#include "message/ids.hpp"
+#include "message/queue_names.hpp"
+#include "transports/postgresql/client/records.hpp"
+
+namespace leveret::core::postgresql {
+namespace {
+
+constexpr std::uint64_t kCountedExactly = 10'000;
+/// A whole count is used for this many times as long as it took.
+constexpr int kCountLasts = 50;
+constexpr std::int64_t kPageBytes = 4 << 20;
+
+queue_stats read_stats(const row& from) {
+  return {from.text(0), from.count(1), from.count(2), from.count(3), from.count(4), from.count(5), from.count(6)};
+}
+
+/// Removes a number from the start of a cursor.
+std::int64_t take_number(std::string_view& rest, const std::string& cursor, const std::string& doing) {
+  const std::string_view digits = rest.substr(0, rest.find('/'));
+  rest.remove_prefix(std::min(digits.size() + 1, rest.size()));
+  std::int64_t number = 0;
+  const auto parsed = std::from_chars(digits.data(), digits.data() + digits.size(), number);
+  if (parsed.ec == std::errc() && parsed.ptr == digits.data() + digits.size()) return number;
+  throw refusal{{errc::invalid_argument,
+                 "cannot " + doing + ": \"" + cursor + "\" is not a cursor; pass one that an earlier page gave"}};
+}
+
+/// One more than a page, to see whether there is more.
+std::int64_t rows_for(std::size_t limit) {
+  return static_cast<std::int64_t>(std::min<std::size_t>(limit, INT32_MAX)) + 1;
+}
+
+word name_of(message_state state) {
+  return {state == message_state::ready ? "ready" : state == message_state::delayed ? "delayed" : "running"};
+}
+
+/// Adds the bodies of the entries, whose messages are `msgs`. Drops those that have ended in the meantime.
+void add_bodies(session& db, const std::vector<std::int64_t>& msgs, message_page& page) {
+  if (msgs.empty()) return;
+  std::map<std::int64_t, message> bodies;
+  for (const row& each : db.call("v1_bodies", {array(msgs)})) bodies.emplace(each.number(0), read_message(each));
+  for (std::size_t i = 0; i < msgs.size(); ++i) page.entries[i].msg = std::move(bodies[msgs[i]]);
+  const auto has_ended = [](const browsed_message& each) { return each.msg.id.empty(); };
+  page.entries.erase(std::remove_if(page.entries.begin(), page.entries.end(), has_ended), page.entries.end());
+}
+
+message_page find_message(session& db, const browse_query& query) {
+  std::string_view root;
+  std::uint32_t line = 0;
+  const std::string in_line = split_job_id(query.id, root, line) ? '"' + query.id + '"' : std::string();
+  const rows answer = db.call("v1_find", {word{query.queue}, name_of(query.state), query.id, in_line, query.counts});
+  const row& found = answer.first();
+  message_page page;
+  page.more = found.flag(1);
+  if (found.is_null(0)) return page;
+  browsed_message& entry = page.entries.emplace_back();
+  if (!found.is_null(2)) entry.jobs_before = found.count(2);
+  entry.more_before = found.flag(3);
+  entry.holder = found.number(4);
+  entry.holder_name = found.text(5);
+  entry.holder_gone = found.flag(6);
+  add_bodies(db, {found.number(0)}, page);
+  return page;
+}
+
+/// Returns nullopt if all messages of the page have ended while it was read, so that it has no cursor.
+std::optional<message_page> list_messages(session& db, const browse_query& query, const std::string& doing) {
+  std::string_view rest = query.cursor;
+  const bool is_delayed = query.state == message_state::delayed;
+  const std::int64_t place = query.cursor.empty() ? INT64_MIN : take_number(rest, query.cursor, doing);
+  const std::int64_t msg = query.cursor.empty() || !is_delayed ? 0 : take_number(rest, query.cursor, doing);
+  message_page page;
+  std::vector<std::int64_t> msgs;
+  std::int64_t bytes = 0;
+  for (const row& each :
+       db.call("v1_browse", {word{query.queue}, name_of(query.state), place, msg, rows_for(query.limit)})) {
+    page.more = msgs.size() == query.limit || bytes >= kPageBytes;
+    if (page.more) break;
+    msgs.push_back(each.number(1));
+    bytes += each.number(2);
+    page.entries.emplace_back().cursor =
+        std::to_string(each.number(0)) + (is_delayed ? "/" + std::to_string(each.number(1)) : "");
+  }
+  add_bodies(db, msgs, page);
+  if (page.more && page.entries.empty() && !msgs.empty()) return std::nullopt;
+  return page;
+}
+
+}  // namespace
+
+void need_queue(session& db, const std::string& queue, const std::string& doing, const address& at) {
+  if (!db.has_queue(queue)) throw refusal{no_queue(doing, at)};
+}
+
+void queue_counter::stats(requests& server, const std::string& queue, transport::reply<std::vector<queue_stats>> then) {
+  const std::string doing = "look at \"" + queue + "\"";
+  server.ask<std::vector<queue_stats>>(doing, std::move(then), [this, &server, queue, doing](session& db) {
+    if (!queue.empty()) need_queue(db, queue, doing, server.at());
+    std::vector<queue_stats> all;
+    for (const row& each : db.call("v1_stats", {word{queue}, rows_for(kCountedExactly)})) {
+      complete(all.emplace_back(read_stats(each)), db, server.events());
+    }
+    return all;
+  });
+}
+
+void queue_counter::complete(queue_stats& capped, session& db, loop& clock) {
+  const auto is_capped = [](std::optional<std::uint64_t> count) { return count > kCountedExactly; };
+  if (!is_capped(capped.ready) && !is_capped(capped.delayed) && !is_capped(capped.dead)) {
+    large_.erase(capped.queue);
+    return;
+  }
+  counted& last = large_[capped.queue];
+  const time_point now = clock.now();
+  if (now >= last.valid_until) {
+    for (const row& each : db.call("v1_stats", {word{capped.queue}, std::int64_t{INT64_MAX}}))
+      capped = read_stats(each);
+    last = {capped, clock.now() + kCountLasts * (clock.now() - now)};
+    return;
+  }
+  capped.approximate = true;
+  if (is_capped(capped.ready)) {
+    capped.ready = std::max(capped.ready, last.all.ready);
+    capped.ready_jobs = std::max(capped.ready_jobs, last.all.ready_jobs);
+  }
+  if (is_capped(capped.delayed)) capped.delayed = std::max(capped.delayed, last.all.delayed);
+  if (is_capped(capped.dead)) capped.dead = std::max(capped.dead, last.all.dead);
+}
+
+void glance(requests& server, const std::string& queue, transport::reply<std::vector<queue_stats>> then) {
+  const std::string doing = "look at \"" + queue + "\"";
+  server.ask<std::vector<queue_stats>>(doing, std::move(then), [&server, queue, doing](session& db) {
+    if (!queue.empty()) need_queue(db, queue, doing, server.at());
+    std::vector<queue_stats> all;
+    for (const row& each : db.call("v1_glance", {word{queue}})) {
+      all.push_back({each.text(0), each.count(1), {}, {}, {}, {}, each.count(2)});
+    }
+    return all;
+  });
+}
+
+void browse(requests& server, const browse_query& query, transport::reply<message_page> then) {
+  const std::string doing = "list the jobs of \"" + query.queue + "\"";
+  server.ask<message_page>(doing, std::move(then), [&server, query, doing](session& db) {
+    need_queue(db, query.queue, doing, server.at());
+    return query.id.empty() ? list_messages(db, query, doing) : find_message(db, query);
+  });
+}
+
+browse_page read_dead_page(const rows& found, const std::string& queue, std::size_t limit) {
+  browse_page page;
+  for (const row& each : found) {
+    page.more = page.entries.size() == limit;
+    if (!page.more) page.entries.push_back({std::to_string(each.number(0)), each.text(1), queue, each.text(2)});
+  }
+  return page;
+}
+
+void browse_dead(requests& server, const std::string& queue, const std::string& cursor, std::size_t limit,
+                 transport::reply<browse_page> then) {
+  const std::string name(without_dead(queue));
+  const std::string doing = "list the dead jobs of \"" + name + "\"";
+  server.ask<browse_page>(doing, std::move(then), [&server, name, cursor, limit, doing](session& db) {
+    need_queue(db, name, doing, server.at());
+    std::string_view rest = cursor;
+    const std::int64_t after = cursor.empty() ? 0 : cursor == "-" ? -INT64_MAX : take_number(rest, cursor, doing);
+    return read_dead_page(db.call("v1_dead", {word{name}, after, rows_for(limit)}), name, limit);
+  });
+}
+
+void find_dead(requests& server, const std::string& queue, const std::vector<std::string>& ids,
+               transport::reply<browse_page> then) {
+  const std::string name(without_dead(queue));
+  const std::string doing = "find dead jobs of \"" + name + "\"";
+  server.ask<browse_page>(doing, std::move(then), [&server, name, ids, doing](session& db) {
+    need_queue(db, name, doing, server.at());
+    return read_dead_page(db.call("v1_dead_by_id", {word{name}, array(ids)}), name, SIZE_MAX);
+  });
+}
+
+}  // namespace leveret::core::postgresql

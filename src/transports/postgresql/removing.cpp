@@ -1,0 +1,187 @@
+#include "transports/postgresql/removing.hpp"
+
+#include <algorithm>
+#include <chrono>
+#include <map>
+#include <optional>
+#include <set>
+#include <utility>
+
+#include "message/claim.hpp"
+#include "message/ids.hpp"
+#include "message/queue_names.hpp"
+#include "transports/cancelled.hpp"
+#include "transports/postgresql/client/records.hpp"
+#include "transports/postgresql/reading.hpp"
+#include "transports/replayed.hpp"
+
+namespace leveret::core::postgresql {
+namespace {
+
+constexpr std::size_t kCancelStep = 2000;
+constexpr std::size_t kReviseStep = 200;
+
+struct stored_message {
+  std::int64_t msg = 0;
+  message content;
+};
+using stored_by_id = std::map<std::string, stored_message>;
+
+void find_by_id(session& db, const std::set<std::string>& ids, stored_by_id& found) {
+  if (ids.empty()) return;
+  for (const row& each : db.call("v1_bodies_by_id", {array(std::vector(ids.begin(), ids.end()))})) {
+    found.emplace(each.text(2), stored_message{each.number(0), read_message(each)});
+  }
+}
+
+/// The message of each job, or null. `found` keeps them.
+std::vector<const stored_message*> messages_of(session& db, const std::vector<cancellation>& jobs,
+                                               stored_by_id& found) {
+  std::set<std::string> ids;
+  for (const cancellation& job : jobs) ids.insert(job.message_id);
+  find_by_id(db, ids, found);
+  // A replayed job is in a message of its own, which its latest result names. So is one with a chosen id.
+  for (const auto& each : found) ids.erase(each.first);
+  std::map<std::pair<std::string, std::uint32_t>, std::string> moved_to;
+  for (const result_chunk& r :
+       ids.empty() ? std::vector<result_chunk>() : fetch_results(db, {ids.begin(), ids.end()})) {
+    if (r.first_line == r.last_line) moved_to[{r.id, r.first_line}] = replayed_in(r.data);
+  }
+  ids.clear();
+  for (const auto& each : moved_to) ids.insert(each.second);
+  ids.erase("");
+  find_by_id(db, ids, found);
+  std::vector<const stored_message*> messages;
+  for (const cancellation& job : jobs) {
+    auto at = found.find(job.message_id);
+    if (at == found.end()) at = found.find(moved_to[{job.message_id, job.line}]);
+    messages.push_back(at == found.end() ? nullptr : &at->second);
+  }
+  return messages;
+}
+
+void cancel_step(requests& server, session& db, const std::vector<cancellation>& jobs,
+                 std::vector<cancel_outcome>& outcomes) {
+  stored_by_id found;
+  const std::vector<const stored_message*> messages = messages_of(db, jobs, found);
+  const unix_ms now = server.events().wall();
+  array cancellations;
+  array results;
+  array notices;
+  std::set<std::int64_t> noticed;
+  for (std::size_t i = 0; i < jobs.size(); ++i) {
+    const cancellation& job = jobs[i];
+    const stored_message* const m = messages[i];
+    const bool removable = m != nullptr && m->content.jobs == 1 && !needs_worker_to_end(m->content);
+    const std::string key = is_unique_id(job.message_id) ? std::string() : key_of_id(job.message_id);
+    cancellations.add_row(job.id, std::max(now, job.not_before), job.terminate, m == nullptr ? 0 : m->msg, removable,
+                          key, key.empty() ? key : released_note(key));
+    if (m == nullptr) continue;
+    add_result(results, m->msg, {job.message_id, m->content.reply, job.line, job.line, job.result}, server.lim());
+    if (!removable || !noticed.insert(m->msg).second) continue;
+    if (const std::optional<message> notice = notice_of_cancelled(m->content, job, now)) {
+      db.declare(notice->queue);
+      add_message(notices, m->msg, *notice, now);
+    }
+  }
+  std::set<std::int64_t> waiting;
+  const std::int64_t note_ms = kNotedFor / std::chrono::milliseconds(1);
+  for (const row& each : db.call("v1_cancel", {cancellations, results, notices, note_ms}))
+    waiting.insert(each.number(0));
+  for (const stored_message* const m : messages) {
+    outcomes.push_back(m != nullptr && waiting.count(m->msg) != 0 ? cancel_outcome::ended : cancel_outcome::asked);
+  }
+}
+
+/// Removes the dead jobs that do not stay, and publishes their replacements. Returns how many it removed.
+std::uint64_t revise_step(requests& server, session& db, const std::string& queue, const browse_page& page,
+                          const dead_decision& decide) {
+  std::map<std::string, std::vector<result_chunk>> ends;
+  const auto ends_of = [&](const std::string& id) {
+    const auto known = ends.find(id);
+    return known != ends.end() ? known->second : ends[id] = fetch_results(db, {id});
+  };
+  std::vector<std::int64_t> chosen;
+  array messages;
+  array results;
+  for (const browse_entry& entry : page.entries) {
+    const dead_fate fate = decide_with_reply(decide, entry, ends_of);
+    if (fate.stays) continue;
+    const std::int64_t n = chosen.emplace_back(std::stoll(entry.cursor));
+    if (!fate.publish) continue;
+    db.declare(fate.publish->queue);
+    add_message(messages, n, *fate.publish, server.events().wall());
+    if (const auto again = replayed_chunk(entry, *fate.publish)) add_result(results, n, *again, server.lim());
+  }
+  if (chosen.empty()) return 0;
+  return db.call("v1_revise_dead", {word{queue}, array(chosen), messages, results}).first().count(0);
+}
+
+/// At most `count` elements, from the index `first` on.
+template <class T>
+std::vector<T> part_of(const std::vector<T>& all, std::size_t first, std::size_t count) {
+  return {all.data() + first, all.data() + std::min(first + count, all.size())};
+}
+
+}  // namespace
+
+void cancel(requests& server, std::vector<cancellation> jobs, transport::reply<std::vector<cancel_outcome>> then) {
+  using outcomes = std::vector<cancel_outcome>;
+  server.ask<outcomes>("cancel jobs", std::move(then),
+                       [&server, jobs = std::move(jobs), done = outcomes()](session& db) mutable {
+                         cancel_step(server, db, part_of(jobs, done.size(), kCancelStep), done);
+                         return done.size() == jobs.size() ? std::optional(done) : std::nullopt;
+                       });
+}
+
+void purge(requests& server, const std::string& queue, transport::reply<std::uint64_t> then) {
+  struct progress {
+    std::vector<const char*> states;  // the last one is next
+    std::int64_t up_to = 0;           // messages that are published during the purge stay
+    std::int64_t place = INT64_MIN;
+    std::uint64_t removed = 0;
+  };
+  const std::string doing = "purge \"" + queue + "\"";
+  // Delayed messages first, because they may become ready.
+  progress p{is_dead_queue(queue) ? std::vector{"dead"} : std::vector{"ready", "delayed"}};
+  const auto step = [&server, name = std::string(without_dead(queue)), doing, p](session& db) mutable {
+    need_queue(db, name, doing, server.at());
+    if (p.up_to == 0) p.up_to = db.call("v1_last_number", {}).first().number(0);
+    const rows answer = db.call("v1_purge", {word{name}, word{p.states.back()}, p.up_to, p.place});
+    p.removed += answer.first().count(1);
+    p.place = answer.first().is_null(0) ? INT64_MIN : answer.first().number(0);
+    if (answer.first().is_null(0)) p.states.pop_back();
+    return p.states.empty() ? std::optional(p.removed) : std::nullopt;
+  };
+  server.ask<std::uint64_t>(doing, std::move(then), step);
+}
+
+void revise_dead(requests& server, const std::string& queue, std::vector<std::string> ids, dead_decision decide,
+                 transport::reply<std::uint64_t> then) {
+  struct progress {
+    std::int64_t up_to = 0;  // jobs that die in the meantime stay
+    std::int64_t after = 0;
+    std::size_t ids_done = 0;
+    std::uint64_t removed = 0;
+  };
+  const std::string doing = "change the dead jobs of \"" + queue + "\"";
+  auto step = [&server, queue, ids = std::move(ids), decide = std::move(decide), doing,
+               p = progress()](session& db) mutable {
+    need_queue(db, queue, doing, server.at());
+    if (p.up_to == 0) p.up_to = db.call("v1_last_number", {}).first().number(0);
+    const std::vector<std::string> some = part_of(ids, p.ids_done, kReviseStep);
+    browse_page page =
+        read_dead_page(ids.empty() ? db.call("v1_dead", {word{queue}, p.after, std::int64_t{kReviseStep}})
+                                   : db.call("v1_dead_by_id", {word{queue}, array(some)}),
+                       queue, SIZE_MAX);
+    while (!page.entries.empty() && std::stoll(page.entries.back().cursor) > p.up_to) page.entries.pop_back();
+    p.removed += revise_step(server, db, queue, page, decide);
+    p.ids_done += some.size();
+    if (!page.entries.empty()) p.after = std::stoll(page.entries.back().cursor);
+    const bool more = ids.empty() ? page.entries.size() == kReviseStep : p.ids_done < ids.size();
+    return more ? std::nullopt : std::optional(p.removed);
+  };
+  server.ask<std::uint64_t>(doing, std::move(then), std::move(step));
+}
+
+}  // namespace leveret::core::postgresql

@@ -1,0 +1,209 @@
+R"sql(
+-- What a worker does again and again: look for news, settle and take messages, read their bodies.
+--
+-- Deleted rows stay in the indexes while any old snapshot is open. So a worker remembers a *place* for each queue, and
+-- one for delayed messages: no row that its last snapshot saw is in front of it. New rows lower the place, and taking
+-- moves it to the first row that is left.
+
+-- Returns a row with `queue` and `place` for each queue that got messages since the snapshot `seen`, and a last row with
+-- the rest. There, `place` is the first due time, or null. `again`: this call has made messages ready.
+-- With `beats`, it renews the owner's heartbeat. With `judges`, it removes dead owners.
+CREATE OR REPLACE FUNCTION v1_look(
+  me bigint, my_session bigint, my_server bigint, seen text, due_place bigint, beats boolean, judges boolean)
+RETURNS TABLE (
+  its_queue text, place bigint, snapshot text, now bigint, last_cancelled bigint, is_owner boolean, again boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+  latest pg_snapshot := pg_current_snapshot();  -- before any write, or it would count as seen
+BEGIN
+  PERFORM expect(my_server = server_id());
+  IF seen NOT IN ('', latest::text) THEN
+    RETURN QUERY
+    SELECT r.queue::text, min(r.seq), NULL::text, NULL::bigint, NULL::bigint, NULL::boolean, NULL::boolean
+    FROM ended_between(seen::pg_snapshot, latest) e,
+         LATERAL (SELECT queue, seq FROM ready WHERE xid >= e.low AND xid < e.high OFFSET 0) r
+    GROUP BY r.queue;
+    SELECT least(due_place, min(d.due)) INTO due_place
+    FROM ended_between(seen::pg_snapshot, latest) e,
+         LATERAL (SELECT due FROM delayed WHERE xid >= e.low AND xid < e.high OFFSET 0) d;
+  END IF;
+  SELECT latest::text, now_ms(), (SELECT n FROM counter WHERE name = 'cancelled'), true, false,
+         (SELECT due FROM delayed WHERE due >= due_place ORDER BY due, msg LIMIT 1)
+  INTO snapshot, now, last_cancelled, is_owner, again, place;
+  IF place <= now THEN
+    PERFORM commit_quickly();
+    WITH moved AS (
+      DELETE FROM delayed WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM delayed WHERE due BETWEEN place AND now ORDER BY due, msg LIMIT 1000 FOR UPDATE SKIP LOCKED))
+      RETURNING *)
+    INSERT INTO ready (queue, seq, msg, jobs, bytes)
+    SELECT queue, nextval('numbers'), msg, jobs, bytes FROM (SELECT * FROM moved ORDER BY due, msg) in_order;
+    again := FOUND;
+    IF again THEN
+      PERFORM wake_workers();
+    END IF;
+  END IF;
+  IF beats THEN
+    PERFORM commit_quickly();
+    UPDATE owner SET beat = now WHERE owner = me AND session = my_session AND abs(now - beat) >= lease_ms / 3;
+    is_owner := EXISTS (SELECT FROM owner WHERE owner = me AND session = my_session);
+    IF judges AND remove_dead_owners() THEN
+      again := true;
+    END IF;
+  END IF;
+  RETURN NEXT;
+END $$;
+
+-- The place of the one message that a worker may take from an ordered queue, or null.
+CREATE OR REPLACE FUNCTION ordered_turn(wanted text) RETURNS bigint LANGUAGE plpgsql AS $$
+BEGIN
+  -- Asks before the lock too, because a lock is a write.
+  IF EXISTS (SELECT FROM leased WHERE queue = wanted AND ordered) THEN
+    RETURN NULL;
+  END IF;
+  PERFORM FROM queue WHERE name = wanted FOR NO KEY UPDATE SKIP LOCKED;
+  IF NOT FOUND OR EXISTS (SELECT FROM leased WHERE queue = wanted AND ordered) THEN
+    RETURN NULL;
+  END IF;
+  -- From the start: a message may have returned since the worker looked.
+  RETURN (SELECT seq FROM ready WHERE queue = wanted ORDER BY seq LIMIT 1);
+END $$;
+
+-- Stores what follows from deliveries. `parts` replace the messages that are their `ref`.
+CREATE OR REPLACE FUNCTION settle(
+  ended bigint[], stepped bigint[], parts v1_message[], messages v1_message[], results v1_result[],
+  dead_jobs v1_dead_job[], keys v1_released_key[])
+RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  p v1_message;
+  k v1_released_key;
+  wakes boolean;
+BEGIN
+  WITH gone AS (DELETE FROM leased WHERE msg = ANY (ended) RETURNING ordered),
+       bodies AS (DELETE FROM body WHERE msg = ANY (ended))
+  SELECT bool_or(ordered) INTO wakes FROM gone;  -- it may be another worker's turn
+  IF stepped <> '{}' THEN
+    UPDATE leased SET steps = steps + 1 WHERE msg = ANY (stepped);
+  END IF;
+  FOREACH p IN ARRAY parts LOOP
+    UPDATE leased SET jobs = p.jobs, bytes = octet_length(p.data) WHERE msg = p.ref;
+    UPDATE body SET id = p.id, reply = p.reply, due = p.due, jobs = p.jobs, headers = p.headers, data = p.data
+    WHERE msg = p.ref;
+  END LOOP;
+  IF cardinality(results) > 0 THEN
+    PERFORM store_results(results);
+  END IF;
+  FOREACH k IN ARRAY keys LOOP
+    DELETE FROM once WHERE key = k.key AND value = k.job AND NOT EXISTS (SELECT FROM once WHERE key = k.unless);
+  END LOOP;
+  IF cardinality(dead_jobs) > 0 THEN
+    INSERT INTO dead (queue, id, record) SELECT * FROM unnest(dead_jobs);
+  END IF;
+  IF cardinality(messages) > 0 THEN
+    PERFORM store_messages(messages);
+    wakes := true;
+  END IF;
+  IF wakes THEN
+    PERFORM wake_workers();
+  END IF;
+END $$;
+
+-- Settles, releases and takes messages in one transaction. Each row has a kind:
+--
+--   stale      nothing was done, because the owner was removed: it must join again
+--   blocked    nothing was done, because an open transaction has pinned the key with the `ref` `number`
+--   lease      the take `number`, from 0, got this message
+--   place      `its_seq` is the new place of the take `number`; null if its queue is empty
+--   cancelled  `number` is that of the last cancellation
+--
+-- Bodies are not returned. The server would wait with its locks for a stopped worker to read them.
+CREATE OR REPLACE FUNCTION v1_round(
+  me bigint, my_session bigint, ended bigint[], stepped bigint[], released bigint[], parts v1_message[],
+  messages v1_message[], results v1_result[], dead_jobs v1_dead_job[], keys v1_released_key[], takes v1_take[])
+RETURNS TABLE (kind text, number bigint, its_msg bigint, its_seq bigint, its_bytes bigint, its_returns bigint)
+LANGUAGE plpgsql AS $$
+DECLARE
+  k v1_released_key;
+  t v1_take;
+  first bigint;
+  last bigint;
+  this_family text;
+  share bigint;
+BEGIN
+  PERFORM commit_durably(), pg_advisory_xact_lock(-me);
+  IF NOT EXISTS (SELECT FROM owner WHERE owner = me AND session = my_session AND server = server_id()) THEN
+    kind := 'stale';
+    RETURN NEXT;
+    RETURN;
+  END IF;
+  FOREACH k IN ARRAY keys LOOP
+    PERFORM FROM once WHERE key = k.key AND value = k.job FOR UPDATE SKIP LOCKED;
+    IF NOT FOUND AND EXISTS (SELECT FROM once WHERE key = k.key AND value = k.job) THEN
+      kind := 'blocked';
+      number := k.ref;
+      RETURN NEXT;
+    END IF;
+  END LOOP;
+  IF kind = 'blocked' THEN
+    RETURN;
+  END IF;
+  IF ended <> '{}' OR stepped <> '{}' THEN
+    PERFORM settle(ended, stepped, parts, messages, results, dead_jobs, keys);
+  END IF;
+  IF released <> '{}' THEN
+    PERFORM give_back(released, 0);
+  END IF;
+
+  kind := 'place';
+  number := 0;
+  FOREACH t IN ARRAY takes LOOP
+    its_seq := (SELECT seq FROM ready WHERE queue = t.queue AND seq >= t.place ORDER BY seq LIMIT 1);
+    first := its_seq;
+    last := 9223372036854775807;
+    IF first IS NOT NULL AND t.family <> '' THEN
+      -- A worker that settles a message of an ordered queue could always take the next one, and others would get none.
+      -- So it takes only its share of the 16 queues. The takes of a family are next to each other.
+      IF t.family IS DISTINCT FROM this_family THEN
+        this_family := t.family;
+        share := ceil(16.0 / coalesce((SELECT consumers FROM consumers_of(t.queue)), 1));
+      END IF;
+      first := CASE WHEN t.held < share THEN ordered_turn(t.queue) END;
+      last := first;
+      share := share - (first IS NOT NULL)::int;
+    END IF;
+    IF first IS NOT NULL THEN
+      RETURN QUERY
+      WITH locked AS MATERIALIZED (
+        SELECT ctid, seq, bytes FROM ready WHERE queue = t.queue AND seq BETWEEN first AND last
+        ORDER BY seq LIMIT t.messages FOR UPDATE SKIP LOCKED
+      ), summed AS (
+        SELECT ctid, sum(bytes) OVER (ORDER BY seq) AS total, row_number() OVER (ORDER BY seq) AS nth FROM locked
+      ), taken AS (
+        DELETE FROM ready
+        WHERE ctid = ANY (ARRAY(SELECT ctid FROM summed WHERE total <= t.bytes OR nth = 1 AND t.at_least_one))
+        RETURNING *
+      ), leases AS (
+        INSERT INTO leased (msg, owner, seq, jobs, bytes, returns, ordered, queue)
+        SELECT msg, me, seq, jobs, bytes, returns, t.family <> '', queue FROM taken
+      )
+      SELECT 'lease', number, msg, seq, bytes, returns FROM taken ORDER BY seq;
+      its_seq := (SELECT seq FROM ready WHERE queue = t.queue AND seq >= first ORDER BY seq LIMIT 1);
+    END IF;
+    RETURN NEXT;
+    number := number + 1;
+  END LOOP;
+  -- After the takes, so that it includes every cancellation that found one of their messages waiting.
+  kind := 'cancelled';
+  number := (SELECT n FROM counter WHERE name = 'cancelled');
+  RETURN NEXT;
+END $$;
+
+CREATE OR REPLACE FUNCTION v1_bodies(msgs bigint[])
+RETURNS TABLE (msg bigint, queue text, id bytea, reply bytea, due bigint, jobs bigint, priority bigint, headers bytea, data bytea)
+LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN QUERY
+  SELECT b.msg, b.queue::text, b.id, b.reply, b.due, b.jobs, b.priority, b.headers, b.data
+  FROM body b WHERE b.msg = ANY (msgs);
+END $$;
+-- )sql"

@@ -1,0 +1,89 @@
+R"sql(
+-- What the programs of a broker tell each other: facts, leaders and reports.
+
+CREATE OR REPLACE FUNCTION v1_set_facts(changes v1_fact[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  last bigint := count_up('fact', cardinality(changes));
+  change v1_fact;
+  forgotten bigint;
+BEGIN
+  PERFORM commit_durably();
+  FOREACH change IN ARRAY changes LOOP
+    last := last + 1;
+    IF change.removed THEN
+      UPDATE fact SET revision = last, value = NULL WHERE name = change.name AND value IS NOT NULL;
+    ELSE
+      INSERT INTO fact VALUES (change.name, last, change.value)
+      ON CONFLICT (name) DO UPDATE SET revision = excluded.revision, value = excluded.value;
+    END IF;
+  END LOOP;
+  -- The last 1,000 removed facts are remembered.
+  forgotten := (SELECT revision FROM fact WHERE value IS NULL ORDER BY revision DESC OFFSET 1000 LIMIT 1);
+  IF forgotten IS NOT NULL THEN
+    DELETE FROM fact WHERE value IS NULL AND revision <= forgotten;
+    UPDATE counter SET n = forgotten WHERE name = 'forgotten_fact';
+  END IF;
+END $$;
+
+-- The first row has the newest revision, and says whether the others are all facts or only the changes. STABLE gives
+-- all queries the same snapshot.
+CREATE OR REPLACE FUNCTION v1_facts(after bigint)
+RETURNS TABLE (revision bigint, is_all boolean, name bytea, value bytea) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  newest bigint := (SELECT c.n FROM counter c WHERE c.name = 'fact');
+  since bigint := after;
+BEGIN
+  revision := newest;
+  is_all := after <> newest
+    AND (after > newest OR after < (SELECT c.n FROM counter c WHERE c.name = 'forgotten_fact'));
+  RETURN NEXT;
+  IF is_all THEN
+    since := 0;
+  END IF;
+  RETURN QUERY
+  SELECT f.revision, is_all, f.name, f.value FROM fact f
+  WHERE f.revision > since AND (f.value IS NOT NULL OR NOT is_all) ORDER BY f.revision;
+END $$;
+
+-- Whether `me` leads for the next `keep_ms`.
+CREATE OR REPLACE FUNCTION v1_lead(me bigint, wanted bytea, keep_ms bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+BEGIN
+  IF EXISTS (SELECT FROM leader WHERE role = wanted AND owner <> me AND expires > now) THEN
+    RETURN false;
+  END IF;
+  PERFORM commit_durably();
+  INSERT INTO leader AS old VALUES (wanted, me, now + keep_ms)
+  ON CONFLICT (role) DO UPDATE SET owner = me, expires = now + keep_ms WHERE old.owner = me OR old.expires <= now;
+  RETURN FOUND;
+END $$;
+
+CREATE OR REPLACE FUNCTION v1_stop_leading(me bigint, wanted bytea) RETURNS void LANGUAGE sql AS $$
+  SELECT commit_quickly();
+  DELETE FROM leader WHERE role = wanted AND owner = me;
+$$;
+
+CREATE OR REPLACE FUNCTION v1_report(its_kind bytea, its_id bytea, keep_ms bigint, its_body bytea)
+RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+BEGIN
+  PERFORM commit_quickly();
+  INSERT INTO report VALUES (its_kind, its_id, now, now + keep_ms, its_body)
+  ON CONFLICT (kind, id) DO UPDATE SET time = now, expires = excluded.expires, body = excluded.body;
+END $$;
+
+-- An empty id means all reports of the kind.
+CREATE OR REPLACE FUNCTION v1_reports(its_kind bytea, its_id bytea)
+RETURNS TABLE (id bytea, reported_at bigint, body bytea) LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+BEGIN
+  IF its_id = '' THEN
+    RETURN QUERY SELECT r.id, r.time, r.body FROM report r WHERE r.kind = its_kind AND r.expires + 0 > now ORDER BY r.id;
+  ELSE
+    RETURN QUERY SELECT r.id, r.time, r.body FROM report r WHERE r.kind = its_kind AND r.id = its_id AND r.expires + 0 > now;
+  END IF;
+END $$;
+-- )sql"

@@ -1,0 +1,100 @@
+R"sql(
+-- Owners are the transports that consume. These functions note which are alive, and return the messages of the others.
+--
+-- An owner has two advisory locks. Its connection holds the lock `session` as long as it lives, unless it goes through
+-- a pooler. Every transaction that changes the owner's leases holds the lock `-owner`. So if the row of an owner still
+-- names its session, the owner has all its leases, and no statement of an earlier connection can change them.
+
+CREATE OR REPLACE FUNCTION is_connected(o owner) RETURNS boolean LANGUAGE sql AS $$
+  SELECT o.server = server_id() AND (
+    NOT o.has_lock OR o.session::text = coalesce(current_setting('leveret.session', true), '')
+    OR NOT pg_try_advisory_xact_lock_shared(o.session))
+$$;
+
+CREATE OR REPLACE FUNCTION is_alive(o owner) RETURNS boolean LANGUAGE sql AS $$
+  SELECT o.beat + o.lease_ms > now_ms() AND is_connected(o)
+$$;
+
+-- The subscriptions of living owners to a queue; null means to each queue.
+CREATE OR REPLACE FUNCTION consumers_of(wanted text) RETURNS TABLE (name text, consumers bigint) LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN QUERY
+  WITH living AS MATERIALIZED (SELECT o.queues FROM owner o WHERE is_alive(o))
+  SELECT q, count(*) FROM living, unnest(living.queues) q WHERE wanted IS NULL OR q = wanted GROUP BY q;
+END $$;
+
+-- Returns leased messages to their old places. `charge` is 1 if that counts as a crash.
+CREATE OR REPLACE FUNCTION give_back(msgs bigint[], charge bigint) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+  WITH back AS (DELETE FROM leased WHERE msg = ANY (msgs) RETURNING *)
+  INSERT INTO ready (queue, seq, msg, jobs, bytes, returns)
+  SELECT queue, seq, msg, jobs, bytes, returns + charge FROM back;
+  IF FOUND THEN
+    PERFORM wake_workers();
+  END IF;
+END $$;
+
+-- Removes the owners that are dead. Returns whether there were any.
+CREATE OR REPLACE FUNCTION remove_dead_owners() RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+  o record;
+  removed boolean := false;
+BEGIN
+  FOR o IN
+    SELECT w.owner, w.session, w.beat, w.missed, CASE
+      -- Nobody knows how long the server was away, so the whole lease time begins now.
+      WHEN w.server <> server_id() THEN w.missed + w.lease_ms <= now
+      ELSE w.beat + w.lease_ms <= now OR w.missed + w.lease_ms / 10 <= now END AS is_dead
+    FROM owner w WHERE NOT is_alive(w)
+  LOOP
+    CONTINUE WHEN o.is_dead IS NOT TRUE AND o.missed IS NOT NULL;
+    CONTINUE WHEN NOT pg_try_advisory_xact_lock(-o.owner);
+    IF o.is_dead THEN
+      DELETE FROM owner WHERE owner = o.owner AND session = o.session AND beat = o.beat;
+      CONTINUE WHEN NOT FOUND;
+      PERFORM give_back(ARRAY(SELECT msg FROM leased WHERE owner = o.owner), 1);
+      removed := true;
+    ELSE
+      UPDATE owner SET missed = now WHERE owner = o.owner AND session = o.session AND missed IS NULL;
+    END IF;
+  END LOOP;
+  RETURN removed;
+END $$;
+
+-- Begins a session. `held` are the messages that the owner believes to have; others that it has leased without an
+-- answer return to their queues. Returns those that it still has with their steps, and with null those that have ended.
+CREATE OR REPLACE FUNCTION v1_join(
+  me bigint, my_session bigint, is_direct boolean, my_lease_ms bigint, my_pid bigint, my_name bytea, held bigint[])
+RETURNS TABLE (message bigint, its_steps bigint) LANGUAGE plpgsql AS $$
+BEGIN
+  PERFORM commit_durably(), pg_advisory_xact_lock(-me);
+  IF is_direct THEN
+    -- A session can always get its own lock, so it needs the setting to see that it is connected.
+    PERFORM pg_advisory_lock(my_session), set_config('leveret.session', my_session::text, false);
+  END IF;
+  DELETE FROM owner WHERE owner = me;
+  INSERT INTO owner (owner, session, server, has_lock, lease_ms, beat, pid, name)
+  VALUES (me, my_session, server_id(), is_direct, my_lease_ms, now_ms(), my_pid, my_name);
+  PERFORM give_back(ARRAY(SELECT msg FROM leased WHERE owner = me EXCEPT SELECT unnest(held)), 0);
+  RETURN QUERY SELECT msg, steps FROM leased WHERE msg = ANY (held) AND owner = me;
+  RETURN QUERY SELECT unnest(held), NULL::bigint EXCEPT SELECT msg, NULL FROM body WHERE msg = ANY (held);
+END $$;
+
+-- Notes the queue of each subscription. Declares the queues too, because the schema may have been created again.
+CREATE OR REPLACE FUNCTION v1_consume(me bigint, names text[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+  PERFORM commit_quickly();
+  INSERT INTO queue
+  SELECT * FROM (SELECT unnest(names) EXCEPT SELECT unnest(queues) FROM owner WHERE owner = me) added ORDER BY 1
+  ON CONFLICT DO NOTHING;
+  UPDATE owner SET queues = names WHERE owner = me;
+END $$;
+
+CREATE OR REPLACE FUNCTION v1_leave(me bigint) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+  PERFORM commit_quickly(), pg_advisory_xact_lock(-me);
+  DELETE FROM owner WHERE owner = me;
+  PERFORM give_back(ARRAY(SELECT msg FROM leased WHERE owner = me), 0);
+END $$;
+-- )sql"

@@ -1,0 +1,3 @@
+R"sql(
+-- SQL for people.
+-- )sql"

@@ -1,0 +1,120 @@
+R"sql(
+-- Counts and lists of queues, messages and dead jobs. An empty queue name means all queues.
+
+CREATE OR REPLACE FUNCTION queue_names(wanted text) RETURNS SETOF text LANGUAGE sql STABLE AS $$
+  SELECT name FROM queue WHERE name = wanted UNION ALL SELECT name FROM queue WHERE wanted = ''
+$$;
+
+-- As transport::glance. Messages of an owner that seems dead count as ready, because they are about to return.
+CREATE OR REPLACE FUNCTION v1_glance(wanted text) RETURNS TABLE (name text, has_ready boolean, consumers bigint)
+LANGUAGE plpgsql AS $$
+DECLARE
+  gone bigint[] := ARRAY(SELECT o.owner FROM owner o WHERE NOT is_alive(o));
+  returning_to text[] := ARRAY(SELECT DISTINCT queue FROM leased WHERE gone <> '{}' AND owner = ANY (gone));
+  subscribed jsonb := (SELECT jsonb_object_agg(c.name, c.consumers) FROM consumers_of(nullif(wanted, '')) c);
+BEGIN
+  RETURN QUERY
+  SELECT q, q = ANY (returning_to) OR (SELECT seq FROM ready WHERE queue = q ORDER BY seq DESC LIMIT 1) IS NOT NULL,
+         coalesce(subscribed -> q, '0')::bigint
+  FROM queue_names(wanted) q ORDER BY q COLLATE "C";
+END $$;
+
+-- Stops counting each kind at `most` rows.
+CREATE OR REPLACE FUNCTION v1_stats(wanted text, most bigint)
+RETURNS TABLE (name text, ready bigint, ready_jobs bigint, delayed bigint, running bigint, dead bigint, consumers bigint)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  subscribed jsonb := (SELECT jsonb_object_agg(c.name, c.consumers) FROM consumers_of(nullif(wanted, '')) c);
+  leases jsonb := (SELECT jsonb_object_agg(l.queue, l.count) FROM (SELECT queue, count(*) FROM leased GROUP BY queue) l);
+BEGIN
+  RETURN QUERY
+  SELECT q, waiting.messages, waiting.jobs,
+         (SELECT count(*) FROM (SELECT FROM delayed WHERE queue = q LIMIT most) counted),
+         coalesce(leases -> q, '0')::bigint,
+         (SELECT count(*) FROM (SELECT FROM dead WHERE queue = q LIMIT most) counted),
+         coalesce(subscribed -> q, '0')::bigint
+  FROM queue_names(wanted) q, LATERAL (
+    SELECT count(*) AS messages, coalesce(sum(jobs), 0)::bigint AS jobs
+    FROM (SELECT jobs FROM ready WHERE queue = q ORDER BY seq DESC LIMIT most) counted) waiting
+  ORDER BY q COLLATE "C";
+END $$;
+
+-- The messages in a state behind a cursor. `place` is the due time of a delayed message, and otherwise its `seq`.
+CREATE OR REPLACE FUNCTION v1_browse(wanted text, state text, after_place bigint, after_msg bigint, most bigint)
+RETURNS TABLE (place bigint, its_msg bigint, its_bytes bigint) LANGUAGE plpgsql AS $$
+BEGIN
+  IF state = 'delayed' THEN
+    RETURN QUERY
+    SELECT due, msg, bytes FROM delayed WHERE queue = wanted AND (queue, due, msg) > (wanted, after_place, after_msg)
+    ORDER BY queue, due, msg LIMIT most;
+  ELSIF state = 'ready' THEN
+    RETURN QUERY SELECT seq, msg, bytes FROM ready WHERE queue = wanted AND seq > after_place ORDER BY seq LIMIT most;
+  ELSE
+    RETURN QUERY SELECT seq, msg, bytes FROM leased WHERE queue = wanted AND seq > after_place ORDER BY seq LIMIT most;
+  END IF;
+END $$;
+
+-- Searches up to 10,000 messages or 64 MiB for one that contains `line`: a job that was retried, replayed or returned.
+-- The newest ready messages come first. `more`: not all messages were searched.
+CREATE OR REPLACE FUNCTION seek_line(wanted text, state text, line bytea, OUT message bigint, OUT more boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+  most CONSTANT bigint := 10000;
+  msgs bigint[];
+BEGIN
+  WITH candidate AS (
+    (SELECT msg, bytes FROM ready WHERE state = 'ready' AND queue = wanted ORDER BY seq DESC LIMIT most + 1)
+    UNION ALL
+    SELECT its_msg, its_bytes FROM v1_browse(wanted, state, -1, -1, most + 1) WHERE state <> 'ready'
+  ), summed AS (
+    SELECT msg, row_number() OVER () <= most AND sum(bytes) OVER (ROWS UNBOUNDED PRECEDING) - bytes <= 64 << 20 AS fits
+    FROM candidate)
+  SELECT array_agg(msg) FILTER (WHERE fits), coalesce(bool_or(NOT fits), false) INTO msgs, more FROM summed;
+  SELECT m INTO message FROM unnest(msgs) m WHERE (SELECT position(line IN data) > 0 FROM body WHERE msg = m) LIMIT 1;
+  more := more AND message IS NULL;
+END $$;
+
+-- The message in a state with this id, or else with `line` (if not empty) in its body. `message` is null if there is
+-- none. The other values are those of `browsed_message`.
+CREATE OR REPLACE FUNCTION v1_find(
+  wanted text, state text, its_id bytea, line bytea, counts boolean, OUT message bigint, OUT more boolean,
+  OUT jobs_before bigint, OUT more_before boolean, OUT holder_pid bigint, OUT holder_name bytea, OUT holder_gone boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+  most CONSTANT bigint := 100000;
+  place bigint;
+BEGIN
+  SELECT b.msg INTO message FROM body b WHERE b.id = its_id AND b.queue = wanted AND state = CASE
+    WHEN (SELECT true FROM leased WHERE msg = b.msg) THEN 'running' WHEN b.due > now_ms() THEN 'delayed' ELSE 'ready' END;
+  IF message IS NULL AND line <> '' THEN
+    SELECT * INTO message, more FROM seek_line(wanted, state, line);
+  END IF;
+  IF state = 'running' THEN
+    SELECT o.pid, o.name, NOT is_alive(o) INTO holder_pid, holder_name, holder_gone
+    FROM owner o WHERE o.owner = (SELECT l.owner FROM leased l WHERE l.msg = message);
+  ELSIF state = 'ready' AND counts THEN
+    place := place_of(wanted, message);
+    SELECT coalesce(sum(jobs), 0), count(*) = most INTO jobs_before, more_before
+    FROM (SELECT jobs FROM ready WHERE queue = wanted AND seq < place ORDER BY seq DESC LIMIT most) in_front
+    HAVING place IS NOT NULL;
+  END IF;
+END $$;
+
+-- Dead jobs behind the number `after`. If it is negative: in front of that number, newest first.
+CREATE OR REPLACE FUNCTION v1_dead(wanted text, after bigint, most bigint)
+RETURNS TABLE (number bigint, its_id bytea, its_record bytea) LANGUAGE plpgsql AS $$
+BEGIN
+  IF after < 0 THEN
+    RETURN QUERY SELECT -n, id, record FROM dead WHERE queue = wanted AND n < -after ORDER BY n DESC LIMIT most;
+  ELSE
+    RETURN QUERY SELECT n, id, record FROM dead WHERE queue = wanted AND n > after ORDER BY n LIMIT most;
+  END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION v1_dead_by_id(wanted text, ids bytea[])
+RETURNS TABLE (number bigint, its_id bytea, its_record bytea) LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN QUERY
+  SELECT n, id, record FROM (SELECT * FROM dead WHERE id = ANY (ids) OFFSET 0) d WHERE queue = wanted ORDER BY n;
+END $$;
+-- )sql"

@@ -1,0 +1,155 @@
+R"sql(
+-- What people do to jobs: cancel them, purge a queue, replay or remove dead jobs.
+
+-- The place of a ready message in its queue, or null.
+CREATE OR REPLACE FUNCTION place_of(its_queue text, message bigint) RETURNS bigint LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN coalesce((SELECT seq FROM ready WHERE queue = its_queue AND seq = message),
+                  (SELECT seq FROM ready WHERE msg = message AND msg <> seq));
+END $$;
+
+-- Deletes the bodies of messages that did not run, and releases their keys.
+CREATE OR REPLACE FUNCTION drop_bodies(msgs bigint[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  b record;
+BEGIN
+  FOR b IN
+    WITH gone AS (DELETE FROM body WHERE msg = ANY (msgs) RETURNING key, job)
+    SELECT * FROM gone WHERE key <> '' ORDER BY key
+  LOOP
+    DELETE FROM once WHERE key = b.key AND value = b.job;
+  END LOOP;
+END $$;
+
+-- As v1_bodies, by message id. `data` is empty unless a notice may need it: for a single job with headers.
+CREATE OR REPLACE FUNCTION v1_bodies_by_id(ids bytea[])
+RETURNS TABLE (msg bigint, queue text, id bytea, reply bytea, due bigint, jobs bigint, priority bigint, headers bytea, data bytea)
+LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN QUERY
+  SELECT b.msg, b.queue::text, b.id, b.reply, b.due, b.jobs, b.priority, b.headers,
+         CASE WHEN b.jobs = 1 AND b.headers <> '' THEN b.data ELSE '' END
+  FROM body b WHERE b.id = ANY (ids);
+END $$;
+
+-- Returns the messages that were waiting. Their results are stored; `ref` is the message. A removable message is
+-- removed, and its notice is published. Workers learn of all other jobs from the table `cancelled`.
+CREATE OR REPLACE FUNCTION v1_cancel(
+  cancellations v1_cancellation[], results v1_result[], notices v1_message[], note_ms bigint)
+RETURNS SETOF bigint LANGUAGE plpgsql AS $$
+DECLARE
+  m record;
+  c v1_cancellation;
+  place bigint;
+  waiting bigint[] := '{}';
+  removed bigint[] := '{}';
+  before bigint;
+BEGIN
+  PERFORM commit_durably() FROM counter WHERE name = 'cancelled' FOR UPDATE;
+  FOR m IN
+    SELECT b.*, given.removable
+    FROM (SELECT msg, bool_and(removable) AS removable FROM unnest(cancellations) GROUP BY msg ORDER BY msg) given,
+         LATERAL (SELECT msg, queue, due, jobs FROM body WHERE msg = given.msg OFFSET 0) b
+  LOOP
+    -- The lock keeps workers from the message until the cancellation is committed.
+    place := NULL;
+    PERFORM FROM delayed WHERE due = m.due AND msg = m.msg FOR UPDATE;
+    IF NOT FOUND THEN
+      place := place_of(m.queue, m.msg);
+      PERFORM FROM ready WHERE queue = m.queue AND seq = place FOR UPDATE;
+      CONTINUE WHEN NOT FOUND;
+    END IF;
+    waiting := waiting || m.msg;
+    CONTINUE WHEN NOT m.removable OR m.jobs <> 1;
+    IF place IS NULL THEN
+      DELETE FROM delayed WHERE due = m.due AND msg = m.msg;
+    ELSE
+      DELETE FROM ready WHERE queue = m.queue AND seq = place;
+    END IF;
+    removed := removed || m.msg;
+  END LOOP;
+  PERFORM drop_bodies(removed),
+          store_results(ARRAY(SELECT each FROM unnest(results) each WHERE each.ref = ANY (waiting))),
+          store_messages(ARRAY(SELECT each FROM unnest(notices) each WHERE each.ref = ANY (removed)));
+
+  cancellations := ARRAY(SELECT each FROM unnest(cancellations) each WHERE each.msg <> ALL (removed));
+  FOR c IN SELECT * FROM unnest(cancellations) WHERE key <> '' LOOP
+    DELETE FROM once WHERE key = c.key AND value = c.id;
+    CONTINUE WHEN NOT FOUND;
+    DELETE FROM cancelled WHERE id = c.id;  -- it may have ended an earlier job of this id by force
+    INSERT INTO once VALUES (c.note, c.id, now_ms() + note_ms)
+    ON CONFLICT (key) DO UPDATE SET value = excluded.value, expires = excluded.expires;
+  END LOOP;
+  IF cardinality(cancellations) > 0 THEN
+    before := count_up('cancelled', cardinality(cancellations));
+    INSERT INTO cancelled AS old (id, n, time, terminate)
+    SELECT id, before + min(ordinality), max(time), bool_or(terminate)
+    FROM unnest(cancellations) WITH ORDINALITY GROUP BY id
+    ON CONFLICT (id) DO UPDATE SET n = excluded.n, time = excluded.time, terminate = old.terminate OR excluded.terminate;
+  END IF;
+  PERFORM wake_workers();
+  RETURN QUERY SELECT unnest(waiting);
+END $$;
+
+CREATE OR REPLACE FUNCTION v1_cancelled(after bigint, most bigint)
+RETURNS TABLE (n bigint, id bytea, terminate boolean, cancelled_at bigint) LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN QUERY SELECT c.n, c.id, c.terminate, c.time FROM cancelled c WHERE c.n > after ORDER BY c.n LIMIT most;
+END $$;
+
+-- All later messages and dead jobs get higher numbers.
+CREATE OR REPLACE FUNCTION v1_last_number() RETURNS bigint LANGUAGE sql AS $$
+  SELECT last_value FROM numbers
+$$;
+
+-- One step of a purge. Removes 'delayed' or 'ready' messages or 'dead' jobs with numbers up to `up_to`, from `place`
+-- on. Returns the place for the next step, or null if nothing was left.
+CREATE OR REPLACE FUNCTION v1_purge(wanted text, state text, up_to bigint, INOUT place bigint, OUT removed bigint)
+LANGUAGE plpgsql AS $$
+DECLARE
+  step CONSTANT bigint := 2000;
+  msgs bigint[];
+BEGIN
+  PERFORM commit_durably();
+  IF state = 'delayed' THEN
+    WITH gone AS (
+      DELETE FROM delayed WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM delayed WHERE queue = wanted AND due >= place AND msg <= up_to
+        ORDER BY queue, due, msg LIMIT step FOR UPDATE))
+      RETURNING due, msg)
+    SELECT max(due), count(*), array_agg(msg) INTO place, removed, msgs FROM gone;
+  ELSIF state = 'ready' THEN
+    WITH gone AS (
+      DELETE FROM ready WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM ready WHERE queue = wanted AND seq >= place AND msg + 0 <= up_to
+        ORDER BY seq LIMIT step FOR UPDATE))
+      RETURNING seq, msg)
+    SELECT max(seq), count(*), array_agg(msg) INTO place, removed, msgs FROM gone;
+  ELSE
+    WITH gone AS (
+      DELETE FROM dead WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM dead WHERE queue = wanted AND n BETWEEN place AND up_to ORDER BY n LIMIT step FOR UPDATE))
+      RETURNING n)
+    SELECT max(n), count(*) INTO place, removed FROM gone;
+  END IF;
+  PERFORM drop_bodies(msgs);
+END $$;
+
+-- Removes dead jobs, and stores the messages and results whose `ref` is one of them. Returns how many were there.
+CREATE OR REPLACE FUNCTION v1_revise_dead(wanted text, chosen bigint[], messages v1_message[], results v1_result[])
+RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+  removed bigint[];
+BEGIN
+  PERFORM commit_durably();
+  WITH gone AS (DELETE FROM dead WHERE queue = wanted AND n = ANY (chosen) RETURNING n)
+  SELECT coalesce(array_agg(n), '{}') INTO removed FROM gone;
+  messages := ARRAY(SELECT each FROM unnest(messages) each WHERE each.ref = ANY (removed));
+  -- A job gets its key again if no other job has it. It is replayed in any case.
+  PERFORM take_key(key, job, key_ms, false) FROM (SELECT * FROM unnest(messages) WHERE key_ms > 0 ORDER BY key) keyed;
+  PERFORM store_messages(messages),
+          store_results(ARRAY(SELECT each FROM unnest(results) each WHERE each.ref = ANY (removed))),
+          wake_workers();
+  RETURN cardinality(removed);
+END $$;
+-- )sql"

@@ -1,0 +1,109 @@
+R"sql(
+-- Stores and reads results, and removes whatever has expired.
+
+CREATE OR REPLACE FUNCTION v1_keep_results(results v1_result[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+  PERFORM commit_durably(), store_results(results);
+END $$;
+
+CREATE OR REPLACE FUNCTION v1_fetch(ids bytea[])
+RETURNS TABLE (id bytea, reply bytea, first_line bigint, last_line bigint, data bytea) LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+BEGIN
+  RETURN QUERY
+  SELECT r.id, r.reply, r.first_line, r.last_line, r.data
+  FROM unnest(ids) WITH ORDINALITY wanted (id, nth),
+       LATERAL (SELECT * FROM result x WHERE x.id = wanted.id AND x.expires > now OFFSET 0) r
+  ORDER BY wanted.nth, r.n;
+END $$;
+
+-- A page of the results for an address that were committed between the snapshots `seen` and `up_to` (empty: now),
+-- behind the result with `after_xid` and `after_n`. A last row has `up_to` as `snapshot`, and says whether there is more.
+CREATE OR REPLACE FUNCTION v1_results(
+  my_server bigint, address bytea, seen text, up_to text, after_xid bigint, after_n bigint)
+RETURNS TABLE (
+  id bytea, reply bytea, first_line bigint, last_line bigint, data bytea, xid bigint, n bigint, snapshot text,
+  more boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+  latest pg_snapshot := coalesce(nullif(up_to, '')::pg_snapshot, pg_current_snapshot());
+  last_xid xid8 := after_xid::text;
+  ended record;
+  room bigint := 2 << 20;
+BEGIN
+  PERFORM expect(my_server = server_id());
+  <<page>>
+  FOR ended IN SELECT * FROM ended_between(seen::pg_snapshot, latest) LOOP
+    FOR id, reply, first_line, last_line, data, xid, n IN
+      SELECT r.id, r.reply, r.first_line, r.last_line, r.data, r.xid::text::bigint, r.n FROM result r
+      WHERE r.reply = address AND r.xid >= greatest(ended.low, last_xid) AND r.xid < ended.high
+        AND (r.xid > last_xid OR r.n > after_n) AND pg_visible_in_snapshot(r.xid, latest)
+      ORDER BY r.xid, r.n
+    LOOP
+      RETURN NEXT;
+      room := room - octet_length(data) - 1000;
+      EXIT page WHEN room <= 0;
+    END LOOP;
+  END LOOP;
+  data := NULL;
+  snapshot := latest::text;
+  more := room <= 0;
+  RETURN NEXT;
+END $$;
+
+-- Removes up to 5,000 expired rows of each kind, and the oldest results above `cap_bytes`. Returns true if there may be
+-- more; then call it with `goes_on`. Otherwise it does nothing if any program has cleaned in the last seconds.
+CREATE OR REPLACE FUNCTION v1_clean(cap_bytes bigint, goes_on boolean) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+  step CONSTANT bigint := 5000;
+  month CONSTANT bigint := 30 * 86400000::bigint;
+  now bigint := now_ms();
+  c cleaning;
+  r record;
+  numbers bigint[] := '{}';
+  removed bigint;
+  more boolean;
+BEGIN
+  PERFORM commit_quickly();
+  SELECT * INTO c FROM cleaning WHERE goes_on OR abs(now - time) >= 4000 FOR UPDATE SKIP LOCKED;
+  IF NOT FOUND THEN
+    RETURN false;
+  END IF;
+  IF abs(now - c.time) >= 4000 THEN
+    -- Counts up to the last result of the previous time, because results before that one are committed by now.
+    c.result_bytes := c.result_bytes
+      + (SELECT coalesce(sum(octet_length(data)), 0) FROM result WHERE n > c.counted AND n <= c.seen);
+    c.counted := c.seen;
+    c.seen := greatest(c.seen, (SELECT max(n) FROM result));
+    c.time := now;
+  END IF;
+  FOR r IN SELECT n, expires, octet_length(data) AS bytes FROM result WHERE n <= c.counted ORDER BY n LIMIT step LOOP
+    EXIT WHEN r.expires > now AND c.result_bytes <= cap_bytes;
+    numbers := numbers || r.n;
+    c.result_bytes := greatest(c.result_bytes - r.bytes, 0);
+  END LOOP;
+  DELETE FROM result WHERE n = ANY (numbers);
+  more := cardinality(numbers) = step;
+  UPDATE cleaning SET time = c.time, result_bytes = c.result_bytes, counted = c.counted, seen = c.seen;
+
+  DELETE FROM receipt WHERE ctid = ANY (ARRAY(
+    SELECT ctid FROM receipt WHERE expires <= now ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED));
+  GET DIAGNOSTICS removed = ROW_COUNT;
+  more := more OR removed = step;
+  DELETE FROM once WHERE ctid = ANY (ARRAY(
+    SELECT ctid FROM once WHERE expires <= now ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED));
+  GET DIAGNOSTICS removed = ROW_COUNT;
+  more := more OR removed = step;
+  DELETE FROM report WHERE ctid = ANY (ARRAY(
+    SELECT ctid FROM report WHERE expires <= now ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED));
+  GET DIAGNOSTICS removed = ROW_COUNT;
+  more := more OR removed = step;
+  -- A cancellation stays as long as any message that was stored before it, or in the month after it.
+  DELETE FROM cancelled WHERE ctid = ANY (ARRAY(
+    SELECT ctid FROM (SELECT ctid, time FROM cancelled ORDER BY n LIMIT step) oldest
+    WHERE time + month < now AND time + month < least(now, (SELECT stored FROM body ORDER BY msg LIMIT 1))));
+  GET DIAGNOSTICS removed = ROW_COUNT;
+  RETURN more OR removed = step;
+END $$;
+-- )sql"

@@ -1,0 +1,171 @@
+R"sql(
+-- Stores messages, and reserves their idempotency keys. There is no EXCEPTION block here, because many savepoints in a
+-- caller's transaction slow down the whole server.
+
+-- Ignores a message whose id is already in its queue.
+CREATE OR REPLACE FUNCTION store_messages(messages v1_message[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+BEGIN
+  WITH added AS (
+    INSERT INTO body (msg, stored, due, jobs, priority, queue, id, reply, key, job, headers, data)
+    SELECT nextval('numbers'), now, m.due, m.jobs, m.priority, m.queue, m.id, m.reply,
+           CASE m.until WHEN 'window' THEN '' ELSE m.key END, m.job, m.headers, m.data
+    FROM unnest(messages) m
+    ON CONFLICT (id, queue) DO NOTHING
+    RETURNING msg, queue, due, jobs, octet_length(data) AS bytes
+  ), later AS (
+    INSERT INTO delayed (due, msg, queue, jobs, bytes) SELECT due, msg, queue, jobs, bytes FROM added WHERE due > now
+  )
+  INSERT INTO ready (queue, seq, msg, jobs, bytes) SELECT queue, msg, msg, jobs, bytes FROM added WHERE due <= now;
+END $$;
+
+CREATE OR REPLACE FUNCTION store_results(results v1_result[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+BEGIN
+  INSERT INTO result (expires, first_line, last_line, id, reply, data)
+  SELECT now + r.keep_ms, r.first_line, r.last_line, r.id, r.reply, r.data FROM unnest(results) r;
+END $$;
+
+-- Gives a free key to `taker` and returns null, or returns the key's value. Waits for an open transaction that has
+-- taken the key. With `pin`, the holder cannot release the key until this transaction ends.
+CREATE OR REPLACE FUNCTION take_key(wanted bytea, taker bytea, keep_ms bigint, pin boolean)
+RETURNS bytea LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+  held once;
+BEGIN
+  LOOP
+    IF pin THEN
+      SELECT * INTO held FROM once WHERE key = wanted FOR KEY SHARE;
+    ELSE
+      SELECT * INTO held FROM once WHERE key = wanted;
+    END IF;
+    IF NOT FOUND THEN
+      INSERT INTO once VALUES (wanted, taker, now + keep_ms) ON CONFLICT DO NOTHING;
+    ELSIF held.expires <= now THEN
+      UPDATE once SET value = taker, expires = now + keep_ms WHERE key = wanted AND expires + 0 <= now;
+    ELSE
+      RETURN held.value;
+    END IF;
+    IF FOUND THEN
+      RETURN NULL;
+    END IF;
+  END LOOP;
+END $$;
+
+-- `ref` of a message is its position, from 0. A result is stored with the message that has its `ref`. Returns
+-- `<ref>:<job id in hexadecimal>,` for each message that was not stored because another job has its key.
+CREATE OR REPLACE FUNCTION publish(messages v1_message[], results v1_result[], pin boolean)
+RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+  m record;
+  holder bytea;
+  skipped bigint[] := '{}';
+  answer text[] := '{}';
+BEGIN
+  -- In the order of the keys, so that two senders cannot deadlock.
+  FOR m IN SELECT ref, id, until, key_ms, key, job FROM unnest(messages) WHERE key_ms > 0 ORDER BY key, ref LOOP
+    -- A job that is unique until its start must not start before the sender's changes are committed.
+    holder := take_key(m.key, m.job, m.key_ms, pin AND m.until = 'start');
+    -- A job that has the key and is named after this message: the message was sent again.
+    CONTINUE WHEN holder IS NULL OR holder = m.job AND m.job = m.id || '/1'::bytea;
+    skipped := skipped || m.ref;
+    answer := answer || (m.ref || ':' || encode(holder, 'hex') || ',');
+  END LOOP;
+  IF skipped <> '{}' THEN
+    messages := ARRAY(SELECT each FROM unnest(messages) each WHERE each.ref <> ALL (skipped));
+    results := ARRAY(SELECT each FROM unnest(results) each WHERE each.ref <> ALL (skipped));
+  END IF;
+  PERFORM store_messages(messages);
+  IF cardinality(results) > 0 THEN
+    PERFORM store_results(results);
+  END IF;
+  RETURN array_to_string(answer, '');
+END $$;
+
+-- For a transaction of an application. Workers are woken when it commits, through the receipt.
+CREATE OR REPLACE FUNCTION publish_in_transaction(messages v1_message[], results v1_result[])
+RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+  INSERT INTO receipt VALUES (0, nextval('numbers'), '');
+  RETURN publish(messages, results, true);
+END $$;
+
+CREATE OR REPLACE FUNCTION v1_wake_at_commit() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+  PERFORM wake_workers();
+  RETURN NULL;
+END $$;
+
+DO $$ BEGIN
+  IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'receipt'::regclass) THEN
+    CREATE CONSTRAINT TRIGGER wake_at_commit AFTER INSERT ON receipt INITIALLY DEFERRED
+    FOR EACH ROW EXECUTE FUNCTION v1_wake_at_commit();
+  END IF;
+END $$;
+
+-- Takes text, which all drivers pass in the same way. Returns null if this is another database than the sender's: an
+-- error would spoil the caller's transaction.
+CREATE OR REPLACE FUNCTION v1_publish_in_transaction(database text, messages text, results text)
+RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+  IF database <> database_id() THEN
+    RETURN NULL;
+  END IF;
+  RETURN publish_in_transaction(messages::v1_message[], results::v1_result[]);
+END $$;
+
+-- For a transport's own connection. The receipt lets it find out what became of a statement without an answer.
+CREATE OR REPLACE FUNCTION v1_publish(
+  database text, my_expires bigint, my_token bigint, messages v1_message[], results v1_result[])
+RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+  my_answer text;
+BEGIN
+  PERFORM expect(database = database_id()), commit_durably();
+  INSERT INTO receipt VALUES (my_expires, my_token, '');
+  my_answer := publish(messages, results, false);
+  IF my_answer <> '' THEN
+    UPDATE receipt SET answer = my_answer WHERE expires = my_expires AND token = my_token;
+  END IF;
+  RETURN my_answer;
+END $$;
+
+-- Returns the answer of an earlier v1_publish. Null means that it stored nothing, and never will.
+CREATE OR REPLACE FUNCTION v1_receipt(my_expires bigint, my_token bigint) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+  my_answer text;
+BEGIN
+  PERFORM commit_durably();
+  INSERT INTO receipt VALUES (my_expires, my_token, 'void') ON CONFLICT DO NOTHING;
+  -- It writes, so that this commit waits until the replicas have the earlier one too.
+  UPDATE receipt SET answer = answer WHERE expires = my_expires AND token = my_token RETURNING answer INTO my_answer;
+  RETURN nullif(my_answer, 'void');
+END $$;
+
+-- As transport::exchange.
+CREATE OR REPLACE FUNCTION v1_exchange(wanted bytea, expected bytea, new_value bytea, keep_ms bigint)
+RETURNS bytea LANGUAGE plpgsql AS $$
+DECLARE
+  held bytea;
+BEGIN
+  PERFORM commit_durably();
+  IF expected = '' AND new_value <> '' THEN
+    RETURN coalesce(take_key(wanted, new_value, keep_ms, false), new_value);
+  END IF;
+  IF expected = new_value THEN
+    RETURN coalesce((SELECT value FROM once WHERE key = wanted AND expires + 0 > now_ms()), '');
+  END IF;
+  SELECT value INTO held FROM once WHERE key = wanted AND expires + 0 > now_ms() FOR UPDATE;
+  IF held IS DISTINCT FROM expected THEN
+    RETURN coalesce(held, '');
+  ELSIF new_value = '' THEN
+    DELETE FROM once WHERE key = wanted;
+  ELSE
+    UPDATE once SET value = new_value WHERE key = wanted;
+  END IF;
+  RETURN new_value;
+END $$;
+-- )sql"

@@ -1,0 +1,126 @@
+R"sql(
+-- Tables. They are private, and may change in any release.
+--
+-- A message is a row of `body`, which never moves, and a small row in `ready`, `delayed` or `leased`, which moves. A
+-- send only inserts: a counter or a foreign key would make senders wait for each other's transactions.
+--
+-- Rows commit in another order than that of their numbers. So a table that programs follow has the column `xid`: see
+-- `ended_between`. Times are milliseconds since 1970. Ids and texts of users are bytea, because text refuses NUL and
+-- depends on the database's encoding.
+DO $tables$
+DECLARE
+  busy text;
+BEGIN
+  IF to_regclass('schema_version') IS NOT NULL THEN
+    IF (SELECT version FROM schema_version) > 1 THEN
+      RAISE 'a newer release of Leveret has set up the schema %; upgrade this program', current_schema();
+    END IF;
+    RETURN;
+  END IF;
+  IF EXISTS (SELECT FROM pg_class WHERE relnamespace = to_regnamespace(quote_ident(current_schema())))
+      OR EXISTS (SELECT FROM pg_proc WHERE pronamespace = to_regnamespace(quote_ident(current_schema()))) THEN
+    RAISE 'the schema % has objects of another program; choose another one with ?schema= in the URL', current_schema();
+  END IF;
+
+  CREATE TABLE schema_version (version int PRIMARY KEY);
+  INSERT INTO schema_version VALUES (1);
+
+  -- Numbers of messages, places, results and dead jobs.
+  CREATE SEQUENCE numbers;
+  -- These two hold a value that every transaction sees, whatever its snapshot.
+  CREATE SEQUENCE schema_id;
+  PERFORM setval('schema_id', 1 + (random() * 1e15)::bigint);
+  CREATE SEQUENCE last_notify;
+
+  CREATE TABLE queue (name text COLLATE "C" PRIMARY KEY);
+  -- `key` is the idempotency key that `job` gives up if the message is removed, or empty.
+  CREATE TABLE body (
+    msg bigint PRIMARY KEY, stored bigint NOT NULL, due bigint NOT NULL, jobs bigint NOT NULL, priority bigint NOT NULL,
+    queue text COLLATE "C" NOT NULL, id bytea NOT NULL, reply bytea NOT NULL, key bytea NOT NULL, job bytea NOT NULL,
+    headers bytea NOT NULL, data bytea NOT NULL,
+    UNIQUE (id, queue));
+  -- `seq` is the place in the queue. It differs from `msg` only after a delay.
+  CREATE TABLE ready (
+    seq bigint, msg bigint NOT NULL, jobs bigint NOT NULL, bytes bigint NOT NULL, returns bigint NOT NULL DEFAULT 0,
+    xid xid8 NOT NULL DEFAULT pg_current_xact_id(), queue text COLLATE "C",
+    PRIMARY KEY (queue, seq));
+  CREATE INDEX ON ready (xid);
+  CREATE INDEX ON ready (msg) WHERE msg <> seq;
+  CREATE TABLE delayed (
+    due bigint, msg bigint, jobs bigint NOT NULL, bytes bigint NOT NULL,
+    xid xid8 NOT NULL DEFAULT pg_current_xact_id(), queue text COLLATE "C" NOT NULL,
+    PRIMARY KEY (due, msg));
+  CREATE INDEX ON delayed (xid);
+  CREATE INDEX ON delayed (queue, due, msg);
+  -- `steps` counts the settlements that were not final. It tells the owner whether one without an answer was stored.
+  CREATE TABLE leased (
+    msg bigint PRIMARY KEY, owner bigint NOT NULL, seq bigint NOT NULL, jobs bigint NOT NULL, bytes bigint NOT NULL,
+    returns bigint NOT NULL, steps bigint NOT NULL DEFAULT 0, ordered boolean NOT NULL,
+    queue text COLLATE "C" NOT NULL);
+  CREATE UNIQUE INDEX ON leased (queue) WHERE ordered;
+  -- A transport that consumes: see owners.sql.
+  CREATE TABLE owner (
+    owner bigint PRIMARY KEY, session bigint NOT NULL, server bigint NOT NULL, has_lock boolean NOT NULL,
+    lease_ms bigint NOT NULL, beat bigint NOT NULL, missed bigint, pid bigint NOT NULL, name bytea NOT NULL,
+    queues text[] NOT NULL DEFAULT '{}');
+  -- A row for each statement that published: see sending.sql.
+  CREATE TABLE receipt (expires bigint, token bigint, answer text NOT NULL, PRIMARY KEY (expires, token));
+
+  CREATE TABLE result (
+    n bigint PRIMARY KEY DEFAULT nextval('numbers'), expires bigint NOT NULL, first_line bigint NOT NULL,
+    last_line bigint NOT NULL, xid xid8 NOT NULL DEFAULT pg_current_xact_id(), id bytea NOT NULL, reply bytea NOT NULL,
+    data bytea NOT NULL);
+  CREATE INDEX ON result (reply, xid, n);
+  CREATE INDEX ON result (id);
+  CREATE TABLE dead (
+    n bigint DEFAULT nextval('numbers'), queue text COLLATE "C", id bytea NOT NULL, record bytea NOT NULL,
+    PRIMARY KEY (queue, n));
+  CREATE INDEX ON dead (id);
+  -- Idempotency keys, and the job that has each.
+  CREATE TABLE once (key bytea PRIMARY KEY, value bytea NOT NULL, expires bigint NOT NULL);
+  CREATE INDEX ON once (expires);
+
+  -- Cancellations and facts are rare, so they get their numbers under the lock of a row, and commit in that order.
+  CREATE TABLE counter (name text PRIMARY KEY, n bigint NOT NULL);
+  INSERT INTO counter SELECT unnest('{cancelled,fact,forgotten_fact}'::text[]), date_part('epoch', now()) * 1e6;
+  CREATE TABLE cancelled (id bytea PRIMARY KEY, n bigint NOT NULL UNIQUE, time bigint NOT NULL, terminate boolean NOT NULL);
+  -- A null value means that the fact was removed.
+  CREATE TABLE fact (name bytea PRIMARY KEY, revision bigint NOT NULL UNIQUE, value bytea);
+  CREATE INDEX ON fact (revision) WHERE value IS NULL;
+  CREATE TABLE leader (role bytea PRIMARY KEY, owner bigint NOT NULL, expires bigint NOT NULL);
+  CREATE TABLE report (
+    kind bytea, id bytea, time bigint NOT NULL, expires bigint NOT NULL, body bytea NOT NULL, PRIMARY KEY (kind, id));
+  CREATE INDEX ON report (expires);
+  -- `result_bytes` is the size of the results up to the number `counted`: see v1_clean.
+  CREATE TABLE cleaning (one int PRIMARY KEY, time bigint, result_bytes bigint, counted bigint, seen bigint);
+  INSERT INTO cleaning VALUES (1, 0, 0, 0, 0);
+
+  FOREACH busy IN ARRAY '{body,ready,delayed,leased,receipt,result,once,report}'::text[] LOOP
+    EXECUTE format('ALTER TABLE %I SET (autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, '
+                   'toast.autovacuum_vacuum_scale_factor = 0.02)', busy);
+  END LOOP;
+  IF EXISTS (SELECT FROM pg_settings WHERE name = 'default_toast_compression' AND 'lz4' = ANY (enumvals)) THEN
+    ALTER TABLE body ALTER data SET COMPRESSION lz4;
+    ALTER TABLE result ALTER data SET COMPRESSION lz4;
+  END IF;
+
+  -- The arguments of functions. What `ref` refers to depends on the function.
+  -- `until`, `key_ms`, `key` and `job` are the message's claim; `key` is empty without one.
+  CREATE TYPE v1_message AS (
+    ref bigint, queue text, id bytea, reply bytea, due bigint, jobs bigint, priority bigint, until text, key_ms bigint,
+    key bytea, job bytea, headers bytea, data bytea);
+  CREATE TYPE v1_result AS (
+    ref bigint, id bytea, reply bytea, first_line bigint, last_line bigint, keep_ms bigint, data bytea);
+  CREATE TYPE v1_dead_job AS (queue text, id bytea, record bytea);
+  -- The key stays if the key `unless` exists.
+  CREATE TYPE v1_released_key AS (ref bigint, key bytea, job bytea, unless bytea);
+  -- `family` is the queue to which an ordered queue belongs, or empty. The worker has `held` of its ordered queues.
+  CREATE TYPE v1_take AS (
+    queue text, place bigint, messages bigint, bytes bigint, at_least_one boolean, family text, held bigint);
+  -- `msg` is the job's message, or 0. `key` and `note` are set if the application chose the job's id.
+  CREATE TYPE v1_cancellation AS (
+    id bytea, time bigint, terminate boolean, msg bigint, removable boolean, key bytea, note bytea);
+  CREATE TYPE v1_fact AS (name bytea, removed boolean, value bytea);
+END
+$tables$;
+-- )sql"

@@ -1,0 +1,209 @@
+// The PostgreSQL transport: implements `transport.hpp` by passing every call to an activity of its driver.
+#include "transports/transport.hpp"
+
+#include <atomic>
+#include <utility>
+
+#include "message/queue_names.hpp"
+#include "transports/postgresql/client/records.hpp"
+#include "transports/postgresql/driver/consumer.hpp"
+#include "transports/postgresql/driver/driver.hpp"
+#include "transports/postgresql/driver/publisher.hpp"
+#include "transports/postgresql/driver/requests.hpp"
+#include "transports/postgresql/driver/results.hpp"
+#include "transports/postgresql/reading.hpp"
+#include "transports/postgresql/removing.hpp"
+
+namespace leveret::core {
+namespace postgresql {
+namespace {
+
+class postgresql_transport final : public transport {
+ public:
+  postgresql_transport(const address& to, loop& l, const limits& lim)
+      : driver_(to, l, lim), consumer_(driver_), publisher_(driver_), requests_(driver_), results_(driver_) {
+    driver_.start({&consumer_, &publisher_, &requests_, &results_});
+  }
+  ~postgresql_transport() override { driver_.close(driver_.now()); }
+
+  [[nodiscard]] capabilities get_capabilities() const override {
+    capabilities c;
+    c.fetch = true;
+    c.list_queues = true;
+    c.browse_live = true;
+    c.job_reports = true;
+    c.exactly_one_end = true;
+    c.claims = true;
+    c.facts = true;
+    c.transactions = true;
+    c.remote = true;
+    c.replaces_in_place = true;
+    return c;
+  }
+  [[nodiscard]] health how_it_is() const override { return driver_.how_it_is(); }
+  [[nodiscard]] std::string where() const override { return driver_.at().shown; }
+
+  void declare(const std::string& queue, reply<declared> then) override {
+    const std::string doing = "declare \"" + queue + "\"";
+    requests_.ask<declared>(doing, std::move(then), [queue, doing](session& db) {
+      if (queue.empty() || is_dead_queue(queue) || !is_word(queue)) {
+        throw refusal{{errc::invalid_argument, "cannot " + doing +
+                                                   ": a queue's name has letters, digits, '.', '_', '-' and ':', and "
+                                                   "does not end in .dead, which names its dead jobs"}};
+      }
+      db.declare(queue);
+      return declared{};
+    });
+  }
+  // Rights are the same for all queues. A role that may join may also publish.
+  void check_access(const std::string& queue, done then) override {
+    requests_.tell("publish to and consume \"" + queue + "\"", std::move(then),
+                   [](session& db) { db.call("v1_last_number", {}); });
+  }
+
+  void stats(const std::string& queue, reply<std::vector<queue_stats>> then) override {
+    counter_.stats(requests_, queue, std::move(then));
+  }
+  void glance(const std::string& queue, reply<std::vector<queue_stats>> then) override {
+    postgresql::glance(requests_, queue, std::move(then));
+  }
+  void browse(browse_query query, reply<message_page> then) override {
+    postgresql::browse(requests_, query, std::move(then));
+  }
+  void browse_dead(const std::string& queue, const std::string& cursor, std::size_t limit,
+                   reply<browse_page> then) override {
+    postgresql::browse_dead(requests_, queue, cursor, limit, std::move(then));
+  }
+  void find_dead(const std::string& queue, std::vector<std::string> ids, std::size_t,
+                 reply<browse_page> then) override {
+    postgresql::find_dead(requests_, queue, ids, std::move(then));
+  }
+  void purge(const std::string& queue, reply<std::uint64_t> then) override {
+    postgresql::purge(requests_, queue, std::move(then));
+  }
+  void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
+                   reply<std::uint64_t> then) override {
+    postgresql::revise_dead(requests_, queue, std::move(ids), std::move(decide), std::move(then));
+  }
+  void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
+    results_.note_activity();
+    postgresql::cancel(requests_, std::move(jobs), std::move(then));
+  }
+
+  void publish(std::vector<message> messages, loop::clock::time_point deadline,
+               std::function<void(std::vector<publish_outcome>)> then) override {
+    results_.note_activity();
+    publisher_.publish(std::move(messages), deadline, std::move(then));
+  }
+  [[nodiscard]] publish_query query_to_publish(std::vector<message> messages) override {
+    results_.note_activity();
+    publication all;
+    for (const message& m : messages) {
+      if (const maybe_failure why = wrong_message(m, driver_.lim())) throw_error(why->code, why->text);
+      all.add(m, driver_.events().wall(), driver_.lim());
+    }
+    return {"SELECT \"" + driver_.at().schema + "\".v1_publish_in_transaction($1, $2, $3)",
+            {driver_.database(), all.messages.literal(), all.results.literal()}};
+  }
+
+  subscription_id subscribe(const std::string& queue, window w, subscriber events) override {
+    const subscription_id id = ++last_subscription_;
+    results_.start_cleaning();
+    consumer_.subscribe(id, queue, w, std::move(events));
+    return id;
+  }
+  void resize(subscription_id id, window w) override { consumer_.resize(id, w); }
+  void unsubscribe(subscription_id id, done then) override { consumer_.unsubscribe(id, then); }
+  void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) override {
+    consumer_.settle(std::move(settlements), std::move(then));
+  }
+  void release(std::vector<delivery_token> tokens, done then) override { consumer_.release(tokens, std::move(then)); }
+  void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
+    consumer_.watch_cancelled(std::move(on_cancelled), then);
+  }
+
+  void watch(const std::string& reply, std::function<void(result_chunk)> on_result, done then) override {
+    results_.watch(reply, std::move(on_result), then);
+  }
+  void unwatch(const std::string& reply, done then) override { results_.unwatch(reply, then); }
+  void expect_results(loop::clock::time_point until) override { results_.expect(until); }
+  // An address is a unique name. Results contain it, so nothing has to be stored in advance.
+  void make_reply(reply<std::string> then) override {
+    const maybe_failure why =
+        driver_.is_closing() ? maybe_failure(driver_.closed("make a reply address")) : std::nullopt;
+    const std::string name = "reply-" + std::to_string(random_id()) + "-" + std::to_string(random_id() >> 32);
+    driver_.events().post([then = std::move(then), name, why] { then(why ? std::string() : name, why); });
+  }
+  void fetch(std::vector<std::string> message_ids, reply<std::vector<result_chunk>> then) override {
+    requests_.ask<std::vector<result_chunk>>(
+        "fetch results", std::move(then),
+        [ids = std::move(message_ids)](session& db) { return fetch_results(db, ids); });
+  }
+  void keep_results(std::vector<result_chunk> chunks, done then) override {
+    results_.keep(std::move(chunks), std::move(then));
+  }
+  void exchange(exchanged_value what, reply<std::string> then) override {
+    requests_.ask<std::string>("change the key " + what.key, std::move(then), [what](session& db) {
+      return db.call("v1_exchange", {what.key, what.expected, what.value, std::int64_t{what.ttl.count()}})
+          .first()
+          .text(0);
+    });
+  }
+
+  void publish_report(report r, done then) override {
+    requests_.tell("make a report known", std::move(then), [r = std::move(r)](session& db) {
+      db.call("v1_report", {r.kind, r.id, std::int64_t{r.ttl.count()}, r.body});
+    });
+  }
+  void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
+    requests_.ask<std::vector<report>>("read reports", std::move(then), [kind, id](session& db) {
+      std::vector<report> found;
+      for (const row& each : db.call("v1_reports", {kind, id})) {
+        found.push_back({kind, each.text(0), each.text(2), {}, each.number(1)});
+      }
+      return found;
+    });
+  }
+  void set_facts(std::vector<fact> changes, done then) override {
+    requests_.tell("set facts", std::move(then), [this, changes = std::move(changes)](session& db) {
+      if (const maybe_failure why = wrong_facts(changes, driver_.lim())) throw refusal{*why};
+      array all;
+      for (const fact& each : changes) all.add_row(each.name, !each.value, each.value.value_or(""));
+      db.call("v1_set_facts", {all});
+    });
+  }
+  void facts(std::int64_t after, reply<changed_facts> then) override {
+    requests_.ask<changed_facts>("read facts", std::move(then), [after](session& db) {
+      const rows found = db.call("v1_facts", {after});
+      changed_facts out{found.first().number(0), found.first().flag(1), {}};
+      for (const row& each : found) {
+        if (each.is_null(2)) continue;
+        out.facts.push_back(
+            {each.text(2), each.is_null(3) ? std::nullopt : std::optional(each.text(3)), each.number(0)});
+      }
+      return out;
+    });
+  }
+  void lead(const std::string& role, reply<bool> then) override { requests_.lead(role, std::move(then)); }
+  void stop_leading(const std::string& role, done then) override { requests_.stop_leading(role, std::move(then)); }
+
+  void close(loop::clock::time_point deadline) override { driver_.close(deadline); }
+
+ private:
+  driver driver_;
+  consumer consumer_;
+  publisher publisher_;
+  requests requests_;
+  results results_;
+  queue_counter counter_;
+  std::atomic<subscription_id> last_subscription_{0};
+};
+
+}  // namespace
+}  // namespace postgresql
+
+std::unique_ptr<transport> open_postgresql(const std::string& url, loop& l, const limits& lim) {
+  return std::make_unique<postgresql::postgresql_transport>(postgresql::parse_url(url), l, lim);
+}
+
+}  // namespace leveret::core
