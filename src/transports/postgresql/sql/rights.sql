@@ -5,7 +5,8 @@ R"sql(
 CREATE OR REPLACE FUNCTION allow(role name, part text) RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
   functions text[] := '{v1_hello, v1_has_queue, v1_glance, v1_stats, v1_browse, v1_find, v1_bodies, v1_dead,
-                        v1_dead_by_id, v1_fetch, v1_facts, v1_reports}';
+                        v1_dead_by_id, v1_fetch, v1_facts, v1_reports,
+                        as_text, as_json, as_number, as_time, lines_of, shown_id, main_queue}';
   each text;
 BEGIN
   IF part IS NULL OR part NOT IN ('reader', 'sender', 'worker') THEN
@@ -13,13 +14,14 @@ BEGIN
   END IF;
   IF part <> 'reader' THEN
     functions := functions || '{v1_declare, v1_publish, v1_publish_in_transaction, v1_receipt, v1_exchange, v1_results,
-                                v1_keep_results, v1_bodies_by_id, v1_cancel, v1_set_facts}';
+                                v1_keep_results, v1_bodies_by_id, v1_cancel, v1_set_facts, send}';
   END IF;
   IF part = 'worker' THEN
     functions := functions || '{v1_join, v1_consume, v1_leave, v1_look, v1_round, v1_cancelled, v1_clean, v1_lead,
                                 v1_stop_leading, v1_report, v1_last_number, v1_purge, v1_revise_dead}';
   END IF;
   EXECUTE format('GRANT USAGE ON SCHEMA %I TO %I', current_schema(), role);
+  EXECUTE format('GRANT SELECT ON jobs, dead_jobs, queues, workers TO %I', role);
   FOREACH each IN ARRAY functions LOOP
     EXECUTE format('GRANT EXECUTE ON FUNCTION %I TO %I', each, role);
   END LOOP;
@@ -32,13 +34,14 @@ BEGIN
   EXECUTE format('REVOKE ALL ON ALL FUNCTIONS IN SCHEMA %I FROM PUBLIC', current_schema());
   FOR f IN
     SELECT oid::regprocedure AS signature, proname FROM pg_proc
-    WHERE pronamespace = to_regnamespace(quote_ident(current_schema())) AND starts_with(proname, 'v1_')
+    WHERE pronamespace = to_regnamespace(quote_ident(current_schema()))
+      AND (starts_with(proname, 'v1_') OR proname IN ('send', 'announce_priority'))
   LOOP
     EXECUTE format('ALTER FUNCTION %s SECURITY DEFINER SET search_path FROM CURRENT SET jit = off '
                    'SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off',
                    f.signature);
     -- A transport has one connection for everything, so it must not wait for an application's open transaction.
-    CONTINUE WHEN f.proname IN ('v1_publish_in_transaction', 'v1_wake_at_commit');
+    CONTINUE WHEN f.proname IN ('v1_publish_in_transaction', 'v1_wake_at_commit', 'send', 'announce_priority');
     EXECUTE format('ALTER FUNCTION %s SET lock_timeout = %s', f.signature,
                    CASE f.proname WHEN 'v1_publish' THEN 50 ELSE 500 END);
   END LOOP;
