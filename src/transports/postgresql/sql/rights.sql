@@ -43,7 +43,8 @@ BEGIN
     -- A transport has one connection for everything, so it must not wait for an application's open transaction.
     CONTINUE WHEN f.proname IN ('v1_publish_in_transaction', 'v1_wake_at_commit', 'send', 'announce_priority');
     EXECUTE format('ALTER FUNCTION %s SET lock_timeout = %s', f.signature,
-                   CASE f.proname WHEN 'v1_publish' THEN 50 ELSE 500 END);
+                   CASE WHEN f.proname = 'v1_publish' THEN 50
+                        WHEN f.proname IN ('v1_cancel', 'v1_purge', 'v1_exchange') THEN 100 ELSE 500 END);
   END LOOP;
 END $$;
 -- )sql"
