@@ -51,7 +51,7 @@ class postgresql_transport final : public transport {
                                                    ": a queue's name has letters, digits, '.', '_', '-' and ':', and "
                                                    "does not end in .dead, which names its dead jobs"}};
       }
-      db.declare(queue);
+      db.declare_again(queue);
       return declared{};
     });
   }

@@ -185,8 +185,8 @@ void connection::await(short events) {
   pollfd watched{socket_, events, 0};
   for (auto waited = kAskEvery; ::poll(&watched, 1, static_cast<int>(kAskEvery.count())) <= 0; waited += kAskEvery) {
     if (!patience_.go_on()) throw connection_lost("it did not answer in time");
-    timed_out_ = waited >= patience_.silence;
-    if (timed_out_) throw connection_lost("it did not answer for " + std::to_string(waited.count() / 1000) + " s");
+    if (waited < patience_.silence) continue;
+    throw connection_lost("it did not answer for " + std::to_string(waited.count() / 1000) + " s");
   }
   if ((watched.revents & ~POLLOUT) != 0 && pq().consume_input(conn_) == 0) lose();
 }

@@ -64,8 +64,6 @@ class connection {
   /// The server's process. A pooler makes one up.
   [[nodiscard]] int backend_pid() const { return pq().backend_pid(conn_); }
   [[nodiscard]] int server_version() const { return pq().server_version(conn_); }
-  /// Whether it was given up because the server did not answer.
-  [[nodiscard]] bool timed_out() const { return timed_out_; }
 
  private:
   rows send(const std::string& sql, const std::vector<std::string_view>& values, int format);
@@ -76,7 +74,6 @@ class connection {
   patience patience_;
   pg_conn* conn_ = nullptr;
   int socket_ = -1;
-  bool timed_out_ = false;
 };
 
 }  // namespace leveret::core::postgresql

@@ -16,7 +16,8 @@ unix_ms steady_ms() { return std::chrono::steady_clock::now().time_since_epoch()
 
 }  // namespace
 
-session::session(const address& to, patience wait) : to_(to), connection_(to, std::move(wait)), id_(random_id()) {
+session::session(const address& to, std::int64_t id, patience wait)
+    : to_(to), connection_(to, std::move(wait)), id_(id) {
   if (connection_.server_version() < kOldestServer) {
     throw unsupported("cannot use " + to.shown + ": the server is PostgreSQL " +
                       std::to_string(connection_.server_version() / 10000) + "; Leveret needs 14 or newer");
@@ -95,8 +96,11 @@ bool session::has_queue(const std::string& name) {
 }
 
 void session::declare(const std::string& name) {
-  if (queues_.count(name) != 0) return;
-  call("v1_declare", {word{name}});
+  if (queues_.count(name) == 0) declare_again(name);
+}
+
+void session::declare_again(const std::string& name) {
+  call("v1_declare", {database_, word{name}});
   queues_.insert(name);
 }
 
@@ -106,7 +110,8 @@ void session::listen() {
   listens_ = true;
 }
 
-// A commit that waits for a replica does not notice that its client has gone. Such processes would pile up.
+// A process does not notice that its client has gone if it waits for a replica, or if only our side of the connection
+// was reset. It would keep its locks and its place among the server's connections.
 void session::end_process(const std::string& earlier) {
   try {
     connection_.query_text(
@@ -118,7 +123,7 @@ void session::end_process(const std::string& earlier) {
 
 unix_ms session::now() const { return steady_ms() + clock_offset_; }
 
-std::int64_t random_id() { return static_cast<std::int64_t>(system_random()() >> 1 | 1); }
+std::int64_t random_id() { return static_cast<std::int64_t>(system_random()() >> 2 | 1); }
 
 std::string cannot_connect(const address& to, const std::string& why) {
   const auto says = [&why](const char* text) { return why.find(text) != std::string::npos; };

@@ -15,20 +15,22 @@ namespace leveret::core::postgresql {
 class session {
  public:
   /// Throws connection_lost or `error`.
-  session(const address& to, patience wait);
+  session(const address& to, std::int64_t id, patience wait);
 
   /// Calls a function of the schema, in a transaction of its own. Throws sql_error or connection_lost, like all others.
   rows call(const char* function, const std::vector<argument>& arguments);
   /// Asks the server only until it has found the queue, because queues are never removed.
   [[nodiscard]] bool has_queue(const std::string& name);
   void declare(const std::string& name);
+  /// Asks the server in any case, and so notices a schema that was created again.
+  void declare_again(const std::string& name);
   /// Asks for notifications of new messages. None come through a pooler.
   void listen();
   /// Ends the server's process of an earlier session, if it still runs: see `process`.
   void end_process(const std::string& earlier);
 
   [[nodiscard]] connection& raw() noexcept { return connection_; }
-  /// Random, and different for each session.
+  /// Unique in the database, and higher for each later session of a transport.
   [[nodiscard]] std::int64_t id() const noexcept { return id_; }
   /// Whether the connection has a server process to itself, without a pooler in between.
   [[nodiscard]] bool is_direct() const noexcept { return !process_.empty(); }
@@ -56,7 +58,7 @@ class session {
   std::unordered_set<std::string> queues_;
 };
 
-/// A positive random number.
+/// A random number from 1 to 2^62.
 [[nodiscard]] std::int64_t random_id();
 
 /// The error texts, with their remedies.

@@ -216,8 +216,8 @@ void consumer::look(session& db) {
   // A little early, so that the beat shares a look that is due anyway.
   const milliseconds beat_every = std::min(kBeatEvery, lease_time / 4);
   const bool beats = is_owner_ && now >= beat_at_ - beat_every / 4;
-  const rows news = db.call("v1_look", {driver_.id(), db.id(), db.server(), seen_, is_owner_ ? first_due_ : kNoPlace,
-                                        beats, now >= judge_from_});
+  const rows news = db.call("v1_look", {driver_.id(), db.id(), db.database(), db.server(), seen_,
+                                        is_owner_ ? first_due_ : kNoPlace, beats, now >= judge_from_});
   looked_ = now;
   if (beats) beat_at_ = now + beat_every * 5 / 4;
   for (const row& each : news) {

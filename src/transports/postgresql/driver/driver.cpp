@@ -130,8 +130,10 @@ void driver::connect() {
     const auto has_work = [](const activity* each) { return each->has_work(); };
     return !is_past_close({}) && std::any_of(activities_.begin(), activities_.end(), has_work);
   };
-  session& db = session_.emplace(at_, patience{limits_.connect_timeout, limits_.heartbeat * 3 / 2, go_on});
-  if (!silent_process_.empty()) db.end_process(std::exchange(silent_process_, {}));
+  session& db =
+      session_.emplace(at_, id_ + ++sessions_, patience{limits_.connect_timeout, limits_.heartbeat * 3 / 2, go_on});
+  if (!lost_process_.empty()) db.end_process(lost_process_);
+  lost_process_.clear();
   const std::lock_guard lock(mutex_);
   database_ = db.database();
   health_ = {};
@@ -148,7 +150,7 @@ void driver::try_to_connect() {
 }
 
 void driver::on_lost(const std::string& why) {
-  if (session_ && session_->raw().timed_out()) silent_process_ = session_->process();
+  if (session_ && lost_process_.empty()) lost_process_ = session_->process();
   session_.reset();
   set_health(health_state::connecting, why);
   const std::chrono::milliseconds most = std::min(limits_.reconnect_max, kMaxReconnectPause);
@@ -187,7 +189,7 @@ void driver::run() {
         next = std::min(next, due);
         has_work = has_work || each->has_work();
       }
-      if (session_ && next > now()) failures_ = 0;
+      if (session_ && now() >= connect_at_ + kMaxReconnectPause) failures_ = 0;
       if (was_closing && (!has_work || is_past_close({}))) break;
       // It connects again even without work, so that its health is known.
       const bool connects = !session_ && (next <= now() || how_it_is().state == health_state::connecting);

@@ -93,7 +93,8 @@ class driver {
   const std::int64_t id_;
   std::vector<activity*> activities_;
   std::optional<session> session_;
-  std::string silent_process_;  // of a session that timed out
+  std::int64_t sessions_ = 0;
+  std::string lost_process_;  // the server's process of the last session
   std::uint32_t failures_ = 0;
   time_point connect_at_;
   time_point last_work_;

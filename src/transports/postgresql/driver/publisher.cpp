@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "base/faults.hpp"
+#include "message/claim.hpp"
 #include "transports/postgresql/client/records.hpp"
 
 namespace leveret::core::postgresql {
@@ -37,7 +38,7 @@ void publisher::fail(call& c, publish_status status, const failure& why) const {
 
 time_point publisher::prepare() {
   if (std::none_of(open_.begin(), open_.end(), [](const call_ptr& c) { return bool(c->then); })) open_.clear();
-  if (!open_.empty()) return retry_at_;
+  if (!open_.empty()) return token_ == 0 ? time_point() : retry_at_;
   return !waiting_.empty() ? time_point() : !alone_.empty() ? retry_at_ : kNever;
 }
 
@@ -143,19 +144,24 @@ void publisher::return_open() {
 }
 
 void publisher::on_refused(const sql_error& e) {
-  for (const call_ptr& c : open_) {
+  const bool was_shared = open_.size() > 1;
+  const auto has_claim = [](const message& m) { return m.find_header(kHeaderClaim) != nullptr; };
+  for (; !open_.empty(); open_.pop_back()) {
+    const call_ptr& c = open_.back();
     const failure why = explain(e, publishing(c->messages), driver_.at());
-    if (open_.size() == 1 && !e.is_busy()) {
-      fail(*c, publish_status::refused, why);
-    } else if (open_.size() > 1) {
-      alone_.push_back(c);
-    } else {
-      c->blocked = why;
+    if (e.is_busy()) c->blocked = why;
+    if (e.is_busy() && std::none_of(c->messages.begin(), c->messages.end(), has_claim)) {
+      waiting_.push_front(c);  // it keeps its place, because it waits for nothing that later calls do not need
+    } else if (was_shared) {
+      alone_.push_front(c);
+      retry_at_ = {};
+    } else if (e.is_busy()) {
       alone_.push_back(c);
       retry_at_ = driver_.now() + kRetryPublish;
+    } else {
+      fail(*c, publish_status::refused, why);
     }
   }
-  open_.clear();
 }
 
 void publisher::finish(session* /*db*/) {

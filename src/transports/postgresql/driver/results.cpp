@@ -67,8 +67,10 @@ void results::work(session& db) {
     w.looked = driver_.now();
     try {
       look(reply, w, db);
+      if (std::exchange(is_blocked_, false)) driver_.set_health(health_state::connected, {});
     } catch (const sql_error& e) {
       driver_.set_health(health_state::blocked, explain(e, "read results", driver_.at()).text);
+      is_blocked_ = true;
       w.looked += kWatchPause;
     }
   }

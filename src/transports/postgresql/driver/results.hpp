@@ -67,6 +67,7 @@ class results final : public activity {
 
   driver& driver_;
   std::map<std::string, watcher> watchers_;
+  bool is_blocked_ = false;
   std::atomic<time_point> last_activity_{};
   std::atomic<time_point> expected_until_{};
   std::atomic<bool> cleans_{false};

@@ -76,8 +76,9 @@ BEGIN
   RETURN EXISTS (SELECT FROM queue WHERE name = wanted);
 END $$;
 
-CREATE OR REPLACE FUNCTION v1_declare(wanted text) RETURNS void LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION v1_declare(database text, wanted text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
+  PERFORM expect(database = database_id());
   IF NOT v1_has_queue(wanted) THEN
     PERFORM commit_durably();
     INSERT INTO queue VALUES (wanted) ON CONFLICT DO NOTHING;

@@ -9,14 +9,15 @@ R"sql(
 -- the rest. There, `place` is the first due time, or null. `again`: this call has made messages ready.
 -- With `beats`, it renews the owner's heartbeat. With `judges`, it removes dead owners.
 CREATE OR REPLACE FUNCTION v1_look(
-  me bigint, my_session bigint, my_server bigint, seen text, due_place bigint, beats boolean, judges boolean)
+  me bigint, my_session bigint, my_database text, my_server bigint, seen text, due_place bigint, beats boolean,
+  judges boolean)
 RETURNS TABLE (
   its_queue text, place bigint, snapshot text, now bigint, last_cancelled bigint, is_owner boolean, again boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
   latest pg_snapshot := pg_current_snapshot();  -- before any write, or it would count as seen
 BEGIN
-  PERFORM expect(my_server = server_id());
+  PERFORM expect(my_server = server_id() AND my_database = database_id());
   IF seen NOT IN ('', latest::text) THEN
     RETURN QUERY
     SELECT r.queue::text, min(r.seq), NULL::text, NULL::bigint, NULL::bigint, NULL::boolean, NULL::boolean
@@ -45,7 +46,8 @@ BEGIN
   END IF;
   IF beats THEN
     PERFORM commit_quickly();
-    UPDATE owner SET beat = now WHERE owner = me AND session = my_session AND abs(now - beat) >= lease_ms / 3;
+    UPDATE owner SET beat = now, missed = NULL
+    WHERE owner = me AND session = my_session AND (abs(now - beat) >= lease_ms / 3 OR missed IS NOT NULL);
     is_owner := EXISTS (SELECT FROM owner WHERE owner = me AND session = my_session);
     IF judges AND remove_dead_owners() THEN
       again := true;

@@ -34,7 +34,8 @@ BEGIN
   END IF;
 END $$;
 
--- Removes the owners that are dead. Returns whether there were any.
+-- Notes when an owner is first missed, and removes it if it stays away for a tenth of its lease time. It is never
+-- removed at first sight: after a pause of the server, all heartbeats are old. Returns whether any was removed.
 CREATE OR REPLACE FUNCTION remove_dead_owners() RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
   now bigint := now_ms();
@@ -42,22 +43,20 @@ DECLARE
   removed boolean := false;
 BEGIN
   FOR o IN
-    SELECT w.owner, w.session, w.beat, w.missed, CASE
-      -- Nobody knows how long the server was away, so the whole lease time begins now.
-      WHEN w.server <> server_id() THEN w.missed + w.lease_ms <= now
-      ELSE w.beat + w.lease_ms <= now OR w.missed + w.lease_ms / 10 <= now END AS is_dead
+    -- After a restart or a failover, owners get the whole lease time to find the server.
+    SELECT w.owner, w.session, w.beat, w.missed, w.lease_ms / CASE w.server WHEN server_id() THEN 10 ELSE 1 END AS grace
     FROM owner w WHERE NOT is_alive(w)
   LOOP
-    CONTINUE WHEN o.is_dead IS NOT TRUE AND o.missed IS NOT NULL;
+    CONTINUE WHEN now < o.missed + o.grace;
     CONTINUE WHEN NOT pg_try_advisory_xact_lock(-o.owner);
-    IF o.is_dead THEN
-      DELETE FROM owner WHERE owner = o.owner AND session = o.session AND beat = o.beat;
-      CONTINUE WHEN NOT FOUND;
-      PERFORM give_back(ARRAY(SELECT msg FROM leased WHERE owner = o.owner), 1);
-      removed := true;
-    ELSE
-      UPDATE owner SET missed = now WHERE owner = o.owner AND session = o.session AND missed IS NULL;
+    IF o.missed IS NULL THEN
+      UPDATE owner SET missed = now WHERE owner = o.owner AND session = o.session AND beat = o.beat AND missed IS NULL;
+      CONTINUE;
     END IF;
+    DELETE FROM owner WHERE owner = o.owner AND missed = o.missed;
+    CONTINUE WHEN NOT FOUND;
+    PERFORM give_back(ARRAY(SELECT msg FROM leased WHERE owner = o.owner), 1);
+    removed := true;
   END LOOP;
   RETURN removed;
 END $$;
@@ -69,6 +68,9 @@ CREATE OR REPLACE FUNCTION v1_join(
 RETURNS TABLE (message bigint, its_steps bigint) LANGUAGE plpgsql AS $$
 BEGIN
   PERFORM commit_durably(), pg_advisory_xact_lock(-me);
+  IF EXISTS (SELECT FROM owner WHERE owner = me AND session > my_session) THEN
+    RETURN;  -- the network has held this statement up, and its connection was given up
+  END IF;
   IF is_direct THEN
     -- A session can always get its own lock, so it needs the setting to see that it is connected.
     PERFORM pg_advisory_lock(my_session), set_config('leveret.session', my_session::text, false);
