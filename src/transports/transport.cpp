@@ -1,7 +1,6 @@
 #include "transports/transport.hpp"
 
 #include <algorithm>
-#include <charconv>
 #include <filesystem>
 #include <stdexcept>
 #include <string>
@@ -60,21 +59,6 @@ void transport::exchange(exchanged_value what, reply<std::string> then) {
 publish_query transport::query_to_publish(std::vector<message> /*messages*/) {
   throw unsupported("cannot send in a transaction: " + where() +
                     " is not a PostgreSQL broker; use a postgresql:// URL, or send after the commit");
-}
-
-// The text has `<index>:<job id in hexadecimal>,` for each.
-std::map<std::size_t, std::string> read_key_holders(std::string_view answer) {
-  std::map<std::size_t, std::string> holders;
-  for (std::size_t end = answer.find(','); end != std::string_view::npos; end = answer.find(',')) {
-    std::size_t index = 0;
-    const char* digits = std::from_chars(answer.data(), answer.data() + end, index).ptr + 1;
-    for (unsigned char byte = 0; answer.data() + end - digits >= 2; digits += 2) {
-      std::from_chars(digits, digits + 2, byte, 16);
-      holders[index] += static_cast<char>(byte);
-    }
-    answer.remove_prefix(end + 1);
-  }
-  return holders;
 }
 
 maybe_failure wrong_facts(const std::vector<fact>& changes, const limits& lim) {

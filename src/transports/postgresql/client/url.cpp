@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <charconv>
 #include <stdexcept>
+#include <utility>
 
 namespace leveret::core::postgresql {
 namespace {
@@ -82,12 +83,17 @@ void read_query(std::string_view query, address& out) {
     if (name.size() == pair.size() || name.empty() || !has_only(name, kNameSigns)) {
       refuse_url("a parameter is not name=value with a name in lower case. In a value, write & as %26");
     }
+    const bool is_hidden = name.find("password") != std::string::npos || name.find("secret") != std::string::npos;
+    // The '@' may end a password that has "?name=" in it.
+    if (!is_hidden && name != "user" && value.find('@') != std::string_view::npos) {
+      refuse_url("a parameter has an @. In a password, write ? as %3F; in a parameter, write @ as %40");
+    }
     if (name == "schema") {
       out.schema = value;
     } else {
       out.settings.emplace_back(name, unescaped(value));
     }
-    if (name.find("password") != std::string::npos || name.find("secret") != std::string::npos) continue;
+    if (is_hidden) continue;
     out.shown.append(1, std::exchange(separator, '&')).append(pair);
   }
   if (out.schema.empty() || out.schema.size() > kMaxSchema || !has_only(out.schema, kNameSigns)) {

@@ -80,7 +80,11 @@ RETURNS TABLE (id bytea, reported_at bigint, body bytea) LANGUAGE plpgsql AS $$
 DECLARE
   now bigint := now_ms();
 BEGIN
-  IF its_id = '' THEN
+  IF its_kind = 'transaction' THEN
+    -- What became of a v1_publish_in_transaction: 'in progress', 'committed' or 'aborted'; nothing if it is too old.
+    RETURN QUERY SELECT its_id, now, state::bytea FROM pg_xact_status(encode(its_id, 'escape')::xid8) state
+                 WHERE state IS NOT NULL;
+  ELSIF its_id = '' THEN
     RETURN QUERY SELECT r.id, r.time, r.body FROM report r WHERE r.kind = its_kind AND r.expires + 0 > now ORDER BY r.id;
   ELSE
     RETURN QUERY SELECT r.id, r.time, r.body FROM report r WHERE r.kind = its_kind AND r.id = its_id AND r.expires + 0 > now;

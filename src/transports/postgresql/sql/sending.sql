@@ -107,14 +107,22 @@ DO $$ BEGIN
 END $$;
 
 -- Takes text, which all drivers pass in the same way. Returns null if this is another database than the sender's: an
--- error would spoil the caller's transaction.
+-- error would spoil the caller's transaction. Otherwise returns the id of the transaction or its savepoint, a space, and
+-- the answer of `publish`.
 CREATE OR REPLACE FUNCTION v1_publish_in_transaction(database text, messages text, results text)
 RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+  outermost bigint;
+  innermost bigint;
 BEGIN
   IF database <> database_id() THEN
     RETURN NULL;
   END IF;
-  RETURN publish_in_transaction(messages::v1_message[], results::v1_result[]);
+  -- Only a row tells the id of a savepoint, and only its lower 32 bits.
+  INSERT INTO receipt VALUES (0, nextval('numbers'), '') RETURNING xmin::text::bigint INTO innermost;
+  outermost := pg_current_xact_id()::text::bigint;
+  RETURN outermost + ((innermost - outermost) & 4294967295) || ' ' ||
+         publish(messages::v1_message[], results::v1_result[], true);
 END $$;
 
 -- For a transport's own connection. The receipt lets it find out what became of a statement without an answer.
