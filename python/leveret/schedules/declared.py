@@ -35,7 +35,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Declared", "declared", "defined", "store_table", "table_changes"]
 
-_MOST_CHECKSUMS = 500
+_MOST_CHECKSUMS = 10_000
+"""Of each kind in a `Maker`, which must fit into a fact with room to spare."""
 _SIMPLE = frozenset({str, int, float, bool, type(None)})
 
 

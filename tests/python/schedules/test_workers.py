@@ -15,7 +15,7 @@ from leveret._base.clock import told_by
 from leveret._base.tick_ids import tick_of
 from leveret._monitoring.broker_metrics import Reader
 from leveret._tasks.publishing import connection_of
-from leveret._tasks.schedule import Group, define_line, encode
+from leveret._tasks.schedule import Group, checksum, define_line, encode
 from leveret.schedules import table as tables
 from leveret.schedules.leader import Keeper
 from leveret.schedules.troubles import troubles
@@ -514,3 +514,40 @@ def test_no_job_starts_beside_one_that_has_run_for_days_through_takeovers(site, 
         finish.set()
         worker.stop()
     assert step(1).last_job != job
+
+
+@pytest.mark.long("declares 2,000 tasks")
+def test_a_small_part_of_a_large_application_is_not_taken_for_another(site):
+    tasks = sorted((f"task{number}" for number in range(2000)), key=checksum)
+    site.start(["cleanup"], task=" ".join(tasks), queue="all")
+    site.start(["cleanup"], task=" ".join(tasks[-3:]), queue="part")
+    assert site.advance(61) == ["cleanup"]
+
+
+def test_applications_with_more_tasks_than_checksums_are_told_apart(site, monkeypatch):
+    monkeypatch.setattr("leveret.schedules.declared._MOST_CHECKSUMS", 2)
+    site.start(["cleanup"], task="a b c d", queue="shop")
+    site.start(["cleanup"], task="e f g h", queue="blog")
+    with pytest.raises(ValueError, match=r"App\(name="):
+        site.advance(3)
+
+
+@pytest.mark.parametrize("source", ["code", "table"])
+def test_schedules_that_are_too_large_for_one_fact_all_run(site, source):
+    texts = {name: name * 300_000 for name in "abcde"}
+    if source == "code":
+        site.start(texts)
+    else:
+        rows = Rows(site)
+        site.start(table=rows)
+        rows.are(**texts)
+    assert site.advance(61) == sorted(texts.values())
+
+
+def test_a_long_error_of_the_table_is_cut(site):
+    rows = Rows(site)
+    site.start(name="shop", table=rows)
+    rows.are(a="a", bad=ValueError("x" * 2_000_000))
+    assert site.advance(61) == ["a"]
+    (trouble,) = troubles(site.client)
+    assert 800 < trouble.count("x") < 1000
