@@ -98,6 +98,7 @@ class LastJobs:
         found = dict.fromkeys((entry.definition.name for entry in waiting), "running")
         if can["browse_live"] and can["fetch"]:
             stale = [entry for entry in waiting if now - max(entry.state.sent_at, entry.asked) > _MINUTE]
+            stale.sort(key=lambda entry: max(entry.state.sent_at, entry.asked))  # so that each gets its turn
             for entry, place in _places(stale, _MOST_ASKS, client):
                 entry.asked = now if place else entry.asked
                 if place == "unknown":  # deleted, for example

@@ -325,3 +325,27 @@ def test_the_newer_state_applies_if_two_have_one_revision() -> None:
         known = Known()
         known.take(order)
         assert known.states["a"].done == 2
+
+
+def test_lost_jobs_are_found_in_more_messages_than_a_step_asks_for(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("leveret.schedules.overlap._MOST_ASKS", 30)
+    site.at(1)
+    assert site.client.stats("default")[0]["ready"] > 60
+    site.client.purge("default")
+    for minute in range(2, 7):
+        site.at(minute)
+    site.run_jobs()
+    assert sorted(number for number, _ in site.ran) == list(range(MANY))
+
+
+def test_no_tick_is_left_out_while_more_jobs_are_in_doubt_than_a_step_asks_for(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("leveret.schedules.overlap._MOST_NEEDED_ASKS", 30)
+    site.at(1)
+    assert site.client.purge("default") > 60
+    site.client.set_facts([(f"{PURGED}default", str(MONDAY + MINUTE + 1000).encode())])
+    for second in range(5):
+        site.at(2, seconds=second)
+    site.run_jobs()
+    assert site.all_ran_at(2)
