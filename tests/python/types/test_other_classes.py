@@ -2,12 +2,18 @@
 
 import dataclasses
 import datetime as dt
+import sys
 from decimal import Decimal
 from typing import Any
+from unittest import mock
 
+import leveret
+import msgspec
 import pydantic
 import pytest
-from support.sent_values import Page, Price, exactly, travelled
+from leveret._types.objects import MOST_CLASSES
+from leveret.testing import Engine
+from support.sent_values import MIXED, Box, Page, Price, echo_of, exactly, travelled
 
 
 class Sale(Price):
@@ -113,3 +119,32 @@ def test_a_refusal_has_the_remedy(annotation, value, text):
 def test_the_remedy_for_bytes_in_a_model_works():
     value = Binary(anything=b"\xff", data=b"\xfe")
     assert travelled([(Binary, value)]) == [(value, value)]
+
+
+def test_values_arrive_whole_although_the_caches_have_forgotten_their_classes():
+    def forget():
+        for name, module in list(sys.modules.items()):
+            for each in vars(module).values() if name.startswith("leveret._types.") else ():
+                getattr(each, "cache_clear", lambda: None)()
+
+    app, got = leveret.App("memory://"), []
+    echo = echo_of(app, Box, got)
+    with Engine(app) as engine:
+        for _ in range(2):
+            job = echo.send(MIXED)
+            forget()
+            engine.run_until_idle()
+            forget()
+            assert exactly(got.pop()) == exactly(job.result(0)) == exactly(MIXED)
+
+
+@pytest.mark.nightly("makes 8,000 classes")
+def test_values_arrive_whole_after_more_classes_than_the_caches_keep():
+    many = [msgspec.defstruct(f"Part{number}", [("size", int)]) for number in range(MOST_CLASSES + 1)]
+    for kind in many:
+        kind.__module__ = __name__
+    with mock.patch.dict(globals(), {kind.__name__: kind for kind in many}):
+        parts = [kind(1) for kind in many]
+        cases = [(Box, MIXED), *((Any, parts[at : at + 2000]) for at in range(0, len(parts), 2000)), (Box, MIXED)]
+        for (_, value), (got, result) in zip(cases, travelled(cases), strict=True):
+            assert exactly(got) == exactly(result) == exactly(value)
