@@ -23,12 +23,17 @@ void copy_name(char* to, std::size_t room, const std::string& from, const char* 
   std::memcpy(to, from.c_str(), from.size() + 1);
 }
 
+std::uint64_t arena_bytes(const shared_state& state) {
+  const auto all = static_cast<std::int64_t>(state.header().bytes - state.arena());
+  return static_cast<std::uint64_t>(faults::threshold("LEVERET_ARENA_BYTES", all));
+}
+
 }  // namespace
 
 process_pool::process_pool(process_settings settings)
     : settings_(std::move(settings)),
       state_(shared_state::shape{settings_.processes + 1, settings_.threads, settings_.parked}),
-      arena_(state_.arena(), kArenaBytes),
+      arena_(state_.arena(), arena_bytes(state_)),
       readers_(state_.writers()),
       records_(settings_.processes + 1) {
   shared_header& h = state_.header();

@@ -22,7 +22,7 @@ namespace leveret::core {
 namespace {
 
 // The version of the layout. Both sides use the same library, but a child may have another version by mistake.
-constexpr std::uint64_t kMagic = 0x4c6576726574000aULL;
+constexpr std::uint64_t kMagic = 0x4c6576726574000bULL;
 
 constexpr std::size_t round_up(std::size_t n, std::size_t to) noexcept { return (n + to - 1) / to * to; }
 
@@ -138,7 +138,8 @@ void shared_state::lay_out(shape s) noexcept {
   times_at_ = round_up(rings_at_ + writers * kRingBytes, 4096);
   lanes_at_ = round_up(times_at_ + writers * sizeof(times_table), 4096);
   arena_at_ = round_up(lanes_at_ + kLanes * sizeof(shared_lane), 4096);
-  bytes_ = arena_at_ + kArenaBytes;
+  // Even the block of a message with the most lines must fit, which has a bitmap for each writer.
+  bytes_ = arena_at_ + kArenaBytes + writers * ((std::size_t{1} << 20) / 8 + 64);
 }
 
 shared_child& shared_state::child(std::uint32_t i) const noexcept {
