@@ -303,6 +303,15 @@ class pending_job {
 
   void attach(std::unique_ptr<core::pending_attempt> attempt) { attempt_ = std::move(attempt); }
 
+  /// Whether the coroutine must not start yet.
+  [[nodiscard]] bool must_wait() const { return attempt_ && flag_->control != nullptr && flag_->control->is_behind(); }
+  /// Returns true if the job has ended, because it was cancelled before its coroutine started.
+  bool end_if_cancelled() {
+    if (!job_probe(flag_).cancelled()) return false;
+    finish(LEVERET_FAILED, {}, {}, 0);  // a failure of a cancelled job ends it as cancelled
+    return true;
+  }
+
   void succeeded(nb::handle result) {
     if (const std::string_view wrong = not_run(result.ptr()); !wrong.empty()) {
       finish(LEVERET_BAD_RESULT, {}, wrong, 0);
@@ -517,6 +526,8 @@ void init_handlers(nb::module_& m) {
       .def("cancelled", &job_probe::cancelled)
       .def("set_progress", &job_probe::set_progress, nb::arg("body"));
   nb::class_<pending_job>(m, "PendingJob", "A job whose coroutine runs on the event loop; ended once.")
+      .def("must_wait", &pending_job::must_wait)
+      .def("end_if_cancelled", &pending_job::end_if_cancelled)
       .def("succeeded", &pending_job::succeeded, nb::arg("result").none())
       .def("failed", &pending_job::failed, nb::arg("error"));
   m.def(

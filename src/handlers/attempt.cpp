@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <charconv>
+#include <thread>
 #include <utility>
 
 #include "base/faults.hpp"
@@ -233,6 +234,19 @@ void attempt_runner::rest() {
   inside_ = nullptr;
 }
 
+bool attempt_runner::is_behind() {
+  const std::time_t second = std::time(nullptr);  // first, because the thread may be suspended in between
+  if (settings_.control != nullptr && settings_.control->is_behind()) return true;
+  checked_second_ = second;
+  return false;
+}
+
+void attempt_runner::wait() {
+  rest();
+  std::this_thread::sleep_for(std::chrono::milliseconds(10));
+  times_.go_on();
+}
+
 void* attempt_runner::handler_of(const registered_task& task) {
   if (task.abi.per_thread == 0) return task.abi.state;
   void*& self = own_[task.index];
@@ -332,13 +346,16 @@ bool attempt_runner::may_start(outcome_sink& sink) {
   return true;
 }
 
+inline bool attempt_runner::end_if_cancelled(outcome_sink& sink) {
+  if (settings_.control == nullptr || !settings_.control->is_cancelled(who_.id, frame_.id_since)) return false;
+  current().end_otherwise(sink, line_fate::cancelled, {}, job_.retry_count);
+  return true;
+}
+
 void attempt_runner::run_task(outcome_sink& sink) {
   const message_view& m = message_;
   const job_identity& who = who_;
-  if (settings_.control != nullptr && settings_.control->is_cancelled(who.id, frame_.id_since)) {
-    current().end_otherwise(sink, line_fate::cancelled, {}, job_.retry_count);
-    return;
-  }
+  if (end_if_cancelled(sink)) return;
   // Lines of a message usually have the same task. It is reported again for each message.
   if (job_.task_number == 0 || job_.task_number != task_number_) {
     const std::string_view name = task_name();
@@ -377,7 +394,10 @@ void attempt_runner::run_task(outcome_sink& sink) {
   frame_.task_retries = task->max_retries;
   frame_.deadline = job_.deadline_ms ? loop_.wall() + *job_.deadline_ms : 0;
 
-  if (task->context != inside_) enter(task->context);
+  if (task->context != inside_) {
+    enter(task->context);
+    if (end_if_cancelled(sink)) return;  // another handler may have kept Python's lock for long
+  }
   void* self = handler_of(*task);
   leveret_outcome outcome = LEVERET_FAILED;
   if (self == nullptr && task->abi.per_thread != 0) {

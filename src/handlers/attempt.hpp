@@ -4,6 +4,7 @@
 
 #include <atomic>
 #include <chrono>
+#include <ctime>
 #include <memory>
 #include <string>
 #include <string_view>
@@ -120,6 +121,11 @@ class attempt_runner final : deferring {
   void end() { times_.end(); }
   /// Leaves the context of the last tasks, because the thread is about to wait.
   void rest();
+  /// Whether the thread must `wait` instead of taking a line (job_control::is_behind). Between very short jobs, it only
+  /// checks that the second is the same, which costs a fourth.
+  [[nodiscard]] bool must_wait() { return (!times_.in_lap() || std::time(nullptr) != checked_second_) && is_behind(); }
+  /// Sleeps for a moment, outside the context of the last tasks.
+  void wait();
 
  private:
   [[nodiscard]] std::string_view id_of(std::uint32_t number);
@@ -127,6 +133,9 @@ class attempt_runner final : deferring {
   [[nodiscard]] std::string_view task_name() const;
   /// Returns false if the job has ended without running, because there is no such task, or because its time is over.
   [[nodiscard]] bool may_start(outcome_sink& sink);
+  [[nodiscard]] bool is_behind();
+  /// Returns true if the job has ended without running.
+  [[nodiscard]] bool end_if_cancelled(outcome_sink& sink);
   void run_task(outcome_sink& sink);
   void* handler_of(const registered_task& task);
   void enter(handler_context* context);
@@ -152,7 +161,8 @@ class attempt_runner final : deferring {
   handler_context* inside_ = nullptr;
   std::vector<handler_context*> entered_;  // all contexts that this thread has entered
   attempt_times times_;
-  outcome_sink* sink_ = nullptr;  // while a handler runs
+  outcome_sink* sink_ = nullptr;    // while a handler runs
+  std::time_t checked_second_ = 0;  // when the worker was last not behind
 };
 
 /// Rewrites a line that was not run, for a new message, with an explicit id and the same retry count. If the codec

@@ -110,6 +110,8 @@ class attempt_times {
   }
   /// An attempt has ended. If it returns true, call `look`.
   [[nodiscard]] bool ended() noexcept { return ++attempts_ >= lap_; }
+  /// Whether attempts have ended since the clock was read. They were probably very short.
+  [[nodiscard]] bool in_lap() const noexcept { return attempts_ != 0; }
   /// Reads the clock. `job` has just succeeded, unless it is empty.
   void look(std::string_view job) { add_lap(loop_.now(), job); }
   /// The running attempt continues without the thread. Returns when it began.

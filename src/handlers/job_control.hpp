@@ -1,12 +1,24 @@
 /// The connection between running jobs and their worker.
 #pragma once
 
+#include <cstdlib>
+#include <ctime>
 #include <string>
 #include <string_view>
 
 #include "base/wall_clock.hpp"
 
 namespace leveret::core {
+
+/// The system's time, exact to a few milliseconds and cheap. Unlike the steady clock, it also counts a machine's sleep.
+[[nodiscard]] inline unix_ms coarse_wall_now() noexcept {
+  timespec now{};
+  clock_gettime(CLOCK_REALTIME_COARSE, &now);
+  return unix_ms{now.tv_sec} * 1000 + now.tv_nsec / 1'000'000;
+}
+
+/// Whether a worker that knew the cancellations at `known_at` may still rely on that. The clock may also be set back.
+[[nodiscard]] inline bool is_recent(unix_ms known_at, unix_ms now) noexcept { return std::abs(now - known_at) <= 250; }
 
 /// Thread-safe. Outlives every attempt. `none` has no cancelled jobs, and drops progress.
 class job_control {
@@ -23,6 +35,13 @@ class job_control {
   [[nodiscard]] bool is_cancelled(std::string_view job_id, unix_ms id_since) const {
     const unix_ms time = cancelled_at(job_id);
     return time != 0 && time >= id_since;
+  }
+  /// When the worker last knew all cancellations, by `coarse_wall_now`. 0: it always does.
+  [[nodiscard]] virtual unix_ms cancellations_known_at() const { return 0; }
+  /// Whether the worker has stood still, and may have missed cancellations. No job may start then.
+  [[nodiscard]] bool is_behind() const {
+    const unix_ms known_at = cancellations_known_at();
+    return known_at != 0 && !is_recent(known_at, coarse_wall_now());
   }
   /// Reports a job's progress. `body` is a JSON object, and `reply` the reply address of its message.
   virtual void progress(std::string_view job_id, std::string_view reply, std::string_view body) = 0;

@@ -230,6 +230,9 @@ class pool_child::jobs_of_child final : public job_control {
   explicit jobs_of_child(pool_child& child) : child_(child) {}
 
   [[nodiscard]] unix_ms cancelled_at(std::string_view job_id) const override { return cancelled_.time_of(job_id); }
+  [[nodiscard]] unix_ms cancellations_known_at() const override {
+    return child_.state_.header().cancellations_known_at.load(std::memory_order_acquire);
+  }
   void progress(std::string_view job_id, std::string_view reply, std::string_view body) override {
     const std::lock_guard<std::mutex> lock(child_.parked_mutex_);
     child_.parked_out_.progress(job_id, reply, body);
@@ -516,6 +519,11 @@ bool pool_child::run_block(std::uint32_t writer, attempt_runner& runner, block_v
                        chooses_again(lane_of(key))))) {
       all = false;
       break;
+    }
+    if (runner.must_wait()) {
+      if (head.cursor.load(std::memory_order_relaxed) >= head.lines) break;
+      runner.wait();
+      continue;
     }
     // Set before the cursor moves. So a process that checks a dead or a living writer knows that a line may be in
     // between.

@@ -109,6 +109,9 @@ class process_pool final : public pool {
   [[nodiscard]] child_deaths deaths() const override { return deaths_; }
   [[nodiscard]] std::atomic<bool>& stopping() override { return state_.header().stopping; }
   void cancel(std::string_view job_id, unix_ms time) override;
+  void set_cancellations_known_at(unix_ms time) override {
+    state_.header().cancellations_known_at.store(time, std::memory_order_release);
+  }
   [[nodiscard]] bool kill_job(std::string_view job_id) override;
   /// Kills the children. When it returns, nothing is running.
   [[nodiscard]] bool abandon() override;

@@ -121,8 +121,9 @@ struct shared_header {
 
   // Read whenever lines are taken, so it is separate from what changes often.
   alignas(64) std::atomic<std::uint32_t> queues[kPriorities];  ///< how many lanes of queues are in use
-  std::atomic<std::uint32_t> turn;         ///< changes from time to time while blocks of several queues wait
-  std::atomic<std::uint32_t> prioritized;  ///< 1: there are queues of high or low priority
+  std::atomic<std::uint32_t> turn;              ///< changes from time to time while blocks of several queues wait
+  std::atomic<std::uint32_t> prioritized;       ///< 1: there are queues of high or low priority
+  std::atomic<unix_ms> cancellations_known_at;  ///< see job_control
 
   struct job_name {
     std::uint8_t size;

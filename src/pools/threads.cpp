@@ -80,7 +80,11 @@ void run_lines(attempt_runner& runner, const std::shared_ptr<thread_work>& w, st
   runner.begin(seen_by_handlers(w->what().msg));
   thread_line sink(w, thread);
   std::uint32_t line = 0;
-  while ((turn == nullptr || !turn->is_over()) && w->take(thread, line)) runner.run(w->line(line), line, sink);
+  while (turn == nullptr || !turn->is_over()) {
+    while (runner.must_wait() && w->has_unstarted()) runner.wait();
+    if (!w->take(thread, line)) break;
+    runner.run(w->line(line), line, sink);
+  }
   runner.end();
   w->leave(thread);
 }

@@ -25,6 +25,7 @@
 #include "message/queue_names.hpp"
 #include "pools/threads.hpp"
 #include "transports/default_url.hpp"
+#include "worker/cancellation_watch.hpp"
 #include "worker/measures.hpp"
 #include "worker/pauses.hpp"
 #include "worker/tracker.hpp"
@@ -128,12 +129,14 @@ struct worker::state {
    public:
     explicit jobs_of_worker(state& of) : of_(of) {}
     [[nodiscard]] unix_ms cancelled_at(std::string_view job_id) const override { return cancelled.time_of(job_id); }
+    [[nodiscard]] unix_ms cancellations_known_at() const override { return known_at.load(std::memory_order_acquire); }
     void progress(std::string_view job_id, std::string_view reply, std::string_view body) override {
       if (!box.put(job_id, reply, body)) return;
       of_.events.post([this] { of_.events.after(kProgressEvery, [this] { of_.tell_progress(); }); });
     }
 
     cancelled_jobs cancelled;
+    std::atomic<unix_ms> known_at{0};
     progress_box box;
 
    private:
@@ -162,6 +165,7 @@ struct worker::state {
   std::unique_ptr<pool> handlers;
   std::unique_ptr<tracker> decisions;
   std::unique_ptr<pauses> paused;
+  std::unique_ptr<cancellation_watch> cancellations;
 
   mutable std::mutex mutex;  // guards everything below; never locked during calls
   std::condition_variable changed;
@@ -172,6 +176,12 @@ struct worker::state {
   worker_summary last;
 
   state(worker_options o, const registry& t, log_sink& l) : options(std::move(o)), tasks(t), log(l) {}
+
+  void take_cancelled(const cancelled_job& job) {
+    if (!jobs.cancelled.add(job.id, job.time, job.terminate)) return;
+    handlers->cancel(job.id, jobs.cancelled.time_of(job.id));
+    if (job.terminate && !handlers->kill_job(job.id)) tell_not_terminated(job.id);
+  }
 
   void tell_not_terminated(const std::string& id) {
     const std::vector<running_job> now = decisions->running(kReportedJobs);
@@ -318,6 +328,15 @@ void worker::start() {
   s.paused = std::make_unique<pauses>(*s.broker, s.events,
                                       [&s](const std::set<std::string>& queues) { s.decisions->set_paused(queues); });
   s.paused->on_priorities([&s](std::set<std::string> queues) { s.decisions->find_priorities(std::move(queues)); });
+  s.cancellations = std::make_unique<cancellation_watch>(
+      s.events, s.log, coarse_wall_now,
+      [&s](transport::done then) {
+        s.broker->watch_cancelled([&s](const cancelled_job& job) { s.take_cancelled(job); }, std::move(then));
+      },
+      [&s](unix_ms time) {
+        s.jobs.known_at.store(time, std::memory_order_release);
+        s.handlers->set_cancellations_known_at(time);
+      });
 
   const auto ready = std::make_shared<std::promise<maybe_failure>>();
   std::future<maybe_failure> consumes = ready->get_future();
@@ -350,13 +369,7 @@ void worker::start() {
       s.paused->follow(kLookForPauses);
       begin("pauses_unknown", why);
     });
-    s.broker->watch_cancelled(
-        [&s](const cancelled_job& job) {
-          if (!s.jobs.cancelled.add(job.id, job.time, job.terminate)) return;
-          s.handlers->cancel(job.id, s.jobs.cancelled.time_of(job.id));
-          if (job.terminate && !s.handlers->kill_job(job.id)) s.tell_not_terminated(job.id);
-        },
-        [begin](const maybe_failure& why) { begin("cancelled_jobs_unknown", why); });
+    s.cancellations->start([begin](const maybe_failure& why) { begin("cancelled_jobs_unknown", why); });
   });
   // Declaring hundreds of queues can take minutes.
   while (s.options.stopped && consumes.wait_for(kLookForStop) != std::future_status::ready) {

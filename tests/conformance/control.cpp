@@ -71,7 +71,8 @@ cancellation job_of(const message& m, std::uint32_t line) {
 /// Collects the ids of cancelled jobs.
 class cancel_watch {
  public:
-  explicit cancel_watch(side& s) : record_(s.many("on_cancelled")) {
+  explicit cancel_watch(side& s) : record_(s.many("on_cancelled")) { catch_up(s); }
+  void catch_up(side& s) {
     auto [then, answered] = s.once<maybe_failure>("watch_cancelled");
     s.transport().watch_cancelled(
         [st = state_, record = record_, &l = s.loop()](const core::cancelled_job& job) {
@@ -87,6 +88,10 @@ class cancel_watch {
   [[nodiscard]] bool knows(const std::string& id) {
     const std::lock_guard lock(state_->mutex);
     return state_->has(id);
+  }
+  [[nodiscard]] std::size_t count() {
+    const std::lock_guard lock(state_->mutex);
+    return state_->ids.size();
   }
   [[nodiscard]] bool wait(const std::string& id) {
     std::unique_lock lock(state_->mutex);
@@ -271,6 +276,21 @@ TEST_P(conformance, a_job_of_a_batch_that_is_cancelled_is_known_before_its_deliv
   EXPECT_TRUE(late.knows(batch.id + "/2")) << "not told before the watch began";
   consumer c(s, queue, {1, 32u << 20});
   c.settle(c.next());
+}
+
+TEST_P(conformance, watching_again_answers_after_the_jobs_that_were_cancelled_before) {
+  side s(broker());
+  side other(broker());
+  const message batch = make_message(declared(s), "a\nb\nc\n");
+  s.must_publish({batch});
+  cancel_watch watch(other);
+  const std::size_t earlier = watch.count();
+  for (std::uint32_t line = 1; line <= 3; ++line) {
+    (void)must_cancel(s, {job_of(batch, line)});
+    watch.catch_up(other);
+    EXPECT_TRUE(watch.knows(batch.id + "/" + std::to_string(line)));
+  }
+  EXPECT_EQ(watch.count(), earlier + 3) << "it does not start from the beginning";
 }
 
 TEST_P(conformance, a_running_job_that_is_cancelled_is_told_to_its_worker) {

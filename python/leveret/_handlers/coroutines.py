@@ -74,8 +74,15 @@ class Coroutines:
         """Run a coroutine, and report its result or its exception."""
         try:
             try:
+                # It may have waited long for room, or for a handler that blocks the loop.
+                while pending.must_wait():  # noqa: ASYNC110 - the news is in memory that another process writes
+                    await asyncio.sleep(0.01)
+                if pending.end_if_cancelled():
+                    coroutine.close()
+                    return
                 result = await coroutine
             except BaseException as error:  # noqa: BLE001 - SystemExit and its like end the job, not the worker
+                coroutine.close()  # if it has not started
                 pending.failed(error)
             else:
                 pending.succeeded(result)

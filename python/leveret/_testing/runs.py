@@ -81,6 +81,13 @@ class _InTurn:
     def __init__(self, pending: PendingJob, turn: threading.Lock) -> None:
         self._pending = pending
         self._turn = turn
+        self.must_wait = pending.must_wait
+
+    def end_if_cancelled(self) -> bool:
+        ended = self._pending.end_if_cancelled()
+        if ended:
+            self._turn.release()
+        return ended
 
     def succeeded(self, result: object) -> None:
         self._pending.succeeded(result)

@@ -402,7 +402,8 @@ class memory_transport final : public transport {
     const auto to = std::make_shared<std::function<void(cancelled_job)>>(std::move(on_cancelled));
     if (!c_->open) {
       why = is_closed(*broker_, "watch for cancelled jobs");
-    } else {
+    } else if (std::none_of(broker_->listeners.begin(), broker_->listeners.end(),
+                            [this](const listener& l) { return l.owner == c_.get(); })) {
       c_->call([to, jobs = broker_->cancelled] {
         for (const cancelled_job& job : jobs) (*to)(job);
       });
