@@ -287,6 +287,7 @@ void worker::start() {
   s.options.lim.warn = [&s](const char* event, const std::string& text) {
     s.log.log(LEVERET_WARNING, event, {}, text);
   };
+  if (s.options.lim.client_name.empty()) s.options.lim.client_name = s.report_name;
   s.broker = open_transport(s.options.url, s.events, s.options.lim);
   if (s.children) {
     s.children->attach(s.events, s.tasks, s.log, s.jobs);
