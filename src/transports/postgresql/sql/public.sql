@@ -147,7 +147,7 @@ CREATE OR REPLACE FUNCTION announce_priority() RETURNS trigger LANGUAGE plpgsql 
 BEGIN
   PERFORM FROM counter WHERE name = 'fact' FOR UPDATE;
   IF NOT EXISTS (SELECT FROM fact WHERE name = convert_to(NEW.answer, 'UTF8') AND value IS NOT NULL) THEN
-    PERFORM v1_declare(split_part(NEW.answer, '/', 2)),
+    PERFORM v1_declare(database_id(), split_part(NEW.answer, '/', 2)),
             v1_set_facts(ARRAY[(convert_to(NEW.answer, 'UTF8'), false, '{}')::v1_fact]);
   END IF;
   RETURN NULL;
