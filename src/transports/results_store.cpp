@@ -387,8 +387,15 @@ broker_and_results split_results(const std::string& url) {
                                 "://…: results= is for RabbitMQ, the others keep results themselves; leave it out");
   }
   const std::size_t value = at + 1 + kParameter.size();
-  const std::size_t end = std::min(url.find('&', value), url.size());
-  split.results = std::string(trimmed(decoded(std::string_view(url).substr(value, end - value))));
+  std::size_t end = std::min(url.find('&', value), url.size());
+  const std::string_view written = std::string_view(url).substr(value, end - value);
+  if (postgresql::is_postgresql_url(written) && written.find('?') != std::string_view::npos) {
+    // It is not percent-encoded, so the parameters that follow are its own. One of them may be its password.
+    end = url.size();
+    split.results = std::string(trimmed(std::string_view(url).substr(value)));
+  } else {
+    split.results = std::string(trimmed(decoded(written)));
+  }
   // Removes the parameter: "?results=…&x=1" becomes "?x=1", and "?x=1&results=…" becomes "?x=1".
   split.broker = url.substr(0, url[at] == '?' && end < url.size() ? at + 1 : at) +
                  (end < url.size() ? url.substr(url[at] == '?' ? end + 1 : end) : std::string());
