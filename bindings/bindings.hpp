@@ -22,6 +22,7 @@ void init_handlers(nb::module_& m);
 void init_testing(nb::module_& m);
 void init_pool_child(nb::module_& m);
 void init_upkeep(nb::module_& m);
+void init_postgresql(nb::module_& m);
 void init_host(nb::module_& m);
 
 /// Calls function(argument). Returns null with the Python error set if it raises.

@@ -17,5 +17,6 @@ NB_MODULE(_core, m) {
   init_testing(m);
   init_pool_child(m);
   init_upkeep(m);
+  init_postgresql(m);
   init_host(m);
 }

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Abilities", "abilities", "file_of", "is_in_process", "kind_of"]
 
-_KINDS = {"amqp": "rabbitmq", "amqps": "rabbitmq"}
+_KINDS = {"amqp": "rabbitmq", "amqps": "rabbitmq", "postgres": "postgresql"}
 """The schemes of URLs that are not the name of their broker."""
 
 
@@ -24,7 +24,10 @@ class Abilities(NamedTuple):
     has_true_counts: bool
     """A count of 0 means that there is nothing, and the count of dead jobs is one of jobs, not of messages."""
     numbers_dead_jobs: bool
-    """The cursor of a dead job is a number that rises across all queues, and the newest can be read first."""
+    """The cursor of a dead job is a number that rises across all queues, and the newest can be read first.
+
+    A job with a lower number may appear later, so a cursor is only for paging: it does not tell which jobs are new.
+    """
     locks_dead_jobs: bool
     """One program at a time can read the dead jobs of a queue, and that takes some tenths of a second."""
     keeps_results: bool
@@ -53,8 +56,8 @@ def abilities(client: Client) -> Abilities:
 
 
 def kind_of(url: str) -> str:
-    """Return the name of a URL's broker, in lower case: `sqlite`, `rabbitmq` or `memory`."""
-    scheme = url.partition(":")[0]
+    """Return the name of a URL's broker, in lower case: `sqlite`, `postgresql`, `rabbitmq` or `memory`."""
+    scheme = url.strip().partition(":")[0].partition("+")[0]  # SQLAlchemy writes postgresql+driver://
     return _KINDS.get(scheme, scheme)
 
 

@@ -8,18 +8,30 @@ import socket
 import ssl
 import struct
 import subprocess
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote, urlsplit
 
 import click
 
 from leveret._admin.brokers import file_of, kind_of
-from leveret.cli import _common, _policies, _redis, _schedules_check, _service, _streams
+from leveret.cli import (
+    _common,
+    _policies,
+    _postgresql_schema,
+    _postgresql_server,
+    _redis,
+    _schedules_check,
+    _service,
+    _streams,
+)
 from leveret.cli.build import compiler
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from pathlib import Path
+
+    from leveret._admin.postgresql import Database
 
 __all__ = ["command"]
 
@@ -97,6 +109,7 @@ class Checks:
 def command(url: str | None, queues: tuple[str, ...], management: str | None, full: bool, as_json: bool) -> int:
     """Check the URL, the file system, the broker, permissions, policies and limits.
 
+    On PostgreSQL it also checks the schema, vacuum, old snapshots, connections, TLS and replicas.
     Each problem is shown with the command that helps. The exit code is 1 if a check fails, and 0 with warnings.
     """
     checks = examine(url, queues, management, full=full)
@@ -116,6 +129,7 @@ def examine(
 ) -> Checks:
     """Look at everything."""
     from leveret import __version__, _core
+    from leveret._admin.postgresql import database_of
 
     checks = Checks()
     checks.add("leveret", OK, f"{__version__}, plugin ABI {_core.abi_version}")
@@ -131,25 +145,54 @@ def examine(
         checks.add("url", FAILED, str(error))
         return checks
     checks.add("url", OK, _core.display_url(chosen))
+    database, path = database_of(chosen), file_of(chosen)
     if kind_of(chosen) == "rabbitmq":
-        examine_rabbitmq(checks, chosen, list(queues) or ["default", "native"], management)
+        # Opening the store would create its schema.
+        broker = _core.split_results(chosen)[0] if database else chosen
+        examine_rabbitmq(checks, broker, list(queues) or ["default", "native"], management)
+        if database:
+            examine_postgresql(checks, database, "results: ")
         return checks
-    path = file_of(chosen)
-    if path is None or not checks.run("file system", lambda: file_system_status(path)):
-        return checks
-    if not path.exists():
-        checks.add("broker", OK, f"{path} does not exist yet: the first job creates it")
-        return checks
-    checks.run("content", lambda: content_status(path, full=full))
-    if checks.run("broker", lambda: broker_status(chosen)):
+    can_open = examine_postgresql(checks, database) if database else path and examine_sqlite(checks, path, full=full)
+    if can_open and checks.run("broker", lambda: broker_status(chosen)):
         checks.run("schedules", lambda: _schedules_check.status(chosen))
     return checks
 
 
+def examine_sqlite(checks: Checks, path: Path, *, full: bool) -> bool:
+    """Check a SQLite file. Return whether it exists and can be opened."""
+    if not checks.run("file system", lambda: file_system_status(path)):
+        return False
+    if not path.exists():
+        checks.add("broker", OK, f"{path} does not exist yet: the first job creates it")
+        return False
+    checks.run("content", lambda: content_status(path, full=full))
+    return True
+
+
+def examine_postgresql(checks: Checks, db: Database, prefix: str = "") -> bool:
+    """Check a PostgreSQL server. Return whether the schema exists and this role can use it."""
+    if not checks.run(f"{prefix}libpq", _postgresql_server.library_status):
+        return False
+    if not checks.run(f"{prefix}server", lambda: (OK, db.version())):
+        return False
+    schema = _postgresql_schema.Schema(db)
+    usable = (
+        checks.run(f"{prefix}schema", schema.status)
+        and schema.exists
+        and checks.run(f"{prefix}rights", schema.rights_status)
+    )
+    for name, look in _postgresql_server.CHECKS.items():
+        checks.run(prefix + name, partial(look, db))
+    return usable
+
+
 def examine_rabbitmq(checks: Checks, url: str, queues: Sequence[str], management: str | None) -> None:
     """Check a RabbitMQ server and its store for results."""
+    from leveret import _core
+
     checks.run("broker version", lambda: (OK, rabbitmq_version(url)))
-    results = results_url(url)
+    results = _core.split_results(url)[1]
     if path := file_of(results) if results.startswith("sqlite:") else None:
         checks.run("file system", lambda: file_system_status(path))
     if not checks.run("broker", lambda: broker_status(url)):
@@ -291,12 +334,6 @@ def permission_status(url: str, queues: Sequence[str]) -> tuple[str, str]:
     finally:
         broker.close(1.0)
     return OK, f"the user may create, write and read queues like {', '.join(queues)}"
-
-
-def results_url(url: str) -> str:
-    """Return where a RabbitMQ url has results kept; empty: nowhere."""
-    parameters = url.partition("?")[2].split("&")
-    return next((unquote(one.removeprefix("results=")) for one in parameters if one.startswith("results=")), "")
 
 
 def redis_status(url: str) -> tuple[str, str]:

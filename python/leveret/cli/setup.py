@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import sys
+from typing import Any
 
 import click
 
 from leveret._admin.brokers import kind_of
-from leveret._admin.queues import declare
+from leveret._admin.postgresql import Database, database_of
+from leveret._admin.queues import check_name, declare
 from leveret.cli import _common, _policies
 from leveret.cli.doctor import rabbitmq_version
 
@@ -34,6 +36,10 @@ __all__ = ["command"]
     help="How long a job may take before RabbitMQ lets it run again. Needs RabbitMQ 3.12 or newer.",
 )
 @click.option("--management", metavar="URL", help="The management plugin. Default: port 15672 of the URL's first host.")
+@click.option("--reader", multiple=True, metavar="ROLE", help="Let a PostgreSQL role look at queues; can be repeated.")
+@click.option("--sender", multiple=True, metavar="ROLE", help="Let it also send and cancel jobs, and read results.")
+@click.option("--worker", multiple=True, metavar="ROLE", help="Let it also run workers, and change dead jobs.")
+@click.option("--sql", is_flag=True, help="Print the SQL for PostgreSQL, without connecting.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @_common.as_json
 def command(
@@ -42,17 +48,67 @@ def command(
     queues: tuple[str, ...],
     longest_job: float,
     management: str | None,
+    reader: tuple[str, ...],
+    sender: tuple[str, ...],
+    worker: tuple[str, ...],
+    sql: bool,
     yes: bool,
     as_json: bool,
 ) -> int:
-    """Create QUEUEs and their policies on RabbitMQ.
+    """Prepare PostgreSQL or RabbitMQ, and create QUEUEs. It can be run again.
 
-    It shows them and asks first. Without the management plugin it prints the rabbitmqctl commands for the policies.
+    On PostgreSQL it creates or upgrades the schema, and gives roles their rights. It does the same for a store that
+    results= names.
+
+    On RabbitMQ it shows queues and policies, and asks before it creates them. Without the management plugin it prints
+    the rabbitmqctl commands for the policies.
     """
+    from leveret import _core
+
     chosen = _common.shared_url(address or url)
-    if kind_of(chosen) != "rabbitmq":
-        raise ValueError(f"cannot set up {_common.shown_url(chosen)}: only RabbitMQ needs it; use an amqp:// URL")
+    db, is_rabbitmq = database_of(chosen), kind_of(chosen) == "rabbitmq"
+    roles = {"reader": list(reader), "sender": list(sender), "worker": list(worker)}
+    failing = f"cannot set up {_common.shown_url(chosen)}"
+    if db is None and not is_rabbitmq:
+        raise ValueError(f"{failing}: only PostgreSQL and RabbitMQ need it; use a postgresql:// or amqp:// URL")
+    if db is None and (sql or any(roles.values())):
+        raise ValueError(f"{failing}: --sql, --reader, --sender and --worker are for PostgreSQL; leave them out")
     names = list(dict.fromkeys(queues or ("default", "native")))
+    in_database = [] if is_rabbitmq else names
+    for name in in_database:
+        check_name(name)
+    report: dict[str, Any] = {}
+    if db and sql:
+        report = {"sql": db.script(in_database, roles)}
+        if not as_json:
+            print(report["sql"], end="")
+    elif is_rabbitmq:
+        broker = _core.split_results(chosen)[0] if db else chosen
+        report = _set_up_rabbitmq(broker, names, longest_job, management, yes=yes, as_json=as_json)
+        if db:
+            report["results"] = _set_up_postgresql(db, in_database, roles, as_json=as_json)
+    elif db:
+        report = _set_up_postgresql(db, in_database, roles, as_json=as_json)
+    if as_json:
+        _common.emit(report)
+    return 0
+
+
+def _set_up_postgresql(db: Database, names: list[str], roles: dict[str, list[str]], *, as_json: bool) -> dict[str, Any]:
+    server = db.version()
+    db.set_up(names, roles)
+    if not as_json:
+        print(f"{server}, {db.shown}")
+        print(f"The schema {db.schema} is up to date.")
+        for title, each in {"queue": names, **roles}.items():
+            if each:
+                print(_common.plain(f"{title}s: {', '.join(each)}"))
+    return {"server": server, "schema": db.schema, "queues": names, "roles": roles}
+
+
+def _set_up_rabbitmq(
+    chosen: str, names: list[str], longest_job: float, management: str | None, *, yes: bool, as_json: bool
+) -> dict[str, Any]:
     server = rabbitmq_version(chosen)
     version = _policies.version_of(server)
     wanted = _policies.policies(names, version, longest_job)
@@ -73,11 +129,9 @@ def command(
     _declare(chosen, names)
     commands = [_policies.set_command(policy, _policies.vhost_of(chosen)) for policy in wanted] if absent else []
     _make([] if absent else [policy for policy in wanted if states[policy.name] != "as it should be"], plugin)
-    if as_json:
-        _common.emit({"server": server, "queues": names, "policies": states, "commands": commands})
-    else:
+    if not as_json:
         _report(commands, absent, version)
-    return 0
+    return {"server": server, "queues": names, "policies": states, "commands": commands}
 
 
 def _ask(*, yes: bool) -> None:

@@ -85,4 +85,4 @@ def test_with_the_plugin_it_makes_the_policies_and_the_doctor_compares() -> None
 
 def test_another_broker_has_nothing_to_set_up(tmp_path: Path) -> None:
     said = leveret("setup", f"sqlite:///{tmp_path}/q.db", "--yes", expect=2).stderr
-    assert "only RabbitMQ needs it" in said
+    assert "only PostgreSQL and RabbitMQ need it" in said

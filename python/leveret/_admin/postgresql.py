@@ -1,0 +1,94 @@
+"""What `leveret setup` and `leveret doctor` ask a PostgreSQL server directly, without a client and its schema."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+from leveret import _core
+from leveret._admin.brokers import kind_of
+from leveret._base.errors import Error, Unsupported
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+__all__ = ["PARTS", "Database", "database_of", "literal"]
+
+PARTS = {"reader": "v1_hello", "sender": "v1_publish", "worker": "v1_round"}
+"""What a role can be allowed to be, each with a function that the parts before it may not call."""
+
+_OLDEST = 14
+_TIMEOUT = 5.0
+_SETUP_TIMEOUT = 60.0
+"""Seconds. The script may wait for that of another program."""
+
+_REMEDIES = {
+    "permission denied": "run leveret setup as the schema's owner, or as a role that may create the schema; "
+    "leveret setup --sql prints the SQL for an administrator",
+    "must be owner": "run leveret setup as the schema's owner",
+    'role "': "correct its name, or create it: CREATE ROLE name LOGIN PASSWORD '…'",
+    "lock timeout": "an open transaction uses Leveret's tables or views: end it, or try again",
+}
+"""By a part of the server's error."""
+
+
+class Database:
+    """A schema in a database. Each call makes a connection of its own."""
+
+    def __init__(self, url: str) -> None:
+        """Make it. Raises ValueError for an invalid URL."""
+        self.url = url
+        self.shown = _core.display_url(url)
+        self.schema = _core.postgresql_schema(url)
+
+    def rows(self, query: str, *arguments: str) -> list[dict[str, Any]]:
+        """Return the rows of a query, in which $1 and so on are the arguments."""
+        whole = f"SELECT json_agg(found) FROM ({query}) found"  # noqa: S608 - the query is Leveret's own
+        [[text]] = _core.postgresql_run(self.url, whole, arguments, _TIMEOUT)
+        rows: list[dict[str, Any]] = json.loads(text or "[]")
+        return rows
+
+    def row(self, query: str, *arguments: str) -> dict[str, Any]:
+        """Return the only row of a query."""
+        return self.rows(query, *arguments)[0]
+
+    def has_pooler(self) -> bool:
+        """Tell whether the URL leads to a pooler such as PgBouncer."""
+        return _core.postgresql_has_pooler(self.url, _TIMEOUT)
+
+    def version(self) -> str:
+        """Return the server's name and version. Raises Unsupported if it is too old."""
+        found = self.row("SELECT current_setting('server_version_num')::int / 10000 AS major, version()")
+        name = " ".join(found["version"].split()[:2])
+        if found["major"] < _OLDEST:
+            raise Unsupported(f"cannot use {self.shown}: the server is {name}; upgrade it to {_OLDEST} or newer")
+        return name
+
+    def script(self, queues: Iterable[str], roles: Mapping[str, Iterable[str]]) -> str:
+        """Return the SQL that creates or upgrades the schema, creates queues, and gives rights to each part's roles."""
+        calls = [f"v1_declare({literal(queue)})" for queue in queues]
+        calls += [f"allow({literal(role)}, {literal(part)})" for part, names in roles.items() for role in names]
+        lines = "".join(f'SELECT "{self.schema}".{call};\n' for call in calls)
+        return f"BEGIN;\n{_core.postgresql_setup_script(self.url)}{lines}COMMIT;\n"
+
+    def set_up(self, queues: Iterable[str], roles: Mapping[str, Iterable[str]]) -> None:
+        """Run `script`. After an error of the server, nothing has changed."""
+        try:
+            _core.postgresql_run(self.url, self.script(queues, roles), [], _SETUP_TIMEOUT)
+        except Error as error:
+            cause = str(error).removeprefix(f"cannot run SQL on {self.shown}: ")
+            if cause == str(error):
+                raise
+            remedy = next((f"; {text}" for part, text in _REMEDIES.items() if part in cause), "")
+            raise type(error)(f"cannot set up {self.shown}: {cause}{remedy}") from None
+
+
+def database_of(url: str) -> Database | None:
+    """Return the database that is a URL's broker or its store for results; None if neither is PostgreSQL."""
+    return next((Database(each) for each in _core.split_results(url) if kind_of(each) == "postgresql"), None)
+
+
+def literal(text: str) -> str:
+    """Return a text in SQL's quotes, whatever the server's standard_conforming_strings is."""
+    escaped = text.replace("\\", "\\\\").replace("'", "''")
+    return f"E'{escaped}'" if "\\" in text else f"'{escaped}'"
