@@ -9,6 +9,7 @@
 #include <functional>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <unordered_map>
@@ -40,6 +41,20 @@ struct sent_job {
   std::uint32_t line = 0;  ///< starting at 1
   /// If not empty, nothing was stored, because another job has the key. This is its id.
   std::string existing;
+};
+
+/// A job for `client::query_to_send`.
+struct unsent_job {
+  envelope to;
+  std::string line;  ///< with its newline
+};
+
+/// A query that stores jobs in the transaction in which it runs.
+struct sending_query {
+  publish_query query;
+  std::vector<published> messages;
+  /// Two numbers for each job: its message, as an index into `messages`, and its line there, starting at 1.
+  std::vector<std::uint32_t> places;
 };
 
 class batch_publisher;
@@ -77,6 +92,12 @@ class client {
   /// As `start_batch`, for jobs with ordering keys: sends to the ordered queues of `e.queue` (ordered_publisher.hpp).
   [[nodiscard]] std::unique_ptr<ordered_batch> start_ordered_batch(const envelope& e);
 
+  /// Returns the query that stores jobs in a transaction of the caller. Jobs of one queue share messages, so their
+  /// envelopes may differ only in claims and chosen ids. The client keeps nothing of them, because they may be rolled
+  /// back: use `fetch_results`. Declares queues at first use, and returns nothing then unless it may `wait`. Throws as
+  /// `publish`, and as transport::query_to_publish.
+  [[nodiscard]] std::optional<sending_query> query_to_send(const std::vector<unsent_job>& jobs, bool wait);
+
   /// The result chunks of these messages that have come since the last call. Waits for the first one until `deadline`.
   /// Empty if the deadline has passed. Each chunk is returned once. Throws broker_unavailable, closed.
   [[nodiscard]] std::vector<result_chunk> take_results(const std::vector<std::string>& message_ids,
@@ -87,6 +108,7 @@ class client {
   /// Looks up results by message id, from any process, if the transport supports `fetch`. Throws unsupported.
   [[nodiscard]] std::vector<result_chunk> fetch_results(const std::vector<std::string>& message_ids);
 
+  /// Asks the broker even if this client has declared the queue before.
   void declare(const std::string& queue);
   [[nodiscard]] std::vector<queue_stats> stats(const std::string& queue);
   [[nodiscard]] std::vector<queue_stats> glance(const std::string& queue);

@@ -48,6 +48,10 @@ auto meant_dead(const std::vector<std::string>& ids, bool all, const std::vector
 
 void client::declare(const std::string& queue) {
   state_->check_open();
+  {
+    const std::lock_guard<std::mutex> lock(state_->mutex);
+    state_->declared.erase(queue);
+  }
   state_->prepare({queue, 0, 0, false});
 }
 

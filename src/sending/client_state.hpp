@@ -1,5 +1,6 @@
 /// The state that the parts of a client share. client.cpp sends, client_messages.cpp publishes, client_results.cpp
-/// handles results, and client_control.cpp queries and changes queues and jobs.
+/// handles results, client_transaction.cpp sends in transactions, and client_control.cpp queries and changes queues and
+/// jobs.
 #pragma once
 
 #include <algorithm>

@@ -60,6 +60,10 @@ class signed_transport final : public forwarding_transport {
     for (message& m : messages) keys_->sign(m);
     forwarding_transport::publish(std::move(messages), deadline, std::move(then));
   }
+  [[nodiscard]] publish_query query_to_publish(std::vector<message> messages) override {
+    for (message& m : messages) keys_->sign(m);
+    return forwarding_transport::query_to_publish(std::move(messages));
+  }
   void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) override {
     for (settlement& s : settlements) {
       for (message& m : s.publish) keys_->sign(m);

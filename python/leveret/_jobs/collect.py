@@ -158,6 +158,8 @@ def as_completed(jobs: Iterable[Job[Any]], timeout: float | None) -> Iterator[En
     collector = _Collector()
     for job in jobs:
         collector.add(job)
+        outcomes, message, line = place_of(job)
+        outcomes.check_committed(message, line)
     yield from collector.known()
     deadline = None if timeout is None else time.monotonic() + timeout
     while len(collector):
@@ -177,6 +179,8 @@ async def as_completed_async(jobs: Iterable[Job[Any]], timeout: float | None) ->
     collector = _Collector()
     for job in jobs:
         collector.add(job)
+        outcomes, message, line = place_of(job)
+        await outcomes.check_committed_async(message, line)
     deadline = None if timeout is None else asyncio.get_running_loop().time() + timeout
     found = await collector.known_async()
     places = list(collector.waiting)

@@ -60,6 +60,11 @@ class Connection:
         """Whether a test runs each job inside its send."""
         return self.eager_sends is not None
 
+    @property
+    def is_redirected(self) -> bool:
+        """Whether a test engine gets the jobs."""
+        return self._record
+
     def patience(self, timeout: float | None) -> float | None:
         """Return how long to wait for results. Not at all in a test's thread, where no job runs meanwhile."""
         return 0.0 if self.engine_thread and self.engine_thread == threading.get_ident() else timeout

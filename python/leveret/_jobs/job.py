@@ -157,8 +157,9 @@ class Job(Generic[C]):
             ResultTimeout: If the job did not finish in time. It may still finish later.
             ResultMismatch: If the result does not have the return type of the task's signature.
             Unsupported: If the job was sent with `ignore_result=True`.
-            RuntimeError: In a thread that runs an event loop, which this would block. Write `await job` there. The
-                cells of a notebook may block.
+            NotFound: If the job was sent in a transaction that was rolled back.
+            RuntimeError: While the transaction in which the job was sent is open. Also in a thread that runs an event
+                loop, which this would block. Write `await job` there. The cells of a notebook may block.
         """
         limit = None if timeout is None else seconds(timeout, "timeout")
         refuse_in_loop("await job")

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._jobs.connection import Connection
     from leveret._jobs.receiver import Waiter
+    from leveret._jobs.uncommitted import Uncommitted
 
 __all__ = ["Outcomes"]
 
@@ -49,6 +50,9 @@ class Outcomes:
     The results of a message are requested when one of them is needed, and kept in `Kept`. `stream` drops the results
     that it has yielded.
     """
+
+    uncommitted: Uncommitted | None = None
+    """Set if the jobs were sent in a transaction."""
 
     def __init__(  # noqa: PLR0913, PLR0917 - what a send knows
         self,
@@ -123,6 +127,7 @@ class Outcomes:
             Unsupported: If the job was sent with `ignore_result=True`.
         """
         self.check_wanted(message, line)
+        self.check_committed(message, line)
         timeout = self.connection.patience(timeout)
         deadline = None if timeout is None else time.monotonic() + timeout
         self.kept.notice_fork()
@@ -296,6 +301,7 @@ class Outcomes:
         import asyncio
 
         self.check_wanted(message, line)
+        await self.check_committed_async(message, line)
         timeout = self.connection.patience(timeout)
         future: asyncio.Future[Row[Any]] = asyncio.get_running_loop().create_future()
         row = self.expect(message, line, future)
@@ -398,6 +404,20 @@ class Outcomes:
                 f"cannot get the result of {self.named(self.job_id(message, line))}: it was sent with "
                 "ignore_result=True; send it without that option"
             )
+
+    def check_committed(self, message: int, line: int) -> None:
+        """Raise RuntimeError while the transaction of a job is open, and NotFound after its rollback."""
+        if self.uncommitted is not None and not self.uncommitted.is_known(message):
+            job = self.named(self.job_id(message, line))
+            client = self.connection.client()
+            self.uncommitted.check(client, message, job, lambda: self.state(message, line) != "unknown")
+
+    async def check_committed_async(self, message: int, line: int) -> None:
+        """Do what `check_committed` does, without blocking the event loop."""
+        if self.uncommitted is not None and not self.uncommitted.is_known(message):
+            import asyncio
+
+            await asyncio.to_thread(self.check_committed, message, line)
 
     def timeout_text(self, message: int, line: int, timeout: float) -> str:
         """Return the message of a `ResultTimeout`."""

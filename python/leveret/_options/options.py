@@ -6,7 +6,7 @@ A new one needs a key in one of the dictionaries here, a row in `CHECKS`, and th
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypedDict, cast
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias, TypedDict, cast
 
 from leveret._base.durations import milliseconds, moment, seconds
 from leveret._base.job_ids import uuid_as_text
@@ -24,6 +24,7 @@ __all__ = [
     "DefaultSettings",
     "Priority",
     "SendOptions",
+    "Transaction",
     "UniqueUntil",
     "check_id",
     "check_names",
@@ -40,6 +41,14 @@ _MOST_RETRIES = 1_000_000
 _LEAST_MEMORY = 1 << 20
 _LONGEST_BACKOFF = 300.0
 """The default of the longest delay in seconds, as for workers."""
+
+
+class Transaction(NamedTuple):
+    """The value of `transaction=`. Its type is checked at the send, because a test engine accepts any."""
+
+    given: Any
+    required: bool = True
+    """False for tasks and defaults, whose jobs are sent immediately if no transaction is open."""
 
 
 class _Options(TypedDict, total=False):
@@ -80,6 +89,12 @@ class _Options(TypedDict, total=False):
 
     Without `idempotency_key`, jobs with the same arguments are duplicates. The window still applies.
     """
+    transaction: Any
+    """A database connection or session, whose transaction stores the jobs: they exist only if it commits.
+
+    It can be of psycopg, psycopg2, asyncpg, SQLAlchemy or Django, and the broker must be that PostgreSQL database. As a
+    setting of a task or an app, it is used only while a transaction is open. False turns such a setting off.
+    """
 
 
 class _PythonOptions(_Options, total=False):
@@ -94,7 +109,7 @@ class SendOptions(_PythonOptions, total=False):
 
     They are `at`, `deadline`, `delay`, `expires`, `hard_limit`, `headers`, `id`, `idempotency_key`,
     `idempotency_window`, `ignore_result`, `key`, `max_crashes`, `max_retries`, `priority`, `queue`, `retry_count`,
-    `shards`, `soft_limit` and `unique_until`.
+    `shards`, `soft_limit`, `transaction` and `unique_until`.
     """
 
     delay: float | timedelta | None
@@ -270,6 +285,7 @@ CHECKS: dict[str, tuple[str, Callable[[Any, str], Any]]] = {
     "retry_on": ("retry_on", _exceptions),
     "shards": ("shards", _int),
     "soft_limit": ("soft_limit_ms", _positive),
+    "transaction": ("transaction", lambda value, _: None if value is False else Transaction(value)),
     "typed": ("typed", _bool),
     "unique_until": ("until", _until),
 }

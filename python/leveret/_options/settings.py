@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from leveret._core import LineWriter
     from leveret._options.idempotency import Claim
     from leveret._options.keys import KeyOf
-    from leveret._options.options import Priority
+    from leveret._options.options import Priority, Transaction
     from leveret._types.signature import Compiled
 
 __all__ = ["NO_POLICY", "OF_POLICY", "OneSend", "Policy", "Settings"]
@@ -52,6 +52,16 @@ class Settings(NamedTuple):
     priority: Priority = "normal"
     headers: Mapping[str, Any] = NO_HEADERS
     """Values that travel with the jobs."""
+    transaction: Transaction | None = None
+
+    def declared(self) -> Settings:
+        """Return these settings as those of a task. Raises TypeError if `transaction` is not a connection."""
+        if self.transaction is None:
+            return self
+        from leveret._base.drivers import driver_class
+
+        driver_class(self.transaction.given)
+        return self._replace(transaction=self.transaction._replace(required=False))
 
     def key_of(self, task: str) -> KeyOf:
         """Return the function that gives a job's ordering key. Raises ValueError if there is none."""

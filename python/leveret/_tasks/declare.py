@@ -182,7 +182,7 @@ def _split(given: Mapping[str, Any], *, native: bool) -> tuple[Settings, Policy]
     running = {name: value for name, value in given.items() if name in names & OF_POLICY}
     if native:  # Python workers read the limit from their own task
         sending["hard_limit"] = given.get("hard_limit")
-    return Settings("native" if native else "default").changed(**sending), Policy(**checked(running))
+    return Settings("native" if native else "default").changed(**sending).declared(), Policy(**checked(running))
 
 
 def _merged(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
@@ -224,7 +224,7 @@ def unknown_task(app: Connected, name: Any, defaults: Mapping[str, Any]) -> Send
     from leveret._types.signature import any_signature
 
     options = {key: value for key, value in defaults.items() if key in SendOptions.__optional_keys__}
-    settings = Settings("native").changed(**options)
+    settings = Settings("native").changed(**options).declared()
     sender: Sender[..., Any] = Sender(app, cast("Any", None), name, settings)
     spec_of(sender).compile_as(any_signature(name))
     return sender

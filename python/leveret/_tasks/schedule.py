@@ -197,6 +197,8 @@ def define(name: str, when: When, job: Args[Any]) -> Definition:
     settings = spec.settings.placed(spec.name, job.positional, job.keywords)
     if settings.delay_ms:
         raise ValueError(f'cannot schedule "{name}": its job has a delay; leave out delay= and at=')
+    if settings.transaction is not None and settings.transaction.required:
+        raise ValueError(f'cannot schedule "{name}": workers send its jobs, in no transaction; leave out transaction=')
     if settings.id is not None:
         raise ValueError(
             f'cannot schedule "{name}": its jobs cannot all have the id "{settings.id}"; leave out id=, or give '

@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Iterator
     from typing import Unpack
 
-    from leveret._options.idempotency import Once
     from leveret._options.settings import Settings
     from leveret._tasks.publishing import Connected
+    from leveret._tasks.transactions import TransactionSend
 
 __all__ = ["Args", "Sender"]
 
@@ -149,10 +149,12 @@ class Sender(Generic[P, C]):
         Raises:
             TypeError: If the arguments do not match the signature, or cannot be written as JSON. Nothing was sent.
             ValueError: If a value cannot be sent exactly, such as NaN or an integer above 2^64. Nothing was sent.
+                Also if the connection of `transaction=` has no usable transaction in the broker's database.
             BrokerUnavailable: If the broker cannot be reached.
             PublishRefused: If the broker refused the job.
             PublishUnknown: If the broker did not answer in time (`publish_deadline`). The job may or may not be stored.
             Unsupported: If the job has an idempotency key and the broker cannot store it: RabbitMQ without `results=`.
+                Also for `transaction=` on another broker than PostgreSQL.
             Closed: If the app was closed.
         """
         warn_in_loop("send_async")
@@ -160,6 +162,8 @@ class Sender(Generic[P, C]):
         connection, writer, returns, each_alike, queue, delay_ms, want_results, shards = spec.route or spec.find_route()
         settings = spec.settings
         if not each_alike:
+            if settings.transaction is not None and (inside := self._in_transaction()):
+                return inside.send(args, kwargs)
             return self._send_prepared(spec.prepared(args, kwargs))
         client = connection.client()
         message, line, jobs = client.send(writer, args, kwargs, queue, delay_ms, want_results, None, shards)
@@ -167,6 +171,12 @@ class Sender(Generic[P, C]):
             return connection.sends.job(connection, client, spec.name, settings, returns, message, line, jobs)
         job: Job[Any] = Job((connection, client, spec.name, settings, returns, message, jobs), 0, line)
         return job
+
+    def _in_transaction(self) -> TransactionSend | None:
+        """Return what sends in the transaction of the settings. None if jobs are sent without one."""
+        from leveret._tasks.transactions import in_transaction
+
+        return in_transaction(self._spec)
 
     def _send_prepared(self, one: OneSend) -> Job[Any]:
         """Send a job whose middleware has run."""
@@ -203,6 +213,8 @@ class Sender(Generic[P, C]):
         settings = spec.settings
         if each_alike:
             one = OneSend(writer, args, kwargs, queue, delay_ms, None, shards)
+        elif settings.transaction is not None and (inside := self._in_transaction()):
+            return await inside.send_async(args, kwargs)
         else:
             one = await spec.prepared_async(args, kwargs)
             settings = settings._replace(queue=one.queue)
@@ -240,19 +252,16 @@ class Sender(Generic[P, C]):
         spec = self._spec
         connection, writer, returns, *_ = spec.route or spec.find_route()
         settings = spec.settings.timed()
-        if settings.id is not None:
-            raise ValueError(
-                f'cannot send many jobs of "{spec.name}" with one id: only the first would be stored; '
-                "send each with its own, or set job.id in Middleware.sending"
-            )
+        self._check_many()
+        if settings.transaction is not None and (inside := self._in_transaction()):
+            return inside.send_many(self._each_prepared(jobs))
         client = connection.client()
         behind = 0
         places: bytes | None = None
         stored = False
         ones: Iterator[OneSend] | None = None
         if settings.once is not None and settings.once.claims:
-            self._check(settings.once)
-            ones = (spec.prepared(*self._given(job)) for job in jobs)
+            ones = self._each_prepared(jobs)
         elif spec.sending:
             ones, jobs = self._prepared_many(jobs)
         if ones is not None:
@@ -303,9 +312,16 @@ class Sender(Generic[P, C]):
 
         from leveret._base.awaiting import callers_loop
 
+        sender = self
+        if self._spec.settings.transaction is not None:
+            if inside := self._in_transaction():
+                self._check_many()
+                return await inside.send_many_async(self._each_prepared(jobs))
+            sender = self.options(transaction=False)  # the other thread has other connections
+
         def send(loop: asyncio.AbstractEventLoop) -> Any:
             callers_loop.set(loop)  # async middleware runs there
-            return self.send_many(jobs)
+            return sender.send_many(jobs)
 
         return await asyncio.to_thread(send, asyncio.get_running_loop())
 
@@ -322,9 +338,15 @@ class Sender(Generic[P, C]):
         if settings.once is not None and settings.once.claims:
             settings.once.claim(spec.name, spec.function, writer, args, kwargs)
 
-    def _check(self, once: Once) -> None:
-        """Raise ValueError if all jobs would have the same key."""
-        if once.constant:
+    def _check_many(self) -> None:
+        """Raise ValueError if all jobs of `send_many` would have the same id or idempotency key."""
+        settings = self._spec.settings
+        if settings.id is not None:
+            raise ValueError(
+                f'cannot send many jobs of "{self.name}" with one id: only the first would be stored; '
+                "send each with its own, or set job.id in Middleware.sending"
+            )
+        if settings.once is not None and settings.once.constant:
             raise ValueError(
                 f'cannot send many jobs of "{self.name}" with one idempotency key: only the first would be stored; '
                 "declare idempotency_key=PARAMETER or FUNCTION, or send each with its own"
@@ -343,6 +365,10 @@ class Sender(Generic[P, C]):
             f"{type(job).__name__}; for one argument write (x,)"
         )
 
+    def _each_prepared(self, jobs: Iterable[Any]) -> Iterator[OneSend]:
+        """Run the middleware of each job of `send_many` when it is read."""
+        return (self._spec.prepared(*self._given(job)) for job in jobs)
+
     def _prepared_many(self, jobs: Iterable[Any]) -> tuple[Iterator[OneSend] | None, Iterable[Args[Any]]]:
         """Run the middleware of many jobs while they are sent.
 
@@ -350,7 +376,7 @@ class Sender(Generic[P, C]):
             The jobs one by one if middleware gives them ids, since each needs a message of its own. Otherwise None, and
             jobs that can share messages.
         """
-        ones = (self._spec.prepared(*self._given(job)) for job in jobs)
+        ones = self._each_prepared(jobs)
         try:
             first = next(ones, None)
         except BaseException as error:  # noqa: BLE001 - raised again where the jobs are read

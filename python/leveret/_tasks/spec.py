@@ -273,8 +273,7 @@ class Spec:
         # What middleware may change is written for each job.
         fixed = s._replace(headers=NO_HEADERS) if self.sending else s
         writer = fixed.writer(compiled, ended_queue(around, self.app) or "")
-        each_alike = not (
-            s.ordered or s.once or s.at_ms is not None or s.id is not None or s.priority != "normal" or self.sending
-        )
+        timed = s.at_ms is not None or s.priority != "normal"
+        each_alike = not (s.ordered or s.once or timed or s.id is not None or s.transaction or self.sending)
         self.route = (connection, writer, compiled.returns, each_alike, s.queue, s.delay_ms, s.want_results, s.shards)
         return self.route

@@ -1,0 +1,118 @@
+/// The object behind `_core.Client`, and what its methods in client.cpp and transaction.cpp share.
+#pragma once
+
+#include <chrono>
+#include <cstdint>
+#include <leveret/error.hpp>
+#include <memory>
+#include <mutex>
+#include <optional>
+#include <string>
+#include <tuple>
+#include <utility>
+#include <vector>
+
+#include "base/wall_clock.hpp"
+#include "bindings.hpp"
+#include "gil.hpp"
+#include "sending/client.hpp"
+
+namespace leveret::bindings {
+
+class client_handle {
+ public:
+  client_handle(const std::string& url, double publish_deadline, std::size_t batch_bytes, double linger, bool record) {
+    core::client_options options;
+    if (record) {
+      recorded_ = std::make_shared<recorded>();
+      options.on_publish = [kept = recorded_](const core::message& m) {
+        const std::lock_guard<std::mutex> lock(kept->mutex);
+        const core::unix_ms delay = m.due == 0 ? 0 : m.due - core::wall_clock_now();
+        kept->messages.push_back({m.id, m.queue, delay, std::string(m.data.view())});
+      };
+    }
+    options.publish_deadline = std::chrono::milliseconds(static_cast<std::int64_t>(publish_deadline * 1000));
+    options.batch_bytes = batch_bytes;
+    options.linger = std::chrono::microseconds(static_cast<std::int64_t>(linger * 1e6));
+    const gil_released released;
+    client_ = std::make_shared<core::client>(url, options);
+  }
+  client_handle(const client_handle&) = delete;
+  client_handle& operator=(const client_handle&) = delete;
+  ~client_handle() {
+    if (!client_) return;
+    const gil_released released;
+    client_.reset();
+  }
+
+  /// A separate reference, because another thread may close the client during the call.
+  [[nodiscard]] std::shared_ptr<core::client> get() const {
+    if (!client_)
+      throw closed("cannot use this connection: it belongs to the parent process; open a new one after fork");
+    return client_;
+  }
+
+  /// [(message id, queue, delay in ms, lines)…] published since the last call, if the client records them.
+  [[nodiscard]] nb::list take_recorded() {
+    std::vector<recorded_message> messages;
+    if (recorded_) {
+      const std::lock_guard<std::mutex> lock(recorded_->mutex);
+      messages.swap(recorded_->messages);
+    }
+    nb::list out;
+    for (const recorded_message& m : messages) {
+      out.append(nb::make_tuple(m.id, m.queue, m.delay_ms, nb::bytes(m.lines.data(), m.lines.size())));
+    }
+    return out;
+  }
+
+  void close(double grace) {
+    const std::shared_ptr<core::client> client = get();
+    const gil_released released;
+    client->close(std::chrono::milliseconds(static_cast<std::int64_t>(grace * 1000)));
+  }
+
+  /// For the child after a fork: the client's threads and locks do not exist there, so it can neither be used nor
+  /// closed.
+  void abandon() noexcept {
+    if (client_) static_cast<void>(new std::shared_ptr<core::client>(std::move(client_)));
+    client_.reset();
+  }
+
+ private:
+  struct recorded_message {
+    std::string id;
+    std::string queue;
+    std::int64_t delay_ms = 0;
+    std::string lines;
+  };
+  struct recorded {
+    std::mutex mutex;
+    std::vector<recorded_message> messages;
+  };
+  std::shared_ptr<recorded> recorded_;
+  std::shared_ptr<core::client> client_;
+};
+
+using wanted_claim = std::optional<std::tuple<std::string, int, std::int64_t>>;
+
+inline core::envelope make_envelope(std::string queue, std::int64_t delay_ms, bool want_results, std::uint32_t shards,
+                                    const wanted_claim& once = std::nullopt) {
+  core::envelope e;
+  e.shards = shards;
+  e.queue = std::move(queue);
+  if (delay_ms > 0) {
+    e.due = core::wall_clock_now() + delay_ms;
+  }
+  e.want_results = want_results;
+  if (once) {
+    const auto& [key, until, window_ms] = *once;
+    e.once = {key, static_cast<core::held_until>(until), std::chrono::milliseconds(window_ms)};
+  }
+  return e;
+}
+
+/// Adds what sends in a transaction need to the module and to its class `Client`.
+void init_transaction(nb::module_& m, nb::class_<client_handle>& client);
+
+}  // namespace leveret::bindings

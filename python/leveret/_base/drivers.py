@@ -1,0 +1,244 @@
+"""Runs a query on a database connection of the application. No driver is imported: each is known by its classes."""
+
+from __future__ import annotations
+
+import re
+import sys
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+__all__ = ["Driver", "State", "UnusableError", "driver_class", "sqlstate_of"]
+
+State: TypeAlias = Literal["open", "idle", "autocommit", "failed", "closed", "foreign"]
+"""Of a connection's transaction. `idle`: the next statement begins one. `foreign`: the database is not PostgreSQL."""
+
+
+class UnusableError(Exception):
+    """Raised by a driver that finds out only before the query that it must not run it."""
+
+    def __init__(self, state: State) -> None:
+        super().__init__(state)
+        self.state: State = state
+
+
+class Driver:
+    """A connection or session of the application."""
+
+    is_async = False
+    """Whether the result of `run` must be awaited."""
+    begin = "turn autocommit off"
+    """How users open a transaction."""
+
+    def __init__(self, given: Any) -> None:
+        self.given = given
+
+    def is_begun(self) -> bool:
+        """Return whether a transaction has begun, even if it has failed since."""
+        return self.state() in {"open", "failed"}
+
+    def state(self) -> State:
+        """Return the state of the transaction, without asking the server."""
+        raise NotImplementedError
+
+    def run(self, sql: str, parameters: Sequence[str]) -> Any:
+        """Return the only value of a query, which has `$1`, `$2`, … in this order."""
+        raise NotImplementedError
+
+
+@lru_cache
+def _with_percent(sql: str) -> str:
+    return re.sub(r"\$\d", "%s", sql)
+
+
+def _libpq_state(status: int, *, autocommit: bool) -> State:
+    """Return the state for a value of libpq's PQtransactionStatus."""
+    states: tuple[State, ...] = ("autocommit" if autocommit else "idle", "open", "open", "failed", "closed")
+    return states[status]
+
+
+class _Psycopg(Driver):
+    begin = "send inside `with connection.transaction():`"
+
+    def state(self) -> State:
+        return _libpq_state(self.given.pgconn.transaction_status, autocommit=self.given.autocommit)
+
+    def cursor(self, kind: str) -> Any:
+        """Return a plain cursor. The connection's own may want other placeholders, or return dictionaries."""
+        psycopg = sys.modules["psycopg"]
+        return getattr(psycopg, kind)(self.given, row_factory=psycopg.rows.tuple_row)
+
+    def run(self, sql: str, parameters: Sequence[str]) -> Any:
+        with self.cursor("Cursor") as cursor:
+            return cursor.execute(_with_percent(sql), parameters).fetchone()[0]
+
+
+class _AsyncPsycopg(_Psycopg):
+    is_async = True
+    begin = "send inside `async with connection.transaction():`"
+
+    def run(self, sql: str, parameters: Sequence[str]) -> Any:
+        return self._run(sql, parameters)
+
+    async def _run(self, sql: str, parameters: Sequence[str]) -> Any:
+        async with self.cursor("AsyncCursor") as cursor:
+            await cursor.execute(_with_percent(sql), parameters)
+            return (await cursor.fetchone())[0]
+
+
+class _Psycopg2(Driver):
+    def state(self) -> State:
+        if self.given.closed:
+            return "closed"
+        return _libpq_state(self.given.get_transaction_status(), autocommit=self.given.autocommit)
+
+    def run(self, sql: str, parameters: Sequence[str]) -> Any:
+        with self.given.cursor(cursor_factory=sys.modules["psycopg2.extensions"].cursor) as cursor:
+            cursor.execute(_with_percent(sql), parameters)
+            return cursor.fetchone()[0]
+
+
+class _Asyncpg(Driver):
+    is_async = True
+    begin = "send inside `async with connection.transaction():`"
+
+    def state(self) -> State:
+        try:
+            if self.given.is_closed():
+                return "closed"
+        except sys.modules["asyncpg"].InterfaceError:  # it went back to its pool
+            return "closed"
+        return "open" if self.given.is_in_transaction() else "autocommit"
+
+    def run(self, sql: str, parameters: Sequence[str]) -> Any:
+        return self.given.fetchval(sql, *parameters)
+
+
+class _Django(Driver):
+    begin = "send inside `with transaction.atomic():`, on the thread that entered it"
+
+    def is_begun(self) -> bool:
+        given = self.given
+        manual = not (given.settings_dict["AUTOCOMMIT"] if given.connection is None else given.autocommit)
+        return bool(given.in_atomic_block or manual)
+
+    def state(self) -> State:
+        given = self.given
+        if given.vendor != "postgresql":
+            return "foreign"
+        if not self.is_begun():
+            return "autocommit"
+        if given.in_atomic_block and given.closed_in_transaction:
+            return "closed"
+        return "failed" if given.needs_rollback else "open"
+
+    def run(self, sql: str, parameters: Sequence[str]) -> Any:
+        with self.given.cursor() as cursor:
+            cursor.execute(_with_percent(sql), parameters)
+            return cursor.fetchone()[0]
+
+
+class _Alchemy(Driver):
+    """SQLAlchemy's `Connection`."""
+
+    begin = "leave out isolation_level='AUTOCOMMIT'"
+
+    def state(self) -> State:
+        given = self.given
+        if given.closed or given.invalidated:
+            return "closed"
+        if given.dialect.name != "postgresql":
+            return "foreign"
+        if given.connection.dbapi_connection.autocommit:  # `in_transaction` is true then, too
+            return "autocommit"
+        return "open" if given.in_transaction() else "idle"
+
+    def run(self, sql: str, parameters: Sequence[str]) -> Any:
+        state = _Alchemy(self.given).state()  # a session has no connection before its first statement
+        if state not in {"open", "idle"}:
+            raise UnusableError(state)
+        if self.given.dialect.paramstyle != "numeric_dollar":
+            sql = _with_percent(sql)
+        return self.given.exec_driver_sql(sql, tuple(parameters)).scalar_one()
+
+
+class _Session(_Alchemy):
+    def state(self) -> State:
+        if not self.given.is_active:
+            return "failed"
+        return "open" if self.given.in_transaction() else "idle"
+
+    def run(self, sql: str, parameters: Sequence[str]) -> Any:
+        return _Alchemy(self.given.connection()).run(sql, parameters)
+
+
+class _AsyncAlchemy(_Alchemy):
+    is_async = True
+
+    def state(self) -> State:
+        inner = self.given.sync_connection
+        return "closed" if inner is None else _Alchemy(inner).state()
+
+    def run(self, sql: str, parameters: Sequence[str]) -> Any:
+        def run(inner: Any) -> Any:
+            return driver_class(inner)(inner).run(sql, parameters)
+
+        return self.given.run_sync(run)
+
+
+class _AsyncSession(_AsyncAlchemy):
+    def state(self) -> State:
+        return _Session(self.given.sync_session).state()
+
+
+class _ScopedSession(_Session):
+    def __init__(self, given: Any) -> None:
+        super().__init__(given())
+
+
+class _AsyncScopedSession(_AsyncSession):
+    def __init__(self, given: Any) -> None:
+        super().__init__(given())
+
+
+_DRIVERS: dict[tuple[str, str], type[Driver]] = {
+    ("asyncpg", "Connection"): _Asyncpg,
+    ("asyncpg", "PoolConnectionProxy"): _Asyncpg,
+    ("django", "BaseDatabaseWrapper"): _Django,
+    ("django", "ConnectionProxy"): _Django,
+    ("psycopg", "AsyncConnection"): _AsyncPsycopg,
+    ("psycopg", "Connection"): _Psycopg,
+    ("psycopg2", "connection"): _Psycopg2,
+    ("sqlalchemy", "AsyncConnection"): _AsyncAlchemy,
+    ("sqlalchemy", "AsyncSession"): _AsyncSession,
+    ("sqlalchemy", "Connection"): _Alchemy,
+    ("sqlalchemy", "Session"): _Session,
+    ("sqlalchemy", "async_scoped_session"): _AsyncScopedSession,
+    ("sqlalchemy", "scoped_session"): _ScopedSession,
+}
+"""By the package and the name of a class."""
+
+
+def driver_class(given: object) -> type[Driver]:
+    """Return the driver for a connection or session. Raises TypeError for other objects."""
+    kind = type(given)
+    for base in kind.__mro__:
+        found = _DRIVERS.get((base.__module__.partition(".")[0], base.__name__))
+        if found is not None:
+            return found
+    # Not the object's repr, which may have a password.
+    raise TypeError(
+        "transaction must be a connection of psycopg, psycopg2, asyncpg, SQLAlchemy or Django, or a session of "
+        f"SQLAlchemy, not {kind.__module__}.{kind.__qualname__}; pass the one on which the transaction runs"
+    )
+
+
+def sqlstate_of(error: BaseException | None) -> str:
+    """Return PostgreSQL's code for an error, also if SQLAlchemy or Django wrapped it. Empty if it has none."""
+    while error is not None:
+        if code := getattr(error, "sqlstate", None) or getattr(error, "pgcode", None):
+            return str(code)
+        error = error.__cause__
+    return ""
