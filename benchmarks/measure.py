@@ -35,6 +35,7 @@ class Row:
     `rates` has a figure for each round, in `unit`; `reference` is the name of the row of the same comparison that
     `ratio` divides by, round by round, and takes the median of. For plots: `x` is where it stands on its comparison's
     axis; `percentiles` are those of single figures, of all rounds; `points` is how its figure came about.
+    `targets` has a sentence for each of the row's targets, which says whether it was met.
     """
 
     part: str
@@ -53,6 +54,7 @@ class Row:
     x: float | None = None
     percentiles: dict[str, float] = field(default_factory=dict)
     points: list[tuple[float, float]] = field(default_factory=list)
+    targets: list[str] = field(default_factory=list)
 
     @property
     def median(self) -> float:

@@ -2,26 +2,28 @@
 
     python benchmarks/suite.py [PART…] [--rounds 5] [--json] [--output FILE]     (make bench ARGS="…")
 
-peers     other task queues
-publish   sending, compared with a pika loop
-plain     RabbitMQ, compared with plain rabbitmq-c
-limits    each step of a job, compared with the least that it needs
-page      a worker, compared with a plain thread pool
-latency   from send to start, compared with the disk's sync and plain rabbitmq-c
-scaling   results, backlog, jobs in a message, processes
-sends     single sends from many threads or coroutines
-shards    a cluster of three servers
-memory    a worker's memory during 100 million jobs
-results   reading results in Python and C++
-around    headers, results and `Middleware.ended`
+peers       other task queues
+publish     sending, compared with a pika loop
+plain       RabbitMQ, compared with plain rabbitmq-c
+limits      each step of a job, compared with the least that it needs
+page        a worker, compared with a plain thread pool
+latency     from send to start, compared with the disk's sync and plain rabbitmq-c
+scaling     results, backlog, jobs in a message, processes
+sends       single sends from many threads or coroutines
+shards      a cluster of three servers
+memory      a worker's memory during 100 million jobs
+results     reading results in Python and C++
+around      headers, results and `Middleware.ended`
+postgresql  other task queues on PostgreSQL
 
-All programs of a comparison run in turn on one machine, with a private RabbitMQ or a new file, and durable settings. A
+All programs of a comparison run in turn on one machine, with a private server or a new file, and durable settings. A
 result counts only if each job ran once and was acknowledged. Otherwise its row says "not measured", and why.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import datetime as dt
 import json
 import subprocess
@@ -49,6 +51,7 @@ import memory_part  # noqa: E402 - the same
 import page_part  # noqa: E402 - the same
 import peers_part  # noqa: E402 - the same
 import plain_part  # noqa: E402 - the same
+import postgresql_part  # noqa: E402 - the same
 import publish_part  # noqa: E402 - the same
 import results_part  # noqa: E402 - the same
 import scaling_part  # noqa: E402 - the same
@@ -71,6 +74,7 @@ PARTS: dict[str, Callable[[RabbitNode, int, Callable[[str], None]], list[Row]]] 
     "memory": memory_part.measure,
     "results": results_part.measure,
     "around": around_part.measure,
+    "postgresql": postgresql_part.measure,
 }
 
 
@@ -94,12 +98,14 @@ def show(rows: list[Row], console: Console) -> None:
     for comparison in dict.fromkeys((row.part, row.comparison) for row in rows):
         unit = next(row.unit for row in rows if (row.part, row.comparison) == comparison)
         table = Table(title=f"{comparison[0]}: {comparison[1]}, {unit}", title_justify="left")
+        targets: list[str] = []
         for heading in HEADINGS:
             table.add_column(heading, justify="left" if heading in HEADINGS[:2] else "right")
         for row in rows:
             if (row.part, row.comparison) == comparison:
                 table.add_row(*cells(row))
-        console.print(table)
+                targets += row.targets
+        console.print(table, *targets, sep="\n")
 
 
 def read(path: Path) -> dict[str, Any]:
@@ -126,10 +132,14 @@ def when_and_where(run: dict[str, Any]) -> str:
     return f"Measured on {run['date']}, {run['rounds']} rounds in turn: {where}.\n"
 
 
+def put(page: Path, mark: str, text: str) -> None:
+    """Replace what is between two marks of a page. A page without the mark gets the text at its end."""
+    before, _, rest = page.read_text().partition(mark)
+    page.write_text(f"{before}{mark}\n\n{text}\n{mark}{rest.partition(mark)[2]}")
+
+
 def write_page(page: Path, result: dict[str, Any], rows: list[Row]) -> None:
-    """Put a run's tables between the marks of a page."""
-    before, _, rest = page.read_text().partition(MARK)
-    _, _, after = rest.partition(MARK)
+    """Put a run's tables between the marks of a page, and the summary of PostgreSQL into performance.md next to it."""
     parts: list[str] = []
     last = ""
     for part, comparison in dict.fromkeys((row.part, row.comparison) for row in rows):
@@ -140,14 +150,15 @@ def write_page(page: Path, result: dict[str, Any], rows: list[Row]) -> None:
         lines = [f"| {' | '.join(HEADINGS)} |", "| --- | --- |" + " ---: |" * (len(HEADINGS) - 2)]
         lines += [f"| {' | '.join(cells(row))} |" for row in members]
         notes = [f"{row.name}: {row.note}." for row in members if row.note]
+        notes += [target for row in members for target in row.targets]
         parts.append(
             "\n".join([f"### {comparison}, {members[0].unit}\n", *lines, "", *([" ".join(notes), ""] if notes else [])])
         )
-    page.write_text(before + MARK + "\n\n" + "\n".join(parts) + "\n" + MARK + after)
-    before, found, rest = page.read_text().partition(budget.MARK)
-    if found:
-        _, _, after = rest.partition(budget.MARK)
-        page.write_text(f"{before}{budget.MARK}\n\n{budget.table(rows)}\n{budget.MARK}{after}")
+    put(page, MARK, "\n".join(parts))
+    if budget.MARK in page.read_text():
+        put(page, budget.MARK, budget.table(rows))
+    if (summary := page.with_name("performance.md")).exists() and any(row.part == "postgresql" for row in rows):
+        put(summary, postgresql_part.MARK, postgresql_part.table(rows))
 
 
 def fallen(rows: list[dict[str, object]], before: list[dict[str, object]]) -> list[str]:
@@ -188,7 +199,8 @@ def main() -> int:
     said = Console(stderr=True)
     where = machine()
     rows: list[Row] = []
-    with RabbitNode() as node, said.status("") as status:
+    node = RabbitNode()
+    with contextlib.nullcontext() if chosen.parts == ["postgresql"] else node, said.status("") as status:
         for part in chosen.parts or PARTS:
             rows += PARTS[part](node, chosen.rounds, status.update)
     result: dict[str, Any] = {

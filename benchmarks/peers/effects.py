@@ -20,6 +20,9 @@ RESULTS = os.environ.get("BENCH_RESULTS", "")
 """Where results are stored for the producer to read: a Redis URL, or `broker`. If empty, results are not stored."""
 SENDERS = int(os.environ.get("BENCH_SENDERS", "1"))
 """The number of concurrent senders."""
+TUNED = os.environ.get("BENCH_VARIANT") == "tuned"
+"""Whether a peer on PostgreSQL uses settings for speed instead of its defaults."""
+POOLED = os.environ.get("BENCH_VARIANT") == "behind PgBouncer"
 UNSENT = int(os.environ.get("BENCH_UNSENT", "-1"))
 """The number of a job that its sender pretends to have sent: for the test of the suite."""
 LOST = int(os.environ.get("BENCH_LOST", "-1"))
