@@ -197,7 +197,9 @@ std::vector<subscription_id> consumer::choose_takes(const std::vector<ending_at>
     const std::int64_t held = s.family.empty() ? 0
                               : is_overdue     ? -std::int64_t{kOrderedShards}
                                                : held_of_family[s.family];
-    takes.add_row(word{queue}, s.place, messages, bytes, has.messages == 0, word{s.family}, held);
+    const bool has_turn = !s.family.empty() && has.messages < s.messages && subs_by_queue_.count(queue) == 1;
+    takes.add_row(word{queue}, s.place, messages, bytes, has.messages == 0, word{s.family}, held,
+                  has_turn ? std::string_view(seen_) : std::string_view());
     takers.push_back(id);
   }
   return takers;

@@ -56,15 +56,21 @@ BEGIN
   RETURN NEXT;
 END $$;
 
+-- Searches from the end, where a lease is found before the deleted ones.
+CREATE OR REPLACE FUNCTION is_taken(ordered_queue text) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN (SELECT seq FROM leased WHERE queue = ordered_queue AND ordered ORDER BY seq DESC LIMIT 1) IS NOT NULL;
+END $$;
+
 -- The place of the one message that a worker may take from an ordered queue, or null.
 CREATE OR REPLACE FUNCTION ordered_turn(wanted text) RETURNS bigint LANGUAGE plpgsql AS $$
 BEGIN
   -- Asks before the lock too, because a lock is a write.
-  IF EXISTS (SELECT FROM leased WHERE queue = wanted AND ordered) THEN
+  IF is_taken(wanted) THEN
     RETURN NULL;
   END IF;
   PERFORM FROM queue WHERE name = wanted FOR NO KEY UPDATE SKIP LOCKED;
-  IF NOT FOUND OR EXISTS (SELECT FROM leased WHERE queue = wanted AND ordered) THEN
+  IF NOT FOUND OR is_taken(wanted) THEN
     RETURN NULL;
   END IF;
   -- From the start: a message may have returned since the worker looked.
@@ -169,7 +175,14 @@ BEGIN
         this_family := t.family;
         share := ceil(16.0 / coalesce((SELECT consumers FROM consumers_of(t.queue)), 1));
       END IF;
-      first := CASE WHEN t.held < share THEN ordered_turn(t.queue) END;
+      IF t.held >= share THEN
+        first := NULL;
+      -- A worker that has the turn needs no lock: others see its earlier lease until they see the next one. If its last
+      -- look saw the message, it also saw all that were committed earlier.
+      ELSIF (SELECT pg_visible_in_snapshot(xid, nullif(encode(t.seen, 'escape'), '')::pg_snapshot)
+             FROM ready WHERE queue = t.queue AND seq = first) IS NOT TRUE THEN
+        first := ordered_turn(t.queue);
+      END IF;
       last := first;
       share := share - (first IS NOT NULL)::int;
     END IF;

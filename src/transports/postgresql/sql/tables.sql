@@ -57,7 +57,7 @@ BEGIN
     msg bigint PRIMARY KEY, owner bigint NOT NULL, seq bigint NOT NULL, jobs bigint NOT NULL, bytes bigint NOT NULL,
     returns bigint NOT NULL, steps bigint NOT NULL DEFAULT 0, ordered boolean NOT NULL,
     queue text COLLATE "C" NOT NULL);
-  CREATE UNIQUE INDEX ON leased (queue) WHERE ordered;
+  CREATE INDEX ON leased (queue, seq) WHERE ordered;
   -- A transport that consumes: see owners.sql.
   CREATE TABLE owner (
     owner bigint PRIMARY KEY, session bigint NOT NULL, server bigint NOT NULL, has_lock boolean NOT NULL,
@@ -115,8 +115,10 @@ BEGIN
   -- The key stays if the key `unless` exists.
   CREATE TYPE v1_released_key AS (ref bigint, key bytea, job bytea, unless bytea);
   -- `family` is the queue to which an ordered queue belongs, or empty. The worker has `held` of its ordered queues.
+  -- If the same round ends or releases a message of this ordered queue, `seen` is the snapshot of the worker's last look.
   CREATE TYPE v1_take AS (
-    queue text, place bigint, messages bigint, bytes bigint, at_least_one boolean, family text, held bigint);
+    queue text, place bigint, messages bigint, bytes bigint, at_least_one boolean, family text, held bigint,
+    seen bytea);
   -- `msg` is the job's message, or 0. `key` and `note` are set if the application chose the job's id.
   CREATE TYPE v1_cancellation AS (
     id bytea, time bigint, terminate boolean, msg bigint, removable boolean, key bytea, note bytea);
