@@ -70,6 +70,7 @@ nav:
       - dashboard.md
       - troubleshooting.md
   - Frameworks:
+      - transactions.md
       - django.md
       - fastapi.md
       - asyncio.md
@@ -81,6 +82,7 @@ nav:
       - deployment.md
       - monitoring.md
       - sqlite.md
+      - postgresql.md
       - rabbitmq.md
       - rabbitmq-clusters.md
       - redis.md
