@@ -237,7 +237,9 @@ class Spec:
     def compiled(self) -> Compiled:
         """Return the signature, compiled at the first use: annotations may name types defined after the task."""
         compiled = self._compiled
-        if compiled is None:
+        if compiled is None and isinstance(self._owner, Spec):
+            compiled = self._compiled = self._owner.compiled()  # a task may be sent only through `options`
+        elif compiled is None:
             from leveret._types.signature import compile_signature
 
             compiled = compile_signature(self.function, self.name, native=self.native, typed=self.typed)
