@@ -42,6 +42,7 @@ _METHODS = {
     "apply_async": "write {0}.options(delay=..., queue=...).send(...)",
     "chunks": "write {0}.send_many(...)",
     "delay": "write {0}.send(...)",
+    "delay_on_commit": "on PostgreSQL write {0}.options(transaction=connection).send(...)",
     "map": "write {0}.send_many(...)",
     "request": "write leveret.current_job()",
     "retry": "write raise leveret.RetryAfter(seconds)",

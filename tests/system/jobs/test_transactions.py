@@ -14,6 +14,7 @@ import leveret
 import psycopg
 import pytest
 from leveret._tasks.publishing import connection_of
+from leveret._tasks.spec import spec_of
 from leveret.testing import Engine
 from support.pages import blocks, write_file
 from support.paths import ROOT
@@ -304,3 +305,70 @@ def test_each_program_of_the_manual_ships_its_order(postgres, url, tmp_path):
         stack.callback(postgres.sql, "DROP TABLE orders")
         app = stack.enter_context(leveret.App(url))
         assert int(postgres.sql("SELECT count(*) FROM orders")) == ready(app)["default"] == len(programs) - 1
+
+
+def test_a_sender_of_a_waiting_duplicate_keeps_it_from_starting_until_the_commit(postgres, app, db):
+    postgres.sql("CREATE TABLE changes (number int)", role="app")
+
+    @app.task(unique_until="start")
+    def count_changes() -> int:
+        return int(postgres.sql("SELECT count(*) FROM changes"))
+
+    waiting = count_changes.send()
+    db.execute("INSERT INTO changes VALUES (1)")
+    assert count_changes.options(transaction=db).send().id == waiting.id
+    later = app.task(ship)
+    with app.worker(threads=2):
+        until(lambda: waiting.state() != "queued", "the worker has received the job")
+        assert later.send(1).result(30) == 1
+        db.commit()
+        assert waiting.result(PATIENCE) == 1
+
+
+def test_async_middleware_runs_in_the_senders_loop(postgres, url):
+    loops = []
+
+    class Notes(leveret.Middleware):
+        async def sending(self, _job):
+            loops.append(asyncio.get_running_loop())
+
+    async def main(task):
+        async with await psycopg.AsyncConnection.connect(postgres.url) as connection:
+            await task.options(transaction=connection).send_async(1)
+            await task.options(transaction=connection).send_many_async([(2,), (3,)])
+        assert loops == [asyncio.get_running_loop()] * 3
+
+    with leveret.App(url, middleware=[Notes()]) as app:
+        asyncio.run(main(app.task(ship)))
+        assert ready(app) == {"default": 2}
+
+
+@pytest.mark.parametrize("encoding", ["LATIN1", "SQL_ASCII"])
+def test_the_encoding_of_the_database_does_not_matter(postgres, encoding):
+    url = postgres.add_database(f"transaction_{encoding.lower()}", f"ENCODING '{encoding}' TEMPLATE template0")
+    with leveret.App(url) as app:
+        with psycopg.connect(url) as connection:
+            job = app.task(ship).options(transaction=connection, idempotency_key="兔").send(1, "兔")
+        with app.worker():
+            assert job.result(PATIENCE) == 1
+
+
+def test_the_connection_may_go_through_a_pooler(postgres, app):
+    with psycopg.connect(postgres.pooler(), prepare_threshold=None) as connection:
+        job = app.task(ship).options(transaction=connection).send(1)
+    assert job.state() == "queued"
+
+
+def test_a_job_that_is_too_large_leaves_the_transaction_usable(app, db):
+    sender = app.task(ship).options(transaction=db)
+    with pytest.raises(leveret.SendManyError, match="that a job may have") as caught:
+        sender.send_many([(1,), (2, "x" * (1 << 20)), (3,)])
+    assert caught.value.index == 1
+    db.commit()
+    assert ready(app) == {"default": 1}
+
+
+def test_the_signature_is_compiled_once_for_all_transactions(app, db):
+    task = app.task(ship)
+    first, second = (spec_of(task.options(transaction=db)) for _ in range(2))
+    assert first.compiled() is second.compiled()
