@@ -20,6 +20,8 @@ export interface Queue {
   running: Count | null;
   dead: Count | null;
   consumers: number | null;
+  /** Its counts above 10,000 are from an earlier question. */
+  approximate: boolean;
   oldest_s: number | null;
   in_per_s: number | null;
   out_per_s: number | null;

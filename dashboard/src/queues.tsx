@@ -31,6 +31,11 @@ export function queueColumns(waits?: Overview["waits"]): (Column<Queue> | undefi
       cell: (row) => (
         <>
           <Link to={{ view: "jobs", queue: row.queue }}>{row.queue}</Link>
+          {row.approximate && (
+            <span class="state" title="Numbers above 10,000 were counted a moment ago">
+              approximate
+            </span>
+          )}
           {row.paused && (
             <span class="state paused">
               paused

@@ -1,6 +1,7 @@
 """Leveret is a distributed task queue: your program sends a function call, and a worker process runs it.
 
-Jobs are stored in a SQLite file on one machine, or in RabbitMQ for many machines. Tasks are written in Python or C++.
+Jobs are stored in a SQLite file on one machine, or in PostgreSQL or RabbitMQ for many machines. Tasks are written in
+Python or C++.
 
 Example:
     >>> import leveret

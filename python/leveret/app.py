@@ -83,9 +83,10 @@ class App:
         """Create an app. This does not connect to the broker or create a file.
 
         Args:
-            url: `sqlite:///path`, `amqp://host`, `amqps://host` or `memory://`. Without it the app uses the environment
-                variable LEVERET_URL, or `url` in `[tool.leveret]` of the nearest pyproject.toml in this directory or
-                above. Otherwise it uses the file leveret.db next to that pyproject.toml, or in this directory.
+            url: `sqlite:///path`, `postgresql://host/database`, `amqp://host`, `amqps://host` or `memory://`. Without
+                it the app uses the environment variable LEVERET_URL, or `url` in `[tool.leveret]` of the nearest
+                pyproject.toml in this directory or above. Otherwise it uses the file leveret.db next to that
+                pyproject.toml, or in this directory.
             name: What tells the application from others on its broker: up to 64 letters, digits, `_` and `-`. By
                 default the outermost package of its tasks, or their module. Give it if two applications have the same.
             publish_deadline: Seconds or a timedelta after which a send without an answer raises `PublishUnknown`. By
@@ -96,9 +97,9 @@ class App:
                 Jobs that are sent while another send waits for its answer share a message anyway. By default the
                 configured value, or 0.
             results: A store for the results of jobs on RabbitMQ, so that other programs can read them by `app.job(id)`.
-                `redis://user:password@host:port/db` (`rediss://` with TLS) works for many machines, `sqlite:///path`
-                for one. Workers need the same setting. It can also be a part of the URL:
-                `amqp://host?results=redis://host`.
+                `redis://user:password@host:port/db` (`rediss://` with TLS) and `postgresql://host/database` work for
+                many machines, `sqlite:///path` for one. Workers need the same setting. It can also be a part of the
+                URL: `amqp://host?results=redis://host`.
             include: Modules, or their names, whose tasks (`@leveret.task`, `@leveret.native`) belong to this app. Names
                 are imported when a worker starts, or when such a task is first sent, which avoids import cycles.
             lifespan: A function that is called with the app in each worker process before the first job. It returns a
@@ -356,7 +357,7 @@ class App:
         if not client.capabilities()["fetch"]:
             raise Unsupported(
                 f"cannot look up job {id!r}: {client.where()} sends results only to the program that sent the job; "
-                'keep them in a store: App(results="redis://…") or App(results="sqlite:///…"), also for the workers'
+                'keep them in a store: App(results="redis://…"), postgresql://… or sqlite:///…, also for the workers'
             )
         from leveret._jobs.outcomes import Outcomes
 

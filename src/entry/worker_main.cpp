@@ -122,7 +122,7 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
   const auto add = [&app, &settings](const char* name, const std::string& variable, auto& value, const char* help) {
     return settings.emplace_back(setting{app.add_option(name, value, help + (" [" + variable + "]")), variable}).option;
   };
-  add("--url", "LEVERET_URL", options.url, "Broker: sqlite:///PATH, amqp://HOST, amqps://HOST");
+  add("--url", "LEVERET_URL", options.url, "Broker: sqlite:///PATH, postgresql://HOST/DATABASE, amqp[s]://HOST");
   add("--queue", "LEVERET_QUEUE", options.queues, "Queues to consume: a,b or repeated (default: those of the tasks)");
   add("--ordered", "LEVERET_ORDERED", options.ordered, "Queue whose jobs with keys are run too, in order; repeatable");
   add("--threads", "LEVERET_THREADS", options.threads, "Threads that run handlers (default: one a core)")

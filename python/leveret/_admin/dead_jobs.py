@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from leveret._admin.brokers import abilities
 from leveret._admin.jobs import NEWEST, page_for_all, records
 from leveret._admin.names import without_suspects
-from leveret._admin.queues import family, has_some, known_queues
+from leveret._admin.queues import family, has_some, known_queues, queues_to_search
 from leveret._admin.read_ahead import ahead
 from leveret._admin.search import Filter, dead_records
 from leveret._base.errors import NotFound
@@ -115,7 +115,7 @@ def list_dead(client: Client, meant: Filter, limit: int, search: Search) -> list
 
 def dead_with_id(client: Client, id_: str, queue: str | None = None) -> Iterator[DeadJob]:
     """Yield the dead jobs that an id may mean, of one queue or of all. Raises NotFound if there is no such queue."""
-    for name in [stats.name for stats in known_queues(client)] if queue is None else family(client, queue):
+    for name in [stats.name for stats in queues_to_search(client)] if queue is None else family(client, queue):
         with suppress(NotFound):
             yield from (job for _, job in _with_ids(client, name, Filter(ids=[id_])))
 

@@ -201,9 +201,11 @@ def _of_running(look: _Look) -> str:
     at = _running_at(look.workers, look.job.id)
     if at is not None:
         return at
-    holders = [worker.name for worker in look.workers if worker.pid == look.message.holder]
+    # Process ids repeat across machines, so a broker for several machines tells the name as well.
+    pid, name = look.message.holder, look.message.holder_name
+    holders = [worker.name for worker in look.workers if worker.pid == pid and name in {"", worker.name}]
     if not holders:
-        return _silent(f"worker, process {look.message.holder},", _KNOWN)
+        return _silent(f"worker {name}" if name else f"worker, process {pid},", _KNOWN)
     holder = f"Worker {holders[0]}" if len(holders) == 1 else "A worker"
     if is_ordered(look.job.queue):
         return f"{holder} has received it, and runs it after the jobs before it: those of an ordering key run in turn."

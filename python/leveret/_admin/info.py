@@ -17,7 +17,10 @@ __all__ = ["QueueInfo", "RunningJob", "WorkerInfo", "queues", "workers"]
 
 
 class QueueInfo(NamedTuple):
-    """A queue at the broker, as `App.queues` returns it. A count is None if the broker cannot tell."""
+    """A queue at the broker, as `App.queues` returns it. A count is None if the broker cannot tell.
+
+    On PostgreSQL, a count above 10,000 may be from an earlier call.
+    """
 
     name: str
     """The name of the queue."""

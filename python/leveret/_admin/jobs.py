@@ -179,6 +179,7 @@ class Message(msgspec.Struct, frozen=True):
     jobs_before: int | None
     more_before: bool
     holder: int
+    holder_name: str
     holder_gone: bool
 
     def read(self, queue: str, state: str) -> Iterator[tuple[int, Job]]:

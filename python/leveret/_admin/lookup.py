@@ -12,7 +12,8 @@ import msgspec
 
 from leveret._admin.brokers import abilities
 from leveret._admin.jobs import DeadJob, Outcome, browse, messages
-from leveret._admin.queues import family, has_some, known_queues, stats_of
+from leveret._admin.names import main_queue
+from leveret._admin.queues import family, has_some, known_queues, queues_to_search, stats_of
 from leveret._admin.read_ahead import ahead
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made
@@ -147,8 +148,9 @@ def _cancellable(client: Client, id_: str) -> str:
             if alone and job.state != "running":
                 return f"{message.id}/1"
     raise ValueError(
-        f'cannot cancel "{id_}": a job with an id of its own can be cancelled only on SQLite, while it waits alone in '
-        f"its message; see leveret jobs show {id_}. If the application chose the id, write {id_}/1"
+        f'cannot cancel "{id_}": a job with an id of its own can be cancelled only on SQLite and PostgreSQL, while it '
+        f"waits alone in its message; see leveret jobs show {id_}. If the application chose the id, "
+        f"write {id_}/1"
     )
 
 
@@ -189,9 +191,11 @@ def _candidates(client: Client, id_: str, queues: list[QueueStats]) -> Iterator[
 
 def _queues(client: Client, queue: str | None) -> list[QueueStats]:
     """Return the statistics of all queues, with the job's queue first."""
-    every = known_queues(client)
+    every = queues_to_search(client)
     if queue is None:
         return every
+    if abilities(client).lists_queues:
+        return sorted(every, key=lambda stats: main_queue(stats.name) != main_queue(queue))
     first: list[str] = []
     with suppress(NotFound):
         first = family(client, queue)
@@ -207,7 +211,7 @@ def _by_message(
     for stats in queues:
         for state in _WAITING:
             # A due message is ready, but counted as delayed until a worker checks the queue.
-            if has_some(client, stats, state) or (state == "queued" and stats.delayed):
+            if has_some(client, stats, state) or (state == "queued" and stats.delayed != 0):
                 for message in browse(client, stats.name, state, 1, sought):
                     found = (job for _, job in message.read(stats.name, state) if job.id == id_)
                     yield from ((job, message) for job in found)
@@ -219,7 +223,7 @@ def _by_line(client: Client, id_: str) -> Iterator[tuple[Job, Message]]:
     part = max(re.split(r"[^\w.-]", id_, flags=re.ASCII), key=len).encode()
     places = (
         (stats.name, state, message)
-        for stats in known_queues(client)
+        for stats in queues_to_search(client)
         for state in _WAITING
         for message in messages(client, stats.name, state)
     )

@@ -85,6 +85,7 @@ def _total(client: Client, name: str, parts: list[Queue]) -> QueueTotal:
         running=_sum(part.running for part in parts),
         dead=_sum(part.dead for part in parts if not is_priority(part.name) and not is_suspects(part.name)),
         consumers=max((part.consumers for part in parts if part.consumers is not None), default=None),
+        approximate=any(part.approximate for part in parts),
         paused=parts[0].paused,
         paused_until=parts[0].paused_until,
         oldest_s=max((round(wait, 1) for wait in waits if wait is not None), default=None),

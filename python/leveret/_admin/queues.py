@@ -24,6 +24,7 @@ from leveret._admin.pauses import paused_queues
 from leveret._admin.queue_notes import notes_of
 from leveret._admin.workers import workers
 from leveret._base.errors import NotFound
+from leveret._jobs.state import glance
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -44,6 +45,7 @@ __all__ = [
     "maybe",
     "oldest_wait",
     "prioritized",
+    "queues_to_search",
     "shards",
     "stats_of",
     "with_pauses",
@@ -72,6 +74,8 @@ class QueueStats:
     running: int | None = None
     dead: int | None = None
     consumers: int | None = None
+    approximate: bool = False
+    """Whether its counts above 10,000 are from an earlier question."""
 
     @property
     def is_part(self) -> bool:
@@ -113,7 +117,18 @@ class Queue(QueueStats):
 
 def stats_of(client: Client, name: str) -> list[QueueStats]:
     """Return the statistics of one queue, or of all for an empty name. Raises NotFound."""
-    return [QueueStats(each["queue"], **{key: each[key] for key in _COUNTS}) for each in client.stats(name)]
+    return _read(client.stats(name))
+
+
+def _read(found: list[dict[str, Any]]) -> list[QueueStats]:
+    return [QueueStats(each["queue"], **{key: each[key] for key in _COUNTS}) for each in found]
+
+
+def queues_to_search(client: Client) -> list[QueueStats]:
+    """Return the queues of `known_queues`, for a caller that needs no counts: they tell only where nothing is."""
+    if not abilities(client).lists_queues:
+        return known_queues(client)
+    return [stats for stats in _read(glance(client)) if stats.dead != 0 or not is_notice(stats.name)]
 
 
 def list_queues(client: Client, named: Iterable[str] = (), *, likely: Iterable[str] = ()) -> list[Queue]:

@@ -165,7 +165,10 @@ def _is_text(value: Any) -> bool:
 
 _ALL = (
     Key(
-        "url", "text", None, "The broker: sqlite:///PATH, amqp://HOST, amqps://HOST; leveret.db next to pyproject.toml"
+        "url",
+        "text",
+        None,
+        "The broker: sqlite:///PATH, postgresql://HOST/DATABASE, amqp[s]://HOST; leveret.db next to pyproject.toml",
     ),
     Key("queue", "names", None, "Queues that a worker consumes; those of its tasks"),
     Key("ordered", "names", None, "Queues whose jobs with keys a worker runs too, in order; those of its tasks"),

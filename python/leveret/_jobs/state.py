@@ -10,13 +10,22 @@ from leveret._base.errors import NotFound
 if TYPE_CHECKING:
     from leveret._core import Client
 
-__all__ = ["REPLAYED", "is_reported", "missing", "whereabouts"]
+__all__ = ["REPLAYED", "glance", "is_reported", "missing", "whereabouts"]
 
 REPLAYED = "replayed"
 """The state of a dead job that was returned to its queue and has not finished since."""
 
 _STATES = {"delayed": "scheduled", "ready": "queued", "running": "running"}
 """The state of a job for each place where its message can be."""
+
+_FEW_QUEUES = 20
+
+
+def glance(client: Client) -> list[dict[str, Any]]:
+    """Return the statistics of all queues, to search them. A count is None if the broker saved itself the counting."""
+    found = client.stats("", counts=False)
+    # With many queues, counting costs less than searching the empty ones.
+    return client.stats("") if len(found) > _FEW_QUEUES and found[0]["running"] is None else found
 
 
 def whereabouts(client: Client, queue: str, job: str) -> str:
@@ -33,7 +42,7 @@ def whereabouts(client: Client, queue: str, job: str) -> str:
     if not client.capabilities()["browse_live"]:
         return "pending"
     message = job.rpartition("/")[0]
-    every = [each["queue"] for each in client.stats("") if each["ready"] or each["delayed"] or each["running"]]
+    every = [each["queue"] for each in glance(client) if any(each[where] != 0 for where in _STATES)]
     # In the order in which a message passes through these states, so that a message that moves is not missed.
     for where, state in _STATES.items():
         for name in [queue] if queue else every:
@@ -73,7 +82,7 @@ def missing(client: Client, queue: str, job: str) -> str:
 def _workers(client: Client, queue: str) -> str:
     """Return how many workers take jobs of a queue, if the broker can tell."""
     try:
-        stats = client.stats(queue)
+        stats = client.stats(queue, counts=False)
     except Exception as error:  # noqa: BLE001 - the error goes into the text
         return f'; cannot find out whether a worker takes jobs of queue "{queue}": {error}'
     consumers = stats[0]["consumers"] if stats else None

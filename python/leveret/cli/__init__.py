@@ -43,7 +43,7 @@ COMMANDS = {
     "check": "Compare C++ tasks with their declarations in Python.",
     "backup": "Copy a SQLite file that is in use.",
     "recover": "Save the jobs of a damaged SQLite file.",
-    "setup": "Create queues and policies on RabbitMQ.",
+    "setup": "Prepare PostgreSQL or RabbitMQ.",
     "demo": "Run 10,000 jobs and check every result.",
     "bench": "Measure how fast this machine sends and runs jobs.",
     "completion": "Print the Tab completion for bash or zsh.",
@@ -132,7 +132,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     _open_standard_files()
     trim_variables()
     words = list(sys.argv[1:] if arguments is None else arguments)
-    if arguments is None and any("://" in word and ("@" in word or "%40" in word) for word in words):
+    if arguments is None and any(map(_may_have_password, words)):
         from leveret.cli._arguments import hide_passwords
 
         hide_passwords()
@@ -144,6 +144,10 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
         at = words.index("--")
         words, rest = words[:at], words[at + 1 :]
     sys.exit(_run(words, rest))
+
+
+def _may_have_password(word: str) -> bool:
+    return "://" in word and ("@" in word or "%40" in word or "?" in word)
 
 
 def _open_standard_files() -> None:
@@ -173,13 +177,20 @@ def _run(words: list[str], rest: list[str]) -> int:
     except (click.exceptions.Abort, KeyboardInterrupt):
         return _complain(name, "interrupted", FAILED)
     except click.ClickException as error:
-        return _complain(name, _usage_text(name, error), error.exit_code)
+        return _complain(name, _without_passwords(_usage_text(name, error), words), error.exit_code)
     except Exception as error:
         found = _exit_code(error)
         if found is None:
             raise  # a bug in Leveret, so show the traceback
-        return _complain(name, str(error), found)
+        return _complain(name, _without_passwords(str(error), words), found)
     return code if isinstance(code, int) else 0
+
+
+def _without_passwords(text: str, words: list[str]) -> str:
+    """Return an error's text for printing. It may repeat a URL that was given in place of a file or a name."""
+    from leveret.cli._arguments import without_passwords
+
+    return without_passwords(text, filter(_may_have_password, words))
 
 
 def _usage_text(name: str, error: click.ClickException) -> str:

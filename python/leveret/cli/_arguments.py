@@ -1,18 +1,41 @@
-"""Hides passwords in this program's arguments from other users of the machine."""
+"""Hides passwords in this program's arguments from other users of the machine, and from its errors."""
 
 from __future__ import annotations
 
 import ctypes
+import os
 import re
 from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-__all__ = ["hide_passwords"]
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+__all__ = ["hide_passwords", "without_passwords"]
 
 # Also in a url that is a parameter of another one, with its signs as they are or percent-encoded.
 _PASSWORD = re.compile(
     rb"((?::|%3a)(?:/|%2f){2}(?:(?!%40|%2f)[^/@\0])*?(?::|%3a))(?!%2f)([^/@\0]+)(?=@|%40)", re.IGNORECASE
 )
+# PostgreSQL's ?password= and ?sslpassword=, and ?oauth_client_secret=.
+_PARAMETER = re.compile(rb"((?:[?&]|%3f|%26)\w*(?:password|secret)(?:=|%3d))([^&\0]+)", re.IGNORECASE)
+
+
+def _passwords(text: bytes) -> Iterator[re.Match[bytes]]:
+    """Yield matches whose second group is a password, and whose first is the text before it."""
+    yield from _PASSWORD.finditer(text)
+    yield from _PARAMETER.finditer(text)
+
+
+def without_passwords(text: str, arguments: Iterable[str]) -> str:
+    """Return a text without the passwords of the arguments that it repeats."""
+    for found in _passwords(os.fsencode("\0".join(arguments))):
+        # Without "://", because a path has only one slash there.
+        before, password = os.fsdecode(found[1]).removeprefix("://"), os.fsdecode(found[2])
+        for written in (password, repr(password)[1:-1]):
+            text = text.replace(before + written, f"{before}***")
+    return text
 
 
 def hide_passwords() -> None:
@@ -27,5 +50,5 @@ def hide_passwords() -> None:
         if not 0 < start < end:
             return
         shown = Path("/proc/self/cmdline").read_bytes()[: end - start]
-        for found in _PASSWORD.finditer(shown):
+        for found in _passwords(shown):
             ctypes.memset(start + found.start(2), ord("*"), len(found[2]))

@@ -29,10 +29,12 @@ else:
 __all__ = [
     "Names",
     "Seconds",
+    "SqliteFile",
     "Word",
     "as_json",
     "client",
     "count",
+    "counts",
     "emit",
     "first_line",
     "in_table",
@@ -62,6 +64,8 @@ MOST_THREADS = 4096
 MOST_PROCESSES = 256
 MOST_CONCURRENCY = 100_000
 
+_COUNTED_EXACTLY = 10_000
+
 _LONG_NAME, _BEGINNING = 36, 10
 """Characters of a worker's name in a table, and how many of them are its first ones."""
 
@@ -73,8 +77,8 @@ url_option = click.option(
     "--url",
     envvar="LEVERET_URL",
     metavar="URL",
-    help="The broker: sqlite:///PATH, amqp://HOST[,HOST]... or amqps://HOST. Default: leveret.db next to "
-    "pyproject.toml, or in this directory.",
+    help="The broker: sqlite:///PATH, postgresql://HOST/DATABASE, amqp://HOST[,HOST]... or amqps://HOST. Default: "
+    "leveret.db next to pyproject.toml, or in this directory.",
 )
 as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
 
@@ -115,6 +119,22 @@ class Word(_Choice):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Read a value."""
         return super().convert(config.word(value), param, ctx)
+
+
+class SqliteFile(click.Path):
+    """The type of a SQLite file that exists."""
+
+    def __init__(self) -> None:
+        """Make it."""
+        super().__init__(exists=True, dir_okay=False, path_type=Path)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Read a value."""
+        if "://" in str(value) and not Path(value).exists():
+            self.fail(
+                "give the path of a SQLite file, not a URL. For PostgreSQL use pg_dump and pg_restore.", param, ctx
+            )
+        return super().convert(value, param, ctx)
 
 
 def point_in_time(text: str) -> datetime:
@@ -188,7 +208,8 @@ def shared_url(url: str | None) -> str:
     url = broker_url(url)
     if is_in_process(url):
         raise ValueError(
-            f"cannot open {url}: only the process that created its queues has them; use a sqlite:/// or amqp:// URL"
+            f"cannot open {url}: only the process that created its queues has them; use a sqlite:///, postgresql:// or "
+            "amqp:// URL"
         )
     return url
 
@@ -219,6 +240,11 @@ def pause_text(queue: Queue) -> str:
         return "-"
     until = queue.paused_until
     return "yes" if until is None else f"until {datetime.fromtimestamp(until / 1000).astimezone():%Y-%m-%d %H:%M}"
+
+
+def counts(queue: Queue, *values: int | None) -> list[int | str | None]:
+    """Return what a table shows of a queue's counts: ~ marks those that the broker has not counted again."""
+    return [f"~{each:,}" if queue.approximate and (each or 0) > _COUNTED_EXACTLY else each for each in values]
 
 
 def job_ids(_context: click.Context, _parameter: click.Parameter, value: Any) -> Any:
@@ -281,7 +307,7 @@ def print_table(header: Sequence[str], rows: Sequence[Sequence[Any]], *, title: 
 
     if title is not None:
         print(title)
-    number = re.compile(r"[\d.,]+|-").fullmatch
+    number = re.compile(r"~?[\d.,]+|-").fullmatch
     cells = [[cell_text(cell) for cell in row] for row in rows]
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False)
     for i, name in enumerate(header):

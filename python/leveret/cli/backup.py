@@ -12,7 +12,7 @@ __all__ = ["command"]
 
 
 @click.command("backup", epilog="Example: leveret backup leveret.db /var/backups/leveret-monday.db")
-@click.argument("file", metavar="FILE", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("file", metavar="FILE", type=_common.SqliteFile())
 @click.argument("new", metavar="NEW", type=click.Path(path_type=Path))
 @_common.as_json
 def command(file: Path, new: Path, as_json: bool) -> None:

@@ -22,7 +22,7 @@ dependencies = ["leveret"]
 test = ["pytest"]
 
 [tool.leveret]
-url = "sqlite:///leveret.db"    # next to this file; for many machines: amqp://user:password@host
+url = "sqlite:///leveret.db"    # next to this file; for many machines: postgresql://… or amqp://…
 max_retries = 3
 """
 

@@ -31,7 +31,16 @@ def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, as
     else:
         header = ["queue", "ready", "ready jobs", "delayed", "running", "dead", "consumers"]
         shown = list(filter(_common.in_table, found))
-        rows = [[q.name, q.ready, q.ready_jobs, q.delayed, q.running, q.dead, q.consumers] for q in shown]
+        rows = [
+            [
+                q.name,
+                *_common.counts(q, q.ready, q.ready_jobs, q.delayed),
+                q.running,
+                *_common.counts(q, q.dead),
+                q.consumers,
+            ]
+            for q in shown
+        ]
         if any(queue.paused for queue in shown):
             header.append("paused")
             rows = [[*row, _common.pause_text(queue)] for row, queue in zip(rows, shown, strict=True)]

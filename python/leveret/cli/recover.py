@@ -15,7 +15,7 @@ _SHOWN = 10
 
 
 @click.command("recover", epilog="Example: leveret recover leveret.db --to saved.db")
-@click.argument("file", metavar="FILE", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("file", metavar="FILE", type=_common.SqliteFile())
 @click.option(
     "--to", "new", metavar="NEW", type=click.Path(path_type=Path), help="The new file. Default: FILE-recovered."
 )

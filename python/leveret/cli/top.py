@@ -144,8 +144,10 @@ class _View:
 
     def _queue(self, queue: Queue, now: float) -> _QueueRow:
         waiting = queue.ready + (queue.delayed or 0) + (queue.running or 0)
-        before = self._last.get(queue.name)
-        self._last[queue.name] = (now, waiting)
+        # An approximate count stands still, and then jumps.
+        before = None if queue.approximate else self._last.get(queue.name)
+        if not queue.approximate:
+            self._last[queue.name] = (now, waiting)
         change = None if before is None or now <= before[0] else round((waiting - before[1]) / (now - before[0]), 1)
         oldest = oldest_wait(self._broker, queue.name)
         return _QueueRow(queue, None if oldest is None else round(oldest, 3), change)
@@ -168,12 +170,11 @@ def _tables(facts: _Facts, workers_shown: int) -> list[tuple[list[str], list[lis
     queues = [
         [
             q.name,
-            q.ready,
-            q.ready_jobs,
+            *_common.counts(q, q.ready, q.ready_jobs),
             "-" if oldest is None else duration(oldest),
-            q.delayed,
+            *_common.counts(q, q.delayed),
             q.running,
-            q.dead,
+            *_common.counts(q, q.dead),
             q.consumers,
             "-" if change is None else f"{change:+,.1f}",
         ]
