@@ -66,7 +66,7 @@ class Database:
 
     def script(self, queues: Iterable[str], roles: Mapping[str, Iterable[str]]) -> str:
         """Return the SQL that creates or upgrades the schema, creates queues, and gives rights to each part's roles."""
-        calls = [f"v1_declare({literal(queue)})" for queue in queues]
+        calls = [f"v1_declare(database_id(), {literal(queue)})" for queue in queues]
         calls += [f"allow({literal(role)}, {literal(part)})" for part, names in roles.items() for role in names]
         lines = "".join(f'SELECT "{self.schema}".{call};\n' for call in calls)
         return f"BEGIN;\n{_core.postgresql_setup_script(self.url)}{lines}COMMIT;\n"
