@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 import subprocess
 from pathlib import Path
+from urllib.request import urlopen
 
 import leveret as library
 import pytest
-from leveret import _core
+from leveret import _core, dashboard
 from leveret._admin import diagnose
 from leveret._admin.brokers import kind_of
 from leveret._admin.lookup import find_job
@@ -93,6 +94,20 @@ def test_demo_and_bench_run_and_show_no_password(secret_url, command):
     done = leveret(command, "--url", secret_url, "--jobs", "300", "--json")
     assert json.loads(done.stdout)["url"].startswith("postgresql://")
     assert PASSWORD not in done.stdout + done.stderr
+
+
+def test_the_dashboard_and_its_history_show_no_password(secret_url, tmp_path):
+    with library.App(secret_url) as app, dashboard.serve(app, port=0, history=tmp_path / "history.db") as page:
+
+        def read(name):
+            with urlopen(f"{page.address}data/{name}") as answer:  # noqa: S310 - this test's own server
+                return answer.read().decode()
+
+        app.send_task("greet", queue="mail")
+        until(lambda: '"mail"' in read("queues"), "the queue is shown")
+        assert json.loads(read("about"))["broker"].startswith("postgresql://")
+        assert PASSWORD not in "".join(map(read, ["about", "queues", "jobs", "job?id=" + app.send_task("greet").id]))
+    assert not any(PASSWORD.encode() in file.read_bytes() for file in tmp_path.glob("history.db*"))
 
 
 def test_counts_from_an_earlier_question_are_marked(postgres):
