@@ -83,7 +83,7 @@ class TransactionSend:
         """Do what `Sender.send_async` describes."""
         import asyncio
 
-        self._begin(self._connection.connected or await asyncio.to_thread(self._connection.client))
+        await self._begin_async()
         one = await self._spec.prepared_async(args, kwargs)
         jobs = [_written(one)]
         made = self._client.query_to_send(self._writer, jobs, self._spec.settings.want_results, wait=False)
@@ -107,10 +107,18 @@ class TransactionSend:
             callers_loop.set(loop)  # async middleware runs there
             return self._next_query(jobs)
 
-        self._begin(self._connection.connected or await asyncio.to_thread(self._connection.client))
+        await self._begin_async()
         while query := await asyncio.to_thread(next_query, asyncio.get_running_loop()):
             await self._run_async(query)
         return self._jobs()
+
+    async def _begin_async(self) -> None:
+        import asyncio
+
+        client = self._connection.connected
+        if client is None:
+            client = await asyncio.to_thread(self._connection.client)
+        self._begin(client)
 
     def _begin(self, client: _core.Client, async_method: str = "") -> None:
         """Check what can be checked without a query. A caller that cannot await names the method that can."""
