@@ -189,7 +189,7 @@ void driver::run() {
         next = std::min(next, due);
         has_work = has_work || each->has_work();
       }
-      if (session_ && now() >= connect_at_ + kMaxReconnectPause) failures_ = 0;
+      if (session_ && (next > now() || now() >= connect_at_ + kMaxReconnectPause)) failures_ = 0;
       if (was_closing && (!has_work || is_past_close({}))) break;
       // It connects again even without work, so that its health is known.
       const bool connects = !session_ && (next <= now() || how_it_is().state == health_state::connecting);
