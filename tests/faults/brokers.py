@@ -6,17 +6,20 @@ import sqlite3
 import subprocess
 import sys
 from abc import ABC, abstractmethod
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from support.postgresql_server import PostgresServer
+from support.proxy import ProxyProcess
 from support.rabbitmq_node import RabbitNode
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
-__all__ = ["FaultyBroker", "FaultyRabbit", "FaultySqlite"]
+    Fault = Callable[[random.Random, Callable[[float], object]], None]
+
+__all__ = ["FaultyBroker", "FaultyPostgres", "FaultyRabbit", "FaultySqlite"]
 
 _TRANSACTION = """if True:
     import sqlite3, sys, time
@@ -26,7 +29,12 @@ _TRANSACTION = """if True:
     time.sleep(float(sys.argv[3]))
     db.execute("ROLLBACK")
 """
-_PROXY = Path(__file__).resolve().parent.parent / "support/proxy.py"
+_STRAYS = """
+SET search_path = leveret;
+WITH state AS (SELECT msg FROM ready UNION ALL SELECT msg FROM delayed UNION ALL SELECT msg FROM leased)
+SELECT count(*) FROM body FULL JOIN (SELECT msg, count(*) AS states FROM state GROUP BY msg) counted USING (msg)
+WHERE id IS NULL OR states IS DISTINCT FROM 1
+"""
 
 
 class FaultyBroker(ABC):
@@ -46,8 +54,16 @@ class FaultyBroker(ABC):
         """The URL for the final checks, which bypasses any proxy."""
 
     @abstractmethod
-    def faults(self) -> dict[str, tuple[float, Callable[[random.Random, Callable[[float], object]], None]]]:
+    def faults(self) -> dict[str, tuple[float, Fault]]:
         """Return a weight and a function for each fault's name. The function returns when the fault is over."""
+
+    def single_faults(self) -> dict[str, Fault]:
+        """Return the faults that each run has once, in its middle."""
+        return {}
+
+    def integrity(self) -> str:
+        """Return "ok", or what is wrong with the stored data."""
+        return "ok"
 
     @abstractmethod
     def empty(self) -> None:
@@ -82,7 +98,7 @@ class FaultySqlite(FaultyBroker):
         """The same as `url`."""
         return self.url
 
-    def faults(self) -> dict[str, tuple[float, Callable[[random.Random, Callable[[float], object]], None]]]:
+    def faults(self) -> dict[str, tuple[float, Fault]]:
         """Return the faults that another program or a person can cause in the file."""
         return {
             "sidecar lost": (0.5, self._lose_sidecar),
@@ -122,63 +138,26 @@ class FaultySqlite(FaultyBroker):
             db.close()
 
 
-class FaultyRabbit(FaultyBroker):
-    """A private RabbitMQ node behind a proxy."""
-
-    heals_within = 25.0  # two heartbeats and 5 s
+class FaultyServer(FaultyBroker):
+    """A broker that programs reach through proxies."""
 
     def __init__(self) -> None:
         """Make it; `start` starts it."""
-        self._node = RabbitNode()
-        self._proxy: subprocess.Popen[str] | None = None
-        self._port = 0
-        self._paused = False
-
-    def start(self) -> None:
-        """Start the node and the proxy."""
-        self._node.start()
-        self._proxy = subprocess.Popen(
-            [sys.executable, str(_PROXY), str(self._node.port)],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-        )
-        assert self._proxy.stdout is not None
-        self._port = int(self._proxy.stdout.readline())
-
-    @property
-    def url(self) -> str:
-        """The node's URL through the proxy."""
-        return f"amqp://guest:guest@127.0.0.1:{self._port}/"
-
-    @property
-    def direct_url(self) -> str:
-        """The node's URL without the proxy."""
-        return self._node.url
+        self._proxies: list[ProxyProcess] = []
 
     def tell(self, command: str) -> None:
-        """Give the proxy a command."""
-        proxy = self._proxy
-        assert proxy is not None
-        assert proxy.stdin is not None
-        assert proxy.stdout is not None
-        proxy.stdin.write(command + "\n")
-        proxy.stdin.flush()
-        answer = proxy.stdout.readline()
-        assert answer.startswith("ok"), f"the proxy answered {answer!r} to {command!r}"
+        """Give the proxies a command."""
+        for proxy in self._proxies:
+            proxy.tell(command)
 
-    def faults(self) -> dict[str, tuple[float, Callable[[random.Random, Callable[[float], object]], None]]]:
-        """Return the network and server faults."""
+    def faults(self) -> dict[str, tuple[float, Fault]]:
+        """Return the faults of the network."""
         return {
             "connections reset": (3.0, lambda _chance, _wait: self.tell("reset")),
             "connections closed": (1.0, lambda _chance, _wait: self.tell("close")),
             "cut after some bytes": (3.0, lambda chance, _wait: self.tell(f"cut {chance.randrange(1, 20_000)}")),
             "network stalls": (2.0, self._stall),
             "network lost": (0.6, self._lose),
-            "server stalls": (1.0, self._pause),
-            "server killed": (0.25, self._kill),
-            "server restarted": (0.25, self._restart),
-            "memory alarm": (0.2, self._alarm),
         }
 
     def _stall(self, chance: random.Random, wait: Callable[[float], object]) -> None:
@@ -193,6 +172,53 @@ class FaultyRabbit(FaultyBroker):
         self.tell("reset")
         self.tell("pass")
         self.tell("accept")
+
+    def heal(self) -> None:
+        """Let the proxies forward again."""
+        for command in ("pass", "accept"):
+            self.tell(command)
+
+    def stop(self) -> None:
+        """End the proxies."""
+        while self._proxies:
+            self._proxies.pop().stop()
+
+
+class FaultyRabbit(FaultyServer):
+    """A private RabbitMQ node behind a proxy."""
+
+    heals_within = 25.0  # two heartbeats and 5 s
+
+    def __init__(self) -> None:
+        """Make it; `start` starts it."""
+        super().__init__()
+        self._node = RabbitNode()
+        self._paused = False
+
+    def start(self) -> None:
+        """Start the node and the proxy."""
+        self._node.start()
+        self._proxies.append(ProxyProcess(self._node.port))
+
+    @property
+    def url(self) -> str:
+        """The node's URL through the proxy."""
+        return f"amqp://guest:guest@127.0.0.1:{self._proxies[0].port}/"
+
+    @property
+    def direct_url(self) -> str:
+        """The node's URL without the proxy."""
+        return self._node.url
+
+    def faults(self) -> dict[str, tuple[float, Fault]]:
+        """Return the network and server faults."""
+        return {
+            **super().faults(),
+            "server stalls": (1.0, self._pause),
+            "server killed": (0.25, self._kill),
+            "server restarted": (0.25, self._restart),
+            "memory alarm": (0.2, self._alarm),
+        }
 
     def _pause(self, chance: random.Random, wait: Callable[[float], object]) -> None:
         self._node.pause()
@@ -224,14 +250,95 @@ class FaultyRabbit(FaultyBroker):
         if self._paused:
             self._node.resume()
             self._paused = False
-        for command in ("pass", "accept"):
-            self.tell(command)
+        super().heal()
 
     def stop(self) -> None:
         """End proxy and node."""
-        if self._proxy is not None and self._proxy.stdin is not None and self._proxy.stdout is not None:
-            with suppress(OSError):
-                self._proxy.stdin.close()
-            self._proxy.wait()
-            self._proxy.stdout.close()
+        super().stop()
         self._node.stop()
+
+
+class FaultyPostgres(FaultyServer):
+    """A private PostgreSQL server and its synchronous replica, each behind a proxy."""
+
+    heals_within = 20.0  # the 15 s that a statement may stay without an answer, and 5 s
+
+    def __init__(self) -> None:
+        """Make it; `start` starts it."""
+        super().__init__()
+        # The role's commits would be lost in a crash, unless Leveret asks for more.
+        self._first = PostgresServer("wal_retrieve_retry_interval = 100ms", "synchronous_commit = off")
+        self._primary = self._replica = self._first
+        self._strays = 0
+
+    def start(self) -> None:
+        """Start the servers and the proxies."""
+        self._first.start()
+        self._replica = self._first.replica()
+        self._proxies += [ProxyProcess(self._first.port), ProxyProcess(self._replica.port)]
+
+    @property
+    def url(self) -> str:
+        """The URL with both proxies."""
+        return f"postgresql://app@{','.join(f'127.0.0.1:{proxy.port}' for proxy in self._proxies)}/app"
+
+    @property
+    def direct_url(self) -> str:
+        """The URL of the server that is the primary now."""
+        return self._primary.url
+
+    def faults(self) -> dict[str, tuple[float, Fault]]:
+        """Return the network and server faults."""
+        return {
+            **super().faults(),
+            "answer cut": (3.0, self._cut_answer),
+            "sessions ended": (1.0, lambda _chance, _wait: self._end_sessions()),
+            "server stalls": (1.0, self._pause),
+            "server killed": (1.0, lambda _chance, _wait: self._kill()),
+            "server restarted": (0.5, lambda _chance, _wait: self._primary.restart()),
+        }
+
+    def single_faults(self) -> dict[str, Fault]:
+        """Return a crash, which every run should have, and the failover."""
+        return {
+            "server killed": lambda _chance, _wait: self._kill(),
+            "failover": lambda _chance, _wait: self._fail_over(),
+        }
+
+    def _cut_answer(self, chance: random.Random, _wait: Callable[[float], object]) -> None:
+        self.tell(f"cut-at down {chance.randrange(200)} 1 {chance.choice(('v1_publish(', 'v1_round('))}")
+
+    def _end_sessions(self) -> None:
+        self._primary.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'")
+
+    def _pause(self, chance: random.Random, wait: Callable[[float], object]) -> None:
+        server = chance.choice((self._primary, self._replica))
+        server.pause()
+        try:
+            wait(chance.uniform(0.1, 2))
+        finally:
+            server.resume()
+
+    def _kill(self) -> None:
+        self._primary.kill()
+        self._primary.start()
+
+    def _fail_over(self) -> None:
+        self._primary.kill()
+        self._replica.promote()
+        self._primary = self._replica
+
+    def empty(self) -> None:
+        """Drop the schema."""
+        self.integrity()
+        self._primary.sql("DROP SCHEMA leveret CASCADE")
+
+    def integrity(self) -> str:
+        """Return "ok" if each message was in exactly one state, now and when the schema was dropped."""
+        self._strays += int(self._primary.sql(_STRAYS))
+        return f"{self._strays} messages have no body, or not exactly one state" if self._strays else "ok"
+
+    def stop(self) -> None:
+        """End the proxies and the servers."""
+        super().stop()
+        self._first.stop()

@@ -4,6 +4,7 @@
 
 It sends batches of all sizes, some with ordering keys, and single jobs from several threads. Once the file CALM_OVER
 exists, it sometimes sends a job that crashes its process. INDEX is even; jobs with ordering keys use INDEX + 1.
+On PostgreSQL it also sends in transactions, which commit or roll back after later jobs have run.
 """
 
 from __future__ import annotations
@@ -13,10 +14,12 @@ import signal
 import sys
 import threading
 import time
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import leveret
+import psycopg
 
 from faults.history import NUMBERS, Log, key_of
 
@@ -26,6 +29,8 @@ if TYPE_CHECKING:
 THREADS = 4
 CRASHES = 1 / 500
 """The fraction of single jobs that crash their process."""
+TRANSACTIONS = 1 / 10
+"""The fraction of sends that are followed by one in a transaction."""
 SHARDS = 3
 """Queues that the native jobs without keys are spread over."""
 PYTHON_QUEUE = "-python"
@@ -46,6 +51,8 @@ class Producer:
         """Open nothing yet."""
         self.app = leveret.App(url, publish_deadline=20, batch_bytes=2_048)
         self.ordered_app = leveret.App(url, publish_deadline=20, batch_bytes=2_048)
+        self._url = url
+        self._transactions: list[threading.Thread] = []
         self._effects = effects
         self._log = log
 
@@ -72,6 +79,8 @@ class Producer:
 
     def close(self) -> None:
         """Wait for unfinished sends."""
+        for thread in self._transactions:
+            thread.join()
         self.app.close(20)
         self.ordered_app.close(20)
 
@@ -103,6 +112,29 @@ class Producer:
             self._log.note("unknown", number, 1)
         else:
             self._log.note("ok", number, 1)
+
+    def send_in_transaction(self, first: int, count: int, seconds: float, *, commits: bool) -> None:
+        """Start a thread that sends a batch in a transaction, and ends the transaction after `seconds`."""
+
+        def send() -> None:
+            outcome = "fail"
+            self._log.note("invoke" if commits else "fail", first, count)
+            try:
+                with closing(psycopg.connect(self._url, target_session_attrs="read-write")) as connection:
+                    connection.execute("SET synchronous_commit = on")
+                    jobs = [(self._effects, first + i) for i in range(count)]
+                    self.effect.options(transaction=connection).send_many(jobs)
+                    time.sleep(seconds)
+                    if commits:
+                        outcome = "unknown"
+                        connection.commit()
+                        outcome = "ok"
+            except (psycopg.Error, leveret.Error) as error:
+                print(f"a transaction failed: {error}", file=sys.stderr)
+            self._log.note(outcome, first, count)
+
+        self._transactions = [*filter(threading.Thread.is_alive, self._transactions), threading.Thread(target=send)]
+        self._transactions[-1].start()
 
     def send_at_once(self, first: int, crashes: Sequence[bool]) -> None:
         """Send jobs one by one from several threads."""
@@ -142,6 +174,10 @@ def main() -> None:
             calm = not Path(calm_over).exists()
             producer.send_at_once(number, [not calm and chance.random() < CRASHES for _ in range(count)])
             number += count
+        if url.startswith("postgresql") and chance.random() < TRANSACTIONS:
+            more = chance.choice((1, 10, 100))
+            producer.send_in_transaction(number, more, chance.uniform(0, 3), commits=chance.random() < 0.7)
+            number += more
         # Keep to the rate and never catch up: a backlog would hide how quickly workers recover from a fault.
         due = max(due + count / float(rate), time.monotonic())
         stop.wait(due - time.monotonic())

@@ -1,14 +1,16 @@
 """Runs producers and workers, breaks them and their broker, and then checks what happened to each job.
 
-    python tests/faults/run.py [sqlite] [rabbitmq] [--seconds 40] [--seed N] [--every 0.4] [--rate 40000] [--json]
+    python tests/faults/run.py [sqlite] [postgresql] [rabbitmq] [--seconds 40] [--seed N] [--every 0.4] [--rate 40000]
 
-Without a broker's name, it runs both, one after the other. It prints a table for each broker, with a row for each
+Without a broker's name, it runs all, one after the other. It prints a table for each broker, with a row for each
 fault: how often it was injected, how many jobs were accepted until the next fault, how many of those were lost, how
 many runs were repeats, and how long it took until jobs ran again. The exit code is 1 if a guarantee was broken. The
 seed decides the faults, their times and what the producers send. Which events coincide depends on the machine.
 
 One more worker is suspended during all faults, and must then do all work alone, schedules included. At last the broker
 loses all data while no job waits, and the same worker must go on with new jobs and with its schedule.
+
+On PostgreSQL, producers also send in transactions that stay open for a while, and a replica takes over in the middle.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ from support.processes import LEVERET
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-from faults.brokers import FaultyBroker, FaultyRabbit, FaultySqlite
+from faults.brokers import FaultyBroker, FaultyPostgres, FaultyRabbit, FaultySqlite
 from faults.cast import Actor, children_of, python
 from faults.checker import Verdict, check, check_ticks
 from faults.history import TICKS, TICKS_EVERY, Effects, Event, key_of, read_effects, read_log, read_ticks
@@ -192,7 +194,7 @@ class Run:
                 self._ended.wait(wakes_at - time.monotonic())
                 self._inject("worker wakes, alone", lambda *_: self._leave_alone(sleeper), self._chance)
             self._end_schedule()
-            self._drain(2 if isinstance(self._broker, FaultySqlite) else LAST_RETRY)
+            self._drain(LAST_RETRY if isinstance(self._broker, FaultyRabbit) else 2)
             self._empty_broker(sleeper)
             self._end_schedule()
             self._drain(2)
@@ -217,7 +219,10 @@ class Run:
         faults = self._faults()
         names, weights = list(faults), [weight for weight, _ in faults.values()]
         end = time.monotonic() + self._options.seconds
-        while time.monotonic() < end or len(self.injected) <= LEAST_FAULTS:
+        singles = list(self._broker.single_faults().items())
+        while time.monotonic() < end or len(self.injected) <= LEAST_FAULTS or singles:
+            if singles and time.monotonic() > end - self._options.seconds / 2:
+                self._inject(*singles.pop(0), random.Random(self._options.seed))
             name = self._chance.choices(names, weights)[0]
             # Drawn before anything runs: how long things take must not change what comes next.
             inner, pause = random.Random(self._chance.random()), self._chance.expovariate(1 / self._options.every)
@@ -232,6 +237,9 @@ class Run:
     def _empty_broker(self, worker: Actor) -> None:
         self._dead_before = self.dead()
         self._calm_over.unlink()  # no more jobs that crash their process, and so no retries
+        if isinstance(self._broker, FaultyPostgres):  # the worker would store the schedule again with its pause
+            self._ask("schedules", "resume", "tick")
+            self._wait_for_tick()
         self._broker.empty()
         self._emptied_at = time.time() * 1000
         if isinstance(self._broker, FaultySqlite):
@@ -256,14 +264,17 @@ class Run:
 
     def _end_schedule(self) -> None:
         """Wait until a tick later than the last fault has run, then pause the schedule so that the queues can drain."""
+        self._wait_for_tick()
+        self._paused_at = time.monotonic()
+        self._ask("schedules", "pause", "tick")
+
+    def _wait_for_tick(self) -> None:
         healed, deadline = time.time() * 1000, time.monotonic() + 120
         while not any(run.tick > healed for run in read_ticks(self._folder / TICKS)):
             if time.monotonic() > deadline:
                 self.notes.append("the schedule did not go on within 120 s after the last fault")
                 break
             time.sleep(0.1)
-        self._paused_at = time.monotonic()
-        self._ask("schedules", "pause", "tick")
 
     def _wait_for_growth(self, size: int, patience: float) -> bool:
         deadline = time.monotonic() + patience
@@ -341,8 +352,8 @@ class Run:
                 after = f"{fault.back or 4 * self._heals_within:.1f} s"
                 self.notes.append(f"no job ran for {after} after: {fault.name}")
         self._judge_schedule()
-        if isinstance(self._broker, FaultySqlite) and (said := self._broker.integrity()) != "ok":
-            self.notes.append(f"SQLite's integrity_check: {said}")
+        if (said := self._broker.integrity()) != "ok":
+            self.notes.append(f"the broker's data is damaged: {said}")
         return verdict, rows
 
     def _judge_schedule(self) -> None:
@@ -391,6 +402,7 @@ class Run:
 
 BROKERS: dict[str, Callable[[Path], FaultyBroker]] = {
     "sqlite": FaultySqlite,
+    "postgresql": lambda _folder: FaultyPostgres(),
     "rabbitmq": lambda _folder: FaultyRabbit(),
 }
 
@@ -419,7 +431,7 @@ def show(verdict: Verdict, rows: dict[str, Row], heading: str) -> None:
 def parse(words: list[str] | None = None) -> argparse.Namespace:
     """Read the command line."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("brokers", nargs="*", metavar="sqlite|rabbitmq")
+    parser.add_argument("brokers", nargs="*", metavar="|".join(BROKERS))
     parser.add_argument("--seconds", type=float, default=40.0)
     parser.add_argument("--seed", type=int, default=None)
     parser.add_argument("--every", type=float, default=0.4, help="seconds between faults, on average")
@@ -489,7 +501,7 @@ def main() -> int:
             sum(run[key] for run in runs) for key in ("faults", "accepted", "lost", "duplicated")
         )
         print(
-            f"{faults:,} faults on {' and '.join(arguments.brokers)}: {accepted:,} jobs accepted, {lost} lost, "
+            f"{faults:,} faults on {', '.join(arguments.brokers)}: {accepted:,} jobs accepted, {lost} lost, "
             f"{duplicated:,} run more than once"
         )
     return 0 if all(run["good"] for run in runs) else 1

@@ -12,6 +12,9 @@ As a program it prints the port it listens on, then takes one command a line on 
 ``close``           end all connections with FIN
 ``cut N``           end each connection, with RST, after N more bytes from client to target
 ``cut-next K N``    end each of the next K new connections, with RST, after its first N bytes from client to target
+``cut-at WAY N K TEXT``  end the connection that is the K-th to send a packet with TEXT, with RST: after N bytes of that
+                    packet (``up``) or of the next one to the client (``down``), and at the packet's end at the latest
+``cut-size``        answers ``ok N``: the size of the packet that ``cut-at`` has cut, or 0 if it has not happened yet
 ``refuse``          accept no more: new connections are reset at once
 ``accept``          accept again
 ``count``           answers ``ok N``: how many connections are open
@@ -28,9 +31,23 @@ import asyncio
 import contextlib
 import socket
 import struct
+import subprocess
 import sys
+from dataclasses import dataclass
+from typing import Self
 
 CHUNK = 65536
+
+
+@dataclass
+class Cut:
+    """The arguments of ``cut-at``, and its answer to ``cut-size``."""
+
+    way: str = "up"
+    place: int = 0
+    packets_left: int = 0
+    text: bytes = b""
+    size: int = 0
 
 
 class Proxy:
@@ -46,6 +63,7 @@ class Proxy:
         self._refusing = False
         self._next: list[int] = []
         self.cuts = 0
+        self.cut = Cut()
         self._server: asyncio.Server | None = None
 
     async def start(self) -> None:
@@ -128,6 +146,14 @@ class Proxy:
         gate = self._open[way]
         while data := await reader.read(CHUNK):
             await gate.wait()
+            if way == "up" and self.cut.packets_left > 0 and self.cut.text in data:
+                self.cut.packets_left -= 1
+                link.cut = None if self.cut.packets_left else self.cut
+            if link.cut is not None and link.cut.way == way:
+                writer.write(data[: link.cut.place])
+                link.cut.size = len(data)
+                link.end(reset=True)
+                return
             if way == "up" and link.left is not None:
                 if len(data) >= link.left:
                     writer.write(data[: link.left])
@@ -148,6 +174,7 @@ class Proxy:
 class _Link:
     def __init__(self, client: asyncio.StreamWriter, target: asyncio.StreamWriter) -> None:
         self.left: int | None = None
+        self.cut: Cut | None = None
         self.last_down = b""
         self._client = client
         self._target = target
@@ -167,6 +194,34 @@ def _end(writer: asyncio.StreamWriter, *, reset: bool) -> None:
         writer.close()
 
 
+class ProxyProcess:
+    """This program as a child process, for Python tests."""
+
+    def __init__(self, target_port: int) -> None:
+        command = [sys.executable, __file__, str(target_port)]
+        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        assert self._process.stdout is not None
+        self.port = int(self._process.stdout.readline())
+
+    def tell(self, command: str) -> int:
+        """Gives it a command. Returns the number in its answer, or 0."""
+        assert self._process.stdout is not None
+        print(command, file=self._process.stdin, flush=True)
+        answer = self._process.stdout.readline()
+        assert answer.startswith("ok"), f"the proxy answered {answer!r} to {command!r}"
+        return int(answer[2:].strip() or 0)
+
+    def stop(self) -> None:
+        """Ends it with all its connections."""
+        self._process.communicate("quit\n")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self.stop()
+
+
 def _obey(proxy: Proxy, words: list[str]) -> str:
     """Carry out one command and return its answer."""
     match words:
@@ -180,12 +235,12 @@ def _obey(proxy: Proxy, words: list[str]) -> str:
             proxy.cut_after(int(size))
         case ["cut-next", count, size]:
             proxy.cut_next(int(count), int(size))
-        case ["refuse"]:
-            proxy.refuse(refusing=True)
-        case ["accept"]:
-            proxy.refuse(refusing=False)
-        case [("count" | "cuts") as what]:
-            return f"ok {getattr(proxy, what)}"
+        case ["cut-at", ("up" | "down") as way, place, packets, text]:
+            proxy.cut = Cut(way, int(place), int(packets), text.encode())
+        case [("refuse" | "accept") as how]:
+            proxy.refuse(refusing=how == "refuse")
+        case [("count" | "cuts" | "cut-size") as what]:
+            return f"ok {proxy.cut.size if what == 'cut-size' else getattr(proxy, what)}"
         case ["passed", text]:
             return f"ok {proxy.passed(text.encode())}"
         case _:
