@@ -1,0 +1,105 @@
+"""A connection that is cut at any byte of a statement or of its answer loses no job, and repeats none."""
+
+from __future__ import annotations
+
+import itertools
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from support.postgresql_site import new_site
+from support.processes import PATIENCE, until
+from support.proxy import ProxyProcess
+
+WHOLE = 1_000_000
+SAMPLES = [
+    pytest.param(2, id="some bytes"),
+    pytest.param(None, id="every byte", marks=pytest.mark.nightly("thousands of connections")),
+]
+
+
+@pytest.fixture
+def proxy(postgres):
+    with ProxyProcess(postgres.port) as running:
+        yield running
+
+
+@pytest.fixture
+def site(postgres, proxy, tmp_path):  # noqa: ARG001 - the proxy must outlive the site's programs
+    with new_site(postgres, tmp_path) as made:
+        yield made
+
+
+def cuts(proxy, function, nth, sample):
+    """Prepare one cut after another in the `nth` next call of `function`. The loop's body must lead to that call."""
+    for way in ("up", "down"):
+
+        def cut(place, way=way):
+            proxy.tell(f"cut-at {way} {place} {nth} {function}(")
+            yield
+            until(lambda: proxy.tell("cut-size") > 0, f"{function} is cut at byte {place} on its way {way}")
+
+        yield from cut(WHOLE)
+        size = proxy.tell("cut-size")
+        # The last 5 bytes of a statement ask for the commit, and the last 6 of an answer confirm it.
+        ends = [0, size - 6, size - 5, size - 1]
+        chance = random.Random(function + way)  # noqa: S311 - it chooses bytes, not secrets
+        for place in range(size) if sample is None else ends + chance.sample(range(size), sample):
+            yield from cut(place)
+
+
+@pytest.mark.long("a connection for each cut")
+@pytest.mark.parametrize("sample", SAMPLES)
+def test_a_send_that_is_cut_stores_its_job_once(site, proxy, sample):
+    note, numbers = site.new_app(proxy.port).tasks["note"], itertools.count()
+    with site.app.worker():
+        for _ in cuts(proxy, "v1_publish", 1, sample):
+            n = next(numbers)
+            assert note.send(site.file, n).result(PATIENCE) == n
+        site.check_each_ended_once(range(next(numbers)))
+
+
+@pytest.mark.long("a connection for each cut")
+@pytest.mark.parametrize("sample", SAMPLES)
+@pytest.mark.parametrize(
+    "call",
+    [
+        pytest.param(("note", "v1_round", 1), id="take"),
+        pytest.param(("note", "v1_round", 2), id="settlement"),
+        pytest.param(("once", "v1_round", 1), id="take of a job that must not crash"),
+        pytest.param(("once", "v1_bodies", 1), id="its body"),
+        pytest.param(("once", "v1_round", 2), id="its start"),
+        pytest.param(("once", "v1_round", 3), id="its settlement"),
+    ],
+)
+def test_a_worker_that_is_cut_off_ends_its_job_once_and_counts_no_crash(site, proxy, call, sample):
+    task, function, nth = call
+    numbers = itertools.count()
+
+    def run_job():
+        n = next(numbers)
+        assert site.app.tasks[task].send(site.file, n).result(PATIENCE) == n
+
+    with site.new_app(proxy.port).worker():
+        run_job()
+        for _ in cuts(proxy, function, nth, sample):
+            run_job()
+            run_job()  # after this one, the worker has no round left to make
+        site.check_each_ended_once(range(next(numbers)))
+
+
+@pytest.mark.parametrize("options", [{}, {"idempotency_key": "k", "unique_until": "end"}], ids=["plain", "with a key"])
+def test_a_send_whose_answer_is_lost_is_not_repeated_after_its_job_has_ended(site, proxy, options):
+    note = site.new_app(proxy.port).tasks["note"]
+    with ThreadPoolExecutor() as threads:
+        with site.app.worker():  # it stops in time, because it would drop a repeated message
+            note.send(site.file, 0).result(PATIENCE)
+            proxy.tell("refuse")
+            proxy.tell("cut-at down 0 1 v1_publish(")
+            sending = threads.submit(note.options(**options).send, site.file, 1)
+            until(lambda: site.count("result") == 2, "the job has ended")
+        assert not sending.done()
+        proxy.tell("accept")
+        assert sending.result(PATIENCE).result(PATIENCE) == 1
+    assert site.count("body") == 0
+    site.check_each_ended_once(range(2))
