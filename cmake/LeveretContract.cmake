@@ -14,7 +14,7 @@ set_tests_properties(codec_differential PROPERTIES TIMEOUT 120)
 add_executable(codec_benchmark EXCLUDE_FROM_ALL benchmarks/codec.cpp)
 target_link_libraries(codec_benchmark PRIVATE leveret_core leveret_warnings)
 
-foreach(target IN ITEMS properties rows pages)
+foreach(target IN ITEMS properties rows pages postgresql)
   add_executable(${target}_corpus fuzz/replay.cpp fuzz/${target}.cpp)
   target_link_libraries(${target}_corpus PRIVATE leveret_core leveret_warnings leveret::rabbitmq)
   target_compile_options(${target}_corpus PRIVATE -O0)
@@ -30,13 +30,14 @@ if(CMAKE_CXX_COMPILER_ID MATCHES "Clang")
     src/codec/*.cpp src/message/*.cpp src/transports/sqlite/*.cpp)
   list(APPEND LEVERET_FUZZED_SOURCES
     src/transports/rabbitmq/amqp/wire.cpp src/transports/replayed.cpp src/transports/cancelled.cpp
+    src/transports/key_holders.cpp src/transports/stored_headers.cpp src/transports/postgresql/client/url.cpp
     src/worker/redelivery.cpp)
   add_library(leveret_fuzzed STATIC EXCLUDE_FROM_ALL ${LEVERET_FUZZED_SOURCES})
   target_include_directories(leveret_fuzzed PUBLIC src include)
   target_link_libraries(leveret_fuzzed
     PUBLIC leveret_warnings leveret::simdjson leveret::sqlite leveret::rabbitmq Threads::Threads)
   target_compile_options(leveret_fuzzed PRIVATE -g -O1 -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=all)
-  foreach(target IN ITEMS codec:decode properties rows pages)
+  foreach(target IN ITEMS codec:decode properties rows pages postgresql)
     string(REGEX REPLACE ":.*" "" name "${target}")
     string(REGEX REPLACE ".*:" "" source "${target}")
     add_executable(${name}_fuzzer EXCLUDE_FROM_ALL fuzz/${source}.cpp)
