@@ -47,7 +47,7 @@ analyze: ## run clang's static analyzer on the sources of the core that changed 
 cpp-test: ## run one C++ test program in a development build: T=sqlite_test ARGS="--gtest_filter=sqlite.*"
 	@CXX=$${CXX:-g++} cmake --preset dev >/dev/null && cmake --build --preset dev --target $(T) && build/dev/$(T) $(ARGS)
 
-faults: ## break workers and brokers while jobs run: SQLite and RabbitMQ, about 2 minutes; ARGS="--seed 7"
+faults: ## break workers and brokers while jobs run: SQLite, PostgreSQL and RabbitMQ, about 5 minutes; ARGS="--seed 7"
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python tests/faults/run.py $(ARGS)
 
