@@ -1,4 +1,4 @@
-"""Fixtures of the system tests: real processes, a real RabbitMQ, plugins compiled as users compile them."""
+"""Fixtures of the system tests: real processes, real brokers, plugins compiled as users compile them."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 import pytest
 from support.compiled import compiled
 from support.paths import PLUGINS, PROGRAMS
-from support.postgresql_server import PostgresServer
 from support.processes import Broker
 from support.rabbitmq_node import RabbitNode
 
@@ -25,13 +24,6 @@ def node() -> Iterator[RabbitNode]:
 
 
 @pytest.fixture(scope="session")
-def postgres() -> Iterator[PostgresServer]:
-    """A PostgreSQL server for the whole run; each test takes a schema of its own with `new_url`."""
-    with PostgresServer() as running:
-        yield running
-
-
-@pytest.fixture(scope="session")
 def effects() -> Path:
     """The plugin of plugins/effects.cpp."""
     return compiled(PLUGINS / "effects.cpp")
@@ -43,10 +35,12 @@ def sender() -> Path:
     return compiled(PROGRAMS / "sender.cpp", exe=True)
 
 
-@pytest.fixture(params=["sqlite", "rabbitmq"])
+@pytest.fixture(params=["sqlite", "postgresql", "rabbitmq"])
 def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Broker:
     """A queue of its own on each broker."""
     if request.param == "sqlite":
         return Broker(f"sqlite:///{tmp_path}/queue.db", "jobs", tmp_path)
+    if request.param == "postgresql":
+        return Broker(request.getfixturevalue("postgres").new_url(), "jobs", tmp_path)
     node: RabbitNode = request.getfixturevalue("node")
     return Broker(node.url, f"jobs-{uuid.uuid4().hex[:12]}", tmp_path)

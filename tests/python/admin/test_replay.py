@@ -11,7 +11,6 @@ from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
 BROKEN = "the mail server is down"
 
@@ -42,11 +41,10 @@ class Mail:
         assert connection_of(self.app).client().replay("default", ids, all=False) == len(jobs)
 
 
-@pytest.fixture(params=["sqlite", "memory"])
-def mail(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Mail]:
+@pytest.fixture(params=["sqlite", "postgresql", "memory"])
+def mail(request: pytest.FixtureRequest, url_on) -> Iterator[Mail]:
     """The task, on each broker that keeps results."""
-    url = f"sqlite:///{tmp_path}/jobs.db" if request.param == "sqlite" else f"memory://{tmp_path.name}"
-    with leveret.App(url) as app:
+    with leveret.App(url_on(request.param)) as app:
         yield Mail(app)
 
 

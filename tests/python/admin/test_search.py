@@ -1,4 +1,4 @@
-"""Finds jobs by what is known of them, page by page, on SQLite and in memory."""
+"""Finds jobs by what is known of them, page by page, on SQLite, on PostgreSQL and in memory."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-@pytest.fixture(params=["sqlite", "memory"])
-def site(request: pytest.FixtureRequest, url: str) -> Iterator[leveret.App]:
+@pytest.fixture(params=["sqlite", "postgresql", "memory"])
+def site(request: pytest.FixtureRequest, url_on) -> Iterator[leveret.App]:
     """An app with dead jobs in two queues, and waiting ones."""
-    with leveret.App(url if request.param == "sqlite" else f"memory://{url[-40:-8].replace('/', '-')}") as app:
+    with leveret.App(url_on(request.param)) as app:
 
         @app.task(max_retries=0)
         def fail(n: int) -> None:

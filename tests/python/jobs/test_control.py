@@ -125,9 +125,9 @@ def test_all_jobs_of_a_send_are_cancelled(app: leveret.App) -> None:
     assert (counts.cancelled, counts.succeeded, counts.dead) == (2500, 0, 0)
 
 
-@pytest.mark.parametrize("where", ["sqlite", "memory"])
-def test_a_running_job_is_asked_and_its_handler_decides(where: str, url: str) -> None:
-    app = leveret.App(url if where == "sqlite" else "memory://asked")
+@pytest.mark.parametrize("where", ["sqlite", "postgresql", "memory"])
+def test_a_running_job_is_asked_and_its_handler_decides(where: str, url_on) -> None:
+    app = leveret.App(url_on(where))
     began = threading.Event()
 
     @app.task
@@ -145,9 +145,9 @@ def test_a_running_job_is_asked_and_its_handler_decides(where: str, url: str) ->
         assert job.result(60) == "ended as asked"
 
 
-@pytest.mark.parametrize("where", ["sqlite", "memory"])
-def test_a_jobs_progress_is_read_by_its_sender(where: str, url: str) -> None:
-    app = leveret.App(url if where == "sqlite" else "memory://progress")
+@pytest.mark.parametrize("where", ["sqlite", "postgresql", "memory"])
+def test_a_jobs_progress_is_read_by_its_sender(where: str, url_on) -> None:
+    app = leveret.App(url_on(where))
     go_on = threading.Event()
 
     @app.task

@@ -10,13 +10,12 @@ from leveret import _core
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
 
-@pytest.fixture(params=["memory", "sqlite"])
-def clients(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[_core.Client, _core.Client]]:
+@pytest.fixture(params=["memory", "sqlite", "postgresql"])
+def clients(request: pytest.FixtureRequest, url_on) -> Iterator[tuple[_core.Client, _core.Client]]:
     """Two connections to one broker."""
-    url = f"memory://{tmp_path.name}" if request.param == "memory" else f"sqlite:///{tmp_path}/jobs.db"
+    url = url_on(request.param)
     both = _core.Client(url, 30.0, 65536), _core.Client(url, 30.0, 65536)
     yield both
     for each in both:
@@ -26,7 +25,9 @@ def clients(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[_c
 def test_facts_have_names_and_values_of_bytes(clients: tuple[_core.Client, _core.Client]) -> None:
     one, other = clients
     assert one.capabilities()["facts"]
-    assert one.facts(0) == (0, True, [])
+    first, everything, facts = one.facts(0)
+    # On PostgreSQL, revisions begin at the time when the schema was created.
+    assert (first > 0, everything, facts) == (one.where().startswith("postgresql"), True, [])
     one.set_facts([("a/ü", b"1\0"), ("b", b"")])
     revision, everything, facts = other.facts(0)
     assert (everything, {name: value for name, value, _ in facts}) == (True, {"a/ü": b"1\0", "b": b""})

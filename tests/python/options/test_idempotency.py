@@ -9,7 +9,6 @@ import subprocess
 import sys
 import threading
 import time
-import uuid
 from contextlib import ExitStack
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
@@ -20,16 +19,14 @@ from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
-    from pathlib import Path
 
     from leveret.testing import Engine
 
 
-@pytest.fixture(params=["memory", "sqlite"])
-def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[leveret.App]:
+@pytest.fixture(params=["memory", "sqlite", "postgresql"])
+def app(request: pytest.FixtureRequest, url_on) -> Iterator[leveret.App]:
     """An app on each broker that keeps keys itself."""
-    url = f"memory://once-{uuid.uuid4()}" if request.param == "memory" else f"sqlite:///{tmp_path}/jobs.db"
-    with leveret.App(url) as opened:
+    with leveret.App(url_on(request.param)) as opened:
         yield opened
 
 

@@ -58,6 +58,7 @@ def test_a_dead_job_is_shown_with_its_attempts(failed: Broker) -> None:
     assert "among the dead jobs" in dead(failed, "show", "nope/1", expect=2)["error"]
 
 
+@pytest.mark.postgresql_in_ci
 def test_what_is_put_back_runs_and_what_is_dropped_is_gone(failed: Broker, effects: Path) -> None:
     assert "5 dead jobs" in dead(failed, "replay", "--all", expect=2)["error"], "the count comes first"
     assert "Missing JOBs" in dead(failed, "replay", "--yes", expect=2)["error"]

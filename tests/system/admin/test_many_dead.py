@@ -156,10 +156,9 @@ def test_a_listing_ends_if_counted_messages_are_deleted(dead: DeadQueue) -> None
     assert dead.listed() == ids[:256]
 
 
-@pytest.mark.parametrize("kind", ["sqlite", "memory", "rabbitmq"])
-def test_a_filter_leaves_another_dead_job_of_the_same_id(request, tmp_path: Path, kind: str) -> None:
-    urls = {"sqlite": f"sqlite:///{tmp_path}/jobs.db", "memory": f"memory://{uuid.uuid4().hex}"}
-    url, queue = urls.get(kind) or request.getfixturevalue("node").url, f"jobs-{uuid.uuid4().hex[:12]}"
+@pytest.mark.parametrize("kind", ["sqlite", "postgresql", "memory", "rabbitmq"])
+def test_a_filter_leaves_another_dead_job_of_the_same_id(url_on, kind: str) -> None:
+    url, queue = url_on(kind), f"jobs-{uuid.uuid4().hex[:12]}"
     with leveret.App(url) as app:
 
         @app.task(queue=queue, max_retries=0)

@@ -38,6 +38,7 @@ def why(broker: Broker, job: str, *words: str) -> str:
     return leveret("jobs", "why", job, "--url", broker.url, *words).stdout.strip()
 
 
+@pytest.mark.postgresql_in_ci
 def test_a_job_waits_for_a_worker_runs_and_survives_its_worker(broker: Broker) -> None:
     job = send(broker, "until_stopped", str(broker.effects_file), 1)
     named = ("--queue", broker.queue)
@@ -55,8 +56,11 @@ def test_a_job_waits_for_a_worker_runs_and_survives_its_worker(broker: Broker) -
             "the answer names what is read instead",
         )
         worker.kill()
+    gone = "Its worker is gone. It starts again by itself"
     if broker.url.startswith("sqlite"):
-        assert why(broker, job).startswith("Its worker is gone. It starts again by itself")
+        assert why(broker, job).startswith(gone)
+    elif broker.url.startswith("postgresql"):
+        until(lambda: why(broker, job).startswith(gone), "the server has noticed the closed connection")
     with work(broker) as worker:
         until(lambda: len(broker.effects()) == 2, "it runs again")
         worker.stop()

@@ -50,24 +50,33 @@ def app(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[package.App
         yield made
 
 
-@pytest.fixture(params=["sqlite", "rabbitmq", "rabbitmq with sqlite", "rabbitmq with redis"])
-def broker(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+@pytest.fixture(
+    params=[
+        "sqlite",
+        "postgresql",
+        "rabbitmq",
+        "rabbitmq with sqlite",
+        "rabbitmq with postgresql",
+        "rabbitmq with redis",
+    ]
+)
+def broker(request: pytest.FixtureRequest, url_on, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     """The name of a broker that LEVERET_URL is about."""
-    name: str = request.param
-    url = f"sqlite:///{tmp_path}/jobs.db"
+    name, _, store = request.param.partition(" with ")
     with contextlib.ExitStack() as servers:
-        if name != "sqlite":
+        if name == "rabbitmq":
             # A host of its own: its jobs have a queue that all tests use.
             node: RabbitNode = request.getfixturevalue("node")
             url = node.add_vhost(f"results-{uuid.uuid4().hex[:12]}")
-        if name.endswith("with sqlite"):
-            url += f"?results=sqlite:///{tmp_path}/results.db"
-        elif name.endswith("with redis"):
-            url += f"?results={servers.enter_context(RedisServer()).url}"
+        else:
+            url = url_on(name)
+        if store:
+            url += f"?results={servers.enter_context(RedisServer()).url if store == 'redis' else url_on(store)}"
         monkeypatch.setenv("LEVERET_URL", url)
-        yield name
+        yield request.param
 
 
+@pytest.mark.postgresql_in_ci
 def test_a_program_gets_results_and_failures(plugin: Path, program: Path, broker: str) -> None:
     with Worker(str(plugin), "--threads", "2"):
         done = subprocess.run([program], capture_output=True, text=True, timeout=4 * PATIENCE, check=False)
@@ -86,7 +95,7 @@ def test_a_program_gets_results_and_failures(plugin: Path, program: Path, broker
         assert "sends results only to the program that sent the job; keep them in a store" in said.pop("unsupported")
     else:
         assert said.pop("found") == "10"
-    assert said.pop("state") == ("scheduled true" if broker == "sqlite" else "pending false")
+    assert said.pop("state") == ("pending false" if broker.startswith("rabbitmq") else "scheduled true")
     assert said == {
         "one": "10 true succeeded",
         "json": "[1,2]",

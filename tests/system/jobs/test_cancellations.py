@@ -2,26 +2,28 @@
 
 import json
 import os
-import sqlite3
 import uuid
-from contextlib import closing
 from datetime import UTC, datetime, timedelta
 
 import leveret
 import pytest
 from leveret.testing import Engine
+from support.database import run_sql
 from support.paths import APPS
 from support.processes import PATIENCE, Worker, until
 from support.processes import leveret as command
 
 pytestmark = pytest.mark.long("each test starts workers")
 
+WITH_STATES = ["sqlite", "postgresql", "rabbitmq with sqlite", "rabbitmq with postgresql"]
+
 
 class Site:
     """An app, and workers for the tasks of apps/reminders.py."""
 
-    def __init__(self, url, folder):
+    def __init__(self, url, store, folder):
         self.url = url
+        self.store = store
         self.folder = folder
         self.queue = f"jobs-{uuid.uuid4().hex[:12]}"
         self.id = f"order-{self.queue}"
@@ -45,27 +47,22 @@ class Site:
         return file.read_text().split() if file.exists() else []
 
     def sql(self, text):
-        with closing(sqlite3.connect(self.folder / "jobs.db", timeout=PATIENCE)) as file, file:
-            return file.execute(text).fetchall()
+        return run_sql(self.store, text)
 
 
-@pytest.fixture(params=["sqlite", "rabbitmq-with-store"])
-def site(request, tmp_path):
-    url = f"sqlite:///{tmp_path}/jobs.db"
-    if request.param == "rabbitmq":
-        url = request.getfixturevalue("node").url
-    elif request.param != "sqlite":
-        url = f"{request.getfixturevalue('node').url}?results={url}"
-    made = Site(url, tmp_path)
+@pytest.fixture(params=WITH_STATES)
+def site(request, url_on, tmp_path):
+    urls = [url_on(name) for name in request.param.split(" with ")]
+    made = Site("?results=".join(urls), urls[-1], tmp_path)
     with made.app:
         yield made
 
 
-everywhere = pytest.mark.parametrize("site", ["sqlite", "rabbitmq-with-store", "rabbitmq"], indirect=True)
-on_sqlite = pytest.mark.parametrize("site", ["sqlite"], indirect=True)
+everywhere = pytest.mark.parametrize("site", [*WITH_STATES, "rabbitmq"], indirect=True)
 
 
 @everywhere
+@pytest.mark.postgresql_in_ci
 def test_a_job_that_is_cancelled_and_sent_again_runs_once(site):
     old = site.send("remind", "old", id=site.id)
     old.cancel()
@@ -88,7 +85,11 @@ def test_a_job_that_is_sent_again_can_be_cancelled_again(site):
 
 
 @pytest.mark.long("starts commands and a worker")
-@pytest.mark.parametrize(("site", "end"), [("rabbitmq-with-store", ""), ("rabbitmq", "/1")], indirect=["site"])
+@pytest.mark.parametrize(
+    ("site", "end"),
+    [("rabbitmq with sqlite", ""), ("rabbitmq with postgresql", ""), ("rabbitmq", "/1")],
+    indirect=["site"],
+)
 def test_the_command_cancels_a_job_by_its_chosen_id(site, end):
     site.send("remind", "cancelled", id=site.id)
     refused = command("jobs", "cancel", site.id if end else "never-sent", "--url", site.url, expect=2)
@@ -100,7 +101,7 @@ def test_the_command_cancels_a_job_by_its_chosen_id(site, end):
     assert site.began() == ["other"]
 
 
-@pytest.mark.parametrize("site", ["rabbitmq-with-store"], indirect=True)
+@pytest.mark.parametrize("site", ["rabbitmq with sqlite", "rabbitmq with postgresql"], indirect=True)
 def test_a_waiting_job_with_a_chosen_id_is_not_shown_as_replayed(site):
     job = site.send("remind", "waits", id=site.id)
     shown = json.loads(command("jobs", "show", job.id, "--json", "--url", site.url).stdout)
@@ -140,7 +141,8 @@ def test_the_late_end_of_a_cancelled_job_leaves_the_next_job_its_id_and_its_stat
         (site.folder / "old").touch()
         assert worker.stop()["cancelled"] == (end == "cancelled")
     assert site.app.job(site.id).state() != end
-    site.sql("DELETE FROM result WHERE CAST(data AS TEXT) LIKE '%replayed%'")  # a day later
+    text = "CAST(data AS TEXT)" if site.store.startswith("sqlite") else "data"
+    site.sql(f"DELETE FROM result WHERE {text} LIKE '%replayed%'")  # noqa: S608 - a day later
     with leveret.App(site.url) as other:
         assert other.job(site.id).state() != "cancelled"
     site.send("remind", "twice", id=site.id)
@@ -209,7 +211,7 @@ def test_a_job_of_the_largest_size_runs_with_a_chosen_id(site):
         assert job.result(PATIENCE) == size
 
 
-@on_sqlite
+@pytest.mark.parametrize("site", ["sqlite"], indirect=True)
 def test_old_cancellations_are_forgotten_only_when_their_jobs_are_gone(site):
     with site.worker() as worker:
         gone = site.send("remind", "gone")
@@ -229,7 +231,26 @@ def test_old_cancellations_are_forgotten_only_when_their_jobs_are_gone(site):
     assert "cancelled" not in site.began()
 
 
-@pytest.mark.parametrize("site", ["sqlite", "rabbitmq"], indirect=True)
+@pytest.mark.parametrize("site", ["postgresql"], indirect=True)
+def test_old_cancellations_are_forgotten_only_when_all_messages_of_their_time_are_gone(site):
+    def tidy_up():
+        site.sql("UPDATE cleaning SET time = 0")
+        with site.worker("--queue", "another"):
+            until(lambda: site.sql("SELECT time FROM cleaning") != [(0,)], "the worker tidies up")
+
+    waiting = site.remind.send_many([("cancelled",), ("wanted",)])
+    waiting[0].cancel()
+    site.sql("UPDATE cancelled SET time = time - 365 * 86400000::bigint")
+    site.sql("UPDATE body SET stored = stored - 365 * 86400000::bigint")
+    tidy_up()
+    with site.worker("--burst") as worker:
+        assert worker.summary()["cancelled"] == 1
+    assert site.began() == ["wanted"]
+    tidy_up()
+    assert site.sql("SELECT id FROM cancelled") == []
+
+
+@pytest.mark.parametrize("site", ["sqlite", "postgresql", "rabbitmq"], indirect=True)
 def test_none_of_200_000_cancelled_jobs_starts(site):
     site.remind.send_many((number,) for number in range(200_000)).cancel()
     site.remind.send("wanted")

@@ -17,7 +17,6 @@ from support.processes import until as wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
-    from pathlib import Path
 
     from support.rabbitmq_node import RabbitNode
 
@@ -151,11 +150,9 @@ def test_looking_at_dead_jobs_deletes_none_whatever_a_policy_says(
         node.ctl("clear_policy", queue)
 
 
-@pytest.mark.parametrize("results", ["", "?results=sqlite:///{}/results.db"])
-def test_who_asks_for_a_replayed_job_hears_how_it_ended(
-    node: RabbitNode, queue: str, tmp_path: Path, results: str
-) -> None:
-    url = node.url + results.format(tmp_path)
+@pytest.mark.parametrize("results", ["", "sqlite", "postgresql"])
+def test_who_asks_for_a_replayed_job_hears_how_it_ended(node: RabbitNode, queue: str, url_on, results: str) -> None:
+    url = f"{node.url}?results={url_on(results)}" if results else node.url
     attempts: list[int] = []
     with leveret.App(url) as app:
 

@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from pathlib import Path
     from types import ModuleType
 
-    from support.rabbitmq_node import RabbitNode
 
 STATES = {
     "returned": "succeeded",
@@ -48,12 +47,11 @@ class Heard:
         return Worker("ended:app", "--queue", self.queue, "--processes", "2", "--threads", "1", cwd=APPS)
 
 
-@pytest.fixture(params=["sqlite", "rabbitmq"])
-def heard(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Heard:
+@pytest.fixture(params=["sqlite", "postgresql", "rabbitmq"])
+def heard(request: pytest.FixtureRequest, url_on, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Heard:
     """The application on each broker."""
-    node: RabbitNode | None = request.getfixturevalue("node") if request.param == "rabbitmq" else None
     queue = f"ended-{uuid.uuid4().hex[:12]}"
-    monkeypatch.setenv("ENDED_BROKER", node.url if node else f"sqlite:///{tmp_path}/jobs.db")
+    monkeypatch.setenv("ENDED_BROKER", url_on(request.param))
     monkeypatch.setenv("ENDED_QUEUE", queue)
     monkeypatch.setenv("ENDED_NOTES", str(tmp_path / "notes"))
     monkeypatch.syspath_prepend(str(APPS))

@@ -102,15 +102,15 @@ class Place:
         return json.loads(done.stdout)
 
 
-@pytest.fixture(params=["sqlite", "rabbitmq with redis"])
-def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Place]:
+@pytest.fixture(params=["sqlite", "postgresql", "rabbitmq with postgresql", "rabbitmq with redis"])
+def place(request: pytest.FixtureRequest, url_on, tmp_path: Path) -> Iterator[Place]:
     """Each broker that keeps keys, or has a store that does."""
-    if request.param == "sqlite":
-        yield Place(f"sqlite:///{tmp_path}/queue.db", "", tmp_path)
-        return
-    node: RabbitNode = request.getfixturevalue("node")
-    with RedisServer() as server:
-        yield Place(node.url, server.url, tmp_path)
+    broker, _, store = request.param.partition(" with ")
+    if store == "redis":
+        with RedisServer() as server:
+            yield Place(url_on(broker), server.url, tmp_path)
+    else:
+        yield Place(url_on(broker), store and url_on(store), tmp_path)
 
 
 def start_sender(place: Place, seed: int) -> subprocess.Popen[str]:
@@ -123,6 +123,7 @@ def start_sender(place: Place, seed: int) -> subprocess.Popen[str]:
     )
 
 
+@pytest.mark.postgresql_in_ci
 def test_processes_and_threads_that_send_the_same_keys_have_each_job_run_once(place: Place) -> None:
     senders = [start_sender(place, seed) for seed in range(PROCESSES)]
     for sender in senders:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sqlite3
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -10,6 +9,7 @@ import leveret as package
 import pika
 import pytest
 from leveret._types.reference_codec import signature
+from support.database import run_sql
 from support.paths import APPS
 from support.processes import PATIENCE, Broker, leveret, until
 
@@ -57,15 +57,13 @@ def note(app: package.App, broker: Broker, n: int, task: str = "note", queue: st
 
 def tamper(broker: Broker, source: str, change: Callable[[bytes], bytes]) -> None:
     """Put the message that waits in a queue into the broker's queue, its body changed, all else as it is."""
-    if broker.url.startswith("sqlite"):
-        file = sqlite3.connect(broker.url.removeprefix("sqlite:///"), timeout=PATIENCE)
-        with file:
-            keys = dict(file.execute("SELECT name, queue FROM queue"))
-            ((msg, data),) = file.execute("SELECT msg, data FROM body WHERE queue = ?", (keys[source],)).fetchall()
-            target = keys[broker.queue]
-            file.execute("UPDATE body SET data = ?, queue = ? WHERE msg = ?", (change(data), target, msg))
-            file.execute("UPDATE ready SET queue = ? WHERE msg = ?", (target, msg))
-        file.close()
+    if not broker.url.startswith("amqp"):
+        query = "SELECT name, queue FROM queue" if broker.url.startswith("sqlite") else "SELECT name, name FROM queue"
+        keys = dict(run_sql(broker.url, query))
+        ((msg, data),) = run_sql(broker.url, "SELECT msg, data FROM body WHERE queue = ?", keys[source])
+        target = keys[broker.queue]
+        run_sql(broker.url, "UPDATE body SET data = ?, queue = ? WHERE msg = ?", change(data), target, msg)
+        run_sql(broker.url, "UPDATE ready SET queue = ? WHERE msg = ?", target, msg)
         return
     connection = pika.BlockingConnection(pika.URLParameters(broker.url))
     channel = connection.channel()
@@ -77,6 +75,7 @@ def tamper(broker: Broker, source: str, change: Callable[[bytes], bytes]) -> Non
     connection.close()
 
 
+@pytest.mark.postgresql_in_ci
 def test_what_is_signed_well_runs_and_nothing_else_does(broker: Broker, keys: Keys) -> None:
     with package.App(broker.url) as plain:
         unsigned = note(plain, broker, 3)

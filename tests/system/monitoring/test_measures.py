@@ -17,10 +17,8 @@ from support.paths import APPS
 from support.processes import Worker, until
 
 if TYPE_CHECKING:
-    from pathlib import Path
     from types import ModuleType
 
-    from support.rabbitmq_node import RabbitNode
 
 ENDS = ("succeeded", "dead", "expired", "cancelled", "retried")
 WANTED = {
@@ -33,11 +31,10 @@ WANTED = {
 }
 
 
-@pytest.fixture(params=["sqlite", "rabbitmq"])
-def measured(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
+@pytest.fixture(params=["sqlite", "postgresql", "rabbitmq"])
+def measured(request: pytest.FixtureRequest, url_on, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
     """The application of apps/measured.py on each broker."""
-    node: RabbitNode | None = request.getfixturevalue("node") if request.param == "rabbitmq" else None
-    monkeypatch.setenv("MEASURED_BROKER", node.url if node else f"sqlite:///{tmp_path}/jobs.db")
+    monkeypatch.setenv("MEASURED_BROKER", url_on(request.param))
     monkeypatch.setenv("MEASURED_QUEUE", f"measured-{uuid.uuid4().hex[:12]}")
     monkeypatch.syspath_prepend(str(APPS))
     sys.modules.pop("measured", None)

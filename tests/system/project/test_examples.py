@@ -186,8 +186,8 @@ def test_a_foreign_producer_is_served(node: RabbitNode, tmp_path: Path) -> None:
     assert any(line.endswith("number 200 gives 0") for line in worker.log)
 
 
-def test_the_demo_prints_what_it_promises(tmp_path: Path, node: RabbitNode) -> None:
-    for url in (f"sqlite:///{tmp_path}/demo.db", "memory://", node.url):
+def test_the_demo_prints_what_it_promises(url_on) -> None:
+    for url in map(url_on, ("sqlite", "postgresql", "memory", "rabbitmq")):
         answer = json.loads(leveret("demo", "--url", url, "--jobs", "2000", "--threads", "3", "--json").stdout)
         assert answer["jobs"] == answer["succeeded"] == answer["results_checked"] == 2000
         assert (answer["threads"], answer["retried"], answer["dead"]) == (3, 0, 0)

@@ -41,10 +41,10 @@ class Counting:
         self._client.set_facts(changes)
 
 
-@pytest.fixture(params=["sqlite", "rabbitmq"])
-def url(request, tmp_path):
-    if request.param == "sqlite":
-        return f"sqlite:///{tmp_path}/queue.db"
+@pytest.fixture(params=["sqlite", "postgresql", "rabbitmq"])
+def url(request, url_on):
+    if request.param != "rabbitmq":
+        return url_on(request.param)
     return request.getfixturevalue("node").add_vhost(f"many-{time.time_ns()}")
 
 

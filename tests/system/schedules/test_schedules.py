@@ -133,7 +133,7 @@ def test_each_tick_runs_once_through_kills_and_pauses_of_the_leader(broker: Brok
         slow = broker.folder / "slow"
         until(lambda: slow.exists() and slow.read_text().count("begin") > 1, "the slow task runs again")
     ids = [job for job, _, _ in site.ticks()]
-    if broker.url.startswith("sqlite"):
+    if not broker.url.startswith("amqp"):
         assert len(set(ids)) == len(ids)
     takeovers = (broker.folder / "log").read_text().count("this worker keeps the schedules now")
     assert len(ids) - len(set(ids)) <= takeovers  # each may repeat a tick on RabbitMQ without a store
@@ -148,6 +148,7 @@ def test_a_leader_that_dies_before_it_records_a_tick_has_it_run_once(tmp_path: P
     assert len(set(ids)) == len(ids)
 
 
+@pytest.mark.postgresql_in_ci
 def test_the_schedules_go_to_the_next_worker_when_one_stops(broker: Broker) -> None:
     site = Site(broker, APP)
     with site.worker():

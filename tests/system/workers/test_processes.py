@@ -114,6 +114,7 @@ def test_jobs_that_take_their_process_down_cost_themselves_alone(broker: Broker,
     assert "MiB resident" in dead["segv"]["error"]
 
 
+@pytest.mark.postgresql_in_ci
 def test_children_end_with_a_killed_worker_and_its_jobs_run_elsewhere(broker: Broker) -> None:
     path = str(broker.effects_file)
     broker.send(*({"task": "note", "args": [path, n, 1_000]} for n in range(2_000)))

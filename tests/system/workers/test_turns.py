@@ -95,7 +95,7 @@ def test_a_batch_of_slow_jobs_leaves_another_queue_its_turn(site: Site, pool: st
         job.result(PATIENCE)
 
 
-@pytest.mark.parametrize("broker", ["sqlite"], indirect=True)
+@pytest.mark.parametrize("broker", ["sqlite", "postgresql"], indirect=True)
 def test_a_long_job_does_not_hold_up_the_thousands_of_messages_behind_it(site: Site) -> None:
     gate = site.folder / "gate"
     site.tasks.gated.send(str(gate))
@@ -106,7 +106,7 @@ def test_a_long_job_does_not_hold_up_the_thousands_of_messages_behind_it(site: S
         gate.touch()
 
 
-@pytest.mark.parametrize("broker", ["sqlite"], indirect=True)
+@pytest.mark.parametrize("broker", ["sqlite", "postgresql"], indirect=True)
 @pytest.mark.parametrize("pool", ["processes", "threads"])
 @pytest.mark.parametrize("threads", [1, 3])
 def test_jobs_that_wait_for_a_thread_keep_the_keys_that_they_hold_until_the_start(
