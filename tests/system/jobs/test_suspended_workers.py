@@ -124,7 +124,12 @@ def cancel_while_suspended(broker, *, pool, task="plain", children=True, count=1
 
 @pytest.mark.parametrize(
     ("broker", "pool", "count"),
-    [("sqlite", "threads", 1), ("sqlite", "processes", 1), ("rabbitmq", "threads", 600)],
+    [
+        ("sqlite", "threads", 1),
+        ("sqlite", "processes", 1),
+        ("postgresql", "threads", 600),
+        ("rabbitmq", "threads", 600),
+    ],
     indirect=["broker"],
 )
 def test_a_suspended_worker_reads_the_cancellations_before_it_goes_on(broker, pool, count):
