@@ -87,3 +87,16 @@ for user in (None, User.objects.create(username="bob"), User.objects.create(user
     print(client.get("/jobs/").status_code, client.get("/jobs/data/overview").status_code)
 """
     assert site.run("python", "-c", program).stdout.splitlines() == ["302 302", "302 302", "200 200"]
+
+
+def test_djangos_tests_send_no_job_to_the_broker(site):
+    (site.source / "shop/tests.py").write_text("""
+from django.test import TestCase
+from shop.tasks import query
+
+class Jobs(TestCase):
+    def test_a_job_runs_without_a_worker(self):
+        self.assertEqual(query.send(False).result(0), "answered")
+""")
+    ran = site.run("python", "-m", "django", "test", "--settings=shop.settings", "--testrunner=shop.runner.Runner")
+    assert "Ran 1 test" in ran.stderr

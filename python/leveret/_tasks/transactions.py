@@ -269,7 +269,7 @@ class TransactionSend:
             "closed": "its connection is closed, or back in its pool; send before the transaction ends",
             "foreign": (
                 f"its connection leads to another database than the broker {self._client.where()}; give the app and "
-                "the connection the same database"
+                "the connection the same database, or use leveret.testing.Engine in tests"
             ),
         }[state]
         return ValueError(f'cannot send "{self._spec.name}" in this transaction: {why}')

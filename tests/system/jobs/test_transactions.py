@@ -372,3 +372,18 @@ def test_the_signature_is_compiled_once_for_all_transactions(app, db):
     task = app.task(ship)
     first, second = (spec_of(task.options(transaction=db)) for _ in range(2))
     assert first.compiled() is second.compiled()
+
+
+@pytest.mark.parametrize("once", [{"id": "order-1"}, {"idempotency_key": "order-1", "unique_until": "end"}])
+def test_a_key_that_only_an_older_snapshot_shows_drops_no_job_silently(app, db, once):
+    sender = app.task(ship).options(**once)
+    earlier = sender.send(1)
+    db.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+    db.execute("SELECT 1")
+    assert earlier.cancel()
+    with pytest.raises(psycopg.errors.SerializationFailure):
+        sender.options(transaction=db).send(2)
+    db.rollback()
+    job = sender.options(transaction=db).send(2)
+    db.commit()
+    assert job.state() == "queued"

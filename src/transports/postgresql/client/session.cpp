@@ -49,15 +49,16 @@ void session::greet() {
     } catch (const sql_error& e) {
       if (!e.is_missing()) throw;
       if (!is_first) {
-        throw storage_failed("cannot create Leveret's tables in " + to_.shown + ": " + not_created +
-                             "; run leveret setup with the URL of a role that may create the schema \"" + to_.schema +
-                             "\"");
+        throw storage_failed("cannot create Leveret's tables in " + to_.shown + ": " + not_created);
       }
     }
     try {
       connection_.script(setup_script(to_.schema));
     } catch (const sql_error& e) {
       not_created = e.what();  // it does not matter if another program has just created it
+      if (e.is_denied()) {
+        not_created += "; run leveret setup with the URL of a role that may create the schema \"" + to_.schema + "\"";
+      }
     }
   }
 }
@@ -143,8 +144,9 @@ std::string cannot_connect(const address& to, const std::string& why) {
 failure explain(const sql_error& e, const std::string& doing, const address& at) {
   const std::string text = "cannot " + doing + " on " + at.shown + ": " + e.what();
   if (e.is_denied()) {
-    return {errc::refused, text + "; the schema's owner can give this role its rights: SELECT " + at.schema +
-                               ".allow('ROLE', 'sender'), or 'reader' or 'worker'"};
+    return {errc::refused,
+            text + "; the schema's owner can give this role its rights: SELECT " + at.schema +
+                ".allow('ROLE', 'reader') to look, 'sender' to send, or 'worker' to run, purge and replay jobs"};
   }
   if (e.is_busy()) {
     return {errc::broker_unavailable,

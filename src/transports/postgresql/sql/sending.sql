@@ -68,7 +68,9 @@ BEGIN
   -- In the order of the keys, so that two senders cannot deadlock.
   FOR m IN SELECT ref, id, until, key_ms, key, job FROM unnest(messages) WHERE key_ms > 0 ORDER BY key, ref LOOP
     -- A job that is unique until its start must not start before the sender's changes are committed.
-    holder := take_key(m.key, m.job, m.key_ms, pin AND m.until = 'start');
+    -- An older snapshot may show a holder that has ended. The lock then raises a serialization error.
+    holder := take_key(m.key, m.job, m.key_ms,
+                       pin AND (m.until = 'start' OR current_setting('transaction_isolation') <> 'read committed'));
     -- A job that has the key and is named after this message: the message was sent again.
     CONTINUE WHEN holder IS NULL OR holder = m.job AND m.job = m.id || '/1'::bytea;
     skipped := skipped || m.ref;
