@@ -89,6 +89,11 @@ void tracker::look_for_priorities(const consumed_queue& queue, const std::functi
 
 void tracker::subscribe_next(std::size_t index, std::function<void(maybe_failure)> ready) {
   if (index == queues_.size()) {
+    for (const auto& queue : queues_) {
+      if (queue->subscription != 0 || is_paused(*queue) || stopping_) continue;
+      queue->most = first_most(*queue);
+      subscribe(*queue);
+    }
     ready(std::nullopt);
     return;
   }
@@ -279,7 +284,14 @@ tracker::consumed_queue* tracker::subscribe_declared(consumed_queue& queue, cons
     queue.isolate = true;
     suspects = &add_queue(suspects_queue(base_queue(queue.name)), nullptr, true);
   }
-  if (queue.subscription == 0 && !is_paused(queue)) {
+  // At the start, a queue comes after its jobs of high priority. Otherwise quick jobs would all overtake them.
+  const consumed_queue* const family = queue.shard_of == nullptr ? &queue : queue.shard_of;
+  const auto is_high = [family](const auto& each) {
+    return each->shard_of == family && each->priority == job_priority::high;
+  };
+  const bool waits = starting_ && queue.priority != job_priority::high && queue.rivals &&
+                     std::any_of(queues_.begin(), queues_.end(), is_high);
+  if (queue.subscription == 0 && !is_paused(queue) && !waits) {
     queue.most = first_most(queue);
     subscribe(queue);
   }

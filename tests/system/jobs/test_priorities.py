@@ -66,3 +66,10 @@ def test_what_becomes_of_them_belongs_to_their_queue(broker: Broker, effects: Pa
     assert broker.drain(effects)["succeeded"] == 0
     leveret("resume", broker.queue, "--url", broker.url)
     assert broker.drain(effects)["succeeded"] == 3
+
+
+def test_a_worker_that_starts_begins_with_the_high_ones(broker: Broker, effects: Path) -> None:
+    broker.send(*jobs(broker, NORMAL, 200))
+    of_priority(broker, "high").send(*jobs(broker, HIGH, 5))
+    assert broker.drain(effects, threads=1)["succeeded"] == 205
+    assert broker.effects()[0].n == HIGH
