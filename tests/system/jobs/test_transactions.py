@@ -325,6 +325,28 @@ def test_a_sender_of_a_waiting_duplicate_keeps_it_from_starting_until_the_commit
         assert waiting.result(PATIENCE) == 1
 
 
+def test_transactions_that_overlap_do_not_keep_a_unique_job_waiting_forever(postgres, app, db):
+    task = app.task(unique_until="start")(ship)
+    first = task.send(1)
+    assert task.options(transaction=db).send(1).id == first.id
+    newest = first
+    with app.worker(threads=2), psycopg.connect(postgres.url) as other:
+
+        def gets_a_new_job():
+            nonlocal newest
+            newest = task.options(transaction=other).send(1)
+            other.commit()
+            return newest.id != first.id
+
+        until(gets_a_new_job, "the waiting worker has let the key expire")
+        assert first.result(PATIENCE) == 1
+        # The first transaction is still open, and some job must start after its commit.
+        with pytest.raises(leveret.ResultTimeout):
+            newest.result(0.5)
+        db.commit()
+        assert newest.result(PATIENCE) == 1
+
+
 def test_async_middleware_runs_in_the_senders_loop(postgres, url):
     loops = []
 

@@ -6,6 +6,7 @@ import os
 import signal
 import time
 
+import leveret
 import pytest
 from support.postgresql_server import PostgresServer
 from support.postgresql_site import TESTS, new_site
@@ -147,3 +148,15 @@ def test_senders_and_workers_go_on_after_the_schema_was_dropped(site):
         job = other.options(transaction=connection).send(site.file, 3)
         connection.commit()
         assert job.result(PATIENCE) == 3
+
+
+@pytest.mark.long("waits for the deadline of a send")
+def test_a_send_that_the_server_does_not_answer_is_unknown(server):
+    with leveret.App(server.new_url(), publish_timeout=1) as app:
+        app.send_task("ship", queue="default")
+        server.pause()
+        try:
+            with pytest.raises(leveret.PublishUnknown, match="may have been stored"):
+                app.send_task("ship", queue="default")
+        finally:
+            server.resume()

@@ -98,6 +98,9 @@ std::string driver::database() const {
 }
 
 failure driver::closed(const std::string& doing) const {
+  if (const health is = how_it_is(); is.state == health_state::connecting) {
+    return {errc::closed, "cannot " + doing + " before the transport was closed: " + is.detail};
+  }
   return {errc::closed, "cannot " + doing + " on " + at_.shown + ": the transport is closed; open it again"};
 }
 
@@ -150,6 +153,9 @@ void driver::try_to_connect() {
 }
 
 void driver::on_lost(const std::string& why) {
+  if (limits_.warn && how_it_is().state != health_state::connecting) {
+    loop_.post([warn = limits_.warn, why] { warn("connection_lost", why); });
+  }
   if (session_ && lost_process_.empty()) lost_process_ = session_->process();
   session_.reset();
   set_health(health_state::connecting, why);

@@ -30,8 +30,12 @@ void publisher::publish(std::vector<message> messages, time_point deadline, answ
   }
 }
 
-void publisher::fail(call& c, publish_status status, const failure& why) const {
+void publisher::fail(call& c, publish_status status, failure why) const {
   if (!c.then) return;
+  if (status == publish_status::unknown) {
+    if (why.code != errc::closed) why.code = errc::unknown_outcome;
+    why.text += ". The statement was sent before that, so the jobs may have been stored";
+  }
   std::vector<publish_outcome> outcomes(c.messages.size(), {status, why, {}});
   driver_.events().post([then = std::exchange(c.then, nullptr), outcomes = std::move(outcomes)] { then(outcomes); });
 }

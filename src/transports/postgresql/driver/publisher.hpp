@@ -43,7 +43,7 @@ class publisher final : public activity {
   void on_stored(std::string_view holders);
   void on_refused(const sql_error& e);
   void return_open();
-  void fail(call& c, publish_status status, const failure& why) const;
+  void fail(call& c, publish_status status, failure why) const;
 
   driver& driver_;
   std::deque<call_ptr> waiting_;

@@ -145,8 +145,13 @@ BEGIN
     RETURN;
   END IF;
   FOREACH k IN ARRAY keys LOOP
+    CONTINUE WHEN k.unless <> '' AND EXISTS (SELECT FROM once WHERE key = k.unless);
     PERFORM FROM once WHERE key = k.key AND value = k.job FOR UPDATE SKIP LOCKED;
     IF NOT FOUND AND EXISTS (SELECT FROM once WHERE key = k.key AND value = k.job) THEN
+      -- Transactions that overlap could pin the key forever. So it expires, and the next sender takes it for a new job.
+      -- The pins stay on the row, and then hold that job back instead.
+      UPDATE once SET expires = 0 WHERE ctid = (
+        SELECT ctid FROM once WHERE key = k.key AND value = k.job AND expires <> 0 FOR NO KEY UPDATE SKIP LOCKED);
       kind := 'blocked';
       number := k.ref;
       RETURN NEXT;
