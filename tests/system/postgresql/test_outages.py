@@ -152,7 +152,7 @@ def test_senders_and_workers_go_on_after_the_schema_was_dropped(site):
 
 @pytest.mark.long("waits for the deadline of a send")
 def test_a_send_that_the_server_does_not_answer_is_unknown(server):
-    with leveret.App(server.new_url(), publish_timeout=1) as app:
+    with leveret.App(server.new_url(), publish_deadline=1) as app:
         app.send_task("ship", queue="default")
         server.pause()
         try:
