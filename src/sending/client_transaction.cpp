@@ -1,6 +1,10 @@
 // The part of client.hpp for jobs that are stored by a transaction of the caller.
+#include <chrono>
 #include <cstdint>
+#include <future>
 #include <map>
+#include <memory>
+#include <mutex>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -13,6 +17,9 @@
 
 namespace leveret::core {
 namespace {
+
+/// How long a send waits for the client's own connection, whose place in a pool the caller's transaction may hold.
+constexpr std::chrono::seconds kDeclareWait{1};
 
 /// The jobs of one message.
 struct packed_jobs {
@@ -43,6 +50,18 @@ std::vector<packed_jobs> pack_jobs(const std::vector<unsent_job>& jobs, std::siz
   return messages;
 }
 
+/// Runs a step of `client::state` that calls back unless it returns true. Returns whether it is done by `deadline`.
+/// Throws its failure.
+template <class Step>
+bool is_done_by(client::clock::time_point deadline, const Step& step) {
+  const auto done = std::make_shared<std::promise<maybe_failure>>();
+  std::future<maybe_failure> answer = done->get_future();
+  if (step([done](const maybe_failure& why) { done->set_value(why); })) return true;
+  if (answer.wait_until(deadline) != std::future_status::ready) return false;
+  if (const maybe_failure why = answer.get()) throw_error(why->code, why->text);
+  return true;
+}
+
 }  // namespace
 
 std::optional<sending_query> client::query_to_send(const std::vector<unsent_job>& jobs, bool wait) {
@@ -51,12 +70,22 @@ std::optional<sending_query> client::query_to_send(const std::vector<unsent_job>
   sending_query out;
   const std::vector<packed_jobs> packed = pack_jobs(jobs, jobs.empty() ? 0 : s.batch_bytes(jobs[0].to), out.places);
   std::vector<message> messages;
+  const clock::time_point deadline = clock::now() + kDeclareWait;
+  // A queue that was waited for in vain has 0 declared shards. No later send waits for it.
+  const auto deadline_of = [&](const envelope& e) {
+    const std::lock_guard lock(s.mutex);
+    return s.declared_shards.count(e.queue) == 0 ? deadline : clock::time_point();
+  };
   for (const packed_jobs& each : packed) {
-    const envelope e = !each.to->chosen_id.empty() && each.to->once.key.empty() ? claiming_id(*each.to) : *each.to;
-    if (wait) {
-      s.prepare(e);
-    } else if (!s.prepare(e, [](const maybe_failure&) {})) {
-      return std::nullopt;
+    envelope e = !each.to->chosen_id.empty() && each.to->once.key.empty() ? claiming_id(*each.to) : *each.to;
+    if (!wait) {
+      if (!s.prepare(e, [](const maybe_failure&) {})) return std::nullopt;
+    } else if (!is_done_by(deadline_of(e), [&](const auto& then) { return s.prepare(e, then); })) {
+      // Declaring goes on in the background. The address for results needs no connection.
+      is_done_by(deadline + std::chrono::hours(1), [&](const auto& then) { return s.make_reply(then); });
+      e.shards = 1;  // workers look only for shards that exist
+      const std::lock_guard lock(s.mutex);
+      s.declared_shards.try_emplace(e.queue, 0);
     }
     const std::uint32_t shard = s.take_shard(e);
     if (e.shards > 1) s.shards.answered(e.queue, shard);

@@ -32,6 +32,10 @@ _QUERY_BYTES = 2 << 20
 """`send_many` runs a query for this many bytes of jobs, so that it needs little memory."""
 _MISSING = {"3F000", "42883"}
 """PostgreSQL's codes for a schema and a function that do not exist."""
+_HAS_SCHEMA = (
+    "SELECT EXISTS (SELECT FROM pg_catalog.pg_proc f JOIN pg_catalog.pg_namespace s ON s.oid = f.pronamespace "
+    "WHERE f.proname = 'v1_publish_in_transaction' AND s.nspname = $1::text)"
+)
 _FAILED = "25P02"
 _FORBIDDEN = "42501"
 
@@ -44,6 +48,11 @@ class _Query(NamedTuple):
     parameters: list[str]
     messages: list[tuple[str, int]]
     places: list[int]
+
+    @property
+    def doubtful_schema(self) -> str | None:
+        """The name of Leveret's schema, if the app's own connection has not seen it yet. It may be missing then."""
+        return None if self.parameters[0] else self.sql.split('"')[1]
 
 
 def in_transaction(spec: Spec) -> TransactionSend | None:
@@ -148,9 +157,9 @@ class TransactionSend:
         return _Query(jobs, *made)
 
     def _renewed(self, query: _Query) -> _Query:
-        """Return a query again that found another database, because the schema may have been created again."""
+        """Return a query again that found no schema, or another one. The app creates it, or learns its id."""
         for queue in {job[1] for job in query.jobs}:
-            self._client.declare(queue)  # the client learns the schema's identity too
+            self._client.declare(queue)
         return self._query(query.jobs)
 
     def _next_query(self, jobs: Iterator[OneSend]) -> _Query | None:
@@ -187,14 +196,19 @@ class TransactionSend:
 
     def _answer(self, query: _Query) -> Any:
         with self._explained():
+            if (schema := query.doubtful_schema) and not self._driver.run(_HAS_SCHEMA, [schema]):
+                return None
             return self._driver.run(query.sql, query.parameters)
 
     async def _answer_async(self, query: _Query) -> Any:
-        # A connection that is not async blocks the loop. On another thread, the query of a cancelled coroutine could
-        # run after the rollback, in the next transaction.
+        if not self._driver.is_async:
+            # It blocks the loop. On another thread, the query of a cancelled coroutine could run after the rollback,
+            # in the next transaction.
+            return self._answer(query)
         with self._explained():
-            answer = self._driver.run(query.sql, query.parameters)
-            return await answer if self._driver.is_async else answer
+            if (schema := query.doubtful_schema) and not await self._driver.run(_HAS_SCHEMA, [schema]):
+                return None
+            return await self._driver.run(query.sql, query.parameters)
 
     def _note(self, query: _Query, answer: str | bytes | None) -> None:
         """Add the jobs of a query that has run. psycopg returns bytes from a database without an encoding."""

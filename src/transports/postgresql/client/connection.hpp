@@ -6,6 +6,7 @@
 #include <functional>
 #include <stdexcept>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "transports/postgresql/client/url.hpp"
@@ -58,6 +59,10 @@ class connection {
   /// Runs several statements in one transaction, and returns the text of the last one's rows.
   rows script(const std::string& sql);
 
+  /// Changes `patience::silence`, and returns what it was.
+  std::chrono::milliseconds allow_silence(std::chrono::milliseconds most) {
+    return std::exchange(patience_.silence, most);
+  }
   /// Reads what has arrived. Returns whether a notification has come since the last call. Throws connection_lost.
   [[nodiscard]] bool take_notifications(bool is_readable);
   [[nodiscard]] int socket() const { return socket_; }

@@ -10,18 +10,21 @@ namespace leveret::core::postgresql {
 namespace {
 
 constexpr int kOldestServer = 140000;
+constexpr std::chrono::milliseconds kHurriedSilence{1000};
 constexpr const char* kProcess = "pid || ' ' || date_part('epoch', backend_start)";
 
 unix_ms steady_ms() { return std::chrono::steady_clock::now().time_since_epoch() / std::chrono::milliseconds(1); }
 
 }  // namespace
 
-session::session(const address& to, std::int64_t id, patience wait)
+session::session(const address& to, std::int64_t id, patience wait, bool is_hurried)
     : to_(to), connection_(to, std::move(wait)), id_(id) {
   if (connection_.server_version() < kOldestServer) {
     throw unsupported("cannot use " + to.shown + ": the server is PostgreSQL " +
                       std::to_string(connection_.server_version() / 10000) + "; Leveret needs 14 or newer");
   }
+  const std::chrono::milliseconds usual_silence = connection_.allow_silence(kHurriedSilence);
+  if (!is_hurried) connection_.allow_silence(usual_silence);
   try {
     const rows about = connection_.script(
         std::string("SELECT pg_backend_pid(), current_setting('default_transaction_isolation'), (SELECT ") + kProcess +
@@ -30,14 +33,15 @@ session::session(const address& to, std::int64_t id, patience wait)
     if (about.first().text(0) == std::to_string(connection_.backend_pid()))
       process_ = "(" + about.first().text(2) + ")";
     sets_isolation_ = about.first().text(1) != "read committed";
-    greet();
+    greet(usual_silence);
+    connection_.allow_silence(usual_silence);
   } catch (const sql_error& e) {
     const failure why = explain(e, "use the queues", to_);
     throw_error(why.code, why.text);
   }
 }
 
-void session::greet() {
+void session::greet(std::chrono::milliseconds usual_silence) {
   std::string not_created;
   for (bool is_first = true;; is_first = false) {
     try {
@@ -52,6 +56,7 @@ void session::greet() {
         throw storage_failed("cannot create Leveret's tables in " + to_.shown + ": " + not_created);
       }
     }
+    connection_.allow_silence(usual_silence);
     try {
       connection_.script(setup_script(to_.schema));
     } catch (const sql_error& e) {
@@ -126,14 +131,20 @@ unix_ms session::now() const { return steady_ms() + clock_offset_; }
 
 std::int64_t random_id() { return static_cast<std::int64_t>(system_random()() >> 2 | 1); }
 
+bool is_full(const std::string& why) {
+  const auto says = [&why](const char* text) { return why.find(text) != std::string::npos; };
+  return says("too many") || says("slots") || says("no more connections") || says("did not answer for");
+}
+
 std::string cannot_connect(const address& to, const std::string& why) {
   const auto says = [&why](const char* text) { return why.find(text) != std::string::npos; };
   const char* const remedy =
-      says("password") || says("role \"")    ? "check the user and the password in the URL"
+      says("too many") || says("slots")      ? "raise max_connections, or use a pooler: each process needs a connection"
+      : says("password") || says("role \"")  ? "check the user and the password in the URL"
       : says("database \"") && says("exist") ? "create the database, or correct its name in the URL"
       : says("pg_hba")                       ? "allow this client in the server's pg_hba.conf"
       : says("certificate") || says("SSL")   ? "check sslmode and sslrootcert in the URL"
-      : says("too many") || says("slots")    ? "raise max_connections, or use a pooler: each process needs a connection"
+      : says("did not answer for")           ? "check the server's load, and that a pooler has free connections"
       : says("read-only")                    ? "name the primary server in the URL"
       : says("connection option") || says("value:")
           ? "correct the URL's parameters, which are those of libpq"

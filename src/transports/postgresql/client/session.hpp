@@ -1,6 +1,7 @@
 /// A connection to Leveret's schema, which is created if it does not exist. One thread.
 #pragma once
 
+#include <chrono>
 #include <cstdint>
 #include <string>
 #include <unordered_set>
@@ -14,8 +15,8 @@ namespace leveret::core::postgresql {
 
 class session {
  public:
-  /// Throws connection_lost or `error`.
-  session(const address& to, std::int64_t id, patience wait);
+  /// Throws connection_lost or `error`. `is_hurried`: waits only briefly for a place in a pool.
+  session(const address& to, std::int64_t id, patience wait, bool is_hurried);
 
   /// Calls a function of the schema, in a transaction of its own. Throws sql_error or connection_lost, like all others.
   rows call(const char* function, const std::vector<argument>& arguments);
@@ -44,7 +45,7 @@ class session {
 
  private:
   rows call_once(const char* function, const std::vector<argument>& arguments);
-  void greet();
+  void greet(std::chrono::milliseconds usual_silence);
 
   const address to_;
   connection connection_;
@@ -60,6 +61,9 @@ class session {
 
 /// A random number from 1 to 2^62.
 [[nodiscard]] std::int64_t random_id();
+
+/// Whether the reason of a connection_lost says that a server or a pooler is there, but has no place for us now.
+[[nodiscard]] bool is_full(const std::string& why);
 
 /// The error texts, with their remedies.
 [[nodiscard]] std::string cannot_connect(const address& to, const std::string& why);

@@ -34,7 +34,8 @@ driver::driver(const address& to, loop& l, const limits& lim)
   try {
     connect();
   } catch (const connection_lost& e) {
-    throw broker_unavailable(cannot_connect(at_, e.what()));
+    if (!is_full(e.what())) throw broker_unavailable(cannot_connect(at_, e.what()));
+    set_health(health_state::connecting, cannot_connect(at_, e.what()));
   }
   wakeup_ = ::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
   if (wakeup_ < 0) throw broker_unavailable("cannot use " + at_.shown + ": too many open files; raise ulimit -n");
@@ -133,8 +134,9 @@ void driver::connect() {
     const auto has_work = [](const activity* each) { return each->has_work(); };
     return !is_past_close({}) && std::any_of(activities_.begin(), activities_.end(), has_work);
   };
-  session& db =
-      session_.emplace(at_, id_ + ++sessions_, patience{limits_.connect_timeout, limits_.heartbeat * 3 / 2, go_on});
+  const bool is_first = ++sessions_ == 1;
+  session& db = session_.emplace(at_, id_ + sessions_,
+                                 patience{limits_.connect_timeout, limits_.heartbeat * 3 / 2, go_on}, is_first);
   if (!lost_process_.empty()) db.end_process(lost_process_);
   lost_process_.clear();
   const std::lock_guard lock(mutex_);

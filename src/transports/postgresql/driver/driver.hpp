@@ -41,7 +41,8 @@ class activity {
 
 class driver {
  public:
-  /// Connects. Throws `error`.
+  /// Connects. Throws `error`. If the server or its pool is full, the thread goes on trying: the program's own
+  /// transactions may hold the places, and wait for this call.
   driver(const address& to, loop& l, const limits& lim);
   ~driver();
   driver(const driver&) = delete;
@@ -58,7 +59,7 @@ class driver {
   void close(time_point deadline);
   [[nodiscard]] bool is_closing() const;
   [[nodiscard]] health how_it_is() const;
-  /// `session::database` of the last session.
+  /// `session::database` of the last session. Empty before the first one.
   [[nodiscard]] std::string database() const;
   [[nodiscard]] failure closed(const std::string& doing) const;
   [[nodiscard]] const address& at() const noexcept { return at_; }

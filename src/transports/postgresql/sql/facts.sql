@@ -25,6 +25,17 @@ BEGIN
   END IF;
 END $$;
 
+-- Creates a queue, and for that of a priority the fact by which workers find it.
+CREATE OR REPLACE FUNCTION announce(queue text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  wanted bytea := convert_to('priority/' || queue, 'UTF8');
+BEGIN
+  IF queue ~ '[.]priority[.](high|low)$' AND NOT EXISTS (SELECT FROM fact WHERE name = wanted AND value IS NOT NULL) THEN
+    PERFORM v1_set_facts(ARRAY[(wanted, false, '{}')::v1_fact]);
+  END IF;
+  PERFORM v1_declare(database_id(), queue);
+END $$;
+
 -- The first row has the newest revision, and says whether the others are all facts or only the changes. STABLE gives
 -- all queries the same snapshot.
 CREATE OR REPLACE FUNCTION v1_facts(after bigint)

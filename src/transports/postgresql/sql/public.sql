@@ -141,15 +141,11 @@ BEGIN
       THEN 'it has a number that does not fit into 64 bits; send that value as text' END;
 END $$;
 
--- Creates the queue of a priority, and the fact by which workers find it. It runs at the commit, because its locks stop
--- all other changes of facts.
+-- It runs at the commit, because its locks stop all other changes of facts.
 CREATE OR REPLACE FUNCTION announce_priority() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
   PERFORM FROM counter WHERE name = 'fact' FOR UPDATE;
-  IF NOT EXISTS (SELECT FROM fact WHERE name = convert_to(NEW.answer, 'UTF8') AND value IS NOT NULL) THEN
-    PERFORM v1_declare(database_id(), split_part(NEW.answer, '/', 2)),
-            v1_set_facts(ARRAY[(convert_to(NEW.answer, 'UTF8'), false, '{}')::v1_fact]);
-  END IF;
+  PERFORM announce(split_part(NEW.answer, '/', 2));
   RETURN NULL;
 END $$;
 

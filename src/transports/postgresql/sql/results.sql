@@ -63,6 +63,7 @@ DECLARE
   r record;
   numbers bigint[] := '{}';
   removed bigint;
+  sent_to text;
   more boolean;
 BEGIN
   PERFORM commit_quickly();
@@ -87,9 +88,15 @@ BEGIN
   more := cardinality(numbers) = step;
   UPDATE cleaning SET time = c.time, result_bytes = c.result_bytes, counted = c.counted, seen = c.seen;
 
-  DELETE FROM receipt WHERE ctid = ANY (ARRAY(
-    SELECT ctid FROM receipt WHERE expires <= now ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED));
-  GET DIAGNOSTICS removed = ROW_COUNT;
+  WITH gone AS (
+    DELETE FROM receipt WHERE ctid = ANY (ARRAY(
+      SELECT ctid FROM receipt WHERE expires <= now ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED))
+    RETURNING expires, answer
+  )
+  SELECT count(*), string_agg(DISTINCT answer, ' ') FILTER (WHERE expires = 0 AND answer NOT LIKE 'priority/%')
+  INTO removed, sent_to FROM gone;
+  -- The queues of v1_publish_in_transaction.
+  PERFORM announce(name) FROM (SELECT DISTINCT name FROM string_to_table(sent_to, ' ') name WHERE name <> '') names;
   more := more OR removed = step;
   DELETE FROM once WHERE ctid = ANY (ARRAY(
     SELECT ctid FROM once WHERE expires <= now ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED));

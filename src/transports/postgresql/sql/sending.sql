@@ -110,21 +110,26 @@ END $$;
 
 -- Takes text, which all drivers pass in the same way. Returns null if this is another database than the sender's: an
 -- error would spoil the caller's transaction. Otherwise returns the id of the transaction or its savepoint, a space, and
--- the answer of `publish`.
+-- the answer of `publish`. `database` is empty if the sender's own connection has not been served yet.
+--
+-- The sender may not have declared the queues. Doing it here could fail or block other senders, so the receipt names
+-- them for v1_clean.
 CREATE OR REPLACE FUNCTION v1_publish_in_transaction(database text, messages text, results text)
 RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
   outermost bigint;
   innermost bigint;
+  parsed v1_message[] := messages::v1_message[];
 BEGIN
-  IF database <> database_id() THEN
+  IF database NOT IN ('', database_id()) THEN
     RETURN NULL;
   END IF;
   -- Only a row tells the id of a savepoint, and only its lower 32 bits.
-  INSERT INTO receipt VALUES (0, nextval('numbers'), '') RETURNING xmin::text::bigint INTO innermost;
+  INSERT INTO receipt VALUES (0, nextval('numbers'), array_to_string(ARRAY(SELECT DISTINCT queue FROM unnest(parsed)), ' '))
+  RETURNING xmin::text::bigint INTO innermost;
   outermost := pg_current_xact_id()::text::bigint;
   RETURN outermost + ((innermost - outermost) & 4294967295) || ' ' ||
-         publish(messages::v1_message[], results::v1_result[], true);
+         publish(parsed, results::v1_result[], true);
 END $$;
 
 -- For a transport's own connection. The receipt lets it find out what became of a statement without an answer.
