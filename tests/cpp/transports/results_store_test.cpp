@@ -56,7 +56,9 @@ TEST(split_results, refuses_what_is_no_store_and_does_not_repeat_it) {
                           "amqp://h?results=http://u:canary@h", "amqp://h?results=redis:canary"}) {
     EXPECT_THROW((void)split_results(url), std::invalid_argument) << url;
     const std::string why = refusal_of(url);
-    EXPECT_NE(why.find("write results=sqlite:///path or results=redis://user:password@host:port/db"), std::string::npos)
+    EXPECT_NE(why.find("write results=sqlite:///path, results=postgresql://user:password@host:port/database or "
+                       "results=redis://user:password@host:port/db"),
+              std::string::npos)
         << why;
     EXPECT_EQ(why.find("canary"), std::string::npos) << why;
   }

@@ -54,7 +54,8 @@ TEST(display_url, refuses_what_is_no_url_and_says_what_would_be) {
     EXPECT_EQ(why.find("canary"), std::string::npos) << why;
   }
   const std::string why = refusal_of("http://user:canary@host");
-  EXPECT_NE(why.find("unknown scheme \"http\"; the known ones are memory, sqlite, amqp, amqps"), std::string::npos)
+  EXPECT_NE(why.find("unknown scheme \"http\"; the known ones are memory, sqlite, postgresql, amqp, amqps"),
+            std::string::npos)
       << why;
   EXPECT_EQ(why.find("canary"), std::string::npos) << why;
   for (const char* url : {"sqlite://", "sqlite:///", "sqlite://leveret.db", "sqlite:///?x=1"}) {

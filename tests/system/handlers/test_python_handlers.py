@@ -138,12 +138,12 @@ def test_results_beside_rabbitmq_are_there_for_other_programs(node: RabbitNode, 
     without = leveret.App(node.url)
     with (
         without,
-        pytest.raises(leveret.Unsupported, match=r'App\(results="redis://…"\) or App\(results="sqlite:///…"\)'),
+        pytest.raises(leveret.Unsupported, match=r'App\(results="redis://…"\), postgresql://… or sqlite:///…'),
     ):
         without.job(jobs[0].id)
 
 
 @pytest.mark.parametrize("results", ["memory://", "results.db", "amqp://localhost"])
-def test_results_are_kept_in_sqlite_and_redis_alone(results: str) -> None:
-    with pytest.raises(ValueError, match="write results=sqlite:///path or results=redis://"):
+def test_results_are_kept_in_sqlite_postgresql_and_redis_alone(results: str) -> None:
+    with pytest.raises(ValueError, match=r"write results=sqlite:///path, results=postgresql://.* or results=redis://"):
         leveret.App("amqp://localhost:1", results=results).client()
