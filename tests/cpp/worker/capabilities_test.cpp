@@ -33,9 +33,9 @@ class recording_transport final : public forwarding_transport {
   }
 
   [[nodiscard]] capabilities get_capabilities() const override { return can; }
-  void stats(const std::string& queue, reply<std::vector<queue_stats>> then) override {
+  void glance(const std::string& queue, reply<std::vector<queue_stats>> then) override {
     counted = counted || queue == kQueue;
-    broker_->stats(queue, std::move(then));
+    broker_->glance(queue, std::move(then));
   }
   subscription_id subscribe(const std::string& queue, window w, subscriber events) override {
     if (queue == kQueue) first_window = w;
