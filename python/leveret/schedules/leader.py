@@ -206,7 +206,8 @@ class Keeper:
                 _log.info("this worker keeps the schedules now")
             leads |= {ANYBODYS}
         self._leads = leads
-        if not leads:
+        # One leader chooses the seed. Two would each use their own, and times would move at the next takeover.
+        if not leads or (ANYBODYS not in leads and SEED not in self._facts.values):
             return None
         if self._scheduler is None or self._scheduler.of != leads:
             self._scheduler = Scheduler(

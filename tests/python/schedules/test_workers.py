@@ -18,6 +18,7 @@ from leveret._tasks.publishing import connection_of
 from leveret._tasks.schedule import Group, checksum, define_line, encode
 from leveret.schedules import table as tables
 from leveret.schedules.leader import Keeper
+from leveret.schedules.state import ROLES, SEED
 from leveret.schedules.troubles import troubles
 
 MINUTE = 60_000
@@ -551,3 +552,16 @@ def test_a_long_error_of_the_table_is_cut(site):
     assert site.advance(61) == ["a"]
     (trouble,) = troubles(site.client)
     assert 800 < trouble.count("x") < 1000
+
+
+def test_only_the_first_leader_chooses_how_the_times_of_every_are_moved(site):
+    # Another worker has just become the leader of schedules without an application, and is about to store its seed.
+    assert site.client.lead("schedules")
+    site.client.set_facts([(ROLES + "schedules", b"another")])
+    site.start(["a"])
+    site.advance(1)
+    assert SEED not in [name for name, _, _ in site.client.facts(0)[2]]
+    site.client.set_facts([(SEED, b"chosen")])
+    site.client.stop_leading("schedules")
+    assert site.advance(60) == ["a"]
+    assert [value for name, value, _ in site.client.facts(0)[2] if name == SEED] == [b"chosen"]
