@@ -242,7 +242,8 @@ def send_once(
 
     try:
         for job in jobs:
-            take(_ON_THEIR_WAY - 1)
+            # The first job may have to declare its queue. Later ones would overtake those that wait for that.
+            take(0 if sent == 1 else _ON_THEIR_WAY - 1)
             if failed is not None:
                 break
             client.send_soon(
