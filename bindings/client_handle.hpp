@@ -6,6 +6,7 @@
 #include <leveret/error.hpp>
 #include <memory>
 #include <mutex>
+#include <new>
 #include <optional>
 #include <string>
 #include <tuple>
@@ -75,7 +76,7 @@ class client_handle {
   /// For the child after a fork: the client's threads and locks do not exist there, so it can neither be used nor
   /// closed.
   void abandon() noexcept {
-    if (client_) static_cast<void>(new std::shared_ptr<core::client>(std::move(client_)));
+    if (client_) static_cast<void>(new (std::nothrow) std::shared_ptr<core::client>(std::move(client_)));
     client_.reset();
   }
 

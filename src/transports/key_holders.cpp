@@ -10,8 +10,9 @@ std::map<std::size_t, std::string> read_key_holders(std::string_view answer) {
   std::map<std::size_t, std::string> holders;
   for (std::size_t end = answer.find(','); end != std::string_view::npos; end = answer.find(',')) {
     std::size_t index = 0;
-    const char* digits = std::from_chars(answer.data(), answer.data() + end, index).ptr + 1;
-    for (unsigned char byte = 0; answer.data() + end - digits >= 2; digits += 2) {
+    const char* const start = &answer.front();
+    const char* digits = std::from_chars(start, start + end, index).ptr + 1;
+    for (unsigned char byte = 0; start + end - digits >= 2; digits += 2) {
       std::from_chars(digits, digits + 2, byte, 16);
       holders[index] += static_cast<char>(byte);
     }

@@ -29,8 +29,8 @@ std::int64_t take_number(std::string_view& rest, const std::string& cursor, cons
   std::int64_t number = 0;
   const auto parsed = std::from_chars(digits.data(), digits.data() + digits.size(), number);
   if (parsed.ec == std::errc() && parsed.ptr == digits.data() + digits.size()) return number;
-  throw refusal{{errc::invalid_argument,
-                 "cannot " + doing + ": \"" + cursor + "\" is not a cursor; pass one that an earlier page gave"}};
+  throw error{errc::invalid_argument,
+              "cannot " + doing + ": \"" + cursor + "\" is not a cursor; pass one that an earlier page gave"};
 }
 
 /// One more than a page, to see whether there is more.
@@ -97,7 +97,7 @@ std::optional<message_page> list_messages(session& db, const browse_query& query
 }  // namespace
 
 void need_queue(session& db, const std::string& queue, const std::string& doing, const address& at) {
-  if (!db.has_queue(queue)) throw refusal{no_queue(doing, at)};
+  if (!db.has_queue(queue)) throw not_found(no_queue(doing, at).text);
 }
 
 void queue_counter::stats(requests& server, const std::string& queue, transport::reply<std::vector<queue_stats>> then) {

@@ -35,7 +35,7 @@ void find_dead(requests& server, const std::string& queue, const std::vector<std
 
 /// The rows of v1_dead or v1_dead_by_id, at most `limit`.
 [[nodiscard]] browse_page read_dead_page(const rows& found, const std::string& queue, std::size_t limit);
-/// Throws `refusal` if the queue does not exist.
+/// Throws not_found if the queue does not exist.
 void need_queue(session& db, const std::string& queue, const std::string& doing, const address& at);
 
 }  // namespace leveret::core::postgresql

@@ -47,9 +47,9 @@ class postgresql_transport final : public transport {
     const std::string doing = "declare \"" + queue + "\"";
     requests_.ask<declared>(doing, std::move(then), [queue, doing](session& db) {
       if (queue.empty() || is_dead_queue(queue) || !is_word(queue)) {
-        throw refusal{{errc::invalid_argument, "cannot " + doing +
-                                                   ": a queue's name has letters, digits, '.', '_', '-' and ':', and "
-                                                   "does not end in .dead, which names its dead jobs"}};
+        throw error{errc::invalid_argument, "cannot " + doing +
+                                                ": a queue's name has letters, digits, '.', '_', '-' and ':', and "
+                                                "does not end in .dead, which names its dead jobs"};
       }
       db.declare_again(queue);
       return declared{};
@@ -166,7 +166,7 @@ class postgresql_transport final : public transport {
   }
   void set_facts(std::vector<fact> changes, done then) override {
     requests_.tell("set facts", std::move(then), [this, changes = std::move(changes)](session& db) {
-      if (const maybe_failure why = wrong_facts(changes, driver_.lim())) throw refusal{*why};
+      if (const maybe_failure why = wrong_facts(changes, driver_.lim())) throw error(why->code, why->text);
       array all;
       for (const fact& each : changes) all.add_row(each.name, !each.value, each.value.value_or(""));
       db.call("v1_set_facts", {all});

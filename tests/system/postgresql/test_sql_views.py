@@ -67,7 +67,7 @@ def test_running_and_dead_jobs_and_their_worker_are_shown(url, app):
     )
     assert values == [dead.id, "fail", "default", "exception", [1, "?"], {}]
     assert "the disk is full" in error
-    assert [attempt["worker"] for attempt in attempts] == [worker.name]
+    assert [attempt["worker"] for attempt in attempts] == [worker.name.partition("#")[0]]
     assert worker.started <= died <= datetime.now(UTC)
 
 

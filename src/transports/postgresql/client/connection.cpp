@@ -117,6 +117,7 @@ connection::connection(const address& to, patience wait) : patience_(std::move(w
   open_sockets::all().note(socket_, true);
 }
 
+// NOLINTNEXTLINE(bugprone-exception-escape): the constructor has loaded the library
 connection::~connection() {
   open_sockets::all().note(socket_, false);
   pq().finish(conn_);

@@ -41,7 +41,7 @@ void publisher::fail(call& c, publish_status status, failure why) const {
 }
 
 time_point publisher::prepare() {
-  if (std::none_of(open_.begin(), open_.end(), [](const call_ptr& c) { return bool(c->then); })) open_.clear();
+  if (std::none_of(open_.begin(), open_.end(), [](const call_ptr& c) { return c->then != nullptr; })) open_.clear();
   if (!open_.empty()) return token_ == 0 ? time_point() : retry_at_;
   return !waiting_.empty() ? time_point() : !alone_.empty() ? retry_at_ : kNever;
 }

@@ -82,8 +82,8 @@ void requests::run(request r, session& db) {
     if (!e.is_busy() || driver_.now() >= r.deadline) return r.fail(explain(e, r.doing, at()));
     retry_at_ = driver_.now() + kRetryRequest;
     blocked_.push_back(std::move(r));
-  } catch (const refusal& no) {
-    r.fail(no.why);
+  } catch (const error& e) {
+    r.fail({e.code(), e.what()});
   }
 }
 

@@ -14,16 +14,12 @@
 
 namespace leveret::core::postgresql {
 
-/// A request's step throws this to answer with a failure.
-struct refusal {
-  failure why;
-};
-
 class requests final : public activity {
  public:
   explicit requests(driver& d) : driver_(d) {}
 
-  /// Any thread. `step` runs on the driver's thread. If it returns nullopt, it runs again after other work.
+  /// Any thread. `step` runs on the driver's thread. If it returns nullopt, it runs again after other work. If it
+  /// throws `error`, that is the answer.
   template <class T>
   void ask(std::string doing, transport::reply<T> then, std::function<std::optional<T>(session&)> step) {
     loop& events = driver_.events();
@@ -33,7 +29,8 @@ class requests final : public activity {
       events.post([then, found = std::move(*found)]() mutable { then(std::move(found), std::nullopt); });
       return true;
     };
-    add({std::move(doing), run, [&events, then](const failure& why) { events.post([then, why] { then({}, why); }); }});
+    add({std::move(doing), run,
+         [&events, then = std::move(then)](const failure& why) { events.post([then, why] { then({}, why); }); }});
   }
   /// The same for a call without a result.
   void tell(std::string doing, transport::done then, std::function<void(session&)> step);
