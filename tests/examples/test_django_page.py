@@ -11,6 +11,7 @@ SETTINGS = """
 SECRET_KEY = "for this test"
 ALLOWED_HOSTS = ["www.example.com"]
 ROOT_URLCONF = "shop.all_urls"
+SILENCED_SYSTEM_CHECKS = ["admin.E403", "admin.E406", "admin.E409"]
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "site.db", "CONN_MAX_AGE": 0}}
 INSTALLED_APPS = ["shop", *(f"django.contrib.{name}" for name in ("admin", "auth", "contenttypes", "sessions"))]
 MIDDLEWARE = [
