@@ -78,8 +78,6 @@ void once_batch::add(const envelope& e, std::string_view line) {
     answered({}, std::current_exception());
     throw;
   }
-  // The first job may have to declare its queue. Later ones would overtake those that wait for that.
-  if (number == 0) wait_for_at_most(0);
 }
 
 void once_batch::finish() {
