@@ -97,14 +97,13 @@ class client_handle {
 
 using wanted_claim = std::optional<std::tuple<std::string, int, std::int64_t>>;
 
+/// `delay_ms` is as in core::due_after.
 inline core::envelope make_envelope(std::string queue, std::int64_t delay_ms, bool want_results, std::uint32_t shards,
                                     const wanted_claim& once = std::nullopt) {
   core::envelope e;
   e.shards = shards;
   e.queue = std::move(queue);
-  if (delay_ms > 0) {
-    e.due = core::wall_clock_now() + delay_ms;
-  }
+  if (delay_ms != 0) e.due = core::due_after(delay_ms);
   e.want_results = want_results;
   if (once) {
     const auto& [key, until, window_ms] = *once;

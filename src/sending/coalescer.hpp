@@ -56,6 +56,14 @@ struct envelope {
   std::uint32_t jobs = 1;
 };
 
+/// The due time of a job that is sent now. A negative `delay_ms` is minus a point in time: as a delay, that time would
+/// move by as long as the send takes.
+[[nodiscard]] inline unix_ms due_after(std::int64_t delay_ms) {
+  const unix_ms now = wall_clock_now();
+  const unix_ms due = delay_ms < 0 ? -delay_ms : now + delay_ms;
+  return due > now ? due : 0;
+}
+
 /// A published message: its id and its number of jobs.
 struct published {
   std::string id;          ///< or the id that the application chose for the job

@@ -10,7 +10,7 @@ from leveret._base.clock import now
 if TYPE_CHECKING:
     from datetime import timedelta
 
-__all__ = ["due_in", "duration", "milliseconds", "moment", "seconds", "seconds_of"]
+__all__ = ["duration", "milliseconds", "moment", "seconds", "seconds_of"]
 
 _LONGEST = 100 * 365 * 86_400.0
 """100 years. Longer durations are mistakes, and would overflow clocks."""
@@ -73,11 +73,6 @@ def moment(value: Any, name: str) -> int:
     if abs(found - now()) / 1000 > _LONGEST:
         raise ValueError(f"{name} must be at most 100 years away, not {value.isoformat()}")
     return found
-
-
-def due_in(at_ms: int) -> int:
-    """Return the milliseconds until a point in time; 0 if it has passed."""
-    return max(0, at_ms - now())
 
 
 def duration(seconds: float) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from leveret._base.durations import due_in
 from leveret._options.headers import NO_HEADERS, headers_field
 from leveret._options.idempotency import Once
 from leveret._options.options import CHECKS, checked
@@ -27,6 +26,7 @@ class Settings(NamedTuple):
     queue: str
     max_retries: int | None = None
     delay_ms: int = 0
+    """A negative number is a point in time, as the core takes it: see `timed`."""
     deadline_ms: int | None = None
     expires_ms: int | None = None
     want_results: bool = True
@@ -73,7 +73,7 @@ class Settings(NamedTuple):
         return self.key
 
     def placed(self, task: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Settings:
-        """Return the settings for one job: its delay from now, and the queue of its ordering key."""
+        """Return the settings for one job: as `timed`, and with the queue of its ordering key."""
         new = self.timed()
         if not self.ordered:
             return new
@@ -97,8 +97,8 @@ class Settings(NamedTuple):
         return _core.LineWriter(compiled.native, text, self.expires_ms, ended, self.max_crashes)
 
     def timed(self) -> Settings:
-        """Return the settings for jobs that are sent now: a delay instead of a time, and the queue of the priority."""
-        new = self if self.at_ms is None else self._replace(delay_ms=due_in(self.at_ms))
+        """Return the settings for jobs that are sent now: `at_ms` as a negative delay, and the priority's queue."""
+        new = self if self.at_ms is None else self._replace(delay_ms=-max(self.at_ms, 0))
         if self.priority == "normal":
             return new
         from leveret import _core
