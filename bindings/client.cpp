@@ -136,6 +136,7 @@ nb::dict stats_to_python(const core::queue_stats& stats) {
   out["ready"] = stats.ready;
   out["ready_jobs"] = stats.ready_jobs;
   out["delayed"] = stats.delayed;
+  out["parked"] = stats.parked;
   out["running"] = stats.running;
   out["dead"] = stats.dead;
   out["consumers"] = stats.consumers;
@@ -147,7 +148,8 @@ core::message_state state_of(const std::string& name) {
   if (name == "ready") return core::message_state::ready;
   if (name == "delayed") return core::message_state::delayed;
   if (name == "running") return core::message_state::running;
-  throw std::invalid_argument("there is no state " + name + " of messages: ready, delayed or running");
+  if (name == "parked") return core::message_state::parked;
+  throw std::invalid_argument("there is no state " + name + " of messages: ready, delayed, running or parked");
 }
 
 /// Frees each record as soon as Python has it, because a page may be a whole dead queue.
@@ -160,19 +162,13 @@ nb::list take_records(core::browse_page& page) {
   return entries;
 }
 
-template <class Function>
-auto without_gil(const client_handle& self, Function&& function) {
-  const std::shared_ptr<core::client> client = self.get();
-  const gil_released released;
-  return function(*client);
-}
-
 }  // namespace
 
 void init_client(nb::module_& m) {
   nb::class_<client_handle> client(m, "Client",
                                    "A connection to a broker. Thread-safe; no call holds the GIL while it waits.");
   init_transaction(m, client);
+  init_gates(m, client);
   client
       .def(nb::init<const std::string&, double, std::size_t, double, bool>(), nb::arg("url"),
            nb::arg("publish_deadline"), nb::arg("batch_bytes"), nb::arg("linger") = 0.0, nb::arg("record") = false)
@@ -349,6 +345,9 @@ void init_client(nb::module_& m) {
               nb::dict headers;
               for (const core::header& h : entry.msg.headers) headers[lossy_text(h.name)] = lossy_text(h.value);
               one["headers"] = headers;
+              one["queue"] = lossy_text(entry.msg.queue);
+              one["gate"] = lossy_text(entry.until.gate);
+              one["gate_key"] = lossy_text(entry.until.from);
               one["jobs_before"] = entry.jobs_before;
               one["more_before"] = entry.more_before;
               one["holder"] = entry.holder;
@@ -363,7 +362,7 @@ void init_client(nb::module_& m) {
           nb::arg("counts") = true,
           nb::sig("def browse(self, queue: str, state: str, id: str, cursor: str, limit: int, counts: bool = True) -> "
                   "tuple[list[dict[str, typing.Any]], bool]"),
-          "Messages that are `ready`, `delayed` or `running`, and whether there are more. Without `counts`, "
+          "Messages that are `ready`, `delayed`, `running` or `parked`, and whether there are more. Without `counts`, "
           "`jobs_before` may be missing.")
       .def(
           "replay",
@@ -478,6 +477,7 @@ void init_client(nb::module_& m) {
             out["claims"] = can.claims;
             out["facts"] = can.facts;
             out["transactions"] = can.transactions;
+            out["gates"] = can.gates;
             return out;
           },
           nb::sig("def capabilities(self) -> dict[str, bool]"))

@@ -1,4 +1,4 @@
-/// The object behind `_core.Client`, and what its methods in client.cpp and transaction.cpp share.
+/// The object behind `_core.Client`, and what its methods in client.cpp, gates.cpp and transaction.cpp share.
 #pragma once
 
 #include <chrono>
@@ -95,6 +95,13 @@ class client_handle {
   std::shared_ptr<core::client> client_;
 };
 
+template <class Function>
+auto without_gil(const client_handle& self, Function&& function) {
+  const std::shared_ptr<core::client> client = self.get();
+  const gil_released released;
+  return function(*client);
+}
+
 using wanted_claim = std::optional<std::tuple<std::string, int, std::int64_t>>;
 
 /// `delay_ms` is as in core::due_after.
@@ -114,5 +121,7 @@ inline core::envelope make_envelope(std::string queue, std::int64_t delay_ms, bo
 
 /// Adds what sends in a transaction need to the module and to its class `Client`.
 void init_transaction(nb::module_& m, nb::class_<client_handle>& client);
+/// The same for gates.
+void init_gates(nb::module_& m, nb::class_<client_handle>& client);
 
 }  // namespace leveret::bindings

@@ -7,7 +7,9 @@
 /// its outcome comes back through `PendingJob`, on the loop's thread.
 #include "handlers.hpp"
 
+#include <nanobind/stl/optional.h>
 #include <nanobind/stl/string.h>
+#include <nanobind/stl/tuple.h>
 #include <pthread.h>
 
 #include <algorithm>
@@ -19,11 +21,13 @@
 #include <stdexcept>
 #include <string>
 #include <string_view>
+#include <tuple>
 #include <utility>
 #include <vector>
 
 #include "arguments.hpp"
 #include "codec/codec.hpp"
+#include "codec/id_since.hpp"
 #include "codec/text_buffer.hpp"
 #include "contexts.hpp"
 #include "encode.hpp"
@@ -95,6 +99,8 @@ struct stop_flag {
   std::string id;
   core::unix_ms id_since = 0;
   std::string reply;
+  std::string message_id;
+  std::optional<core::unix_ms> first_since;  // none for a foreign object, whose id changes with its message
 };
 
 class job_probe {
@@ -109,6 +115,12 @@ class job_probe {
   }
   void set_progress(const std::string& body) const {
     if (running() && flag_->control != nullptr) flag_->control->progress(flag_->id, flag_->reply, body);
+  }
+  [[nodiscard]] std::optional<std::tuple<std::string, core::unix_ms, core::unix_ms>> use_steps() const {
+    if (!running() || !flag_->first_since) return std::nullopt;
+    const std::string gate = core::steps_gate(flag_->id, *flag_->first_since);
+    if (flag_->control != nullptr) flag_->control->has_steps(flag_->message_id, flag_->id, gate);
+    return std::tuple(gate, *flag_->first_since, flag_->id_since);
   }
 
  private:
@@ -156,6 +168,8 @@ nb::tuple facts_of(running_job& job) {
     job.flag->id = frame.job_id;
     job.flag->id_since = frame.id_since;
     job.flag->reply = frame.reply;
+    job.flag->message_id = frame.message_id;
+    if (!frame.job->foreign) job.flag->first_since = core::first_since(frame.job_id, frame.line);
     job.flag->stopping.store(frame.stopping, std::memory_order_release);
   }
   const nb::object deadline = frame.deadline == 0 ? nb::none() : nb::object(nb::int_(frame.deadline));
@@ -191,10 +205,18 @@ struct verdict {
   std::optional<core::next_attempt> next;
 };
 
-/// `said` is (charged, None or the next attempt's arguments as three JSON texts).
+/// `said` is (charged, None or the next attempt's arguments as three JSON texts). For a job that waits, it has a third
+/// item: (the gate of its steps, the gate at which it waits, entries, first key, key behind the last, due time).
 core::next_attempt next_of(nb::handle said) {
   core::next_attempt next;
   next.charged = nb::cast<bool>(said[0]);
+  if (nb::len(said) > 2) {
+    const nb::object w = said[2];
+    next.wait = {
+        std::string(utf8(w[0])),
+        {std::string(utf8(w[1])), nb::cast<std::uint64_t>(w[2]), std::string(utf8(w[3])), std::string(utf8(w[4]))},
+        nb::cast<core::unix_ms>(w[5])};
+  }
   const nb::object given = said[1];
   if (given.is_none()) return next;
   next.other_arguments = true;
@@ -524,7 +546,10 @@ void init_handlers(nb::module_& m) {
   nb::class_<job_probe>(m, "JobProbe", "Lets a running job see whether it should stop, and report its progress.")
       .def("stopping", &job_probe::stopping)
       .def("cancelled", &job_probe::cancelled)
-      .def("set_progress", &job_probe::set_progress, nb::arg("body"));
+      .def("set_progress", &job_probe::set_progress, nb::arg("body"))
+      .def("use_steps", &job_probe::use_steps,
+           "Tells the worker that the job has steps. Returns their gate, and the job's first_since and id_since. None "
+           "if the attempt is over, or the job is a foreign object.");
   nb::class_<pending_job>(m, "PendingJob", "A job whose coroutine runs on the event loop; ended once.")
       .def("must_wait", &pending_job::must_wait)
       .def("end_if_cancelled", &pending_job::end_if_cancelled)

@@ -49,6 +49,25 @@ void set_id_since(std::string& line, unix_ms time) {
   }
 }
 
+unix_ms first_since(std::string_view job_id, std::string_view line) {
+  if (is_unique_id(job_id.substr(0, job_id.rfind('/')))) return 0;
+  for (json::member_scanner members(line); members.next();) {
+    if (members.key() == "first_since") return time_in(members.raw_value());
+  }
+  return id_since(line);
+}
+
+void renew_id_since(std::string_view job_id, std::string& line, unix_ms time) {
+  bool is_job = false;
+  bool has_first = is_unique_id(job_id.substr(0, job_id.rfind('/')));
+  for (json::member_scanner members(line); members.next();) {
+    is_job = is_job || members.key() == "task";
+    has_first = has_first || members.key() == "first_since";
+  }
+  if (is_job && !has_first) line.insert(line.rfind('}'), R"(,"first_since":)" + std::to_string(id_since(line)));
+  set_id_since(line, time);
+}
+
 void mark_result(result_chunk& result, const message& m) {
   if (m.jobs > 1 || is_unique_id(result.id)) return;
   if (const unix_ms since = id_since(m.data.view()); since != 0) append_since(result.data, since);

@@ -16,6 +16,11 @@ namespace leveret::core {
 [[nodiscard]] unix_ms id_since(std::string_view line);
 /// Sets the field in a job's line, which may end with a line feed. Leaves a foreign object unchanged.
 void set_id_since(std::string& line, unix_ms time);
+/// When the job got its id before any replay. A job's steps are kept under this time, so a replay finds them and a new
+/// job with the same id does not. 0 for the ids that Leveret makes.
+[[nodiscard]] unix_ms first_since(std::string_view job_id, std::string_view line);
+/// As `set_id_since`, for a replay: keeps `first_since` in a field of that name.
+void renew_id_since(std::string_view job_id, std::string& line, unix_ms time);
 
 /// Copies the field from the only job of `m` to its result, if the application chose the job's id.
 void mark_result(result_chunk& result, const message& m);

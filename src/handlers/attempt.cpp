@@ -69,6 +69,19 @@ struct running_attempt {
     sink.failed(who, std::move(ended), {}, attempts);
   }
 
+  void park(outcome_sink& sink, const job_wait& wait) const {
+    failed_line parked;
+    parked.fate = line_fate::parked;
+    parked.next_retry_count = retry_count;
+    parked.id = who.id;
+    parked.task = task;
+    parked.text = rewrite_line(line, who.id, retry_count, nullptr);
+    parked.wait = wait;
+    parked.wait.due = std::min({wait.due, expires_at.value_or(kNeverDue), kNeverDue - 1});
+    faults::hit(faults::point::after_result);
+    sink.failed(who, std::move(parked), {}, 0);
+  }
+
   /// Called after the handler has returned. `complete`: `result` is empty or one JSON value.
   void end(outcome_sink& sink, leveret_outcome outcome, std::string_view result, bool complete,
            std::string_view failure, std::int64_t delay_ms, const std::optional<next_attempt>& next) const {
@@ -104,6 +117,10 @@ struct running_attempt {
       case LEVERET_RETRY_AFTER:
       case LEVERET_FAILED:
         break;
+    }
+    if (outcome == LEVERET_RETRY_AFTER && next && next->wait) {
+      park(sink, *next->wait);
+      return;
     }
     // A job that ends early because the worker stops has not failed. It continues on another worker.
     const bool given_back = outcome == LEVERET_RETRY_AFTER && settings.stop_flag->load(std::memory_order_relaxed);
@@ -256,10 +273,11 @@ void* attempt_runner::handler_of(const registered_task& task) {
 
 void attempt_runner::begin(const message_view& m) {
   message_ = m;
-  frame_.queue = m.queue;
+  frame_.queue = without_permit(m.queue);
+  frame_.message_id = m.id;
   frame_.reply = m.reply;
   frame_.wants_result = m.wants_results;
-  times_.begin(m.queue, m.id, m.due);
+  times_.begin(frame_.queue, m.id, m.due);
   id_.assign(m.id);
   id_.push_back('/');
   id_.resize(m.id.size() + 1 + kMaxDigits);
@@ -391,6 +409,7 @@ void attempt_runner::run_task(outcome_sink& sink) {
 
   frame_.reset();
   frame_.job_id = who.id;
+  frame_.line = line_;
   frame_.task_retries = task->max_retries;
   frame_.deadline = job_.deadline_ms ? loop_.wall() + *job_.deadline_ms : 0;
 

@@ -41,6 +41,7 @@ inline constexpr std::size_t kMaxResultBytes = 1u << 20;
 enum class line_fate : std::uint8_t {
   retry,        ///< published again after a backoff
   retry_after,  ///< published again after `delay`
+  parked,       ///< parked as `wait` says, not counted as an attempt
   put_back,     ///< this worker does not know the task: published again, not counted as an attempt
   expired,      ///< ended without running, because its time was over
   cancelled,    ///< ended without running, because it was cancelled
@@ -58,6 +59,7 @@ struct failed_line {
   std::string reason;   ///< for the log; only for dead jobs
   std::string error;
   std::string task;  ///< if it is known
+  job_wait wait;
 };
 
 /// Identifies a job: by its id, and for its sender by its first message and the line there.

@@ -13,6 +13,7 @@
 #include "codec/codec.hpp"
 #include "handlers/job_control.hpp"
 #include "handlers/retry.hpp"
+#include "message/gates.hpp"
 
 namespace leveret::core {
 
@@ -31,6 +32,7 @@ struct next_attempt {
   std::string args;              ///< a JSON array
   std::string kwargs;            ///< a JSON object
   std::string value_types;       ///< a JSON object
+  std::optional<job_wait> wait;  ///< the job is parked, and the rest does not count
 };
 
 /// An attempt whose handler continues after `call` has returned, for example a coroutine. Only handlers inside this
@@ -65,6 +67,8 @@ class deferring {
 struct leveret_call {
   const leveret::core::decoded_job* job = nullptr;
   std::string_view job_id;
+  std::string_view message_id;
+  std::string_view line;
   leveret::core::unix_ms id_since = 0;  ///< see codec/id_since.hpp
   std::string_view queue;
   leveret::core::unix_ms deadline = 0;  ///< 0: none

@@ -45,6 +45,8 @@ class job_control {
   }
   /// Reports a job's progress. `body` is a JSON object, and `reply` the reply address of its message.
   virtual void progress(std::string_view job_id, std::string_view reply, std::string_view body) = 0;
+  /// Notes that a running job of this message has a `steps_gate`, which is to expire after the job's end.
+  virtual void has_steps(std::string_view /*message_id*/, std::string_view /*job_id*/, std::string_view /*gate*/) {}
 };
 
 }  // namespace leveret::core

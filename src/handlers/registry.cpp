@@ -27,6 +27,18 @@ std::string name_problem(std::string_view name) {
   return {};
 }
 
+/// Why a task cannot have a limit, given the tasks that share it. Empty if it can.
+std::string limit_problem(const task_limit& limit, const std::vector<std::unique_ptr<registered_task>>& tasks) {
+  for (const auto& other : tasks) {
+    for (const task_limit& same : other->limits) {
+      if (same.gates != limit.gates || same.most == limit.most) continue;
+      return "its limit allows " + std::to_string(limit.most) + " jobs, and the same limit of \"" + other->name +
+             "\" allows " + std::to_string(same.most) + "; give both the same number, or different names";
+    }
+  }
+  return {};
+}
+
 }  // namespace
 
 task_key key_of(std::string_view task) noexcept {
@@ -73,6 +85,15 @@ std::string registry::add(const leveret_task& given, std::string_view source, ha
   }
 
   auto added = std::make_unique<registered_task>();
+  try {
+    added->limits = read_limits(name, view(task.signature));
+  } catch (const std::exception& wrong) {
+    return "task " + quoted + ": " + wrong.what();
+  }
+  for (const task_limit& limit : added->limits) {
+    std::string why = limit_problem(limit, tasks_);
+    if (!why.empty()) return why.insert(0, "task " + quoted + ": ");
+  }
   added->name = name;
   added->key = key_of(name);
   added->queue = view(task.queue);

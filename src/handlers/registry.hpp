@@ -11,6 +11,8 @@
 #include <unordered_map>
 #include <vector>
 
+#include "handlers/task_limit.hpp"
+
 namespace leveret::core {
 
 /// A context that a thread must enter before it runs certain handlers, for example an interpreter's lock. A pool thread
@@ -51,7 +53,8 @@ struct registered_task {
   std::int32_t max_retries = -1;  ///< -1: not set
   std::string signature;          ///< JSON; may be empty
   std::string source;             ///< the plugin's file, or the program, for messages
-  std::uint32_t index = 0;        ///< without gaps, for per-thread tables
+  std::vector<task_limit> limits;
+  std::uint32_t index = 0;  ///< without gaps, for per-thread tables
   handler_context* context = nullptr;
   std::chrono::milliseconds hard_limit{0};  ///< after this time its process is killed; 0: no limit
   leveret_task abi{};                       ///< its strings point into this object

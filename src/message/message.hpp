@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <memory>
 #include <optional>
 #include <string>
 #include <utility>
@@ -103,6 +104,8 @@ struct claimed_key {
   bool cancelled = false;  ///< the job was cancelled, so its key may be released already: see `released_note`
 };
 
+struct gate_changes;
+
 /// Everything that follows from one delivery. SQLite does it in one transaction. RabbitMQ publishes, waits for the
 /// confirmations, and then acknowledges.
 struct settlement {
@@ -118,6 +121,11 @@ struct settlement {
   std::vector<message> notices;
   /// Signs a notice that the transport had to split or shorten. Empty if messages are not signed.
   std::function<void(message&)> sign_notice;
+  /// Done in the same transaction, also if the settlement is not final. Null: none. Copies of a settlement share them.
+  std::shared_ptr<const gate_changes> gates;
+
+  /// `gates` for changing them, without changing those of a copy.
+  [[nodiscard]] gate_changes& changed_gates();
 };
 
 }  // namespace leveret::core

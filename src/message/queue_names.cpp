@@ -14,6 +14,7 @@ constexpr std::string_view kOrderedInfix = ".ordered.";
 constexpr std::string_view kShardInfix = ".shard.";
 constexpr std::string_view kHigh = ".priority.high";
 constexpr std::string_view kLow = ".priority.low";
+constexpr std::string_view kWithPermit = ".with-permit";
 
 bool ends_with(std::string_view text, std::string_view end) noexcept {
   return text.size() >= end.size() && text.substr(text.size() - end.size()) == end;
@@ -96,9 +97,11 @@ std::string_view without_dead(std::string_view name) noexcept { return without(n
 
 std::string suspects_queue(std::string_view queue) { return joined(queue, kSuspects); }
 
-std::string base_queue(std::string_view queue) { return std::string(without_priority(without(queue, kSuspects))); }
+std::string base_queue(std::string_view queue) {
+  return std::string(without_priority(without_permit(without(queue, kSuspects))));
+}
 
-std::string retry_queue(std::string_view queue) { return std::string(without(queue, kSuspects)); }
+std::string retry_queue(std::string_view queue) { return std::string(without_permit(without(queue, kSuspects))); }
 
 std::string priority_queue(std::string_view queue, std::string_view priority) {
   const bool high = priority == "high";
@@ -124,6 +127,12 @@ job_priority priority_of(std::string_view queue) noexcept {
 }
 
 std::string_view without_priority(std::string_view queue) noexcept { return without(without(queue, kHigh), kLow); }
+
+std::string permit_queue(std::string_view queue) { return joined(queue, kWithPermit); }
+
+bool is_permit_queue(std::string_view queue) noexcept { return ends_with(queue, kWithPermit); }
+
+std::string_view without_permit(std::string_view queue) noexcept { return without(queue, kWithPermit); }
 
 std::string ordered_queue(std::string_view queue, std::uint32_t shard) {
   return joined(queue, kOrderedInfix) + std::to_string(shard);

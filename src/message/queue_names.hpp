@@ -10,6 +10,7 @@
 /// | `mail.ordered` | nothing: RabbitMQ uses it to count the consumers of the ordered queues |
 /// | `mail.shard.1`, `mail.shard.2`, … | jobs of `mail`, spread over several queues (shards.hpp) |
 /// | `mail.priority.high`, `mail.priority.low` | jobs of `mail` that start before or after the others |
+/// | `mail.with-permit` | jobs of `mail` that wait for a permit of their limit, or have one (gates.hpp) |
 #pragma once
 
 #include <cstdint>
@@ -22,7 +23,7 @@ namespace leveret::core {
 /// How early a job starts compared with other waiting jobs. Each level has its own queue next to the normal one, so
 /// priorities work on every broker and with existing queues.
 enum class job_priority : std::uint8_t { high, normal, low };
-/// Senders store the queue's name behind this prefix as a fact, which workers read.
+/// Workers find the queues of priorities and of permits by a fact: the queue's name behind this prefix.
 inline constexpr std::string_view kPriorityFact = "priority/";
 
 /// The queue of native tasks that do not name one.
@@ -45,9 +46,10 @@ void check_queue_name(const std::string& name);
 [[nodiscard]] std::string_view without_dead(std::string_view name) noexcept;
 
 [[nodiscard]] std::string suspects_queue(std::string_view queue);
-/// The queue's name as users know it: `mail` for `mail.suspects` and `mail.priority.high`. Other names stay unchanged.
+/// The queue's name as users know it: `mail` for `mail.suspects`, `mail.priority.high` and `mail.with-permit`. Other
+/// names stay unchanged.
 [[nodiscard]] std::string base_queue(std::string_view queue);
-/// The queue for retries: `mail` for `mail.suspects`. Other names stay unchanged.
+/// The queue for retries: `mail` for `mail.suspects` and `mail.with-permit`. Other names stay unchanged.
 [[nodiscard]] std::string retry_queue(std::string_view queue);
 
 /// The queue for jobs of `queue` with the priority "high", "normal" or "low". Throws std::invalid_argument for any
@@ -57,6 +59,11 @@ void check_queue_name(const std::string& name);
 [[nodiscard]] job_priority priority_of(std::string_view queue) noexcept;
 /// `mail` for `mail.priority.high`. Other names stay unchanged.
 [[nodiscard]] std::string_view without_priority(std::string_view queue) noexcept;
+
+[[nodiscard]] std::string permit_queue(std::string_view queue);
+[[nodiscard]] bool is_permit_queue(std::string_view queue) noexcept;
+/// `mail` for `mail.with-permit`. Other names stay unchanged.
+[[nodiscard]] std::string_view without_permit(std::string_view queue) noexcept;
 
 /// The ordered queue number `shard`, which is below kOrderedShards.
 [[nodiscard]] std::string ordered_queue(std::string_view queue, std::uint32_t shard);

@@ -238,6 +238,10 @@ class pool_child::jobs_of_child final : public job_control {
     child_.parked_out_.progress(job_id, reply, body);
     child_.parked_out_.notify();
   }
+  void has_steps(std::string_view message_id, std::string_view job_id, std::string_view gate) override {
+    const std::lock_guard<std::mutex> lock(child_.parked_mutex_);
+    child_.parked_out_.steps(message_id, job_id, gate);
+  }
 
  private:
   pool_child& child_;

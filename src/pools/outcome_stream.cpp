@@ -64,6 +64,12 @@ void outcome_writer::failure(packed_line line, const job_identity& who, const fa
   text(failed.task);
   text(dead_reason);
   number(attempts);
+  if (failed.fate == line_fate::parked) {
+    const job_wait& wait = failed.wait;
+    for (const std::string* each : {&wait.steps, &wait.until.gate, &wait.until.from, &wait.until.to}) text(*each);
+    number(wait.until.entries);
+    number(wait.due);
+  }
   send();
 }
 
@@ -72,6 +78,14 @@ void outcome_writer::progress(std::string_view job_id, std::string_view reply, s
   text(job_id);
   text(reply);
   text(body);
+  send();
+}
+
+void outcome_writer::steps(std::string_view message_id, std::string_view job_id, std::string_view gate) {
+  begin(outcome_record::kind::steps);
+  text(job_id);
+  text(message_id);
+  text(gate);
   send();
 }
 
@@ -197,7 +211,7 @@ bool outcome_reader::parse(std::string_view record, outcome_record& out, child_d
   fields f(record);
   const auto kind = f.number<std::uint8_t>();
   // No child of this pool writes other kinds.
-  if (kind < 1 || kind > static_cast<std::uint8_t>(outcome_record::kind::progress)) return false;
+  if (kind < 1 || kind > static_cast<std::uint8_t>(outcome_record::kind::steps)) return false;
   out.what = static_cast<outcome_record::kind>(kind);
   if (out.what == outcome_record::kind::fact) {
     const std::string_view name = f.text();
@@ -214,7 +228,7 @@ bool outcome_reader::parse(std::string_view record, outcome_record& out, child_d
     task.source = f.text();
     return false;
   }
-  if (out.what == outcome_record::kind::progress) {
+  if (out.what == outcome_record::kind::progress || out.what == outcome_record::kind::steps) {
     out.result_id = f.text();
     out.dead_reason = f.text();
     out.json = f.text();
@@ -239,6 +253,10 @@ bool outcome_reader::parse(std::string_view record, outcome_record& out, child_d
   out.failure.task = f.text();
   out.dead_reason = f.text();
   out.attempts = f.number<std::uint32_t>();
+  job_wait& wait = out.failure.wait;  // empty unless the job is parked
+  for (std::string* each : {&wait.steps, &wait.until.gate, &wait.until.from, &wait.until.to}) *each = f.text();
+  wait.until.entries = f.number<std::uint64_t>();
+  wait.due = f.number<unix_ms>();
   return true;
 }
 

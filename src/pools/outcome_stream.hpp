@@ -15,16 +15,16 @@
 namespace leveret::core {
 
 struct outcome_record {
-  enum class kind : std::uint8_t { result = 1, failure = 2, task = 3, fact = 4, progress = 5 };
+  enum class kind : std::uint8_t { result = 1, failure = 2, task = 3, fact = 4, progress = 5, steps = 6 };
 
   kind what = kind::result;
   packed_line line = 0;        ///< the line to which it belongs
-  std::string_view result_id;  ///< progress: the job's id; result: empty if it belongs to the line's own message
+  std::string_view result_id;  ///< progress, steps: the job's id; result: empty if it belongs to the line's own message
   std::uint32_t result_line = 0;
-  std::string_view json;  ///< a result or progress
+  std::string_view json;  ///< a result or progress; steps: the gate
   unix_ms started = 0;    ///< of a result's attempt
   failed_line failure;
-  std::string_view dead_reason;  ///< progress: the reply address
+  std::string_view dead_reason;  ///< progress: the reply address; steps: the message's id
   std::uint32_t attempts = 0;
 };
 
@@ -55,6 +55,7 @@ class outcome_writer {
   void failure(packed_line line, const job_identity& who, const failed_line& failed, std::string_view dead_reason,
                std::uint32_t attempts);
   void progress(std::string_view job_id, std::string_view reply, std::string_view body);
+  void steps(std::string_view message_id, std::string_view job_id, std::string_view gate);
   void task(const described_task& t);
   void fact(std::string_view name, std::string_view value);
   /// Wakes the worker process.

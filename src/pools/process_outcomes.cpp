@@ -45,6 +45,10 @@ void process_pool::drain() {
             control_->progress(r.result_id, r.dead_reason, r.json);
             return;
           }
+          if (r.what == outcome_record::kind::steps) {
+            control_->has_steps(r.dead_reason, r.result_id, r.json);
+            return;
+          }
           faults::hit(faults::point::in_io_process);
           const auto found = placed_.find(key_of(r.line));
           if (found == placed_.end()) return;

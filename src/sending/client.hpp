@@ -58,6 +58,7 @@ struct sending_query {
 };
 
 class batch_publisher;
+class child_sender;
 class ordered_batch;
 
 class client {
@@ -131,14 +132,23 @@ class client {
   /// Deletes dead jobs, chosen as for `replay`. Returns how many. Throws not_found.
   [[nodiscard]] std::uint64_t drop_dead(const std::string& queue, const std::vector<std::string>& ids, bool all,
                                         const std::vector<std::string>& cursors = {});
-  /// Cancels jobs. Returns, in the order of `job_ids`, whether each one has ended immediately. Throws
-  /// std::invalid_argument for an invalid id, and unsupported.
+  /// Cancels jobs, their children and theirs. Returns, in the order of `job_ids`, whether each one has ended
+  /// immediately. Throws std::invalid_argument for an invalid id, and unsupported.
   [[nodiscard]] std::vector<bool> cancel(const std::vector<std::string>& job_ids, bool terminate = false);
   /// The latest progress of a job, as a JSON object. Empty if unknown. On brokers that do not store reports, it is
   /// known only for jobs that this client sent, as far as it has arrived.
   [[nodiscard]] std::string progress(const std::string& job_id);
   /// The reports of a kind. An empty `id` means all.
   [[nodiscard]] std::vector<report> known(const std::string& kind, const std::string& id);
+
+  // Gates: see transport.hpp. They throw the error in the transport's answer.
+  /// Tries again until the deadline for publishing while the store is unavailable.
+  gate_answer change_gates(const gate_changes& changes);
+  [[nodiscard]] std::vector<gate_info> read_gates(const gate_query& query);
+  [[nodiscard]] entry_page read_entries(const entry_query& query);
+  /// Keeps a value for the job that has this id now, in its `told_gate`. The key is `name`, a line feed, and a time in
+  /// 15 digits. The job takes the first entry of that name whose time is not before its `first_since`.
+  void tell(const std::string& job_id, const std::string& name, std::string value);
 
   // Facts and leaders: see transport.hpp. They throw the error in the transport's answer.
   void set_facts(std::vector<fact> changes);
@@ -151,6 +161,10 @@ class client {
 
  private:
   friend class batch_publisher;
+  friend class child_sender;
+  std::vector<bool> cancel_only(const std::vector<std::string>& job_ids, bool terminate);
+  void cancel_children(const std::vector<std::string>& parents, bool terminate);
+
   struct state;
   std::unique_ptr<state> state_;
 };

@@ -105,7 +105,7 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
     if (!meant(entry)) return fate;
     std::optional<replayed_job> job = replay_record(entry.record);
     if (!job) return fate;
-    set_id_since(job->line, s.ids.for_job(s.events.wall()));
+    renew_id_since(job->id, job->line, s.ids.for_job(s.events.wall()));
     fate.stays = false;
     message m;
     m.id = make_message_id(s.events.wall(), s.random);
@@ -140,7 +140,24 @@ std::uint64_t client::drop_dead(const std::string& queue, const std::vector<std:
   return wait->get();
 }
 
+// The sender's clock may be ahead of this one. The store has its time in the note of the send.
+unix_ms client::state::time_for_chosen(const std::vector<std::string>& chosen) {
+  unix_ms now = events.wall();
+  if (!chosen.empty() && keeps_results) {
+    const auto noted = answer<std::vector<result_chunk>>::make();
+    ask([&](transport& t) { t.fetch(chosen, noted->callback(noted)); });
+    for (result_chunk& note : noted->get()) now = std::max(now, take_mark(note));
+  }
+  return ids.for_cancellation(now);
+}
+
 std::vector<bool> client::cancel(const std::vector<std::string>& job_ids, bool terminate) {
+  std::vector<bool> ended = cancel_only(job_ids, terminate);
+  if (get_capabilities().gates && !job_ids.empty()) cancel_children(job_ids, terminate);
+  return ended;
+}
+
+std::vector<bool> client::cancel_only(const std::vector<std::string>& job_ids, bool terminate) {
   std::vector<cancellation> jobs;
   jobs.reserve(job_ids.size());
   std::vector<std::string> chosen;
@@ -157,14 +174,7 @@ std::vector<bool> client::cancel(const std::vector<std::string>& job_ids, bool t
     append_cancelled_result(job.result, job.line);
     jobs.push_back(std::move(job));
   }
-  // The sender's clock may be ahead of this one. The store has its time in the note of the send.
-  unix_ms now = state_->events.wall();
-  if (!chosen.empty() && state_->keeps_results) {
-    const auto noted = answer<std::vector<result_chunk>>::make();
-    state_->ask([&](transport& t) { t.fetch(chosen, noted->callback(noted)); });
-    for (result_chunk& note : noted->get()) now = std::max(now, take_mark(note));
-  }
-  now = state_->ids.for_cancellation(now);
+  const unix_ms now = state_->time_for_chosen(chosen);
   for (cancellation& job : jobs) job.not_before = now;
   const auto wait = answer<std::vector<cancel_outcome>>::make();
   state_->ask([&](transport& t) { t.cancel(std::move(jobs), wait->callback(wait)); });

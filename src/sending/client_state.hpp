@@ -119,6 +119,10 @@ struct client::state final : message_publisher {
     return e.want_results && (options.takes_results || keeps_results);
   }
 
+  /// A time that is not before the `id_since` of the jobs that have these chosen ids now, and before that of later ones
+  /// from this client. Blocks.
+  [[nodiscard]] unix_ms time_for_chosen(const std::vector<std::string>& chosen);
+
   // client_messages.cpp: from lines to a published message.
 
   /// Prepares for publishing messages of an envelope. Returns true if everything is ready; then `then` is dropped.

@@ -92,6 +92,15 @@ class forwarding_transport : public transport {
   void exchange(exchanged_value what, reply<std::string> then) override {
     broker_->exchange(std::move(what), std::move(then));
   }
+  void change_gates(gate_changes changes, reply<gate_answer> then) override {
+    broker_->change_gates(std::move(changes), std::move(then));
+  }
+  void read_gates(gate_query query, reply<std::vector<gate_info>> then) override {
+    broker_->read_gates(std::move(query), std::move(then));
+  }
+  void read_entries(entry_query query, reply<entry_page> then) override {
+    broker_->read_entries(std::move(query), std::move(then));
+  }
   void close(loop::clock::time_point deadline) override { broker_->close(deadline); }
 
  protected:

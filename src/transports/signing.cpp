@@ -26,7 +26,8 @@ constexpr std::string_view kBetween = " \t\r\n,";
 
 /// The headers that Leveret reads. A program that could change them could make a job end as crashed.
 constexpr std::array<const char*, 3> kSignedHeaders = {kHeaderSuspect, kHeaderCrashes, kHeaderUnknownSince};
-constexpr std::array<const char*, 3> kSignedIfThere = {kHeaderShards, kHeaderEnded, kHeaderMaxCrashes};
+constexpr std::array<const char*, 5> kSignedIfThere = {kHeaderShards, kHeaderEnded, kHeaderMaxCrashes, kHeaderPermit,
+                                                       kHeaderSteps};
 
 [[noreturn]] void refuse(const std::string& why) {
   throw std::invalid_argument(std::string("cannot use ") + kSigningKeysVariable + ": " + why +
@@ -69,8 +70,13 @@ class signed_transport final : public forwarding_transport {
       for (message& m : s.publish) keys_->sign(m);
       for (message& m : s.notices) keys_->sign(m);
       if (!s.notices.empty()) s.sign_notice = [keys = keys_](message& m) { keys->sign(m); };
+      if (s.gates && !s.gates->parked.empty()) sign_all(s.changed_gates());
     }
     forwarding_transport::settle(std::move(settlements), std::move(then));
+  }
+  void change_gates(gate_changes changes, reply<gate_answer> then) override {
+    sign_all(changes);
+    forwarding_transport::change_gates(std::move(changes), std::move(then));
   }
   void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
                    reply<std::uint64_t> then) override {
@@ -93,6 +99,11 @@ class signed_transport final : public forwarding_transport {
   }
 
  private:
+  void sign_all(gate_changes& changes) const {
+    for (staged_message& each : changes.staged) keys_->sign(each.msg);
+    for (parked_message& each : changes.parked) keys_->sign(each.msg);
+  }
+
   std::shared_ptr<const signing_keys> keys_;
 };
 

@@ -95,7 +95,22 @@ void transport::lead(const std::string& role, reply<bool> then) {
   then(false, keeps_no_facts(*this, "lead in \"" + role + "\""));
 }
 void transport::stop_leading(const std::string& /*role*/, done then) { then(std::nullopt); }
+void transport::change_gates(gate_changes /*changes*/, reply<gate_answer> then) {
+  then({}, keeps_no_gates(*this, "keep steps, children or messages for a job"));
+}
+void transport::read_gates(gate_query /*query*/, reply<std::vector<gate_info>> then) {
+  then({}, keeps_no_gates(*this, "read steps, children or limits"));
+}
+void transport::read_entries(entry_query /*query*/, reply<entry_page> then) {
+  then({}, keeps_no_gates(*this, "read steps or children"));
+}
 // NOLINTEND(performance-unnecessary-value-param)
+
+failure keeps_no_gates(const transport& t, const std::string& doing) {
+  return {errc::unsupported, "cannot " + doing + ": " + t.where() +
+                                 " has no store for jobs that wait; add ?results=postgresql://… or "
+                                 "?results=sqlite:///… to the URL of all workers and senders (Redis may forget jobs)"};
+}
 
 std::string display_url(const std::string& url) {
   if (trimmed(url).size() != url.size()) return display_url(std::string(trimmed(url)));

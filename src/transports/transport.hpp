@@ -20,6 +20,7 @@
 #include <vector>
 
 #include "base/loop.hpp"
+#include "message/gates.hpp"
 #include "message/message.hpp"
 
 namespace leveret::core {
@@ -43,6 +44,7 @@ struct capabilities {
   bool claims = false;        ///< messages can claim keys (claim.hpp)
   bool facts = false;         ///< facts are stored, and each role has one leader
   bool transactions = false;  ///< messages can be stored in a transaction of the caller: see `query_to_publish`
+  bool gates = false;         ///< jobs can be parked, and can keep steps (message/gates.hpp)
 
   // How the broker behaves. Each is independent of the others.
 
@@ -100,7 +102,8 @@ struct queue_stats {
   std::string queue;
   std::uint64_t ready = 0;                  ///< waiting messages
   std::optional<std::uint64_t> ready_jobs;  ///< the jobs in them, if the broker knows
-  std::optional<std::uint64_t> delayed;     ///< messages that are not due yet
+  std::optional<std::uint64_t> delayed;     ///< messages that are not due yet, without the parked ones
+  std::optional<std::uint64_t> parked;      ///< jobs that wait at gates
   std::optional<std::uint64_t> running;     ///< messages that workers have
   std::optional<std::uint64_t> dead;        ///< dead jobs (RabbitMQ: messages in the dead queue)
   std::optional<std::uint64_t> consumers;
@@ -120,8 +123,9 @@ struct publish_outcome {
   std::string existing;
 };
 
-/// A query that stores messages, for a database connection of the caller. It returns one text for `read_key_holders`,
-/// or null if that connection leads to another database than the broker's.
+/// A query that stores messages, for a database connection of the caller. It returns one text: the id of the
+/// transaction, a space, and the argument of `read_key_holders`. It returns null if that connection leads to another
+/// database than the broker's.
 struct publish_query {
   std::string sql;                      ///< has `$1`, `$2`, … in this order, and no other `$`, no `%` and no `:`
   std::vector<std::string> parameters;  ///< ASCII text
@@ -174,13 +178,13 @@ struct browse_page {
   bool more = false;
 };
 
-/// The state of a message in `browse`.
-enum class message_state { ready, delayed, running };
+/// The state of a message in `browse`. A parked message is not among the delayed ones.
+enum class message_state { ready, delayed, running, parked };
 
 struct browse_query {
-  std::string queue;
+  std::string queue;  ///< may be empty for a parked job with its `id`
   message_state state = message_state::ready;
-  std::string id;      ///< only this message; empty: all
+  std::string id;      ///< only this message, or this job if it is parked; empty: all
   std::string cursor;  ///< of an earlier page's last entry; empty: start at the beginning
   std::size_t limit = 100;
   bool counts = true;  ///< false: `browsed_message::jobs_before` is not needed, which saves reading the queue
@@ -188,8 +192,9 @@ struct browse_query {
 struct browsed_message {
   std::string cursor;
   message msg;
+  gate_condition until = {};  ///< parked: its gate, and what it waits for
   // Set if the query named the message by its id:
-  std::optional<std::uint64_t> jobs_before;  ///< ready: the number of jobs in front of it in its queue
+  std::optional<std::uint64_t> jobs_before;  ///< how many are in front of it: in its queue, or waiting for a permit
   bool more_before = false;                  ///< counting stopped there, and there are more
   std::int64_t holder = 0;                   ///< running: the process that has it; 0 if unknown
   std::string holder_name = {};              ///< its `limits::client_name`, if the broker serves several machines
@@ -218,6 +223,9 @@ struct cancellation {
   std::string result;      ///< the result line that says that the job is cancelled, as in the contract
   bool terminate = false;  ///< kill the process of a worker's pool that runs the job
   unix_ms not_before = 0;  ///< the cancellation gets this time if the clock is behind it
+  /// For the store next to a broker that has this cancellation already. It gets exactly the time `not_before`, so it
+  /// concerns no job that the broker's does not, and no id is freed.
+  bool is_copy = false;
 };
 /// What workers learn about a cancelled job.
 struct cancelled_job {
@@ -374,7 +382,8 @@ class transport {
   virtual void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
                            reply<std::uint64_t> then) = 0;
   /// Cancels jobs. Answers in the given order. The cancellation is durable when `then` is called, and the key of a
-  /// chosen id is free (claim.hpp).
+  /// chosen id is free (claim.hpp). A parked job leaves its gate, and ends like a waiting job that shares its message:
+  /// its result is stored, and a worker drops it.
   virtual void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) = 0;
   /// Calls `on_cancelled` on the loop for every cancelled job: first for earlier ones, then for new ones. `then` is
   /// called in between. For a job that was cancelled before its delivery, it is called before on_delivery. It may be
@@ -385,6 +394,14 @@ class transport {
   virtual void publish_report(report r, done then) = 0;
   /// The reports of a kind that have not expired. An empty `id` means all. RabbitMQ has only the reports of workers.
   virtual void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) = 0;
+
+  // ---- for jobs that wait; without the capability `gates` errc::unsupported ----
+
+  /// The changes are durable when `then` is called. After a failure they may have been made, and may be repeated.
+  virtual void change_gates(gate_changes changes, reply<gate_answer> then);
+  /// Answers in the order of the names. A gate that has expired may still be there.
+  virtual void read_gates(gate_query query, reply<std::vector<gate_info>> then);
+  virtual void read_entries(entry_query query, reply<entry_page> then);
 
   // ---- for programs that share a broker; without the capability `facts` errc::unsupported ----
 
@@ -405,6 +422,9 @@ class transport {
   /// not call it on the loop's thread.
   virtual void close(loop::clock::time_point deadline) = 0;
 };
+
+/// Why a transport without the capability `gates` cannot do something, with the remedy.
+[[nodiscard]] failure keeps_no_gates(const transport& t, const std::string& doing);
 
 /// Opens `url`: `memory://[name]`, `sqlite:///path`, `postgresql://`, `amqp://` or `amqps://`. The last two may have
 /// `?results=` with the URL of a store (results_store.hpp). Blocks until connected (RabbitMQ: at most

@@ -153,6 +153,7 @@ std::string_view state_of(line_fate fate) {
       return "cancelled";
     case line_fate::retry:
     case line_fate::retry_after:
+    case line_fate::parked:
     case line_fate::put_back:
       break;
   }

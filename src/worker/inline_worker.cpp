@@ -225,6 +225,11 @@ struct inline_worker::state {
           {kReportProgress, std::string(job_id), std::string(body), std::string(reply), 0, kProgressKept},
           [](const maybe_failure&) {});
     }
+    void has_steps(std::string_view message_id, std::string_view job_id, std::string_view gate) override {
+      of_.events.post([this, id = std::string(message_id), steps = job_steps{std::string(job_id), std::string(gate)}] {
+        of_.decisions->note_steps(id, steps);
+      });
+    }
 
     cancelled_jobs cancelled;
 
@@ -259,6 +264,8 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   tracker_settings settings;
   checked.queues = options.queues.empty() ? queues_of(tasks) : std::move(options.queues);
   settings.settling.control = &s.jobs;
+  settings.settling.default_task = options.default_task;
+  settings.tasks = &tasks;
   if (!options.ended_queues.empty()) settings.settling.ended_queue = options.ended_queues.front();
   settings.first = options.ended_queues;
   checked.first_queues = std::move(options.ended_queues);

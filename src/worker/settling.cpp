@@ -11,6 +11,7 @@
 #include "message/packer.hpp"
 #include "message/queue_names.hpp"
 #include "worker/redelivery.hpp"
+#include "worker/waits.hpp"
 
 namespace leveret::core {
 namespace {
@@ -42,12 +43,14 @@ void publish_all(settlement& into, packer& lines, const shared_properties& share
   }
 }
 
-/// What a retry and a returned line keep: the idempotency key of their job, the queue for notices, and the limit of
-/// crashes.
+/// What a retry and a returned line keep: the idempotency key of their job, the queue for notices, the limit of
+/// crashes, and the gate of its steps.
 std::vector<header> lasting_headers(const message& m) {
   std::vector<header> kept;
   for (const header& h : m.headers) {
-    if (h.name == kHeaderClaim || h.name == kHeaderEnded || h.name == kHeaderMaxCrashes) kept.push_back(h);
+    if (h.name == kHeaderClaim || h.name == kHeaderEnded || h.name == kHeaderMaxCrashes || h.name == kHeaderSteps) {
+      kept.push_back(h);
+    }
   }
   return kept;
 }
@@ -75,7 +78,7 @@ void keep_dead(planned& plan, const message& m, const std::string& id, std::stri
 /// Marks the result of a job that has ended, and releases its key. A dead job's record keeps the key for a replay.
 void end_claim(planned& plan, const message& m, std::size_t lines, const job_control* control = nullptr) {
   for (result_chunk& result : plan.what.results) mark_result(result, m);
-  if (m.headers.empty() || lines != 1 || !plan.what.publish.empty()) return;
+  if (m.headers.empty() || lines != 1 || !plan.what.publish.empty() || plan.counts.parked > 0) return;
   const std::optional<claim> held = claim_of(m);
   if (!held || held->until == held_until::window) return;
   const bool cancelled = control != nullptr && control->is_cancelled(held->job, id_since(m.data.view()));
@@ -211,9 +214,7 @@ void count_succeeded(planned& plan, const work& w, const std::string& default_ta
     ++plan.of(key_of(task.empty() ? default_task : task)).succeeded;
   }
   const auto take_away = [](tally& from, std::uint64_t lines) { from.succeeded -= std::min(from.succeeded, lines); };
-  for (auto& [task, ends] : plan.tasks) {
-    take_away(ends, ends.retried + ends.dead + ends.expired + ends.cancelled + ends.returned);
-  }
+  for (auto& [task, ends] : plan.tasks) take_away(ends, ends.not_succeeded());
   for (const auto& [task, lines] : w.settled()) take_away(plan.of(task), lines);
 }
 
@@ -222,6 +223,24 @@ void count_succeeded(planned& plan, const work& w, const std::string& default_ta
 tally& planned::of(task_key task) {
   const auto found = std::find_if(tasks.begin(), tasks.end(), [task](const auto& one) { return one.first == task; });
   return found != tasks.end() ? found->second : tasks.emplace_back(task, tally{}).second;
+}
+
+std::string origin_of(const message& m) {
+  std::optional<permits> held = permits_of(m);
+  return held ? std::move(held->origin) : retry_queue(m.queue);
+}
+
+message single_message(const message& m, const std::string& queue, std::string line, unix_ms now,
+                       const random_source& random) {
+  message one;
+  one.id = make_message_id(now, random);
+  one.queue = queue;
+  one.data = body(line.append("\n"));
+  one.jobs = 1;
+  one.priority = m.priority;
+  one.reply = m.reply;
+  one.headers = lasting_headers(m);
+  return one;
 }
 
 planned plan_results(work& w, unix_ms now, line_returner& returner) {
@@ -235,7 +254,8 @@ planned plan_results(work& w, unix_ms now, line_returner& returner) {
 }
 
 planned plan_settlement(work& w, const settling_settings& settings, unix_ms now, const random_source& random,
-                        line_returner& returner, std::uint32_t jobs_per_part, unix_ms since) {
+                        line_returner& returner, std::uint32_t jobs_per_part, unix_ms since,
+                        std::vector<job_steps>* steps) {
   planned plan;
   const delivery& d = w.what();
   const message& m = d.msg;
@@ -250,6 +270,7 @@ planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
     failures[0].started = since;
   }
   tell_ends(plan, w, failures, now, returner);
+  if (steps != nullptr || !m.headers.empty()) finish_gates(plan, w, failures, steps, returner);
   if (plan.counts.succeeded == w.lines()) {
     count_succeeded(plan, w, settings.default_task, returner);
     end_claim(plan, m, w.lines(), settings.control);
@@ -281,6 +302,11 @@ planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
         ++plan.of(task).retried;
         note_again(plan, std::move(line));
         break;
+      case line_fate::parked:
+        park_waiting(plan, m, std::move(line), now, random);
+        ++plan.counts.parked;
+        ++plan.of(task).parked;
+        break;
       case line_fate::put_back:
         (!settings.known_tasks || names_task(*settings.known_tasks, line.error) ? put_back_soon : put_back)
             .add(line.text);
@@ -307,7 +333,7 @@ planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
   count_succeeded(plan, w, settings.default_task, returner);
 
   // A job that failed with an exception is not a suspect, so it stays in its own queue.
-  shared_properties shared{retry_queue(m.queue), 0, true, m.reply, m.priority, lasting_headers(m)};
+  shared_properties shared{origin_of(m), 0, true, m.reply, m.priority, lasting_headers(m)};
   for (auto& [count, lines] : by_count) {
     shared.due = now + backoff(settings.retries, count - 1, random).count();
     plan.last_retry_due = std::max(plan.last_retry_due, shared.due);
@@ -332,6 +358,10 @@ planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
       return std::clamp((now - since) / part, std::int64_t{settings.put_back_soon.count()},
                         std::int64_t{settings.put_back_delay.count()});
     };
+    if (const std::string* const held = m.find_header(kHeaderPermit)) {  // so that the job keeps its turn
+      shared.headers.push_back({kHeaderPermit, *held});
+      shared.queue = is_permit_queue(m.queue) ? m.queue : shared.queue;
+    }
     shared.headers.push_back({kHeaderUnknownSince, std::to_string(since)});
     shared.rough_due = true;
     shared.due = now + delay(16);
@@ -356,13 +386,14 @@ planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
 }
 
 planned plan_part(work& w, const std::vector<std::uint32_t>& running, const settling_settings& settings, unix_ms now,
-                  const random_source& random, line_returner& returner, std::uint32_t jobs_per_part) {
-  planned plan = plan_settlement(w, settings, now, random, returner, jobs_per_part);
+                  const random_source& random, line_returner& returner, std::uint32_t jobs_per_part,
+                  std::vector<job_steps>* steps) {
+  planned plan = plan_settlement(w, settings, now, random, returner, jobs_per_part, 0, steps);
   w.forget_unstarted();
   plan.counts.succeeded = 0;  // counted at the end
   for (auto& [task, ends] : plan.tasks) {
     ends.succeeded = 0;
-    const std::uint64_t others = ends.retried + ends.dead + ends.expired + ends.cancelled + ends.returned;
+    const std::uint64_t others = ends.not_succeeded();
     if (others > 0) w.note_settled(task, others);
   }
   const message& m = w.what().msg;
@@ -382,6 +413,17 @@ planned plan_pass_on(const delivery& d) {
   message again = d.msg;
   if (d.returns > 0) charge_crashes(again, crashes_of(d));
   plan.what.publish.push_back(std::move(again));
+  return plan;
+}
+
+planned plan_forward(const delivery& d, const std::vector<std::uint32_t>& lines, const std::string& queue, unix_ms now,
+                     const random_source& random, line_returner& returner) {
+  planned plan;
+  plan.what.token = d.token;
+  packer rest(kBatchBytes, most_jobs(d.msg));
+  give_back_lines(plan, d, lines_of(d.msg), &lines, rest, returner);
+  plan.counts.returned = 0;
+  publish_all(plan.what, rest, {queue, 0, false, d.msg.reply, d.msg.priority, lasting_headers(d.msg)}, now, random);
   return plan;
 }
 

@@ -25,6 +25,7 @@ struct tally {
   std::uint64_t expired = 0;    ///< not run, because it was too late
   std::uint64_t cancelled = 0;  ///< ended without running, because it was cancelled
   std::uint64_t returned = 0;   ///< returned without running: unknown task, worker stopped, message split
+  std::uint64_t parked = 0;     ///< runs that ended with a wait
 
   tally& operator+=(const tally& other) noexcept {
     succeeded += other.succeeded;
@@ -33,7 +34,11 @@ struct tally {
     expired += other.expired;
     cancelled += other.cancelled;
     returned += other.returned;
+    parked += other.parked;
     return *this;
+  }
+  [[nodiscard]] std::uint64_t not_succeeded() const noexcept {
+    return retried + dead + expired + cancelled + returned + parked;
   }
 };
 
@@ -63,15 +68,31 @@ struct planned {
   std::vector<failed_line> again;  ///< some of the jobs that will be tried again, with their delays, for the log
   bool unknown_task = false;       ///< this worker does not know the task of some job
   unix_ms last_retry_due = 0;      ///< of this settlement's retries with backoff; 0: none
+  bool began = true;               ///< false: the job that has the delivery's permits has not run
+  std::chrono::milliseconds longest_rest{0};  ///< of the rates for which it parks jobs
 
   [[nodiscard]] tally& of(task_key task);
 };
 
+/// A running job that has a `steps_gate`.
+struct job_steps {
+  std::string job;
+  std::string gate;
+};
+
+/// The queue for retries and waits of the jobs in `m`.
+[[nodiscard]] std::string origin_of(const message& m);
+/// A new message for one line of `m`, with the headers that last as long as its job.
+[[nodiscard]] message single_message(const message& m, const std::string& queue, std::string line, unix_ms now,
+                                     const random_source& random);
+
 /// Makes the settlement of `w` after its end. Lines in `w.unstarted()` return to the queue, in messages of at most
 /// `jobs_per_part` jobs. `results` are those that are not stored yet. `since`: when the pool got the work; 0: unknown.
+/// `steps` has jobs of `w`, and loses those that did not succeed.
 [[nodiscard]] planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
                                       const random_source& random, line_returner& returner,
-                                      std::uint32_t jobs_per_part = UINT32_MAX, unix_ms since = 0);
+                                      std::uint32_t jobs_per_part = UINT32_MAX, unix_ms since = 0,
+                                      std::vector<job_steps>* steps = nullptr);
 
 /// Makes a settlement for the results that `w` has so far, while it continues.
 [[nodiscard]] planned plan_results(work& w, unix_ms now, line_returner& returner);
@@ -80,11 +101,15 @@ struct planned {
 /// first message of `publish` has the running ones, and replaces the delivery's content.
 [[nodiscard]] planned plan_part(work& w, const std::vector<std::uint32_t>& running, const settling_settings& settings,
                                 unix_ms now, const random_source& random, line_returner& returner,
-                                std::uint32_t jobs_per_part);
+                                std::uint32_t jobs_per_part, std::vector<job_steps>* steps = nullptr);
 
 /// Publishes a delivery that did not run again, behind the others of its queue, so that no return is counted. Earlier
 /// counts are kept.
 [[nodiscard]] planned plan_pass_on(const delivery& d);
+
+/// Ends a delivery that did not run, and publishes these lines of it to `queue`, under explicit ids.
+[[nodiscard]] planned plan_forward(const delivery& d, const std::vector<std::uint32_t>& lines, const std::string& queue,
+                                   unix_ms now, const random_source& random, line_returner& returner);
 
 /// Moves a whole returned delivery to `queue`, under explicit ids. With `singles`, each job gets its own message.
 [[nodiscard]] planned plan_move(const delivery& d, const std::string& queue, bool singles, unix_ms now,

@@ -248,7 +248,8 @@ void tracker::split(delivery_token token) {
   pending p;
   p.last = false;
   p.queue = a.queue;
-  p.plan = plan_part(*w, running, settings_.settling, loop_.wall(), random_, returner_, jobs_per_part(a));
+  p.plan = plan_part(*w, running, settings_.settling, loop_.wall(), random_, returner_, jobs_per_part(a),
+                     steps_of(w->what().msg));
   // The rest of the message returns to its queue only if this worker is lost, and then as a message without earlier
   // returns.
   if (!broker_.replaces_in_place) charge_crashes(p.plan.what.publish.front(), crashes_of(w->what()) + 1);

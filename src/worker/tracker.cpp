@@ -72,6 +72,7 @@ void tracker::on_delivery(consumed_queue& queue, delivery&& d) {
   // This comes first, because nothing in such a message can be trusted: neither its id and its counts nor its jobs. Its
   // id is not remembered either, because a valid message may have the same one.
   if (d.refused || has_too_many_lines(d.msg)) {
+    note_permits(d);  // only the job's own message knows their ticket
     pending p;
     p.queue = &queue;
     p.plan = d.refused ? plan_refused(d, *d.refused, returner_) : plan_too_many_lines(d);
@@ -88,13 +89,17 @@ void tracker::on_delivery(consumed_queue& queue, delivery&& d) {
     settle(std::move(p));
     return;
   }
-  if (!d.msg.headers.empty()) hear_of_shards(queue, d.msg);
+  if (!d.msg.headers.empty()) {
+    hear_of_shards(queue, d.msg);
+    note_permits(d);
+  }
   if (!starts_once(d.msg)) forgive(d);
   if (d.returns > 0 || (d.returns < 0 && d.redelivered)) unclean(queue);
 
   const redelivery_action action =
       on_return(d, queue.suspects, queue.isolate, settings_.max_crashes, broker_.replaces_in_place);
   if (action == redelivery_action::run) {
+    if (limits_.any() != nullptr && park_limited(queue, d)) return;
     const bool once = starts_once(d.msg);
     run(queue, std::move(d));
     if (once) hear_of_start_once(queue);
@@ -304,11 +309,20 @@ void tracker::check_burst() {
     schedule_burst_check();
     return;
   }
+  burst_timer_ = true;
+  find_rated([this](bool some_wait) {
+    if (!some_wait) return check_burst_queues();
+    burst_timer_ = false;
+    deliveries_at_check_ = UINT64_MAX;
+    schedule_burst_check();
+  });
+}
+
+void tracker::check_burst_queues() {
   std::vector<consumed_queue*> queues;
   for (const auto& queue : queues_) {
     if (!is_paused(*queue)) queues.push_back(queue.get());
   }
-  burst_timer_ = true;
   find_ready(std::move(queues), [this](const std::vector<consumed_queue*>& ready) {
     burst_timer_ = false;
     // While a transport connects, it may have messages that it does not deliver yet.

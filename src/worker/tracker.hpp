@@ -24,6 +24,7 @@
 #include "pools/pool.hpp"
 #include "transports/transport.hpp"
 #include "worker/claimed_work.hpp"
+#include "worker/limits.hpp"
 #include "worker/recent_ids.hpp"
 #include "worker/redelivery.hpp"
 #include "worker/settling.hpp"
@@ -38,6 +39,7 @@ struct tracker_settings {
   std::vector<std::string> start_once;  ///< those of tasks whose jobs no fault may start twice
   window most;                          ///< messages and bytes at a time, for each queue
   settling_settings settling;
+  const registry* tasks = nullptr;  ///< for their limits; null: none has any
   std::int32_t max_crashes = 3;
   bool burst = false;
   std::chrono::milliseconds result_flush{50};
@@ -73,8 +75,11 @@ class tracker {
   /// Takes nothing from these queues, and returns what has not started, until a call does not name them any more
   /// (pauses.cpp).
   void set_paused(std::set<std::string> queues);
-  /// These queues exist for jobs of high or low priority. Consumes those that belong to this worker's queues.
+  /// These queues exist for jobs of high or low priority, or with permits. Consumes those that belong to this worker's
+  /// queues.
   void find_priorities(std::set<std::string> queues);
+  /// As job_control::has_steps. Call it before the job's work ends.
+  void note_steps(const std::string& message_id, job_steps steps);
   /// Called on the loop when a burst's queues are empty and nothing runs. Then call stop().
   void when_empty(std::function<void()> then) { when_empty_ = std::move(then); }
   /// Called before a burst ends. It checks for new queues, and then calls its argument.
@@ -205,6 +210,23 @@ class tracker {
   void release(delivery_token token);
   void tick_results();
 
+  // Limits and steps (tracker_gates.cpp).
+  /// Returns true if jobs of the delivery must wait for a permit. Then it is being settled.
+  bool park_limited(consumed_queue& queue, const delivery& d);
+  /// Makes sure that all workers find a queue for jobs with permits, and then settles.
+  void announce(const std::string& name, pending&& p);
+  void consume_permit_queue(const std::string& name);
+  void note_permits(const delivery& d);
+  /// Lets the permits of rates rest, for the jobs that have begun.
+  void report_starts();
+  /// Adds the permits of the delivery to its last settlement, unless its job goes on with them.
+  void return_permits(planned& plan);
+  void note_rest(std::chrono::milliseconds rest);
+  /// Asks whether jobs wait for a rate that lets them start soon.
+  void find_rated(std::function<void(bool)> then);
+  /// Null if no running job of the message has steps.
+  [[nodiscard]] std::vector<job_steps>* steps_of(const message& m);
+
   // Keeps few jobs that may start only once waiting (start_once.cpp).
   void hear_of_start_once(consumed_queue& queue);
   /// `stuck`: no job has finished for a while.
@@ -238,6 +260,7 @@ class tracker {
   /// How many jobs this worker starts in the time that a job may wait, based on this delivery.
   [[nodiscard]] std::uint32_t jobs_per_part(const active& a) const;
   void check_burst();
+  void check_burst_queues();
   void end_burst();
   void schedule_burst_check();
   void check_drained();
@@ -256,6 +279,7 @@ class tracker {
   std::atomic<bool>& stopping_flag_;
   line_returner returner_;
   line_reader reader_;
+  const task_limits limits_{settings_.tasks, settings_.settling.default_task};
 
   const capabilities broker_;
   const std::chrono::milliseconds patience_;
@@ -273,9 +297,14 @@ class tracker {
   /// How often each message was lost while it was running here, by id. These losses are not crashes, because this
   /// worker is alive.
   std::unordered_map<std::string, std::int32_t> survived_;
+  /// How deliveries give back their permits, if their jobs begin.
+  std::unordered_map<delivery_token, std::vector<returned_permit>> permits_;
+  std::vector<delivery_token> unreported_;  ///< have permits of rates, and had not begun at the last check
+  std::unordered_map<std::string, std::vector<job_steps>> steps_;  ///< by message id
+  unix_ms rests_until_ = 0;                                        ///< of the permits that a burst waits for
 
   std::set<std::string> paused_;      ///< paused queues, by the names that users know
-  std::set<std::string> priorities_;  ///< queues of high or low priority, of any worker
+  std::set<std::string> priorities_;  ///< queues of high or low priority and of permits, of any worker
   bool stopping_ = false;
   bool results_timer_ = false;
   bool threads_timer_ = false;

@@ -12,6 +12,10 @@
 namespace leveret::core {
 
 void tracker::start(std::function<void(maybe_failure)> ready) {
+  if (const registered_task* const task = limits_.any(); task != nullptr && !broker_.gates) {
+    ready(keeps_no_gates(transport_, "apply the limit of \"" + task->name + "\""));
+    return;
+  }
   for (const std::string& name : settings_.queues) add_queue(name);
   starting_ = true;
   add_priorities();
@@ -34,9 +38,9 @@ tracker::consumed_queue& tracker::add_queue(std::string name, consumed_queue* sh
   queue->most = settings_.most.messages;
   const bool first = std::find(settings_.first.begin(), settings_.first.end(), queue->name) != settings_.first.end();
   queue->priority = first ? job_priority::high : priority_of(queue->name);
-  if (queue->priority != job_priority::normal) {
-    pool_.prioritize(queue->name, queue->priority);
-    const std::string_view name_of_base = without_priority(queue->name);
+  if (queue->priority != job_priority::normal) pool_.prioritize(queue->name, queue->priority);
+  if (queue->priority != job_priority::normal || is_permit_queue(queue->name)) {
+    const std::string_view name_of_base = without_priority(without_permit(queue->name));
     const auto base =
         std::find_if(queues_.begin(), queues_.end(), [&](const auto& each) { return each->name == name_of_base; });
     if (base != queues_.end()) queue->shard_of = base->get();
@@ -59,8 +63,7 @@ void tracker::add_priorities() {
   for (const auto& each : queues_) here.insert(each->name);
   const std::size_t before = queues_.size();
   for (const std::string& name : priorities_) {
-    if (priority_of(name) == job_priority::normal || here.count(name) != 0) continue;
-    if (here.count(without_priority(name)) != 0) add_queue(name);
+    if (here.count(name) == 0 && here.count(without_priority(without_permit(name))) != 0) add_queue(name);
   }
   if (starting_) return;  // `subscribe_next` will handle them
   const std::size_t after = queues_.size();
@@ -75,6 +78,7 @@ void tracker::look_for_priorities(const consumed_queue& queue, const std::functi
       for (const char* const priority : {"low", "high"}) names.push_back(priority_queue(queue.name, priority));
     } catch (const std::invalid_argument&) {  // NOLINT(bugprone-empty-catch): no sender can use so long a name either
     }
+    if (broker_.gates) names.push_back(permit_queue(queue.name));
   }
   if (names.empty()) then();
   const auto open = std::make_shared<std::size_t>(names.size());

@@ -24,6 +24,11 @@ void tracker::on_ended(const std::shared_ptr<work>& w) {
   active a = std::move(found->second);
   active_.erase(found);
   --a.queue->held;
+  std::optional<std::vector<job_steps>> steps;
+  if (std::vector<job_steps>* const noted = steps_of(w->what().msg)) {
+    steps = std::move(*noted);
+    steps_.erase(w->what().msg.id);
+  }
   // The threads of this message are free, unless others of its messages wait for them. Messages of other priorities
   // always wait, so they do not count.
   if (throttled_ > 0 && w->unstarted().size() < w->lines() &&
@@ -31,6 +36,7 @@ void tracker::on_ended(const std::shared_ptr<work>& w) {
     unthrottle();
   }
   if (a.lost) {
+    permits_.erase(token);
     run_behind(*a.queue);
     check_drained();
     schedule_burst_check();
@@ -67,7 +73,7 @@ void tracker::on_ended(const std::shared_ptr<work>& w) {
   p.since = a.since;
   const unix_ms now = loop_.wall();
   const unix_ms since = now - std::chrono::duration_cast<std::chrono::milliseconds>(loop_.now() - a.since).count();
-  p.plan = plan_settlement(*w, settings_.settling, now, random_, returner_, part, since);
+  p.plan = plan_settlement(*w, settings_.settling, now, random_, returner_, part, since, steps ? &*steps : nullptr);
   std::move(a.unstored.begin(), a.unstored.end(), std::back_inserter(p.plan.what.results));
   if (p.plan.unknown_task) ask_for_tasks();
   settle(std::move(p));
@@ -89,6 +95,7 @@ void tracker::ask_for_tasks() {
 void tracker::settle(pending&& p) {
   ++settling_;
   ++p.queue->held;
+  if (p.last && !permits_.empty()) return_permits(p.plan);
   if (!p.plan.ended.empty()) {
     const unix_ms now = loop_.wall();
     std::vector<message> notices = p.plan.ended.take(now, random_);
@@ -174,6 +181,7 @@ void tracker::on_settled(pending&& p, const settle_outcome& outcome, loop::clock
     return;
   }
   lost_.erase(token);
+  if (!permits_.empty()) permits_.erase(token);
   if (outcome.status != settle_status::settled) {
     log_.log(LEVERET_WARNING, "settle_fenced", p.message_id,
              outcome.why.empty() ? "this worker no longer holds the message; its jobs may run again" : outcome.why);
@@ -234,6 +242,7 @@ void tracker::log_dead(const planned& plan) {
 
 void tracker::release(delivery_token token) {
   ++releasing_;
+  permits_.erase(token);
   transport_.release({token}, [this](const maybe_failure& why) {
     --releasing_;
     if (why) log_.log(LEVERET_WARNING, "release_failed", {}, why->text);

@@ -134,6 +134,11 @@ struct worker::state {
       if (!box.put(job_id, reply, body)) return;
       of_.events.post([this] { of_.events.after(kProgressEvery, [this] { of_.tell_progress(); }); });
     }
+    void has_steps(std::string_view message_id, std::string_view job_id, std::string_view gate) override {
+      of_.events.post([this, id = std::string(message_id), steps = job_steps{std::string(job_id), std::string(gate)}] {
+        of_.decisions->note_steps(id, steps);
+      });
+    }
 
     cancelled_jobs cancelled;
     std::atomic<unix_ms> known_at{0};
@@ -298,6 +303,7 @@ void worker::start() {
   tracker_settings settings;
   settings.queues = subscribed_queues(s.options);
   settings.first = s.options.first_queues;
+  settings.tasks = &s.tasks;
   settings.start_once = s.options.start_once;
   // With fewer messages than threads, some threads would have no job.
   settings.most = {s.options.lim.prefetch_messages, s.options.lim.prefetch_bytes};

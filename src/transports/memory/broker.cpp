@@ -53,6 +53,7 @@ void promote(broker& b, queue& q, unix_ms now) {
   while (!q.delayed.empty() && q.delayed.begin()->first <= now) {
     stored_ptr s = std::move(q.delayed.begin()->second);
     q.delayed.erase(q.delayed.begin());
+    forget_parking(b, *s);
     s->place = ++b.last_place;
     put_ready(q, std::move(s));
   }
@@ -159,6 +160,12 @@ queue* find_queue(broker& b, const std::string& name) {
   return found == b.queues.end() ? nullptr : &found->second;
 }
 
+queue& make_queue(broker& b, const std::string& name) {
+  queue& q = b.queues[name];
+  q.name = name;
+  return q;
+}
+
 failure no_such_queue(const broker& b, const std::string& what, const std::string& name) {
   return {errc::not_found,
           "cannot " + what + " \"" + name + "\": " + b.url + " has no such queue; declare it first, or start a worker"};
@@ -183,7 +190,7 @@ void hand_out(broker& b, queue& q, unix_ms now) {
     c.leases.emplace(token, lease{take_ready(q), to, false});
     c.call([&c, token] { deliver(c, token); });  // the outbox keeps c alive
   }
-  if (q.delayed.empty()) return;
+  if (q.delayed.empty() || q.delayed.begin()->first == kNeverDue) return;
   for (const subscription_ptr& s : q.consumers) wake_at(*s->owner, q.delayed.begin()->first, now);
 }
 
@@ -251,10 +258,18 @@ publish_outcome accept(connection& c, message m, unix_ms now, touched_queues& to
 }
 
 void tell(broker& b, message notice, unix_ms now, touched_queues& touched) {
-  queue& q = b.queues.try_emplace(notice.queue).first->second;
-  q.name = notice.queue;
+  queue& q = make_queue(b, notice.queue);
   touched.add(q);
   store(b, q, std::move(notice), now, false);
+}
+
+void publish_staged(connection& c, message m, unix_ms now, touched_queues& touched) {
+  broker& b = *c.at;
+  if (const std::optional<claim> key = claim_of(m)) static_cast<void>(b.claimed.take(*key, now));
+  if (std::optional<result_chunk> again = restarted_chunk(m)) store_result(c, std::move(*again), now, true);
+  queue& q = make_queue(b, m.queue);
+  touched.add(q);
+  store(b, q, std::move(m), now, false);
 }
 
 settle_outcome settle_one(connection& c, settlement& s, unix_ms now, touched_queues& touched) {
@@ -293,7 +308,11 @@ settle_outcome settle_one(connection& c, settlement& s, unix_ms now, touched_que
     if (s.final) forget(b, *end_lease(c, found));
   }
   for (const claimed_key& key : s.released) b.claimed.release_key(key);
-  for (result_chunk& chunk : s.results) store_result(c, std::move(chunk), now);
+  if (s.gates) change_gates(c, *s.gates, now, touched);
+  for (result_chunk& chunk : s.results) {
+    note_ends(c, chunk, now, touched);
+    store_result(c, std::move(chunk), now);
+  }
   for (message& notice : s.notices) tell(b, std::move(notice), now, touched);
   return {settle_status::settled, {}};
 }
@@ -329,7 +348,8 @@ queue_stats stats_of(broker& b, queue& q, unix_ms now) {
   s.queue = q.name;
   s.ready = q.ready.size();
   if (q.ready_uncounted == 0) s.ready_jobs = q.ready_jobs;
-  s.delayed = q.delayed.size();
+  s.delayed = q.delayed.size() - q.parked;
+  s.parked = q.parked;
   s.running = q.running;
   const auto dead = b.dead.find(q.name);
   s.dead = dead == b.dead.end() ? 0 : dead->second.size();
@@ -337,9 +357,12 @@ queue_stats stats_of(broker& b, queue& q, unix_ms now) {
   return s;
 }
 
-std::uint64_t purge(broker& b, queue& q) {
+std::uint64_t purge(broker& b, queue& q, unix_ms now) {
   const std::uint64_t removed = q.ready.size() + q.delayed.size();
-  const auto leave = [&b](const auto& each) {
+  std::vector<permits> freed;
+  const auto leave = [&b, &freed](const auto& each) {
+    if (std::optional<permits> held = permits_of(each.second->msg)) freed.push_back(std::move(*held));
+    forget_parking(b, *each.second);
     b.claimed.release_key_of(each.second->msg);
     forget(b, *each.second);
   };
@@ -348,6 +371,9 @@ std::uint64_t purge(broker& b, queue& q) {
   q.ready.clear();
   q.delayed.clear();
   q.ready_jobs = q.ready_uncounted = 0;
+  touched_queues touched;
+  return_permits(b, freed, now, touched);
+  hand_out(b, touched, now);
   return removed;
 }
 

@@ -15,23 +15,6 @@
 /// Threads: each broker has one mutex. Every decision is made under it, and puts callbacks into the outbox of their
 /// transport, so callbacks are called in the order of the decisions. The loop empties the outbox without the mutex.
 /// Lock order: the list of brokers, a broker, a loop.
-#include <algorithm>
-#include <atomic>
-#include <charconv>
-#include <deque>
-#include <functional>
-#include <map>
-#include <memory>
-#include <mutex>
-#include <set>
-#include <stdexcept>
-#include <string>
-#include <string_view>
-#include <unordered_map>
-#include <unordered_set>
-#include <utility>
-#include <vector>
-
 #pragma once
 
 #include <algorithm>
@@ -51,6 +34,7 @@
 #include "message/claim.hpp"
 #include "transports/fact_map.hpp"
 #include "transports/memory/claims.hpp"
+#include "transports/memory/gates.hpp"
 #include "transports/memory/result_store.hpp"
 #include "transports/transport.hpp"
 
@@ -65,8 +49,9 @@ struct stored {
   message msg;
   std::uint64_t place = 0;  // in the queue
   std::int32_t returns = 0;
-  bool handed_out = false;  // at least once
-  bool id_noted = false;    // its id is in broker::ids
+  bool handed_out = false;   // at least once
+  bool id_noted = false;     // its id is in broker::ids
+  std::uint64_t parked = 0;  // its number in gates::parked; 0: it is not there
 };
 using stored_ptr = std::unique_ptr<stored>;
 
@@ -94,6 +79,7 @@ struct queue {
   std::uint64_t ready_jobs = 0;
   std::uint64_t ready_uncounted = 0;  // ready messages with an unknown number of jobs
   std::uint64_t running = 0;
+  std::uint64_t parked = 0;  // of the delayed messages
   std::vector<subscription_ptr> consumers;
   std::size_t next = 0;  // whose turn it is
 };
@@ -132,12 +118,14 @@ struct broker {
   std::map<std::string, std::deque<dead_entry>> dead;
   std::unordered_map<std::string, watcher> watchers;
   std::vector<cancelled_job> cancelled;                                // in the order of cancellation
+  std::unordered_map<std::string, unix_ms> cancelled_at;               // by id: the latest of them
   std::vector<listener> listeners;                                     // for cancelled jobs
   std::map<std::pair<std::string, std::string>, kept_report> reports;  // by kind and id
   fact_map facts;
   std::map<std::string, leader> leaders;  // by role
   result_store results;
   claims claimed;
+  gates gated;
   std::unordered_set<std::string> ids;       // queue and id of messages that exist or ended recently
   std::deque<const std::string*> ended_ids;  // point into `ids`, in the order in which messages ended
   std::uint64_t last_place = 0;
@@ -186,6 +174,8 @@ class touched_queues {
 // ---- decisions, all made under the broker's mutex ----
 
 [[nodiscard]] queue* find_queue(broker& b, const std::string& name);
+// Creates it if necessary.
+queue& make_queue(broker& b, const std::string& name);
 // Stores a notice of ended jobs. Creates its queue if necessary.
 void tell(broker& b, message notice, unix_ms now, touched_queues& touched);
 [[nodiscard]] failure no_such_queue(const broker& b, const std::string& what, const std::string& name);
@@ -198,6 +188,8 @@ void hand_out(broker& b, const touched_queues& queues, unix_ms now);
 /// `at_any_rate`: even if another job has the key that the message claims.
 [[nodiscard]] publish_outcome accept(connection& c, message m, unix_ms now, touched_queues& touched,
                                      bool at_any_rate = false);
+// Stores a message of children, whose key is free.
+void publish_staged(connection& c, message m, unix_ms now, touched_queues& touched);
 [[nodiscard]] settle_outcome settle_one(connection& c, settlement& s, unix_ms now, touched_queues& touched);
 
 using lease_place = std::unordered_map<delivery_token, lease>::iterator;
@@ -226,6 +218,6 @@ void drop_reports(broker& b, unix_ms now);
 void stop_leading(connection& c, const std::string& role);
 
 // Removes all waiting messages. Returns their number.
-std::uint64_t purge(broker& b, queue& q);
+std::uint64_t purge(broker& b, queue& q, unix_ms now);
 
 }  // namespace leveret::core::memory

@@ -24,6 +24,12 @@ bool claims::has(const std::string& key, unix_ms now) const {
   return found != held_.end() && found->second.expires > now;
 }
 
+void claims::extend(const claim& c, unix_ms until) {
+  const auto found = held_.find(c.key);
+  if (found != held_.end() && found->second.job == c.job)
+    found->second.expires = std::max(found->second.expires, until);
+}
+
 void claims::release_key(const claimed_key& k) {
   if (k.cancelled && k.key.rfind(key_of_id({}), 0) == 0) return;  // the cancellation has released it
   const auto found = held_.find(k.key);

@@ -13,6 +13,8 @@ class claims {
   /// Reserves the key for the claim's job. Returns the job that has it afterwards, which may be another one.
   [[nodiscard]] std::string take(const claim& c, unix_ms now);
   [[nodiscard]] bool has(const std::string& key, unix_ms now) const;
+  /// Keeps the key at least until then, if the claim's job has it.
+  void extend(const claim& c, unix_ms until);
   void release_key(const claimed_key& k);
   /// Releases the key of a message that was removed without running.
   void release_key_of(const message& m);

@@ -51,7 +51,7 @@ message_page browse(broker& b, queue& q, const browse_query& query, std::uint64_
   } else if (query.state == message_state::delayed) {
     std::uint64_t place = 0;  // its rank: a page may miss a message if the list changes in the meantime
     for (const auto& each : q.delayed) {
-      if (!add(page, query, each.second->msg, ++place, after)) break;
+      if (each.second->parked == 0 && !add(page, query, each.second->msg, ++place, after)) break;
     }
   } else {
     std::map<std::uint64_t, const message*> running;
@@ -117,7 +117,7 @@ std::uint64_t revise_dead(connection& c, const std::string& name, const std::vec
     dead_fate fate = decide_with_reply(decide, dead, [&b](const std::string& id) { return b.results.find(id); });
     std::optional<result_chunk> again;
     if (fate.publish) again = replayed_chunk(dead, *fate.publish);
-    if (fate.publish) b.queues.try_emplace(fate.publish->queue).first->second.name = fate.publish->queue;
+    if (fate.publish) make_queue(b, fate.publish->queue);
     if (fate.stays ||
         (fate.publish && accept(c, std::move(*fate.publish), now, touched, true).status != publish_status::accepted)) {
       stay.push_back(std::move(e));
@@ -163,8 +163,13 @@ cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touch
     break;
   }
   if (!removed) {
-    b.claimed.release_key({key_of_id(job.message_id), job.id});
-    b.cancelled.push_back({job.id, job.terminate, std::max(now, job.not_before)});
+    if (const message* const parked = unpark(b, job.id, now, touched)) {
+      waiting = parked;
+      reply = parked->reply;
+    }
+    if (!job.is_copy) b.claimed.release_key({key_of_id(job.message_id), job.id});
+    b.cancelled.push_back({job.id, job.terminate, job.is_copy ? job.not_before : std::max(now, job.not_before)});
+    b.cancelled_at[job.id] = b.cancelled.back().time;
     for (const listener& l : b.listeners) {
       l.owner->call([to = l.on_cancelled, told = b.cancelled.back()] { (*to)(told); });
     }
@@ -176,6 +181,7 @@ cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touch
   chunk.reply = reply;
   chunk.first_line = chunk.last_line = job.line;
   chunk.data = job.result;
+  note_ends(c, chunk, now, touched);
   store_result(c, std::move(chunk), now);
   return cancel_outcome::ended;
 }

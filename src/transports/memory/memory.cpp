@@ -1,4 +1,4 @@
-// The transport object of `memory://`, and the list of this process's brokers. Decisions are made in broker.cpp.
+// The transport object of `memory://`. Decisions are made in broker.cpp.
 #include <algorithm>
 #include <atomic>
 #include <charconv>
@@ -14,55 +14,16 @@
 #include "message/queue_names.hpp"
 #include "transports/memory/broker.hpp"
 #include "transports/memory/faults.hpp"
+#include "transports/memory/named_brokers.hpp"
 
 namespace leveret::core {
 namespace memory {
 namespace {
 
-// ---- the brokers of this process ----
-
-struct named_broker {
-  std::shared_ptr<broker> at;
-  std::size_t open = 0;
-};
-struct broker_list {
-  std::mutex mutex;
-  std::map<std::string, named_broker> by_name;
-};
-
-// Never destroyed, because a transport with static storage may be closed later.
-broker_list& brokers() {
-  static broker_list& list = *new broker_list;
-  return list;
-}
-
-std::string name_in(const std::string& url) {
-  constexpr std::string_view kStart = "memory://";
-  const bool ours = url.compare(0, kStart.size(), kStart) == 0;
-  std::string name = ours ? url.substr(kStart.size()) : std::string();
-  const auto allowed = [](char c) {
-    return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '.' || c == '_' ||
-           c == '-';
-  };
-  if (!ours || name.size() > 128 || !std::all_of(name.begin(), name.end(), allowed)) {
-    throw std::invalid_argument(
-        "cannot open \"" + url +
-        "\": it is not memory:// and a name; a name is at most 128 letters, digits, '.', '_', '-'");
-  }
-  return name;
-}
-
 class memory_transport final : public transport {
  public:
-  memory_transport(const std::string& url, loop& l, const limits& lim) : name_(name_in(url)) {
-    broker_list& list = brokers();
-    const std::lock_guard lock(list.mutex);
-    named_broker& named = list.by_name[name_];
-    if (named.at == nullptr) named.at = std::make_shared<broker>("memory://" + name_);
-    ++named.open;
-    broker_ = named.at;
-    c_ = std::make_shared<connection>(broker_, l, lim);
-  }
+  memory_transport(const std::string& url, loop& l, const limits& lim)
+      : broker_(join_broker(url)), c_(std::make_shared<connection>(broker_, l, lim)) {}
 
   ~memory_transport() override { end(fate::closed); }
 
@@ -75,6 +36,7 @@ class memory_transport final : public transport {
     can.exactly_one_end = true;
     can.claims = true;
     can.facts = true;
+    can.gates = true;
     can.replaces_in_place = true;
     return can;
   }
@@ -98,7 +60,7 @@ class memory_transport final : public transport {
           "cannot declare queue \"" + name + "\": " +
               (name.empty() ? "it has no name; give one" : "names that end in '.dead' are dead lists; take another")};
     } else {
-      broker_->queues.try_emplace(name).first->second.name = name;
+      make_queue(*broker_, name);
     }
     answer(std::move(then), declared{}, std::move(why));
   }
@@ -176,7 +138,7 @@ class memory_transport final : public transport {
         why = no_such_queue(*broker_, "purge the dead jobs of", base);
       }
     } else if (queue* q = find_queue(*broker_, name)) {
-      removed = memory::purge(*broker_, *q);
+      removed = memory::purge(*broker_, *q, c_->l.wall());
     } else {
       why = no_such_queue(*broker_, "purge queue", name);
     }
@@ -337,7 +299,12 @@ class memory_transport final : public transport {
       why = is_closed(*broker_, "store results");
     } else {
       const unix_ms now = c_->l.wall();
-      for (result_chunk& chunk : results) store_result(*c_, std::move(chunk), now);
+      touched_queues touched;
+      for (result_chunk& chunk : results) {
+        note_ends(*c_, chunk, now, touched);
+        store_result(*c_, std::move(chunk), now);
+      }
+      hand_out(*broker_, touched, now);
     }
     c_->call([then = std::move(then), why = std::move(why)] { then(why); });
   }
@@ -349,14 +316,18 @@ class memory_transport final : public transport {
     const char* end = query.cursor.data() + query.cursor.size();
     const auto [parsed, wrong] = std::from_chars(query.cursor.data(), end, after);
     const std::string what = "list the jobs of";
+    const bool parked = query.state == message_state::parked;
+    queue* const q = find_queue(*broker_, query.queue);
     maybe_failure why;
     if (!c_->open) {
       why = is_closed(*broker_, what + " \"" + query.queue + "\"");
-    } else if (queue* q = find_queue(*broker_, query.queue); q == nullptr) {
+    } else if (q == nullptr && (!parked || !query.queue.empty())) {
       why = no_such_queue(*broker_, what, query.queue);
     } else if (!query.cursor.empty() && (wrong != std::errc() || parsed != end)) {
       why = failure{errc::invalid_argument, "cannot " + what + " \"" + query.queue + "\" after \"" + query.cursor +
                                                 "\": that is not a cursor; pass one of an earlier page, or none"};
+    } else if (parked) {
+      page = browse_parked(*broker_, q, query, after, c_->l.wall());
     } else {
       page = memory::browse(*broker_, *q, query, after, c_->l.wall());
     }
@@ -441,6 +412,27 @@ class memory_transport final : public transport {
       }
     }
     answer(std::move(then), std::move(found), std::move(why));
+  }
+
+  void change_gates(gate_changes changes, reply<gate_answer> then) override {
+    const std::lock_guard lock(broker_->mutex);
+    if (!c_->open) return answer(std::move(then), gate_answer{}, is_closed(*broker_, "change gates"));
+    touched_queues touched;
+    const unix_ms now = c_->l.wall();
+    answer(std::move(then), memory::change_gates(*c_, std::move(changes), now, touched), std::nullopt);
+    hand_out(*broker_, touched, now);
+  }
+
+  void read_gates(gate_query query, reply<std::vector<gate_info>> then) override {
+    const std::lock_guard lock(broker_->mutex);
+    if (!c_->open) return answer(std::move(then), std::vector<gate_info>(), is_closed(*broker_, "read gates"));
+    answer(std::move(then), memory::read_gates(*broker_, query, c_->l.wall()), std::nullopt);
+  }
+
+  void read_entries(entry_query query, reply<entry_page> then) override {
+    const std::lock_guard lock(broker_->mutex);
+    if (!c_->open) return answer(std::move(then), entry_page{}, is_closed(*broker_, "read gates"));
+    answer(std::move(then), memory::read_entries(*broker_, query, c_->l.wall()), std::nullopt);
   }
 
   void set_facts(std::vector<fact> changes, done then) override {
@@ -558,17 +550,9 @@ class memory_transport final : public transport {
       give_back_all(*c_, how == fate::killed, touched);
       hand_out(*broker_, touched, c_->l.wall());
     }
-    broker_list& list = brokers();
-    std::shared_ptr<broker> last;  // destroyed without the mutex of the list
-    const std::lock_guard lock(list.mutex);
-    const auto named = list.by_name.find(name_);
-    if (--named->second.open == 0) {
-      last = std::move(named->second.at);
-      list.by_name.erase(named);
-    }
+    leave_broker(*broker_);
   }
 
-  const std::string name_;
   std::shared_ptr<broker> broker_;
   std::shared_ptr<connection> c_;
 };

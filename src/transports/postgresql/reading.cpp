@@ -19,7 +19,7 @@ constexpr int kCountLasts = 50;
 constexpr std::int64_t kPageBytes = 4 << 20;
 
 queue_stats read_stats(const row& from) {
-  return {from.text(0), from.count(1), from.count(2), from.count(3), from.count(4), from.count(5), from.count(6)};
+  return {from.text(0), from.count(1), from.count(2), from.count(3), {}, from.count(4), from.count(5), from.count(6)};
 }
 
 /// Removes a number from the start of a cursor.
@@ -141,7 +141,7 @@ void glance(requests& server, const std::string& queue, transport::reply<std::ve
     if (!queue.empty()) need_queue(db, queue, doing, server.at());
     std::vector<queue_stats> all;
     for (const row& each : db.call("v1_glance", {word{queue}})) {
-      all.push_back({each.text(0), each.count(1), {}, {}, {}, {}, each.count(2)});
+      all.push_back({each.text(0), each.count(1), {}, {}, {}, {}, {}, each.count(2)});
     }
     return all;
   });

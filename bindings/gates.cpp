@@ -1,0 +1,160 @@
+/// Gates for Python: steps, children, and what people see of them. src/message/gates.hpp explains them.
+#include <nanobind/stl/optional.h>
+#include <nanobind/stl/string.h>
+#include <nanobind/stl/string_view.h>
+#include <nanobind/stl/tuple.h>
+#include <nanobind/stl/vector.h>
+
+#include <array>
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <string>
+#include <tuple>
+#include <utility>
+#include <vector>
+
+#include "bindings.hpp"
+#include "client_handle.hpp"
+#include "gil.hpp"
+#include "send_many.hpp"
+#include "sending/children.hpp"
+#include "signature.hpp"
+
+namespace leveret::bindings {
+namespace {
+
+std::string string_of(const nb::bytes& bytes) { return {bytes.c_str(), bytes.size()}; }
+nb::bytes bytes_of(const std::string& text) { return nb::bytes(text.data(), text.size()); }
+
+std::optional<nb::bytes> keep_entry(const client_handle& self, const std::string& gate, const std::string& job,
+                                    const std::string& key, const nb::bytes& value) {
+  core::gate_changes changes;
+  changes.kept.push_back({gate, job});
+  changes.entries.push_back({gate, key, string_of(value)});
+  const core::gate_answer answer = without_gil(self, [&](core::client& c) { return c.change_gates(changes); });
+  const std::optional<std::string>& earlier = answer.earlier.at(0);
+  return earlier ? std::optional(bytes_of(*earlier)) : std::nullopt;
+}
+
+nb::list read_gates(const client_handle& self, std::vector<std::string> names, std::vector<std::string> jobs,
+                    std::string prefix, std::string after, std::size_t limit, std::size_t holders) {
+  const core::gate_query query{std::move(names), std::move(jobs), std::move(prefix), std::move(after), limit, holders};
+  nb::list out;
+  for (const core::gate_info& g : without_gil(self, [&](core::client& c) { return c.read_gates(query); })) {
+    nb::list held;
+    for (const core::permit_holder& h : g.holders) {
+      held.append(nb::make_tuple(lossy_text(h.ticket), lossy_text(h.job), lossy_text(h.queue), h.since));
+    }
+    out.append(nb::make_tuple(lossy_text(g.gate), lossy_text(g.job), lossy_text(g.owner), g.entries, g.failed, g.sealed,
+                              g.most, g.held, g.waiting, held));
+  }
+  return out;
+}
+
+nb::tuple read_entries(const client_handle& self, std::string gate, std::vector<std::string> keys, std::string first,
+                       std::size_t limit) {
+  const core::entry_query query{std::move(gate), std::move(keys), std::move(first), limit};
+  const core::entry_page page = without_gil(self, [&](core::client& c) { return c.read_entries(query); });
+  nb::list entries;
+  for (const core::gate_entry& e : page.entries) {
+    entries.append(nb::make_tuple(lossy_text(e.key), bytes_of(e.value), e.failed, e.time));
+  }
+  return nb::make_tuple(entries, page.more);
+}
+
+void change(const client_handle& self, const core::gate_changes& changes) {
+  without_gil(self, [&](core::client& c) { return c.change_gates(changes); });
+}
+
+class children_handle {
+ public:
+  children_handle(const client_handle& through, std::string parent, std::string steps, core::unix_ms since)
+      : client_(through.get()), sender_(*client_, std::move(parent), std::move(steps), since) {}
+
+  [[nodiscard]] const std::string& group() const { return sender_.group(); }
+
+  void add(const line_writer& writer, std::string_view task, const nb::bytes& line, std::string queue,
+           std::int64_t delay_ms, std::uint32_t shards, std::string_view chosen_id) {
+    core::envelope e = make_envelope(std::move(queue), 0, true, shards);
+    writer.address(e);
+    e.chosen_id = chosen_id;
+    const std::string_view text(line.c_str(), line.size());
+    const gil_released released;
+    sender_.add(e, delay_ms, task, text);
+  }
+
+  nb::tuple finish(std::string key, const nb::bytes& value) {
+    constexpr std::array kNames{"opened", "earlier", "cancelled", "incomplete", "id_taken"};
+    std::string step = string_of(value);
+    core::gate_answer answer;
+    {
+      const gil_released released;
+      answer = sender_.finish(std::move(key), std::move(step));
+    }
+    return nb::make_tuple(kNames.at(static_cast<std::size_t>(answer.opening)), bytes_of(answer.detail));
+  }
+
+ private:
+  std::shared_ptr<core::client> client_;
+  core::child_sender sender_;
+};
+
+}  // namespace
+
+void init_gates(nb::module_& m, nb::class_<client_handle>& client) {
+  using names = std::vector<std::string>;
+  client
+      .def("keep_entry", &keep_entry, nb::arg("gate"), nb::arg("job"), nb::arg("key"), nb::arg("value"),
+           "Puts an entry into a gate of a job, in one commit. Returns the value that was there first, or None.")
+      .def(
+          "read_gates", &read_gates, nb::arg("names") = names(), nb::arg("jobs") = names(), nb::arg("prefix") = "",
+          nb::arg("after") = "", nb::arg("limit") = 1000, nb::arg("holders") = 0,
+          nb::sig("def read_gates(self, names: collections.abc.Sequence[str] = (), "
+                  "jobs: collections.abc.Sequence[str] = (), prefix: str = \"\", after: str = \"\", limit: int = 1000, "
+                  "holders: int = 0) -> "
+                  "list[tuple[str, str, str, int, int, bool, int, int, int, list[tuple[str, str, str, int]]]]"),
+          "Returns (name, job, owner, entries, failed, sealed, most, held, waiting, holders) of each gate, by name. A "
+          "holder is (ticket, job, queue, since).")
+      .def(
+          "read_entries", &read_entries, nb::arg("gate"), nb::arg("keys") = names(), nb::arg("first") = "",
+          nb::arg("limit") = 1000,
+          nb::sig("def read_entries(self, gate: str, keys: collections.abc.Sequence[str] = (), first: str = \"\", "
+                  "limit: int = 1000) -> tuple[list[tuple[str, bytes, bool, int]], bool]"),
+          "Returns (key, value, failed, time) of the entries with these keys, or of those from the key `first` on, and "
+          "whether there are more.")
+      .def(
+          "seal_gate",
+          [](const client_handle& self, const std::string& gate) {
+            core::gate_changes changes;
+            changes.sealed.push_back(gate);
+            change(self, changes);
+          },
+          nb::arg("gate"), "From now on, no failed entry of the gate is replaced.")
+      .def(
+          "return_permit",
+          [](const client_handle& self, const std::string& gate, const std::string& ticket) {
+            core::gate_changes changes;
+            changes.returned.push_back({gate, ticket});
+            change(self, changes);
+          },
+          nb::arg("gate"), nb::arg("ticket"), "Takes a permit from its holder.")
+      .def(
+          "tell",
+          [](const client_handle& self, const std::string& id, const std::string& name, const nb::bytes& value) {
+            std::string told = string_of(value);
+            without_gil(self, [&](core::client& c) { c.tell(id, name, std::move(told)); });
+          },
+          nb::arg("id"), nb::arg("name"), nb::arg("value"), "Keeps a value for the job that has this id now.");
+  nb::class_<children_handle>(m, "ChildSender", "Sends the children of a job, all or none. For one thread.")
+      .def(nb::init<const client_handle&, std::string, std::string, core::unix_ms>(), nb::arg("client"),
+           nb::arg("parent"), nb::arg("steps"), nb::arg("since"))
+      .def("group", &children_handle::group)
+      .def("add", &children_handle::add, nb::arg("writer"), nb::arg("task"), nb::arg("line"), nb::arg("queue"),
+           nb::arg("delay_ms"), nb::arg("shards"), nb::arg("chosen_id"))
+      .def("finish", &children_handle::finish, nb::arg("key"), nb::arg("value"),
+           nb::sig("def finish(self, key: str, value: bytes) -> tuple[str, bytes]"),
+           "Keeps the parent's step and lets the children out. Returns the name of an opening_status, and its detail.");
+}
+
+}  // namespace leveret::bindings

@@ -1,0 +1,127 @@
+#include "handlers/task_limit.hpp"
+
+#include <algorithm>
+#include <charconv>
+#include <stdexcept>
+#include <tuple>
+
+#include "codec/scanner.hpp"
+#include "message/gates.hpp"
+
+namespace leveret::core {
+namespace {
+
+constexpr std::size_t kMaxKeyBytes = 200;
+constexpr std::size_t kMaxLimitNameBytes = 255;
+constexpr std::int64_t kMaxPermits = 1'000'000'000;
+
+/// Empty if it is missing.
+std::string_view member_of(std::string_view object, std::string_view name) {
+  for (json::member_scanner members(object); members.next();) {
+    if (members.key() == name) return members.raw_value();
+  }
+  return {};
+}
+
+std::string_view element_of(std::string_view array, std::int64_t position) {
+  for (json::element_scanner elements(array); position >= 0 && elements.next(); --position) {
+    if (position == 0) return elements.raw_value();
+  }
+  return {};
+}
+
+/// FNV-1a, because all machines must get the same number.
+std::uint64_t lasting_hash(std::string_view text) {
+  std::uint64_t hash = 0xcbf29ce484222325;
+  for (const char c : text) hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3;
+  return hash;
+}
+
+std::string key_text(std::string_view value) {
+  std::string text;
+  if (std::string plain; json::unescape(value, plain)) {
+    json::append_string_lossy(text, plain);
+    text = text.substr(1, text.size() - 2);
+  } else {
+    json::append_compact(text, value);
+  }
+  if (text.size() <= kMaxKeyBytes) return text;
+  std::size_t kept = kMaxKeyBytes;
+  while ((static_cast<unsigned char>(text[kept]) & 0xc0) == 0x80) --kept;  // not inside a character
+  return text.substr(0, kept) + "…" + std::to_string(lasting_hash(text));
+}
+
+task_limit read_limit(std::string_view task, std::string_view object) {
+  const auto number = [object](std::string_view name, std::int64_t otherwise) {
+    const std::string_view digits = member_of(object, name);
+    std::from_chars(digits.data(), digits.data() + digits.size(), otherwise);
+    return otherwise;
+  };
+  const auto text = [object](const std::string& name) {
+    std::string value;
+    if (!json::unescape(member_of(object, name), value)) value.clear();
+    const auto control = [](char c) { return static_cast<unsigned char>(c) < 0x20; };
+    if (value.size() > kMaxLimitNameBytes || std::any_of(value.begin(), value.end(), control)) {
+      throw std::invalid_argument("the " + name + " of a limit must have at most 255 bytes and no control characters");
+    }
+    return value;
+  };
+  const std::int64_t most = number("most", 0);
+  if (most < 1 || most > kMaxPermits) throw std::invalid_argument("a limit must allow 1 to 1,000,000,000 jobs");
+  task_limit limit;
+  limit.most = static_cast<std::uint32_t>(most);
+  limit.per = std::chrono::milliseconds(number("per_ms", 0));
+  if (limit.per.count() < 0 || limit.per > kUnusedGateStays) {
+    throw std::invalid_argument("the span of a limit must be from a millisecond to 366 days");
+  }
+  limit.name = text("name");
+  limit.key = text("key");
+  limit.header = text("header");
+  if (!limit.key.empty() && !limit.header.empty()) {
+    throw std::invalid_argument("a limit has both a key and a header; give two limits, or leave out one");
+  }
+  limit.position = number("position", -1);
+  if (const std::string_view given = member_of(object, "default"); !given.empty()) limit.otherwise = given;
+  std::string by = limit.key + limit.header;
+  if (!by.empty() && !limit.name.empty()) by = "*";
+  limit.gates = "limit " + (limit.name.empty() ? std::string(task) : limit.name) + '\t' +
+                std::to_string(limit.per.count()) + '\t' + by + '\t';
+  return limit;
+}
+
+}  // namespace
+
+std::string task_limit::gate_of(std::string_view line, bool foreign) const {
+  std::string_view value;
+  if (!header.empty()) {
+    value = member_of(member_of(line, "headers"), header);
+  } else if (key.empty()) {
+    return gates;
+  } else if (foreign) {
+    value = member_of(line, key);
+  } else {
+    value = element_of(member_of(line, "args"), position);
+    if (value.empty()) value = member_of(member_of(line, "kwargs"), key);
+  }
+  return gates + key_text(value.empty() ? std::string_view(otherwise) : value);
+}
+
+std::string_view limit_of_gate(std::string_view gate) { return gate.substr(0, gate.rfind('\t') + 1); }
+
+std::vector<task_limit> read_limits(std::string_view task, std::string_view signature) {
+  std::vector<task_limit> limits;
+  for (json::element_scanner each(member_of(signature, "limits")); each.next();) {
+    limits.push_back(read_limit(task, each.raw_value()));
+  }
+  const auto rank = [](const task_limit& l) {
+    return std::tuple(l.key.empty() && l.header.empty(), l.per.count() != 0, std::string_view(l.gates));
+  };
+  std::sort(limits.begin(), limits.end(), [&](const task_limit& a, const task_limit& b) { return rank(a) < rank(b); });
+  const auto same = [](const task_limit& a, const task_limit& b) { return a.gates == b.gates; };
+  if (std::adjacent_find(limits.begin(), limits.end(), same) != limits.end()) {
+    throw std::invalid_argument("it has the same limit twice; leave out one, or give them different names");
+  }
+  return limits;
+}
+
+}  // namespace leveret::core

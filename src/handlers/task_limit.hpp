@@ -1,0 +1,39 @@
+/// The limits that a task declares for its jobs over all workers. They are the member `limits` of the task's signature,
+/// so they reach a worker in the same way from Python, from plugins and from child processes:
+///
+///     "limits":[{"most":2,"key":"customer","position":0,"default":7},{"most":100,"per_ms":60000,"name":"api"}]
+#pragma once
+
+#include <chrono>
+#include <cstdint>
+#include <string>
+#include <string_view>
+#include <vector>
+
+namespace leveret::core {
+
+struct task_limit {
+  std::uint32_t most = 0;
+  std::chrono::milliseconds per{0};  ///< 0: `most` run at the same time. Otherwise so many start in any such span
+  std::string name;                  ///< tasks with the same name and `per` share the limit; empty: the task's own
+  std::string key;                   ///< the parameter for each of whose values the limit holds
+  std::int64_t position = -1;        ///< of that parameter; -1: it is only passed by name
+  std::string otherwise = "null";    ///< its default, as JSON
+  std::string header;                ///< instead of `key`
+  /// The names of its gates begin with this: `limit NAME⇥PER⇥BY⇥`. NAME is the task's if the limit has none. PER is in
+  /// milliseconds. BY is empty without a key, `*` for a named limit, or else `key` or `header`.
+  std::string gates;
+
+  /// The gate for a job. It ends with the key's value as JSON, a string without its quotes. A long value is cut, and
+  /// gets a hash.
+  [[nodiscard]] std::string gate_of(std::string_view line, bool foreign) const;
+};
+
+/// The `task_limit::gates` of a gate's name.
+[[nodiscard]] std::string_view limit_of_gate(std::string_view gate);
+
+/// The limits in a signature, in the order in which jobs take them, which is the same for all tasks so that none can
+/// deadlock. Throws std::invalid_argument.
+[[nodiscard]] std::vector<task_limit> read_limits(std::string_view task, std::string_view signature);
+
+}  // namespace leveret::core

@@ -1,0 +1,77 @@
+#include "sending/children.hpp"
+
+#include <tuple>
+#include <utility>
+
+#include "sending/client_state.hpp"
+
+namespace leveret::core {
+namespace {
+
+/// About as much is staged in one transaction.
+constexpr std::size_t kStagedBytes = 1u << 20;
+constexpr std::size_t kBytesOfAMessage = 500;
+constexpr std::size_t kNumberDigits = 10;
+
+auto shared_by_jobs(const envelope& e) { return std::tie(e.queue, e.shards, e.ended, e.max_crashes); }
+
+}  // namespace
+
+child_sender::child_sender(client& through, std::string parent, std::string steps, unix_ms since)
+    : client_(through),
+      parent_(std::move(parent)),
+      steps_(std::move(steps)),
+      since_(since),
+      group_(make_message_id(wall_clock_now(), system_random())) {}
+
+void child_sender::add(const envelope& e, std::int64_t delay_ms, std::string_view task, std::string_view line) {
+  const bool joins = jobs_ > 0 && e.chosen_id.empty() && to_.chosen_id.empty() && task == task_ &&
+                     delay_ms == delay_ms_ && shared_by_jobs(e) == shared_by_jobs(to_) &&
+                     lines_.size() + line.size() <= client_.state_->batch_bytes(e);
+  if (!joins) {
+    end_message();
+    if (bytes_ >= kStagedBytes) static_cast<void>(client_.change_gates(take_changes()));
+    to_ = e;
+    delay_ms_ = delay_ms;
+    task_ = task;
+  }
+  lines_.append(line);
+  ++jobs_;
+}
+
+void child_sender::end_message() {
+  if (jobs_ == 0) return;
+  client::state& s = *client_.state_;
+  to_.due = due_after(delay_ms_);
+  to_.want_results = false;  // not at this client's address
+  s.prepare(to_);
+  const std::uint32_t shard = s.take_shard(to_);
+  if (to_.shards > 1) s.shards.answered(to_.queue, shard);
+  message m = s.compose(to_.chosen_id.empty() ? to_ : claiming_id(to_), shard, lines_, jobs_);
+  m.reply = reply_of_group(group_);
+  std::string key = std::to_string(children_);
+  key.insert(0, kNumberDigits - key.size(), '0');
+  const sent_children sent{to_.chosen_id.empty() ? m.id : to_.chosen_id, jobs_, to_.queue, task_};
+  changes_.entries.push_back({sent_gate(group_), std::move(key), sent_text(sent)});
+  changes_.staged.push_back({group_, messages_++, std::move(m)});
+  bytes_ += lines_.size() + kBytesOfAMessage;
+  children_ += std::exchange(jobs_, 0);
+  lines_.clear();
+}
+
+gate_changes child_sender::take_changes() {
+  bytes_ = 0;
+  changes_.kept = {{steps_, parent_}, {sent_gate(group_), parent_, steps_}};
+  return std::exchange(changes_, {});
+}
+
+gate_answer child_sender::finish(std::string key, std::string value) {
+  end_message();
+  gate_changes last = take_changes();
+  last.opening = group_opening{
+      group_, messages_, children_, {steps_, std::move(key), std::move(value)}, {ends_gate(group_), parent_, steps_},
+      since_};
+  return client_.change_gates(last);
+}
+
+}  // namespace leveret::core

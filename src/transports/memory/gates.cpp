@@ -1,0 +1,372 @@
+#include "transports/memory/gates.hpp"
+
+#include <algorithm>
+#include <iterator>
+#include <tuple>
+
+#include "codec/child_ends.hpp"
+#include "transports/memory/broker.hpp"
+
+namespace leveret::core::memory {
+namespace {
+
+gate* find_gate(gates& all, const std::string& name) {
+  const auto found = all.by_name.find(name);
+  return found == all.by_name.end() ? nullptr : &found->second;
+}
+
+/// The second members of the pairs that begin with `first`.
+template <class Second>
+std::vector<Second> all_with(const std::set<std::pair<std::string, Second>>& pairs, const std::string& first) {
+  std::vector<Second> found;
+  for (auto at = pairs.lower_bound({first, {}}); at != pairs.end() && at->first == first; ++at) {
+    found.push_back(at->second);
+  }
+  return found;
+}
+
+void set_expiry(gates& all, const std::string& name, gate& g, unix_ms expires) {
+  all.by_expiry.erase({g.expires, name});
+  g.expires = expires;
+  if (expires != 0) all.by_expiry.emplace(expires, name);
+}
+
+void remove_gate(gates& all, const std::string& name) {
+  const gate& g = all.by_name.at(name);
+  all.by_expiry.erase({g.expires, name});
+  all.by_job.erase({g.job, name});
+  all.by_name.erase(name);
+}
+
+void remove_expired(gates& all, unix_ms now) {
+  while (!all.by_expiry.empty() && all.by_expiry.begin()->first <= now) {
+    const std::string name = all.by_expiry.begin()->second;
+    for (const std::string& other : all_with(all.by_job, all.by_name.at(name).job)) {
+      if (all.by_name.at(other).owner == name) remove_gate(all, other);
+    }
+    remove_gate(all, name);
+  }
+  for (auto each = all.staged.begin(); each != all.staged.end();) {
+    each = each->second.expires <= now ? all.staged.erase(each) : std::next(each);
+  }
+}
+
+gate& keep_gate(gates& all, const kept_gate& kept, unix_ms now) {
+  const auto [at, is_new] = all.by_name.try_emplace(kept.gate);
+  gate& g = at->second;
+  if (is_new) {
+    g.job = kept.job;
+    g.owner = kept.owner;
+    all.by_job.emplace(kept.job, kept.gate);
+  }
+  if (g.owner.empty()) set_expiry(all, kept.gate, g, std::max(g.expires, now + kept.keep.count()));
+  return g;
+}
+
+bool is_met(gates& all, const gate_condition& until) {
+  const gate* const g = find_gate(all, until.gate);
+  if (g == nullptr) return false;
+  if (until.entries > 0 && g->entries.size() >= until.entries) return true;
+  const auto first = g->entries.lower_bound(until.from);
+  return first != g->entries.end() && first->first < until.to;
+}
+
+bool was_cancelled(const broker& b, const std::string& job, unix_ms since) {
+  const auto found = b.cancelled_at.find(job);
+  return found != b.cancelled_at.end() && found->second >= since;
+}
+
+bool is_parked(const parked_job& p, unix_ms now) { return p.place->first > now; }
+
+/// One transaction.
+class gate_change {
+ public:
+  gate_change(broker& b, unix_ms now, touched_queues& touched) : b_(b), all_(b.gated), now_(now), touched_(touched) {}
+
+  std::optional<std::string> put(gate_entry entry) {
+    gate* const g = find_gate(all_, entry.gate);
+    if (g == nullptr) return std::nullopt;
+    const auto [at, is_new] = g->entries.try_emplace(entry.key);
+    if (!is_new && (!at->second.failed || g->sealed)) return at->second.value;
+    if (!is_new) --g->failed;
+    if (entry.failed) ++g->failed;
+    entry.time = now_;
+    filled_.insert(entry.gate);
+    at->second = std::move(entry);
+    return std::nullopt;
+  }
+
+  void open(connection& c, const group_opening& opening, gate_answer& answer) {
+    std::map<std::uint64_t, message> messages = std::move(all_.staged[opening.group].messages);
+    all_.staged.erase(opening.group);
+    std::tie(answer.opening, answer.detail) = check(opening, messages);
+    if (answer.opening != opening_status::opened) return;
+    static_cast<void>(put(opening.step));
+    keep_gate(all_, opening.ends, now_).most = opening.children;
+    for (auto& [number, m] : messages) publish_staged(c, std::move(m), now_, touched_);
+  }
+
+  void give_back(const returned_permit& back) {
+    gate* const g = find_gate(all_, back.gate);
+    if (g == nullptr) return;
+    if (back.most != 0) g->most = back.most;
+    limits_.insert(back.gate);
+    const auto held = g->held.find(back.ticket);
+    if (held == g->held.end()) return;
+    const unix_ms until = back.rest.count() > 0 ? now_ + back.rest.count() : held->second.rests_until;
+    if (until > now_) g->resting.insert(until);
+    g->held.erase(held);
+  }
+
+  void park(parked_message p) {
+    if (p.ticket.empty() && is_there(p)) return;
+    if (const std::optional<claim> key = claim_of(p.msg); key && key->until != held_until::window) {
+      b_.claimed.extend(*key, std::min(p.msg.due, now_ + kUnusedGateStays.count()) + kFinishedGateStays.count());
+    }
+    queue& q = make_queue(b_, p.msg.queue);
+    touched_.add(q);
+    const bool leaves = was_cancelled(b_, p.job, p.since) || (p.ticket.empty() && is_met(all_, p.until));
+    auto s = std::make_unique<stored>();
+    s->msg = std::move(p.msg);
+    if (leaves) s->msg.due = now_;
+    const std::uint64_t number = s->parked = ++all_.last_parked;
+    ++q.parked;
+    const unix_ms due = s->msg.due;
+    all_.parked_by_job.emplace(p.job, number);
+    if (!leaves && p.ticket.empty()) all_.conditions.emplace(p.until.gate, number);
+    if (!leaves && !p.ticket.empty()) {
+      gate& g = all_.by_name[p.until.gate];
+      g.most = p.most;
+      g.waiting.insert(number);
+      limits_.insert(p.until.gate);
+    }
+    all_.parked.emplace(number, parked_job{std::move(p.job), p.since, std::move(p.until), std::move(p.ticket), &q,
+                                           q.delayed.emplace(due, std::move(s))});
+  }
+
+  void check_limit(const std::string& name) { limits_.insert(name); }
+
+  void make_due(parked_job& p, unix_ms due) {
+    stored_ptr s = std::move(p.in->delayed.extract(p.place).mapped());
+    s->msg.due = due;
+    p.place = p.in->delayed.emplace(due, std::move(s));
+    touched_.add(*p.in);
+  }
+
+  void let_out() {
+    for (const std::string& name : filled_) {
+      for (const std::uint64_t number : all_with(all_.conditions, name)) {
+        parked_job& p = all_.parked.at(number);
+        if (is_parked(p, now_) && is_met(all_, p.until)) make_due(p, now_);
+      }
+    }
+    for (const std::string& name : limits_) {
+      if (gate* const g = find_gate(all_, name)) hand_out_permits(name, *g);
+    }
+  }
+
+ private:
+  [[nodiscard]] bool is_there(const parked_message& p) const {
+    const std::vector<std::uint64_t> same_id = all_with(all_.parked_by_job, p.job);
+    return std::any_of(same_id.begin(), same_id.end(), [&](std::uint64_t number) {
+      const parked_job& other = all_.parked.at(number);
+      return is_parked(other, now_) && other.since == p.since && other.until.gate == p.until.gate;
+    });
+  }
+
+  [[nodiscard]] std::pair<opening_status, std::string> check(const group_opening& opening,
+                                                             const std::map<std::uint64_t, message>& messages) const {
+    if (const gate* const steps = find_gate(all_, opening.step.gate)) {
+      const auto earlier = steps->entries.find(opening.step.key);
+      if (earlier != steps->entries.end()) return {opening_status::earlier, earlier->second.value};
+    }
+    if (was_cancelled(b_, opening.ends.job, opening.since)) return {opening_status::cancelled, {}};
+    if (messages.size() != opening.messages) return {opening_status::incomplete, {}};
+    std::set<std::string> keys;
+    for (const auto& [number, m] : messages) {
+      const std::optional<claim> key = claim_of(m);
+      if (key && (b_.claimed.has(key->key, now_) || !keys.insert(key->key).second)) {
+        return {opening_status::id_taken, key->job};
+      }
+    }
+    return {opening_status::opened, {}};
+  }
+
+  void hand_out_permits(const std::string& name, gate& g) {
+    const auto permits = [&g] { return g.held.size() + g.resting.size(); };
+    while (!g.waiting.empty()) {
+      while (permits() > g.most && !g.resting.empty()) g.resting.erase(g.resting.begin());
+      unix_ms rests_until = 0;
+      if (!g.resting.empty() && (*g.resting.begin() <= now_ || permits() >= g.most)) {
+        rests_until = g.resting.extract(g.resting.begin()).value();
+      } else if (permits() >= g.most) {
+        break;
+      }
+      parked_job& p = all_.parked.at(g.waiting.extract(g.waiting.begin()).value());
+      const unix_ms due = std::max(rests_until, now_);
+      g.held[p.ticket] = {{p.ticket, p.job, p.in->name, due}, rests_until};
+      make_due(p, due);
+    }
+    if (!g.held.empty() || !g.waiting.empty()) {
+      set_expiry(all_, name, g, 0);
+    } else if (g.resting.empty()) {
+      remove_gate(all_, name);
+    } else {
+      set_expiry(all_, name, g, *g.resting.rbegin());
+    }
+  }
+
+  broker& b_;
+  gates& all_;
+  const unix_ms now_;
+  touched_queues& touched_;
+  std::set<std::string> filled_;  // gates that got entries
+  std::set<std::string> limits_;  // gates whose permits or waiting messages have changed
+};
+
+gate_info info_of(const std::string& name, const gate& g, std::size_t holders) {
+  gate_info info{name,     g.job,  g.owner,       g.entries.size(), g.failed,
+                 g.sealed, g.most, g.held.size(), g.waiting.size(), {}};
+  if (holders == 0) return info;
+  for (const auto& [ticket, permit] : g.held) info.holders.push_back(permit.holder);
+  std::stable_sort(info.holders.begin(), info.holders.end(),
+                   [](const permit_holder& a, const permit_holder& b) { return a.since < b.since; });
+  info.holders.resize(std::min(info.holders.size(), holders));
+  return info;
+}
+
+}  // namespace
+
+gate_answer change_gates(connection& c, gate_changes changes, unix_ms now, touched_queues& touched) {
+  gates& all = c.at->gated;
+  remove_expired(all, now);
+  gate_change change(*c.at, now, touched);
+  gate_answer answer;
+  for (const kept_gate& kept : changes.kept) keep_gate(all, kept, now);
+  for (gate_entry& entry : changes.entries) answer.earlier.push_back(change.put(std::move(entry)));
+  for (const std::string& name : changes.sealed) {
+    if (gate* const g = find_gate(all, name)) g->sealed = true;
+  }
+  for (const std::string& name : changes.finished) {
+    gate* const g = find_gate(all, name);
+    if (g != nullptr && g->owner.empty()) set_expiry(all, name, *g, now + kFinishedGateStays.count());
+  }
+  for (staged_message& one : changes.staged) {
+    staged_group& group = all.staged[one.group];
+    if (group.messages.empty()) group.expires = now + kStagedStay.count();
+    group.messages.emplace(one.number, std::move(one.msg));
+  }
+  if (changes.opening) change.open(c, *changes.opening, answer);
+  for (const returned_permit& back : changes.returned) change.give_back(back);
+  for (parked_message& p : changes.parked) change.park(std::move(p));
+  change.let_out();
+  return answer;
+}
+
+void note_ends(connection& c, const result_chunk& chunk, unix_ms now, touched_queues& touched) {
+  if (!is_group_reply(chunk.reply)) return;
+  gate_changes changes;
+  changes.entries = ends_of_children(chunk);
+  change_gates(c, std::move(changes), now, touched);
+}
+
+std::vector<gate_info> read_gates(broker& b, const gate_query& query, unix_ms now) {
+  gates& all = b.gated;
+  remove_expired(all, now);
+  std::set<std::string> names(query.names.begin(), query.names.end());
+  for (const std::string& job : query.jobs) {
+    for (std::string& name : all_with(all.by_job, job)) names.insert(std::move(name));
+  }
+  if (!query.prefix.empty()) {
+    auto at = query.after < query.prefix ? all.by_name.lower_bound(query.prefix) : all.by_name.upper_bound(query.after);
+    for (; at != all.by_name.end() && at->first.rfind(query.prefix, 0) == 0 && names.size() < query.limit; ++at) {
+      names.insert(at->first);
+    }
+  }
+  std::vector<gate_info> found;
+  for (const std::string& name : names) {
+    if (const gate* const g = find_gate(all, name)) found.push_back(info_of(name, *g, query.holders));
+  }
+  return found;
+}
+
+entry_page read_entries(broker& b, const entry_query& query, unix_ms now) {
+  remove_expired(b.gated, now);
+  entry_page page;
+  const gate* const g = find_gate(b.gated, query.gate);
+  if (g == nullptr) return page;
+  std::size_t bytes = 0;
+  const auto add = [&](const gate_entry& entry) {
+    page.more = page.entries.size() >= query.limit || bytes >= kEntryPageBytes;
+    if (page.more) return;
+    page.entries.push_back(entry);
+    bytes += entry.value.size();
+  };
+  for (auto key = query.keys.begin(); key != query.keys.end() && !page.more; ++key) {
+    if (const auto found = g->entries.find(*key); found != g->entries.end()) add(found->second);
+  }
+  if (!query.keys.empty()) return page;
+  for (auto at = g->entries.lower_bound(query.from); at != g->entries.end() && !page.more; ++at) add(at->second);
+  return page;
+}
+
+message_page browse_parked(broker& b, const queue* in, const browse_query& query, std::uint64_t after, unix_ms now) {
+  gates& all = b.gated;
+  message_page page;
+  const auto add = [&](std::uint64_t number, const parked_job& p) {
+    if (number <= after || !is_parked(p, now) || (in != nullptr && p.in != in)) return;
+    page.more = page.entries.size() >= query.limit;
+    if (page.more) return;
+    browsed_message& found = page.entries.emplace_back();
+    found.cursor = std::to_string(number);
+    found.msg = p.place->second->msg;
+    found.until = p.until;
+    const gate* const g = query.id.empty() ? nullptr : find_gate(all, p.until.gate);
+    if (g != nullptr && g->waiting.count(number) != 0) {
+      found.jobs_before = static_cast<std::uint64_t>(std::distance(g->waiting.begin(), g->waiting.find(number)));
+    }
+  };
+  if (query.id.empty()) {
+    for (auto at = all.parked.upper_bound(after); at != all.parked.end() && !page.more; ++at)
+      add(at->first, at->second);
+  } else {
+    for (const std::uint64_t number : all_with(all.parked_by_job, query.id)) add(number, all.parked.at(number));
+  }
+  return page;
+}
+
+void forget_parking(broker& b, stored& s) {
+  if (s.parked == 0) return;
+  gates& all = b.gated;
+  const std::uint64_t number = std::exchange(s.parked, 0);
+  const parked_job p = std::move(all.parked.extract(number).mapped());
+  --p.in->parked;
+  all.parked_by_job.erase({p.job, number});
+  all.conditions.erase({p.until.gate, number});
+  if (gate* const g = find_gate(all, p.until.gate)) g->waiting.erase(number);
+}
+
+const message* unpark(broker& b, const std::string& job, unix_ms now, touched_queues& touched) {
+  gate_change change(b, now, touched);
+  const message* left = nullptr;
+  for (const std::uint64_t number : all_with(b.gated.parked_by_job, job)) {
+    parked_job& p = b.gated.parked.at(number);
+    if (!is_parked(p, now)) continue;
+    if (gate* const g = find_gate(b.gated, p.until.gate)) g->waiting.erase(number);
+    if (!p.ticket.empty()) change.check_limit(p.until.gate);
+    change.make_due(p, now);
+    left = &p.place->second->msg;
+  }
+  change.let_out();
+  return left;
+}
+
+void return_permits(broker& b, const std::vector<permits>& removed, unix_ms now, touched_queues& touched) {
+  gate_change change(b, now, touched);
+  for (const permits& each : removed) {
+    for (const std::string& name : each.gates) change.give_back({name, each.ticket});
+  }
+  change.let_out();
+}
+
+}  // namespace leveret::core::memory

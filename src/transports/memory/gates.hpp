@@ -1,0 +1,83 @@
+/// The gates of the memory transport, which are the reference for other stores. message/gates.hpp has the rules. All
+/// functions need the broker's mutex.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <set>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "message/gates.hpp"
+#include "transports/transport.hpp"
+
+namespace leveret::core::memory {
+
+struct broker;
+struct connection;
+struct queue;
+struct stored;
+class touched_queues;
+
+struct held_permit {
+  permit_holder holder;
+  unix_ms rests_until = 0;
+};
+
+struct gate {
+  std::string job;
+  std::string owner;
+  unix_ms expires = 0;  // 0: it has no lifetime of its own now
+  std::map<std::string, gate_entry> entries;
+  std::uint64_t failed = 0;
+  bool sealed = false;
+  std::uint32_t most = 0;
+  std::map<std::string, held_permit> held;  // by ticket
+  std::multiset<unix_ms> resting;
+  std::set<std::uint64_t> waiting;  // for a permit, by their numbers in `gates::parked`
+};
+
+struct parked_job {
+  std::string job;
+  unix_ms since = 0;
+  gate_condition until;
+  std::string ticket;
+  queue* in = nullptr;
+  std::multimap<unix_ms, std::unique_ptr<stored>>::iterator place;  // among the queue's delayed messages
+};
+
+struct staged_group {
+  std::map<std::uint64_t, message> messages;
+  unix_ms expires = 0;
+};
+
+struct gates {
+  std::map<std::string, gate> by_name;
+  std::set<std::pair<std::string, std::string>> by_job;  // and name
+  std::set<std::pair<unix_ms, std::string>> by_expiry;
+  std::map<std::uint64_t, parked_job> parked;  // in the order of parking
+  std::set<std::pair<std::string, std::uint64_t>> parked_by_job;
+  std::set<std::pair<std::string, std::uint64_t>> conditions;  // by gate
+  std::map<std::string, staged_group> staged;
+  std::uint64_t last_parked = 0;
+};
+
+gate_answer change_gates(connection& c, gate_changes changes, unix_ms now, touched_queues& touched);
+/// Puts the entries for a result of children.
+void note_ends(connection& c, const result_chunk& chunk, unix_ms now, touched_queues& touched);
+[[nodiscard]] std::vector<gate_info> read_gates(broker& b, const gate_query& query, unix_ms now);
+[[nodiscard]] entry_page read_entries(broker& b, const entry_query& query, unix_ms now);
+/// As transport::browse for parked messages. Of all queues if `in` is null.
+[[nodiscard]] message_page browse_parked(broker& b, const queue* in, const browse_query& query, std::uint64_t after,
+                                         unix_ms now);
+
+/// Call it when a message leaves the delayed ones.
+void forget_parking(broker& b, stored& s);
+/// Lets a cancelled job leave its gate. Returns its message, or null if it was not parked.
+const message* unpark(broker& b, const std::string& job, unix_ms now, touched_queues& touched);
+/// Gives back the permits of messages that were removed.
+void return_permits(broker& b, const std::vector<permits>& removed, unix_ms now, touched_queues& touched);
+
+}  // namespace leveret::core::memory

@@ -1,0 +1,121 @@
+#include "worker/limits.hpp"
+
+#include <algorithm>
+#include <cstring>
+#include <utility>
+
+#include "codec/id_since.hpp"
+#include "message/packer.hpp"
+#include "message/queue_names.hpp"
+
+namespace leveret::core {
+namespace {
+
+/// With more limited tasks than this, searching a message for each name takes longer than decoding it.
+constexpr std::size_t kMaxSearchedNames = 16;
+
+bool contains(std::string_view text, std::string_view part) {
+  return ::memmem(text.data(), text.size(), part.data(), part.size()) != nullptr;
+}
+
+/// The index of the limit for which a job must wait next, or the number of limits if it has all permits.
+std::size_t next_limit(const std::vector<std::string>& wanted, const std::optional<permits>& held) {
+  if (!held) return 0;
+  const std::vector<std::string>& has = held->gates;
+  const auto is_held = [&has](const std::string& gate) { return std::find(has.begin(), has.end(), gate) != has.end(); };
+  if (std::all_of(wanted.begin(), wanted.end(), is_held)) return wanted.size();
+  // After a deployment has changed the limits, it starts again. Another order could deadlock.
+  return has.size() < wanted.size() && std::equal(has.begin(), has.end(), wanted.begin()) ? has.size() : 0;
+}
+
+}  // namespace
+
+task_limits::task_limits(const registry* tasks, std::string default_task)
+    : tasks_(tasks), default_task_(std::move(default_task)) {
+  if (tasks == nullptr) return;
+  for (const auto& task : tasks->tasks()) {
+    if (task->limits.empty()) continue;
+    limited_.push_back(task.get());
+    for (const task_limit& limit : task->limits) by_gates_.emplace(limit.gates, &limit);
+    const bool may_be_escaped = task->name.find_first_of("/\"\\") != std::string::npos;
+    must_decode_ = must_decode_ || may_be_escaped || task->name == default_task_;
+  }
+  must_decode_ = must_decode_ || limited_.size() > kMaxSearchedNames;
+}
+
+bool task_limits::may_concern(const message& m) const {
+  const std::string_view data = m.data.view();
+  const auto is_named = [data](const registered_task* task) { return contains(data, task->name); };
+  return must_decode_ || std::any_of(limited_.begin(), limited_.end(), is_named) || contains(data, "\\u");
+}
+
+const registered_task* task_limits::task_of(const line_returner& returner) const {
+  const decoded_job* const job = returner.identified();
+  if (job == nullptr || tasks_ == nullptr) return nullptr;
+  return tasks_->find(job->foreign ? std::string_view(default_task_) : job->task);
+}
+
+std::optional<planned> task_limits::plan_parking(const delivery& d, const std::string& queue, unix_ms now,
+                                                 const random_source& random, line_returner& returner) const {
+  const message& m = d.msg;
+  if (!may_concern(m)) return std::nullopt;
+  const std::vector<std::uint32_t> offsets = split_lines(m.data.view());
+  const std::optional<permits> held = offsets.size() == 2 ? permits_of(m) : std::nullopt;
+  std::vector<parked_message> parked;
+  std::vector<std::uint32_t> others;
+  unix_ms longest_rest = 0;
+  for (std::uint32_t i = 0; i + 1 < offsets.size(); ++i) {
+    const std::string_view line = m.data.view().substr(offsets[i], offsets[i + 1] - 1 - offsets[i]);
+    const job_identity who = returner.identify(m, line, i);
+    const registered_task* const task = task_of(returner);
+    std::vector<std::string> wanted;
+    for (std::size_t n = 0; task != nullptr && n < task->limits.size(); ++n) {
+      wanted.push_back(task->limits[n].gate_of(line, returner.identified()->foreign));
+    }
+    const std::size_t next = next_limit(wanted, held);
+    if (task == nullptr || next == wanted.size()) {
+      others.push_back(i);
+      continue;
+    }
+    parked_message& p = parked.emplace_back();
+    p.msg =
+        single_message(m, queue, rewrite_line(line, who.id, returner.identified()->retry_count, nullptr), now, random);
+    p.msg.due = kNeverDue;
+    p.job = who.id;
+    p.since = id_since(line);
+    p.until.gate = wanted[next];
+    p.ticket = held && next > 0 ? held->ticket : p.msg.id;
+    p.most = task->limits[next].most;
+    wanted.resize(next + 1);
+    p.msg.headers.push_back({kHeaderPermit, permits_text({p.ticket, origin_of(m), std::move(wanted)})});
+    longest_rest = std::max<unix_ms>(longest_rest, task->limits[next].per.count());
+  }
+  if (parked.empty()) return std::nullopt;
+  // They have waited for their turn already.
+  const bool has_priority = priority_of(m.queue) != job_priority::normal;
+  planned plan = plan_forward(d, others, has_priority ? m.queue : queue, now, random, returner);
+  plan.what.changed_gates().parked = std::move(parked);
+  plan.began = false;
+  plan.longest_rest = std::chrono::milliseconds(longest_rest);
+  return plan;
+}
+
+std::vector<returned_permit> task_limits::returns_of(const delivery& d, const permits& held,
+                                                     line_returner& returner) const {
+  const std::string_view data = d.msg.data.view();
+  static_cast<void>(returner.identify(d.msg, data.substr(0, data.find('\n')), 0));
+  const bool knows_task = !d.refused && task_of(returner) != nullptr;
+  std::vector<returned_permit> returns;
+  for (const std::string& gate : held.gates) {
+    returned_permit& back = returns.emplace_back(returned_permit{gate, held.ticket});
+    if (const auto found = by_gates_.find(limit_of_gate(gate)); found != by_gates_.end()) {
+      back.most = found->second->most;
+      back.rest = found->second->per;
+    } else if (knows_task) {
+      back.most = kNoLimit;  // a deployment has removed the limit
+    }
+  }
+  return returns;
+}
+
+}  // namespace leveret::core

@@ -1,0 +1,51 @@
+/// Decides which jobs of a delivery must wait for a permit, and which permits a delivery gives back. Time and random
+/// numbers are passed in.
+///
+/// Each job of a limited task is parked first, as a message of its own, once for each of its limits. There is no faster
+/// way, so there is no race between asking for a permit and waiting for one.
+#pragma once
+
+#include <map>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "handlers/attempt.hpp"
+#include "handlers/registry.hpp"
+#include "message/gates.hpp"
+#include "worker/settling.hpp"
+
+namespace leveret::core {
+
+class task_limits {
+ public:
+  /// `tasks` may be null, and must outlive this object.
+  task_limits(const registry* tasks, std::string default_task);
+
+  /// A task that has limits. Null if there is none.
+  [[nodiscard]] const registered_task* any() const noexcept { return limited_.empty() ? nullptr : limited_.front(); }
+
+  /// The settlement that parks the jobs of `d` that lack a permit. Nullopt if all of its jobs may run. `queue` is where
+  /// they go when they have one, and where the other jobs of the message go now.
+  [[nodiscard]] std::optional<planned> plan_parking(const delivery& d, const std::string& queue, unix_ms now,
+                                                    const random_source& random, line_returner& returner) const;
+
+  /// How to give back the permits of `d` if its job has begun.
+  [[nodiscard]] std::vector<returned_permit> returns_of(const delivery& d, const permits& held,
+                                                        line_returner& returner) const;
+
+ private:
+  /// False if no job of `m` has a limit. Much faster than decoding them.
+  [[nodiscard]] bool may_concern(const message& m) const;
+  /// The task of the job that `returner` has identified last. Null if it is unknown.
+  [[nodiscard]] const registered_task* task_of(const line_returner& returner) const;
+
+  const registry* tasks_;
+  std::string default_task_;
+  std::vector<const registered_task*> limited_;
+  std::map<std::string_view, const task_limit*> by_gates_;
+  bool must_decode_ = false;  // a limited task's name may not be in the text of its jobs
+};
+
+}  // namespace leveret::core

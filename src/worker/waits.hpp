@@ -1,0 +1,18 @@
+/// The part of a settlement that concerns the gates of jobs with steps. Pure functions, like those of settling.hpp.
+#pragma once
+
+#include <vector>
+
+#include "worker/settling.hpp"
+
+namespace leveret::core {
+
+/// Parks a job of `m` whose handler has asked to wait.
+void park_waiting(planned& plan, const message& m, failed_line&& line, unix_ms now, const random_source& random);
+
+/// Lets the gates of jobs expire that have finished, except for dead ones, which need them for a replay. `steps` may be
+/// null, and loses the jobs in `failures`. Also notes whether a job with permits has begun.
+void finish_gates(planned& plan, const work& w, const std::vector<failed_line>& failures, std::vector<job_steps>* steps,
+                  line_returner& returner);
+
+}  // namespace leveret::core
