@@ -10,13 +10,16 @@ from leveret._base.errors import NotFound
 if TYPE_CHECKING:
     from leveret._core import Client
 
-__all__ = ["REPLAYED", "glance", "is_reported", "missing", "whereabouts"]
+__all__ = ["REPLAYED", "SEARCHES", "glance", "is_reported", "may_move", "missing", "whereabouts"]
 
 REPLAYED = "replayed"
 """The state of a dead job that was returned to its queue and has not finished since."""
 
 _STATES = {"delayed": "scheduled", "ready": "queued", "running": "running"}
 """The state of a job for each place where its message can be."""
+
+SEARCHES = 4
+"""How often a job is searched for that may move. A search misses it if it passes a gate at that moment."""
 
 _FEW_QUEUES = 20
 
@@ -29,7 +32,7 @@ def glance(client: Client) -> list[dict[str, Any]]:
 
 
 def whereabouts(client: Client, queue: str, job: str) -> str:
-    """Return `scheduled`, `queued` or `running` for a job that has no outcome.
+    """Return `scheduled`, `queued`, `running` or `parked` for a job that has no outcome.
 
     Return `unknown` if the broker does not have it, and `pending` if the broker cannot tell, or if too many jobs wait
     to search all of them.
@@ -39,17 +42,42 @@ def whereabouts(client: Client, queue: str, job: str) -> str:
         queue: The queue to which the job was sent, if known.
         job: Its id, `<message id>/<line>`.
     """
-    if not client.capabilities()["browse_live"]:
+    state = _search(client, queue, job)
+    if state != "unknown" or not may_move(client, job):
+        return state
+    before = client.read_gates(jobs=[job])
+    for _ in range(SEARCHES):
+        state = _search(client, queue, job)
+        if state != "unknown":
+            return state
+    # A job that waits again and again keeps a step each time.
+    return "unknown" if client.read_gates(jobs=[job]) == before else "running"
+
+
+def may_move(client: Client, job: str) -> bool:
+    """Return whether a job may be passing a gate: it has steps, or some limit is in use."""
+    if not client.capabilities()["gates"]:
+        return False
+    return bool(client.read_gates(jobs=[job]) or client.read_gates(prefix="limit ", limit=1))
+
+
+def _search(client: Client, queue: str, job: str) -> str:
+    """Look once in each place, and answer as `whereabouts`."""
+    can = client.capabilities()
+    if can["gates"] and client.browse("", "parked", job, "", 1, counts=False)[0]:
+        return "parked"
+    if not can["browse_live"]:
         return "pending"
     message = job.rpartition("/")[0]
-    every = [each["queue"] for each in glance(client) if any(each[where] != 0 for where in _STATES)]
+    # A job whose wait is over may be counted as parked until a worker checks the queue.
+    every = [each["queue"] for each in glance(client) if each["parked"] or any(each[where] != 0 for where in _STATES)]
     # In the order in which a message passes through these states, so that a message that moves is not missed.
     for where, state in _STATES.items():
         for name in [queue] if queue else every:
             with suppress(NotFound):
                 if client.browse(name, where, message, "", 1, counts=False)[0]:
                     return state
-    # After a failed attempt or a replay, the job is in another message, whose line has the job's id.
+    # After a failed attempt, a wait or a replay, the job is in another message, whose line has the job's id.
     missed = False
     for where, state in _STATES.items():
         for name in every:
