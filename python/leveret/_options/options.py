@@ -12,9 +12,10 @@ from leveret._base.durations import milliseconds, moment, seconds
 from leveret._base.job_ids import uuid_as_text
 from leveret._options.headers import checked_headers
 from leveret._options.keys import constant_key
+from leveret._options.limits import Limit, checked_limits
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping
+    from collections.abc import Callable, Collection, Mapping, Sequence
     from datetime import datetime, timedelta
     from uuid import UUID
 
@@ -160,6 +161,11 @@ class DefaultSettings(CommonSettings, _PythonOptions, total=False):
     """As `hard_limit`, for the time without `set_progress`."""
     memory_limit: int | str | None
     """As `hard_limit`, for the memory of the process: bytes, or a text like `"500MB"`."""
+    limit: Limit | Sequence[Limit] | None
+    """How many jobs run or start over all workers: `at_most(…)`, or a list of them. Not for `ordered` tasks.
+
+    As a default of an app, it applies to each Python task that has no `limit` of its own. `limit=[]` turns it off.
+    """
 
 
 def _queue(value: Any, name: str) -> str:
@@ -274,6 +280,7 @@ CHECKS: dict[str, tuple[str, Callable[[Any, str], Any]]] = {
     "idle_limit": ("idle_limit_ms", _positive),
     "ignore_result": ("want_results", lambda value, _: not value),
     "key": ("key", constant_key),
+    "limit": ("limits", checked_limits),
     "max_crashes": ("max_crashes", partial(_count, least=1)),
     "max_retries": ("max_retries", _count),
     "memory_limit": ("memory_limit", _size),

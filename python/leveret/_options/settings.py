@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from leveret._core import LineWriter
     from leveret._options.idempotency import Claim
     from leveret._options.keys import KeyOf
+    from leveret._options.limits import Limit
     from leveret._options.options import Priority, Transaction
     from leveret._types.signature import Compiled
 
@@ -162,6 +163,7 @@ class Policy(NamedTuple):
     """How long a handler may run without `set_progress`."""
     typed: bool = True
     """Whether the function's annotations count."""
+    limits: tuple[Limit, ...] = ()
 
     def rejects(self, error: BaseException) -> bool:
         """Tell whether a job is dead after this exception, however many retries are left."""

@@ -102,6 +102,11 @@ def declare(kind: Any, name: str | None, given: Mapping[str, Any], function: Any
     native = issubclass(kind, NativeTask)
     shown = name or function.__name__
     known = (NativeSettings if native else TaskSettings).__optional_keys__
+    if native and "limit" in given:
+        raise TypeError(
+            f'cannot make "{shown}" a task: workers apply limits, and this declaration only sends jobs; give the limit '
+            "where the C++ code adds the task: .limit(leveret::at_most(2))"
+        )
     check_names(given, known, f'cannot make "{shown}" a task: there is no setting')
     place = f"{code.co_filename}:{code.co_firstlineno}"
     made = kind(None, function, shown, Settings(""), place)
@@ -168,6 +173,7 @@ def configure(spec: Spec, registry: _AppSettings | None) -> None:
         given = own if registry is None else _merged(registry.defaults, own)
         settings, policy = _split(given, native=native)
         settings = _keyed(settings, given, function, name)
+        _check_limits(policy, settings, function, name, own="limit" in own)
     except (TypeError, ValueError) as error:
         raise type(error)(f'cannot make "{name}" a task: {error}') from None
     spec.policy = policy
@@ -240,6 +246,22 @@ def _keyed(settings: Settings, given: Mapping[str, Any], function: Any, name: st
         key = declared_key(given["idempotency_key"], function, name, "idempotency_key")
         settings = settings._replace(once=(settings.once or Once())._replace(key=key))
     return settings
+
+
+def _check_limits(policy: Policy, settings: Settings, function: Any, name: str, *, own: bool) -> None:
+    """Raise ValueError if a task cannot have its limits. If they are not its `own`, they are the app's default."""
+    other = "" if own else "; the limit is a default of the app, and limit=[] turns it off for this task"
+    for limit in policy.limits:
+        if settings.ordered:
+            raise ValueError(
+                "an ordered task cannot have a limit, because its jobs would overtake each other; leave out limit=, or "
+                f"use at_most(1, key=...) instead of ordered=True if their order does not matter{other}"
+            )
+        if limit.key is not None:
+            try:
+                declared_key(limit.key, function, name)
+            except ValueError as error:
+                raise ValueError(f"{limit!r}: {error}{other}") from None
 
 
 _lock = threading.Lock()

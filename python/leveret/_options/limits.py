@@ -1,0 +1,165 @@
+"""Limits over all workers: how many jobs of a task run at the same time, or start in a span of time."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from leveret._base.durations import milliseconds, seconds, seconds_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from datetime import timedelta
+
+__all__ = ["Limit", "at_most", "checked_limits", "described_limits"]
+
+# As in src/handlers/task_limit.cpp.
+_MOST_JOBS = 1_000_000_000
+_LONGEST_DAYS = 366
+_MOST_NAME_BYTES = 255
+
+
+class Limit(NamedTuple):
+    """What `at_most` returns: a value for the setting `limit` of a task."""
+
+    most: int
+    """How many jobs."""
+    per: float | None = None
+    """The span in seconds in which so many may start. With None, so many may run at the same time."""
+    key: str | None = None
+    """The parameter for each of whose values the limit holds."""
+    header: str | None = None
+    """The header for each of whose values the limit holds."""
+    name: str | None = None
+    """Tasks that give the same name share the limit."""
+
+    def __repr__(self) -> str:
+        """Return the call that makes it."""
+        given = [f", {name}={value!r}" for name, value in self._asdict().items() if name != "most" and value]
+        return f"at_most({self.most}{''.join(given)})"
+
+
+def at_most(
+    n: int,
+    /,
+    *,
+    per: float | timedelta | str | None = None,
+    key: str | None = None,
+    header: str | None = None,
+    name: str | None = None,
+) -> Limit:
+    """Return a limit for `@app.task(limit=…)`. It holds over all workers, and a job that waits for it has no thread.
+
+    Example:
+        >>> at_most(2, key="customer")
+        at_most(2, key='customer')
+        >>> at_most(100, per="1m", name="api")
+        at_most(100, per=60.0, name='api')
+
+    Args:
+        n: How many jobs may run at the same time. With `per`: how many attempts may start in any such span.
+        per: Seconds, a timedelta, or a text like `"1m"`. At most 366 days.
+        key: The name of a parameter. The limit then holds for each of its values, and the values take turns.
+        header: The name of a header, instead of `key`. Jobs without it share one limit.
+        name: Tasks that give the same name and `per` share one limit. By default each task has its own.
+
+    Raises:
+        TypeError, ValueError: If a value is invalid, or both `key` and `header` are given.
+    """
+    try:
+        limit = Limit(_number(n), _span(per), _word(key, "key"), _word(header, "header"), _word(name, "name"))
+    except (TypeError, ValueError) as error:
+        raise type(error)(f"cannot make a limit: {error}") from None
+    if key is not None and header is not None:
+        raise ValueError("cannot make a limit: it has both key= and header=; give two limits, or leave out one")
+    return limit
+
+
+def _number(n: object) -> int:
+    if not isinstance(n, int) or isinstance(n, bool):
+        raise TypeError(f"the number of jobs must be an int, not {n!r}; write at_most(2) or at_most(100, per=60)")
+    if not 1 <= n <= _MOST_JOBS:
+        remedy = "; to stop all jobs, pause their queue" if n == 0 else ""
+        raise ValueError(f"the number of jobs must be from 1 to {_MOST_JOBS:,}, not {n}{remedy}")
+    return int(n)
+
+
+def _span(per: float | timedelta | str | None) -> float | None:
+    if per is None:
+        return None
+    found = seconds_of(per) if isinstance(per, str) else seconds(per, "per")
+    if found is None:
+        raise ValueError(f'per={per!r} is not a duration; use seconds, a timedelta, or a text like "90s", "1m" or "2h"')
+    if not 0 < found <= _LONGEST_DAYS * 86_400:
+        raise ValueError(f"per must be more than 0 seconds and at most {_LONGEST_DAYS} days, not {per!r}")
+    return found
+
+
+def _word(text: object, setting: str) -> str | None:
+    if text is None:
+        return None
+    if not isinstance(text, str):
+        remedy = "; workers read it from the job, so pass the value as an argument" if callable(text) else ""
+        raise TypeError(f"{setting} must be a name, not {type(text).__name__}{remedy}")
+    if not text or not text.isprintable() or len(text.encode()) > _MOST_NAME_BYTES:
+        raise ValueError(f"{setting} must have 1 to {_MOST_NAME_BYTES} bytes and no control characters, not {text!r}")
+    return str.__str__(text)
+
+
+def checked_limits(value: Any, name: str) -> tuple[Limit, ...]:
+    """Return one limit or a list of them as a tuple. Raises TypeError or ValueError for wrong ones."""
+    found: tuple[Any, ...] = tuple(value) if type(value) in {list, tuple} else (value,)
+    seen: set[tuple[object, ...]] = set()
+    for each in found:
+        if not isinstance(each, Limit):
+            raise TypeError(f"{name} must be at_most(2) or at_most(100, per=60), or a list of them, not {each!r}")
+        by = each.key or each.header
+        same = (each.name, each.per, by if each.name is None else by is None)
+        if same in seen:
+            raise ValueError(f"it has the limit {each!r} twice; leave out one, or give them different names")
+        seen.add(same)
+    return found
+
+
+def described_limits(limits: tuple[Limit, ...], function: Callable[..., Any]) -> dict[str, Any]:
+    """Return the member of a task's signature from which workers read its limits: see `src/handlers/task_limit.hpp`."""
+    described: list[dict[str, Any]] = []
+    for limit in limits:
+        per_ms = None if limit.per is None else milliseconds(limit.per, "per")
+        given = {"most": limit.most, "per_ms": per_ms, "key": limit.key, "header": limit.header, "name": limit.name}
+        if limit.key is not None:
+            given.update(_parameter(function, limit.key))
+        described.append({name: value for name, value in given.items() if value is not None})
+    return {"limits": described} if described else {}
+
+
+def _parameter(function: Callable[..., Any], name: str) -> dict[str, Any]:
+    """Return where a job has the value of a parameter, its default, and its type if one value has several texts."""
+    from contextlib import suppress
+    from decimal import Decimal
+    from uuid import UUID
+
+    import msgspec
+
+    from leveret._types.annotations import hints_of, signature_of
+    from leveret._types.encoding import to_builtins
+
+    parameters = signature_of(function).parameters
+    parameter = parameters[name]
+    found: dict[str, Any] = {}
+    if parameter.kind is not parameter.KEYWORD_ONLY:
+        found["position"] = list(parameters).index(name)
+    with suppress(Exception):  # no job can have a default that cannot be sent, so null stands for it
+        if parameter.default is not parameter.empty:
+            found["default"] = msgspec.json.decode(msgspec.json.encode(to_builtins(parameter.default)))
+    classes = _classes(hints_of(function).get(name))
+    if str not in classes:
+        found["type"] = "uuid" if UUID in classes else "decimal" if Decimal in classes else None
+    return found
+
+
+def _classes(annotation: Any) -> list[Any]:
+    """Return all that an annotation names, also inside of unions, `Annotated` and `NewType`."""
+    from typing import get_args
+
+    inner = (annotation.__supertype__,) if hasattr(annotation, "__supertype__") else get_args(annotation)
+    return [annotation, *(found for each in inner for found in _classes(each))]
