@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from leveret import _moved
 from leveret._jobs.job import Ended, Job, Jobs, JobState, Progress
+from leveret._options.limits import Limit, at_most
 from leveret._options.options import Priority, UniqueUntil
 from leveret._tasks.current_job import CurrentJob, current_job
 from leveret._tasks.declare import NativeDecorator, TaskDecorator, native, task
@@ -74,6 +75,7 @@ __all__ = [
     "JobFailed",
     "JobState",
     "Jobs",
+    "Limit",
     "Middleware",
     "NativeDecorator",
     "NativeSettings",
@@ -107,6 +109,7 @@ __all__ = [
     "Worker",
     "WorkerCounts",
     "WorkerInfo",
+    "at_most",
     "cron",
     "current_job",
     "every",

@@ -29,6 +29,7 @@ from leveret._handlers.ended_hooks import ended_task
 from leveret._handlers.middleware_chain import surrounded
 from leveret._handlers.observers import native_watchers, watchers
 from leveret._handlers.tracebacks import LONGEST_MESSAGE, LONGEST_TEXT, because, cut, headline, text_of
+from leveret._options.limits import described_limits
 from leveret._tasks.current_job import CurrentJob, current
 from leveret._tasks.middleware import ended_queue
 from leveret._tasks.publishing import connection_of
@@ -218,7 +219,8 @@ def _signature(task: Task[..., Any]) -> dict[str, Any]:
         }
         for name, parameter in signature_of(spec_of(task).function).parameters.items()
     ]
-    return {"args": arguments, "returns": type_words(hints.get("return", Any))}
+    limits = described_limits(spec_of(task).policy.limits, spec_of(task).function)
+    return {"args": arguments, "returns": type_words(hints.get("return", Any)), **limits}
 
 
 def described(app: AnyApp) -> list[dict[str, Any]]:
