@@ -271,8 +271,8 @@ extern "C" int LLVMFuzzerTestOneInput(const unsigned char* data, std::size_t siz
       std::uint32_t beats = 0;
       (void)f.here->judge(o.seat, beats);
     }
-    (void)s.stats("q", *f.here);
-    (void)s.stats({}, *f.here);
+    (void)s.stats("q", *f.here, 0);
+    (void)s.stats({}, *f.here, 0);
     (void)s.remove_owner(1, true);
     s.commit();
   });
@@ -281,7 +281,7 @@ extern "C" int LLVMFuzzerTestOneInput(const unsigned char* data, std::size_t siz
       purge_state purge;
       purge.queue = f.queue;
       purge.dead = dead;
-      for (int i = 0; i < 10 && s.purge_step(purge); ++i) continue;
+      for (int i = 0; i < 10 && s.purge_step(purge, 0); ++i) continue;
       s.commit();
     });
   }

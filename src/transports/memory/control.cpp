@@ -132,9 +132,10 @@ std::uint64_t revise_dead(connection& c, const std::string& name, const std::vec
 
 cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touched_queues& touched) {
   broker& b = *c.at;
-  const message* waiting = nullptr;
+  const unix_ms time = job.is_copy ? job.not_before : std::max(now, job.not_before);
+  const message* waiting = unpark(b, job.id, time, now, touched);
   bool removed = false;
-  std::string reply;
+  std::string reply = waiting == nullptr ? std::string() : waiting->reply;
   std::optional<message> notice;
   // A replayed job is in a message of its own.
   std::string again;
@@ -143,9 +144,10 @@ cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touch
   }
   const auto is_it = [&](const auto& each) {
     const std::string& id = each.second->msg.id;
-    return id == job.message_id || (!again.empty() && id == again);
+    return each.second->parked == 0 && (id == job.message_id || (!again.empty() && id == again));
   };
   for (auto& [name, q] : b.queues) {
+    if (waiting != nullptr) break;
     (void)stats_of(b, q, now);
     const auto ready = std::find_if(q.ready.begin(), q.ready.end(), is_it);
     const auto delayed = std::find_if(q.delayed.begin(), q.delayed.end(), is_it);
@@ -155,21 +157,19 @@ cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touch
     if (waiting->jobs != 1 || needs_worker_to_end(*waiting)) break;
     removed = true;
     notice = notice_of_cancelled(*waiting, job, now);
+    const std::optional<permits> held = permits_of(*waiting);
     if (ready != q.ready.end()) {
       take_away(b, q, ready);
     } else {
       take_away(b, q, delayed);
     }
+    if (held) return_permits(b, {*held}, now, touched);
     break;
   }
   if (!removed) {
-    if (const message* const parked = unpark(b, job.id, now, touched)) {
-      waiting = parked;
-      reply = parked->reply;
-    }
     if (!job.is_copy) b.claimed.release_key({key_of_id(job.message_id), job.id});
-    b.cancelled.push_back({job.id, job.terminate, job.is_copy ? job.not_before : std::max(now, job.not_before)});
-    b.cancelled_at[job.id] = b.cancelled.back().time;
+    b.cancelled.push_back({job.id, job.terminate, time});
+    b.cancelled_at[job.id] = std::max(b.cancelled_at[job.id], time);
     for (const listener& l : b.listeners) {
       l.owner->call([to = l.on_cancelled, told = b.cancelled.back()] { (*to)(told); });
     }

@@ -108,7 +108,7 @@ class gate_change {
 
   void give_back(const returned_permit& back) {
     gate* const g = find_gate(all_, back.gate);
-    if (g == nullptr) return;
+    if (g == nullptr || !g->job.empty()) return;
     if (back.most != 0) g->most = back.most;
     limits_.insert(back.gate);
     const auto held = g->held.find(back.ticket);
@@ -119,17 +119,19 @@ class gate_change {
   }
 
   void park(parked_message p) {
-    if (p.ticket.empty() && is_there(p)) return;
+    if (is_there(p)) return;
     if (const std::optional<claim> key = claim_of(p.msg); key && key->until != held_until::window) {
       b_.claimed.extend(*key, std::min(p.msg.due, now_ + kUnusedGateStays.count()) + kFinishedGateStays.count());
     }
     queue& q = make_queue(b_, p.msg.queue);
     touched_.add(q);
-    const bool leaves = was_cancelled(b_, p.job, p.since) || (p.ticket.empty() && is_met(all_, p.until));
+    const bool leaves =
+        p.msg.due <= now_ || was_cancelled(b_, p.job, p.since) || (p.ticket.empty() && is_met(all_, p.until));
     auto s = std::make_unique<stored>();
     s->msg = std::move(p.msg);
     if (leaves) s->msg.due = now_;
     const std::uint64_t number = s->parked = ++all_.last_parked;
+    if (leaves) leaving_[number] = now_;
     ++q.parked;
     const unix_ms due = s->msg.due;
     all_.parked_by_job.emplace(p.job, number);
@@ -146,31 +148,36 @@ class gate_change {
 
   void check_limit(const std::string& name) { limits_.insert(name); }
 
-  void make_due(parked_job& p, unix_ms due) {
-    stored_ptr s = std::move(p.in->delayed.extract(p.place).mapped());
-    s->msg.due = due;
-    p.place = p.in->delayed.emplace(due, std::move(s));
-    touched_.add(*p.in);
-  }
+  void leave(std::uint64_t number) { leaving_[number] = now_; }
 
   void let_out() {
     for (const std::string& name : filled_) {
       for (const std::uint64_t number : all_with(all_.conditions, name)) {
-        parked_job& p = all_.parked.at(number);
-        if (is_parked(p, now_) && is_met(all_, p.until)) make_due(p, now_);
+        const parked_job& p = all_.parked.at(number);
+        if (is_parked(p, now_) && is_met(all_, p.until)) leave(number);
       }
     }
     for (const std::string& name : limits_) {
       if (gate* const g = find_gate(all_, name)) hand_out_permits(name, *g);
     }
+    for (const auto& [number, due] : leaving_) {
+      parked_job& p = all_.parked.at(number);
+      stored_ptr s = std::move(p.in->delayed.extract(p.place).mapped());
+      s->msg.due = due;
+      p.place = p.in->delayed.emplace(due, std::move(s));
+      touched_.add(*p.in);
+    }
   }
 
  private:
   [[nodiscard]] bool is_there(const parked_message& p) const {
+    const gate* const g = find_gate(all_, p.until.gate);
+    if (g != nullptr && g->held.count(p.ticket) != 0) return true;
     const std::vector<std::uint64_t> same_id = all_with(all_.parked_by_job, p.job);
     return std::any_of(same_id.begin(), same_id.end(), [&](std::uint64_t number) {
       const parked_job& other = all_.parked.at(number);
-      return is_parked(other, now_) && other.since == p.since && other.until.gate == p.until.gate;
+      return is_parked(other, now_) && other.since == p.since && other.ticket == p.ticket &&
+             other.until.gate == p.until.gate;
     });
   }
 
@@ -202,10 +209,11 @@ class gate_change {
       } else if (permits() >= g.most) {
         break;
       }
-      parked_job& p = all_.parked.at(g.waiting.extract(g.waiting.begin()).value());
+      const std::uint64_t number = g.waiting.extract(g.waiting.begin()).value();
+      const parked_job& p = all_.parked.at(number);
       const unix_ms due = std::max(rests_until, now_);
       g.held[p.ticket] = {{p.ticket, p.job, p.in->name, due}, rests_until};
-      make_due(p, due);
+      leaving_[number] = due;
     }
     if (!g.held.empty() || !g.waiting.empty()) {
       set_expiry(all_, name, g, 0);
@@ -220,8 +228,9 @@ class gate_change {
   gates& all_;
   const unix_ms now_;
   touched_queues& touched_;
-  std::set<std::string> filled_;  // gates that got entries
-  std::set<std::string> limits_;  // gates whose permits or waiting messages have changed
+  std::set<std::string> filled_;              // gates that got entries
+  std::set<std::string> limits_;              // gates whose permits or waiting messages have changed
+  std::map<std::uint64_t, unix_ms> leaving_;  // the new due times, in the order of parking
 };
 
 gate_info info_of(const std::string& name, const gate& g, std::size_t holders) {
@@ -346,15 +355,15 @@ void forget_parking(broker& b, stored& s) {
   if (gate* const g = find_gate(all, p.until.gate)) g->waiting.erase(number);
 }
 
-const message* unpark(broker& b, const std::string& job, unix_ms now, touched_queues& touched) {
+const message* unpark(broker& b, const std::string& job, unix_ms time, unix_ms now, touched_queues& touched) {
   gate_change change(b, now, touched);
   const message* left = nullptr;
   for (const std::uint64_t number : all_with(b.gated.parked_by_job, job)) {
-    parked_job& p = b.gated.parked.at(number);
-    if (!is_parked(p, now)) continue;
+    const parked_job& p = b.gated.parked.at(number);
+    if (!is_parked(p, now) || p.since > time) continue;
     if (gate* const g = find_gate(b.gated, p.until.gate)) g->waiting.erase(number);
     if (!p.ticket.empty()) change.check_limit(p.until.gate);
-    change.make_due(p, now);
+    change.leave(number);
     left = &p.place->second->msg;
   }
   change.let_out();

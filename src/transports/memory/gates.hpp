@@ -75,8 +75,8 @@ void note_ends(connection& c, const result_chunk& chunk, unix_ms now, touched_qu
 
 /// Call it when a message leaves the delayed ones.
 void forget_parking(broker& b, stored& s);
-/// Lets a cancelled job leave its gate. Returns its message, or null if it was not parked.
-const message* unpark(broker& b, const std::string& job, unix_ms now, touched_queues& touched);
+/// Lets a job that was cancelled at `time` leave its gate. Returns its message, or null if it was not parked.
+const message* unpark(broker& b, const std::string& job, unix_ms time, unix_ms now, touched_queues& touched);
 /// Gives back the permits of messages that were removed.
 void return_permits(broker& b, const std::vector<permits>& removed, unix_ms now, touched_queues& touched);
 

@@ -34,6 +34,7 @@ class sqlite_transport final : public transport {
     c.exactly_one_end = true;
     c.claims = true;
     c.facts = true;
+    c.gates = true;
     c.replaces_in_place = true;
     return c;
   }
@@ -214,6 +215,24 @@ class sqlite_transport final : public transport {
     const std::string doing = "change the key " + what.key;
     if (writer_.hand_in(write_op(exchange_op{std::move(what), then, {}}))) return;
     answer_closed(doing, [then](const failure& why) { then({}, why); });
+  }
+
+  void change_gates(gate_changes changes, reply<gate_answer> then) override {
+    std::size_t bytes = 0;
+    for (const gate_entry& entry : changes.entries) bytes += entry.key.size() + entry.value.size();
+    for (const staged_message& one : changes.staged) bytes += one.msg.data.size();
+    if (writer_.hand_in(write_op(change_gates_op{std::move(changes), then, bytes}))) return;
+    answer_closed("change gates", [then](const failure& why) { then({}, why); });
+  }
+
+  void read_gates(gate_query query, reply<std::vector<gate_info>> then) override {
+    if (writer_.hand_in(other_op(read_gates_op{std::move(query), then}))) return;
+    answer_closed("read gates", [then](const failure& why) { then({}, why); });
+  }
+
+  void read_entries(entry_query query, reply<entry_page> then) override {
+    if (writer_.hand_in(other_op(read_entries_op{std::move(query), then}))) return;
+    answer_closed("read gates", [then](const failure& why) { then({}, why); });
   }
 
   void set_facts(std::vector<fact> changes, done then) override {

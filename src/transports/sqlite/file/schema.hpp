@@ -27,6 +27,8 @@
 ///     fact       revision; by name: the fact (transport.hpp), or that it was removed (1). The row without a name (2)
 ///                has the revision up to which removed facts are forgotten
 ///     leader     role: the slot (bell.hpp) of the transport that leads in it
+///
+/// gate_schema.hpp has the tables of gates.
 #pragma once
 
 #include <cstddef>
@@ -131,9 +133,10 @@ inline constexpr const char* kReadySearch = "SELECT seq FROM ready WHERE queue =
 inline constexpr const char* kDropOneReady = "DELETE FROM ready WHERE queue = ?1 AND seq = ?2";
 inline constexpr const char* kAddCancelled =
     "INSERT INTO cancelled(n, id, expires, terminate) VALUES(?1, ?2, ?3, ?4) ON CONFLICT(id) DO UPDATE "
-    "SET expires = ?3, terminate = max(terminate, ?4), n = ?1";
+    "SET expires = max(expires, ?3), terminate = max(terminate, ?4), n = ?1";
 inline constexpr const char* kCancelledAfter =
     "SELECT n, id, terminate, expires FROM cancelled WHERE n > ?1 ORDER BY n LIMIT ?2";
+inline constexpr const char* kCancelledUntil = "SELECT expires FROM cancelled WHERE id = ?1";
 inline constexpr const char* kTrimCancelled = "DELETE FROM cancelled WHERE n = ?1";
 inline constexpr const char* kSetReport =
     "INSERT INTO report(kind, id, time, expires, body) VALUES(?1, ?2, ?3, ?4, ?5) "
@@ -146,7 +149,7 @@ inline constexpr const char* kTrimReports = "DELETE FROM report WHERE expires <=
 inline constexpr const char* kReadyAfter =
     "SELECT seq, msg, bytes FROM ready WHERE queue = ?1 AND seq > ?2 ORDER BY seq LIMIT ?3";
 inline constexpr const char* kDelayedOf =
-    "SELECT due, msg, bytes FROM delayed WHERE queue = ?1 AND (due, msg) > (?2, ?3) ORDER BY due, msg LIMIT ?4";
+    "SELECT due, msg, bytes FROM delayed WHERE queue = ?1 AND (due, msg) > (?2, ?3) AND due <> ?4 ORDER BY due, msg";
 inline constexpr const char* kLeasedAfter =
     "SELECT seq, msg, bytes FROM leased WHERE queue = ?1 AND seq > ?2 ORDER BY seq LIMIT ?3";
 inline constexpr const char* kHolder = "SELECT value FROM once WHERE key = ?1 AND expires > ?2";
@@ -155,6 +158,9 @@ inline constexpr const char* kAddClaim =
     "ON CONFLICT(key) DO UPDATE SET value = ?3, expires = ?4";
 inline constexpr const char* kChangeClaim = "UPDATE once SET value = ?2 WHERE key = ?1";
 inline constexpr const char* kDropClaim = "DELETE FROM once WHERE key = ?1 AND value = ?2";
+// The other two values are those of a store next to a broker: see store_claims.hpp.
+inline constexpr const char* kDropClaimOfJob =
+    "DELETE FROM once WHERE key = ?1 AND (value = ?2 OR value = '!' || ?2 OR instr(value, '?' || ?2 || ' ') = 1)";
 inline constexpr const char* kTrimClaims =
     "DELETE FROM once WHERE n IN (SELECT n FROM once WHERE expires <= ?1 LIMIT 2)";
 inline constexpr const char* kSetFact =

@@ -125,6 +125,7 @@ store::store(const location& at, store_options options)
       {&drop_one_ready_, sql::kDropOneReady},
       {&add_cancelled_, sql::kAddCancelled},
       {&cancelled_after_, sql::kCancelledAfter},
+      {&cancelled_until_, sql::kCancelledUntil},
       {&trim_cancelled_, sql::kTrimCancelled},
       {&set_report_, sql::kSetReport},
       {&reports_, sql::kReports},
@@ -138,6 +139,7 @@ store::store(const location& at, store_options options)
       {&add_claim_, sql::kAddClaim},
       {&change_claim_, sql::kChangeClaim},
       {&drop_claim_, sql::kDropClaim},
+      {&drop_claim_of_job_, sql::kDropClaimOfJob},
       {&trim_claims_, sql::kTrimClaims},
       {&headers_, sql::kHeaders},
       {&set_fact_, sql::kSetFact},
@@ -159,6 +161,7 @@ store::store(const location& at, store_options options)
 
 void store::close() noexcept {
   for (statement* s : statements_) *s = statement();
+  gates_.close();
   second_.close();
   db_.close();
 }
@@ -192,12 +195,14 @@ void store::commit() {
     throw;
   }
   committing_ = false;
+  gates_.end_transaction(false);
   tallies_.clear();
   declared_.clear();
   state_loaded_ = state_changed_ = false;
 }
 
 void store::rollback() noexcept {
+  gates_.end_transaction(true);
   tallies_.clear();
   state_loaded_ = state_changed_ = false;
   seq_ = seq_end_ = -1;  // the reservation may have been rolled back too
@@ -214,6 +219,7 @@ void store::rollback() noexcept {
 void store::begin_read() { begin_read_.run(); }
 
 void store::end_read() noexcept {
+  gates_.end_transaction(false);
   if (db_.in_transaction()) sqlite3_exec(db_.handle(), "COMMIT", nullptr, nullptr, nullptr);
 }
 
@@ -334,26 +340,41 @@ queue_key store::declare(const std::string& name) {
   return queues_[name];
 }
 
+bool store::add_body(message_key msg, queue_key queue, const message& m) {
+  return add_body_.run(msg, queue, m.id, m.reply, std::int64_t{m.priority}, m.due, std::int64_t{m.jobs},
+                       blob_view{encode_headers(m.headers)}, blob_view{m.data.view()}) != 0;
+}
+
+void store::add_ready(queue_key queue, std::int64_t seq, message_key msg, std::int64_t jobs, std::int64_t bytes) {
+  add_ready_.run(queue, seq, msg, jobs, bytes, std::int64_t{0});
+  tally& t = tallies_[queue];
+  ++t.ready;
+  t.ready_jobs += jobs;
+  rings_ |= queue_interest(queue);
+}
+
+void store::add_delayed(unix_ms due, message_key msg, queue_key queue, std::int64_t jobs, std::int64_t bytes) {
+  add_delayed_.run(due, msg, queue, jobs, bytes);
+  ++tallies_[queue].delayed;
+  rings_ |= queue_interest(queue);  // the consumer must set its timer
+}
+
+bool store::drop_delayed(unix_ms due, message_key msg, queue_key queue) {
+  if (drop_delayed_.run(due, msg) == 0) return false;
+  --tallies_[queue].delayed;
+  return true;
+}
+
 void store::publish(const message& m, queue_key queue, unix_ms now) {
   const message_key msg = next_seq();
   const auto bytes = static_cast<std::int64_t>(m.data.size());
   const auto jobs = static_cast<std::int64_t>(m.jobs);
-  const std::string headers = encode_headers(m.headers);
-  if (add_body_.run(msg, queue, m.id, m.reply, static_cast<std::int64_t>(m.priority), m.due, jobs, blob_view{headers},
-                    blob_view{m.data.view()}) == 0) {
-    return;
-  }
-  tally& t = tallies_[queue];
+  if (!add_body(msg, queue, m)) return;
   if (m.due > now) {
-    add_delayed_.run(m.due, msg, queue, jobs, bytes);
-    ++t.delayed;
+    add_delayed(m.due, msg, queue, jobs, bytes);
   } else {
-    add_ready_.run(queue, msg, msg, jobs, bytes, std::int64_t{0});
-    ++t.ready;
-    t.ready_jobs += jobs;
+    add_ready(queue, msg, msg, jobs, bytes);
   }
-  // Rings for delayed messages too, because the consumer must set its timer.
-  rings_ |= queue_interest(queue);
 }
 
 std::size_t store::move_due(unix_ms now, std::size_t limit) {
@@ -366,13 +387,8 @@ std::size_t store::move_due(unix_ms now, std::size_t limit) {
     while (r.next()) found.push_back({r.integer(0), r.integer(1), r.integer(2), r.count(3), r.count(4)});
   }
   for (const row& d : found) {
-    drop_delayed_.run(d.due, d.msg);
-    add_ready_.run(d.queue, next_seq(), d.msg, d.jobs, d.bytes, std::int64_t{0});
-    tally& t = tallies_[d.queue];
-    --t.delayed;
-    ++t.ready;
-    t.ready_jobs += d.jobs;
-    rings_ |= queue_interest(d.queue);
+    drop_delayed(d.due, d.msg, d.queue);
+    add_ready(d.queue, next_seq(), d.msg, d.jobs, d.bytes);
   }
   return found.size();
 }
@@ -454,8 +470,7 @@ bool store::replace(owner_key owner, lease& l, const message& m) {
   l.jobs = static_cast<std::int64_t>(m.jobs);
   l.bytes = static_cast<std::int64_t>(m.data.size());
   drop_body_.run(l.msg);
-  add_body_.run(l.msg, l.queue, m.id, m.reply, static_cast<std::int64_t>(m.priority), m.due, l.jobs,
-                blob_view{encode_headers(m.headers)}, blob_view{m.data.view()});
+  add_body(l.msg, l.queue, m);
   add_lease_.run(owner, l.msg, l.number, l.queue, l.seq, l.jobs, l.bytes, l.returns);
   return true;
 }

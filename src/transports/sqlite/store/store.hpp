@@ -19,6 +19,7 @@
 #include "transports/sqlite/file/bell.hpp"
 #include "transports/sqlite/file/database.hpp"
 #include "transports/sqlite/file/location.hpp"
+#include "transports/sqlite/store/gates.hpp"
 #include "transports/transport.hpp"
 
 namespace leveret::core::sqlite {
@@ -63,6 +64,7 @@ struct purge_state {
   queue_key queue = 0;
   bool dead = false;
   std::int64_t ready_up_to = -1;  ///< messages that are published during the purge stay
+  bool parked_done = false;
   bool ready_done = false;
   std::int64_t delayed_due = INT64_MIN;
   std::int64_t delayed_msg = INT64_MIN;
@@ -174,6 +176,8 @@ class store {
   /// As transport::exchange.
   [[nodiscard]] std::string exchange(const exchanged_value& what, unix_ms now);
 
+  [[nodiscard]] gate_store& gates() noexcept { return gates_; }
+
   // Facts and leaders (store_facts.cpp).
   void set_facts(const std::vector<fact>& changes);
   /// In a read transaction.
@@ -197,14 +201,14 @@ class store {
 
   // Looking.
   /// An empty name means all queues. `here` shows which consumers are alive.
-  [[nodiscard]] std::vector<queue_stats> stats(const std::string& name, const seat& here);
+  [[nodiscard]] std::vector<queue_stats> stats(const std::string& name, const seat& here, unix_ms now);
   /// The number of living consumers of each queue that has any, among the keys from `first` to `last`.
   [[nodiscard]] std::map<queue_key, std::uint64_t> live_consumers(const seat& here, queue_key first = 0,
                                                                   queue_key last = INT64_MAX);
 
   // Purging.
   /// One limited step. Returns false at the end.
-  [[nodiscard]] bool purge_step(purge_state& p);
+  [[nodiscard]] bool purge_step(purge_state& p, unix_ms now);
 
   // Queries and changes by people (store_control.cpp).
   /// One limited step. Returns false at the end.
@@ -222,6 +226,10 @@ class store {
                                     std::size_t bytes, const seat& here);
 
  private:
+  friend class gate_store;
+
+  /// Whether the job was cancelled at `since` or later.
+  [[nodiscard]] bool was_cancelled(const std::string& job, unix_ms since);
   /// Frees the chosen id of a cancelled job that is still there.
   void release_id(const cancellation& job, unix_ms now);
   /// Removes the old cancellations of jobs that no longer exist.
@@ -247,9 +255,18 @@ class store {
   void reserve();
   void return_row(const lease& l, bool charge);
   void know(const std::string& name, queue_key queue);
-  /// Call this before deleting the body of a message that did not run.
-  void release_key_of(message_key msg);
-  bool remove_waiting(message_key msg, queue_key queue, unix_ms due, std::int64_t jobs);
+  /// Returns false if the queue has a message with this id.
+  bool add_body(message_key msg, queue_key queue, const message& m);
+  void add_ready(queue_key queue, std::int64_t seq, message_key msg, std::int64_t jobs, std::int64_t bytes);
+  void add_delayed(unix_ms due, message_key msg, queue_key queue, std::int64_t jobs, std::int64_t bytes);
+  /// Returns false if the message is not there.
+  bool drop_delayed(unix_ms due, message_key msg, queue_key queue);
+  void add_claim(const std::string& key, const std::string& value, unix_ms expires, unix_ms now);
+  /// Deletes the body of a message that did not run, and releases its key. Adds its permits to `freed`.
+  void drop_unrun(message_key msg, std::vector<permits>& freed);
+  /// As `purge_step`, for the messages that are not parked.
+  [[nodiscard]] bool purge_waiting(purge_state& p, std::vector<permits>& freed);
+  bool remove_waiting(message_key msg, queue_key queue, unix_ms due, std::int64_t jobs, unix_ms now);
 
   connection db_;
   connection second_;
@@ -292,10 +309,23 @@ class store {
   statement where_is_, is_leased_, ready_place_, ready_search_, drop_one_ready_, add_cancelled_, cancelled_after_;
   unix_ms next_cancelled_trim_ = 0;
   statement trim_cancelled_, set_report_, reports_, one_report_, trim_reports_, ready_after_, delayed_of_;
-  statement leased_after_, queue_name_;
-  statement holder_, add_claim_, change_claim_, drop_claim_, trim_claims_, headers_;
+  statement leased_after_, queue_name_, cancelled_until_;
+  statement holder_, add_claim_, change_claim_, drop_claim_, drop_claim_of_job_, trim_claims_, headers_;
   statement set_fact_, has_fact_, facts_after_, last_fact_, forgotten_fact_, removed_fact_, forget_facts_;
   statement leader_, set_leader_, drop_leader_;
+  gate_store gates_{*this};
+};
+
+/// A read transaction: all queries see the same state of the file.
+class snapshot {
+ public:
+  explicit snapshot(store& of) : of_(of) { of_.begin_read(); }
+  ~snapshot() { of_.end_read(); }
+  snapshot(const snapshot&) = delete;
+  snapshot& operator=(const snapshot&) = delete;
+
+ private:
+  store& of_;
 };
 
 }  // namespace leveret::core::sqlite

@@ -19,9 +19,13 @@ std::optional<std::string> store::find_other_holder(const message& m, unix_ms no
       return job;
     }
   }
-  add_claim_.run(next_seq(), c->key, c->job, c->expires);
-  trim_claims_.run(now);  // removes two for each new one, so that none stays long and no transaction becomes long
+  add_claim(c->key, c->job, c->expires, now);
   return std::nullopt;
+}
+
+void store::add_claim(const std::string& key, const std::string& value, unix_ms expires, unix_ms now) {
+  add_claim_.run(next_seq(), key, value, expires);
+  trim_claims_.run(now);  // removes two for each new one, so that none stays long and no transaction becomes long
 }
 
 void store::release_key(const claimed_key& k) {
@@ -36,15 +40,13 @@ void store::release_id(const cancellation& job, unix_ms now) {
   add_claim_.run(next_seq(), released_note(key), job.id, now + std::chrono::milliseconds(kNotedFor).count());
 }
 
-void store::release_key_of(message_key msg) {
+void store::drop_unrun(message_key msg, std::vector<permits>& freed) {
   message m;
-  {
-    rows r = headers_.query(msg);
-    if (!r.next()) return;
-    m.headers = decode_headers(r.blob(0));
-  }
+  if (rows r = headers_.query(msg); r.next()) m.headers = decode_headers(r.blob(0));
+  drop_body_.run(msg);
+  if (std::optional<permits> held = permits_of(m)) freed.push_back(std::move(*held));
   const std::optional<core::claim> c = claim_of(m);
-  if (c && c->until != held_until::window) release_key({c->key, c->job});
+  if (c && c->until != held_until::window) drop_claim_of_job_.run(c->key, c->job);
 }
 
 std::string store::exchange(const exchanged_value& what, unix_ms now) {
@@ -57,8 +59,7 @@ std::string store::exchange(const exchanged_value& what, unix_ms now) {
   if (what.value.empty()) {
     drop_claim_.run(what.key, found);
   } else if (found.empty()) {
-    add_claim_.run(next_seq(), what.key, what.value, now + what.ttl.count());
-    trim_claims_.run(now);
+    add_claim(what.key, what.value, now + what.ttl.count(), now);
   } else {
     change_claim_.run(what.key, what.value);
   }

@@ -9,6 +9,7 @@
 #include "message/ids.hpp"
 #include "transports/cancelled.hpp"
 #include "transports/replayed.hpp"
+#include "transports/sqlite/file/gate_schema.hpp"
 #include "transports/sqlite/file/schema.hpp"
 #include "transports/sqlite/store/store.hpp"
 
@@ -38,7 +39,7 @@ struct sought {
 
 /// Finds the message that has a line with this id: a job that was retried, replayed or returned. The newest messages
 /// come first, because the message was published recently. Delayed ones come in the order of their due times.
-sought seek_line(connection& db, const browse_query& query, queue_key queue) {
+sought seek_line(connection& db, gate_store& gates, const browse_query& query, queue_key queue, unix_ms now) {
   const char* const places = query.state == message_state::ready
                                  ? "SELECT seq, msg, bytes, 1 FROM ready WHERE queue = ?1 ORDER BY seq DESC LIMIT ?2"
                              : query.state == message_state::running
@@ -52,9 +53,10 @@ sought seek_line(connection& db, const browse_query& query, queue_key queue) {
   std::int64_t bytes = 0;
   rows r = all.query(queue, kMaxSought + 1);
   while (r.next()) {
+    if (query.state == message_state::delayed && r.integer(0) == kStoredNever) break;
     out.more = ++looked > kMaxSought || bytes > kMaxSoughtBytes;
     if (out.more) return out;
-    if (r.integer(3) == 0) continue;
+    if (r.integer(3) == 0 || (query.state == message_state::delayed && gates.is_parked(r.integer(1), now))) continue;
     bytes += r.count(2);
     rows line = text.query(r.integer(1));
     if (!line.next()) continue;
@@ -114,11 +116,8 @@ bool store::revise_step(revise_state& r, const std::string& name, const std::vec
   return page.more;
 }
 
-bool store::remove_waiting(message_key msg, queue_key queue, unix_ms due, std::int64_t jobs) {
-  tally& t = tallies_[queue];
-  if (drop_delayed_.run(due, msg) > 0) {
-    --t.delayed;
-  } else {
+bool store::remove_waiting(message_key msg, queue_key queue, unix_ms due, std::int64_t jobs, unix_ms now) {
+  if (!drop_delayed(due, msg, queue)) {
     std::int64_t seq = -1;
     for (statement* look : {&ready_place_, &ready_search_}) {  // at its first place, or at another one after a delay
       rows r = look->query(queue, msg);
@@ -129,12 +128,19 @@ bool store::remove_waiting(message_key msg, queue_key queue, unix_ms due, std::i
     }
     if (seq < 0) return false;
     drop_one_ready_.run(queue, seq);
+    tally& t = tallies_[queue];
     --t.ready;
     t.ready_jobs -= jobs;
   }
-  release_key_of(msg);
-  drop_body_.run(msg);
+  std::vector<permits> freed;
+  drop_unrun(msg, freed);
+  gates_.return_permits(freed, now);
   return true;
+}
+
+bool store::was_cancelled(const std::string& job, unix_ms since) {
+  rows r = cancelled_until_.query(job);
+  return r.next() && r.integer(0) >= since + kCancelledTtl;
 }
 
 cancel_outcome store::cancel(const cancellation& job, unix_ms now) {
@@ -150,40 +156,39 @@ cancel_outcome store::cancel(const cancellation& job, unix_ms now) {
     return r.next() ? std::optional<row>({r.integer(0), r.integer(1), r.count(2), std::string(r.text(3)), r.integer(4)})
                     : std::nullopt;
   };
-  std::optional<row> found = look(job.message_id);
-  if (!found) {  // a replayed dead job is in a message of its own
+  const unix_ms time = job.is_copy ? job.not_before : std::max(now, job.not_before);
+  std::optional<std::string> reply = gates_.unpark(job.id, time, now);  // set if the job waits
+  std::optional<row> found = reply ? std::nullopt : look(job.message_id);
+  if (!reply && !found) {  // a replayed dead job is in a message of its own
     statement latest(db_,
                      "SELECT data FROM result WHERE id = ?1 AND first_line = ?2 AND last_line = ?2 ORDER BY n DESC "
                      "LIMIT 1");
     rows r = latest.query(job.message_id, static_cast<std::int64_t>(job.line));
     if (r.next()) found = look(replayed_in(r.blob(0)));
   }
-  bool waits = false;
-  if (found) {
-    rows r = is_leased_.query(found->msg);
-    waits = !r.next();
-  }
+  if (found && (is_leased_.query(found->msg).next() || gates_.is_parked(found->msg, now))) found.reset();
+  if (found) reply = found->reply;
   bool removed = false;
-  if (waits && found->jobs == 1) {
+  if (found && found->jobs == 1) {
     lease place;
     place.msg = found->msg;
     place.queue = found->queue;
     message waiting = std::move(read_bodies({place}).front());
     if (rows name = queue_name_.query(found->queue); name.next()) waiting.queue = name.text(0);
-    removed = !needs_worker_to_end(waiting) && remove_waiting(found->msg, found->queue, found->due, found->jobs);
+    removed = !needs_worker_to_end(waiting) && remove_waiting(found->msg, found->queue, found->due, found->jobs, now);
     if (const auto notice = removed ? notice_of_cancelled(waiting, job, now) : std::nullopt) {
       publish(*notice, declare(notice->queue), now);
     }
   }
   if (!removed) {
-    if (!is_unique_id(job.message_id)) release_id(job, now);
-    add_cancelled_.run(next_seq(), job.id, std::max(now, job.not_before) + kCancelledTtl, std::int64_t{job.terminate});
+    if (!job.is_copy && !is_unique_id(job.message_id)) release_id(job, now);
+    add_cancelled_.run(next_seq(), job.id, time + kCancelledTtl, std::int64_t{job.terminate});
     rings_ |= reply_interest(kCancelledBell);
   }
-  if (!waits) return cancel_outcome::asked;
+  if (!reply) return cancel_outcome::asked;
   result_chunk chunk;
   chunk.id = job.message_id;
-  chunk.reply = found->reply;
+  chunk.reply = *reply;
   chunk.first_line = chunk.last_line = job.line;
   chunk.data = job.result;
   add_result(chunk, now);
@@ -314,6 +319,7 @@ message_page store::browse(const browse_query& query, queue_key queue, const bro
   const auto read = [&](rows r) {
     std::size_t taken = 0;
     while (r.next()) {
+      if (query.state == message_state::delayed && gates_.is_parked(r.integer(1), now)) continue;
       if (found.size() == query.limit || (!found.empty() && taken >= bytes)) {
         page.more = true;
         return;
@@ -337,12 +343,12 @@ message_page store::browse(const browse_query& query, queue_key queue, const bro
       const message_state state = leased.next()        ? message_state::running
                                   : r.integer(4) > now ? message_state::delayed
                                                        : message_state::ready;
-      if (state == query.state) found.push_back(p);
+      if (state == query.state && !gates_.is_parked(p.l.msg, now)) found.push_back(p);
     }
     std::string_view root;
     std::uint32_t line = 0;
     if (found.empty() && split_job_id(query.id, root, line)) {
-      const sought job = seek_line(db_, query, queue);
+      const sought job = seek_line(db_, gates_, query, queue, now);
       page.more = job.more;
       if (job.found) {
         place p;
@@ -357,7 +363,7 @@ message_page store::browse(const browse_query& query, queue_key queue, const bro
   } else if (query.state == message_state::running) {
     read(leased_after_.query(queue, after.first, limit));
   } else {
-    read(delayed_of_.query(queue, after.first, after.second, limit));
+    read(delayed_of_.query(queue, after.first, after.second, kStoredNever));
   }
   std::vector<lease> leases;
   leases.reserve(found.size());

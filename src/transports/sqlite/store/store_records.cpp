@@ -27,6 +27,7 @@ void store::add_result(const result_chunk& r, unix_ms now) {
   result_bytes_ += static_cast<std::int64_t>(r.data.size());
   state_changed_ = true;
   if (!r.reply.empty()) rings_ |= reply_interest(r.reply);
+  if (is_group_reply(r.reply)) gates_.note_ends(r, now);
 }
 
 bool store::results_to_trim(unix_ms now) {
@@ -197,10 +198,11 @@ std::map<queue_key, std::uint64_t> store::live_consumers(const seat& here, queue
   return consumers;
 }
 
-std::vector<queue_stats> store::stats(const std::string& name, const seat& here) {
+std::vector<queue_stats> store::stats(const std::string& name, const seat& here, unix_ms now) {
   const std::optional<queue_key> one = name.empty() ? std::nullopt : find_queue(name);
   if (!name.empty() && !one) return {};
   const std::map<queue_key, std::uint64_t> consumers = one ? live_consumers(here, *one, *one) : live_consumers(here);
+  std::map<queue_key, std::int64_t> parked = gates_.count_parked(one.value_or(0), one.value_or(INT64_MAX), now);
   std::vector<queue_stats> out;
   const auto read = [&](rows r) {
     while (r.next()) {
@@ -208,7 +210,9 @@ std::vector<queue_stats> store::stats(const std::string& name, const seat& here)
       s.queue = r.text(1);
       s.ready = static_cast<std::uint64_t>(r.count(2));
       s.ready_jobs = static_cast<std::uint64_t>(r.count(3));
-      s.delayed = static_cast<std::uint64_t>(r.count(4));
+      // An older program may have purged parked messages, and left their rows.
+      s.parked = static_cast<std::uint64_t>(std::clamp<std::int64_t>(parked[r.integer(0)], 0, r.count(4)));
+      s.delayed = static_cast<std::uint64_t>(r.count(4)) - *s.parked;
       s.running = static_cast<std::uint64_t>(r.count(5));
       s.dead = static_cast<std::uint64_t>(r.count(6));
       const auto found = consumers.find(r.integer(0));
@@ -224,9 +228,8 @@ std::vector<queue_stats> store::stats(const std::string& name, const seat& here)
   return out;
 }
 
-bool store::purge_step(purge_state& p) {
+bool store::purge_step(purge_state& p, unix_ms now) {
   if (p.ready_up_to < 0) p.ready_up_to = p.delayed_up_to = last_seq();
-  tally& t = tallies_[p.queue];
   if (p.dead) {
     std::vector<std::int64_t> found;
     {
@@ -234,10 +237,21 @@ bool store::purge_step(purge_state& p) {
       while (r.next() && r.integer(0) <= p.ready_up_to) found.push_back(r.integer(0));
     }
     for (const std::int64_t n : found) drop_dead_.run(n);
-    t.dead -= static_cast<std::int64_t>(found.size());
+    tallies_[p.queue].dead -= static_cast<std::int64_t>(found.size());
     p.removed += found.size();
     return found.size() == kPurgeRows;
   }
+  // Parked messages first, because the permits of the others would let them out.
+  if (!p.parked_done && gates_.purge_step(p, now)) return true;
+  p.parked_done = true;
+  std::vector<permits> freed;
+  const bool more = purge_waiting(p, freed);
+  gates_.return_permits(freed, now);
+  return more;
+}
+
+bool store::purge_waiting(purge_state& p, std::vector<permits>& freed) {
+  tally& t = tallies_[p.queue];
   if (!p.ready_done) {
     std::vector<message_key> found;
     std::int64_t last = 0;
@@ -249,10 +263,7 @@ bool store::purge_step(purge_state& p) {
         t.ready_jobs -= r.count(2);
       }
     }
-    for (const message_key msg : found) {
-      release_key_of(msg);
-      drop_body_.run(msg);
-    }
+    for (const message_key msg : found) drop_unrun(msg, freed);
     if (!found.empty()) drop_ready_.run(p.queue, last);
     t.ready -= static_cast<std::int64_t>(found.size());
     p.removed += found.size();
@@ -272,11 +283,9 @@ bool store::purge_step(purge_state& p) {
     }
   }
   for (const auto& [due, msg] : found) {
-    drop_delayed_.run(due, msg);
-    release_key_of(msg);
-    drop_body_.run(msg);
+    drop_delayed(due, msg, p.queue);
+    drop_unrun(msg, freed);
   }
-  t.delayed -= static_cast<std::int64_t>(found.size());
   p.removed += found.size();
   return looked == kPurgeRows;
 }

@@ -10,6 +10,11 @@ failure no_queue(const std::string& doing, const std::string& queue, const std::
           "cannot " + doing + " \"" + queue + "\": there is no such queue in " + path + "; declare it first"};
 }
 
+failure no_room(const std::string& path) {
+  return {errc::storage, "cannot store it: the disk of " + path +
+                             " is full but for what ends jobs; free some space, or let workers go on"};
+}
+
 void writer::answer(write_op& op) {
   if (auto* publish = std::get_if<publish_op>(&op)) {
     published_ = true;
@@ -47,6 +52,11 @@ void writer::answer(write_op& op) {
     post([then = std::move(lead->then), leads = lead->leads] { then(leads, std::nullopt); });
   } else if (auto* stop = std::get_if<stop_leading_op>(&op)) {
     post([then = std::move(stop->then)] { then(std::nullopt); });
+  } else if (auto* gates = std::get_if<change_gates_op>(&op)) {
+    if (gates->refused) return refuse(op, no_room(at_.path), false);
+    post([then = std::move(gates->then), result = std::move(gates->answer)]() mutable {
+      then(std::move(result), std::nullopt);
+    });
   } else {
     auto& purge = std::get<purge_op>(op);
     maybe_failure why;
@@ -85,6 +95,8 @@ void writer::refuse(write_op& op, const failure& why, bool unknown) {
     post([then = std::move(lead->then), why] { then(false, why); });
   } else if (auto* stop = std::get_if<stop_leading_op>(&op)) {
     post([then = std::move(stop->then), why] { then(why); });
+  } else if (auto* gates = std::get_if<change_gates_op>(&op)) {
+    post([then = std::move(gates->then), why] { then({}, why); });
   } else {
     auto& purge = std::get<purge_op>(op);
     post([then = std::move(purge.then), removed = purge.state.removed, why] { then(removed, why); });

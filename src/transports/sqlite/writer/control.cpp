@@ -72,21 +72,17 @@ void writer::serve(browse_messages_op& op) {
   maybe_failure why;
   const auto queue = store_.find_queue(op.query.queue);
   const auto after = read_cursor(op.query.cursor, op.query.state == message_state::delayed);
-  if (!queue) {
+  const bool parked = op.query.state == message_state::parked;
+  if (!queue && (!parked || !op.query.queue.empty())) {
     why = failure{errc::not_found, "cannot list the jobs of \"" + op.query.queue + "\": there is no such queue in " +
                                        at_.path + "; declare it first"};
   } else if (!after) {
     why = failure{errc::invalid_argument, "cannot list the jobs of \"" + op.query.queue + "\": \"" + op.query.cursor +
                                               "\" is not a cursor; pass one that an earlier page gave"};
   } else {
-    store_.begin_read();
-    try {
-      page = store_.browse(op.query, *queue, *after, loop_.wall(), kBrowseBytes, seat_);
-    } catch (...) {
-      store_.end_read();
-      throw;
-    }
-    store_.end_read();
+    const snapshot reading(store_);
+    page = queue && !parked ? store_.browse(op.query, *queue, *after, loop_.wall(), kBrowseBytes, seat_)
+                            : store_.gates().browse(op.query, queue, after->first, loop_.wall(), kBrowseBytes);
   }
   post([then = std::move(op.then), page = std::move(page), why]() mutable { then(std::move(page), why); });
 }

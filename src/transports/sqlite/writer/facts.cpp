@@ -31,15 +31,8 @@ void writer::step(take_lead_op& op) {
 void writer::step(stop_leading_op& op) { store_.drop_leader(op.role, seat_.identity()); }
 
 void writer::serve(facts_op& op) {
-  changed_facts found;
-  store_.begin_read();
-  try {
-    found = store_.facts_after(op.after);
-  } catch (...) {
-    store_.end_read();
-    throw;
-  }
-  store_.end_read();
+  const snapshot reading(store_);
+  changed_facts found = store_.facts_after(op.after);
   post([then = std::move(op.then), found = std::move(found)]() mutable { then(std::move(found), std::nullopt); });
 }
 

@@ -86,8 +86,15 @@ struct stop_leading_op {
   std::string role;
   transport::done then;
 };
+struct change_gates_op {
+  gate_changes changes;
+  transport::reply<gate_answer> then;
+  std::size_t bytes = 0;  // of entries and staged messages
+  gate_answer answer = {};
+  bool refused = false;  // the disk is full
+};
 using write_op = std::variant<publish_op, declare_op, settle_op, release_op, purge_op, revise_op, cancel_op, keep_op,
-                              report_op, exchange_op, set_facts_op, take_lead_op, stop_leading_op>;
+                              report_op, exchange_op, set_facts_op, take_lead_op, stop_leading_op, change_gates_op>;
 
 // These need no transaction. They are done after the writes that came at the same time.
 struct subscribe_op {
@@ -149,12 +156,23 @@ struct lead_op {
   std::string role;
   transport::reply<bool> then;
 };
-using other_op = std::variant<subscribe_op, resize_op, unsubscribe_op, watch_op, unwatch_op, stats_op, browse_op,
-                              fetch_op, browse_messages_op, watch_cancelled_op, known_op, facts_op, lead_op>;
+struct read_gates_op {
+  gate_query query;
+  transport::reply<std::vector<gate_info>> then;
+};
+struct read_entries_op {
+  entry_query query;
+  transport::reply<entry_page> then;
+};
+using other_op =
+    std::variant<subscribe_op, resize_op, unsubscribe_op, watch_op, unwatch_op, stats_op, browse_op, fetch_op,
+                 browse_messages_op, watch_cancelled_op, known_op, facts_op, lead_op, read_gates_op, read_entries_op>;
 
 using operation = std::variant<write_op, other_op>;
 
 /// The failure of an operation on a queue that is not in the file at `path`.
 [[nodiscard]] failure no_queue(const std::string& doing, const std::string& queue, const std::string& path);
+/// The failure of a write that would use the space that is left for settlements.
+[[nodiscard]] failure no_room(const std::string& path);
 
 }  // namespace leveret::core::sqlite

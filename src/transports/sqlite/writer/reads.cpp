@@ -125,7 +125,8 @@ void writer::serve(unwatch_op& op) {
 }
 
 void writer::serve(stats_op& op) {
-  std::vector<queue_stats> found = store_.stats(op.queue, seat_);
+  const snapshot reading(store_);
+  std::vector<queue_stats> found = store_.stats(op.queue, seat_, loop_.wall());
   maybe_failure why;
   if (found.empty() && !op.queue.empty()) why = not_there("look at", op.queue, at_.path);
   post([then = std::move(op.then), found = std::move(found), why]() mutable { then(std::move(found), why); });
@@ -183,6 +184,10 @@ void writer::refuse(other_op& op, const failure& why) {
     post([then = std::move(facts->then), why] { then({}, why); });
   } else if (auto* lead = std::get_if<lead_op>(&op)) {
     post([then = std::move(lead->then), why] { then(false, why); });
+  } else if (auto* gates = std::get_if<read_gates_op>(&op)) {
+    post([then = std::move(gates->then), why] { then({}, why); });
+  } else if (auto* entries = std::get_if<read_entries_op>(&op)) {
+    post([then = std::move(entries->then), why] { then({}, why); });
   }
 }
 

@@ -23,6 +23,7 @@ constexpr std::size_t kDueAtOnce = 1000;
 constexpr std::uint64_t kLeaseAtOnce = 1024;
 
 std::size_t bytes_of(const write_op& op) {
+  if (const auto* gates = std::get_if<change_gates_op>(&op)) return gates->bytes;
   const auto* publish = std::get_if<publish_op>(&op);
   return publish == nullptr ? 0 : publish->bytes;
 }
@@ -71,7 +72,7 @@ bool writer::may_wait(const write_op& op) const {
   return settle != nullptr && limits_.ack_flush.count() > 0 && !blocked_ &&
          std::all_of(settle->settlements.begin(), settle->settlements.end(), [](const settlement& s) {
            return s.final && s.results.empty() && s.publish.empty() && s.dead.empty() && s.released.empty() &&
-                  s.notices.empty();
+                  s.notices.empty() && !s.gates;
          });
 }
 
@@ -111,7 +112,7 @@ void writer::join_acks() {
 bool writer::needs_transaction() {
   if (!writes_.empty()) return true;
   if (steady::now() < retry_at_) return false;
-  if (!give_backs_.empty() || !gone_.empty() || trim_ || owner_moved_) return true;
+  if (!give_backs_.empty() || !gone_.empty() || trim_ || trim_gates_ || owner_moved_) return true;
   if (consumers_changed_ && owner_ == 0 && consumers_.empty()) consumers_changed_ = false;
   if (consumers_changed_) return true;
   if (active_subs_ == 0) return false;
@@ -253,6 +254,7 @@ void writer::run_steps() {
   }
   for (const lease& l : give_backs_) store_.give_back(owner_, l, false);
   if (trim_) trim_ = store_.trim_results(loop_.wall(), kTrimAtOnce);
+  if (trim_gates_ || store_.gates().were_changed()) trim_gates_ = store_.gates().trim(loop_.wall());
   step_owners();
   if (active_subs_ > 0 && first_due_ && *first_due_ <= loop_.wall()) {
     store_.move_due(loop_.wall(), kDueAtOnce);
@@ -277,9 +279,7 @@ bool writer::has_disk_for(std::uint64_t bytes) {
 
 void writer::step(publish_op& op) {
   if (!has_disk_for(op.bytes)) {
-    const failure full{errc::storage, "cannot store it: the disk of " + at_.path +
-                                          " is full but for what ends jobs; free some space, or let workers go on"};
-    op.outcomes.assign(op.messages.size(), {publish_status::refused, full, {}});
+    op.outcomes.assign(op.messages.size(), {publish_status::refused, no_room(at_.path), {}});
     return;
   }
   op.outcomes.assign(op.messages.size(), {publish_status::accepted, {}, {}});
@@ -347,20 +347,19 @@ settle_outcome writer::settle_one(settlement& s) {
                             : store_.holds(owner_, l);
   if (!ours) return end(settle_status::fenced, "the delivery was lost and is another consumer's");
   const unix_ms now = loop_.wall();
-  for (const result_chunk& r : s.results) store_.add_result(r, now);
-  if (!s.results.empty()) store_.trim_results(now, std::max(kTrimAtOnce, 2 * s.results.size()));
   for (const claimed_key& key : s.released) store_.release_key(key);
-  if (!s.final && !part) return {settle_status::settled, {}};
   for (std::size_t i = part ? 1 : 0; i < s.publish.size(); ++i) {
     // NOLINTNEXTLINE(bugprone-unchecked-optional-access): each queue was found above
     store_.publish(s.publish[i], *store_.find_queue(s.publish[i].queue), now);
   }
-  for (const dead_job& d : s.dead) store_.add_dead(d);
-  if (part) {
-    replaced_.emplace_back(s.token, l);
-    return {settle_status::settled, {}};
+  if (s.final || part) {
+    for (const dead_job& d : s.dead) store_.add_dead(d);
   }
-  return end(settle_status::settled, {});
+  if (s.gates) store_.gates().change(*s.gates, now);
+  for (const result_chunk& r : s.results) store_.add_result(r, now);
+  if (!s.results.empty()) store_.trim_results(now, std::max(kTrimAtOnce, 2 * s.results.size()));
+  if (part) replaced_.emplace_back(s.token, l);
+  return s.final ? end(settle_status::settled, {}) : settle_outcome{settle_status::settled, {}};
 }
 
 void writer::step(release_op& op) {
@@ -385,7 +384,7 @@ void writer::step(purge_op& op) {
     op.found = true;
     op.state.queue = op.before.queue = *queue;
   }
-  op.finished = !store_.purge_step(op.state);
+  op.finished = !store_.purge_step(op.state, loop_.wall());
 }
 
 void writer::free_room(const held& h) {

@@ -248,6 +248,7 @@ void writer::tick() {
   if (now >= next_trim_look_) {
     next_trim_look_ = now + kTrimLook;
     trim_ = store_.results_to_trim(loop_.wall());
+    trim_gates_ = store_.gates().has_expired_rows(loop_.wall());
   }
 }
 
@@ -255,8 +256,9 @@ void writer::sleep(std::uint32_t seen, std::unique_lock<std::mutex>& in_round) {
   const steady::time_point now = steady::now();
   std::chrono::nanoseconds time = next_tick_ - now;
   if (first_due_ && active_subs_ > 0) {
+    // Limited in milliseconds, because a distant time does not fit into nanoseconds.
     const std::chrono::milliseconds due(*first_due_ - loop_.wall());
-    time = std::min<std::chrono::nanoseconds>(time, std::max(due, std::chrono::milliseconds(0)));
+    time = std::min<std::chrono::nanoseconds>(time, std::clamp(due, std::chrono::milliseconds(0), kTick));
   }
   if (!acks_.empty()) time = std::min<std::chrono::nanoseconds>(time, acks_since_ + ack_patience() - now);
   if (now < retry_at_) time = std::max<std::chrono::nanoseconds>(time, std::chrono::milliseconds(1));

@@ -171,6 +171,10 @@ class writer {
   void serve(facts_op& op);
   void serve(lead_op& op);
   void stop_leading_unasked();
+  // gates.cpp
+  void step(change_gates_op& op);
+  void serve(read_gates_op& op);
+  void serve(read_entries_op& op);
   [[nodiscard]] settle_outcome settle_one(settlement& s);
   void step_owners();
   void step_leases();
@@ -265,6 +269,7 @@ class writer {
   std::optional<unix_ms> first_due_;
   bool look_for_due_ = true;
   bool trim_ = false;
+  bool trim_gates_ = false;
   std::uint64_t disk_room_ = 0;  // bytes of new messages until the disk's free space is checked again
   std::function<void(cancelled_job)> on_cancelled_;
   std::int64_t cancelled_cursor_ = 0;

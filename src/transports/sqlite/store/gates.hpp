@@ -1,0 +1,111 @@
+/// The gates of a `store`, in the tables of file/gate_schema.hpp. As there, each function is a step of a transaction,
+/// and throws database_error.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <string>
+#include <unordered_map>
+#include <vector>
+
+#include "transports/sqlite/file/database.hpp"
+#include "transports/transport.hpp"
+
+namespace leveret::core::sqlite {
+
+class store;
+struct purge_state;
+
+struct gate_row {
+  std::int64_t key = 0;
+  std::string name;
+  std::string job;
+  std::string owner;
+  unix_ms expires = 0;
+  std::int64_t entries = 0;
+  std::int64_t failed = 0;
+  bool sealed = false;
+  std::int64_t most = 0;
+  std::int64_t held = 0;
+  std::int64_t resting = 0;
+  std::int64_t waiting = 0;
+};
+
+struct parked_row {
+  std::int64_t msg = 0;
+  std::int64_t queue = 0;
+  unix_ms due = 0;
+  std::string job;
+  unix_ms since = 0;
+  gate_condition until;
+  std::string ticket;
+  std::int64_t jobs = 0;
+  std::int64_t bytes = 0;
+  bool is_delayed = true;  ///< false: the message has become due, or an older program has removed it
+
+  [[nodiscard]] bool is_parked(unix_ms now) const { return is_delayed && due > now; }
+  [[nodiscard]] bool waits_for_permit() const;
+};
+
+class gate_store {
+ public:
+  explicit gate_store(store& of) : s_(of) {}
+
+  void close() noexcept { prepared_.clear(); }
+  /// Call this at the end of every transaction, also of one that only reads.
+  void end_transaction(bool rolled_back) noexcept;
+
+  // Changes (gate_change.cpp).
+  gate_answer change(const gate_changes& changes, unix_ms now);
+  /// Puts the entries for a chunk of results whose address is a group.
+  void note_ends(const result_chunk& chunk, unix_ms now);
+  /// Lets out a job that was cancelled at `time`. Returns its reply address if it was parked.
+  [[nodiscard]] std::optional<std::string> unpark(const std::string& job, unix_ms time, unix_ms now);
+  /// One limited step of a purge, which removes parked messages. Returns false at the end.
+  [[nodiscard]] bool purge_step(purge_state& p, unix_ms now);
+  /// Gives back the permits of messages that were removed.
+  void return_permits(const std::vector<permits>& removed, unix_ms now);
+
+  // Reading and trimming (gates.cpp).
+  [[nodiscard]] std::vector<gate_info> read(const gate_query& query);
+  [[nodiscard]] entry_page read(const entry_query& query);
+  /// Parked messages behind the key `after`. Without a queue, those of all queues.
+  [[nodiscard]] message_page browse(const browse_query& query, std::optional<std::int64_t> queue, std::int64_t after,
+                                    unix_ms now, std::size_t bytes);
+  [[nodiscard]] bool is_parked(std::int64_t msg, unix_ms now);
+  /// The number of parked messages of the queues with keys from `first` to `last`.
+  [[nodiscard]] std::map<std::int64_t, std::int64_t> count_parked(std::int64_t first, std::int64_t last, unix_ms now);
+  [[nodiscard]] std::uint64_t staged_bytes(const std::string& group);
+  /// Whether the running transaction has changed gates.
+  [[nodiscard]] bool were_changed() const noexcept { return added_ > 0; }
+  [[nodiscard]] bool has_expired_rows(unix_ms now);
+  /// Removes expired rows: a limited number, but more than the running transaction has added. Returns true if there may
+  /// be more.
+  [[nodiscard]] bool trim(unix_ms now);
+
+ private:
+  class gate_change;
+
+  /// Whether the file has the tables.
+  [[nodiscard]] bool exist();
+  void create_tables();
+  /// Prepares a statement at its first use, because the tables may not exist before.
+  [[nodiscard]] statement& prepared(const char* text);
+  [[nodiscard]] std::optional<gate_row> find(const std::string& name);
+  [[nodiscard]] std::string queue_name(std::int64_t queue);
+  /// Deletes the rows that `select` finds as key and size, until `budget` is used up.
+  void drop_rows(const char* select, std::int64_t value, const char* drop, std::int64_t& budget);
+  [[nodiscard]] static parked_row parked_of(const rows& r);
+  /// The work of adding or removing a row, in the unit of `added_`.
+  [[nodiscard]] static std::int64_t cost_of(std::size_t bytes);
+
+  store& s_;
+  std::unordered_map<const char*, statement> prepared_;
+  bool exist_ = false;
+  bool looked_ = false;     // for the tables, in the running transaction
+  std::int64_t added_ = 0;  // by the running transaction: rows, and pages of large ones
+};
+
+}  // namespace leveret::core::sqlite
