@@ -22,7 +22,7 @@ from leveret import _core
 from leveret._types import arrays
 from leveret._types.class_names import find_class, find_subclass, is_findable, name_of
 from leveret._types.decoding import mismatch
-from leveret._types.encoding import to_builtins
+from leveret._types.encoding import is_lazy_text, to_builtins
 from leveret._types.equality import changed_field, is_same
 from leveret._types.leaves import NAMES, built, leaf_type
 from leveret._types.objects import attributes, class_of, fields, has_own_code, is_model, is_object, origin_of, parts_of
@@ -274,7 +274,7 @@ class _Walk:
 
     def _of_leaf(self, value: Any, form: Any, shape: Shape) -> Any:
         kind = class_of(value)
-        if not shape.is_open and is_same(value, _tried(form, shape)):
+        if is_lazy_text(kind) or (not shape.is_open and is_same(value, _tried(form, shape))):
             return None
         is_plain, is_enum = issubclass(kind, (str, int, float)), issubclass(kind, enum.Enum)
         if is_plain and not is_enum and kind is shape.kind and kind not in PLAIN:

@@ -16,7 +16,7 @@ from leveret._types.objects import MOST_CLASSES
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["TEXT_MODULES", "is_text", "to_builtins"]
+__all__ = ["TEXT_MODULES", "is_lazy_text", "is_text", "to_builtins"]
 
 _MASK = "**********"
 """The text that pydantic writes for a secret."""
@@ -30,6 +30,13 @@ _MINUTE = dt.timedelta(minutes=1)
 def is_text(kind: type[Any]) -> bool:
     """Return whether objects of a class are sent as text: paths, IP addresses, fractions, time zones."""
     return any(base.__module__.partition(".")[0] in TEXT_MODULES for base in kind.__mro__)
+
+
+@functools.lru_cache(MOST_CLASSES)
+def is_lazy_text(kind: type[Any]) -> bool:
+    """Return whether a class is that of Django's lazy translations, which arrive as plain text."""
+    is_lazy = any((base.__module__, base.__name__) == ("django.utils.functional", "Promise") for base in kind.__mro__)
+    return is_lazy and hasattr(kind, "casefold")  # it has the methods of the class that it stands for
 
 
 def to_builtins(value: object, typed: bool = True) -> Any:  # noqa: FBT001, FBT002 - the extension module calls it
@@ -62,7 +69,7 @@ def _encode(value: object, *, typed: bool = False) -> Any:
         return int.__int__(value)
     if isinstance(value, float):
         return float.__float__(value)
-    if is_text(kind):
+    if is_text(kind) or is_lazy_text(kind):
         return str(value)
     dump = getattr(kind, "model_dump", None)
     if dump is not None and hasattr(kind, "model_validate_json"):

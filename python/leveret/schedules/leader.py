@@ -13,6 +13,7 @@ import msgspec
 
 from leveret._admin.retention import OldDead
 from leveret._base import clock
+from leveret._base.django_care import care
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import registry_of
 from leveret._tasks.schedule import ANYBODYS, Group, decode, encode
@@ -276,9 +277,9 @@ class _Application:
         return [each.version for each in self._tables if each.rows is not None or self.role.held_by_earlier_release]
 
     def line_of(self, definition: Definition, tick: int) -> tuple[str, str]:
-        return line_of(
-            next((app for app in self._apps if definition.task in app.tasks), self._apps[0]), definition, tick
-        )
+        app = next((app for app in self._apps if definition.task in app.tasks), self._apps[0])
+        with care():
+            return line_of(app, definition, tick)
 
     def forget(self) -> None:
         for table in self._tables:

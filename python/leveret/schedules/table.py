@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from leveret._base.django_care import care
 from leveret._tasks.registry import registry_of
 from leveret._tasks.schedule import Group, application_of, decode
 from leveret.schedules.declared import defined, table_changes
@@ -93,7 +94,8 @@ class _Reader:
                 raised.append(error)
 
         invalid: dict[str, str] = {}
-        found = defined(rows(), self._known, invalid)
+        with care():
+            found = defined(rows(), self._known, invalid)
         return _Answer(found, invalid, raised[0] if raised else None)
 
 
