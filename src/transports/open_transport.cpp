@@ -9,6 +9,7 @@
 #include "transports/postgresql/client/url.hpp"
 #include "transports/results_store.hpp"
 #include "transports/signing.hpp"
+#include "transports/store_gates.hpp"
 #include "transports/transport.hpp"
 
 namespace leveret::core {
@@ -29,12 +30,29 @@ constexpr std::array<known_scheme, 5> kSchemes{{
     {"amqps", open_rabbitmq},
 }};
 
+/// Null for Redis, which is not a transport.
+std::unique_ptr<transport> open_database(const std::string& url, loop& l, const limits& lim) {
+  (void)display_results_url(url);  // throws for an invalid URL, without repeating a password
+  if (postgresql::is_postgresql_url(url)) return open_postgresql(url, l, lim);
+  return url.compare(0, 5, "redis") == 0 ? nullptr : open_sqlite(url, l, lim);
+}
+
 }  // namespace
 
 std::unique_ptr<results_store> open_results_store(const std::string& url, loop& l, const limits& lim) {
-  (void)display_results_url(url);  // throws for an invalid URL, without repeating a password
-  if (postgresql::is_postgresql_url(url)) return results_in(open_postgresql(url, l, lim));
-  return url.compare(0, 5, "redis") == 0 ? open_redis(url, l, lim) : results_in(open_sqlite(url, l, lim));
+  std::unique_ptr<transport> database = open_database(url, l, lim);
+  return database ? results_in(std::move(database)) : open_redis(url, l, lim);
+}
+
+std::unique_ptr<transport> with_store(std::unique_ptr<transport> broker, const std::string& url,
+                                      std::shared_ptr<const signing_keys> keys, loop& l, const limits& lim) {
+  std::unique_ptr<transport> database = open_database(url, l, lim);
+  if (database && database->get_capabilities().gates) {
+    return with_gates(std::move(broker), std::move(database), std::move(keys), l, lim);
+  }
+  // Signatures are added last, because a message that claims a key may be published under another sender's message id.
+  if (keys) broker = with_signatures(std::move(broker), std::move(keys));
+  return with_results(std::move(broker), database ? results_in(std::move(database)) : open_redis(url, l, lim), l, lim);
 }
 
 std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const limits& lim) {
@@ -47,13 +65,8 @@ std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const
   for (const known_scheme& known : kSchemes) {
     if (known.name != scheme) continue;
     std::unique_ptr<transport> broker = known.open(split.broker, l, lim);
-    // Signatures are added last, because a message that claims a key may be published under another sender's message
-    // id.
-    if (keys) broker = with_signatures(std::move(broker), std::move(keys));
-    if (!split.results.empty()) {
-      broker = with_results(std::move(broker), open_results_store(split.results, l, lim), l, lim);
-    }
-    return broker;
+    if (!split.results.empty()) return with_store(std::move(broker), split.results, std::move(keys), l, lim);
+    return keys ? with_signatures(std::move(broker), std::move(keys)) : std::move(broker);
   }
   // display_url knows the same schemes.
   throw std::invalid_argument("cannot open the broker: no transport for scheme \"" + std::string(scheme) + "\"");

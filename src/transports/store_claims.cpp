@@ -13,13 +13,12 @@ constexpr std::chrono::milliseconds kFirstPause{10};
 constexpr std::chrono::milliseconds kLongestPause{200};
 
 constexpr char kSending = '?';
-constexpr char kSent = '!';
 
-std::string sent_value(const std::string& job) { return kSent + job; }
+std::string sent_value(const std::string& job) { return store_claims::kSent + job; }
 
 /// The job in a key's value. Empty if the value was not written by Leveret.
 std::string job_of(const std::string& value) {
-  if (value.size() < 2 || (value.front() != kSending && value.front() != kSent)) return {};
+  if (value.size() < 2 || (value.front() != kSending && value.front() != store_claims::kSent)) return {};
   std::string job = value.substr(1, value.find(' ') - 1);
   std::string_view message;
   std::uint32_t line = 0;

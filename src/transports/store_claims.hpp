@@ -26,6 +26,9 @@ namespace leveret::core {
 /// Used on the loop only.
 class store_claims {
  public:
+  /// In front of the job's id in the value of a key whose message is stored.
+  static constexpr char kSent = '!';
+
   store_claims(results_store& store, loop& l, const limits& lim);
 
   /// The reservation for a message.

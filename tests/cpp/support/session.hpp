@@ -30,6 +30,8 @@ class session {
  public:
   explicit session(const std::string& url, const core::limits& lim = {})
       : transport_(core::open_transport(url, loop_, lim)) {}
+  explicit session(const std::function<std::unique_ptr<core::transport>(core::loop&)>& open)
+      : transport_(open(loop_)) {}
   ~session() {
     if (transport_) close();
   }

@@ -48,6 +48,7 @@ std::vector<browse_entry> jobs_of_original(const incoming& message, const std::s
   for (const header& h : message.props.headers) {
     if (h.name == kHeaderReason) reason = h.value;
     if (h.name == kHeaderError) error = h.value;
+    if (h.name == kHeaderPermit) error += "; it keeps the permits of its limits until you run leveret limits release";
     if (h.name == kHeaderClaim) claim = h.value;
     if (h.name == kHeaderEnded) ended = h.value;
     if (h.name == kHeaderMaxCrashes) max_crashes = h.value;

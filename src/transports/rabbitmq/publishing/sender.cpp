@@ -28,6 +28,11 @@ std::int64_t units_until(unix_ms due, unix_ms now) {
   return due <= now ? 0 : (due - now) / kDelayUnit + ((due - now) % kDelayUnit != 0 ? 1 : 0);
 }
 
+/// Such a message was accepted before, and no sender could make it smaller.
+bool comes_from_gate(const message& m) {
+  return is_group_reply(m.reply) || m.find_header(kHeaderPermit) != nullptr || m.find_header(kHeaderSteps) != nullptr;
+}
+
 /// Signs the parts of a message of notices, because its own signature does not fit them.
 void sign_again(std::vector<outgoing>& parts, const std::function<void(message&)>& sign) {
   if (!sign) return;
@@ -107,7 +112,7 @@ void sender::send(std::vector<message>& messages, const std::shared_ptr<publish_
   for (std::size_t i = 0; i < messages.size(); ++i) {
     message& m = messages[i];
     const std::size_t index = first + i;
-    if (!settling && m.data.size() > limits_.max_message_bytes) {
+    if (!settling && m.data.size() > limits_.max_message_bytes && !comes_from_gate(m)) {
       group->end(index, refused(errc::refused, "cannot publish " + to_queue(m.queue) + ": the message has " +
                                                    std::to_string(m.data.size()) + " bytes, at most " +
                                                    std::to_string(limits_.max_message_bytes) +
@@ -257,7 +262,7 @@ void sender::add_dead(std::vector<outgoing>& out, std::vector<dead_job>& jobs) {
 
 void sender::add_results(std::vector<outgoing>& out, std::vector<result_chunk>& chunks) {
   for (result_chunk& chunk : chunks) {
-    if (chunk.reply.empty()) continue;  // no program wants it
+    if (chunk.reply.empty() || is_group_reply(chunk.reply)) continue;  // no program waits for it at the broker
     outgoing o;
     o.routing_key = chunk.reply;
     o.what = "of results " + to_queue(chunk.reply);

@@ -48,6 +48,7 @@ void stream_reports::publish(const report& r, const control::done& then) {
     then(failure{errc::unsupported, "cannot report the job's progress: it was sent without asking for results"});
     return;
   }
+  if (is_group_reply(r.reply)) return then({});  // a child's parent reads no progress
   m.queue = r.reply;
   m.headers.push_back({kProgressHeader, r.id});
   std::vector<message> one;

@@ -1,0 +1,129 @@
+#include "transports/permit_purge.hpp"
+
+#include <chrono>
+#include <memory>
+#include <optional>
+#include <utility>
+#include <vector>
+
+#include "message/claim.hpp"
+
+namespace leveret::core {
+namespace {
+
+constexpr window kPurgeWindow{256, 4u << 20};
+constexpr std::chrono::milliseconds kPurgeLookEvery{200};
+/// Workers may take the messages that were counted. One empty count is not enough, because some may be on their way.
+constexpr int kPurgeEmptyLooks = 3;
+
+class permit_purge : public std::enable_shared_from_this<permit_purge> {
+ public:
+  permit_purge(transport& broker, transport& store, loop& l, std::string queue, transport::reply<std::uint64_t> then)
+      : broker_(broker), store_(store), loop_(l), queue_(std::move(queue)), then_(std::move(then)) {}
+
+  void begin(std::uint64_t ready) {
+    wanted_ = ready;
+    subscriber events;
+    events.on_delivery = [self = shared_from_this()](const delivery& d) { self->take(d); };
+    events.on_ended = [self = shared_from_this()](const failure& why) { self->leave(why); };
+    subscription_ = broker_.subscribe(queue_, kPurgeWindow, std::move(events));
+    look_later();
+  }
+
+ private:
+  void look_later() {
+    loop_.after(kPurgeLookEvery, [self = shared_from_this()] {
+      if (self->leaving_) return;
+      self->broker_.glance(self->queue_, [self](const std::vector<queue_stats>& found, const maybe_failure& why) {
+        if (why || (found.front().ready == 0 && ++self->empty_looks_ >= kPurgeEmptyLooks)) return self->leave(why);
+        self->look_later();
+      });
+    });
+  }
+
+  void take(const delivery& d) {
+    empty_looks_ = 0;
+    if (taken_.empty()) {
+      ++open_;
+      loop_.post([self = shared_from_this()] { self->return_permits(); });
+    }
+    settlement& s = taken_.emplace_back();
+    s.token = d.token;
+    if (const std::optional<claim> key = claim_of(d.msg); key && key->until != held_until::window && !d.refused) {
+      s.released.push_back({key->key, key->job});
+    }
+    if (const std::optional<permits> held = permits_of(d.msg)) {
+      for (const std::string& gate : held->gates) changes_.returned.push_back({gate, held->ticket});
+    }
+    if (++seen_ == wanted_) leave({});
+  }
+
+  void return_permits() {
+    store_.change_gates(std::exchange(changes_, {}), [self = shared_from_this(), batch = std::exchange(taken_, {})](
+                                                         const gate_answer&, const maybe_failure& why) {
+      if (!why) return self->acknowledge(batch);
+      std::vector<delivery_token> tokens;
+      tokens.reserve(batch.size());
+      for (const settlement& s : batch) tokens.push_back(s.token);
+      self->give_up(std::move(tokens), *why);
+    });
+  }
+
+  void acknowledge(const std::vector<settlement>& batch) {
+    broker_.settle(batch, [self = shared_from_this(), batch](const std::vector<settle_outcome>& outcomes) {
+      std::vector<delivery_token> failed;
+      failure why;
+      for (std::size_t i = 0; i < outcomes.size(); ++i) {
+        if (outcomes[i].status == settle_status::settled) ++self->removed_;
+        if (outcomes[i].status != settle_status::failed) continue;
+        failed.push_back(batch[i].token);
+        why.text = outcomes[i].why;
+      }
+      failed.empty() ? self->end_step() : self->give_up(std::move(failed), why);
+    });
+  }
+
+  void give_up(std::vector<delivery_token> tokens, const failure& why) {
+    leave(why);
+    broker_.release(std::move(tokens), [self = shared_from_this()](const maybe_failure&) { self->end_step(); });
+  }
+
+  void leave(const maybe_failure& why) {
+    if (why && !why_) why_ = failure{why->code, "cannot purge queue \"" + queue_ + "\": " + why->text};
+    if (std::exchange(leaving_, true)) return;
+    broker_.unsubscribe(subscription_, [self = shared_from_this()](const maybe_failure&) { self->end_step(); });
+  }
+
+  void end_step() {
+    if (--open_ == 0) then_(removed_, why_);
+  }
+
+  transport& broker_;
+  transport& store_;
+  loop& loop_;
+  const std::string queue_;
+  const transport::reply<std::uint64_t> then_;
+  subscription_id subscription_ = 0;
+  std::uint64_t wanted_ = 0;
+  std::uint64_t seen_ = 0;
+  std::uint64_t removed_ = 0;
+  std::vector<settlement> taken_;
+  gate_changes changes_;
+  int empty_looks_ = 0;
+  int open_ = 1;  // the subscription, and batches
+  bool leaving_ = false;
+  maybe_failure why_;
+};
+
+}  // namespace
+
+void purge_with_permits(transport& broker, transport& store, loop& l, const std::string& queue,
+                        transport::reply<std::uint64_t> then) {
+  broker.glance(queue, [&broker, &store, &l, queue, then = std::move(then)](const std::vector<queue_stats>& found,
+                                                                            const maybe_failure& why) {
+    if (why || found.front().ready == 0) return then(0, why);
+    std::make_shared<permit_purge>(broker, store, l, queue, then)->begin(found.front().ready);
+  });
+}
+
+}  // namespace leveret::core
