@@ -32,7 +32,7 @@ Ts = TypeVarTuple("Ts")
 
 @with_former_names
 class Args(Generic[P]):
-    """The arguments of one job for `send_many` or a schedule, made by `task.args(…)`, checked like a call.
+    """The arguments of one job for `send_many`, a schedule or a child, made by `task.args(…)`, checked like a call.
 
     Attributes:
         positional: The positional arguments.
@@ -55,6 +55,14 @@ class Args(Generic[P]):
         self.sender = sender
         self._fields = fields
         """More members of the job's line. `bindings/send_many.cpp` reads the slot by its second name, `fields`."""
+
+
+if TYPE_CHECKING:
+
+    class _TypedArgs(Args[P], Generic[P, C]):
+        """For type checkers: an `Args` that knows what its task returns, for `CurrentJob.call` and `start`."""
+
+        def _returned(self) -> C: ...
 
 
 def _raising(error: BaseException) -> Iterator[Args[Any]]:
@@ -110,9 +118,9 @@ class Sender(Generic[P, C]):
         """The queue that the jobs are sent to."""
         return self._spec.settings.queue
 
-    def args(self, *args: P.args, **kwargs: P.kwargs) -> Args[P]:
-        """Return the arguments of one job, for a schedule, or for `send_many` if jobs leave out or name arguments."""
-        return Args(args, kwargs, self)
+    def args(self, *args: P.args, **kwargs: P.kwargs) -> _TypedArgs[P, C]:
+        """Return the arguments of one job, as `Args`: for a child, a schedule, or `send_many` with named arguments."""
+        return Args(args, kwargs, self)  # type: ignore[return-value]
 
     def options(self, **options: Unpack[SendOptions]) -> Sender[P, C]:
         """Return a sender with other options: `task.options(delay=60).send(…)`.
