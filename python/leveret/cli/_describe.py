@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
+from leveret._options.limits import Limit
 from leveret.cli import _common
 
 if TYPE_CHECKING:
@@ -46,4 +47,10 @@ def _shown(signature: dict[str, Any] | None) -> str:
     arguments = ", ".join(
         f"{each['name'] or '_'}: {each['type']}{'' if each['required'] else ' = …'}" for each in signature["args"]
     )
-    return f"({arguments}) -> {signature['returns']}"
+    limits = "".join(f"; {_limit(each)}" for each in signature.get("limits", ()))
+    return f"({arguments}) -> {signature['returns']}{limits}"
+
+
+def _limit(given: dict[str, Any]) -> str:
+    per = given["per_ms"] / 1000 if "per_ms" in given else None
+    return repr(Limit(given["most"], per, given.get("key"), given.get("header"), given.get("name")))
