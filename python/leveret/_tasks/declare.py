@@ -266,6 +266,16 @@ def _check_limits(policy: Policy, settings: Settings, function: Any, name: str, 
 
 _lock = threading.Lock()
 _shared: dict[str, list[Task[..., Any] | NativeTask[..., Any]]] = {}
+_watchers: list[Callable[[str], None]] = []
+
+
+def watch_shared(watcher: Callable[[str], None]) -> None:
+    """Call a function with each module that has declared a task without an app, and after each further such task."""
+    with _lock:
+        _watchers.append(watcher)
+        modules = list(_shared)
+    for module in modules:
+        watcher(module)
 
 
 def shared_tasks(module: str) -> list[Task[..., Any] | NativeTask[..., Any]]:
@@ -285,6 +295,8 @@ def _share(kind: Any, name: str | None, given: Mapping[str, Any], function: Any)
             task for task in tasks if spec_of(task).function.__globals__ is module and spec_of(task).place != place
         ]
         tasks.append(made)
+    for watcher in _watchers:
+        watcher(function.__module__)
     return made
 
 
