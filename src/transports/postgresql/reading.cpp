@@ -19,7 +19,8 @@ constexpr int kCountLasts = 50;
 constexpr std::int64_t kPageBytes = 4 << 20;
 
 queue_stats read_stats(const row& from) {
-  return {from.text(0), from.count(1), from.count(2), from.count(3), {}, from.count(4), from.count(5), from.count(6)};
+  return {from.text(0),  from.count(1), from.count(2), from.count(3),
+          from.count(4), from.count(5), from.count(6), from.count(7)};
 }
 
 /// Removes a number from the start of a cursor.
@@ -94,6 +95,30 @@ std::optional<message_page> list_messages(session& db, const browse_query& query
   return page;
 }
 
+/// As `list_messages`.
+std::optional<message_page> list_parked(session& db, const browse_query& query, const std::string& doing) {
+  std::string_view rest = query.cursor;
+  const std::int64_t after = query.cursor.empty() ? 0 : take_number(rest, query.cursor, doing);
+  message_page page;
+  std::vector<std::int64_t> msgs;
+  std::int64_t bytes = 0;
+  for (const row& each :
+       db.call("v1_parked", {word{query.queue}, query.id, after, rows_for(query.limit), query.counts})) {
+    page.more = msgs.size() == query.limit || bytes >= kPageBytes;
+    if (page.more) break;
+    msgs.push_back(each.number(0));
+    bytes += each.number(1);
+    browsed_message& entry = page.entries.emplace_back();
+    entry.cursor = std::to_string(each.number(0));
+    entry.until = {each.text(2), each.count(3), each.text(4), each.text(5)};
+    if (!each.is_null(6)) entry.jobs_before = each.count(6);
+    entry.more_before = each.flag(7);
+  }
+  add_bodies(db, msgs, page);
+  if (page.more && page.entries.empty() && !msgs.empty()) return std::nullopt;
+  return page;
+}
+
 }  // namespace
 
 void need_queue(session& db, const std::string& queue, const std::string& doing, const address& at) {
@@ -114,7 +139,7 @@ void queue_counter::stats(requests& server, const std::string& queue, transport:
 
 void queue_counter::complete(queue_stats& capped, session& db, loop& clock) {
   const auto is_capped = [](std::optional<std::uint64_t> count) { return count > kCountedExactly; };
-  if (!is_capped(capped.ready) && !is_capped(capped.delayed) && !is_capped(capped.dead)) {
+  if (!is_capped(capped.ready) && !is_capped(capped.delayed) && !is_capped(capped.parked) && !is_capped(capped.dead)) {
     large_.erase(capped.queue);
     return;
   }
@@ -132,6 +157,7 @@ void queue_counter::complete(queue_stats& capped, session& db, loop& clock) {
     capped.ready_jobs = std::max(capped.ready_jobs, last.all.ready_jobs);
   }
   if (is_capped(capped.delayed)) capped.delayed = std::max(capped.delayed, last.all.delayed);
+  if (is_capped(capped.parked)) capped.parked = std::max(capped.parked, last.all.parked);
   if (is_capped(capped.dead)) capped.dead = std::max(capped.dead, last.all.dead);
 }
 
@@ -150,7 +176,9 @@ void glance(requests& server, const std::string& queue, transport::reply<std::ve
 void browse(requests& server, const browse_query& query, transport::reply<message_page> then) {
   const std::string doing = "list the jobs of \"" + query.queue + "\"";
   server.ask<message_page>(doing, std::move(then), [&server, query, doing](session& db) {
-    need_queue(db, query.queue, doing, server.at());
+    const bool is_parked = query.state == message_state::parked;
+    if (!is_parked || !query.queue.empty()) need_queue(db, query.queue, doing, server.at());
+    if (is_parked) return list_parked(db, query, doing);
     return query.id.empty() ? list_messages(db, query, doing) : find_message(db, query);
   });
 }

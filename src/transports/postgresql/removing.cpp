@@ -7,10 +7,12 @@
 #include <set>
 #include <utility>
 
+#include "codec/child_ends.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
 #include "transports/cancelled.hpp"
+#include "transports/postgresql/client/gate_records.hpp"
 #include "transports/postgresql/client/records.hpp"
 #include "transports/postgresql/reading.hpp"
 #include "transports/replayed.hpp"
@@ -67,30 +69,31 @@ void cancel_step(requests& server, session& db, const std::vector<cancellation>&
   const unix_ms now = server.events().wall();
   array cancellations;
   array results;
+  array ends;
   array notices;
   std::set<std::int64_t> noticed;
   for (std::size_t i = 0; i < jobs.size(); ++i) {
     const cancellation& job = jobs[i];
     const stored_message* const m = messages[i];
     const bool removable = m != nullptr && m->content.jobs == 1 && !needs_worker_to_end(m->content);
-    const std::string key = is_unique_id(job.message_id) ? std::string() : key_of_id(job.message_id);
-    cancellations.add_row(job.id, std::max(now, job.not_before), job.terminate, m == nullptr ? 0 : m->msg, removable,
-                          key, key.empty() ? key : released_note(key));
-    if (m == nullptr) continue;
-    add_result(results, m->msg, {job.message_id, m->content.reply, job.line, job.line, job.result}, server.lim());
+    const std::string key = job.is_copy || is_unique_id(job.message_id) ? std::string() : key_of_id(job.message_id);
+    cancellations.add_row(job.id, job.is_copy ? job.not_before : std::max(now, job.not_before), job.terminate,
+                          m == nullptr ? 0 : m->msg, removable, key, key.empty() ? key : released_note(key));
+    // Only the server knows whether the job is parked, and whether it is a child.
+    const result_chunk result{job.message_id, reply_of_group({}), job.line, job.line, job.result};
+    add_result(results, as_bigint(i), result, server.lim());
+    for (const gate_entry& end : ends_of_children(result)) add_entry(ends, as_bigint(i), end);
     if (!removable || !noticed.insert(m->msg).second) continue;
     if (const std::optional<message> notice = notice_of_cancelled(m->content, job, now)) {
       db.declare(notice->queue);
       add_message(notices, m->msg, *notice, now);
     }
   }
-  std::set<std::int64_t> waiting;
   const std::int64_t note_ms = kNotedFor / std::chrono::milliseconds(1);
-  for (const row& each : db.call("v1_cancel", {cancellations, results, notices, note_ms}))
-    waiting.insert(each.number(0));
-  for (const stored_message* const m : messages) {
-    outcomes.push_back(m != nullptr && waiting.count(m->msg) != 0 ? cancel_outcome::ended : cancel_outcome::asked);
-  }
+  const rows ended = db.call("v1_cancel", {cancellations, results, ends, notices, note_ms});
+  const std::size_t first = outcomes.size();
+  outcomes.resize(first + jobs.size(), cancel_outcome::asked);
+  for (const row& each : ended) outcomes.at(first + each.count(0)) = cancel_outcome::ended;
 }
 
 /// Removes the dead jobs that do not stay, and publishes their replacements. Returns how many it removed.
@@ -142,8 +145,8 @@ void purge(requests& server, const std::string& queue, transport::reply<std::uin
     std::uint64_t removed = 0;
   };
   const std::string doing = "purge \"" + queue + "\"";
-  // Delayed messages first, because they may become ready.
-  progress p{is_dead_queue(queue) ? std::vector{"dead"} : std::vector{"ready", "delayed"}};
+  // Parked and delayed messages first, because they may become ready.
+  progress p{is_dead_queue(queue) ? std::vector{"dead"} : std::vector{"ready", "delayed", "parked"}};
   const auto step = [&server, name = std::string(without_dead(queue)), doing, p](session& db) mutable {
     need_queue(db, name, doing, server.at());
     if (p.up_to == 0) p.up_to = db.call("v1_last_number", {}).first().number(0);

@@ -11,6 +11,7 @@
 #include "transports/postgresql/driver/publisher.hpp"
 #include "transports/postgresql/driver/requests.hpp"
 #include "transports/postgresql/driver/results.hpp"
+#include "transports/postgresql/gates.hpp"
 #include "transports/postgresql/reading.hpp"
 #include "transports/postgresql/removing.hpp"
 
@@ -36,6 +37,7 @@ class postgresql_transport final : public transport {
     c.claims = true;
     c.facts = true;
     c.transactions = true;
+    c.gates = true;
     c.remote = true;
     c.replaces_in_place = true;
     return c;
@@ -148,6 +150,16 @@ class postgresql_transport final : public transport {
           .first()
           .text(0);
     });
+  }
+
+  void change_gates(gate_changes changes, reply<gate_answer> then) override {
+    postgresql::change_gates(requests_, std::move(changes), std::move(then));
+  }
+  void read_gates(gate_query query, reply<std::vector<gate_info>> then) override {
+    postgresql::read_gates(requests_, std::move(query), std::move(then));
+  }
+  void read_entries(entry_query query, reply<entry_page> then) override {
+    postgresql::read_entries(requests_, std::move(query), std::move(then));
   }
 
   void publish_report(report r, done then) override {

@@ -10,12 +10,15 @@
 
 namespace leveret::core::postgresql {
 
+std::int64_t window_of(const claim& c, unix_ms now) {
+  return c.expires > now ? std::min<unix_ms>(c.expires - now, INT64_MAX / 2) : 0;
+}
+
 void add_message(array& to, std::int64_t ref, const message& m, unix_ms now) {
   const claim c = claim_of(m).value_or(claim{});
   const char* const until = c.until == held_until::window ? "window" : c.until == held_until::start ? "start" : "end";
-  const unix_ms key_ms = c.expires > now ? std::min<unix_ms>(c.expires - now, INT64_MAX / 2) : 0;
   to.add_row(ref, word{m.queue}, m.id, m.reply, m.due, std::int64_t{m.jobs}, std::int64_t{m.priority}, word{until},
-             key_ms, c.key, c.job, encode_headers(m.headers), m.data.view());
+             window_of(c, now), c.key, c.job, encode_headers(m.headers), m.data.view());
 }
 
 void add_result(array& to, std::int64_t ref, const result_chunk& r, const limits& lim) {

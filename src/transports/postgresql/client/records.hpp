@@ -6,6 +6,7 @@
 #include <string>
 #include <vector>
 
+#include "message/claim.hpp"
 #include "message/message.hpp"
 #include "transports/postgresql/client/session.hpp"
 #include "transports/postgresql/client/values.hpp"
@@ -14,6 +15,7 @@
 namespace leveret::core::postgresql {
 
 /// `now` is this program's time. The server gets the window of a key as a duration, so its clock may differ.
+[[nodiscard]] std::int64_t window_of(const claim& c, unix_ms now);
 void add_message(array& to, std::int64_t ref, const message& m, unix_ms now);
 void add_result(array& to, std::int64_t ref, const result_chunk& r, const limits& lim);
 

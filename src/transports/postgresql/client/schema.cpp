@@ -18,6 +18,10 @@ constexpr const char* kSqlFiles[] = {
     ,
 #include "transports/postgresql/sql/owners.sql"
     ,
+#include "transports/postgresql/sql/gates.sql"
+    ,
+#include "transports/postgresql/sql/parking.sql"
+    ,
 #include "transports/postgresql/sql/consuming.sql"
     ,
 #include "transports/postgresql/sql/results.sql"

@@ -94,6 +94,20 @@ rows session::call(const char* function, const std::vector<argument>& arguments)
   }
 }
 
+rows session::call_slowly(const char* function, const std::vector<argument>& arguments,
+                          std::chrono::milliseconds longer) {
+  const std::chrono::milliseconds usual = connection_.allow_silence({});
+  connection_.allow_silence(usual + longer);
+  try {
+    rows found = call(function, arguments);
+    connection_.allow_silence(usual);
+    return found;
+  } catch (const sql_error&) {
+    connection_.allow_silence(usual);
+    throw;
+  }
+}
+
 bool session::has_queue(const std::string& name) {
   if (queues_.count(name) != 0) return true;
   if (!is_word(name) || !call("v1_has_queue", {word{name}}).first().flag(0)) return false;

@@ -20,6 +20,8 @@ class session {
 
   /// Calls a function of the schema, in a transaction of its own. Throws sql_error or connection_lost, like all others.
   rows call(const char* function, const std::vector<argument>& arguments);
+  /// As `call`, but the server may be silent for `longer` than usual.
+  rows call_slowly(const char* function, const std::vector<argument>& arguments, std::chrono::milliseconds longer);
   /// Asks the server only until it has found the queue, because queues are never removed.
   [[nodiscard]] bool has_queue(const std::string& name);
   void declare(const std::string& name);

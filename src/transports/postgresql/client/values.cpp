@@ -92,6 +92,7 @@ void array::put_type(std::int64_t) { append_number(data_, static_cast<std::uint3
 void array::put_type(bool) { append_number(data_, kBooleanType); }
 void array::put_type(std::string_view) { append_number(data_, static_cast<std::uint32_t>(of::bytes)); }
 void array::put_type(word) { append_number(data_, static_cast<std::uint32_t>(of::words)); }
+void array::put_type(const array&) { append_number(data_, static_cast<std::uint32_t>(of::rows)); }
 
 void array::count() { write_number(data_.data() + kArraySizeAt, ++size_, 4); }
 

@@ -19,7 +19,12 @@ struct word {
 /// Whether a text has only the characters of queue names. Any other is stored as '_', so that no name fails a query.
 [[nodiscard]] bool is_word(std::string_view text) noexcept;
 
-/// An array of one type: bigint, bytea, text, or a row type of the schema.
+/// A count or a size as a bigint. A larger one means as much as possible.
+[[nodiscard]] inline std::int64_t as_bigint(std::uint64_t count) noexcept {
+  return count > INT64_MAX ? INT64_MAX : static_cast<std::int64_t>(count);
+}
+
+/// An array of one type: bigint, bytea, text, or a row type of the schema. It may be a field of a row itself.
 class array {
  public:
   enum class of : std::uint32_t { bytes = 17, numbers = 20, words = 25, rows = 16384 };  // the server ignores the last
@@ -49,10 +54,12 @@ class array {
   void put(bool flag);
   void put(std::string_view bytes);
   void put(word name);
+  void put(const array& values) { put(values.binary()); }
   void put_type(std::int64_t);
   void put_type(bool);
   void put_type(std::string_view);
   void put_type(word);
+  void put_type(const array&);
   void count();
   std::size_t begin_row(std::uint32_t fields);
   void end_row(std::size_t start);

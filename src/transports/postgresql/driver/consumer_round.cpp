@@ -9,6 +9,7 @@
 #include "message/claim.hpp"
 #include "message/queue_names.hpp"
 #include "transports/join_notices.hpp"
+#include "transports/postgresql/client/gate_records.hpp"
 #include "transports/postgresql/client/records.hpp"
 #include "transports/postgresql/driver/consumer.hpp"
 
@@ -17,6 +18,8 @@ namespace {
 
 /// No more settlements join a round of this size.
 constexpr std::size_t kRoundBytes = 2u << 20;
+/// What a row of a gate counts for that size, apart from its data.
+constexpr std::size_t kGateRowBytes = 500;
 /// The messages that a round takes from one queue.
 constexpr std::int64_t kTakeAtOnce = 1024;
 constexpr std::chrono::milliseconds kRetryEnding{50};
@@ -27,12 +30,16 @@ std::size_t bytes_of(const settlement& s) {
   std::size_t bytes = 0;
   for (const message& m : s.publish) bytes += m.data.size();
   for (const message& m : s.notices) bytes += m.data.size();
-  for (const result_chunk& r : s.results) bytes += r.data.size();
+  for (const result_chunk& r : s.results) {
+    bytes += r.data.size() + (is_group_reply(r.reply) ? kGateRowBytes * (r.last_line - r.first_line + 1) : 0);
+  }
   for (const dead_job& d : s.dead) bytes += d.record.size();
+  if (!s.gates) return bytes;
+  for (const parked_message& p : s.gates->parked) bytes += p.msg.data.size() + kGateRowBytes;
   return bytes;
 }
 
-/// Declares the queues of dead jobs and notices. Returns what is wrong with the settlement, if anything.
+/// Declares the queues of dead jobs, notices and parked jobs. Returns what is wrong with the settlement, if anything.
 std::string check_queues(const settlement& s, session& db, const address& at) {
   for (const message& m : s.publish) {
     if (m.id.empty()) return "cannot settle: a message for \"" + m.queue + "\" has no id";
@@ -40,6 +47,7 @@ std::string check_queues(const settlement& s, session& db, const address& at) {
   }
   for (const message& m : s.notices) db.declare(m.queue);
   for (const dead_job& d : s.dead) db.declare(d.queue);
+  if (s.gates) declare_queues(*s.gates, db);
   return {};
 }
 
@@ -47,7 +55,11 @@ std::string check_queues(const settlement& s, session& db, const address& at) {
 struct settling {
   void add(std::int64_t ref, std::int64_t msg, const settlement& s, unix_ms now, const limits& lim) {
     (s.final ? ended : stepped).add(msg);
-    for (const result_chunk& r : s.results) add_result(results, 0, r, lim);
+    if (s.gates) gates.add(*s.gates, now);
+    for (const result_chunk& r : s.results) {
+      add_result(results, 0, r, lim);
+      gates.add_ends(r);
+    }
     for (const claimed_key& k : s.released) {
       keys.add_row(ref, k.key, k.job, k.cancelled ? released_note(k.key) : std::string());
     }
@@ -65,6 +77,7 @@ struct settling {
   array results;
   array dead;
   array keys;
+  gate_rows gates;
   std::vector<message> notices;
 };
 
@@ -224,7 +237,7 @@ void consumer::round(session& db) {
   try {
     faults::hit(faults::point::before_commit);
     found = db.call("v1_round", {driver_.id(), db.id(), all.ended, all.stepped, all.released, all.parts, all.messages,
-                                 all.results, all.dead, all.keys, takes});
+                                 all.results, all.dead, all.keys, takes, all.gates.all()});
     faults::hit(faults::point::after_commit);
   } catch (const sql_error& e) {
     for (const ending_at& each : chosen) {
@@ -278,7 +291,7 @@ void consumer::on_round(const rows& answer, const std::vector<ending_at>& chosen
 
 void consumer::on_stored(ending_at e) {
   const settlement& what = e->what;
-  must_look_ = must_look_ || !what.publish.empty() || !what.notices.empty();
+  must_look_ = must_look_ || !what.publish.empty() || !what.notices.empty() || what.gates != nullptr;
   if (e->frees_room()) {
     forget(what.token);
   } else {

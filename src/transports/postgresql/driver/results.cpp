@@ -5,6 +5,7 @@
 #include <chrono>
 #include <utility>
 
+#include "transports/postgresql/client/gate_records.hpp"
 #include "transports/postgresql/client/records.hpp"
 
 namespace leveret::core::postgresql {
@@ -128,14 +129,19 @@ void results::keep(std::vector<result_chunk> chunks, transport::done then) {
 
 void results::store(session& db) {
   array chunks;
+  gate_rows ends;
   std::size_t calls = 0;
-  for (; calls < kept_.size() && chunks.binary().size() < kKeptBytes; ++calls) {
-    for (const result_chunk& each : kept_[calls].chunks) add_result(chunks, 0, each, driver_.lim());
+  for (; calls < kept_.size() && chunks.binary().size() + ends.entries().binary().size() < kKeptBytes; ++calls) {
+    for (const result_chunk& each : kept_[calls].chunks) {
+      add_result(chunks, 0, each, driver_.lim());
+      ends.add_ends(each);
+    }
   }
   maybe_failure why;
   try {
-    db.call("v1_keep_results", {chunks});
+    db.call("v1_keep_results", {chunks, ends.entries()});
   } catch (const sql_error& e) {
+    if (e.is_busy() && driver_.now() < kept_.front().deadline) return;  // again, after other work
     why = explain(e, "store results", driver_.at());
   }
   for (; calls > 0; --calls) answer_first(why);

@@ -29,7 +29,7 @@ BEGIN
          LATERAL (SELECT due FROM delayed WHERE xid >= e.low AND xid < e.high OFFSET 0) d;
   END IF;
   SELECT latest::text, now_ms(), (SELECT n FROM counter WHERE name = 'cancelled'), true, false,
-         (SELECT due FROM delayed WHERE due >= due_place ORDER BY due, msg LIMIT 1)
+         (SELECT due FROM delayed WHERE due >= due_place AND due < never_due() ORDER BY due, msg LIMIT 1)
   INTO snapshot, now, last_cancelled, is_owner, again, place;
   IF place <= now THEN
     PERFORM commit_quickly();
@@ -124,10 +124,12 @@ END $$;
 --   place      `its_seq` is the new place of the take `number`; null if its queue is empty
 --   cancelled  `number` is that of the last cancellation
 --
+-- `gates` has the changes of all settlements as one element, or is empty.
 -- Bodies are not returned. The server would wait with its locks for a stopped worker to read them.
 CREATE OR REPLACE FUNCTION v1_round(
   me bigint, my_session bigint, ended bigint[], stepped bigint[], released bigint[], parts v1_message[],
-  messages v1_message[], results v1_result[], dead_jobs v1_dead_job[], keys v1_released_key[], takes v1_take[])
+  messages v1_message[], results v1_result[], dead_jobs v1_dead_job[], keys v1_released_key[], takes v1_take[],
+  gates v1_gate_changes[])
 RETURNS TABLE (kind text, number bigint, its_msg bigint, its_seq bigint, its_bytes bigint, its_returns bigint)
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -143,6 +145,9 @@ BEGIN
     kind := 'stale';
     RETURN NEXT;
     RETURN;
+  END IF;
+  IF cardinality(gates) > 0 THEN
+    PERFORM lock_for(gates[1], NULL);
   END IF;
   FOREACH k IN ARRAY keys LOOP
     CONTINUE WHEN k.unless <> '' AND EXISTS (SELECT FROM once WHERE key = k.unless);
@@ -162,6 +167,9 @@ BEGIN
   END IF;
   IF ended <> '{}' OR stepped <> '{}' THEN
     PERFORM settle(ended, stepped, parts, messages, results, dead_jobs, keys);
+  END IF;
+  IF cardinality(gates) > 0 THEN
+    PERFORM fill_gates(gates[1]), move_messages(gates[1]);
   END IF;
   IF released <> '{}' THEN
     PERFORM give_back(released, 0);

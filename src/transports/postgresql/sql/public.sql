@@ -44,7 +44,7 @@ CREATE OR REPLACE FUNCTION shown_id(id text) RETURNS text LANGUAGE sql IMMUTABLE
 RETURN CASE WHEN right(id, 2) = '/1' AND id NOT LIKE '________-____-7___-____-____________%' THEN left(id, -2) ELSE id END;
 
 CREATE OR REPLACE FUNCTION main_queue(part text) RETURNS text LANGUAGE sql IMMUTABLE
-RETURN regexp_replace(part, '([.](shard[.][0-9]+|ordered([.][0-9*]+)?|priority[.](high|low)|suspects))+$', '');
+RETURN regexp_replace(part, '([.](shard[.][0-9]+|ordered([.][0-9*]+)?|priority[.](high|low)|suspects|with-permit))+$', '');
 
 -- Jobs that have not finished. The notices for `Middleware.ended` are not jobs of users.
 CREATE OR REPLACE VIEW jobs AS
@@ -58,8 +58,9 @@ FROM (
   SELECT as_text(b.id) AS id, b.data, main_queue(b.queue) AS queue,
          coalesce(substring(b.queue FROM '[.]priority[.](high|low)(?:[.]suspects)?$'), 'normal') AS priority,
          CASE WHEN l.owner IS NOT NULL THEN 'running'
-              WHEN as_time(b.due) > statement_timestamp() THEN 'scheduled' ELSE 'queued' END AS state,
-         as_time(greatest(b.due, b.stored)) AS run_at,
+              WHEN as_time(b.due) <= statement_timestamp() THEN 'queued'
+              WHEN (SELECT parked FROM delayed WHERE due = b.due AND msg = b.msg) THEN 'parked' ELSE 'scheduled' END AS state,
+         as_time(nullif(greatest(b.due, b.stored), never_due())) AS run_at,
          (SELECT as_text(o.name) FROM owner o WHERE o.owner = l.owner) AS worker
   FROM body b LEFT JOIN LATERAL (SELECT owner FROM leased WHERE msg = b.msg OFFSET 0) l ON true
   WHERE NOT starts_with(b.queue || '.', 'leveret.ended.') OFFSET 0
@@ -99,7 +100,8 @@ CREATE OR REPLACE VIEW queues AS
 WITH counted (queue, state, jobs) AS (
   SELECT name, '', 0 FROM queue
   UNION ALL SELECT queue, 'queued', sum(jobs) FROM ready GROUP BY 1
-  UNION ALL SELECT queue, CASE WHEN as_time(due) > statement_timestamp() THEN 'scheduled' ELSE 'queued' END, sum(jobs)
+  UNION ALL SELECT queue, CASE WHEN as_time(due) <= statement_timestamp() THEN 'queued'
+                               WHEN parked THEN 'parked' ELSE 'scheduled' END, sum(jobs)
             FROM delayed GROUP BY 1, 2
   UNION ALL SELECT queue, 'running', sum(jobs) FROM leased GROUP BY 1
   UNION ALL SELECT queue, 'dead', count(*) FROM dead GROUP BY 1
@@ -112,11 +114,12 @@ WITH counted (queue, state, jobs) AS (
   SELECT main_queue(queue) AS name,
          coalesce(sum(jobs) FILTER (WHERE state = 'queued'), 0)::bigint AS queued,
          coalesce(sum(jobs) FILTER (WHERE state = 'scheduled'), 0)::bigint AS scheduled,
+         coalesce(sum(jobs) FILTER (WHERE state = 'parked'), 0)::bigint AS parked,
          coalesce(sum(jobs) FILTER (WHERE state = 'running'), 0)::bigint AS running,
          coalesce(sum(jobs) FILTER (WHERE state = 'dead'), 0)::bigint AS dead
   FROM counted GROUP BY 1
 ), served AS MATERIALIZED (SELECT unnest(queues) AS name FROM workers)
-SELECT s.name, s.queued, s.scheduled, s.running, s.dead,
+SELECT s.name, s.queued, s.scheduled, s.parked, s.running, s.dead,
        (SELECT count(*) FROM served WHERE served.name = s.name) AS workers,
        EXISTS (SELECT FROM fact f WHERE f.name = convert_to('pause/' || s.name, 'UTF8') AND f.value IS NOT NULL
                AND coalesce(as_time(as_number(as_json(f.value) ->> 'until')), 'infinity') > statement_timestamp()) AS paused

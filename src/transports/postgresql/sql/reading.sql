@@ -1,5 +1,5 @@
 R"sql(
--- Counts and lists of queues, messages and dead jobs. An empty queue name means all queues.
+-- Counts and lists of queues, messages, dead jobs and gates. An empty queue name means all queues.
 
 CREATE OR REPLACE FUNCTION queue_names(wanted text) RETURNS SETOF text LANGUAGE sql STABLE AS $$
   SELECT name FROM queue WHERE name = wanted UNION ALL SELECT name FROM queue WHERE wanted = ''
@@ -19,23 +19,29 @@ BEGIN
   FROM queue_names(wanted) q ORDER BY q COLLATE "C";
 END $$;
 
--- Stops counting each kind at `most` rows.
+-- Stops counting each kind at `most` rows. A parked message whose time has come counts as ready.
 CREATE OR REPLACE FUNCTION v1_stats(wanted text, most bigint)
-RETURNS TABLE (name text, ready bigint, ready_jobs bigint, delayed bigint, running bigint, dead bigint, consumers bigint)
+RETURNS TABLE (
+  name text, ready bigint, ready_jobs bigint, delayed bigint, at_gates bigint, running bigint, dead bigint,
+  consumers bigint)
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
+  now bigint := now_ms();
   subscribed jsonb := (SELECT jsonb_object_agg(c.name, c.consumers) FROM consumers_of(nullif(wanted, '')) c);
   leases jsonb := (SELECT jsonb_object_agg(l.queue, l.count) FROM (SELECT queue, count(*) FROM leased GROUP BY queue) l);
 BEGIN
   RETURN QUERY
-  SELECT q, waiting.messages, waiting.jobs,
-         (SELECT count(*) FROM (SELECT FROM delayed WHERE queue = q LIMIT most) counted),
+  SELECT q, waiting.messages + gated.overdue, waiting.jobs + gated.overdue,
+         (SELECT count(*) FROM (SELECT FROM delayed WHERE queue = q AND NOT parked LIMIT most) counted),
+         CASE gated.messages WHEN most THEN most ELSE gated.messages - gated.overdue END,
          coalesce(leases -> q, '0')::bigint,
          (SELECT count(*) FROM (SELECT FROM dead WHERE queue = q LIMIT most) counted),
          coalesce(subscribed -> q, '0')::bigint
   FROM queue_names(wanted) q, LATERAL (
     SELECT count(*) AS messages, coalesce(sum(jobs), 0)::bigint AS jobs
-    FROM (SELECT jobs FROM ready WHERE queue = q ORDER BY seq DESC LIMIT most) counted) waiting
+    FROM (SELECT jobs FROM ready WHERE queue = q ORDER BY seq DESC LIMIT most) counted) waiting, LATERAL (
+    SELECT count(*) AS messages, count(*) FILTER (WHERE due <= now) AS overdue
+    FROM (SELECT due FROM delayed WHERE queue = q AND parked ORDER BY queue DESC, msg DESC LIMIT most) counted) gated
   ORDER BY q COLLATE "C";
 END $$;
 
@@ -45,8 +51,8 @@ RETURNS TABLE (place bigint, its_msg bigint, its_bytes bigint) LANGUAGE plpgsql 
 BEGIN
   IF state = 'delayed' THEN
     RETURN QUERY
-    SELECT due, msg, bytes FROM delayed WHERE queue = wanted AND (queue, due, msg) > (wanted, after_place, after_msg)
-    ORDER BY queue, due, msg LIMIT most;
+    SELECT due, msg, bytes FROM delayed
+    WHERE queue = wanted AND NOT parked AND (queue, due, msg) > (wanted, after_place, after_msg) ORDER BY queue, due, msg LIMIT most;
   ELSIF state = 'ready' THEN
     RETURN QUERY SELECT seq, msg, bytes FROM ready WHERE queue = wanted AND seq > after_place ORDER BY seq LIMIT most;
   ELSE
@@ -85,7 +91,8 @@ DECLARE
   place bigint;
 BEGIN
   SELECT b.msg INTO message FROM body b WHERE b.id = its_id AND b.queue = wanted AND state = CASE
-    WHEN (SELECT true FROM leased WHERE msg = b.msg) THEN 'running' WHEN b.due > now_ms() THEN 'delayed' ELSE 'ready' END;
+    WHEN (SELECT true FROM leased WHERE msg = b.msg) THEN 'running' WHEN b.due <= now_ms() THEN 'ready'
+    WHEN (SELECT parked FROM delayed WHERE due = b.due AND msg = b.msg) THEN 'parked' ELSE 'delayed' END;
   IF message IS NULL AND line <> '' THEN
     SELECT * INTO message, more FROM seek_line(wanted, state, line);
   END IF;
@@ -98,6 +105,80 @@ BEGIN
     FROM (SELECT jobs FROM ready WHERE queue = wanted AND seq < place ORDER BY seq DESC LIMIT most) in_front
     HAVING place IS NOT NULL;
   END IF;
+END $$;
+
+-- The parked messages of a queue behind the number `after`, or those of the job `its_job` unless that is empty.
+CREATE OR REPLACE FUNCTION v1_parked(wanted text, its_job bytea, after bigint, most bigint, counts boolean)
+RETURNS TABLE (
+  its_msg bigint, its_bytes bigint, its_gate bytea, its_entries bigint, its_from bytea, its_to bytea, jobs_before bigint,
+  more_before boolean)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  counted CONSTANT bigint := 100000;
+  now bigint := now_ms();
+BEGIN
+  IF its_job = '' THEN
+    RETURN QUERY
+    SELECT msg, bytes, gate, entries, from_key, to_key, NULL::bigint, false FROM delayed
+    WHERE queue = wanted AND parked AND msg > after AND due + 0 > now ORDER BY queue, msg LIMIT most;
+    RETURN;
+  END IF;
+  RETURN QUERY
+  SELECT d.msg, d.bytes, d.gate, d.entries, d.from_key, d.to_key, before.jobs, before.jobs = counted
+  FROM (SELECT * FROM delayed WHERE job = its_job OFFSET 0) d, LATERAL (
+    SELECT CASE WHEN counts AND d.ticket <> '' THEN (SELECT count(*) FROM (
+      SELECT FROM delayed w WHERE w.gate = d.gate AND w.ticket <> '' AND w.msg < d.msg
+        AND w.msg >= (SELECT first_waiting FROM gate WHERE name = d.gate)
+      ORDER BY w.gate, w.msg LIMIT counted) in_front) END AS jobs OFFSET 0) before
+  WHERE wanted IN ('', d.queue) AND d.msg > after AND d.due > now ORDER BY d.msg LIMIT most;
+END $$;
+
+-- As transport::read_gates. A gate has a row for each holder that is listed, and at least one.
+CREATE OR REPLACE FUNCTION v1_gates(names bytea[], jobs bytea[], prefix bytea, after bytea, page bigint, holders bigint)
+RETURNS TABLE (
+  name bytea, job bytea, owner bytea, entries bigint, failed bigint, sealed boolean, most bigint, held bigint,
+  waiting bigint, ticket bytea, holder_job bytea, holder_queue text, since bigint)
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+  RETURN QUERY
+  SELECT g.name, g.job, g.owner, g.entries, g.failed, g.sealed, g.most, g.held, g.waiting, h.ticket, h.job,
+         h.queue::text, h.since
+  FROM (
+    SELECT * FROM gate x WHERE x.name = ANY (names)
+    UNION SELECT * FROM gate x WHERE x.job = ANY (jobs) AND x.job <> ''
+    UNION SELECT * FROM (
+      SELECT * FROM gate x WHERE prefix <> '' AND x.name >= prefix AND x.name > after ORDER BY x.name LIMIT page) next
+    WHERE substr(next.name, 1, length(prefix)) = prefix
+  ) g LEFT JOIN LATERAL (
+    SELECT * FROM permit p WHERE p.gate = g.name AND g.held > 0 ORDER BY p.since, p.ticket LIMIT holders) h ON true
+  ORDER BY g.name, h.since, h.ticket;
+END $$;
+
+-- As transport::read_entries, with `room` for the bytes of a page. A last row without a key says that there is more.
+CREATE OR REPLACE FUNCTION v1_entries(its_gate bytea, keys bytea[], from_key bytea, most bigint, room bigint)
+RETURNS TABLE (its_key bytea, its_value bytea, has_failed boolean, stored_at bigint) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  page refcursor;
+BEGIN
+  IF keys = '{}' THEN
+    OPEN page FOR SELECT key, value, failed, time FROM entry WHERE gate = its_gate AND key >= from_key ORDER BY key;
+  ELSE
+    OPEN page FOR SELECT e.* FROM unnest(keys) WITH ORDINALITY wanted (key, nth), LATERAL (
+      SELECT key, value, failed, time FROM entry x WHERE x.gate = its_gate AND x.key = wanted.key OFFSET 0) e
+    ORDER BY wanted.nth;
+  END IF;
+  LOOP
+    FETCH page INTO its_key, its_value, has_failed, stored_at;
+    EXIT WHEN NOT FOUND;
+    IF most <= 0 OR room <= 0 THEN
+      RETURN QUERY SELECT NULL::bytea, NULL::bytea, false, 0::bigint;
+      EXIT;
+    END IF;
+    RETURN NEXT;
+    most := most - 1;
+    room := room - octet_length(its_value);
+  END LOOP;
+  CLOSE page;
 END $$;
 
 -- Dead jobs behind the number `after`. If it is negative: in front of that number, newest first.

@@ -17,7 +17,7 @@ BEGIN
     WITH gone AS (DELETE FROM body WHERE msg = ANY (msgs) RETURNING key, job)
     SELECT * FROM gone WHERE key <> '' ORDER BY key
   LOOP
-    DELETE FROM once WHERE key = b.key AND value = b.job;
+    DELETE FROM once WHERE key = b.key AND names_job(value, b.job);
   END LOOP;
 END $$;
 
@@ -32,25 +32,37 @@ BEGIN
   FROM body b WHERE b.id = ANY (ids);
 END $$;
 
--- Returns the messages that were waiting. Their results are stored; `ref` is the message. A removable message is
--- removed, and its notice is published. Workers learn of all other jobs from the table `cancelled`.
+-- The `ends_gate` for the reply address of a child, or null.
+CREATE OR REPLACE FUNCTION gate_of_reply(reply bytea) RETURNS bytea LANGUAGE sql IMMUTABLE
+RETURN CASE WHEN substr(reply, 1, 5) = 'gate:' THEN 'ends '::bytea || substr(reply, 6) END;
+
+-- Returns the indexes, from 0, of the jobs that were waiting or parked. Their results are stored, and their `ends` if
+-- they are children. Both have that index as `ref`, and get their address and gate here. A removable message is removed,
+-- and its notice is published. Workers learn of all other jobs from the table `cancelled`.
 CREATE OR REPLACE FUNCTION v1_cancel(
-  cancellations v1_cancellation[], results v1_result[], notices v1_message[], note_ms bigint)
+  cancellations v1_cancellation[], results v1_result[], ends v1_entry[], notices v1_message[], note_ms bigint)
 RETURNS SETOF bigint LANGUAGE plpgsql AS $$
 DECLARE
   m record;
   c v1_cancellation;
   place bigint;
-  waiting bigint[] := '{}';
+  replies bytea[] := array_fill(NULL::bytea, ARRAY[cardinality(cancellations)], '{0}');  -- of the jobs that end here
+  each_ref bigint;
   removed bigint[] := '{}';
   before bigint;
 BEGIN
-  PERFORM commit_durably() FROM counter WHERE name = 'cancelled' FOR UPDATE;
+  PERFORM commit_durably(), lock_cancellations(false);
+  PERFORM lock_gates(ARRAY(
+    SELECT unnest(ARRAY[its_gate, gate_of_reply(its_reply)]) FROM parked_of(cancellations)
+    UNION SELECT (SELECT gate_of_reply(reply) FROM body WHERE msg = given.msg) FROM unnest(cancellations) given
+    UNION SELECT gate FROM unnest(permits_of(ARRAY(SELECT msg FROM unnest(cancellations) WHERE removable)))));
   FOR m IN
-    SELECT b.*, given.removable
-    FROM (SELECT msg, bool_and(removable) AS removable FROM unnest(cancellations) GROUP BY msg ORDER BY msg) given,
-         LATERAL (SELECT msg, queue, due, jobs FROM body WHERE msg = given.msg OFFSET 0) b
+    SELECT b.*, given.removable, given.refs
+    FROM (SELECT msg, bool_and(removable) AS removable, array_agg(ordinality - 1) AS refs
+          FROM unnest(cancellations) WITH ORDINALITY GROUP BY msg ORDER BY msg) given,
+         LATERAL (SELECT msg, queue, due, jobs, reply FROM body WHERE msg = given.msg OFFSET 0) b
   LOOP
+    CONTINUE WHEN (SELECT parked FROM delayed WHERE due = m.due AND msg = m.msg);
     -- The lock keeps workers from the message until the cancellation is committed.
     place := NULL;
     PERFORM FROM delayed WHERE due = m.due AND msg = m.msg FOR UPDATE;
@@ -59,7 +71,9 @@ BEGIN
       PERFORM FROM ready WHERE queue = m.queue AND seq = place FOR UPDATE;
       CONTINUE WHEN NOT FOUND;
     END IF;
-    waiting := waiting || m.msg;
+    FOREACH each_ref IN ARRAY m.refs LOOP
+      replies[each_ref] := m.reply;
+    END LOOP;
     CONTINUE WHEN NOT m.removable OR m.jobs <> 1;
     IF place IS NULL THEN
       DELETE FROM delayed WHERE due = m.due AND msg = m.msg;
@@ -68,8 +82,15 @@ BEGIN
     END IF;
     removed := removed || m.msg;
   END LOOP;
+  FOR m IN SELECT * FROM unpark(cancellations) LOOP
+    replies[m.nth] := m.reply;
+  END LOOP;
+  PERFORM let_out(change_limits(permits_of(removed)));
   PERFORM drop_bodies(removed),
-          store_results(ARRAY(SELECT each FROM unnest(results) each WHERE each.ref = ANY (waiting))),
+          store_results(ARRAY(SELECT (ref, id, replies[ref], first_line, last_line, keep_ms, data)::v1_result
+                              FROM unnest(results) WHERE replies[ref] IS NOT NULL)),
+          put_ends(ARRAY(SELECT (ref, gate_of_reply(replies[ref]), key, value, failed)::v1_entry
+                         FROM unnest(ends) WHERE gate_of_reply(replies[ref]) IS NOT NULL)),
           store_messages(ARRAY(SELECT each FROM unnest(notices) each WHERE each.ref = ANY (removed)));
 
   cancellations := ARRAY(SELECT each FROM unnest(cancellations) each WHERE each.msg <> ALL (removed));
@@ -85,10 +106,11 @@ BEGIN
     INSERT INTO cancelled AS old (id, n, time, terminate)
     SELECT id, before + min(ordinality), max(time), bool_or(terminate)
     FROM unnest(cancellations) WITH ORDINALITY GROUP BY id
-    ON CONFLICT (id) DO UPDATE SET n = excluded.n, time = excluded.time, terminate = old.terminate OR excluded.terminate;
+    ON CONFLICT (id) DO UPDATE
+    SET n = excluded.n, time = greatest(old.time, excluded.time), terminate = old.terminate OR excluded.terminate;
   END IF;
   PERFORM wake_workers();
-  RETURN QUERY SELECT unnest(waiting);
+  RETURN QUERY SELECT i::bigint FROM generate_subscripts(replies, 1) i WHERE replies[i] IS NOT NULL;
 END $$;
 
 CREATE OR REPLACE FUNCTION v1_cancelled(after bigint, most bigint)
@@ -102,19 +124,29 @@ CREATE OR REPLACE FUNCTION v1_last_number() RETURNS bigint LANGUAGE sql AS $$
   SELECT last_value FROM numbers
 $$;
 
--- One step of a purge. Removes 'delayed' or 'ready' messages or 'dead' jobs with numbers up to `up_to`, from `place`
--- on. Returns the place for the next step, or null if nothing was left.
+-- One step of a purge. Removes 'parked', 'delayed' or 'ready' messages or 'dead' jobs with numbers up to `up_to`, from
+-- `place` on. Returns the place for the next step, or null if nothing was left.
 CREATE OR REPLACE FUNCTION v1_purge(wanted text, state text, up_to bigint, INOUT place bigint, OUT removed bigint)
 LANGUAGE plpgsql AS $$
 DECLARE
   step CONSTANT bigint := 2000;
   msgs bigint[];
+  parked_at bytea[];
+  changes v1_limit_change[];
 BEGIN
-  PERFORM commit_durably();
-  IF state = 'delayed' THEN
+  PERFORM commit_durably(), lock_cancellations(true);
+  IF state = 'parked' THEN
+    SELECT max(msg) + 1, array_agg(msg), array_agg(gate) INTO place, msgs, parked_at FROM (
+      SELECT msg, gate FROM delayed WHERE queue = wanted AND parked AND msg BETWEEN place AND up_to
+      ORDER BY queue, msg LIMIT step) next;
+    PERFORM lock_gates(parked_at || ARRAY(SELECT gate FROM unnest(permits_of(msgs))));
+    WITH gone AS (DELETE FROM delayed WHERE queue = wanted AND parked AND msg = ANY (msgs) RETURNING msg, gate, ticket)
+    SELECT count(*), array_agg(msg), array_agg((gate, NULL, 0, 0, -1, 0)::v1_limit_change) FILTER (WHERE ticket <> '')
+    INTO removed, msgs, changes FROM gone;
+  ELSIF state = 'delayed' THEN
     WITH gone AS (
       DELETE FROM delayed WHERE ctid = ANY (ARRAY(
-        SELECT ctid FROM delayed WHERE queue = wanted AND due >= place AND msg <= up_to
+        SELECT ctid FROM delayed WHERE queue = wanted AND NOT parked AND due >= place AND msg <= up_to
         ORDER BY queue, due, msg LIMIT step FOR UPDATE))
       RETURNING due, msg)
     SELECT max(due), count(*), array_agg(msg) INTO place, removed, msgs FROM gone;
@@ -131,6 +163,10 @@ BEGIN
         SELECT ctid FROM dead WHERE queue = wanted AND n BETWEEN place AND up_to ORDER BY n LIMIT step FOR UPDATE))
       RETURNING n)
     SELECT max(n), count(*) INTO place, removed FROM gone;
+  END IF;
+  changes := changes || permits_of(msgs);
+  IF cardinality(changes) > 0 THEN
+    PERFORM lock_gates(ARRAY(SELECT gate FROM unnest(changes))), let_out(change_limits(changes));
   END IF;
   PERFORM drop_bodies(msgs);
 END $$;

@@ -1,8 +1,11 @@
 R"sql(
 -- Stores and reads results, and removes whatever has expired.
 
-CREATE OR REPLACE FUNCTION v1_keep_results(results v1_result[]) RETURNS void LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION v1_keep_results(results v1_result[], ends v1_entry[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
+  IF cardinality(ends) > 0 THEN
+    PERFORM lock_gates(ARRAY(SELECT gate FROM unnest(ends))), put_ends(ends);
+  END IF;
   PERFORM commit_durably(), store_results(results);
 END $$;
 
@@ -111,6 +114,6 @@ BEGIN
     SELECT ctid FROM (SELECT ctid, time FROM cancelled ORDER BY n LIMIT step) oldest
     WHERE time + month < now AND time + month < least(now, (SELECT stored FROM body ORDER BY msg LIMIT 1))));
   GET DIAGNOSTICS removed = ROW_COUNT;
-  RETURN more OR removed = step;
+  RETURN clean_gates(now, step) OR more OR removed = step;
 END $$;
 -- )sql"

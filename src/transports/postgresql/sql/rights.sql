@@ -5,8 +5,8 @@ R"sql(
 CREATE OR REPLACE FUNCTION allow(role name, part text) RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
   functions text[] := '{v1_hello, v1_has_queue, v1_glance, v1_stats, v1_browse, v1_find, v1_bodies, v1_dead,
-                        v1_dead_by_id, v1_fetch, v1_facts, v1_reports,
-                        as_text, as_json, as_number, as_time, lines_of, shown_id, main_queue}';
+                        v1_dead_by_id, v1_fetch, v1_facts, v1_reports, v1_gates, v1_entries, v1_parked,
+                        as_text, as_json, as_number, as_time, lines_of, shown_id, main_queue, never_due}';
   each text;
 BEGIN
   IF part IS NULL OR part NOT IN ('reader', 'sender', 'worker') THEN
@@ -14,7 +14,7 @@ BEGIN
   END IF;
   IF part <> 'reader' THEN
     functions := functions || '{v1_declare, v1_publish, v1_publish_in_transaction, v1_receipt, v1_exchange, v1_results,
-                                v1_keep_results, v1_bodies_by_id, v1_cancel, v1_set_facts, send}';
+                                v1_keep_results, v1_bodies_by_id, v1_cancel, v1_set_facts, v1_change_gates, send}';
   END IF;
   IF part = 'worker' THEN
     functions := functions || '{v1_join, v1_consume, v1_leave, v1_look, v1_round, v1_cancelled, v1_clean, v1_lead,
@@ -43,7 +43,7 @@ BEGIN
     -- A transport has one connection for everything, so it must not wait for an application's open transaction.
     CONTINUE WHEN f.proname IN ('v1_publish_in_transaction', 'v1_wake_at_commit', 'send', 'announce_priority');
     EXECUTE format('ALTER FUNCTION %s SET lock_timeout = %s', f.signature,
-                   CASE WHEN f.proname = 'v1_publish' THEN 50
+                   CASE WHEN f.proname IN ('v1_publish', 'v1_change_gates') THEN 50
                         WHEN f.proname IN ('v1_cancel', 'v1_purge', 'v1_exchange') THEN 100 ELSE 500 END);
   END LOOP;
 END $$;

@@ -46,12 +46,20 @@ BEGIN
     PRIMARY KEY (queue, seq));
   CREATE INDEX ON ready (xid);
   CREATE INDEX ON ready (msg) WHERE msg <> seq;
+  -- The columns behind `parked` are set only if that is true. `ticket` is empty while the message waits for its
+  -- condition, names it while it waits for a permit, and is null when it has one.
   CREATE TABLE delayed (
     due bigint, msg bigint, jobs bigint NOT NULL, bytes bigint NOT NULL,
     xid xid8 NOT NULL DEFAULT pg_current_xact_id(), queue text COLLATE "C" NOT NULL,
+    parked boolean NOT NULL DEFAULT false,
+    job bytea, since bigint, gate bytea, entries bigint, from_key bytea, to_key bytea, ticket bytea,
     PRIMARY KEY (due, msg));
   CREATE INDEX ON delayed (xid);
-  CREATE INDEX ON delayed (queue, due, msg);
+  CREATE INDEX ON delayed (queue, due, msg) WHERE NOT parked;
+  CREATE INDEX ON delayed (queue, msg) WHERE parked;
+  CREATE INDEX ON delayed (job) WHERE job IS NOT NULL;
+  CREATE INDEX ON delayed (gate) WHERE ticket = '';
+  CREATE INDEX ON delayed (gate, msg) WHERE ticket <> '';
   -- `steps` counts the settlements that were not final. It tells the owner whether one without an answer was stored.
   CREATE TABLE leased (
     msg bigint PRIMARY KEY, owner bigint NOT NULL, seq bigint NOT NULL, jobs bigint NOT NULL, bytes bigint NOT NULL,
@@ -80,6 +88,24 @@ BEGIN
   CREATE TABLE once (key bytea PRIMARY KEY, value bytea NOT NULL, expires bigint NOT NULL);
   CREATE INDEX ON once (expires);
 
+  -- See gates.sql and parking.sql. `expires` is null while a gate has no lifetime of its own.
+  CREATE TABLE gate (
+    expires bigint, entries bigint NOT NULL DEFAULT 0, failed bigint NOT NULL DEFAULT 0, most bigint NOT NULL DEFAULT 0,
+    held bigint NOT NULL DEFAULT 0, resting bigint NOT NULL DEFAULT 0, waiting bigint NOT NULL DEFAULT 0,
+    first_waiting bigint, first_rest bigint, sealed boolean NOT NULL DEFAULT false,
+    name bytea PRIMARY KEY, job bytea NOT NULL DEFAULT '', owner bytea NOT NULL DEFAULT '');
+  CREATE INDEX ON gate (expires) WHERE expires IS NOT NULL;
+  CREATE INDEX ON gate (job) WHERE job <> '';
+  CREATE INDEX ON gate (owner) WHERE owner <> '';
+  CREATE TABLE entry (
+    time bigint NOT NULL, failed boolean NOT NULL, gate bytea, key bytea, value bytea NOT NULL, PRIMARY KEY (gate, key));
+  -- The permits that are held, and those that rest.
+  CREATE TABLE permit (
+    since bigint NOT NULL, rests_until bigint NOT NULL, gate bytea, ticket bytea, job bytea NOT NULL,
+    queue text COLLATE "C" NOT NULL, PRIMARY KEY (gate, ticket));
+  CREATE TABLE rest (until bigint NOT NULL, gate bytea NOT NULL);
+  CREATE INDEX ON rest (gate, until);
+
   -- Cancellations and facts are rare, so they get their numbers under the lock of a row, and commit in that order.
   CREATE TABLE counter (name text PRIMARY KEY, n bigint NOT NULL);
   INSERT INTO counter SELECT unnest('{cancelled,fact,forgotten_fact}'::text[]), date_part('epoch', now()) * 1e6;
@@ -94,15 +120,6 @@ BEGIN
   -- `result_bytes` is the size of the results up to the number `counted`: see v1_clean.
   CREATE TABLE cleaning (one int PRIMARY KEY, time bigint, result_bytes bigint, counted bigint, seen bigint);
   INSERT INTO cleaning VALUES (1, 0, 0, 0, 0);
-
-  FOREACH busy IN ARRAY '{body,ready,delayed,leased,receipt,result,once,report}'::text[] LOOP
-    EXECUTE format('ALTER TABLE %I SET (autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, '
-                   'toast.autovacuum_vacuum_scale_factor = 0.02)', busy);
-  END LOOP;
-  IF EXISTS (SELECT FROM pg_settings WHERE name = 'default_toast_compression' AND 'lz4' = ANY (enumvals)) THEN
-    ALTER TABLE body ALTER data SET COMPRESSION lz4;
-    ALTER TABLE result ALTER data SET COMPRESSION lz4;
-  END IF;
 
   -- The arguments of functions. What `ref` refers to depends on the function.
   -- `until`, `key_ms`, `key` and `job` are the message's claim; `key` is empty without one.
@@ -119,10 +136,42 @@ BEGIN
   CREATE TYPE v1_take AS (
     queue text, place bigint, messages bigint, bytes bigint, at_least_one boolean, family text, held bigint,
     seen bytea);
-  -- `msg` is the job's message, or 0. `key` and `note` are set if the application chose the job's id.
+  -- `msg` is the job's message, or 0. `key` and `note` are set if the job's chosen id becomes free.
   CREATE TYPE v1_cancellation AS (
     id bytea, time bigint, terminate boolean, msg bigint, removable boolean, key bytea, note bytea);
   CREATE TYPE v1_fact AS (name bytea, removed boolean, value bytea);
+
+  -- The structs of src/message/gates.hpp. A member that is one struct is an array with one element.
+  CREATE TYPE v1_kept_gate AS (gate bytea, job bytea, owner bytea, keep_ms bigint);
+  CREATE TYPE v1_entry AS (ref bigint, gate bytea, key bytea, value bytea, failed boolean);
+  -- Gives back the permit of `ticket`, unless that is null. `waiting` is 1 if the message `msg` begins to wait, and -1 if
+  -- a message leaves without a permit.
+  CREATE TYPE v1_limit_change AS (gate bytea, ticket bytea, most bigint, rest_ms bigint, waiting bigint, msg bigint);
+  CREATE TYPE v1_parking AS (
+    parked_job bytea, since bigint, gate bytea, entries bigint, from_key bytea, to_key bytea, ticket bytea, most bigint);
+  -- `parkings` and `parked` have the same order.
+  CREATE TYPE v1_gate_changes AS (
+    kept v1_kept_gate[], entries v1_entry[], sealed bytea[], finished bytea[], returned v1_limit_change[],
+    parkings v1_parking[], parked v1_message[]);
+  CREATE TYPE v1_opening AS (
+    of_group bytea, messages bigint, children bigint, step v1_entry[], ends v1_kept_gate[], since bigint,
+    claim_prefix bytea);
+  -- `key`, `job` and `key_ms` repeat the message's claim, so that it can be checked without reading the message.
+  CREATE TYPE v1_staged AS (
+    of_group bytea, number bigint, key bytea, job bytea, key_ms bigint, message v1_message[], restarted v1_result[]);
+  CREATE TABLE staged (expires bigint NOT NULL, LIKE v1_staged, PRIMARY KEY (of_group, number));
+  CREATE INDEX ON staged (expires);
+
+  FOREACH busy IN ARRAY '{body,ready,delayed,leased,receipt,result,once,report,gate,entry,permit,rest,staged}'::text[] LOOP
+    EXECUTE format('ALTER TABLE %I SET (autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, '
+                   'toast.autovacuum_vacuum_scale_factor = 0.02)', busy);
+  END LOOP;
+  IF EXISTS (SELECT FROM pg_settings WHERE name = 'default_toast_compression' AND 'lz4' = ANY (enumvals)) THEN
+    ALTER TABLE body ALTER data SET COMPRESSION lz4;
+    ALTER TABLE result ALTER data SET COMPRESSION lz4;
+    ALTER TABLE entry ALTER value SET COMPRESSION lz4;
+    ALTER TABLE staged ALTER message SET COMPRESSION lz4;
+  END IF;
 END
 $tables$;
 -- )sql"

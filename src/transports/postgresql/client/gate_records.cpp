@@ -1,0 +1,51 @@
+#include "transports/postgresql/client/gate_records.hpp"
+
+#include "codec/child_ends.hpp"
+#include "transports/postgresql/client/records.hpp"
+
+namespace leveret::core::postgresql {
+
+void add_kept_gate(array& to, const kept_gate& kept) {
+  to.add_row(kept.gate, kept.job, kept.owner, std::int64_t{kept.keep.count()});
+}
+
+void add_entry(array& to, std::int64_t ref, const gate_entry& entry) {
+  to.add_row(ref, entry.gate, entry.key, entry.value, entry.failed);
+}
+
+void declare_queues(const gate_changes& changes, session& db) {
+  for (const staged_message& each : changes.staged) db.declare(each.msg.queue);
+  for (const parked_message& each : changes.parked) db.declare(each.msg.queue);
+}
+
+void gate_rows::add(const gate_changes& changes, unix_ms now) {
+  is_used_ = true;
+  for (const kept_gate& each : changes.kept) add_kept_gate(kept_, each);
+  for (const gate_entry& each : changes.entries) add_entry(entries_, next_ref_++, each);
+  for (const std::string& gate : changes.sealed) sealed_.add(gate);
+  for (const std::string& gate : changes.finished) finished_.add(gate);
+  for (const returned_permit& back : changes.returned) {
+    returned_.add_row(back.gate, back.ticket, std::int64_t{back.most}, std::int64_t{back.rest.count()}, std::int64_t{0},
+                      std::int64_t{0});
+  }
+  for (const parked_message& p : changes.parked) {
+    parkings_.add_row(p.job, p.since, p.until.gate, as_bigint(p.until.entries), p.until.from, p.until.to, p.ticket,
+                      std::int64_t{p.most});
+    add_message(parked_, 0, p.msg, now);
+  }
+}
+
+void gate_rows::add_ends(const result_chunk& chunk) {
+  for (const gate_entry& end : ends_of_children(chunk)) {
+    is_used_ = true;
+    add_entry(entries_, next_ref_++, end);
+  }
+}
+
+array gate_rows::all() const {
+  array changes;
+  if (is_used_) changes.add_row(kept_, entries_, sealed_, finished_, returned_, parkings_, parked_);
+  return changes;
+}
+
+}  // namespace leveret::core::postgresql

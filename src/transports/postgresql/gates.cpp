@@ -1,0 +1,118 @@
+#include "transports/postgresql/gates.hpp"
+
+#include <chrono>
+#include <optional>
+#include <string>
+#include <utility>
+
+#include "base/faults.hpp"
+#include "message/claim.hpp"
+#include "transports/postgresql/client/gate_records.hpp"
+#include "transports/postgresql/client/records.hpp"
+#include "transports/replayed.hpp"
+
+namespace leveret::core::postgresql {
+namespace {
+
+/// An opening is one statement, however many children there are. So it gets this much more time for each.
+constexpr std::chrono::milliseconds kTimeForAChild{1};
+
+entry_page entries_of(session& db, const entry_query& query) {
+  entry_page page;
+  for (const row& each : db.call("v1_entries", {query.gate, array(query.keys), query.from, as_bigint(query.limit),
+                                                std::int64_t{kEntryPageBytes}})) {
+    page.more = each.is_null(0);
+    if (!page.more) page.entries.push_back({query.gate, each.text(0), each.text(1), each.flag(2), each.number(3)});
+  }
+  return page;
+}
+
+/// The value that has won against `lost`. It cannot change any more, but its gate may have expired.
+std::string earlier_value(session& db, const gate_entry& lost) {
+  const entry_page page = entries_of(db, {lost.gate, {lost.key}});
+  return page.entries.empty() ? lost.value : page.entries.front().value;
+}
+
+array staged_rows(const std::vector<staged_message>& staged, unix_ms now, const limits& lim) {
+  array all;
+  for (const staged_message& each : staged) {
+    publication one;
+    one.add(each.msg, now, lim);
+    const claim c = claim_of(each.msg).value_or(claim{});
+    all.add_row(each.group, as_bigint(each.number), c.key, c.job, window_of(c, now), one.messages, one.results);
+  }
+  return all;
+}
+
+array opening_row(const std::optional<group_opening>& opening) {
+  array one;
+  if (!opening) return one;
+  array step;
+  array ends;
+  add_entry(step, 0, opening->step);
+  add_kept_gate(ends, opening->ends);
+  one.add_row(opening->group, as_bigint(opening->messages), std::int64_t{opening->children}, step, ends, opening->since,
+              opening->claim_prefix);
+  return one;
+}
+
+gate_answer store_changes(requests& server, session& db, const gate_changes& changes) {
+  declare_queues(changes, db);
+  const unix_ms now = server.events().wall();
+  gate_rows others;
+  others.add(changes, now);
+  faults::hit(faults::point::before_commit);
+  const rows found = db.call_slowly(
+      "v1_change_gates", {others.all(), staged_rows(changes.staged, now, server.lim()), opening_row(changes.opening)},
+      kTimeForAChild * (changes.opening ? changes.opening->children : 0));
+  faults::hit(faults::point::after_commit);
+  gate_answer answer;
+  answer.earlier.resize(changes.entries.size());
+  for (auto lost = found.begin() + 1; lost != found.end(); ++lost) {
+    answer.earlier.at(lost->count(0)) = earlier_value(db, changes.entries.at(lost->count(0)));
+  }
+  if (!changes.opening) return answer;
+  answer.opening = static_cast<opening_status>(found.first().number(0));
+  answer.detail =
+      answer.opening == opening_status::earlier ? earlier_value(db, changes.opening->step) : found.first().text(1);
+  return answer;
+}
+
+}  // namespace
+
+void change_gates(requests& server, gate_changes changes, transport::reply<gate_answer> then) {
+  server.ask<gate_answer>(
+      "store what jobs wait for", std::move(then),
+      [&server, changes = std::move(changes)](session& db) { return store_changes(server, db, changes); });
+}
+
+void read_gates(requests& server, gate_query query, transport::reply<std::vector<gate_info>> then) {
+  server.ask<std::vector<gate_info>>("read what jobs wait for", std::move(then), [q = std::move(query)](session& db) {
+    std::vector<gate_info> gates;
+    for (const row& each : db.call("v1_gates", {array(q.names), array(q.jobs), q.prefix, q.after, as_bigint(q.limit),
+                                                as_bigint(q.holders)})) {
+      if (gates.empty() || gates.back().gate != each.view(0)) {
+        gates.push_back({each.text(0),
+                         each.text(1),
+                         each.text(2),
+                         each.count(3),
+                         each.count(4),
+                         each.flag(5),
+                         static_cast<std::uint32_t>(each.count(6)),
+                         each.count(7),
+                         each.count(8),
+                         {}});
+      }
+      if (!each.is_null(9))
+        gates.back().holders.push_back({each.text(9), each.text(10), each.text(11), each.number(12)});
+    }
+    return gates;
+  });
+}
+
+void read_entries(requests& server, entry_query query, transport::reply<entry_page> then) {
+  server.ask<entry_page>("read the steps of a job", std::move(then),
+                         [query = std::move(query)](session& db) { return entries_of(db, query); });
+}
+
+}  // namespace leveret::core::postgresql

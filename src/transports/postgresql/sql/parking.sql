@@ -1,0 +1,291 @@
+R"sql(
+-- Parks messages at gates, hands out permits, and lets messages out. All need the locks of gates.sql.
+--
+-- A parked message is a row of `delayed`. Functions that find messages which may leave lock their rows, and return them
+-- for `let_out`.
+
+CREATE OR REPLACE FUNCTION never_due() RETURNS bigint LANGUAGE sql IMMUTABLE RETURN 253402300799000;
+
+-- Whether a key's value names this job. Next to RabbitMQ it has a mark: see src/transports/store_claims.hpp.
+CREATE OR REPLACE FUNCTION names_job(value bytea, job bytea) RETURNS boolean LANGUAGE sql IMMUTABLE
+RETURN value IN (job, '!'::bytea || job) OR position('?'::bytea || job || ' '::bytea IN value) = 1;
+
+CREATE OR REPLACE FUNCTION is_met(its_gate bytea, wanted bigint, from_key bytea, to_key bytea)
+RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN wanted > 0 AND EXISTS (SELECT FROM gate WHERE name = its_gate AND entries >= wanted)
+      OR from_key < to_key AND EXISTS (SELECT FROM entry WHERE gate = its_gate AND key >= from_key AND key < to_key);
+END $$;
+
+CREATE OR REPLACE FUNCTION satisfied_at(names bytea[]) RETURNS tid[] LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN ARRAY(
+    SELECT ctid FROM delayed WHERE gate = ANY (names) AND ticket = '' AND is_met(gate, entries, from_key, to_key) FOR UPDATE);
+END $$;
+
+CREATE OR REPLACE FUNCTION let_out(leaving tid[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+BEGIN
+  IF cardinality(leaving) > 0 THEN
+    WITH gone AS (DELETE FROM delayed WHERE ctid = ANY (leaving) RETURNING queue, msg, jobs, bytes),
+         bodies AS (UPDATE body SET due = least(due, now) WHERE msg = ANY (ARRAY(SELECT msg FROM gone)))
+    INSERT INTO ready (queue, seq, msg, jobs, bytes)
+    SELECT queue, nextval('numbers'), msg, jobs, bytes FROM (SELECT * FROM gone ORDER BY msg) in_order;
+    PERFORM wake_workers();
+  END IF;
+END $$;
+
+-- Lets out the oldest messages of a limit's gate while it has permits, and returns the gate's new row.
+--
+-- `first_waiting` and `first_rest` are places, as in consuming.sql: the searches begin behind the deleted rows.
+CREATE OR REPLACE FUNCTION hand_out_permits(INOUT g gate, OUT leaving tid[]) LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+  -- If a limit is lifted, the others follow when these return their permits.
+  room bigint := 20000;
+  rests bigint;
+  first_rest tid;
+  m record;
+BEGIN
+  leaving := '{}';
+  IF g.waiting > 0 AND g.resting > 0 AND g.held + g.resting > g.most THEN
+    DELETE FROM rest WHERE ctid = ANY (ARRAY(
+      SELECT ctid FROM rest WHERE gate = g.name AND until >= g.first_rest ORDER BY until LIMIT g.held + g.resting - g.most));
+    g.resting := greatest(g.most - g.held, 0);
+  END IF;
+  WHILE g.waiting > 0 AND g.held < g.most AND room > 0 LOOP
+    SELECT ctid, msg, job, queue, ticket INTO STRICT m FROM delayed
+    WHERE gate = g.name AND ticket <> '' AND msg >= g.first_waiting ORDER BY gate, msg LIMIT 1 FOR UPDATE;
+    rests := 0;
+    IF g.resting > 0 THEN
+      SELECT ctid, until INTO STRICT first_rest, rests FROM rest
+      WHERE gate = g.name AND until >= g.first_rest ORDER BY until LIMIT 1;
+      g.first_rest := rests;
+      IF rests <= now OR g.held + g.resting >= g.most THEN
+        DELETE FROM rest WHERE ctid = first_rest;
+        g.resting := g.resting - 1;
+      ELSE
+        rests := 0;
+      END IF;
+    END IF;
+    INSERT INTO permit (since, rests_until, gate, ticket, job, queue)
+    VALUES (greatest(rests, now), rests, g.name, m.ticket, m.job, m.queue) ON CONFLICT DO NOTHING;
+    g.held := g.held + FOUND::int;
+    g.waiting := g.waiting - 1;
+    g.first_waiting := m.msg + 1;
+    room := room - 1;
+    IF rests <= now THEN
+      leaving := leaving || m.ctid;
+    ELSE
+      UPDATE delayed SET due = rests, ticket = NULL, xid = pg_current_xact_id() WHERE ctid = m.ctid;
+      UPDATE body SET due = rests WHERE msg = m.msg;
+      PERFORM wake_workers();
+    END IF;
+  END LOOP;
+END $$;
+
+-- Writes each gate's row once: behind an old snapshot, each version of the row slows down all later transactions.
+CREATE OR REPLACE FUNCTION change_limits(changes v1_limit_change[]) RETURNS tid[] LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+  at_gate record;
+  c v1_limit_change;
+  g gate;
+  place tid;
+  rests bigint;
+  step record;
+  leaving tid[] := '{}';
+BEGIN
+  FOR at_gate IN
+    SELECT gate AS name, max(waiting) > 0 AS parks,
+           array_agg((gate, ticket, most, rest_ms, waiting, msg)::v1_limit_change ORDER BY ordinality) AS changes
+    FROM unnest(changes) WITH ORDINALITY GROUP BY gate
+  LOOP
+    SELECT ctid, x INTO step FROM gate x WHERE name = at_gate.name;
+    IF NOT FOUND THEN
+      CONTINUE WHEN NOT at_gate.parks;
+      INSERT INTO gate AS x (name) VALUES (at_gate.name) RETURNING ctid, x INTO step;
+    END IF;
+    place := step.ctid;
+    g := step.x;
+    CONTINUE WHEN g.job <> '';  -- it is not a limit's
+    FOREACH c IN ARRAY at_gate.changes LOOP
+      g.most := coalesce(nullif(c.most, 0), g.most);
+      IF g.waiting = 0 AND c.waiting > 0 THEN
+        g.first_waiting := c.msg;
+      END IF;
+      g.waiting := g.waiting + c.waiting;
+      CONTINUE WHEN c.ticket IS NULL;
+      DELETE FROM permit WHERE gate = g.name AND ticket = c.ticket
+      RETURNING CASE WHEN c.rest_ms > 0 THEN now + c.rest_ms ELSE rests_until END INTO rests;
+      g.held := g.held - FOUND::int;
+      IF rests > now THEN
+        INSERT INTO rest VALUES (rests, g.name);
+        g.first_rest := CASE WHEN g.resting = 0 THEN rests ELSE least(g.first_rest, rests) END;
+        g.resting := g.resting + 1;
+      END IF;
+    END LOOP;
+    SELECT * INTO step FROM hand_out_permits(g);
+    g := step.g;
+    leaving := leaving || step.leaving;
+    IF g.held + g.waiting + g.resting + g.entries = 0 THEN
+      DELETE FROM gate WHERE ctid = place;
+    ELSE
+      UPDATE gate SET most = g.most, held = g.held, resting = g.resting, waiting = g.waiting,
+                      first_waiting = g.first_waiting, first_rest = g.first_rest,
+                      expires = CASE WHEN g.held + g.waiting = 0 THEN coalesce(
+                        (SELECT until FROM rest WHERE gate = g.name ORDER BY until DESC LIMIT 1), now) END
+      WHERE ctid = place;
+    END IF;
+  END LOOP;
+  RETURN leaving;
+END $$;
+
+-- Whether an earlier call has parked this job at this gate. A permit that is being `returned` does not count.
+CREATE OR REPLACE FUNCTION is_there(
+  its_job bytea, its_since bigint, its_gate bytea, its_ticket bytea, returned v1_limit_change[], now bigint)
+RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN EXISTS (
+      SELECT FROM (SELECT gate, since, ticket, due FROM delayed WHERE job = its_job OFFSET 0) d
+      WHERE gate = its_gate AND since = its_since AND ticket = its_ticket AND due > now)
+    OR its_ticket <> '' AND EXISTS (SELECT FROM permit WHERE gate = its_gate AND ticket = its_ticket)
+      AND NOT EXISTS (SELECT FROM unnest(returned) r WHERE r.gate = its_gate AND r.ticket = its_ticket);
+END $$;
+
+-- Returns the messages that leave immediately, and those that wait for permits. Ignores a message whose id is already
+-- in its queue.
+CREATE OR REPLACE FUNCTION park(c v1_gate_changes, OUT leaving tid[], OUT waiting v1_limit_change[])
+LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+  day CONSTANT bigint := 86400000;
+  k record;
+BEGIN
+  WITH given AS MATERIALIZED (
+    SELECT p.*, nextval('numbers') AS msg, CASE p.ticket WHEN '' THEN p.due ELSE never_due() END AS latest,
+           was_cancelled(p.parked_job, p.since)
+             OR p.ticket = '' AND (p.due <= now OR is_met(p.gate, p.entries, p.from_key, p.to_key)) AS leaves
+    FROM unnest(c.parkings, c.parked) p
+    WHERE NOT is_there(p.parked_job, p.since, p.gate, p.ticket, c.returned, now)
+  ), repeated AS (
+    SELECT msg FROM (
+      SELECT msg, min(msg) FILTER (WHERE NOT leaves) OVER (PARTITION BY parked_job, since, gate, ticket) AS first
+      FROM given) same
+    WHERE msg > first
+  ), added AS (
+    INSERT INTO body (msg, stored, due, jobs, priority, queue, id, reply, key, job, headers, data)
+    SELECT msg, now, latest, jobs, priority, queue, id, reply, CASE until WHEN 'window' THEN '' ELSE key END, job,
+           headers, data
+    FROM given WHERE msg NOT IN (SELECT msg FROM repeated)
+    ON CONFLICT (id, queue) DO NOTHING
+    RETURNING msg
+  ), fresh AS (
+    SELECT * FROM given WHERE (msg IN (SELECT msg FROM added)) IS TRUE  -- a hash table, whatever the planner expects
+  ), stored AS (
+    INSERT INTO delayed (due, msg, jobs, bytes, queue, parked, job, since, gate, entries, from_key, to_key, ticket)
+    SELECT latest, msg, jobs, octet_length(data), queue, true, parked_job, since, gate, entries, from_key, to_key,
+           CASE WHEN NOT leaves THEN ticket END
+    FROM fresh
+    RETURNING ctid, ticket)
+  SELECT ARRAY(SELECT ctid FROM stored WHERE ticket IS NULL),
+         ARRAY(SELECT (gate, NULL, most, 0, 1, msg)::v1_limit_change FROM fresh WHERE ticket <> '' AND NOT leaves ORDER BY msg)
+  INTO leaving, waiting;
+
+  -- Whoever has locked such a key is about to remove or replace it.
+  FOR k IN SELECT key, job, least(due, now + 366 * day) + day AS stays FROM unnest(c.parked) WHERE until <> 'window' LOOP
+    UPDATE once SET expires = k.stays WHERE ctid = (
+      SELECT ctid FROM once WHERE key = k.key AND names_job(value, k.job) AND expires + 0 < k.stays
+      FOR NO KEY UPDATE SKIP LOCKED);
+  END LOOP;
+  IF EXISTS (SELECT FROM unnest(c.parkings) WHERE ticket = '') THEN
+    PERFORM wake_workers();  -- for their due times
+  END IF;
+END $$;
+
+-- The changes from `returned` on, and then all that may leave.
+CREATE OR REPLACE FUNCTION move_messages(c v1_gate_changes) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  leaving tid[];
+  waiting v1_limit_change[];
+BEGIN
+  IF cardinality(c.parked) > 0 THEN
+    SELECT * INTO leaving, waiting FROM park(c);
+  END IF;
+  IF cardinality(c.entries) > 0 THEN
+    leaving := leaving || satisfied_at(ARRAY(SELECT DISTINCT gate FROM unnest(c.entries)));
+  END IF;
+  IF cardinality(c.returned || waiting) > 0 THEN
+    leaving := leaving || change_limits(c.returned || waiting);
+  END IF;
+  PERFORM let_out(leaving);
+END $$;
+
+-- The parked messages that these cancellations concern, each with the index of its cancellation, from 0.
+CREATE OR REPLACE FUNCTION parked_of(cancellations v1_cancellation[])
+RETURNS TABLE (nth bigint, place tid, its_gate bytea, its_ticket bytea, its_reply bytea) LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
+BEGIN
+  RETURN QUERY
+  SELECT c.ordinality - 1, d.ctid, d.gate, d.ticket, (SELECT reply FROM body WHERE msg = d.msg)
+  FROM unnest(cancellations) WITH ORDINALITY c,
+       LATERAL (SELECT ctid, gate, ticket, msg FROM delayed WHERE job = c.id AND since <= c.time AND due + 0 > now OFFSET 0) d;
+END $$;
+
+-- Lets cancelled jobs leave their gates. Returns the index of each one's cancellation, and its reply address.
+CREATE OR REPLACE FUNCTION unpark(cancellations v1_cancellation[]) RETURNS TABLE (nth bigint, reply bytea)
+LANGUAGE plpgsql AS $$
+DECLARE
+  p record;
+  leaving tid[] := '{}';
+  changes v1_limit_change[] := '{}';
+BEGIN
+  FOR p IN SELECT * FROM parked_of(cancellations) LOOP
+    PERFORM FROM delayed WHERE ctid = p.place FOR UPDATE;
+    CONTINUE WHEN NOT FOUND OR p.place = ANY (leaving);
+    leaving := leaving || p.place;
+    IF p.its_ticket <> '' THEN
+      changes := changes || (p.its_gate, NULL, 0, 0, -1, 0)::v1_limit_change;
+    END IF;
+    nth := p.nth;
+    reply := p.its_reply;
+    RETURN NEXT;
+  END LOOP;
+  PERFORM let_out(leaving);
+  PERFORM let_out(change_limits(changes));
+END $$;
+
+-- The name or the value that begins at this offset of stored headers: see src/transports/stored_headers.hpp.
+CREATE OR REPLACE FUNCTION header_field(headers bytea, at int) RETURNS bytea LANGUAGE sql IMMUTABLE
+RETURN substr(headers, at + 5, get_byte(headers, at) + (get_byte(headers, at + 1) << 8)
+                               + (get_byte(headers, at + 2) << 16) + (get_byte(headers, at + 3) << 24));
+
+-- The changes that give back the permits of these messages: see kHeaderPermit.
+CREATE OR REPLACE FUNCTION permits_of(msgs bigint[]) RETURNS v1_limit_change[] LANGUAGE plpgsql AS $$
+DECLARE
+  wanted CONSTANT bytea := 'x-leveret-permit';
+  stored_headers bytea;
+  at int;
+  name bytea;
+  value bytea;
+  fields bytea[];
+  changes v1_limit_change[] := '{}';
+BEGIN
+  FOR stored_headers IN SELECT headers FROM body WHERE msg = ANY (msgs) AND position(wanted IN headers) > 0 LOOP
+    at := 0;
+    WHILE at < length(stored_headers) LOOP
+      name := header_field(stored_headers, at);
+      value := header_field(stored_headers, at + 4 + length(name));
+      at := at + 8 + length(name) + length(value);
+      CONTINUE WHEN name <> wanted;
+      fields := ARRAY(SELECT lines_of(value));
+      FOR i IN 3..cardinality(fields) LOOP
+        changes := changes || (fields[i], fields[1], 0, 0, 0, 0)::v1_limit_change;
+      END LOOP;
+    END LOOP;
+  END LOOP;
+  RETURN changes;
+END $$;
+-- )sql"
