@@ -39,6 +39,7 @@ struct python_handler {
   nb::object context;    ///< a contextvars.Context, copied for each attempt
   nb::object current;    ///< the ContextVar of current_job
   nb::object describe;   ///< callable(*facts) -> the value for the ContextVar
+  nb::object spec;       ///< the task's leveret._tasks.spec.Spec
   nb::object limit;      ///< callable(milliseconds) -> the function with the job's own time limit
   nb::object end_child;  ///< callable(exception or None): ends this process, the child of a handler that forked
   std::vector<parameter_in> positional;

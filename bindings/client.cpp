@@ -348,6 +348,7 @@ void init_client(nb::module_& m) {
               one["queue"] = lossy_text(entry.msg.queue);
               one["gate"] = lossy_text(entry.until.gate);
               one["gate_key"] = lossy_text(entry.until.from);
+              one["reply"] = lossy_text(entry.msg.reply);
               one["jobs_before"] = entry.jobs_before;
               one["more_before"] = entry.more_before;
               one["holder"] = entry.holder;

@@ -16,6 +16,7 @@
 
 #include "bindings.hpp"
 #include "client_handle.hpp"
+#include "encode.hpp"
 #include "gil.hpp"
 #include "send_many.hpp"
 #include "sending/children.hpp"
@@ -65,6 +66,23 @@ nb::tuple read_entries(const client_handle& self, std::string gate, std::vector<
 
 void change(const client_handle& self, const core::gate_changes& changes) {
   without_gil(self, [&](core::client& c) { return c.change_gates(changes); });
+}
+
+nb::bytes encode_result(nb::handle value, const nb::object& types, nb::handle to_builtins) {
+  constexpr std::size_t kDepth = 2;  // inside an entry, as a result is inside its line
+  core::text_buffer out;
+  encoder enc(out, to_builtins.ptr());
+  if (!enc.write_result(value.ptr(), kDepth, describer(types))) {
+    const encode_failure& failure = enc.failure();
+    if (failure.what != encode_failure::kind::python) {
+      PyErr_SetString(failure.what == encode_failure::kind::type ? PyExc_TypeError : PyExc_ValueError,
+                      ("value" + failure.path + ": " + failure.text).c_str());
+    }
+    throw nb::python_error();
+  }
+  const std::string_view json = out.view();
+  const bool has_type = json.substr(0, 2) == "{,";
+  return bytes_of(has_type ? "{" + std::string(json.substr(2)) : R"({"result":)" + std::string(json) + "}");
 }
 
 class children_handle {
@@ -146,6 +164,8 @@ void init_gates(nb::module_& m, nb::class_<client_handle>& client) {
             without_gil(self, [&](core::client& c) { c.tell(id, name, std::move(told)); });
           },
           nb::arg("id"), nb::arg("name"), nb::arg("value"), "Keeps a value for the job that has this id now.");
+  m.def("encode_result", &encode_result, nb::arg("value").none(), nb::arg("types").none(), nb::arg("to_builtins"),
+        "Writes a value as the result of a job is written: an object with `result` and, if needed, `value_type`.");
   nb::class_<children_handle>(m, "ChildSender", "Sends the children of a job, all or none. For one thread.")
       .def(nb::init<const client_handle&, std::string, std::string, core::unix_ms>(), nb::arg("client"),
            nb::arg("parent"), nb::arg("steps"), nb::arg("since"))

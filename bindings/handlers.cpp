@@ -36,6 +36,7 @@
 #include "handlers/call_frame.hpp"
 #include "handlers/plugin.hpp"
 #include "interrupts.hpp"
+#include "job_probe.hpp"
 #include "watched.hpp"
 
 namespace leveret::bindings {
@@ -92,47 +93,10 @@ python_context& the_context() {
 
 // ---- information about the current job ----
 
-/// Tells whether the worker is stopping, as long as the job runs. The job's frame and a Python object share it.
-struct stop_flag {
-  std::atomic<const std::atomic<bool>*> stopping{nullptr};
-  core::job_control* control = nullptr;  // may be null; only read while `stopping` is set
-  std::string id;
-  core::unix_ms id_since = 0;
-  std::string reply;
-  std::string message_id;
-  std::optional<core::unix_ms> first_since;  // none for a foreign object, whose id changes with its message
-};
-
-class job_probe {
- public:
-  explicit job_probe(std::shared_ptr<stop_flag> flag) : flag_(std::move(flag)) {}
-  [[nodiscard]] bool stopping() const noexcept {
-    const std::atomic<bool>* stopping = flag_->stopping.load(std::memory_order_acquire);
-    return stopping != nullptr && stopping->load(std::memory_order_relaxed);
-  }
-  [[nodiscard]] bool cancelled() const {
-    return running() && flag_->control != nullptr && flag_->control->is_cancelled(flag_->id, flag_->id_since);
-  }
-  void set_progress(const std::string& body) const {
-    if (running() && flag_->control != nullptr) flag_->control->progress(flag_->id, flag_->reply, body);
-  }
-  [[nodiscard]] std::optional<std::tuple<std::string, core::unix_ms, core::unix_ms>> use_steps() const {
-    if (!running() || !flag_->first_since) return std::nullopt;
-    const std::string gate = core::steps_gate(flag_->id, *flag_->first_since);
-    if (flag_->control != nullptr) flag_->control->has_steps(flag_->message_id, flag_->id, gate);
-    return std::tuple(gate, *flag_->first_since, flag_->id_since);
-  }
-
- private:
-  [[nodiscard]] bool running() const noexcept { return flag_->stopping.load(std::memory_order_acquire) != nullptr; }
-
-  std::shared_ptr<stop_flag> flag_;
-};
-
 /// The job that this thread is running, for current_job(). The flag is created at first use.
 struct running_job {
   leveret_call* frame = nullptr;
-  std::string_view task;
+  const python_handler* handler = nullptr;
   argument_list* arguments = nullptr;
   const binder* bound = nullptr;
   std::shared_ptr<stop_flag> flag;
@@ -179,8 +143,9 @@ nb::tuple facts_of(running_job& job) {
     const std::string json = core::to_json(*frame.job->headers);
     headers = nb::bytes(json.data(), json.size());
   }
-  return nb::make_tuple(text(frame.job_id), text(job.task), text(frame.queue), frame.job->retry_count, deadline,
-                        nb::cast(job_probe(job.flag)), args, kwargs, headers, frame.last_attempt());
+  return nb::make_tuple(text(frame.job_id), text(job.handler->name), text(frame.queue), frame.job->retry_count,
+                        deadline, nb::cast(job_probe(job.flag)), args, kwargs, headers, frame.last_attempt(),
+                        job.handler->spec);
 }
 
 /// Reports the reason of a failure. The worker cuts long texts.
@@ -226,11 +191,12 @@ core::next_attempt next_of(nb::handle said) {
   return next;
 }
 
-/// Decides what the exception `raised` means for its job.
-verdict judge(const python_handler& handler, nb::handle raised, std::uint32_t retry_count, bool last_attempt) {
+/// Decides what the exception `raised` means for its job. `steps` is invalid if the attempt has used none.
+verdict judge(const python_handler& handler, nb::handle raised, std::uint32_t retry_count, bool last_attempt,
+              const nb::object& steps) {
   verdict v;
   try {
-    const nb::object judged = handler.failed(raised, retry_count, last_attempt);
+    const nb::object judged = handler.failed(raised, retry_count, last_attempt, steps.is_valid() ? steps : nb::none());
     v.outcome = static_cast<leveret_outcome>(nb::cast<int>(judged[0]));
     v.text = utf8(judged[1]);
     v.delay_ms = nb::cast<std::int64_t>(judged[2]);
@@ -241,6 +207,9 @@ verdict judge(const python_handler& handler, nb::handle raised, std::uint32_t re
   }
   return v;
 }
+
+/// The error of a handler that has returned although its job had to wait. Otherwise None.
+nb::object swallowed_wait(const nb::object& steps) { return steps.attr("swallowed")(); }
 
 // ---- results ----
 
@@ -335,6 +304,12 @@ class pending_job {
   }
 
   void succeeded(nb::handle result) {
+    if (flag_->steps.is_valid()) {
+      if (const nb::object error = swallowed_wait(flag_->steps); !error.is_none()) {
+        failed(error);
+        return;
+      }
+    }
     if (const std::string_view wrong = not_run(result.ptr()); !wrong.empty()) {
       finish(LEVERET_BAD_RESULT, {}, wrong, 0);
       return;
@@ -351,7 +326,7 @@ class pending_job {
       finish(LEVERET_BAD_RESULT, {}, why, 0);
     }
   }
-  void failed(nb::handle raised) { end(judge(handler_, raised, retry_count_, last_attempt_)); }
+  void failed(nb::handle raised) { end(judge(handler_, raised, retry_count_, last_attempt_, flag_->steps)); }
 
  private:
   void end(verdict v) {
@@ -360,6 +335,7 @@ class pending_job {
   }
   void finish(leveret_outcome outcome, std::string_view result, std::string_view why, std::int64_t delay_ms) {
     flag_->stopping.store(nullptr, std::memory_order_release);
+    flag_->steps.reset();
     const std::unique_ptr<core::pending_attempt> attempt = std::move(attempt_);
     if (!attempt) return;
     if (outcome == LEVERET_BAD_RESULT) tell_refused(handler_.name, flag_->id, core::kReasonBadResult, why);
@@ -431,7 +407,7 @@ leveret_outcome run(const python_handler& handler, leveret_call* frame) {
   binder bound(handler, *frame->job, arguments);
   if (!bound.bind()) return fail_for_good(handler, frame, LEVERET_BAD_ARGUMENTS, bound.why());
 
-  running_job job{frame, handler.name, &arguments, &bound, nullptr};
+  running_job job{frame, &handler, &arguments, &bound, nullptr};
   job_scope scope(handler, job);
   nb::object limited;  // with the job's own limit
   if (frame->job->says_more && frame->job->soft_limit_ms) limited = handler.limit(*frame->job->soft_limit_ms);
@@ -445,8 +421,11 @@ leveret_outcome run(const python_handler& handler, leveret_call* frame) {
   }
   if (result.is_valid() && !handler.spawn.is_none()) return defer(handler, frame, scope, job, std::move(result));
   scope.leave();
-  if (result.is_valid()) return succeed(handler, frame, result.ptr());
-  verdict v = judge(handler, take_raised(), frame->job->retry_count, frame->last_attempt());
+  const nb::object steps = job.flag ? std::move(job.flag->steps) : nb::object();
+  if (result.is_valid() && !steps.is_valid()) return succeed(handler, frame, result.ptr());
+  const nb::object error = result.is_valid() ? swallowed_wait(steps) : take_raised();
+  if (error.is_none()) return succeed(handler, frame, result.ptr());
+  verdict v = judge(handler, error, frame->job->retry_count, frame->last_attempt(), steps);
   if (v.next) frame->next = std::move(v.next);
   return fail(frame, v.outcome, v.text, v.delay_ms);
 }
@@ -491,6 +470,7 @@ std::unique_ptr<python_handler> make_handler(nb::handle described) {
   h->context = described.attr("context");
   h->current = described.attr("current");
   h->describe = described.attr("describe");
+  h->spec = described.attr("spec");
   h->limit = described.attr("limit");
   h->end_child = described.attr("end_child");
   for (const nb::handle each : nb::borrow<nb::iterable>(described.attr("parameters"))) {
@@ -547,6 +527,10 @@ void init_handlers(nb::module_& m) {
       .def("stopping", &job_probe::stopping)
       .def("cancelled", &job_probe::cancelled)
       .def("set_progress", &job_probe::set_progress, nb::arg("body"))
+      .def("running", &job_probe::running)
+      .def("steps", &job_probe::steps, nb::sig("def steps(self) -> typing.Any"), "What `set_steps` has set, or None.")
+      .def("set_steps", &job_probe::set_steps, nb::arg("steps"),
+           "Keeps an object for the verdict on the attempt, unless there is one already or the attempt is over.")
       .def("use_steps", &job_probe::use_steps,
            "Tells the worker that the job has steps. Returns their gate, and the job's first_since and id_since. None "
            "if the attempt is over, or the job is a foreign object.");
@@ -562,9 +546,9 @@ void init_handlers(nb::module_& m) {
         return facts_of(*g_running);
       },
       nb::sig("def running_job() -> tuple[str, str, str, int, int | None, JobProbe, tuple[typing.Any, ...], "
-              "dict[str, typing.Any] | None, bytes | None, bool] | None"),
+              "dict[str, typing.Any] | None, bytes | None, bool, typing.Any] | None"),
       "(id, task, queue, retry_count, deadline in ms, probe, args, kwargs, headers as JSON, whether it is the last "
-      "attempt) of the job that this thread runs.");
+      "attempt, the Spec of its task) of the job that this thread runs.");
 }
 
 }  // namespace leveret::bindings

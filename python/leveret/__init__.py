@@ -18,6 +18,7 @@ from leveret import _moved
 from leveret._jobs.job import Ended, Job, Jobs, JobState, Progress
 from leveret._options.limits import Limit, at_most
 from leveret._options.options import Priority, UniqueUntil
+from leveret._tasks.children import Children
 from leveret._tasks.current_job import CurrentJob, current_job
 from leveret._tasks.declare import NativeDecorator, TaskDecorator, native, task
 from leveret._tasks.middleware import EndedJob, Middleware, Outgoing
@@ -43,6 +44,7 @@ from leveret.errors import (
     StorageFailed,
     TimedOut,
     Unsupported,
+    Waiting,
 )
 
 if TYPE_CHECKING:
@@ -60,6 +62,7 @@ __all__ = [
     "App",
     "Args",
     "BrokerUnavailable",
+    "Children",
     "Closed",
     "Cron",
     "CurrentJob",
@@ -105,6 +108,7 @@ __all__ = [
     "TimedOut",
     "UniqueUntil",
     "Unsupported",
+    "Waiting",
     "When",
     "Worker",
     "WorkerCounts",

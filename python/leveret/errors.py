@@ -27,6 +27,7 @@ from leveret._base.errors import (
     StorageFailed,
     TimedOut,
     Unsupported,
+    Waiting,
 )
 
 if TYPE_CHECKING:
@@ -52,6 +53,7 @@ __all__ = [
     "StorageFailed",
     "TimedOut",
     "Unsupported",
+    "Waiting",
 ]
 
 

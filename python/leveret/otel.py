@@ -3,6 +3,7 @@
 Sending is a span `send TASK`, each attempt a span `process TASK`. The context travels in the job's headers. An attempt
 continues the trace of a single `send`. Each job of a `send_many`, and each run of a schedule, has a trace of its own:
 thousands of jobs in one trace can't be read. All of them link to the span that sent the job.
+Children are sent in a span `start children`. That of `call` continues the trace, and those of `start` have their own.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from opentelemetry.trace import SpanContext, SpanKind, StatusCode, TraceState
 from leveret import _core
 from leveret._base.errors import RetryAfter
 from leveret._handlers.observers import flushes, watching
+from leveret._tasks.child_jobs import tracers
 from leveret._tasks.middleware import Middleware
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.sender import Sender
@@ -24,6 +26,7 @@ from leveret._tasks.spec import spec_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
+    from contextlib import AbstractContextManager
 
     from opentelemetry.context import Context
     from opentelemetry.trace import Span, Tracer, TracerProvider
@@ -56,6 +59,7 @@ def instrument(tracer_provider: TracerProvider | None = None) -> None:
         return
     tracer = trace.get_tracer("leveret", _core.version, tracer_provider)
     watching.append(_Attempts(tracer))
+    tracers.append(partial(_starting, tracer))
     flushes.append(partial(_flush, tracer_provider))
     for name, traced in (("send", _traced), ("send_many", _traced_many), ("send_async", _traced_async)):
         _untraced[name] = getattr(Sender, name)
@@ -66,6 +70,7 @@ def uninstrument() -> None:
     """Write no more spans for what this process sends. Tasks that a worker runs already go on having them."""
     watching[:] = [each for each in watching if not isinstance(each, _Attempts)]
     flushes[:] = [each for each in flushes if getattr(each, "func", None) is not _flush]
+    tracers.clear()
     while _untraced:
         setattr(Sender, *_untraced.popitem())
 
@@ -144,10 +149,22 @@ def _traced_async(send: Callable[..., Any], tracer: Tracer) -> Callable[..., Any
 
 
 @contextmanager
-def _sending(tracer: Tracer, sender: Sender[Any, Any]) -> Generator[Span]:
-    attributes = _attributes("send", "send", sender.queue, sender.name)
+def _starting(tracer: Tracer, name: str, many: bool) -> Generator[Callable[[Any], Any]]:  # noqa: FBT001 - of `tracers`
+    """Write one span for the children of a step. Yields the function that makes their senders carry it."""
+    attributes = {"messaging.system": _SYSTEM, "messaging.operation.name": "start", "messaging.operation.type": "send"}
+    with _span(tracer, "start children", attributes | {"leveret.step": name}) as span:
+        about = span.get_span_context()
+        yield partial(_carrying, about=_marked(about) if many else about)
+
+
+def _sending(tracer: Tracer, sender: Sender[Any, Any]) -> AbstractContextManager[Span]:
+    return _span(tracer, f"send {sender.name}", _attributes("send", "send", sender.queue, sender.name))
+
+
+@contextmanager
+def _span(tracer: Tracer, name: str, attributes: dict[str, Any]) -> Generator[Span]:
     with tracer.start_as_current_span(
-        f"send {sender.name}",
+        name,
         kind=SpanKind.PRODUCER,
         attributes=attributes,
         record_exception=False,

@@ -97,8 +97,8 @@ class Engine:
     Inside the block, the app's jobs go to a broker in memory that belongs to the engine, whatever the app's URL is. The
     app's lifespan is entered at the start and left at the end.
 
-    The engine has its own clock: delays, retries and expiries wait until `advance` lets time pass. Handlers that use
-    `time` and `datetime` see the real time.
+    The engine has its own clock: delays, retries, sleeps and timeouts wait until `advance` lets time pass. Handlers
+    that use `time` and `datetime` see the real time.
     """
 
     def __init__(  # noqa: PLR0913 - each is named at the call
@@ -122,7 +122,8 @@ class Engine:
             log_level: The lowest level of log lines on standard error: debug, info, warning or error.
             eager: Run each job inside its `send`, with its retries, and raise the exception of its last attempt there.
                 Any thread may send. Nothing waits: the clock moves past delays and `RetryAfter`. Exceptions are
-                retried only if the task sets `max_retries`, and then immediately.
+                retried only if the task sets `max_retries`, and then immediately. A sleep passes immediately too.
+                At a `receive` the send returns, and the job goes on inside `tell`.
             now: The time at the start, a datetime with a time zone. By default the computer's time.
 
         Raises:

@@ -47,12 +47,13 @@ void child_sender::end_message() {
   s.prepare(to_);
   const std::uint32_t shard = s.take_shard(to_);
   if (to_.shards > 1) s.shards.answered(to_.queue, shard);
-  message m = s.compose(to_.chosen_id.empty() ? to_ : claiming_id(to_), shard, lines_, jobs_);
+  message m = s.compose(to_.chosen_id.empty() ? to_ : claiming_id(to_), shard, lines_, jobs_, true);
   m.reply = reply_of_group(group_);
   std::string key = std::to_string(children_);
   key.insert(0, kNumberDigits - key.size(), '0');
   const sent_children sent{to_.chosen_id.empty() ? m.id : to_.chosen_id, jobs_, to_.queue, task_};
   changes_.entries.push_back({sent_gate(group_), std::move(key), sent_text(sent)});
+  if (s.options.on_publish) recorded_.push_back(m);
   changes_.staged.push_back({group_, messages_++, std::move(m)});
   bytes_ += lines_.size() + kBytesOfAMessage;
   children_ += std::exchange(jobs_, 0);
@@ -71,7 +72,11 @@ gate_answer child_sender::finish(std::string key, std::string value) {
   last.opening = group_opening{
       group_, messages_, children_, {steps_, std::move(key), std::move(value)}, {ends_gate(group_), parent_, steps_},
       since_};
-  return client_.change_gates(last);
+  gate_answer answer = client_.change_gates(last);
+  if (answer.opening == opening_status::opened) {
+    for (const message& m : recorded_) client_.state_->options.on_publish(m);
+  }
+  return answer;
 }
 
 }  // namespace leveret::core

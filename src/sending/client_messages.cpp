@@ -142,7 +142,8 @@ void client::state::publish(const message& m, const published& made, clock::time
       failed);
 }
 
-message client::state::compose(const envelope& e, std::uint32_t shard, std::string_view lines, std::uint32_t jobs) {
+message client::state::compose(const envelope& e, std::uint32_t shard, std::string_view lines, std::uint32_t jobs,
+                               bool staged) {
   message m;
   m.id = e.id.empty() ? make_message_id(events.wall(), random) : e.id;
   m.queue = shard_queue(e.queue, shard);
@@ -165,7 +166,7 @@ message client::state::compose(const envelope& e, std::uint32_t shard, std::stri
                   make_job_id(e.chosen_id.empty() ? m.id : e.chosen_id, 1), e.once.key};
     m.headers.push_back({kHeaderClaim, claim_text(c)});
   }
-  if (options.on_publish && e.once.key.empty()) options.on_publish(m);
+  if (options.on_publish && e.once.key.empty() && !staged) options.on_publish(m);
   return m;
 }
 

@@ -139,8 +139,10 @@ struct client::state final : message_publisher {
   [[nodiscard]] std::uint32_t take_shard(const envelope& e) {
     return e.shards == 1 ? 0 : shards.take(e.queue, e.shards);
   }
-  /// A message that is ready to publish to a shard of the envelope's queue.
-  message compose(const envelope& e, std::uint32_t shard, std::string_view lines, std::uint32_t jobs);
+  /// A message that is ready to publish to a shard of the envelope's queue. A `staged` one may never be published,
+  /// so `on_publish` does not get it.
+  message compose(const envelope& e, std::uint32_t shard, std::string_view lines, std::uint32_t jobs,
+                  bool staged = false);
   /// Publishes lines as one message, after `prepare`. Calls `then` on the loop.
   void publish(const envelope& e, std::string_view lines, std::uint32_t jobs, clock::time_point since,
                const on_answer& then) override;

@@ -22,6 +22,7 @@ __all__ = [
     "tell_of_wait",
     "wait",
     "warn_in_loop",
+    "warn_of_blocking",
     "without_loop_warning",
 ]
 
@@ -171,6 +172,18 @@ def warn_in_loop(instead: str) -> None:
         RuntimeWarning,
         stacklevel=3,
     )
+
+
+def warn_of_blocking(method: str) -> None:
+    """Warn if this thread runs an event loop. `method` is one for steps, whose caller is three frames up."""
+    if _in_loop():
+        import warnings
+
+        warnings.warn(
+            f"{method} waits for the broker and blocks this thread's event loop; use: await {method}_async(…)",
+            RuntimeWarning,
+            stacklevel=4,
+        )
 
 
 @contextmanager

@@ -27,6 +27,7 @@ __all__ = [
     "StorageFailed",
     "TimedOut",
     "Unsupported",
+    "Waiting",
     "make_ordinary",
     "ordinary",
 ]
@@ -179,6 +180,18 @@ class RetryAfter(BaseException):
     def __str__(self) -> str:
         """Return what happens to the job."""
         return f"run again after {self.delay}"
+
+
+class Waiting(BaseException):
+    """Raised in a handler whose job has to wait: for a time, a value or its children. Let it pass.
+
+    It ends the run and frees its thread. It is not a failure, and `except Exception` does not catch it. If a handler
+    catches it and goes on, the attempt fails.
+    """
+
+    def __str__(self) -> str:
+        """Return what the job waits for."""
+        return str(self.args[0]) if self.args else "the job waits"
 
 
 class SoftTimeLimit(BaseException):

@@ -22,14 +22,17 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import msgspec
 
 from leveret._base.awaiting import Entered, worker_loops
+from leveret._base.django_care import cared_for
 from leveret._base.durations import milliseconds
 from leveret._base.errors import Reject, RetryAfter
+from leveret._base.waiting import is_final, is_wait
 from leveret._handlers.coroutines import Coroutines
 from leveret._handlers.ended_hooks import ended_task
 from leveret._handlers.middleware_chain import surrounded
 from leveret._handlers.observers import native_watchers, watchers
 from leveret._handlers.tracebacks import LONGEST_MESSAGE, LONGEST_TEXT, because, cut, headline, text_of
 from leveret._options.limits import described_limits
+from leveret._options.settings import Policy
 from leveret._tasks.current_job import CurrentJob, current
 from leveret._tasks.middleware import ended_queue
 from leveret._tasks.publishing import connection_of
@@ -47,8 +50,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
     from typing import Self
 
-    from leveret._options.settings import Policy
     from leveret._tasks.registry import AnyApp
+    from leveret._tasks.steps import Steps, Wait
 
 __all__ = ["FAILED", "REJECTED", "RETRY_AFTER", "Handler", "Handlers", "Told", "Verdict"]
 
@@ -59,8 +62,11 @@ RETRY_AFTER = 3
 
 _log = logging.getLogger("leveret.worker")
 
-_Next = tuple[bool, tuple[str, str, str] | None]
-"""Whether an attempt that is followed by another is counted, and the next one's args, kwargs and value_types."""
+_Next = tuple[bool, tuple[str, str, str] | None] | tuple[bool, None, "Wait"]
+"""Whether an attempt that is followed by another is counted, the next one's args, kwargs and value_types, and what the
+job waits for until then."""
+_WORKERS_BACKOFF = Policy(backoff=(1.0, 300.0))
+"""As `retry_policy` of src/handlers/retry.hpp."""
 Verdict = tuple[int, str, int, _Next | None]
 """The outcome, its text, the delay until the next attempt in milliseconds, and that attempt's details."""
 Told = typing.Callable[["Handler", BaseException, Verdict, bool], Verdict]
@@ -105,7 +111,7 @@ class Handler:
                 retries are left. It returns the verdict that counts.
         """
         self._told = told
-        self._spec = spec = spec_of(task)
+        self.spec = spec = spec_of(task)
         self.name = task.name
         self.queue = task.queue
         self.place = spec.place
@@ -130,11 +136,13 @@ class Handler:
             from leveret._handlers.interrupts import limited
 
             function = limited(function, soft_limit_ms / 1000)
-        return surrounded(function, [*watchers(self._spec.policy), *self._spec.all_middleware()], self._loop)
+        function = surrounded(function, [*watchers(self.spec.policy), *self.spec.all_middleware()], self._loop)
+        # Only a test engine is told of failures. There the care would end the transaction of the test.
+        return cared_for(function) if self._told is None else function
 
     def limit(self, soft_limit_ms: int) -> Callable[..., Any]:
         """Return what to call for a job that has a soft limit of its own."""
-        return self._around(self._spec.function, soft_limit_ms)
+        return self._around(self.spec.function, soft_limit_ms)
 
     @staticmethod
     def mismatch(error: BaseException) -> tuple[str, str]:
@@ -143,9 +151,14 @@ class Handler:
             return mismatch(error)
         return "", cut(f"{type(error).__name__}: {error}", LONGEST_MESSAGE)
 
-    def failed(self, error: BaseException, retry_count: int, last_attempt: bool) -> Verdict:  # noqa: FBT001 - the extension module calls it
-        """Return the verdict on an attempt that raised `error`."""
-        verdict = self._judged(error, retry_count)
+    def failed(self, error: BaseException, retry_count: int, last_attempt: bool, steps: Steps | None = None) -> Verdict:  # noqa: FBT001 - the extension module calls it
+        """Return the verdict on an attempt that raised `error`. `steps` is None if it has used none."""
+        if steps is not None and steps.wait is not None and is_wait(error):
+            verdict: Verdict = RETRY_AFTER, "", 0, (False, None, steps.wait)
+        else:
+            verdict = self._judged(error, retry_count)
+            if steps is not None and steps.advanced:
+                verdict = _not_counted(verdict, retry_count)
         return verdict if self._told is None else self._told(self, error, verdict, last_attempt)
 
     def _judged(self, error: BaseException, retry_count: int) -> Verdict:
@@ -158,7 +171,7 @@ class Handler:
             except (TypeError, ValueError) as wrong:
                 error = wrong.with_traceback(error.__traceback__)  # where the handler asked for it
         text = text_of(error)
-        if policy.rejects(error):
+        if policy.rejects(error) or is_final(error):
             return REJECTED, text, 0, None
         if policy.backoff is None:
             return FAILED, text, 0, None
@@ -235,6 +248,16 @@ def described(app: AnyApp) -> list[dict[str, Any]]:
         for task in app.load().values()
         if isinstance(task, Task)
     ]
+
+
+def _not_counted(verdict: Verdict, retry_count: int) -> Verdict:
+    """Return the verdict on a run that has kept a new step: if it is retried, it does not count as an attempt."""
+    outcome, text, delay, following = verdict
+    if outcome == REJECTED:
+        return verdict
+    if outcome == FAILED:
+        delay = delay_of(_WORKERS_BACKOFF, retry_count + 1)
+    return RETRY_AFTER, text, delay, (False, following and following[1])
 
 
 def delay_of(policy: Policy, failures: int) -> int:

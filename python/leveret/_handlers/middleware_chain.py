@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import inspect
 from contextlib import AsyncExitStack, ExitStack
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from leveret._base.awaiting import Entered
 from leveret._base.errors import Reject, RetryAfter, make_ordinary
+from leveret._base.waiting import is_wait
 from leveret._tasks.current_job import current_job
 from leveret._tasks.middleware import Middleware, that_define
 
@@ -34,9 +35,15 @@ class _AsExceptions:
 _as_exceptions = _AsExceptions()
 
 
-def _not_a_manager(manager: object, around: Callable[[CurrentJob], Any], job: CurrentJob) -> TypeError:
-    """Return the error for middleware that returned something else than a context manager."""
-    return TypeError(
+def _check_not_swallowed(job: Any) -> None:
+    """Raise the error of a handler that has returned although its job has to wait, so that middleware sees it."""
+    if job.waiting:
+        raise job._steps.swallowed()  # noqa: SLF001 - not for users
+
+
+def _refuse_manager(manager: object, around: Callable[[CurrentJob], Any], job: CurrentJob) -> NoReturn:
+    """Raise TypeError for middleware that returned something else than a context manager."""
+    raise TypeError(
         f"cannot run {job.task} inside {getattr(around, '__qualname__', around)}: it returned "
         f"{type(manager).__name__}, not a context manager; decorate it with contextlib.contextmanager or "
         "contextlib.asynccontextmanager"
@@ -48,7 +55,8 @@ def surrounded(
 ) -> Callable[..., Any]:
     """Return a function that calls `function` inside the context manager of each middleware, the first outermost.
 
-    Async context managers around a plain function run on `loop`.
+    Async context managers around a plain function run on `loop`. If the job has to wait, they are left without an
+    exception.
 
     Returns:
         `function` itself if no middleware runs around it.
@@ -66,19 +74,27 @@ def surrounded(
         return _around_coroutine(function, around)
 
     def call(*args: Any, **kwargs: Any) -> Any:
-        result = None
+        result = waiting = None
         job = current_job()
         with ExitStack() as stack:
-            for each in around:
-                manager: Any = each(job)
-                if hasattr(manager, "__exit__"):
-                    stack.enter_context(manager)
-                elif hasattr(manager, "__aexit__"):
-                    stack.enter_context(Entered(manager, loop()))
-                else:
-                    raise _not_a_manager(manager, each, job)
-            with _as_exceptions:
-                job.result = result = function(*args, **kwargs)
+            try:
+                for each in around:
+                    manager: Any = each(job)
+                    if hasattr(manager, "__exit__"):
+                        stack.enter_context(manager)
+                    elif hasattr(manager, "__aexit__"):
+                        stack.enter_context(Entered(manager, loop()))
+                    else:
+                        _refuse_manager(manager, each, job)
+                with _as_exceptions:
+                    job.result = result = function(*args, **kwargs)
+                _check_not_swallowed(job)
+            except BaseException as error:
+                if not is_wait(error):
+                    raise
+                waiting = error
+        if waiting is not None:
+            raise waiting
         return result
 
     return call
@@ -87,18 +103,27 @@ def surrounded(
 def _around_coroutine(function: Callable[..., Any], around: Iterable[Callable[..., Any]]) -> Callable[..., Any]:
     async def call_async(*args: Any, **kwargs: Any) -> Any:
         result = None  # the result if a middleware suppresses the exception
+        waiting = None
         job = current_job()
         async with AsyncExitStack() as stack:
-            for each in around:
-                manager: Any = each(job)
-                if hasattr(manager, "__aexit__"):
-                    await stack.enter_async_context(manager)
-                elif hasattr(manager, "__exit__"):
-                    stack.enter_context(manager)
-                else:
-                    raise _not_a_manager(manager, each, job)
-            with _as_exceptions:
-                job.result = result = await function(*args, **kwargs)
+            try:
+                for each in around:
+                    manager: Any = each(job)
+                    if hasattr(manager, "__aexit__"):
+                        await stack.enter_async_context(manager)
+                    elif hasattr(manager, "__exit__"):
+                        stack.enter_context(manager)
+                    else:
+                        _refuse_manager(manager, each, job)
+                with _as_exceptions:
+                    job.result = result = await function(*args, **kwargs)
+                _check_not_swallowed(job)
+            except BaseException as error:
+                if not is_wait(error):
+                    raise
+                waiting = error
+        if waiting is not None:
+            raise waiting
         return result
 
     return call_async

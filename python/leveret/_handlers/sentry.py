@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import sentry_sdk
 
 from leveret._base.errors import Reject, RetryAfter
+from leveret._base.waiting import is_final
 from leveret._tasks.middleware import Middleware
 
 if TYPE_CHECKING:
@@ -90,7 +91,7 @@ class Failures(Middleware):
             return True
         if isinstance(error, RetryAfter):
             return error.charged and job.last_attempt and not job.stopping
-        return job.last_attempt or self._policy.rejects(error)
+        return job.last_attempt or self._policy.rejects(error) or is_final(error)
 
 
 def _about(job: CurrentJob) -> dict[str, Any]:

@@ -33,7 +33,7 @@ R = TypeVar("R")
 C = TypeVar("C", covariant=True)  # noqa: PLC0105 - the name says what it is elsewhere
 
 JobState: TypeAlias = Literal[
-    "scheduled", "queued", "running", "succeeded", "dead", "expired", "cancelled", "pending", "unknown"
+    "scheduled", "queued", "running", "parked", "succeeded", "dead", "expired", "cancelled", "pending", "unknown"
 ]
 """The state of a job. `Job.state` explains each."""
 
@@ -134,6 +134,7 @@ class Job(Generic[C]):
 
         Returns:
             `scheduled`, `queued` or `running`. `running` means that a worker has received the job's message.
+            `parked` while it waits for a limit, its children, a value, or the end of a sleep.
             `succeeded`, `dead`, `expired` or `cancelled` after the job has finished.
             `pending` if it has not finished and the broker cannot tell more. RabbitMQ cannot, but a job is `running`
             there once its worker has reported it, which workers do every 5 s.
@@ -179,6 +180,7 @@ class Job(Generic[C]):
 
         If the job is running, its handler sees `current_job().cancelled` and decides what to do. The cancellation is
         stored when this returns. On RabbitMQ the job stays in its queue until a worker receives and drops it.
+        Children of the job are cancelled too, and theirs.
 
         Args:
             terminate: If the job is running, raise `JobCancelled` in its handler, and kill its process 5 seconds later
@@ -202,8 +204,33 @@ class Job(Generic[C]):
 
         return await asyncio.to_thread(self.cancel, terminate=terminate)
 
+    def tell(self, name: str, value: object = None) -> bool:
+        """Give the job a value that its handler gets from `current_job().receive(name)`, now or later.
+
+        The first value for a name wins. It is stored when this returns, as a result is, and has at most 1 MiB.
+
+        Returns:
+            False if the job has finished, and nothing was stored. A dead job still takes the value, for its replay.
+
+        Raises:
+            NotFound: If the broker has no trace of the job. Send it first.
+            TypeError, ValueError: If the name is invalid, or the value cannot be stored exactly.
+            Unsupported: If the broker cannot keep steps.
+        """
+        from leveret._jobs.telling import tell
+
+        return tell(*self._place, name, value)
+
+    async def tell_async(self, name: str, value: object = None) -> bool:
+        """Do what `tell` does, without blocking the event loop."""
+        import asyncio
+
+        return await asyncio.to_thread(self.tell, name, value)
+
     def progress(self) -> Progress | None:
         """Ask the broker for the latest `current_job().set_progress` of the job's handler. None if there is none.
+
+        For a job that has children and has set no progress itself, it is the share of them that have ended.
 
         On RabbitMQ only the program that sent the job gets it, and only if it did not turn off results. The first call
         may come too early there and return None.
@@ -214,7 +241,10 @@ class Job(Generic[C]):
         """
         told = self._outcomes.connection.client().progress(self._full_id)
         if not told:
-            return None
+            from leveret._jobs.telling import ended_children
+
+            ended, children = ended_children(*self._place)
+            return Progress(ended / children, f"{ended:,} of {children:,} children have ended") if children else None
         from msgspec import json
 
         fields = json.decode(told, type=dict[str, Any])

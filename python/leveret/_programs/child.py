@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from leveret._base.blocking import is_green
 from leveret._handlers.observers import flush
+from leveret._jobs.connection import Connection
 from leveret._programs.app_settings import Reporter, SettingsChanged, load_apps
 from leveret._programs.loading import is_app
 from leveret._tasks.publishing import connection_of
@@ -24,6 +25,7 @@ from leveret._tasks.task import Task
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from leveret._core import PoolChild
     from leveret._tasks.registry import AnyApp
 
 __all__ = ["command", "main"]
@@ -99,6 +101,20 @@ def _tell_of_schedules(arguments: argparse.Namespace, apps: Sequence[AnyApp]) ->
     say_so(arguments.schedules_to)
 
 
+def _agree_on_broker(child: PoolChild, apps: Sequence[AnyApp]) -> None:
+    """Tell the worker the URL of its apps, if they have the same."""
+    from leveret import _core
+
+    urls = sorted({connection_of(app).broker_url() for app in apps})
+    if len(urls) == 1:
+        child.tell("url", urls[0])
+        os.environ["LEVERET_URL"] = urls[0]  # for the producers of plugins
+    elif urls:  # the worker then uses the default, and steps must be kept where their jobs are
+        shared = Connection(_core.default_url(), publish_deadline=None, batch_bytes=None, linger=None, results=None)
+        for app in apps:
+            connection_of(app).of_worker = shared
+
+
 def _serve(arguments: argparse.Namespace) -> None:
     """Load everything, and run handlers until the worker ends."""
     from leveret import _core
@@ -139,10 +155,7 @@ def _serve(arguments: argparse.Namespace) -> None:
             arguments.log_level,
             arguments.log_format,
         )
-        urls = sorted({connection_of(app).broker_url() for app in apps})
-        if len(urls) == 1:
-            child.tell("url", urls[0])
-            os.environ["LEVERET_URL"] = urls[0]  # for the producers of plugins
+        _agree_on_broker(child, apps)
         for fact, queues in (
             ("ordered", ordered_queues(*apps)),
             ("ended", getattr(handlers, "ended_queues", ())),

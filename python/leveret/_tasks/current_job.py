@@ -1,16 +1,21 @@
-"""The job that a handler is running: its id, its deadline, its progress."""
+"""The job that a handler is running: its id, its deadline, its progress, its steps."""
+
+# ruff: noqa: ASYNC109 - a timeout here outlasts the coroutine
 
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 
 from leveret._base.job_ids import shown_id
+from leveret._tasks.children import MONTH, Children
 
 if TYPE_CHECKING:
-    from datetime import datetime
+    from collections.abc import Awaitable, Callable, Coroutine, Iterable
+    from datetime import datetime, timedelta
 
     from leveret._core import JobProbe
+    from leveret._tasks.steps import Steps
 
 __all__ = ["CurrentJob", "current_job"]
 
@@ -19,11 +24,31 @@ _ZONE = "leveret-zone"
 """`ZONE` of leveret._base.tick_ids, which would slow down `import leveret`."""
 
 _D = TypeVar("_D")
+_P = ParamSpec("_P")
+_R = TypeVar("_R")
+_C_co = TypeVar("_C_co", covariant=True)
 _RAISE: Any = object()
+
+if TYPE_CHECKING:
+
+    class _Call(Protocol[_C_co]):
+        """What `task.args(…)` returns, with the type that the task's function returns."""
+
+        def _returned(self) -> _C_co: ...
+
+    class _AnyCall(Protocol):
+        """An `Args`, which does not have that type."""
+
+        @property
+        def positional(self) -> tuple[Any, ...]: ...
 
 
 class CurrentJob:
     """The job that a handler is running.
+
+    After a wait, a retry or a kill, the handler runs again from its start. What `step`, `sleep`, `receive`, `start` and
+    `call` have kept under their names then returns immediately. All other code runs each time. A name has at most 255
+    bytes, and a run may use it once. These methods need memory, SQLite or PostgreSQL as the broker or as `results=`.
 
     Attributes:
         task: The name of its task.
@@ -41,6 +66,7 @@ class CurrentJob:
         "_headers_json",
         "_id",
         "_probe",
+        "_spec",
         "_zone",
         "args",
         "kwargs",
@@ -63,6 +89,7 @@ class CurrentJob:
         kwargs: dict[str, Any] | None = None,
         headers: bytes | None = None,
         last_attempt: bool = False,  # noqa: FBT001, FBT002 - the extension module calls it
+        spec: Any = None,
     ) -> None:
         """Called by `current_job`. Do not call it directly."""
         self._id = id
@@ -71,6 +98,7 @@ class CurrentJob:
         self.retry_count = retry_count
         self._deadline_ms = deadline_ms
         self._probe = probe
+        self._spec = spec
         self.args = args
         self.kwargs = {} if kwargs is None else kwargs
         self._headers_json = headers
@@ -158,6 +186,201 @@ class CurrentJob:
         told = json.encode({"progress": None if fraction is None else float(fraction), "text": text})
         self._probe.set_progress(told.decode())
 
+    # Steps
+
+    @property
+    def waiting(self) -> bool:
+        """Whether this run ends because the job has to wait. For middleware, which gets no exception then."""
+        steps = self._spec and self._probe.steps()
+        return bool(steps and steps.wait)
+
+    @property
+    def _steps(self) -> Steps:
+        """The steps of this run. The worker keeps them, because threads may have different objects for one job."""
+        if self._spec is None or not self._probe.running():
+            raise RuntimeError(f"cannot use the steps of {self!r}: only its Python handler can, while it runs")
+        if self._probe.steps() is None:
+            from leveret._tasks.steps import Steps
+
+            self._probe.set_steps(Steps(self, self._id, self._probe, self._spec))
+        steps: Steps = self._probe.steps()
+        return steps
+
+    def step(self, name: str, function: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+        """Call a function and keep its result. Later runs of the job get that result, and do not call the function.
+
+        The result is stored as that of a job is, by the function's return annotation. The first run gets the stored
+        value too. If the function raises, nothing is kept. If the worker is killed before the result is stored, the
+        function runs again. It may have steps itself, but must not wait.
+
+        Raises:
+            TypeError, ValueError: If the name is invalid or was used in this run, the result cannot be stored exactly,
+                or a limit is reached: 10,000 steps of 1 MiB, and 64 MiB together. The job is then dead without retries.
+            ResultMismatch: If the kept result does not fit the annotation any more. The job is dead too.
+            Unsupported: If the broker cannot keep steps. The function has not run.
+        """
+        steps = self._steps
+        result: _R = steps.blocking("step", steps.step, name, function, args, kwargs)
+        return result
+
+    @overload
+    async def step_async(
+        self, name: str, function: Callable[_P, Awaitable[_R]], /, *args: _P.args, **kwargs: _P.kwargs
+    ) -> _R: ...
+    @overload
+    async def step_async(self, name: str, function: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R: ...
+    async def step_async(self, name: str, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Do what `step` does, without blocking the event loop. A function that is not async runs in a thread.
+
+        Several steps may run at the same time. If one coroutine has to wait, the steps that others have begun finish
+        first.
+        """
+        steps = self._steps
+        return await steps.awaiting(steps.step_async, name, function, args, kwargs)
+
+    def sleep(self, name: str, time: float | timedelta | datetime, /) -> None:
+        """Wait without a thread: for seconds or a timedelta, or until a datetime with a time zone.
+
+        The first run decides when the sleep ends. Like each wait, it ends the run by raising `Waiting`.
+
+        Raises:
+            Unsupported: If the job's queue is ordered. Such jobs cannot wait.
+        """
+        steps = self._steps
+        steps.blocking("sleep", steps.sleep, name, time)
+
+    async def sleep_async(self, name: str, time: float | timedelta | datetime, /) -> None:
+        """Do what `sleep` does, without blocking the event loop."""
+        from leveret._tasks.child_jobs import in_thread
+
+        steps = self._steps
+        await steps.awaiting(in_thread, steps.sleep, name, time)
+
+    @overload
+    def receive(self, name: str, /, *, type: type[_R], timeout: float | timedelta = ...) -> _R: ...
+    @overload
+    def receive(self, name: str, /, *, type: type[_R], timeout: float | timedelta = ..., default: _D) -> _R | _D: ...
+    @overload
+    def receive(
+        self, name: str, /, *, type: Any = ..., timeout: float | timedelta = ..., default: Any = ...
+    ) -> Any: ...
+    def receive(
+        self,
+        name: str,
+        /,
+        *,
+        type: Any = Any,  # noqa: A002 - as in msgspec
+        timeout: float | timedelta = MONTH,
+        default: Any = _RAISE,
+    ) -> Any:
+        """Wait without a thread until some program calls `job.tell(name, value)`, and return the value.
+
+        Args:
+            name: The name of the value, which is also that of the step.
+            type: An annotation to which the value is converted. Without it the value keeps its own type.
+            timeout: Seconds or a timedelta, counted from when the job first had to wait here. By default 30 days.
+            default: What to return after the timeout. Later runs return it too, even if the value has come since.
+
+        Raises:
+            TimedOut: After the timeout, if there is no default. If the handler does not catch it, the job is dead.
+            ResultMismatch: If the value does not fit `type`. The job is dead too.
+        """
+        steps = self._steps
+        return steps.blocking("receive", steps.receive, name, type, timeout, () if default is _RAISE else (default,))
+
+    @overload
+    async def receive_async(self, name: str, /, *, type: type[_R], timeout: float | timedelta = ...) -> _R: ...
+    @overload
+    async def receive_async(
+        self, name: str, /, *, type: type[_R], timeout: float | timedelta = ..., default: _D
+    ) -> _R | _D: ...
+    @overload
+    async def receive_async(
+        self, name: str, /, *, type: Any = ..., timeout: float | timedelta = ..., default: Any = ...
+    ) -> Any: ...
+    async def receive_async(
+        self,
+        name: str,
+        /,
+        *,
+        type: Any = Any,  # noqa: A002 - as in msgspec
+        timeout: float | timedelta = MONTH,
+        default: Any = _RAISE,
+    ) -> Any:
+        """Do what `receive` does, without blocking the event loop."""
+        from leveret._tasks.child_jobs import in_thread
+
+        steps = self._steps
+        given = () if default is _RAISE else (default,)
+        return await steps.awaiting(in_thread, steps.receive, name, type, timeout, given)
+
+    @overload
+    def start(self, name: str, jobs: Iterable[_Call[Coroutine[Any, Any, _R]]], /) -> Children[_R]: ...
+    @overload
+    def start(self, name: str, jobs: Iterable[_Call[_R]], /) -> Children[_R]: ...
+    @overload
+    def start(self, name: str, jobs: Iterable[_AnyCall], /) -> Children[Any]: ...
+    def start(self, name: str, jobs: Iterable[Any], /) -> Children[Any]:
+        """Send jobs as children of this one: all or none, and once. It does not wait; `ends` and `results` do.
+
+        Cancelling this job cancels its children. If it finishes in another way, they go on. Their results are kept for
+        this job even with `ignore_result`, and they are never sent in a transaction.
+
+        Args:
+            name: The name of the step.
+            jobs: What `task.args(…)` or `task.options(…).args(…)` returns, of any tasks. The iterable may be longer
+                than memory. Later runs do not read it.
+
+        Raises:
+            TypeError, ValueError: As in `send`. Also if a task is ordered or has an idempotency key, or an unfinished
+                job has the id that was chosen for a child. No child was sent.
+        """
+        from leveret._tasks.child_jobs import start
+
+        steps = self._steps
+        return Children(steps.blocking("start", start, steps, name, jobs))
+
+    @overload
+    async def start_async(self, name: str, jobs: Iterable[_Call[Coroutine[Any, Any, _R]]], /) -> Children[_R]: ...
+    @overload
+    async def start_async(self, name: str, jobs: Iterable[_Call[_R]], /) -> Children[_R]: ...
+    @overload
+    async def start_async(self, name: str, jobs: Iterable[_AnyCall], /) -> Children[Any]: ...
+    async def start_async(self, name: str, jobs: Iterable[Any], /) -> Children[Any]:
+        """Do what `start` does, without blocking the event loop. Another thread reads `jobs`."""
+        from leveret._tasks.child_jobs import in_thread, start
+
+        steps = self._steps
+        return Children(await steps.awaiting(in_thread, start, steps, name, jobs))
+
+    @overload
+    def call(self, name: str, job: _Call[Coroutine[Any, Any, _R]], /, *, timeout: float | timedelta = ...) -> _R: ...
+    @overload
+    def call(self, name: str, job: _Call[_R], /, *, timeout: float | timedelta = ...) -> _R: ...
+    @overload
+    def call(self, name: str, job: _AnyCall, /, *, timeout: float | timedelta = ...) -> Any: ...
+    def call(self, name: str, job: Any, /, *, timeout: float | timedelta = MONTH) -> Any:
+        """Start one child, wait for it without a thread, and return its result. Raises as `Children.results`."""
+        from leveret._tasks.child_jobs import call
+
+        steps = self._steps
+        return steps.blocking("call", call, steps, name, job, timeout)
+
+    @overload
+    async def call_async(
+        self, name: str, job: _Call[Coroutine[Any, Any, _R]], /, *, timeout: float | timedelta = ...
+    ) -> _R: ...
+    @overload
+    async def call_async(self, name: str, job: _Call[_R], /, *, timeout: float | timedelta = ...) -> _R: ...
+    @overload
+    async def call_async(self, name: str, job: _AnyCall, /, *, timeout: float | timedelta = ...) -> Any: ...
+    async def call_async(self, name: str, job: Any, /, *, timeout: float | timedelta = MONTH) -> Any:
+        """Do what `call` does, without blocking the event loop."""
+        from leveret._tasks.child_jobs import call, in_thread
+
+        steps = self._steps
+        return await steps.awaiting(in_thread, call, steps, name, job, timeout)
+
     def __repr__(self) -> str:
         """Return the task and the id."""
         return f"<CurrentJob {self.task} {self.id}>"
@@ -192,7 +415,7 @@ def current_job(default: Any = _RAISE, /) -> Any:
             return default
         raise RuntimeError(
             "cannot get the current job: this code was not called by a worker; pass what it needs as arguments, or "
-            "write current_job(None) to get None here"
+            "write current_job(None) to get None here; to test a task with steps, send it in a leveret.testing.Engine"
         )
     job = CurrentJob(*facts)
     current.set(job)

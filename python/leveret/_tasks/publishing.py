@@ -182,6 +182,8 @@ class SendingConnection(Connection):
     """The jobs that were sent one by one."""
     middleware: tuple[Any, ...] = ()
     """The app's middleware, which runs around each job."""
+    of_worker: Connection | None = None
+    """The connection to the broker from which this process's worker takes jobs, if it may not be the app's."""
 
     def _begin(self) -> None:
         super()._begin()

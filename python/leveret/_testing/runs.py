@@ -17,12 +17,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
-from leveret._base.job_ids import shown_id
+from leveret._base.job_ids import shown_id, split_id
 from leveret._handlers.ended_hooks import ENDED_TASK
 from leveret._handlers.handler import REJECTED, RETRY_AFTER
+from leveret._jobs.steps_format import sent_children
 from leveret._tasks.current_job import current, current_job
+from leveret._tasks.publishing import connection_of
 from leveret._types.reference_codec import split_lines
-from leveret.errors import JobDead, Reject, RetryAfter
+from leveret.errors import JobDead, Reject, RetryAfter, Waiting
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
 
     from leveret._core import Client, PendingJob, TestWorker
     from leveret._handlers.handler import Handler, Verdict
+    from leveret._tasks.steps import Wait
     from leveret._testing.sent import Sent
 
 __all__ = ["MOST_RETRIES", "Runs"]
@@ -42,7 +45,7 @@ _MOST_THREADS = 100
 """While this many coroutines wait for their sends, the jobs of further ones run after their sends."""
 _OF_CALL = ""
 """In place of a job id, for an error that `run_until_idle` or `advance` raises."""
-_MEANT_FOR_JOBS = (Exception, Reject, RetryAfter, SystemExit, GeneratorExit, asyncio.CancelledError)
+_MEANT_FOR_JOBS = (Exception, Reject, RetryAfter, Waiting, SystemExit, GeneratorExit, asyncio.CancelledError)
 
 
 class _Run:
@@ -102,12 +105,21 @@ class _EagerClient:
     """The app's connection in eager mode. Each job runs before the call that sent it returns."""
 
     def __init__(self, client: Client, runs: Runs) -> None:
-        self._client = client
+        self.__wrapped__ = client
         self._runs = runs
+
+    def tell(self, job: str, name: str, value: bytes) -> None:
+        """Keep a value for a job, and let the job go on."""
+
+        def tell() -> tuple[str, int, int]:
+            self.__wrapped__.tell(job, name, value)
+            return *split_id(job), 1
+
+        self._runs.send(tell, tells=True)
 
     def __getattr__(self, name: str) -> Any:
         """Return an attribute of the connection. Methods that send also run the jobs."""
-        found = getattr(self._client, name)
+        found = getattr(self.__wrapped__, name)
         if not name.startswith("send") or name.endswith("soon"):
             return found
 
@@ -136,6 +148,8 @@ class Runs:
         self._asked: Counter[str] = Counter()
         self._turns: dict[str, threading.Lock] = {}
         """By message id."""
+        self._parents: dict[str, str] = {}
+        """In eager mode, by the ids of children. Their errors are for their parents, not for a send."""
 
     def start(self, worker: TestWorker, sent: Sent) -> None:
         """Begin to run jobs."""
@@ -197,8 +211,11 @@ class Runs:
         """Return a connection whose sends run their jobs."""
         return _EagerClient(client, self)
 
-    def send(self, publish: Callable[[], T]) -> T:
-        """Call a function of the core that sends, run its jobs, and raise the first error of their last attempts."""
+    def send(self, publish: Callable[[], T], *, tells: bool = False) -> T:
+        """Call a function of the core that sends, run its jobs, and raise the first error of their last attempts.
+
+        A function that `tells` a job something answers as if it had sent that job.
+        """
         with self._run() as parts:
             answer = publish()
             if parts is None:
@@ -208,9 +225,11 @@ class Runs:
             with self._changed:
                 for message, lines in _lines(answer):
                     jobs = [shown_id(f"{message}/{line}") for line in lines]
-                    run.jobs += jobs
-                    if jobs and (delay := sent.delay_ms(message)):
-                        self._due[jobs[0]] = worker.wall() + delay
+                    run.jobs += self._with_parents(jobs[0]) if tells else jobs
+                    if jobs and not tells:
+                        self._parents.pop(jobs[0], None)  # a chosen id may be used again
+                        if delay := sent.delay_ms(message):
+                            self._due[jobs[0]] = worker.wall() + delay
                 # The parent's send finishes the jobs that this one cannot, such as those of its ordering key.
                 if parent is not None:
                     self._left.setdefault(parent.id, []).extend(run.jobs)
@@ -218,10 +237,17 @@ class Runs:
                 return answer
             self._work(run, partial(self._finish, run, worker))
             sent.warn_of_jobs_left()
-            errors = [self._errors.pop(job) for job in run.jobs if job in self._errors]
+            errors = [self._errors.pop(job) for job in run.jobs if job in self._errors and job not in self._parents]
             if errors:
                 raise errors[0]
             return answer
+
+    def _with_parents(self, job: str) -> list[str]:
+        """Return a job, its parent, and so on."""
+        found = [job]
+        while (parent := self._parents.get(found[-1])) is not None and parent not in found:
+            found.append(parent)
+        return found
 
     async def send_async(self, send: Callable[[], T]) -> T:
         """Call a function that sends eagerly. It blocks the caller's event loop, unless jobs need that loop."""
@@ -295,14 +321,34 @@ class Runs:
         turn.acquire()
         spawn(coroutine, context, _InTurn(pending, turn))
 
+    def _follow(self, handler: Handler, job: str, wait: Wait) -> None:
+        """Let an eager send move the clock past its job's sleep, and finish the children for which the job waits."""
+        if not self._eager:
+            return
+        with self._changed:
+            if wait.gate == wait.steps:
+                self._due[job] = wait.due
+            elif wait.gate.startswith("ends ") and self._started is not None:
+                worker, sent = self._started
+                client = connection_of(handler.spec.app).client()
+                for message in sent_children(client, wait.gate.removeprefix("ends ")):
+                    children = [shown_id(f"{message.root}/{line + 1}") for line in range(message.jobs)]
+                    self._parents |= dict.fromkeys(children, job)
+                    self._left.setdefault(job, []).extend(children)
+                    if delay := sent.delay_ms(message.root):
+                        self._due[children[0]] = worker.wall() + delay
+
     def judge(self, handler: Handler, error: BaseException, verdict: Verdict, last_attempt: bool) -> Verdict:  # noqa: FBT001 - of Handler
         """Note the exception of an attempt, and return the verdict on its job."""
         thread = self._thread
         running = current.get(None)
         job, thread.failed = thread.failed or ("" if running is None else running.id), None
+        outcome, text, delay, following = verdict
+        if following is not None and len(following) == 3:  # noqa: PLR2004 - the third is a wait
+            self._follow(handler, job, following[2])
+            return verdict
         if thread.runs and not isinstance(error, _MEANT_FOR_JOBS):
             thread.runs[-1].interruption = error
-        outcome, text, delay, following = verdict
         asked = isinstance(error, RetryAfter) and outcome == RETRY_AFTER
         charged = following is None or following[0]
         if asked and not charged and (self._eager or delay == 0):

@@ -34,6 +34,7 @@ class Message(NamedTuple):
 
 class _Line(msgspec.Struct):
     task: str = ""
+    id: str = ""
 
 
 class Sent:
@@ -56,6 +57,9 @@ class Sent:
         for message in map(Message._make, () if client is None else client.take_recorded()):
             self._messages.append(message)
             self._delays[message.id] = message.delay_ms
+            if b'"id_since"' in message.lines:  # a job with a chosen id is known by that, and not by its message
+                chosen = msgspec.json.decode(message.lines.partition(b"\n")[0], type=_Line).id
+                self._delays[chosen.removesuffix("/1")] = message.delay_ms
 
     def messages(self) -> list[Message]:
         """Return all messages in order."""

@@ -1,0 +1,59 @@
+/// What leveret.CurrentJob asks and tells the worker while an attempt runs.
+#pragma once
+
+#include <atomic>
+#include <memory>
+#include <optional>
+#include <string>
+#include <tuple>
+#include <utility>
+
+#include "bindings.hpp"
+#include "handlers/job_control.hpp"
+#include "message/gates.hpp"
+
+namespace leveret::bindings {
+
+/// Tells whether the worker is stopping, as long as the job runs. The job's frame and a Python object share it.
+/// Destroyed with the GIL.
+struct stop_flag {
+  std::atomic<const std::atomic<bool>*> stopping{nullptr};
+  core::job_control* control = nullptr;  // may be null; only read while `stopping` is set
+  std::string id;
+  core::unix_ms id_since = 0;
+  std::string reply;
+  std::string message_id;
+  std::optional<core::unix_ms> first_since;  // none for a foreign object, whose id changes with its message
+  nb::object steps;  // the attempt's leveret._tasks.steps.Steps, from its first step until the handler has ended
+};
+
+class job_probe {
+ public:
+  explicit job_probe(std::shared_ptr<stop_flag> flag) : flag_(std::move(flag)) {}
+  [[nodiscard]] bool stopping() const noexcept {
+    const std::atomic<bool>* stopping = flag_->stopping.load(std::memory_order_acquire);
+    return stopping != nullptr && stopping->load(std::memory_order_relaxed);
+  }
+  [[nodiscard]] bool cancelled() const {
+    return running() && flag_->control != nullptr && flag_->control->is_cancelled(flag_->id, flag_->id_since);
+  }
+  void set_progress(const std::string& body) const {
+    if (running() && flag_->control != nullptr) flag_->control->progress(flag_->id, flag_->reply, body);
+  }
+  [[nodiscard]] std::optional<std::tuple<std::string, core::unix_ms, core::unix_ms>> use_steps() const {
+    if (!running() || !flag_->first_since) return std::nullopt;
+    const std::string gate = core::steps_gate(flag_->id, *flag_->first_since);
+    if (flag_->control != nullptr) flag_->control->has_steps(flag_->message_id, flag_->id, gate);
+    return std::tuple(gate, *flag_->first_since, flag_->id_since);
+  }
+  [[nodiscard]] nb::object steps() const { return flag_->steps.is_valid() ? flag_->steps : nb::none(); }
+  void set_steps(nb::object steps) const {
+    if (running() && !flag_->steps.is_valid()) flag_->steps = std::move(steps);
+  }
+  [[nodiscard]] bool running() const noexcept { return flag_->stopping.load(std::memory_order_acquire) != nullptr; }
+
+ private:
+  std::shared_ptr<stop_flag> flag_;
+};
+
+}  // namespace leveret::bindings

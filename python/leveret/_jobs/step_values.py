@@ -1,0 +1,99 @@
+"""The results of steps, and values that jobs are told. They are written and read as the results of jobs are."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from leveret import _core
+from leveret._jobs.steps_format import Step, read_step
+from leveret._types.annotations import hints_of
+from leveret._types.decoding import decode_hook, mismatch, readable
+from leveret._types.describing import describer_of
+from leveret._types.encoding import to_builtins
+from leveret._types.equality import is_same
+from leveret._types.objects import MOST_CLASSES
+from leveret._types.shapes import shape_of
+from leveret._types.signature import is_hashable
+from leveret._types.type_tags import restore
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = ["LARGEST_VALUE", "Codec", "codec_of", "returned_by"]
+
+LARGEST_VALUE = 1 << 20
+"""The most bytes of a value as JSON, with its type."""
+_FRAME = len(b'{"result":}')
+
+
+class Codec:
+    """Writes and reads values of one annotation. Thread-safe."""
+
+    def __init__(self, annotation: Any) -> None:
+        """Create it. With an annotation that msgspec cannot read, values keep the types that they have."""
+        try:
+            self._decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(readable(annotation), dec_hook=decode_hook)
+        except Exception:  # noqa: BLE001 - resolving annotations runs any code
+            annotation, self._decoder = Any, msgspec.json.Decoder()
+        self._describer = describer_of(annotation, result=True)
+        self._shape = shape_of(annotation)
+
+    def write(self, value: Any) -> tuple[bytes, Any]:
+        """Return a value as a JSON object with `result`, and what `read` makes of that.
+
+        Raises:
+            TypeError, ValueError: If it is too large, or would not be read as an equal value.
+        """
+        data = _core.encode_result(value, self._describer, to_builtins)
+        if len(data) - _FRAME > LARGEST_VALUE:
+            raise ValueError(
+                f"the value has {len(data) - _FRAME:,} bytes as JSON, and at most {LARGEST_VALUE:,} are kept; store "
+                "it elsewhere, and pass where it is"
+            )
+        back = self.read(read_step(data))
+        if not (is_same(value, back, only_fields=True) or _is_equal(value, back)):
+            raise TypeError(
+                f"the value, of type {type(value).__name__}, would come back as a different one, of type "
+                f"{type(back).__name__}; correct the annotation or the value"
+            )
+        return data, back
+
+    def read(self, kept: Step) -> Any:
+        """Return a kept value. Raises TypeError if it does not fit the annotation."""
+        if kept.value_type is not None:
+            with suppress(Exception):  # then only the JSON counts, as for the result of a job
+                return restore(msgspec.json.decode(kept.result), kept.value_type, self._shape)
+        try:
+            return self._decoder.decode(kept.result)
+        except Exception as error:  # noqa: BLE001 - a type's own code may raise anything
+            path, text = mismatch(error)
+            raise TypeError(f"value{path}: {text}; correct the annotation or the value") from None
+
+
+def _is_equal(one: Any, other: Any) -> bool:
+    with suppress(Exception):  # a type's own `==` may raise anything
+        return bool(one == other)
+    return False
+
+
+@lru_cache(MOST_CLASSES)
+def _known_codec(annotation: Any) -> Codec:
+    return Codec(annotation)
+
+
+def codec_of(annotation: Any) -> Codec:
+    """Return the codec of an annotation."""
+    return _known_codec(annotation) if is_hashable(annotation) else Codec(annotation)
+
+
+def returned_by(function: Callable[..., Any]) -> Any:
+    """Return the annotation of what a function returns. Any if it has none, or promises no value."""
+    inner: Any = function
+    while issubclass(type(inner), partial):
+        inner = inner.func
+    returns = hints_of(inner).get("return")
+    return Any if returns is None or returns is type(None) or isinstance(returns, str) else returns

@@ -1,0 +1,124 @@
+"""What the gates of a job contain. Handlers write it, and the command line and the dashboard read it.
+
+src/message/gates.hpp lists the gates. That of a job's steps has these entries, whose values are JSON objects:
+
+| key | value |
+| --- | --- |
+| `step NAME` | a `Step` |
+| `until N NAME` | `until`: the deadline of a run's N-th wait for a value or for children, counted from 1 |
+| `ended N NAME` | `timed_out`: whether children were unfinished when a run first found that deadline passed |
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
+
+import msgspec
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from leveret._core import Client
+
+__all__ = [
+    "ENDED",
+    "STEP",
+    "UNTIL",
+    "Gate",
+    "Kind",
+    "SentChildren",
+    "Step",
+    "check_name",
+    "entries",
+    "last_gates",
+    "read_step",
+    "sent_children",
+]
+
+STEP = "step "
+UNTIL = "until "
+ENDED = "ended "
+_LONGEST_NAME = 255
+"""In bytes."""
+
+Kind: TypeAlias = Literal["step", "sleep", "receive", "start"]
+"""The method that has kept a step. `call` keeps a `start`."""
+
+
+class Step(msgspec.Struct, omit_defaults=True):
+    """The value of an entry. The entries `until` and `ended`, and values that were told, have no kind."""
+
+    kind: str = ""
+    result: msgspec.Raw = msgspec.Raw()
+    """What a function has returned or a job was told, as JSON."""
+    value_type: Any = None
+    """The Python type of `result` if JSON does not have it, as for the result of a job."""
+    timed_out: bool = False
+    until: int = 0
+    """When a sleep or a wait ends, in milliseconds since 1970."""
+    group: str = ""
+    """Names the gates of the children. Empty if there are none."""
+    children: int = 0
+
+
+read_step = msgspec.json.Decoder(Step).decode
+
+
+class Gate(NamedTuple):
+    """The first fields of what `Client.read_gates` returns."""
+
+    name: str
+    job: str
+    owner: str
+    entries: int
+    failed: int
+    sealed: bool
+    most: int
+
+
+class SentChildren(NamedTuple):
+    """One message of children. Their ids are `root/1` to `root/jobs`."""
+
+    root: str
+    jobs: int
+    queue: str
+    task: str
+
+
+def check_name(name: object, doing: str) -> None:
+    """Raise TypeError or ValueError if this cannot name a step. `doing` is for the message."""
+    if not isinstance(name, str):
+        raise TypeError(f"cannot {doing}: the first argument must be a name, as str, not {type(name).__name__}")
+    is_text = not any(each < " " or "\ud800" <= each <= "\udfff" for each in name[:_LONGEST_NAME])
+    if not (is_text and 0 < len(name.encode(errors="replace")) <= _LONGEST_NAME):
+        raise ValueError(
+            f"cannot {doing} {name[:50]!r}: a name must have 1 to {_LONGEST_NAME} bytes of text without control "
+            "characters; use a number or a hash in place of data"
+        )
+
+
+def entries(client: Client, gate: str, first: str = "") -> Iterator[tuple[str, bytes, bool, int]]:
+    """Yield key, value, whether it is a failure, and time of a gate's entries from the key `first` on."""
+    page, more = client.read_entries(gate, first=first)
+    yield from page
+    while more:
+        last = page[-1][0]
+        page, more = client.read_entries(gate, first=last + "\x01")  # keys have no byte below that
+        yield from page
+
+
+def sent_children(client: Client, group: str) -> Iterator[SentChildren]:
+    """Yield the messages of a group in the order of the children."""
+    for _, value, _, _ in entries(client, f"sent {group}"):
+        root, jobs, queue, task = value.decode().split(" ", 3)
+        yield SentChildren(root, int(jobs), queue, task)
+
+
+def last_gates(client: Client, job: str) -> tuple[Gate | None, list[Gate]]:
+    """Return the gate with the steps of the last job that had this id and steps, and those with its children's ends."""
+    gates = [Gate(*each[:7]) for each in client.read_gates(jobs=[job])]
+    of_steps = [each for each in gates if each.name.startswith("job ")]
+    if not of_steps:
+        return None, []
+    steps = max(of_steps, key=lambda gate: int(gate.name.rpartition(" ")[2]))
+    return steps, [each for each in gates if each.owner == steps.name and each.name.startswith("ends ")]

@@ -1,0 +1,402 @@
+"""The steps of one run of a job, and its waits. `CurrentJob` describes them for users."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import sys
+import threading
+from contextlib import contextmanager
+from contextvars import ContextVar
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+
+import msgspec
+
+from leveret._base.blocking import new_lock, warn_of_blocking
+from leveret._base.clock import now
+from leveret._base.durations import duration, milliseconds, moment
+from leveret._base.errors import ResultMismatch, TimedOut, Unsupported, Waiting
+from leveret._base.waiting import final, is_wait
+from leveret._jobs.step_values import codec_of, returned_by
+from leveret._jobs.steps_format import STEP, UNTIL, Step, check_name, entries, read_step
+from leveret._tasks.publishing import connection_of
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Generator
+    from datetime import timedelta
+
+    from leveret._core import Client, JobProbe
+    from leveret._jobs.step_values import Codec
+    from leveret._jobs.steps_format import Kind
+
+__all__ = ["Steps", "Wait"]
+
+T = TypeVar("T")
+
+_MOST_STEPS = 10_000
+"""Of a job. It may also have that many deadlines of waits."""
+_MOST_BYTES = 64 << 20
+_DOING = {"step": "run the step", "sleep": "sleep", "receive": "receive", "start": "start the children"}
+
+_inside: ContextVar[str | None] = ContextVar("leveret.step", default=None)
+"""The name of the step whose function runs."""
+
+
+class Wait(NamedTuple):
+    """What a job waits for: `job_wait` of src/message/gates.hpp, as `bindings/handlers.cpp` reads it."""
+
+    steps: str
+    gate: str
+    entries: int
+    first: str
+    behind: str
+    due: int
+
+
+def _caller() -> object:
+    """Return the asyncio task or the thread that calls."""
+    task = asyncio.current_task() if asyncio._get_running_loop() else None  # noqa: SLF001 - documented
+    return task or threading.current_thread()
+
+
+class Steps:
+    """The steps of one run. Thread-safe.
+
+    Its methods block. `blocking` and `awaiting` call them for a handler, and know whether the job is waiting already.
+    """
+
+    def __init__(self, job: Any, full_id: str, probe: JobProbe, spec: Any) -> None:
+        """Create it for a `CurrentJob` and the `Spec` of its task. Raises Unsupported if the job cannot have steps."""
+        used = probe.use_steps() if spec.app is not None else None
+        if used is None:
+            raise final(
+                Unsupported(
+                    f'cannot keep steps for this job of "{job.task}": it was not sent as a job of a task, so it has no '
+                    "lasting id; let the handler send a job that has the steps"
+                )
+            )
+        self.job = job
+        self.id = full_id
+        self.app = spec.app
+        self.gate, self._first_since, self.since = used
+        self.connection = connection_of(spec.app).of_worker or connection_of(spec.app)
+        self.advanced = False
+        """Whether this run has kept a new step."""
+        self.wait: Wait | None = None
+        """Of the waits that have reached the handler, the one that is due first."""
+        self.caught: set[str] = set()
+        """The gates of children whose failure the handler has got as an exception."""
+        self._probe = probe
+        self._typed: bool = spec.typed
+        self._lock = new_lock()
+        self._kept: dict[str, bytes] | None = None
+        self._counts = {STEP: 0, UNTIL: 0}
+        self._bytes = 0
+        self._names: set[str] = set()
+        self._waiting: Waiting | None = None
+        self._stopped: set[object] = set()
+        """The threads and asyncio tasks in which `Waiting` was raised."""
+        self._busy: set[asyncio.Future[None]] = set()
+        """One for each call of `awaiting` that is at work."""
+
+    # Calls of the handler
+
+    def blocking(self, method: str, operation: Callable[..., T], *args: Any) -> T:
+        """Call an operation for the method of this name."""
+        warn_of_blocking(method)
+        self._check_going()
+        try:
+            return operation(*args)
+        except Waiting as waiting:
+            self._stop(waiting)
+            raise
+
+    async def awaiting(self, operation: Callable[..., Awaitable[T]], *args: Any) -> T:
+        """Await an operation. If it has to wait, other operations finish first, so that their steps are kept."""
+        self._check_going()
+        loop = asyncio.get_running_loop()
+        done: asyncio.Future[None] = loop.create_future()
+        self._busy.add(done)
+        try:
+            return await operation(*args)
+        except Waiting as raised:
+            waiting = raised
+        finally:
+            self._busy.discard(done)
+            done.set_result(None)
+        # A step around this call is among them, and cannot finish first.
+        while _inside.get() is None and (others := [each for each in self._busy.copy() if each.get_loop() is loop]):
+            await asyncio.wait(others)
+        self._stop(waiting)
+        raise waiting
+
+    def _stop(self, waiting: Waiting) -> None:
+        wait: Wait = waiting.args[1]
+        with self._lock:
+            self._stopped.add(_caller())
+            if self.wait is None or wait.due < self.wait.due:
+                self.wait, self._waiting = wait, waiting
+
+    def _check_going(self) -> None:
+        """Raise if the run is over. A step in a `finally` block does not run for a wait, but in a later run."""
+        if self._waiting is not None:
+            error = self.swallowed() if _caller() in self._stopped and not is_wait(sys.exception()) else None
+            raise error or Waiting(*self._waiting.args)
+        if not self._probe.running():
+            raise RuntimeError(f"cannot use the steps of {self.job!r}: its handler has ended; use them before that")
+
+    def swallowed(self) -> RuntimeError | None:
+        """Return the error for a handler that goes on although its job has to wait. None if it need not wait."""
+        if self._waiting is None:
+            return None
+        error = RuntimeError(
+            f'the handler of "{self.job.task}" has caught leveret.Waiting and gone on, although {self._waiting}; raise '
+            "it again, or catch only Exception"
+        )
+        error.__cause__ = self._waiting
+        return error
+
+    # Entries
+
+    @property
+    def client(self) -> Client:
+        """The connection to the worker's broker."""
+        return self.connection.client()
+
+    def find(self, key: str) -> Step | None:
+        """Return an entry. The first call reads all of them, and raises Unsupported if the broker keeps none."""
+        with self._lock:
+            if self._kept is None:
+                try:
+                    kept = {key: value for key, value, _, _ in entries(self.client, self.gate)}
+                except Unsupported as error:
+                    raise final(error) from None
+                self._counts = {prefix: sum(key.startswith(prefix) for key in kept) for prefix in self._counts}
+                self._bytes = sum(map(len, kept.values()))
+                self._kept = kept
+            value = self._kept.get(key)
+        return None if value is None else read_step(value)
+
+    def begin(self, kind: Kind, name: str) -> Step | None:
+        """Return the step of this name if it is kept. Otherwise make sure that there is room for it."""
+        try:
+            check_name(name, _DOING[kind])
+        except (TypeError, ValueError) as error:
+            raise final(error) from None
+        kept = self.find(STEP + name)
+        self._close_caught()
+        with self._lock:
+            if name in self._names:
+                raise self.refusal(
+                    kind, name, f'this run has used that name already; give each step its own, such as f"{name} {{n}}"'
+                )
+            self._names.add(name)
+        if kept is None:
+            self._reserve(STEP, kind, name)
+            self._add_bytes(kind, name, 0)
+        return kept and self._of_kind(kept, kind, name)
+
+    def forget(self, name: str) -> None:
+        """Undo `begin` for a step that has failed, so that the handler may try it again."""
+        with self._lock:
+            self._names.discard(name)
+            self._counts[STEP] -= 1
+
+    def _close_caught(self) -> None:
+        """Make failures of children last, because the handler goes on after them. A replay must not change its way."""
+        for gate in self.caught.copy():
+            self.client.seal_gate(gate)
+            self.caught.discard(gate)
+
+    def refusal(self, kind: Kind, name: str, why: str, error: type[Exception] = ValueError) -> Exception:
+        """Return an error that no retry can change."""
+        return final(error(f'cannot {_DOING[kind]} "{name}" of "{self.job.task}": {why}'))
+
+    def _of_kind(self, kept: Step, kind: Kind, name: str) -> Step:
+        if kept.kind != kind:
+            raise self.refusal(kind, name, f"an earlier run has used that name for job.{kept.kind}; choose another")
+        return kept
+
+    def _reserve(self, prefix: str, kind: Kind, name: str) -> None:
+        with self._lock:
+            if self._counts[prefix] >= _MOST_STEPS:
+                what = "steps" if prefix == STEP else "waits"
+                raise self.refusal(kind, name, f"a job has at most {_MOST_STEPS:,} {what}; go on in a new job")
+            self._counts[prefix] += 1
+
+    def _add_bytes(self, kind: Kind, name: str, size: int) -> None:
+        with self._lock:
+            if self._bytes + max(size, 1) > _MOST_BYTES:
+                raise self.refusal(
+                    kind,
+                    name,
+                    f"the steps of a job have at most {_MOST_BYTES >> 20} MiB together; store large values elsewhere, "
+                    "or go on in a new job",
+                )
+            self._bytes += size
+
+    def keep(self, key: str, value: Step) -> Step:
+        """Keep an entry, and return the one that was stored first."""
+        data = msgspec.json.encode(value)
+        return read_step(self.client.keep_entry(self.gate, self.id, key, data) or data)
+
+    def _keep_step(self, kind: Kind, name: str, members: bytes) -> Step | None:
+        """Keep a JSON object as a step. Return the step of another run if that was first."""
+        data = b'{"kind":"%s",%s' % (kind.encode(), members[1:])
+        self._add_bytes(kind, name, len(data))
+        earlier = self.client.keep_entry(self.gate, self.id, STEP + name, data)
+        self.advance()
+        return None if earlier is None else self._of_kind(read_step(earlier), kind, name)
+
+    def advance(self) -> None:
+        """Note that this run has kept a new step, so that its failure does not count."""
+        self.advanced = True
+        self.job.last_attempt = False
+
+    def _value(self, kind: Kind, name: str, kept: Step, codec: Codec) -> Any:
+        try:
+            return codec.read(kept)
+        except TypeError as error:
+            raise self.refusal(kind, name, f"what is kept has another type: {error}", ResultMismatch) from None
+
+    # Steps
+
+    def _codec(self, name: str, function: Callable[..., Any]) -> Codec:
+        if not callable(function):
+            why = f'it needs a function, not {type(function).__name__}; write job.step("{name}", function, argument)'
+            raise self.refusal("step", name, why, TypeError)
+        return codec_of(returned_by(function) if self._typed else Any)
+
+    @contextmanager
+    def _running(self, name: str) -> Generator[None]:
+        token = _inside.set(name)
+        try:
+            yield
+        except BaseException:
+            self.forget(name)
+            raise
+        finally:
+            _inside.reset(token)
+
+    def _finish(self, name: str, value: Any, codec: Codec) -> Any:
+        try:
+            data, back = codec.write(value)
+        except (TypeError, ValueError) as error:
+            kind = TypeError if isinstance(error, TypeError) else ValueError
+            raise self.refusal("step", name, f"its result cannot be kept: {error}", kind) from None
+        earlier = self._keep_step("step", name, data)
+        return back if earlier is None else self._value("step", name, earlier, codec)
+
+    def step(self, name: str, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Do what `CurrentJob.step` describes."""
+        kept = self.begin("step", name)
+        codec = self._codec(name, function)
+        if kept is not None:
+            return self._value("step", name, kept, codec)
+        with self._running(name):
+            value = function(*args, **kwargs)
+        if inspect.iscoroutine(value):
+            value.close()
+            raise self.refusal("step", name, "its function is async; write: await job.step_async(…)", TypeError)
+        return self._finish(name, value, codec)
+
+    async def step_async(
+        self, name: str, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Any:
+        """Do what `CurrentJob.step_async` describes."""
+        if self._kept is None or self.caught:
+            kept = await asyncio.to_thread(self.begin, "step", name)
+        else:
+            kept = self.begin("step", name)
+        codec = self._codec(name, function)
+        if kept is not None:
+            return self._value("step", name, kept, codec)
+        with self._running(name):
+            if inspect.iscoroutinefunction(function):
+                value = function(*args, **kwargs)
+            else:
+                value = await asyncio.to_thread(function, *args, **kwargs)
+            if inspect.isawaitable(value):
+                value = await value
+        return await asyncio.to_thread(self._finish, name, value, codec)
+
+    # Waits
+
+    def check_may_wait(self, doing: str) -> None:
+        """Raise if the job cannot wait here, whether or not it would have to."""
+        _, found, shard = self.job.queue.rpartition(".ordered.")
+        if found and shard.isdigit():
+            raise final(
+                Unsupported(
+                    f'cannot {doing} in "{self.job.task}": its queue is ordered, so later jobs would wait behind this '
+                    "one; send a job of another task that waits"
+                )
+            )
+        if (step := _inside.get()) is not None:
+            raise final(
+                RuntimeError(
+                    f'cannot {doing} inside the step "{step}": its function would run again after the wait; move the '
+                    "wait out of the step"
+                )
+            )
+
+    def waiting(self, why: str, due: int, gate: str = "", count: int = 0, keys: tuple[str, str] = ("", "")) -> Waiting:
+        """Return the exception that parks the job until `due`, or until a gate has `count` entries or one of `keys`."""
+        return Waiting(f"the job waits {why}", Wait(self.gate, gate or self.gate, count, *keys, due))
+
+    def deadline(self, kind: Kind, name: str, number: int, timeout: int) -> int:
+        """Return when a wait times out. It is kept when the job first has to wait."""
+        key = f"{UNTIL}{number} {name}"
+        kept = self.find(key)
+        if kept is None:
+            self._reserve(UNTIL, kind, name)
+            kept = self.keep(key, Step(until=now() + timeout))
+        return kept.until
+
+    def sleep(self, name: str, time: float | timedelta | datetime) -> None:
+        """Do what `CurrentJob.sleep` describes."""
+        self.check_may_wait("sleep")
+        kept = self.begin("sleep", name)
+        if kept is None:  # only now, because a later run may compute a negative time
+            try:
+                until = moment(time, "time") if isinstance(time, datetime) else now() + milliseconds(time, "time")
+            except (TypeError, ValueError) as error:
+                raise self.refusal("sleep", name, str(error), type(error)) from None
+            kept = self._keep_step("sleep", name, b'{"until":%d}' % until) or Step(until=until)
+        if now() < kept.until:
+            raise self.waiting(f'for the end of the sleep "{name}"', kept.until)
+
+    def timeout_of(self, kind: Kind, name: str, number: int, timeout: float | timedelta) -> int:
+        """Return a timeout in milliseconds. 0 if the deadline is kept: a later run may compute a negative one."""
+        try:
+            return 0 if self.find(f"{UNTIL}{number} {name}") else milliseconds(timeout, "timeout")
+        except (TypeError, ValueError) as error:
+            raise self.refusal(kind, name, str(error), type(error)) from None
+
+    def receive(self, name: str, annotation: Any, timeout: float | timedelta, default: tuple[Any, ...]) -> Any:
+        """Do what `CurrentJob.receive` describes. `default` is empty, or has the one value."""
+        self.check_may_wait("receive")
+        kept = self.begin("receive", name)
+        if kept is None:
+            members = self._told(name, self.timeout_of("receive", name, 1, timeout))
+            kept = self._keep_step("receive", name, members) or read_step(members)
+        if not kept.timed_out:
+            return self._value("receive", name, kept, codec_of(annotation))
+        if default:
+            return default[0]
+        why = "nobody has told it in time; pass default=… to go on without it, or give new jobs a longer timeout"
+        raise self.refusal("receive", name, why, TimedOut)
+
+    def _told(self, name: str, timeout: int) -> bytes:
+        """Return what the job was told, or that the time is over, as a JSON object. Otherwise raise `Waiting`."""
+        gate = f"told {self.id}"
+        first, behind = f"{name}\n{self._first_since:015}", f"{name}\x0b"
+        for key, value, _, _ in self.client.read_entries(gate, first=first, limit=1)[0]:
+            if key < behind:
+                return value
+        until = self.deadline("receive", name, 1, timeout)
+        if now() < until:
+            why = f'to be told "{name}", for at most {duration((until - now()) / 1000)}'
+            raise self.waiting(why, until, gate, keys=(first, behind))
+        return b'{"timed_out":true}'
