@@ -123,6 +123,7 @@ def cron(
     number, a range `1-5`, either of the latter two with a step, `*/15` or `8-18/2`, or several, with commas between.
     A range may go over the end: `22-2`, `fri-mon`. Months and weekdays have names: `jan`, `mon`, `monday`. `L` is the
     last day of the month. If both day fields are given, either may match; if one of them begins with `*`, both must.
+    Both must also match with `+` before the weekday: `0 9 8-14 * +sat` is the second Saturday.
     `@hourly`, `@daily`, `@weekly`, `@monthly` and `@yearly` are short forms, and `9:00` is that time of each day.
 
     A fixed hour that the clock skips in spring runs when the gap ends, and one that comes twice in autumn runs once.
@@ -273,7 +274,9 @@ def _parse(text: str) -> _Fields:
     at = 0
     for word, (name, low, high, names) in zip(words, _FIELDS, strict=True):
         values: set[int] = set()
-        for part in word.split(","):
+        parts = word.removeprefix("+") if names is _WEEKDAYS else word
+        at += len(word) - len(parts)
+        for part in parts.split(","):
             try:
                 values.update(_values(part, low, high, names))
             except ValueError as error:
@@ -281,7 +284,7 @@ def _parse(text: str) -> _Fields:
             at += len(part) + 1
         found.append(frozenset(values))
     minutes, hours, days, months, weekdays = found
-    both = "*" in {words[2][0], words[4][0]}
+    both = "*" in {words[2][0], words[4][0]} or words[4][0] == "+"
     if both and not any(min(days) <= monthrange(2000, month)[1] for month in months):
         raise _wrong(text, words[2], "there is no such day in that month", len(f"{words[0]} {words[1]} "))
     weekdays = frozenset(day % 7 for day in weekdays)
