@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 import sys
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["Driver", "State", "UnusableError", "driver_class", "sqlstate_of"]
+__all__ = ["Driver", "State", "UnusableError", "callers_connection", "driver_class", "sqlstate_of"]
 
 State: TypeAlias = Literal["open", "idle", "autocommit", "failed", "closed", "foreign"]
 """Of a connection's transaction. `idle`: the next statement begins one. `foreign`: the database is not PostgreSQL."""
@@ -140,6 +140,39 @@ class _Django(Driver):
             return cursor.fetchone()[0]
 
 
+class CallersConnection(NamedTuple):
+    """Django's connection of the thread that waits in `async_to_sync` for the running coroutine."""
+
+    proxy: Any
+    state: State
+
+
+class _DjangoOfCaller(_Django):
+    is_async = True
+
+    def state(self) -> State:
+        state: State = self.given.state
+        return state
+
+    def run(self, sql: str, parameters: Sequence[str]) -> Any:
+        return sys.modules["asgiref.sync"].sync_to_async(_Django(self.given.proxy).run)(sql, parameters)
+
+
+async def callers_connection(given: Any) -> CallersConnection | None:
+    """Return the connection that Django's queries of this coroutine use, if its caller is in a transaction."""
+    sync = sys.modules.get("asgiref.sync")
+    if sync is None or type(given).__name__ != "ConnectionProxy":
+        return None
+    if getattr(sync.AsyncToSync.executors, "current", None) is None:
+        return None
+    driver = _Django(given)
+    try:
+        state: State | None = await sync.sync_to_async(lambda: driver.state() if driver.is_begun() else None)()
+    except RuntimeError:  # the coroutine has outlived its caller
+        return None
+    return None if state is None else CallersConnection(given, state)
+
+
 class _Alchemy(Driver):
     """SQLAlchemy's `Connection`."""
 
@@ -208,6 +241,7 @@ _DRIVERS: dict[tuple[str, str], type[Driver]] = {
     ("asyncpg", "PoolConnectionProxy"): _Asyncpg,
     ("django", "BaseDatabaseWrapper"): _Django,
     ("django", "ConnectionProxy"): _Django,
+    ("leveret", "CallersConnection"): _DjangoOfCaller,
     ("psycopg", "AsyncConnection"): _AsyncPsycopg,
     ("psycopg", "Connection"): _Psycopg,
     ("psycopg2", "connection"): _Psycopg2,

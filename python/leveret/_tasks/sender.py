@@ -186,6 +186,24 @@ class Sender(Generic[P, C]):
 
         return in_transaction(self._spec)
 
+    async def _in_transaction_async(self) -> TransactionSend | None:
+        from leveret._tasks.transactions import in_transaction_async
+
+        return await in_transaction_async(self._spec)
+
+    def send_on_commit(self, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Send one job if the transaction of Django's default database commits. Outside of one, send it immediately.
+
+        Raises:
+            TypeError, ValueError: As in `send`, and before the commit. Errors of the broker come from the commit.
+            Unsupported: If Django is not set up.
+        """
+        from leveret._tasks.transactions import send_on_commit
+
+        self.check(*args, **kwargs)
+        sender: Any = self
+        send_on_commit(self._spec, lambda: sender.send(*args, **kwargs))
+
     def _send_prepared(self, one: OneSend) -> Job[Any]:
         """Send a job whose middleware has run."""
         spec = self._spec
@@ -221,7 +239,7 @@ class Sender(Generic[P, C]):
         settings = spec.settings
         if each_alike:
             one = OneSend(writer, args, kwargs, queue, delay_ms, None, shards)
-        elif settings.transaction is not None and (inside := self._in_transaction()):
+        elif settings.transaction is not None and (inside := await self._in_transaction_async()):
             return await inside.send_async(args, kwargs)
         else:
             one = await spec.prepared_async(args, kwargs)
@@ -322,7 +340,7 @@ class Sender(Generic[P, C]):
 
         sender = self
         if self._spec.settings.transaction is not None:
-            if inside := self._in_transaction():
+            if inside := await self._in_transaction_async():
                 self._check_many()
                 return await inside.send_many_async(self._each_prepared(jobs))
             sender = self.options(transaction=False)  # the other thread has other connections

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from array import array
 from contextlib import contextmanager
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret import _core
-from leveret._base.drivers import UnusableError, driver_class, sqlstate_of
+from leveret._base.django_care import is_set_up
+from leveret._base.drivers import UnusableError, callers_connection, driver_class, sqlstate_of
 from leveret._base.errors import PublishRefused, Unsupported
 from leveret._jobs.job import Job, Jobs
 from leveret._jobs.outcomes import Outcomes
@@ -15,7 +17,7 @@ from leveret._jobs.uncommitted import Uncommitted
 from leveret.errors import SendManyError
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
+    from collections.abc import Callable, Generator, Iterator
     from typing import TypeAlias
 
     from leveret._base.drivers import Driver, State
@@ -26,7 +28,7 @@ if TYPE_CHECKING:
     _Written: TypeAlias = tuple[bytes, str, int, Claim | None, int, str]
     """A job, as `Client.query_to_send` describes it."""
 
-__all__ = ["TransactionSend", "in_transaction"]
+__all__ = ["TransactionSend", "in_transaction", "in_transaction_async", "send_on_commit"]
 
 _QUERY_BYTES = 2 << 20
 """`send_many` runs a query for this many bytes of jobs, so that it needs little memory."""
@@ -63,6 +65,29 @@ def in_transaction(spec: Spec) -> TransactionSend | None:
     if not transaction.required and not driver_class(transaction.given)(transaction.given).is_begun():
         return None
     return TransactionSend(spec, transaction.given)
+
+
+async def in_transaction_async(spec: Spec) -> TransactionSend | None:
+    """Do what `in_transaction` does. Under `async_to_sync`, the transaction is that of the waiting thread."""
+    transaction = spec.settings.transaction
+    if transaction is None or (spec.route or spec.find_route())[0].is_redirected:
+        return None
+    callers = await callers_connection(transaction.given)
+    return in_transaction(spec) if callers is None else TransactionSend(spec, callers)
+
+
+def send_on_commit(spec: Spec, send: Callable[[], object]) -> None:
+    """Have `send` called so that its job exists only after the commit of Django's default database."""
+    if not is_set_up():
+        raise Unsupported(
+            f'cannot send "{spec.name}" on commit: Django is not set up in this process; call django.setup(), or write '
+            f"{spec.name}.options(transaction=connection).send(...)"
+        )
+    transaction = spec.settings.transaction
+    if transaction is not None and getattr(transaction.given, "alias", None) == "default" and in_transaction(spec):
+        send()  # now, so that a crash after the commit cannot lose the job
+    else:
+        import_module("django.db.transaction").on_commit(send)
 
 
 class TransactionSend:

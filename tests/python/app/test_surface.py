@@ -28,7 +28,7 @@ from leveret._tasks.schedule import define
 MODULES = (leveret, leveret.dashboard, leveret.errors, leveret.logs, leveret.otel, leveret.testing, leveret.worker)
 PUBLIC = {name: getattr(module, name) for module in MODULES for name in dir(module) if name in module.__all__}
 
-SENDER = "app args check name options queue send send_async send_many send_many_async"
+SENDER = "app args check name options queue send send_async send_many send_many_async send_on_commit"
 SHOWN = {
     "App": """args as_completed as_completed_async close job load native pause queues results results_async resume
         schedule schedules send_task task tasks url worker workers""",
