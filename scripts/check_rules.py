@@ -69,7 +69,7 @@ app testing
 __init__
 _programs dashboard pytest_plugin
 cli
-__main__
+__main__ django
 """
 
 # The headers of C++17's standard library, and the C ones that the C ABI needs.

@@ -7,7 +7,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
 from leveret._base.durations import milliseconds
-from leveret._tasks.declare import check_defaults, configure, declare, shared_tasks, unknown_task
+from leveret._tasks.declare import check_defaults, configure, declare, shared_tasks, unknown_task, watch_shared
 from leveret._tasks.publishing import Connected, connection_of, including
 from leveret._tasks.spec import spec_of
 
@@ -100,6 +100,10 @@ class Registry:
             if isinstance(module, str):
                 import_module(module)
             self._bind(app, module if isinstance(module, str) else module.__name__)
+
+    def include_all(self, app: Connected) -> None:
+        """Give the app all tasks that are declared without an app, now and later. The app is never freed."""
+        watch_shared(lambda module: self._bind(app, module))
 
     def declare(self, app: Connected, kind: Any, name: str | None, given: Mapping[str, Any], function: Any) -> Any:
         """Make a function a task of the app. Raises as `App.task`."""

@@ -103,8 +103,10 @@ def _check_is_new(name: str, found: dict[str, _Known]) -> None:
         raise ValueError(f'there are two schedules "{name}": give one of them another name')
 
 
-def _defined(name: str, when: When, job: Args[Any]) -> Definition:
+def _defined(name: str, when: When, job: Args[Any] | Exception) -> Definition:
     """Do what `define` does, with the schedule's name in each error: there may be hundreds."""
+    if isinstance(job, Exception):  # from a table that has found the row invalid itself
+        raise ValueError(f'cannot schedule "{name}": {job}') from job  # noqa: TRY004 - the row is wrong, not its type
     try:
         return define(name, when, job)
     except (TypeError, ValueError) as error:

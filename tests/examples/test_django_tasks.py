@@ -1,4 +1,4 @@
-"""examples/django: Django's own task framework with Leveret behind it, a site and a worker on one SQLite file."""
+"""examples/django_tasks: Django's own task framework with Leveret behind it, a site and a worker on one SQLite file."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def ended(result):
 
 @pytest.fixture
 def example(tmp_path: Path) -> Example:
-    return Example("django", tmp_path)
+    return Example("django_tasks", tmp_path)
 
 
 @pytest.fixture(params=["threads", "processes"])

@@ -27,7 +27,6 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 from django.apps import apps
-from django.db import close_old_connections
 from django.utils import timezone
 from django.utils.dateparse import parse_datetime
 from django.utils.module_loading import autodiscover_modules
@@ -52,16 +51,6 @@ _ENDED = {"succeeded", "dead", "expired", "cancelled"}
 _WORKER = f"{socket.gethostname()}:{os.getpid()}"
 
 
-@contextmanager
-def _fresh_connections(_job: leveret.CurrentJob) -> Generator[None]:
-    """Let a job have no database connection that the server closed meanwhile, as Django does around requests."""
-    close_old_connections()
-    try:
-        yield
-    finally:
-        close_old_connections()
-
-
 class LeveretBackend(BaseTaskBackend):
     """Enqueues Django's tasks as jobs of Leveret, and reads what came of them."""
 
@@ -72,7 +61,7 @@ class LeveretBackend(BaseTaskBackend):
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
         """Take `url` and `max_retries` of OPTIONS."""
         super().__init__(alias, params)
-        self.app = leveret.App(self.options.get("url"), middleware=[_fresh_connections])
+        self.app = leveret.App(self.options.get("url"))
         self.max_retries: int = self.options.get("max_retries", 0)
         self.supports_get_result = self.app.url.startswith(("sqlite:", "memory:"))
 

@@ -1,0 +1,1 @@
+"""What Leveret adds to `manage.py`."""
