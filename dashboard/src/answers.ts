@@ -17,6 +17,7 @@ export interface Queue {
   ready: Count | null;
   ready_jobs: Count | null;
   delayed: Count | null;
+  parked: Count | null;
   running: Count | null;
   dead: Count | null;
   consumers: number | null;
@@ -120,6 +121,63 @@ export interface Job {
   progress?: { progress: number | null; text: string | null } | null;
   why: string | null;
   attempts?: Attempt[] | null;
+  has_steps: boolean;
+  parent?: string;
+}
+
+export interface Group {
+  id: string;
+  children: number;
+  ended: number;
+  failed: number;
+}
+
+export interface Step {
+  name: string;
+  kind: string;
+  time: number;
+  /** JSON. */
+  result?: string;
+  /** The size of a result that is too long to show. */
+  bytes?: number;
+  timed_out?: boolean;
+  until?: number | null;
+  group?: Group;
+}
+
+export interface Steps {
+  steps: Step[];
+  before: number;
+  total: number;
+}
+
+export interface Child {
+  id: string;
+  task: string;
+  queue: string;
+  state: string;
+  has_steps: boolean;
+}
+
+export interface Children {
+  children: Child[];
+  next: string | null;
+}
+
+export interface Limit {
+  name: string;
+  most: number | null;
+  per: number | null;
+  by: string | null;
+  key: string | null;
+  running: number;
+  waiting: number;
+  oldest: { job: string; since: number }[];
+}
+
+export interface Limits {
+  limits: Limit[];
+  left_out: { name: string; reason: "limit" | "time"; looked_at: number }[];
 }
 
 export interface Worker {

@@ -4,8 +4,9 @@ import { useEffect, useState } from "preact/hooks";
 import { query, title } from "./address";
 import type { Job } from "./answers";
 import { type Bulk, BulkDialog } from "./bulk";
-import { Link, Loaded, Section, State, Time } from "./parts";
+import { JobLink, Link, Loaded, Section, State, Time } from "./parts";
 import { act, notice, useData, writable } from "./server";
+import { StepList } from "./steps";
 import { exact } from "./words";
 
 const SHORT = 100;
@@ -44,7 +45,7 @@ const WHY: Readonly<Record<string, string>> = {
   cancelled: "Why it did not run",
   expired: "Why it did not run",
 };
-const LIVE = ["queued", "delayed", "scheduled", "running"];
+const LIVE = ["queued", "delayed", "scheduled", "parked", "running"];
 
 function Actions({ job, queue }: { job: Job; queue: string }) {
   const [bulk, setBulk] = useState<Bulk | null>(null);
@@ -166,6 +167,14 @@ export function JobView() {
                   </dd>
                 </>
               )}
+              {job.parent && (
+                <>
+                  <dt>Parent</dt>
+                  <dd>
+                    <JobLink id={job.parent} />
+                  </dd>
+                </>
+              )}
               {job.sent && (
                 <>
                   <dt>Sent</dt>
@@ -176,7 +185,7 @@ export function JobView() {
               )}
               {job.due && (
                 <>
-                  <dt>Due</dt>
+                  <dt>{job.state === "parked" ? "Waits at most until" : "Due"}</dt>
                   <dd>
                     <Time at={job.due} /> <span class="muted">{exact(job.due)}</span>
                   </dd>
@@ -197,6 +206,11 @@ export function JobView() {
             </dl>
             <Actions job={job} queue={job.queue || queue} />
             <Attempts job={job} />
+            {job.has_steps && (
+              <Section title="Steps and children">
+                <StepList id={job.id} queue={job.queue || queue} />
+              </Section>
+            )}
             {"result" in job && (
               <Section title="Result">
                 <pre tabIndex={0}>{json(job.result)}</pre>

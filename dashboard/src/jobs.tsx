@@ -12,6 +12,7 @@ const TABS = [
   ["", "All"],
   ["queued", "Waiting"],
   ["delayed", "Delayed"],
+  ["parked", "Parked"],
   ["running", "Running"],
   ["dead", "Dead"],
 ] as const;
@@ -178,7 +179,7 @@ export function JobsView() {
                 { head: "Queue", cell: (job) => job.queue },
                 !state && { head: "State", cell: (job) => <State state={job.state} /> },
                 {
-                  head: { queued: "Sent", running: "Sent", delayed: "Due", dead: "Died" }[state] ?? "Time",
+                  head: { queued: "Sent", parked: "Sent", running: "Sent", delayed: "Due", dead: "Died" }[state] ?? "Time",
                   cell: (job) => <When job={job} />,
                 },
                 { head: "Attempts", number: true, cell: (job) => number(job.attempts) },

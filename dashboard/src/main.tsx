@@ -8,6 +8,7 @@ import { go, type Query, query, title } from "./address";
 import type { About } from "./answers";
 import { JobView } from "./job";
 import { JobsView } from "./jobs";
+import { LimitsView } from "./limits";
 import { Login } from "./login";
 import { OverviewView } from "./overview";
 import { Link } from "./parts";
@@ -21,6 +22,7 @@ const VIEWS: Readonly<Record<string, readonly [string, ComponentType]>> = {
   jobs: ["Jobs", JobsView],
   job: ["Job", JobView],
   queues: ["Queues", QueuesView],
+  limits: ["Limits", LimitsView],
   schedules: ["Schedules", SchedulesView],
   workers: ["Workers", WorkersView],
 };
@@ -30,6 +32,7 @@ const MENU: readonly (readonly [string, Query])[] = [
   ["Jobs", { view: "jobs" }],
   ["Dead", { view: "jobs", state: "dead" }],
   ["Queues", { view: "queues" }],
+  ["Limits", { view: "limits" }],
   ["Schedules", { view: "schedules" }],
   ["Workers", { view: "workers" }],
 ];

@@ -77,7 +77,7 @@ export function OverviewView() {
               rows={queues}
               id={(row) => row.queue}
               empty="No queues yet: they appear with their first job or worker."
-              columns={queueColumns(waits)}
+              columns={queueColumns(queues, waits)}
             />
           </Section>
           <div class="span">

@@ -46,7 +46,7 @@ export function Time({ at }: { at: number | string | null | undefined }) {
 
 /** A number that leads to the jobs behind it, if there are some and the broker can list them. */
 export function Behind({ count, to, bad }: { count: Count | null | undefined; to: Query; bad?: boolean }) {
-  const listed = to["state"] === "dead" || about.value?.can.list;
+  const listed = to["state"] === "dead" || to["state"] === "parked" || about.value?.can.list;
   if (!count || !amount(count) || !listed) return <Amount of={count} />;
   return (
     <Link to={{ view: "jobs", ...to }} class={bad ? "bad" : ""}>

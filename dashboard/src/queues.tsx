@@ -19,7 +19,7 @@ function Workers({ queue }: { queue: Queue }) {
 }
 
 /** The columns of both tables. With `waits`, also how long the jobs of each queue waited. */
-export function queueColumns(waits?: Overview["waits"]): (Column<Queue> | undefined)[] {
+export function queueColumns(queues: Queue[], waits?: Overview["waits"]): (Column<Queue> | false | undefined)[] {
   const percentiles = new Map(waits?.map((wait) => [wait.queue, wait]));
   const waited = ({ queue }: Queue): string => {
     const wait = percentiles.get(queue);
@@ -67,6 +67,12 @@ export function queueColumns(waits?: Overview["waits"]): (Column<Queue> | undefi
       head: "Delayed",
       number: true,
       cell: (row) => <Behind count={row.delayed} to={{ queue: row.queue, state: "delayed" }} />,
+    },
+    queues.some((row) => amount(row.parked ?? 0)) && {
+      head: "Parked",
+      number: true,
+      hint: "Jobs that wait for a limit, for children, for a value or in a sleep",
+      cell: (row) => <Behind count={row.parked} to={{ queue: row.queue, state: "parked" }} />,
     },
     {
       head: "Running",
@@ -147,7 +153,7 @@ export function QueuesView() {
               rows={named(queues, (row) => row.queue)}
               id={(row) => row.queue}
               empty={noneNamed("No queues yet: they appear with their first job or worker.")}
-              columns={[...queueColumns(), writable.value && change]}
+              columns={[...queueColumns(queues), writable.value && change]}
             />
           </>
         )}

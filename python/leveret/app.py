@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from typing import Self, Unpack
     from uuid import UUID
 
-    from leveret._admin.info import QueueInfo, WorkerInfo
+    from leveret._admin.info import LimitInfo, QueueInfo, WorkerInfo
     from leveret._options.options import DefaultSettings, SendOptions
     from leveret._tasks.cron import When
     from leveret._tasks.current_job import CurrentJob
@@ -281,6 +281,18 @@ class App:
 
         names = {"default", "native"} | {task.queue for task in self.load().values()}
         return queues(self._connection.client(), sorted(names))
+
+    def limits(self, name: str | None = None) -> Iterator[LimitInfo]:
+        """Yield each key of a limit that has running or waiting jobs, as `leveret limits` shows them.
+
+        They are read in pages while you iterate, because a limit may have millions of keys.
+
+        Args:
+            name: Only the limits with this name. A limit without a name has that of its task.
+        """
+        from leveret._admin.limits import all_limits
+
+        return all_limits(self._connection.client(), name)
 
     def workers(self) -> list[WorkerInfo]:
         """Return the workers of this broker with what they run, as `leveret inspect workers` shows them.

@@ -36,6 +36,8 @@ class Abilities(NamedTuple):
     """Any program can look up the progress of a job."""
     keeps_facts: bool
     """It stores pauses and schedules."""
+    keeps_gates: bool
+    """It has steps, children and limits. Parked jobs can be read, even if other waiting jobs cannot."""
 
 
 def abilities(client: Client) -> Abilities:
@@ -52,6 +54,7 @@ def abilities(client: Client) -> Abilities:
         keeps_results=can["fetch"],
         keeps_progress=can["job_reports"],
         keeps_facts=can["facts"],
+        keeps_gates=can["gates"],
     )
 
 

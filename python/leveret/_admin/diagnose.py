@@ -10,22 +10,27 @@ from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.brokers import abilities
-from leveret._admin.jobs import Job, browse
+from leveret._admin.jobs import NEVER, Job, browse
+from leveret._admin.limits import LIMIT, key_at, span
 from leveret._admin.lookup import locate
-from leveret._admin.names import is_ordered, is_priority, main_queue, priority_queue
+from leveret._admin.names import is_ordered, is_side_queue, main_queue, priority_queue
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queues import known_queues, stats_of
+from leveret._admin.steps import group_at, name_of_wait, unfinished_child
 from leveret._admin.workers import workers
 from leveret._base.durations import duration
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, with_slash
+from leveret._jobs.state import whereabouts
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from leveret._admin.jobs import Message, Outcome
+    from leveret._admin.limits import LimitInfo, Permit
     from leveret._admin.pauses import PausedQueue
     from leveret._admin.queues import QueueStats
+    from leveret._admin.steps import Group
     from leveret._admin.workers import WorkerReport
     from leveret._core import Client
 
@@ -54,7 +59,11 @@ _LIMITS = {"time_limit", "memory_limit", "idle_limit"}
 
 _UNKNOWN_SINCE = "x-leveret-unknown-since"
 """The header of a message that workers return because they do not know its task."""
+_STEPS = "x-leveret-steps"
+"""The header of a message whose job has waited: the gate with its steps."""
 
+_DEPTH = 3
+"""Generations of children that an answer follows."""
 _SILENT = 12
 """Seconds without a report after which a worker may be gone: it misses two."""
 _KNOWN = 15
@@ -91,18 +100,26 @@ class _Look(NamedTuple):
         return [worker for worker in self.workers if self.name in worker.queues]
 
 
-def why(client: Client, job_id: str, queue: str | None = None) -> str | None:
+def why(
+    client: Client, job_id: str, queue: str | None = None, *, discreet: bool = False, depth: int = _DEPTH
+) -> str | None:
     """Return a sentence that says why a job waits or did not run; None if it has succeeded.
 
     Args:
         client: The connection to ask.
         job_id: The job's id in any form.
         queue: Its queue, if that is known. RabbitMQ cannot tell where a job waits.
+        discreet: Leave out the key of a limit and the reason of a child, which may show arguments.
+        depth: How many generations of children to follow.
     """
     job_id = with_slash(job_id)
     job, message = locate(client, job_id, queue, sure=False)
     if job is not None and message is None and job.state != "pending":
         return _of_ended(job)
+    if isinstance(job, Job) and message is not None and job.state == "parked":
+        if message.gate.startswith(LIMIT):
+            return _of_limit(client, message, discreet=discreet)
+        return _of_wait(client, message, 0 if discreet else depth)
     running = workers(client)
     if not isinstance(job, Job) or message is None:
         if abilities(client).shows_waiting_jobs:
@@ -227,12 +244,85 @@ def _of_scheduled(look: _Look) -> str:
     return f"It is due {due}."
 
 
+def _of_wait(client: Client, message: Message, depth: int) -> str:
+    """Say for what a handler has asked to wait."""
+    until = _until(message.due)
+    if message.gate.startswith("told "):
+        name = message.gate_key.partition("\n")[0]
+        return f'It waits to be told "{name}", {until}.'
+    group = group_at(client, message.gate)
+    name = name_of_wait(client, message.headers.get(_STEPS, ""), group.id if group else "")
+    if group is None:
+        return f'It sleeps in its step "{name}", {until}.'
+    left = group.children - group.ended
+    which = "its child" if group.children == 1 else f"{left:,} of its {group.children:,} children"
+    return f'It waits for {which} "{name}".{_of_child(client, group, depth)}'
+
+
+def _of_child(client: Client, group: Group, depth: int) -> str:
+    """Name an unfinished child, and say why it waits."""
+    # Children mostly end in their order. So if the first ones have ended, the next place is behind that many.
+    for words, first in (("That is" if group.children == 1 else "The first is", 0), ("One is", group.ended)):
+        if child := unfinished_child(client, group.id, first):
+            reason = why(client, child.id, main_queue(child.queue), depth=depth - 1) if depth else None
+            if reason and not reason.startswith("RabbitMQ"):
+                reason = reason[0].lower() + reason[1:]
+            return f" {words} {shown_id(child.id)}{f': {reason}' if reason else '.'}"
+    return ""
+
+
+def _of_limit(client: Client, message: Message, *, discreet: bool) -> str:
+    key = key_at(client, message.gate, _NAMED)
+    if key is None:
+        return "It has just got the permit of its limit."
+    rule = _rule(key.info, discreet=discreet)
+    if message.due < NEVER:
+        return f"It waits for its limit: {rule}. It may start {_moment(message.due)}."
+    before = message.jobs_before or 0
+    behind = f" behind {'more than ' * message.more_before}{_many(before, 'job')}" if before else ""
+    said = f"It waits{behind} for its limit: {rule}."
+    name = main_queue(message.queue)
+    if pause := paused_queues(client).get(name):
+        return f'{said} Its queue "{name}" {_paused(name, pause)}'
+    running = workers(client)
+    if not any(name in worker.main_queues for worker in running) and not stats_of(client, message.queue)[0].consumers:
+        return f'{said} No worker takes jobs from its queue "{name}"{_others(running)}. {_start(name)}'
+    if key.info.per and key.info.most:
+        turns = before // key.info.most + 1
+        return f"{said} At this rate it starts in about {duration(max(1, turns * key.info.per))}, or later."
+    return said + _of_permits(client, key.permits, key.info.running, running)
+
+
+def _rule(limit: LimitInfo, *, discreet: bool) -> str:
+    """Describe a limit: at most 2 of export run for customer 17."""
+    by = "key" if limit.by == "*" else limit.by
+    key = "" if by is None else f" for each {by}" if discreet else f" for {by} {limit.key}"
+    verb = ("start" if limit.per else "run") + "s" * (limit.most == 1)
+    return f"at most {limit.most or 0:,} of {limit.name} {verb}{f' in {span(limit.per)}' if limit.per else ''}{key}"
+
+
+def _of_permits(client: Client, oldest: list[Permit], held: int, running: list[WorkerReport]) -> str:
+    """Say which jobs have the permits, and since when."""
+    reported = {job.id: job.since for worker in running for job in worker.running}
+    parts: list[str] = []
+    last = ""
+    for permit in oldest:
+        job = shown_id(permit.job)
+        runs = job in reported or whereabouts(client, permit.queue, permit.job) == "running"
+        verb = " has run" if runs else " has had a permit"
+        seconds = max(0.0, time.time() - reported.get(job, permit.since) / 1000)
+        parts.append(f"{job}{verb * (verb != last)} for {duration(seconds)}")
+        last = verb
+    more = f", and {held - len(parts):,} more" if held > len(parts) else ""
+    return f" {', '.join(parts)}{more}." if parts else ""
+
+
 def _of_queued(look: _Look) -> str:
     paused = paused_queues(look.client).get(look.name)
     if paused is not None:
         return f'Its queue "{look.name}" {_paused(look.name, paused)}'
-    # Workers find a new priority of their queue within half a second.
-    found_soon = is_priority(look.job.queue) and look.readers
+    # Workers find a new side queue of their queue within half a second.
+    found_soon = is_side_queue(look.job.queue) and look.readers
     if is_ordered(look.job.queue) and not look.stats.consumers and look.readers:
         return (
             f'The workers of its queue "{look.name}" do not take jobs with an ordering key. Start one that does: '
@@ -326,6 +416,11 @@ def _list(names: Sequence[str]) -> str:
 
 def _many(number: int, what: str) -> str:
     return f"{number:,} {what}{'s' * (number != 1)}"
+
+
+def _until(at: int) -> str:
+    moment = _moment(at)
+    return f"for another {moment.removeprefix('in ')}" if moment.startswith("in ") else f"until {moment}"
 
 
 def _moment(at: int) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
+from leveret._admin.limits import LimitInfo
 from leveret._admin.queues import list_queues
 from leveret._admin.workers import workers as reported_workers
 
@@ -13,7 +14,7 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-__all__ = ["QueueInfo", "RunningJob", "WorkerInfo", "queues", "workers"]
+__all__ = ["LimitInfo", "QueueInfo", "RunningJob", "WorkerInfo", "queues", "workers"]
 
 
 class QueueInfo(NamedTuple):
@@ -40,6 +41,8 @@ class QueueInfo(NamedTuple):
     """Whether the queue is paused, so that workers take no jobs from it."""
     paused_until: datetime | None
     """When the pause ends, in UTC. None if the queue is not paused, or stays paused until it is resumed."""
+    parked: int | None = None
+    """How many jobs wait for a limit, for their children, for a value or in a sleep. They are in no other count."""
 
 
 class RunningJob(NamedTuple):

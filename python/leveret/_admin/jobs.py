@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from leveret._core import Client
 
 __all__ = [
+    "NEVER",
     "NEWEST",
     "RECORDS",
     "STATES",
@@ -28,14 +29,17 @@ __all__ = [
     "Message",
     "Outcome",
     "browse",
+    "find_parked",
     "messages",
     "page_for_all",
     "records",
     "sent",
 ]
 
-STATES = {"queued": "ready", "scheduled": "delayed", "running": "running", "dead": "dead"}
+STATES = {"queued": "ready", "scheduled": "delayed", "parked": "parked", "running": "running", "dead": "dead"}
 """The states of jobs, each with the broker's name for it."""
+NEVER = 253_402_300_799_000
+"""The due time of a message that waits for a permit."""
 NEWEST = "-"
 """The cursor that reads dead records newest first, if the broker numbers them."""
 RECORDS = 2000
@@ -181,6 +185,12 @@ class Message(msgspec.Struct, frozen=True):
     holder: int
     holder_name: str
     holder_gone: bool
+    queue: str
+    gate: str
+    """Where it is parked: see `src/message/gates.hpp`."""
+    gate_key: str
+    """The first key of the entries for which it waits there."""
+    reply: str = ""
 
     def read(self, queue: str, state: str) -> Iterator[tuple[int, Job]]:
         """Yield its jobs with the numbers of their lines."""
@@ -197,7 +207,7 @@ class Message(msgspec.Struct, frozen=True):
                 retry_count=fields.get("retry_count"),
                 arguments=_arguments(fields),
                 headers=fields.get("headers") or {},
-                due=self.due or None,
+                due=self.due if 0 < self.due < NEVER else None,
                 time=sent(id_) or sent(self.id),
                 errors=fields.get("errors", []),
             )
@@ -207,6 +217,14 @@ class Message(msgspec.Struct, frozen=True):
 def browse(client: Client, queue: str, state: str, limit: int, id_: str = "") -> list[Message]:
     """Return the first messages of a queue in a state. `id_` selects by a message's id, or a job's id in a line."""
     return msgspec.convert(client.browse(queue, STATES[state], id_, "", limit)[0], list[Message])
+
+
+def find_parked(client: Client, id_: str) -> tuple[Job, Message] | None:
+    """Return a job with its message if it is parked, in whichever queue."""
+    for message in browse(client, "", "parked", 1, id_) if abilities(client).keeps_gates else ():
+        for _, job in message.read(message.queue, "parked"):
+            return job, message
+    return None
 
 
 def messages(client: Client, queue: str, state: str, cursor: str = "", page: int = 100) -> Iterator[Message]:

@@ -11,14 +11,16 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from leveret._admin.brokers import abilities
-from leveret._admin.jobs import DeadJob, Outcome, browse, messages
+from leveret._admin.jobs import DeadJob, Outcome, browse, find_parked, messages
 from leveret._admin.names import main_queue
 from leveret._admin.queues import family, has_some, known_queues, queues_to_search, stats_of
 from leveret._admin.read_ahead import ahead
+from leveret._admin.steps import parent_of, steps_gate
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made
 from leveret._jobs.result_chunks import ChunkReader, Row
-from leveret._jobs.state import REPLAYED
+from leveret._jobs.state import REPLAYED, SEARCHES, may_move
+from leveret._jobs.steps_format import last_gates
 from leveret._types.encoding import to_builtins
 
 if TYPE_CHECKING:
@@ -42,11 +44,15 @@ class Details(NamedTuple):
 
     job: Job | Outcome
     progress: dict[str, Any] | None
-    """What its handler reported last."""
+    """What its handler reported last, or else the share of its children that have ended."""
+    gate: str | None = None
+    """Where its steps are, if it has some."""
+    parent: str | None = None
+    """Known only while it waits or runs."""
 
     def as_json(self) -> dict[str, Any]:
         """Return it as `leveret jobs show --json` prints it."""
-        return {**self.job.as_json(), "progress": self.progress}
+        return {**self.job.as_json(), "progress": self.progress, **({"parent": self.parent} if self.parent else {})}
 
 
 def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
@@ -62,20 +68,30 @@ def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
         NotFound: If nothing is there.
     """
     can = abilities(client)
-    found, _ = locate(client, id_, queue)
+    found, message = locate(client, id_, queue)
+    spelled = found.id if found else id_ if _place(id_)[0] else f"{id_}/1"
+    gate = steps_gate(client, spelled)
+    if found is None and gate is not None and not gate.returned and not can.shows_waiting_jobs:
+        found = Outcome(spelled, "pending")
     if found is None:
         raise NotFound(
             f"cannot find the job {id_} at {client.where()}: it was never sent there, or it has finished and its "
             f"result is not kept{_not_searched(client)}"
         )
-    progress = client.progress(found.id) if can.keeps_progress else ""
-    return Details(found._replace(id=id_), json.loads(progress or "null"))
+    # The steps may be those of an earlier job with this id.
+    own = gate is not None and (is_made(spelled) or not gate.returned or found.state in {"succeeded", "expired"})
+    progress = json.loads((client.progress(found.id) if can.keeps_progress else "") or "null")
+    if progress is None and own and (groups := last_gates(client, spelled)[1]):
+        ended, children = sum(each.entries for each in groups), sum(each.most for each in groups)
+        progress = {"progress": ended / children, "text": f"{ended:,} of {children:,} children have ended"}
+    parent = None if message is None else parent_of(client, message.reply)
+    return Details(found._replace(id=id_), progress, gate.name if gate and own else None, parent)
 
 
 def _not_searched(client: Client) -> str:
     """Return where else a job that was not found may be."""
     if not abilities(client).shows_waiting_jobs:
-        return "; RabbitMQ can show only dead jobs"
+        return f"; RabbitMQ can show only {'parked and ' * abilities(client).keeps_gates}dead jobs"
     if sum(stats.count(state) or 0 for stats in known_queues(client) for state in _WAITING) <= _MOST_SEARCHED:
         return ""
     return (
@@ -87,7 +103,7 @@ def _not_searched(client: Client) -> str:
 def final_state(client: Client, id_: str) -> str | None:
     """Return the state of a job that has finished; None if it has not, or if the broker cannot tell."""
     found = locate(client, id_)[0] if abilities(client).shows_waiting_jobs else None
-    return None if found is None or found.state in _WAITING else found.state
+    return None if found is None or found.state in {*_WAITING, "parked"} else found.state
 
 
 def locate(
@@ -107,17 +123,29 @@ def locate(
         end = _end(client, spelled)
         if end is not None and end.state not in {"dead", REPLAYED}:
             return end, None
-        queues = _queues(client, queue)
-        if not sure and not abilities(client).has_true_counts:
-            queues = [stats for stats in queues if stats.dead]
-        # A dead job may have been replayed.
-        job, message = next(_candidates(client, spelled, queues), (None, None))
+        job, message = _search(client, spelled, queue, sure=sure)  # a dead job may have been replayed
         found = job or _end(client, spelled)  # it may have finished during the search
         if found is not None:
             # The store has the same note for a send with a chosen id as for a replay.
             if found.state == REPLAYED and not is_made(spelled) and not abilities(client).shows_waiting_jobs:
                 return Outcome(spelled, "pending"), None
             return found, message
+    return None, None
+
+
+def _search(client: Client, id_: str, queue: str | None, *, sure: bool) -> tuple[Job | None, Message | None]:
+    """Look for a job in the queues, as `locate` does. Look again if it may have passed a gate at that moment."""
+    can = abilities(client)
+    for _ in range(SEARCHES):
+        if found := find_parked(client, id_):
+            return found
+        queues = _queues(client, queue)
+        if not sure and not can.has_true_counts:
+            queues = [stats for stats in queues if stats.dead]
+        for candidate in _candidates(client, id_, queues):
+            return candidate
+        if not (can.shows_waiting_jobs and _place(id_)[0] and may_move(client, id_)):
+            break
     return None, None
 
 
@@ -210,8 +238,8 @@ def _by_message(
     """Look for a message by its id, or by the job id in one of its lines."""
     for stats in queues:
         for state in _WAITING:
-            # A due message is ready, but counted as delayed until a worker checks the queue.
-            if has_some(client, stats, state) or (state == "queued" and stats.delayed != 0):
+            # A due message is ready, but counted as delayed or parked until a worker checks the queue.
+            if has_some(client, stats, state) or (state == "queued" and (stats.delayed != 0 or stats.parked)):
                 for message in browse(client, stats.name, state, 1, sought):
                     found = (job for _, job in message.read(stats.name, state) if job.id == id_)
                     yield from ((job, message) for job in found)

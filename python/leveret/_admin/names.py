@@ -1,7 +1,7 @@
 """The names of a broker's queues.
 
 People name a main queue. At the broker it may have parts: its shards, its ordered queues, those of other priorities,
-and its suspects queue.
+that of limited jobs, and its suspects queue.
 """
 
 from __future__ import annotations
@@ -12,16 +12,17 @@ __all__ = [
     "dead_queue",
     "is_notice",
     "is_ordered",
-    "is_priority",
+    "is_side_queue",
     "is_suspects",
     "main_queue",
     "ordered_queue",
+    "permit_queue",
     "priority_queue",
     "suspects_queue",
     "without_suspects",
 ]
 
-_PART = re.compile(r"\.(?:shard\.\d+|ordered\.(?:\d+|\*)|priority\.(?:high|low)|suspects)$")
+_PART = re.compile(r"\.(?:shard\.\d+|ordered\.(?:\d+|\*)|priority\.(?:high|low)|with-permit|suspects)$")
 _ORDERED = re.compile(r"\.ordered\.\d+$")
 _SUSPECTS = ".suspects"
 
@@ -46,9 +47,14 @@ def priority_queue(name: str, priority: str) -> str:
     return f"{name}.priority.{priority}"
 
 
-def is_priority(name: str) -> bool:
-    """Tell whether a queue is a part for jobs of another priority. Its dead jobs are in the main queue."""
-    return name.endswith((".priority.high", ".priority.low"))
+def permit_queue(name: str) -> str:
+    """Return the part for jobs that wait for a permit of their limit, or have one."""
+    return f"{name}.with-permit"
+
+
+def is_side_queue(name: str) -> bool:
+    """Tell whether a queue is a part for another priority or for limited jobs. Its dead jobs are in the main queue."""
+    return name.endswith((".priority.high", ".priority.low", ".with-permit"))
 
 
 def suspects_queue(name: str) -> str:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from leveret import _core
 from leveret._admin.names import dead_queue
 from leveret._admin.pauses import note_purged
-from leveret._admin.queues import prioritized, shards
+from leveret._admin.queues import shards, side_queues
 from leveret._base.errors import NotFound
 
 if TYPE_CHECKING:
@@ -20,8 +20,10 @@ __all__ = ["purge", "purge_dead", "reset"]
 
 
 def purge(client: Client, name: str) -> int:
-    """Delete what waits in a queue, its shards and its priorities. Return how many messages that were."""
-    count = _purge(client, [*shards(client, name), *prioritized(client, name)])
+    """Delete what waits in a queue, its shards and its side queues. Return how many messages that were."""
+    spread = shards(client, name)
+    # Limited jobs go first. Otherwise the permits of deleted jobs would let them out, and workers would start them.
+    count = _purge(client, [*side_queues(client, name), *spread])
     note_purged(client, [name])
     return count
 

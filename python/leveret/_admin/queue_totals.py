@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from leveret._admin.brokers import abilities
-from leveret._admin.names import is_priority, is_suspects, main_queue
-from leveret._admin.queues import Queue, beside, known_queues, maybe, oldest_wait, prioritized, with_pauses
+from leveret._admin.names import is_side_queue, is_suspects, main_queue
+from leveret._admin.queues import Queue, beside, known_queues, maybe, oldest_wait, side_queues, with_pauses
 from leveret._base.errors import NotFound
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ class Queues:
 
 def _parts(client: Client, name: str) -> list[str]:
     """Return the broker's queues that belong to one of a user's; none if it is not there."""
-    found = prioritized(client, name)
+    found = side_queues(client, name)
     with suppress(NotFound):
         if maybe(client, name, _SOON):
             found += [name, *(stats.name for stats in beside(client, name))]
@@ -82,8 +82,9 @@ def _total(client: Client, name: str, parts: list[Queue]) -> QueueTotal:
         ready=sum(part.ready for part in parts),
         ready_jobs=_sum(part.ready_jobs for part in parts),
         delayed=_sum(part.delayed for part in parts),
+        parked=_sum(part.parked for part in parts),
         running=_sum(part.running for part in parts),
-        dead=_sum(part.dead for part in parts if not is_priority(part.name) and not is_suspects(part.name)),
+        dead=_sum(part.dead for part in parts if not is_side_queue(part.name) and not is_suspects(part.name)),
         consumers=max((part.consumers for part in parts if part.consumers is not None), default=None),
         approximate=any(part.approximate for part in parts),
         paused=parts[0].paused,

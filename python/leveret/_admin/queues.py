@@ -13,9 +13,10 @@ from leveret._admin.brokers import abilities
 from leveret._admin.jobs import STATES, browse, sent
 from leveret._admin.names import (
     is_notice,
-    is_priority,
+    is_side_queue,
     main_queue,
     ordered_queue,
+    permit_queue,
     priority_queue,
     suspects_queue,
     without_suspects,
@@ -44,9 +45,9 @@ __all__ = [
     "list_queues",
     "maybe",
     "oldest_wait",
-    "prioritized",
     "queues_to_search",
     "shards",
+    "side_queues",
     "stats_of",
     "with_pauses",
 ]
@@ -76,6 +77,8 @@ class QueueStats:
     consumers: int | None = None
     approximate: bool = False
     """Whether its counts above 10,000 are from an earlier question."""
+    parked: int | None = None
+    """Jobs that wait for a limit, for children, for a value or in a sleep. They are in no other count."""
 
     @property
     def is_part(self) -> bool:
@@ -195,8 +198,10 @@ def _if_there(client: Client, name: str) -> list[QueueStats]:
 
 def has_some(client: Client, stats: QueueStats, state: str) -> bool:
     """Tell by a queue's statistics whether it may have jobs in a state."""
-    if state == "dead" and is_priority(stats.name):
+    if state == "dead" and is_side_queue(stats.name):
         return False
+    if state == "parked":
+        return stats.parked != 0
     if stats.count(state) != 0:
         return True
     # Checking a count of 0 takes a few tenths of a second on RabbitMQ: too long for 16 ordered queues.
@@ -233,7 +238,7 @@ def declare(client: Client, name: str) -> None:
 
 
 def check_exists(client: Client, name: str) -> list[QueueStats]:
-    """Return the statistics of a queue that a person has named. They are empty if only its priorities exist yet.
+    """Return the statistics of a queue that a person has named. They are empty if only its side queues exist yet.
 
     Raises:
         NotFound: If there is no such queue. The text names those that are there.
@@ -241,7 +246,7 @@ def check_exists(client: Client, name: str) -> list[QueueStats]:
     try:
         return stats_of(client, name)
     except NotFound:
-        if prioritized(client, name):
+        if side_queues(client, name):
             return []
         there = list(dict.fromkeys(main_queue(stats.name) for stats in known_queues(client)))
     near = get_close_matches(name, there, 1)
@@ -262,16 +267,18 @@ def shards(client: Client, name: str) -> list[str]:
     return [name, *takewhile(lambda other: maybe(client, other), others)]
 
 
-def prioritized(client: Client, name: str) -> list[str]:
-    """Return the queues in which the urgent and the unimportant jobs of a queue wait, if there are any."""
-    return [stats.name for priority in ("high", "low") for stats in maybe(client, priority_queue(name, priority))]
+def side_queues(client: Client, name: str) -> list[str]:
+    """Return the queues in which the limited, the urgent and the unimportant jobs of a queue wait, if there are any."""
+    names = [permit_queue(name)] if abilities(client).keeps_gates else []
+    names += [priority_queue(name, priority) for priority in ("high", "low")]
+    return [stats.name for one in names for stats in maybe(client, one)]
 
 
 def _all_beside(client: Client, name: str) -> list[QueueStats]:
     """Return the statistics of all other queues that belong to a queue."""
     # Their dead jobs are in the main queue.
-    urgent = [replace(stats, dead=0) for one in prioritized(client, name) for stats in stats_of(client, one)]
-    return [*urgent, *beside(client, name)]
+    side = [replace(stats, dead=0) for one in side_queues(client, name) for stats in stats_of(client, one)]
+    return [*side, *beside(client, name)]
 
 
 def family(client: Client, name: str) -> list[str]:

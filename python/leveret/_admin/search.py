@@ -211,7 +211,9 @@ def list_jobs(client: Client, meant: Filter, limit: int, search: Search) -> list
 
 
 def _shown_states(client: Client) -> list[str]:
-    return list(STATES) if abilities(client).shows_waiting_jobs else ["dead"]
+    can = abilities(client)
+    shown = {"dead": True, "parked": can.keeps_gates}
+    return [state for state in STATES if shown.get(state, can.shows_waiting_jobs)]
 
 
 def find_jobs(client: Client, meant: Filter, limit: int = 100, after: str = "", patience: float = 1.0) -> Page:
@@ -338,7 +340,7 @@ def _page(client: Client, jobs: list[Job], place: _Place | None, meant: Filter, 
     can = abilities(client)
     said: list[str] = []
     if not can.shows_waiting_jobs:
-        said.append("RabbitMQ can show only dead jobs.")
+        said.append(f"RabbitMQ can show only {' and '.join(_shown_states(client))} jobs.")
     if not can.lists_queues and not meant.queues:
         said.append("Searched default, native and the queues that workers read.")
     for left in search.left_out:

@@ -47,6 +47,8 @@ class WorkerReport(msgspec.Struct, frozen=True):
     dead: int = 0
     cancelled: int = 0
     running: tuple[ReportedJob, ...] = ()
+    gates: bool = False
+    """Whether it applies limits and counts the ends of children. Workers of older versions do not."""
     measures: dict[str, Any] = {}
     """What it has measured of tasks and queues. Workers of older versions measure nothing."""
     written: dict[str, Any] = {}

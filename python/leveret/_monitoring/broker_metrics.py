@@ -144,9 +144,10 @@ class Reader:
             """Return a series for each queue of which the broker can tell this."""
             return [("", {"queue": row.name, **labels}, known) for row in found if (known := value(row)) is not None]
 
-        states = ("ready", "delayed", "running", "dead")
+        states = ("ready", "delayed", "parked", "running", "dead")
         messages = [sample for state in states for sample in series(attrgetter(state), state=state)]
         jobs = series(lambda row: row.ready_jobs, state="ready") + series(lambda row: row.dead, state="dead")
+        jobs += series(lambda row: row.parked, state="parked")
         oldest = series(lambda row: row.oldest_s if row.ready else 0)
         paused = series(lambda row: int(row.paused))
         consumers = series(lambda row: row.consumers)

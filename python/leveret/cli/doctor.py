@@ -17,6 +17,7 @@ import click
 from leveret._admin.brokers import file_of, kind_of
 from leveret.cli import (
     _common,
+    _gates_check,
     _policies,
     _postgresql_schema,
     _postgresql_server,
@@ -150,12 +151,16 @@ def examine(
         # Opening the store would create its schema.
         broker = _core.split_results(chosen)[0] if database else chosen
         examine_rabbitmq(checks, broker, list(queues) or ["default", "native"], management)
-        if database:
-            examine_postgresql(checks, database, "results: ")
+        store = _core.split_results(chosen)[1]
+        file = file_of(store) if store.startswith("sqlite:") else None
+        has_store = examine_postgresql(checks, database, "results: ") if database else file and file.exists()
+        if has_store and all(entry["status"] != FAILED for entry in checks.found):
+            checks.run("waiting jobs", lambda: _gates_check.status(chosen))
         return checks
     can_open = examine_postgresql(checks, database) if database else path and examine_sqlite(checks, path, full=full)
     if can_open and checks.run("broker", lambda: broker_status(chosen)):
         checks.run("schedules", lambda: _schedules_check.status(chosen))
+        checks.run("waiting jobs", lambda: _gates_check.status(chosen))
     return checks
 
 

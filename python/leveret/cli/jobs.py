@@ -13,6 +13,8 @@ from leveret._admin.dead_jobs import replay_by_id
 from leveret._admin.jobs import STATES
 from leveret._admin.queues import check_name
 from leveret._admin.search import Filter, Search, list_jobs
+from leveret._admin.steps import children_of, steps_of
+from leveret._base.job_ids import shown_id
 from leveret.cli import _common, _search
 
 if TYPE_CHECKING:
@@ -28,7 +30,7 @@ _SHOWN = 60
 
 @click.group("jobs", epilog="Example: leveret jobs list --queue native --state queued --json")
 def command() -> None:
-    """List, show, cancel and retry jobs."""
+    """List, show, cancel, retry and tell jobs."""
 
 
 @command.command("list", epilog="Example: leveret jobs list native --state scheduled --limit 20 --json")
@@ -59,7 +61,8 @@ def show_jobs(
 ) -> None:
     """List the jobs of QUEUEs that wait, run or are dead.
 
-    RabbitMQ can list only dead jobs. Jobs that share a message with a running one are listed as running.
+    RabbitMQ can list only dead jobs, and parked ones if it has a store. Jobs that share a message with a running one
+    are listed as running.
     """
     broker = _common.client(url, must_exist=True)
     search = Search(patience)
@@ -80,30 +83,77 @@ def show_jobs(
 @command.command("show", epilog="Example: leveret jobs show 01936c7a-0000-7000-8000-000000000000/1 --json")
 @click.argument("job", metavar="JOB", callback=_common.job_ids)
 @_common.url_option
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 1_000_000),
+    default=20,
+    show_default=True,
+    help="Show so many of the last steps, and of the first children of each.",
+)
 @_common.as_json
-def show(job: str, url: str | None, as_json: bool) -> None:
-    """Show the state, arguments, result, progress and errors of the job with the id JOB.
+def show(job: str, url: str | None, limit: int, as_json: bool) -> None:
+    """Show the state, arguments, result, progress, errors, steps and children of the job with the id JOB.
 
-    On RabbitMQ it finds only dead jobs of the queues `default` and `native`.
+    On RabbitMQ it finds dead jobs only in the queues `default` and `native`.
     """
     broker = _common.client(url, must_exist=True)
-    found = lookup.find_job(broker, job).as_json()
+    details = lookup.find_job(broker, job)
+    found = details.as_json()
+    steps = {} if details.gate is None else _steps(broker, details.gate, limit)
     broker.close(1.0)
     if as_json:
-        _common.emit({"url": _common.shown_url(url), "job": found})
+        _common.emit({"url": _common.shown_url(url), "job": found | steps})
         return
     width = max(map(len, found))
     for name, value in found.items():
         if value not in (None, [], {}):
             for shown, text in _readable(found, name, value):
                 print(f"{shown:<{width}}  {_common.plain_lines(text, width + 2)}")
+    if steps:
+        _print_steps(steps["steps"], steps["steps_before"])
+
+
+def _steps(broker: Client, gate: str, limit: int) -> dict[str, Any]:
+    """Return the last steps of a job with their first children, as JSON."""
+    page = steps_of(broker, gate, limit)
+    steps = [step.as_json() for step in page.steps]
+    for step in steps:
+        if "group" in step:
+            children = children_of(broker, step["group"]["id"], limit).children
+            step["children"] = [child._replace(id=shown_id(child.id))._asdict() for child in children]
+    return {"steps": steps, "steps_before": page.before}
+
+
+def _print_steps(steps: list[dict[str, Any]], before: int) -> None:
+    if before:
+        print(f"{before:,} earlier steps are not shown: --limit shows more")
+    if steps:
+        rows = [[step["name"], step["kind"], _time(step["time"]), _outcome(step)] for step in steps]
+        _common.print_table(["step", "kind", "kept", "outcome"], rows)
+    for step in steps:
+        if children := step.get("children"):
+            rows = [[child["state"], child["id"], child["task"], child["queue"]] for child in children]
+            _common.print_table(["state", "id", "task", "queue"], rows, title=f"children {_common.plain(step['name'])}")
+            if more := step["group"]["children"] - len(children):
+                print(f"{more:,} more children are not shown: --limit shows more")
+
+
+def _outcome(step: dict[str, Any]) -> str:
+    if group := step.get("group"):
+        return f"{group['ended']:,} of {group['children']:,} ended, {group['failed']:,} failed"
+    if "result" in step:
+        return _short(step["result"])
+    return f"until {_time(step['until'])}" if step.get("until") else "timed out" if "timed_out" in step else ""
+
+
+def _time(milliseconds: int) -> str:
+    return f"{datetime.fromtimestamp(milliseconds / 1000).astimezone():%Y-%m-%d %H:%M:%S %Z}"
 
 
 def _readable(job: dict[str, Any], name: str, value: Any) -> Iterator[tuple[str, str]]:
     """Give a field of a job for people: lines with names."""
     if name in {"time", "due"}:
-        when = datetime.fromtimestamp(value / 1000).astimezone()
-        yield {"time": "died" if job["state"] == "dead" else "sent"}.get(name, name), f"{when:%Y-%m-%d %H:%M:%S %Z}"
+        yield {"time": "died" if job["state"] == "dead" else "sent"}.get(name, name), _time(value)
     elif name == "progress":
         share = "" if value.get("progress") is None else f"{value['progress']:.0%}"
         yield name, ", ".join(filter(None, [share, value.get("text")]))
@@ -144,6 +194,7 @@ def cancel(jobs: tuple[str, ...], terminate: bool, url: str | None, as_json: boo
     """Cancel the jobs with the ids JOB.
 
     Waiting jobs do not run any more. Running jobs are asked to stop: their handlers see `current_job().cancelled`.
+    The unfinished children of a job are cancelled with it.
 
     On RabbitMQ without a results store, add /1 to an id that your application chose: order-17/1.
     """
@@ -156,6 +207,36 @@ def cancel(jobs: tuple[str, ...], terminate: bool, url: str | None, as_json: boo
         for job, outcome in outcomes.items():
             print(f"{job}: {'cancelled' if outcome == 'cancelled' else _fate(broker, job)}")
     broker.close(5.0)
+
+
+@command.command("tell", epilog="Example: leveret jobs tell split-17 approved true")
+@click.argument("job", metavar="JOB", callback=_common.job_ids)
+@click.argument("name", metavar="NAME")
+@click.argument("value", metavar="VALUE")
+@_common.url_option
+@_common.as_json
+def tell(job: str, name: str, value: str, url: str | None, as_json: bool) -> None:
+    """Give the job with the id JOB a value, which its handler gets from `receive(NAME)`.
+
+    VALUE is JSON: true, 17, '"yes"'. It is kept if the job does not wait yet. The first value of a name wins.
+    """
+    import msgspec
+
+    from leveret.app import App
+    from leveret.errors import NotFound
+
+    try:
+        told = msgspec.json.decode(value)
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        raise click.UsageError(f"VALUE is not JSON: {error}. Write a text with its quotes: '\"yes\"'.") from None
+    _common.client(url, must_exist=True).close(0)
+    with App(_common.shared_url(url)) as app:
+        if not app.job(job).tell(name, told):
+            raise NotFound(f"cannot tell the job {job}: it has finished; see leveret jobs show {job}")
+    if as_json:
+        _common.emit({"url": _common.shown_url(url), "job": job, "name": name})
+    else:
+        print(_common.plain(f"{job}: told {name}"))
 
 
 @command.command("retry", epilog="Example: leveret jobs retry --queue native --all")

@@ -27,7 +27,7 @@ def command(
     yes: bool,
     as_json: bool,
 ) -> None:
-    """Delete all jobs that wait in QUEUEs. This cannot be undone."""
+    """Delete all jobs that wait in QUEUEs, including parked ones. This cannot be undone."""
     wanted = list(dict.fromkeys([*names, *queues]))
     if not wanted:
         raise click.UsageError("Missing QUEUE: name at least one.")

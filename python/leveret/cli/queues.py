@@ -21,6 +21,8 @@ def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, as
     that workers read. A dash means that the broker cannot tell.
 
     `dead` counts jobs. On RabbitMQ it counts messages, so there may be more dead jobs.
+
+    `parked` counts jobs that wait for a limit, for children, for a value or in a sleep. It appears if there are some.
     """
     broker = _common.client(url, must_exist=True)
     found = list_queues(broker, [*names, *queues])
@@ -41,6 +43,9 @@ def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, as
             ]
             for q in shown
         ]
+        if any(queue.parked for queue in shown):
+            header.append("parked")
+            rows = [[*row, *_common.counts(queue, queue.parked)] for row, queue in zip(rows, shown, strict=True)]
         if any(queue.paused for queue in shown):
             header.append("paused")
             rows = [[*row, _common.pause_text(queue)] for row, queue in zip(rows, shown, strict=True)]

@@ -143,7 +143,7 @@ class _View:
         return _Facts(self._url, round(now, 3), queues, [self._worker(worker) for worker in workers(self._broker)])
 
     def _queue(self, queue: Queue, now: float) -> _QueueRow:
-        waiting = queue.ready + (queue.delayed or 0) + (queue.running or 0)
+        waiting = queue.ready + (queue.delayed or 0) + (queue.parked or 0) + (queue.running or 0)
         # An approximate count stands still, and then jumps.
         before = None if queue.approximate else self._last.get(queue.name)
         if not queue.approximate:
@@ -199,6 +199,9 @@ def _tables(facts: _Facts, workers_shown: int) -> list[tuple[list[str], list[lis
         )
     ]
     header = ["queue", "ready", "ready jobs", "oldest", "delayed", "running", "dead", "consumers", "messages/s"]
+    if any(row.queue.parked for row in shown):
+        header.append("parked")
+        queues = [[*cells, *_common.counts(q, q.parked)] for cells, (q, _, _) in zip(queues, shown, strict=True)]
     if any(row.queue.paused for row in shown):
         header.append("paused")
         queues = [[*cells, _common.pause_text(row.queue)] for cells, row in zip(queues, shown, strict=True)]

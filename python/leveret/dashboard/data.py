@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 from leveret._admin.diagnose import why
 from leveret._admin.jobs import Job, sent
+from leveret._admin.limits import find_limits
 from leveret._admin.lookup import find_job
 from leveret._admin.names import main_queue
 from leveret._admin.search import find_jobs
+from leveret._admin.steps import children_of, steps_gate, steps_of
 from leveret._base.job_ids import shown_id, with_slash
 from leveret.dashboard.errors import status_of
 from leveret.dashboard.filters import STATES, filter_of
@@ -22,10 +24,12 @@ if TYPE_CHECKING:
 
     from leveret._admin.jobs import Attempt
     from leveret._admin.lookup import Details
+    from leveret._admin.steps import KeptStep
     from leveret._core import Client
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.history import History
     from leveret.dashboard.poller import Seen, Watch
+    from leveret.dashboard.redaction import Hiding
     from leveret.schedules.control import Schedule
 
 __all__ = ["Data", "shorten"]
@@ -36,23 +40,33 @@ _PATIENCE = 1.0
 """Seconds after which a search that finds nothing ends."""
 _SHORT = 120
 """Characters of arguments in a list."""
+_CHILDREN = 25
+"""Children of a page. Each unfinished one takes several questions."""
+_LONG_RESULT = 16 << 10
+"""Bytes of a step's result beyond which only its size is shown."""
+_KEYS = 100
+"""Keys of each limit."""
 _SHOWN = {name: state for state, name in STATES.items()}
 
 
 class Data:
     """Answers questions. Any thread may use it."""
 
-    def __init__(self, broker: Broker, watch: Watch, history: History) -> None:
+    def __init__(self, broker: Broker, watch: Watch, history: History, hiding: Hiding) -> None:
         """Make it."""
         self._broker = broker
         self._watch = watch
         self._history = history
+        self._hiding = hiding
         self.names: dict[str, Callable[[dict[str, str]], dict[str, Any]]] = {
             "overview": self._overview,
             "queues": lambda _: {"queues": _queues(self._watch.now())},
             "workers": lambda _: {"workers": _workers(self._watch.now())},
             "jobs": self._jobs,
             "job": self._job,
+            "steps": self._steps,
+            "children": self._children,
+            "limits": self._limits,
             "schedules": self._schedules,
         }
         """The function for each name. It gets the query."""
@@ -91,13 +105,13 @@ class Data:
         return {"jobs": [_row(job) for job in page.jobs], "found": count, "searched": page.searched, "next": page.next}
 
     def _job(self, query: dict[str, str]) -> dict[str, Any]:
-        if not query.get("id"):
-            raise ValueError("which job? Add its id: data/job?id=")
-        id_, queue = with_slash(query["id"]), query.get("queue") or None
+        id_, queue = _job_of(query, "job")
 
         def ask(client: Client) -> tuple[Details, str | None]:
             details = find_job(client, id_, queue)
-            return details, None if details.job.state == "succeeded" else why(client, id_, queue)
+            if details.job.state == "succeeded":
+                return details, None
+            return details, why(client, id_, queue, discreet=bool(self._hiding))
 
         details, reason = self._broker.search(ask)
         job = details.job
@@ -107,15 +121,75 @@ class Data:
             "why": reason,
             "sent": sent(job.id),
             "attempts": [],
+            "has_steps": details.gate is not None,
         }
         if isinstance(job, Job):
             del shown["errors"]
             shown |= {"queue": main_queue(job.queue), "attempts": [_attempt(each) for each in job.attempts]}
         return shown
 
+    def _steps(self, query: dict[str, str]) -> dict[str, Any]:
+        id_, queue = _job_of(query, "steps")
+        before = query.get("before")
+        if before is not None and not (before.isascii() and before.isdigit()):
+            raise ValueError(f"cannot leave out {before!r} steps: before= must be a number")
+
+        def ask(client: Client) -> dict[str, Any]:
+            details = find_job(client, id_, queue)
+            if details.gate is None:
+                return {"steps": [], "before": 0, "total": 0}
+            page = steps_of(client, details.gate, _PAGE, None if before is None else int(before))
+            job = details.job.as_json()
+            return page._asdict() | {"steps": [self._hiding.step(_step(step), job) for step in page.steps]}
+
+        return self._broker.search(ask)
+
+    def _children(self, query: dict[str, str]) -> dict[str, Any]:
+        if not query.get("group"):
+            raise ValueError("which children? Add the group of their step: data/children?group=")
+
+        def ask(client: Client) -> dict[str, Any]:
+            page = children_of(client, query["group"], _CHILDREN, query.get("after", ""))
+            children = [
+                {
+                    "id": shown_id(child.id),
+                    "task": child.task,
+                    "queue": main_queue(child.queue),
+                    "state": _SHOWN.get(child.state, child.state),
+                    "has_steps": steps_gate(client, child.id) is not None,
+                }
+                for child in page.children
+            ]
+            return {"children": children, "next": page.next}
+
+        return self._broker.search(ask)
+
+    def _limits(self, query: dict[str, str]) -> dict[str, Any]:
+        names, key, waiting = [query["name"]] if "name" in query else [], query.get("key"), "waiting" in query
+        found, left_out = self._broker.search(
+            lambda client: find_limits(client, names=names, key=key, waiting=waiting, most=_KEYS, patience=_PATIENCE)
+        )
+        return {
+            "limits": [each.as_json() | {"key": self._hiding.key(each.info.by, each.info.key)} for each in found],
+            "left_out": [left._asdict() for left in left_out],
+        }
+
     def _schedules(self, _query: dict[str, str]) -> dict[str, Any]:
         found = self._broker.ask(lambda _: self._broker.app.schedules.list())
         return {"schedules": [_schedule(each) for each in found]}
+
+
+def _job_of(query: dict[str, str], name: str) -> tuple[str, str | None]:
+    """Return the id of the job that a query names, and its queue if it has that."""
+    if not query.get("id"):
+        raise ValueError(f"which job? Add its id: data/{name}?id=")
+    return with_slash(query["id"]), query.get("queue") or None
+
+
+def _step(step: KeptStep) -> dict[str, Any]:
+    if len(step.result) > _LONG_RESULT:
+        return {"name": step.name, "kind": step.kind, "time": step.time, "bytes": len(step.result)}
+    return step.as_json()
 
 
 def _queues(seen: Seen) -> list[dict[str, Any]]:

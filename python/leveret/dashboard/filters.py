@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 __all__ = ["STATES", "filter_of", "time_of"]
 
-STATES = {"queued": "queued", "delayed": "scheduled", "running": "running", "dead": "dead"}
+STATES = {"queued": "queued", "delayed": "scheduled", "parked": "parked", "running": "running", "dead": "dead"}
 """The states on the page, and what they are called elsewhere."""
 _FIELDS = ("state", "queue", "task", "reason", "error", "newer", "older", "id")
 

@@ -37,6 +37,33 @@ class Hiding:
         self._names = frozenset(name.strip().casefold() for name in names if name.strip())
         self._app = app
 
+    def __bool__(self) -> bool:
+        """Tell whether anything is hidden."""
+        return bool(self._names)
+
+    def step(self, step: dict[str, Any], job: dict[str, Any]) -> dict[str, Any]:
+        """Return a step of a job, with its result as a text, and without hidden values in that and in its name.
+
+        Both are hidden if the job's arguments are not at hand, because they may contain any of them.
+        """
+        own = {name: step[name] for name in ("name", "result") if name in step}
+        secrets: set[str] = set()
+        if self._names:
+            if "arguments" not in job:
+                return step | dict.fromkeys(own, HIDDEN)
+            self._arguments(job, secrets)
+            self._fields(job.get("headers"), secrets)
+        if "result" in own:
+            shown = self._fields({step["name"]: own["result"]}, secrets)[step["name"]]  # its name may be hidden too
+            own["result"] = json.dumps(shown, ensure_ascii=False)
+        return step | (_without(own, secrets) if secrets else own)
+
+    def key(self, by: str | None, key: str | None) -> str | None:
+        """Return the key of a limit, unless it may be a hidden value or contain one."""
+        if not self._names or by is None or key is None:
+            return key
+        return HIDDEN if by == "*" or by.casefold() in self._names or key.startswith(("{", "[")) else key
+
     def answer(self, value: Any) -> Any:
         """Return an answer without hidden arguments, wherever jobs and errors are in it."""
         return self._any(value) if self._names else value
@@ -135,6 +162,7 @@ def _type_of(error: Any) -> Any:
 def _without(value: Any, secrets: set[str]) -> Any:
     """Return a value whose texts do not contain the secrets, as they are or as Python and JSON write them."""
     spelled = {text for each in secrets for text in (each, repr(each)[1:-1], json.dumps(each)[1:-1])}
+    spelled |= {json.dumps(each, ensure_ascii=False)[1:-1] for each in secrets}
     parts = [
         re.escape(each) if len(each) > _SHORT else rf"(?<!\w){re.escape(each)}(?!\w)"
         for each in sorted(spelled, key=len, reverse=True)

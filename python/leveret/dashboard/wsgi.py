@@ -91,7 +91,7 @@ class Site:
         """Create the parts that have locks and threads."""
         self._broker = Broker(self._app)
         self._watch = Watch(self._broker, self._history)
-        self._data = Data(self._broker, self._watch, self._history)
+        self._data = Data(self._broker, self._watch, self._history, self._hiding)
         self._actions = Actions(self._broker)
         self._shared: SharedAnswers[bytes] = SharedAnswers()
 

@@ -18,10 +18,11 @@ CHECK_A_BROKER = {"cli/doctor.py", "cli/setup.py", "cli/_policies.py", "cli/_red
 """They check or set up one kind of broker, so they may know it and the names of its queues."""
 
 METHODS = {"capabilities", "stats", "dead", "find_dead", "browse", "known", "facts", "progress"}
-METHODS |= {"purge", "replay", "drop_dead", "cancel", "set_facts"}
+METHODS |= {"purge", "replay", "drop_dead", "cancel", "set_facts", "read_gates", "read_entries", "return_permit"}
 """Of the core's client."""
 PART_NAMES = {"shard_queue", "ordered_queue", "priority_queue", "suspects_queue", "dead_queue", "ordered_shards"}
-SUFFIX = re.compile(r"\.(dead|suspects|shard|ordered|priority)\b|leveret\.ended")
+PART_NAMES |= {"permit_queue"}
+SUFFIX = re.compile(r"\.(dead|suspects|shard|ordered|priority|with-permit)\b|leveret\.ended")
 KIND = re.compile(r"(amqps?|rabbitmq|sqlite|memory|postgres(ql)?)(:/*)?")
 
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.long("opens a browser for each test, and needs Chromium")
 
 PAGE = ROOT / "python/leveret/dashboard/page"
-VIEWS = ("", "?view=jobs", "?view=jobs&state=dead", "?view=queues", "?view=schedules", "?view=workers")
+VIEWS = ("", "?view=jobs", "?view=jobs&state=dead", "?view=queues", "?view=schedules", "?view=workers", "?view=limits")
 HTML = "<img src=x onerror=document.title='run'><b>bold</b>"
 
 TASKS = """
@@ -412,3 +412,55 @@ def test_the_committed_page_is_what_its_sources_make(tmp_path: Path) -> None:
     lock = json.loads((ROOT / "dashboard/package-lock.json").read_text())
     places = {package.get("resolved", "") for package in lock["packages"].values()}
     assert [place for place in places if not place.startswith("https://registry.npmjs.org/") and place] == []
+
+
+FLOW = """
+@app.task(limit=leveret.at_most(1, per=3600, key="user"))
+def ask(user: str) -> None: ...
+
+@app.task
+def part(n: int) -> None:
+    job = leveret.current_job()
+    job.step("read", lambda: n)
+    if n % 2:
+        job.receive("checked")
+
+@app.task
+def book(title: str) -> None:
+    job = leveret.current_job()
+    for n in range(55):
+        job.step(f"{title} {n}", lambda: title)
+    job.start("parts", map(part.args, range(30))).results()
+"""
+
+
+def test_a_parent_shows_its_steps_and_the_tree_of_its_children_and_limits_have_a_view(site: Site) -> None:
+    (site.folder / "tasks.py").write_text(TASKS + FLOW)
+    job = site.send("book", HTML)
+    for _ in range(3):
+        site.send("ask", HTML)
+    site.worker()
+    page = site.open(f"{site.serve()}?view=job&id={job}")
+    expect(page.locator(".why")).to_contain_text('It waits for 15 of its 30 children "parts"')
+    expect(page.locator("p.progress")).to_contain_text("50 %")
+    expect(page.get_by_text(f"{HTML} 54", exact=True)).to_be_visible()
+    expect(page.get_by_text("7 to 56 of 56")).to_be_visible()
+    children = page.get_by_role("list", name="Children")
+    page.get_by_role("button", name="Next children").click()
+    expect(children.locator(".state")).to_have_text(["parked", "succeeded", "parked", "succeeded", "parked"])
+    children.locator(".state").first.click()
+    expect(children.get_by_role("list", name="Steps")).to_contain_text("25")
+    assert page.locator("main img, main b").count() == 0
+    children.get_by_role("link", name="part").first.click()
+    expect(page.locator(".why")).to_contain_text('It waits to be told "checked"')
+    page.locator(".facts").get_by_role("link", name=job).click()
+    page.get_by_role("button", name="First steps").click()
+    expect(page.get_by_text(f"{HTML} 0", exact=True)).to_be_visible()
+
+    pages = page.get_by_role("navigation", name="Pages")
+    pages.get_by_role("link", name="Limits").click()
+    expect(page.get_by_role("table").get_by_role("cell")).to_contain_text(["1 in 1 h", HTML, "1", "1"])
+    assert page.locator("main img, main b").count() == 0
+    pages.get_by_role("link", name="Queues").click()
+    page.get_by_role("link", name="18", exact=True).click()
+    expect(page.get_by_text("18 jobs found.")).to_be_visible()

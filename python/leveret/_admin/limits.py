@@ -1,0 +1,164 @@
+"""The limits of a broker with their keys and permits. `src/handlers/task_limit.hpp` has the names of their gates."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from leveret._admin.brokers import abilities
+from leveret._admin.search import Search
+from leveret._base.job_ids import shown_id
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from leveret._core import Client
+
+__all__ = ["LIMIT", "Key", "LeftOut", "LimitInfo", "Permit", "all_limits", "find_limits", "key_at", "keys", "span"]
+
+LIMIT = "limit "
+"""The names of the gates of limits begin with this."""
+
+_PAGE = 1000
+_NO_LIMIT = 2**32 - 1
+_HOLDERS = 3
+"""The permits that a list shows of each key."""
+
+
+class LimitInfo(NamedTuple):
+    """A key of a limit, as `App.limits` yields it."""
+
+    name: str
+    """The name of the limit, or of its task if it has none."""
+    most: int | None
+    """How many jobs may run at the same time, or start in `per`. None if workers no longer declare the limit."""
+    per: float | None
+    """The span of a rate, in seconds. None if the limit is not a rate."""
+    by: str | None
+    """The parameter or header that gives the key. `*` for a named limit, whose tasks may differ. None without a key."""
+    key: str | None
+    """The key as JSON, a text without its quotes. It is cut after 200 bytes. None if the limit has no key."""
+    running: int
+    """How many jobs have a permit: they run, or are about to. A job gives back the permit of a rate when it starts."""
+    waiting: int
+    """How many jobs wait for a permit."""
+
+
+class Permit(NamedTuple):
+    """A permit that a job has."""
+
+    gate: str
+    ticket: str
+    job: str
+    """As the broker writes it."""
+    queue: str
+    since: int
+    """When the job got it, or may start if that is later, in milliseconds since 1970."""
+
+
+class Key(NamedTuple):
+    """A key of a limit, with its oldest permits."""
+
+    info: LimitInfo
+    permits: list[Permit]
+
+    def as_json(self) -> dict[str, Any]:
+        """Return it as `leveret limits --json` prints it."""
+        oldest = [{"job": shown_id(permit.job), "since": permit.since} for permit in self.permits]
+        return {**self.info._asdict(), "oldest": oldest}
+
+
+class LeftOut(NamedTuple):
+    """A limit whose keys are not all in a list."""
+
+    name: str
+    reason: str
+    """`limit` or `time`."""
+    looked_at: int
+
+
+def span(seconds: float) -> str:
+    """Return the span of a rate for people, without rounding it: 0.5 s, 90 s, 1 min."""
+    size, unit = next((each for each in ((86_400, "d"), (3600, "h"), (60, "min")) if seconds % each[0] == 0), (1, "s"))
+    return f"{seconds / size:.12g} {unit}"
+
+
+def key_at(client: Client, gate: str, holders: int = _HOLDERS) -> Key | None:
+    """Return the key of a gate; None if it is not in use."""
+    return next(map(_read, client.read_gates([gate], holders=holders)), None)
+
+
+def keys(client: Client, name: str | None = None, key: str | None = None, holders: int = 0) -> Iterator[Key]:
+    """Yield the keys of all limits page by page, or only those with a limit's name or with a value."""
+    for limit in _limits(client, name):
+        yield from _keys(client, limit, key, holders, _PAGE)
+
+
+def all_limits(client: Client, name: str | None) -> Iterator[LimitInfo]:
+    """Yield the keys that have running or waiting jobs."""
+    return (info for info, _ in keys(client, name) if info.running or info.waiting)
+
+
+def find_limits(  # noqa: PLR0913 - each is named at the call
+    client: Client, *, names: Sequence[str], key: str | None, waiting: bool, most: int, patience: float
+) -> tuple[list[Key], list[LeftOut]]:
+    """Return the keys that have running or waiting jobs, and the limits that may have more.
+
+    Args:
+        client: The connection.
+        names: Only limits with these names. Empty: all.
+        key: Only this key.
+        waiting: Only keys for which jobs wait.
+        most: How many keys of each limit.
+        patience: The search in a limit ends when it has found nothing for so many seconds.
+    """
+    found: list[Key] = []
+    left_out: list[LeftOut] = []
+    page = _PAGE if waiting else min(most + 1, _PAGE)
+    for limit in (limit for name in dict.fromkeys(names) or [None] for limit in _limits(client, name)):
+        search, room = Search(patience), most
+        for looked_at, each in enumerate(_keys(client, limit, key, _HOLDERS, page)):
+            fits = each.info.waiting or (each.info.running and not waiting)
+            if (room == 0) if fits else search.over:
+                left_out.append(LeftOut(each.info.name, "limit" if fits else "time", looked_at))
+                break
+            search.count(1)
+            if fits:
+                found.append(each)
+                search.found()
+                room -= 1
+    return found, left_out
+
+
+def _limits(client: Client, name: str | None) -> Iterator[str]:
+    """Yield for each limit what the names of its gates begin with. It takes one question for each."""
+    prefix, after = LIMIT if name is None else f"{LIMIT}{name}\t", ""
+    while abilities(client).keeps_gates and (first := client.read_gates(prefix=prefix, after=after, limit=1)):
+        limit = first[0][0].rpartition("\t")[0]
+        yield f"{limit}\t"
+        after = f"{limit}\n"  # behind all of its keys
+
+
+def _keys(client: Client, limit: str, key: str | None, holders: int, page: int) -> Iterator[Key]:
+    if key is not None:
+        yield from filter(None, [key_at(client, limit + key, holders)])
+        return
+    after = ""
+    while gates := client.read_gates(prefix=limit, after=after, limit=page, holders=holders):
+        yield from map(_read, gates)
+        after = gates[-1][0]
+        page = _PAGE
+
+
+def _read(gate: tuple[str, str, str, int, int, bool, int, int, int, list[tuple[str, str, str, int]]]) -> Key:
+    gate_name, *_, most, held, waiting, holders = gate
+    name, per, by, key = gate_name.removeprefix(LIMIT).rsplit("\t", 3)
+    info = LimitInfo(
+        name,
+        None if most == _NO_LIMIT else most,
+        int(per) / 1000 or None,
+        by or None,
+        key if by else None,
+        held,
+        waiting,
+    )
+    return Key(info, [Permit(gate_name, *holder) for holder in holders])

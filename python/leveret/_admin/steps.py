@@ -1,0 +1,237 @@
+"""The steps and the children of a job, in pages. `leveret._jobs.steps_format` describes how they are stored."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from itertools import islice
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+
+from leveret._admin.brokers import abilities
+from leveret._base.job_ids import shown_id
+from leveret._jobs.state import whereabouts
+from leveret._jobs.steps_format import STEP, entries, read_step
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from leveret._core import Client
+
+__all__ = [
+    "Child",
+    "Children",
+    "Group",
+    "KeptStep",
+    "Steps",
+    "StepsGate",
+    "children_of",
+    "group_at",
+    "name_of_wait",
+    "parent_of",
+    "steps_gate",
+    "steps_of",
+    "unfinished_child",
+]
+
+_BATCH = 200
+_MOST_SEARCHED = 5000
+_MOST_BYTES = 16 << 20
+"""The most children, and bytes of their results, among which an unfinished one is searched."""
+_PATIENCE = 2.0
+"""Seconds for finding the unfinished children of a page in their queues. The others are `pending`."""
+_CURSOR = re.compile(r"([0-9]{10})\.([0-9]{1,7})")
+"""The key of a message of children, and how many of its lines to leave out."""
+
+
+class StepsGate(NamedTuple):
+    """Where the steps of a job are."""
+
+    name: str
+    returned: bool
+    """Whether its job has returned or expired."""
+
+
+class Group(NamedTuple):
+    """The children of one `start` or `call`."""
+
+    id: str
+    children: int
+    ended: int
+    failed: int
+
+
+class KeptStep(NamedTuple):
+    """A step. Times are milliseconds since 1970."""
+
+    name: str
+    kind: str
+    """`step`, `receive`, `sleep` or `start`."""
+    time: int
+    result: bytes
+    """As JSON. Empty if it has none."""
+    timed_out: bool
+    until: int | None
+    """When a sleep ends."""
+    group: Group | None
+
+    def as_json(self) -> dict[str, Any]:
+        """Return it as `leveret jobs show --json` prints it, without its children."""
+        fields = {"name": self.name, "kind": self.kind, "time": self.time}
+        if self.group is not None:
+            return {**fields, "group": self.group._asdict()}
+        if self.result:
+            return {**fields, "result": json.loads(self.result)}
+        return {**fields, "timed_out": True} if self.timed_out else {**fields, "until": self.until}
+
+
+class Steps(NamedTuple):
+    """A page of steps, oldest first."""
+
+    steps: list[KeptStep]
+    before: int
+    """How many are older."""
+    total: int
+
+
+class Child(NamedTuple):
+    """A child of a job."""
+
+    id: str
+    task: str
+    queue: str
+    state: str = "pending"
+
+
+class Children(NamedTuple):
+    """A page of children, in the order sent."""
+
+    children: list[Child]
+    next: str | None
+    """Pass it as `after` to go on. None: that was all."""
+
+
+class _End(msgspec.Struct):
+    state: str = "succeeded"
+
+
+def steps_gate(client: Client, job: str) -> StepsGate | None:
+    """Return the gate of the last job with an id that has kept steps. The id is as the broker writes it."""
+    found: list[tuple[int, str, bool]] = []
+    after = ""
+    while abilities(client).keeps_gates and (gates := client.read_gates(prefix=f"job {job} ", after=after)):
+        found += [(int(gate[0].rpartition(" ")[2]), gate[0], gate[5]) for gate in gates if gate[1] == job]
+        after = gates[-1][0]
+    return StepsGate(*max(found)[1:]) if found else None
+
+
+def steps_of(client: Client, gate: str, limit: int, before: int | None = None) -> Steps:
+    """Return the steps after the first `before`, or the last ones.
+
+    The store sorts them by name, so this reads all: at most 10,000. Only those of the page stay in memory.
+    """
+    times = ((at, len(key), key) for key, _, _, at in entries(client, gate, STEP) if key.startswith(STEP))
+    order = sorted(times)  # within a millisecond, "turn 9" comes before "turn 10"
+    first = max(0, len(order) - limit) if before is None else before
+    keys = [key for _, _, key in order[first : first + limit]]
+    read = [(key.removeprefix(STEP), at, read_step(value)) for key, value, at in _values(client, gate, keys)]
+    ends = [f"ends {step.group}" for _, _, step in read if step.group]
+    groups = {group.id: group for group in map(_group, client.read_gates(ends) if ends else ())}
+    steps = [
+        KeptStep(
+            name,
+            step.kind,
+            at,
+            bytes(step.result),
+            step.timed_out,
+            step.until or None,
+            groups.get(step.group, Group(step.group, step.children, 0, 0)) if step.kind == "start" else None,
+        )
+        for name, at, step in read
+    ]
+    return Steps(steps, first, len(order))
+
+
+def name_of_wait(client: Client, gate: str, group: str) -> str:
+    """Return the name of the step that started a group of children, or without a group that of the latest sleep."""
+    steps = ((at, key, read_step(value)) for key, value, _, at in entries(client, gate, STEP) if key.startswith(STEP))
+    found = [
+        (at, step.until, key) for at, key, step in steps if (step.group == group if group else step.kind == "sleep")
+    ]
+    return max(found)[2].removeprefix(STEP) if found else ""
+
+
+def group_at(client: Client, gate: str) -> Group | None:
+    """Return the children for which a job waits that is parked at a gate; None if it waits for something else."""
+    return next(map(_group, client.read_gates([gate])), None) if gate.startswith("ends ") else None
+
+
+def parent_of(client: Client, reply: str) -> str | None:
+    """Return the id of a job's parent, by the reply address of its message."""
+    gates = client.read_gates([f"ends {reply.removeprefix('gate:')}"]) if reply.startswith("gate:") else []
+    return shown_id(gates[0][1]) if gates else None
+
+
+def children_of(client: Client, group: str, limit: int, after: str = "") -> Children:
+    """Return children with their states. Raises ValueError if `after` is not what an earlier page gave."""
+    found = list(islice(_sent(client, group, after), limit + 1))
+    page = [child for _, child in found[:limit]]
+    states = _ends(client, group, page)
+    deadline = time.monotonic() + _PATIENCE
+    for child in page:
+        if child.id not in states and time.monotonic() < deadline:
+            states[child.id] = whereabouts(client, child.queue, child.id)
+    if missed := [child for child in page if states.get(child.id) == "unknown"]:  # they may have finished since
+        states |= _ends(client, group, missed)
+    shown = [child._replace(state=states.get(child.id, child.state)) for child in page]
+    return Children(shown, found[limit][0] if len(found) > limit else None)
+
+
+def unfinished_child(client: Client, group: str, first: int) -> Child | None:
+    """Return the first unfinished child from a place on, if it is among the next 5,000.
+
+    The search begins with the first message that begins at this place or later.
+    """
+    children = (child for _, child in islice(_sent(client, group, f"{first:010}.0"), _MOST_SEARCHED))
+    size = 0
+    while batch := {child.id: child for child in islice(children, _BATCH)}:
+        for id_, value, _ in _values(client, f"ends {group}", list(batch)):
+            batch.pop(id_, None)
+            size += len(value)
+            if size > _MOST_BYTES:
+                return None
+        if batch:
+            return next(iter(batch.values()))
+    return None
+
+
+def _group(gate: tuple[str, str, str, int, int, bool, int, int, int, Any]) -> Group:
+    name, _, _, ended, failed, _, children, *_ = gate
+    return Group(name.removeprefix("ends "), children, ended, failed)
+
+
+def _sent(client: Client, group: str, after: str) -> Iterator[tuple[str, Child]]:
+    """Yield the children from a cursor on, each with the cursor that begins with it."""
+    place = _CURSOR.fullmatch(after or f"{0:010}.0")
+    if place is None:
+        raise ValueError(f'cannot go on after "{after}": pass what an earlier page gave as `next`')
+    for key, value, _, _ in entries(client, f"sent {group}", place[1]):
+        root, jobs, queue, task = value.decode(errors="replace").split(" ", 3)
+        for line in range(int(place[2]) if key == place[1] else 0, int(jobs)):
+            yield f"{key}.{line}", Child(f"{root}/{line + 1}", task, queue)
+
+
+def _ends(client: Client, group: str, children: list[Child]) -> dict[str, str]:
+    """Return the states of those children that have finished."""
+    found = _values(client, f"ends {group}", [child.id for child in children])
+    return {id_: msgspec.json.decode(value, type=_End).state for id_, value, _ in found}
+
+
+def _values(client: Client, gate: str, keys: list[str]) -> Iterator[tuple[str, bytes, int]]:
+    """Yield key, value and time of the entries that exist of these keys, in their order."""
+    while keys:
+        page, more = client.read_entries(gate, keys[:_BATCH])
+        yield from ((key, value, at) for key, value, _, at in page)
+        keys = keys[keys.index(page[-1][0]) + 1 if more else _BATCH :]

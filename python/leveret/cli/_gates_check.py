@@ -1,0 +1,62 @@
+"""The checks of `leveret doctor` for limits, steps and children."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from leveret._admin.permits import is_lost, permits, uses_gates
+from leveret._admin.workers import workers
+from leveret._base.job_ids import shown_id
+from leveret.cli import _common
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from leveret._core import Client
+
+__all__ = ["status"]
+
+_PATIENCE = 1.0
+"""Seconds for checking permits. A startup probe that runs the command has 5."""
+_NAMED = 3
+
+
+def status(url: str) -> tuple[str, str]:
+    """Return the status and what was found."""
+    client = _common.client(url)
+    try:
+        if not uses_gates(client):
+            return "ok", "no job has a limit, steps or children"
+        lost, checked = _lost(client)
+        older = [worker.name for worker in workers(client) if not worker.gates]
+    finally:
+        client.close(0)
+    wrong: list[str] = []
+    if lost:
+        wrong.append(
+            f"these jobs have a permit and are nowhere, so others may wait forever: {_some(lost)}; "
+            "leveret limits release --lost frees their permits"
+        )
+    if older:
+        wrong.append(
+            f"these workers are of an older release, which applies no limits and does not wake parents: "
+            f"{_some(older)}; upgrade them"
+        )
+    return ("warning", "; ".join(wrong)) if wrong else ("ok", checked)
+
+
+def _lost(client: Client) -> tuple[list[str], str]:
+    """Return the lost permits, and a text that says how many were checked."""
+    deadline = time.monotonic() + _PATIENCE
+    lost: list[str] = []
+    for number, (limit, permit) in enumerate(permits(client)):
+        if number and time.monotonic() > deadline:
+            return lost, f"none of the first {number:,} permits is lost; leveret limits release --lost checks all"
+        if is_lost(client, permit):
+            lost.append(f"{shown_id(permit.job)} ({limit.name}{'' if limit.key is None else f', key {limit.key}'})")
+    return lost, "no permit is known to be lost"
+
+
+def _some(names: Sequence[str]) -> str:
+    return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED:,} more" if len(names) > _NAMED else "")

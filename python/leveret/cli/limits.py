@@ -1,0 +1,130 @@
+"""`leveret limits`."""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from leveret._admin import permits
+from leveret._admin.limits import find_limits, span
+from leveret._base.durations import duration
+from leveret._base.job_ids import shown_id
+from leveret.cli import _common, _search
+
+if TYPE_CHECKING:
+    from leveret._admin.limits import Key
+
+__all__ = ["command"]
+
+_key_option = click.option("--key", metavar="KEY", help="Only this key, as the table shows it.")
+
+
+@click.group("limits", invoke_without_command=True, epilog="Example: leveret limits --name export --waiting --json")
+@_common.url_option
+@click.option(
+    "--name", "names", multiple=True, metavar="NAME", help="Only the limits of this name or task; can be repeated."
+)
+@_key_option
+@click.option("--waiting", is_flag=True, help="Only keys for which jobs wait.")
+@click.option(
+    "--limit", type=click.IntRange(1, 1_000_000), default=100, show_default=True, help="Keys of each limit to list."
+)
+@_search.patience_option
+@_common.as_json
+@click.pass_context
+def command(
+    ctx: click.Context,
+    url: str | None,
+    names: tuple[str, ...],
+    key: str | None,
+    waiting: bool,
+    limit: int,
+    patience: float,
+    as_json: bool,
+) -> None:
+    """Show how many jobs run and wait under each limit, for each of its keys.
+
+    `running` counts the jobs that have a permit. A key appears only while it has running or waiting jobs.
+    """
+    if ctx.invoked_subcommand is not None:
+        # Otherwise a filter or a URL in front of `release` would be ignored.
+        if any(ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE for name in ctx.params):
+            raise click.UsageError(f"Write the options after {ctx.invoked_subcommand}.")
+        return
+    broker = _common.client(url, must_exist=True)
+    found, left_out = find_limits(broker, names=names, key=key, waiting=waiting, most=limit, patience=patience)
+    where = broker.where()
+    broker.close(1.0)
+    if as_json:
+        limits, cut = [each.as_json() for each in found], [left._asdict() for left in left_out]
+        _common.emit({"url": _common.shown_url(url), "limits": limits, "left_out": cut})
+        return
+    if found:
+        header = ["limit", "at most", "by", "key", "running", "waiting", "job", "has had its permit"]
+        _common.print_table(header, [_row(each) for each in found], title=where)
+    else:
+        print(f"no jobs {'wait' if waiting else 'run or wait'} under {'such ' * bool(names or key)}a limit at {where}")
+    for name, reason, looked_at in left_out:
+        print(
+            f"{_common.plain(name)} has more than these {limit:,} keys: --limit shows more, --key and --waiting choose"
+            if reason == "limit"
+            else f"{_common.plain(name)}: stopped after {looked_at:,} keys, because nothing was found for "
+            f"{patience:g} s: --patience searches longer"
+        )
+
+
+def _row(key: Key) -> list[Any]:
+    info = key.info
+    most = "-" if info.most is None else f"{info.most:,}" + (f" in {span(info.per)}" if info.per else "")
+    row = [info.name, most, info.by, info.key, info.running, info.waiting]
+    if not key.permits:
+        return [*row, None, None]
+    oldest = key.permits[0]
+    return [*row, shown_id(oldest.job), duration(max(0.0, time.time() - oldest.since / 1000))]
+
+
+@command.command("release", epilog="Example: leveret limits release --name export --key 17 --yes")
+@_common.url_option
+@click.option("--lost", is_flag=True, help="Only permits whose job is nowhere, as leveret doctor names them.")
+@click.option("--name", metavar="NAME", help="Only permits of the limits of this name or task.")
+@_key_option
+@click.option(
+    "--job", "jobs", multiple=True, metavar="JOB", callback=_common.job_ids, help="Only its permits; can be repeated."
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@_common.as_json
+def release(
+    url: str | None, lost: bool, name: str | None, key: str | None, jobs: tuple[str, ...], yes: bool, as_json: bool
+) -> None:
+    """Free permits, so that waiting jobs get them.
+
+    This is for permits whose jobs are lost, for example with a RabbitMQ queue that was deleted. A job that still exists
+    runs without its permit, so more jobs may run than the limit allows.
+    """
+    if not (lost or name or jobs):
+        raise click.UsageError("Missing --lost, --name or --job: say which permits.")
+    broker = _common.client(url, must_exist=True)
+    wanted = set(map(shown_id, jobs))
+    found = [
+        permit
+        for _, permit in permits.permits(broker, name or None, key)
+        if (not wanted or shown_id(permit.job) in wanted) and (not lost or permits.is_lost(broker, permit))
+    ]
+    what = f"{len(found):,} permit{'s' * (len(found) != 1)}"
+    if found and not yes:
+        if not sys.stdin.isatty():
+            raise click.UsageError(
+                f"Cannot free {what} without confirmation, since standard input is not a terminal: add --yes."
+            )
+        click.confirm(
+            f"Free {what} at {broker.where()}? Jobs that still exist then run beyond their limit.", abort=True, err=True
+        )
+    permits.release(broker, found)
+    broker.close(5.0)
+    if as_json:
+        _common.emit({"url": _common.shown_url(url), "released": len(found)})
+    else:
+        print(f"freed {what}")
