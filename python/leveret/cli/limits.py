@@ -63,7 +63,7 @@ def command(
         _common.emit({"url": _common.shown_url(url), "limits": limits, "left_out": cut})
         return
     if found:
-        header = ["limit", "at most", "by", "key", "running", "waiting", "job", "has had its permit"]
+        header = ["limit", "at most", "by", "key", "running", "waiting", "job", "its permit begins"]
         _common.print_table(header, [_row(each) for each in found], title=where)
     else:
         print(f"no jobs {'wait' if waiting else 'run or wait'} under {'such ' * bool(names or key)}a limit at {where}")
@@ -83,7 +83,8 @@ def _row(key: Key) -> list[Any]:
     if not key.permits:
         return [*row, None, None]
     oldest = key.permits[0]
-    return [*row, shown_id(oldest.job), duration(max(0.0, time.time() - oldest.since / 1000))]
+    age = time.time() - oldest.since / 1000
+    return [*row, shown_id(oldest.job), f"{duration(age)} ago" if age >= 0 else f"in {duration(-age)}"]
 
 
 @command.command("release", epilog="Example: leveret limits release --name export --key 17 --yes")
