@@ -51,9 +51,10 @@ faults: ## break workers and brokers while jobs run: SQLite, PostgreSQL and Rabb
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python tests/faults/run.py $(ARGS)
 
-soak: ## run faults for MINUTES=10 per broker, then cut RabbitMQ sessions after each of their first CUTS=65536 bytes
+soak: ## run faults for MINUTES=10 per broker, break workflows, then cut RabbitMQ sessions after each of their first CUTS=65536 bytes
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python tests/faults/run.py --seconds $$(( $(MINUTES) * 60 )) --every 0.1 --suspend 780 $(ARGS)
+	@.venv/bin/python tests/faults/flow_run.py --seconds $$(( $(MINUTES) * 6 ))
 	@CXX=$${CXX:-g++} cmake --preset release >/dev/null && cmake --build build/release --target rabbitmq_cuts_test
 	@LEVERET_TEST_CUTS=$(CUTS) build/release/rabbitmq_cuts_test
 

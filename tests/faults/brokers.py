@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     Fault = Callable[[random.Random, Callable[[float], object]], None]
 
-__all__ = ["FaultyBroker", "FaultyPostgres", "FaultyRabbit", "FaultySqlite"]
+__all__ = ["FaultyBroker", "FaultyPair", "FaultyPostgres", "FaultyRabbit", "FaultySqlite"]
 
 _TRANSACTION = """if True:
     import sqlite3, sys, time
@@ -342,3 +342,56 @@ class FaultyPostgres(FaultyServer):
         """End the proxies and the servers."""
         super().stop()
         self._first.stop()
+
+
+class FaultyPair(FaultyBroker):
+    """RabbitMQ and its store, with the faults of both."""
+
+    def __init__(self, broker: FaultyRabbit, store: FaultyBroker) -> None:
+        """Make it; `start` starts both."""
+        self._broker = broker
+        self._store = store
+        self.heals_within = max(broker.heals_within, store.heals_within)
+
+    @property
+    def url(self) -> str:
+        """The URL with the proxies of both."""
+        return f"{self._broker.url}?results={self._store.url}"
+
+    @property
+    def direct_url(self) -> str:
+        """The URL without proxies."""
+        return f"{self._broker.direct_url}?results={self._store.direct_url}"
+
+    def faults(self) -> dict[str, tuple[float, Fault]]:
+        """Return the faults of both."""
+        return self._broker.faults() | {f"store: {name}": fault for name, fault in self._store.faults().items()}
+
+    def single_faults(self) -> dict[str, Fault]:
+        """Return a crash of RabbitMQ, and the store's own."""
+        of_store = {f"store: {name}": fault for name, fault in self._store.single_faults().items()}
+        return {"server killed": self._broker.faults()["server killed"][1], **of_store}
+
+    def integrity(self) -> str:
+        """Return that of the store."""
+        return self._store.integrity()
+
+    def empty(self) -> None:
+        """Empty both."""
+        self._broker.empty()
+        self._store.empty()
+
+    def start(self) -> None:
+        """Start both."""
+        self._broker.start()
+        self._store.start()
+
+    def heal(self) -> None:
+        """Heal both."""
+        self._broker.heal()
+        self._store.heal()
+
+    def stop(self) -> None:
+        """End both."""
+        self._broker.stop()
+        self._store.stop()
