@@ -67,7 +67,7 @@ def test_settings_of_the_decorator(app: leveret.App) -> None:
     ("name", "text"),
     [
         ("delay", r"has no attribute 'delay'; write add\.send\(\.\.\.\)"),
-        ("delay_on_commit", r"write add\.options\(transaction=connection\)\.send"),
+        ("delay_on_commit", r"write add\.send_on_commit\("),
         ("apply_async", r"write add\.options\(delay=\.\.\., queue=\.\.\.\)\.send"),
         ("retry", r"write raise leveret\.RetryAfter\(seconds\)"),
         ("colour", "has no attribute 'colour'$"),

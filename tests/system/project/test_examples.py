@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from support.compiled import compiled
 from support.paths import ROOT
-from support.processes import Broker, Worker, leveret
+from support.processes import PATIENCE, Broker, Worker, leveret
 
 if TYPE_CHECKING:
     from support.rabbitmq_node import RabbitNode
@@ -115,6 +115,25 @@ def test_the_quickstart_worker_is_a_program_too(tmp_path: Path) -> None:
     assert run(program, "--threads", "none").returncode == 2
 
 
+def test_primes_are_found_in_parts_and_merged_with_progress(tmp_path: Path) -> None:
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    built = compiled(EXAMPLES / "primes/sieve.cpp")
+    command = [sys.executable, EXAMPLES / "primes/primes.py", "100000000"]
+    with subprocess.Popen(
+        command, env={**os.environ, "LEVERET_URL": url}, stdout=subprocess.PIPE, text=True
+    ) as program:
+        try:
+            assert program.stdout.readline() == "0%\n"
+            with Worker(built, "--url", url) as worker:
+                assert program.wait(PATIENCE) == 0
+                assert worker.stop()["succeeded"] == 20
+            assert program.stdout.read().endswith(
+                "5,761,455 primes below 100,000,000; the largest gap between them is 220\n"
+            )
+        finally:
+            program.kill()
+
+
 def test_checksums_of_odd_names_are_those_of_sha256sum(odd_folder: Path) -> None:
     done = checksum(odd_folder)
     assert done.returncode == 0, done.stderr.decode(errors="replace")
@@ -197,7 +216,7 @@ def test_the_demo_prints_what_it_promises(url_on) -> None:
 
 @pytest.mark.parametrize("standard", ["c++17", "c++20", "c++2b"])
 def test_the_examples_compile_without_warnings_in_every_standard(standard: str) -> None:
-    for source in ("checksum/checksum.cpp", "foreign/worker.cpp", "quickstart/worker_sim.cpp"):
+    for source in ("checksum/checksum.cpp", "foreign/worker.cpp", "primes/sieve.cpp", "quickstart/worker_sim.cpp"):
         words = [
             "g++",
             f"-std={standard}",

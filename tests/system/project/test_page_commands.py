@@ -95,12 +95,16 @@ def test_the_dashboard_lets_colleagues_in_through_a_proxy(tmp_path):
 @pytest.mark.nightly("compiles, and reads all of a system directory; test_examples.py runs the same programs")
 def test_the_commands_of_the_examples_run(tmp_path):
     (tmp_path / "examples").symlink_to(ROOT / "examples")
-    build, worker, producer, checksums = commands("examples.md")
+    *with_workers, checksums = commands("examples.md")
     page = tmp_path / "page.md"
-    page.write_text(
-        f'```console\n$ {build}\n```\n```console title="Terminal 1"\n$ {worker}\n```\n'
-        f"```console\n$ set -o pipefail\n$ {producer}\n$ {checksums}\n```\n"
-    )
+    for build, worker, producer in (with_workers[:3], with_workers[3:]):
+        page.write_text(
+            f'```console\n$ {build}\n```\n```console title="Terminal 1"\n$ {worker}\n```\n'
+            f"```console\n$ {producer}\n```\n"
+        )
+        with Page(page, tmp_path) as reader:
+            reader.run()
+    page.write_text(f"```console\n$ set -o pipefail\n$ {checksums}\n```\n")
     with Page(page, tmp_path) as reader:
         reader.run()
 
