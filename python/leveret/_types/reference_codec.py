@@ -44,7 +44,13 @@ OPTIONAL: Final = (
 
 SIGNED_HEADERS: Final = ("x-leveret-suspect", "x-leveret-crashes", "x-leveret-unknown-since")
 CLAIM_HEADER: Final = "x-leveret-once"
-SIGNED_IF_THERE: Final = ("x-leveret-shards", "x-leveret-ended", "x-leveret-max-crashes")
+SIGNED_IF_THERE: Final = (
+    "x-leveret-shards",
+    "x-leveret-ended",
+    "x-leveret-max-crashes",
+    "x-leveret-permit",
+    "x-leveret-steps",
+)
 
 _MAX_REWRITTEN_BYTES: Final = MAX_LINE_BYTES + (32 << 10)
 _MAX_NOTICE_BYTES: Final = 8 << 20
@@ -174,7 +180,7 @@ def signature(  # noqa: PLR0913 - all that is signed
     fields = (
         b"leveret-message-1",
         id.encode(),
-        queue.removesuffix(".suspects").encode(),
+        re.sub(r"(\.priority\.(high|low))?(\.with-permit)?(\.suspects)?$", "", queue).encode(),
         reply.encode(),
         *(said.get(name, "").encode() for name in SIGNED_HEADERS),
         *([said[CLAIM_HEADER].encode()] if CLAIM_HEADER in said else []),

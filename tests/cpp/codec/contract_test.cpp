@@ -245,14 +245,14 @@ TEST(Vectors, BodiesAreSplitAndBadLinesAreBadAlone) {
 }
 
 TEST(Vectors, MessagesAreSignedAsTheVectorSays) {
-  for_each_vector("signatures.jsonl", 11, [](const node& vector) {
+  for_each_vector("signatures.jsonl", 13, [](const node& vector) {
     message m;
     m.id = vector["id"].text();
     m.queue = vector["queue"].text();
     m.reply = vector["reply"].text();
     m.data = body{vector["body"].text()};
     for (const char* name : {kHeaderSuspect, kHeaderCrashes, kHeaderUnknownSince, kHeaderClaim, kHeaderShards,
-                             kHeaderEnded, kHeaderMaxCrashes}) {
+                             kHeaderEnded, kHeaderMaxCrashes, kHeaderPermit, kHeaderSteps}) {
       if (vector["headers"].has(name)) m.headers.push_back({name, vector["headers"][name].text()});
     }
     const signing_keys keys{vector["key"].text() + ":" + vector["secret"].text()};
