@@ -1,0 +1,254 @@
+"""Steps, children and limits on RabbitMQ, with the gates in the store next to it."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections import Counter
+from urllib.parse import quote, urlsplit
+
+import leveret
+import pytest
+from leveret import _core
+from support.paths import APPS
+from support.processes import PATIENCE, Worker, until
+from support.proxy import ProxyProcess
+from support.redis_server import RedisServer
+from support.streams import Host
+
+pytestmark = pytest.mark.long("has a virtual host and a store of its own, and starts workers")
+
+PERMITS = "default.with-permit"
+OLD = "old:geheim-0123456789abcdef-0123456789"
+NEW = "new:geheim-fedcba9876543210-fedcba9876"
+
+
+def at_night(*faults):
+    return [pytest.param(fault, marks=pytest.mark.nightly("another moment for the same kill")) for fault in faults]
+
+
+class Site:
+    """A virtual host with a store, for the tasks of apps/gated.py."""
+
+    def __init__(self, host, store, folder):
+        self.host, self.store, self.folder = host, store, folder
+        self.url = f"{host.url}?results={quote(store, safe='')}"
+
+    def worker(self, *words, url=None, fault="", banner=True):
+        environment = {**os.environ, "PYTHONPATH": str(APPS), "LEVERET_FAULT_POINT": fault}
+        environment["LEVERET_URL"] = url or self.url
+        words = ("--processes", "1", "--threads", "2", *words)
+        return Worker("gated:app", *words, environment=environment, cwd=self.folder, banner=banner)
+
+    def burst(self, *words):
+        with self.worker("--burst", *words) as worker:
+            return worker.summary()
+
+    def send(self, task, *args, chosen=None, **kwargs):
+        return self.app.send_task(task, args, kwargs, queue="default", id=chosen)
+
+    def notes(self):
+        file = self.folder / "notes"
+        return file.read_text().splitlines() if file.exists() else []
+
+    def count(self, state, queue="default"):
+        return self.client.stats(queue)[0][state]
+
+    def at_rabbitmq(self, queue):
+        with self.host.client() as plain:
+            return plain.stats(queue)[0]["ready"]
+
+    def permits(self):
+        """Return how many permits are held, and how many jobs wait for one."""
+        gates = self.client.read_gates(prefix="limit ")
+        return sum(gate[7] for gate in gates), sum(gate[8] for gate in gates)
+
+    def parked(self, task, *args):
+        job = self.send(task, *args)
+        until(lambda: self.client.browse("", "parked", job.id, "", 1)[0], "the job is parked")
+        return job
+
+
+@pytest.fixture(params=["sqlite", "postgresql"])
+def store(request, tmp_path):
+    return f"sqlite:///{tmp_path}/s.db" if request.param == "sqlite" else request.getfixturevalue("postgres").new_url()
+
+
+@pytest.fixture
+def site(node, store, tmp_path, monkeypatch):
+    monkeypatch.delenv("LEVERET_SIGNING_KEYS", raising=False)
+    site = Site(Host(node), store, tmp_path)
+    site.client = _core.Client(site.url, PATIENCE, 65536)
+    with leveret.App(site.url) as site.app:
+        yield site
+    site.client.close(PATIENCE)
+
+
+@pytest.mark.postgresql_in_ci
+def test_a_burst_runs_children_with_retries_shards_and_priorities_and_then_their_parents(site):
+    added, scattered = site.send("parent", [0, 1, 2]), site.send("scatter", 6)
+    site.burst()
+    assert (added.result(0), scattered.result(0)) == (3, 115)
+    assert site.notes().count("begun") == 1
+
+
+def test_results_and_progress_of_children_go_to_no_queue_and_a_replay_keeps_their_address(site):
+    with site.worker("--log-level", "debug") as worker:
+        job = site.send("parent", [5, -2])
+        with pytest.raises(leveret.JobDead):
+            job.result(PATIENCE)
+        [ends] = site.client.read_gates(prefix="ends ")
+        trap = ends[0].replace("ends ", "gate:")
+        with site.host.channel() as channel:
+            channel.queue_declare(trap, durable=True)
+        (site.folder / "repaired").touch()
+        child = next(line.split()[2] for line in site.notes() if line.startswith("child -2"))
+        until(lambda: site.client.replay("default", [child], all=False) == 1, "the child is replayed")
+        until(lambda: site.client.read_gates([ends[0]])[0][4] == 0, "no child has failed")
+        until(lambda: site.client.replay("default", [job.id], all=False) == 1, "the parent is replayed")
+        until(lambda: site.app.job(job.id).state() == "succeeded", "the parent has succeeded")
+        worker.stop()
+    assert site.at_rabbitmq(trap) == 0
+    assert not [line for line in worker.log if "progress_lost" in line]
+
+
+@pytest.mark.parametrize("fault", ["before_mark:KILL:1", *at_night("before_ack:KILL:1", "before_ack:KILL:3")])
+def test_a_kill_between_store_and_broker_loses_no_child_and_sends_none_twice(site, fault):
+    job = site.send("parent", [2, 3, 4])
+    with site.worker(fault=fault, banner=False) as killed:
+        killed.wait(-signal.SIGKILL)
+    with site.worker() as worker:
+        assert job.result(PATIENCE) == 9
+        until(lambda: site.count("ready") == site.count("parked") == 0, "nothing is left")
+        worker.stop()
+    assert site.notes().count("begun") == 1
+    assert len({line for line in site.notes() if line.startswith("child")}) == 3
+
+
+@pytest.mark.parametrize("fault", ["before_ack:KILL:1", *at_night("before_mark:KILL:1", "before_ack:KILL:10")])
+def test_a_kill_between_store_and_broker_leaks_no_permit(site, fault):
+    jobs = [site.send("export", n) for n in range(8)]
+    with site.worker(fault=fault, banner=False) as killed:
+        killed.wait(-signal.SIGKILL)
+    with site.worker() as worker:
+        assert [job.result(PATIENCE) for job in jobs] == list(range(8))
+        until(lambda: site.permits() == (0, 0) and site.count("ready", PERMITS) == 0, "all permits are back")
+        worker.stop()
+
+
+def test_a_job_that_is_let_out_stays_in_the_store_while_its_queue_is_paused_or_gone(site):
+    with site.worker() as worker:
+        job = site.parked("approve")
+        assert (site.count("parked"), site.count("ready")) == (1, 0)
+        site.client.set_facts([("pause/default", b"{}")])
+        until(lambda: site.count("consumers") == 0, "the worker has left the queue")
+        job.tell("answer", "yes")
+        until(lambda: site.count("ready") == 1, "the job is ready")
+        assert site.at_rabbitmq("default") == 0
+        site.host.delete("default")
+        assert site.count("ready") == 1
+        site.client.set_facts([("pause/default", None)])
+        assert job.result(PATIENCE) == "yes"
+        worker.stop()
+
+
+@pytest.mark.nightly("tests/cpp/transports/store_gates_test.cpp has a broker that refuses")
+def test_a_job_goes_on_after_an_outage_of_rabbitmq_during_which_it_was_let_out(site):
+    port = urlsplit(site.url).port
+    with ProxyProcess(port) as proxy, site.worker(url=site.url.replace(f":{port}", f":{proxy.port}", 1)) as worker:
+        job = site.parked("approve")
+        proxy.tell("refuse")
+        proxy.tell("reset")
+        job.tell("answer", "yes")
+        with leveret.App(site.store) as store:
+            until(lambda: store.queues()[0].running == 1, "the worker has taken it from the store")
+        proxy.tell("accept")
+        assert job.result(PATIENCE) == "yes"
+        worker.stop()
+
+
+@pytest.mark.parametrize("store", ["postgresql"], indirect=True)
+def test_a_job_goes_on_after_an_outage_of_the_store_during_which_it_was_let_out(site):
+    port = urlsplit(site.store).port
+    with ProxyProcess(port) as proxy, site.worker(url=site.url.replace(f"%3A{port}", f"%3A{proxy.port}")) as worker:
+        job = site.parked("approve")
+        proxy.tell("refuse")
+        proxy.tell("reset")
+        job.tell("answer", "yes")
+        limited = site.send("export", 1)
+        until(lambda: site.at_rabbitmq("default") == 0, "the worker has the limited job")
+        proxy.tell("accept")
+        assert (job.result(PATIENCE), limited.result(PATIENCE)) == ("yes", 1)
+        worker.stop()
+
+
+def test_cancelled_jobs_leave_their_gates_and_do_not_start(site):
+    with site.worker("--threads", "4") as worker:
+        running = [site.send("export", n, held=True) for n in range(3)]
+        until(lambda: len(site.notes()) == 3, "all permits are taken")
+        parked = [site.parked("approve"), *(site.parked("export", n) for n in range(3, 13))]
+        for job in parked:
+            assert site.client.cancel([job.id]) == [True]
+        until(lambda: site.permits() == (3, 0) and site.count("ready", PERMITS) == 0, "they have left")
+        (site.folder / "go").touch()
+        assert [job.result(PATIENCE) for job in running] == [0, 1, 2]
+        counts = worker.stop()
+    assert counts["cancelled"] + site.burst()["cancelled"] == 11
+    assert Counter(line.split()[0] for line in site.notes()) == {"export": 3, "asked": 1, "begun": 1}
+    assert site.permits() == (0, 0)
+
+
+def test_a_purge_gives_back_the_permits_of_the_jobs_that_it_removes_and_no_others(site):
+    with site.worker("--threads", "1", "--prefetch", "1") as worker:
+        site.send("export", 0, held=True)
+        until(site.notes, "the first job runs")
+        for n in range(1, 6):
+            site.send("export", n, chosen=f"export-{n}")
+        until(lambda: site.permits() == (3, 3) and site.at_rabbitmq(PERMITS) == 2, "two jobs with permits are ready")
+        assert site.client.purge(PERMITS) == 5
+        assert site.permits() == (1, 0)
+        (site.folder / "go").touch()
+        again = [site.send("export", 10 * n, chosen=f"export-{n}") for n in (1, 5)]
+        assert [job.result(PATIENCE) for job in again] == [10, 50]
+        worker.stop()
+    assert site.permits() == (0, 0)
+
+
+def test_a_job_that_rabbitmq_makes_dead_says_that_it_keeps_its_permit(site):
+    site.host.set_policy("with-permit$", "message-ttl", 50)
+    with site.worker("--threads", "1", "--prefetch", "1"):
+        site.send("export", 0, held=True)
+        until(site.notes, "the first job runs")
+        site.send("export", 1)
+        until(lambda: site.count("dead") == 1, "the second job is dead")
+    assert "leveret limits release" in str(site.client.dead("default", "", 10))
+
+
+def test_a_parked_job_is_signed_and_is_dead_if_its_key_was_removed_and_goes_on_after_a_replay(site, monkeypatch):
+    monkeypatch.setenv("LEVERET_SIGNING_KEYS", OLD)
+    with leveret.App(site.url) as site.app, site.worker() as worker:
+        assert site.send("parent", [1, 2]).result(PATIENCE) == 3
+        assert site.send("export", 4).result(PATIENCE) == 4
+        job = site.parked("approve")
+        worker.stop()
+    monkeypatch.setenv("LEVERET_SIGNING_KEYS", NEW)
+    site.client.close(PATIENCE)
+    site.client = _core.Client(site.url, PATIENCE, 65536)
+    with leveret.App(site.url) as app, site.worker() as worker:
+        app.job(job.id).tell("answer", "yes")
+        with pytest.raises(leveret.JobDead) as dead:
+            app.job(job.id).result(PATIENCE)
+        assert (dead.value.reason, site.notes().count("asked")) == ("bad_signature", 1)
+        until(lambda: site.client.replay("default", [job.id], all=False) == 1, "it is replayed")
+        until(lambda: app.job(job.id).state() == "succeeded", "it has succeeded")
+        worker.stop()
+    assert site.notes().count("begun") == 2  # once for each of two jobs
+
+
+def test_without_a_store_or_with_redis_a_worker_with_limits_names_the_remedy(node, tmp_path):
+    with RedisServer() as redis:
+        site = Site(Host(node), redis.url, tmp_path)
+        for url in (site.url, site.host.url):
+            with site.worker(url=url, banner=False) as worker:
+                worker.wait_log("add ?results=postgresql://")
+                assert worker.process.wait(PATIENCE) != 0
