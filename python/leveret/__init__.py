@@ -48,7 +48,7 @@ from leveret.errors import (
 )
 
 if TYPE_CHECKING:
-    from leveret._admin.info import QueueInfo, RunningJob, WorkerInfo
+    from leveret._admin.info import LimitInfo, QueueInfo, RunningJob, WorkerInfo
     from leveret._options.options import DefaultSettings, SendOptions
     from leveret._tasks.cron import Cron, Every, When, cron, every
     from leveret._tasks.declare import NativeSettings, TaskSettings
@@ -79,6 +79,7 @@ __all__ = [
     "JobState",
     "Jobs",
     "Limit",
+    "LimitInfo",
     "Middleware",
     "NativeDecorator",
     "NativeSettings",
@@ -122,7 +123,7 @@ __all__ = [
 ]
 
 _LAZY = {
-    **dict.fromkeys(("QueueInfo", "RunningJob", "WorkerInfo"), "leveret._admin.info"),
+    **dict.fromkeys(("LimitInfo", "QueueInfo", "RunningJob", "WorkerInfo"), "leveret._admin.info"),
     **dict.fromkeys(("Cron", "Every", "When", "cron", "every"), "leveret._tasks.cron"),
     **dict.fromkeys(("DefaultSettings", "NativeSettings", "SendOptions", "TaskSettings"), "leveret._tasks.hints"),
     **dict.fromkeys(("Schedule", "Schedules"), "leveret.schedules.control"),

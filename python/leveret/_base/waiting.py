@@ -9,23 +9,23 @@ from leveret._base.errors import Waiting
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["final", "is_final", "is_wait"]
+__all__ = ["final", "is_final", "is_wait", "leaves"]
 
 E = TypeVar("E", bound=BaseException)
 
 
-def _leaves(error: Any) -> Iterator[BaseException]:
+def leaves(error: Any) -> Iterator[BaseException]:
     """Yield the exception, or those of a group, as a TaskGroup raises it."""
     if issubclass(type(error), BaseExceptionGroup):
         for each in error.exceptions:
-            yield from _leaves(each)
+            yield from leaves(each)
     else:
         yield error
 
 
 def is_wait(error: BaseException | None) -> bool:
     """Tell whether an exception says only that its job has to wait."""
-    return all(isinstance(each, Waiting) for each in _leaves(error))
+    return all(isinstance(each, Waiting) for each in leaves(error))
 
 
 def final(error: E) -> E:
@@ -36,4 +36,4 @@ def final(error: E) -> E:
 
 def is_final(error: BaseException) -> bool:
     """Tell whether `final` has marked an exception, or one in its group."""
-    return any("_is_final" in vars(each) for each in _leaves(error))
+    return any("_is_final" in vars(each) for each in leaves(error))

@@ -90,7 +90,7 @@ def surrounded(
                     job.result = result = function(*args, **kwargs)
                 _check_not_swallowed(job)
             except BaseException as error:
-                if not is_wait(error):
+                if not (job.waiting and is_wait(error)):
                     raise
                 waiting = error
         if waiting is not None:
@@ -119,7 +119,7 @@ def _around_coroutine(function: Callable[..., Any], around: Iterable[Callable[..
                     job.result = result = await function(*args, **kwargs)
                 _check_not_swallowed(job)
             except BaseException as error:
-                if not is_wait(error):
+                if not (job.waiting and is_wait(error)):
                     raise
                 waiting = error
         if waiting is not None:

@@ -175,6 +175,7 @@ class Group:
                     raise self.steps.waiting(f'for a replayed child of "{self.name}"', now() + _AFTER_REPLAY)
                 if not self.steps.client.read_entries(self._gate, [outcomes.job_id(0, line)])[0][0][2]:
                     continue  # it has succeeded just now
+            if not gate.sealed:
                 self.steps.caught.add(self._gate)
             raise final(failure)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import sys
-import threading
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import datetime
@@ -41,6 +40,8 @@ _DOING = {"step": "run the step", "sleep": "sleep", "receive": "receive", "start
 
 _inside: ContextVar[str | None] = ContextVar("leveret.step", default=None)
 """The name of the step whose function runs."""
+_stopped: ContextVar[object] = ContextVar("leveret.stopped", default=None)
+"""Marks the threads and asyncio tasks in which a run has raised `Waiting`."""
 
 
 class Wait(NamedTuple):
@@ -52,12 +53,6 @@ class Wait(NamedTuple):
     first: str
     behind: str
     due: int
-
-
-def _caller() -> object:
-    """Return the asyncio task or the thread that calls."""
-    task = asyncio.current_task() if asyncio._get_running_loop() else None  # noqa: SLF001 - documented
-    return task or threading.current_thread()
 
 
 class Steps:
@@ -94,9 +89,11 @@ class Steps:
         self._counts = {STEP: 0, UNTIL: 0}
         self._bytes = 0
         self._names: set[str] = set()
-        self._waiting: Waiting | None = None
-        self._stopped: set[object] = set()
-        """The threads and asyncio tasks in which `Waiting` was raised."""
+        self._why = ""
+        """The text of `wait`."""
+        self._mark = object()
+        """The value of `_stopped` for this run."""
+        self._last_attempt: bool = job.last_attempt
         self._busy: set[asyncio.Future[None]] = set()
         """One for each call of `awaiting` that is at work."""
 
@@ -132,30 +129,29 @@ class Steps:
         raise waiting
 
     def _stop(self, waiting: Waiting) -> None:
-        wait: Wait = waiting.args[1]
+        why, wait = waiting.args
+        _stopped.set(self._mark)
         with self._lock:
-            self._stopped.add(_caller())
             if self.wait is None or wait.due < self.wait.due:
-                self.wait, self._waiting = wait, waiting
+                self._why, self.wait = why, wait
 
     def _check_going(self) -> None:
         """Raise if the run is over. A step in a `finally` block does not run for a wait, but in a later run."""
-        if self._waiting is not None:
-            error = self.swallowed() if _caller() in self._stopped and not is_wait(sys.exception()) else None
-            raise error or Waiting(*self._waiting.args)
+        if self.wait is not None:
+            error = self.swallowed() if _stopped.get() is self._mark and not is_wait(sys.exception()) else None
+            raise error or Waiting(self._why, self.wait)
         if not self._probe.running():
             raise RuntimeError(f"cannot use the steps of {self.job!r}: its handler has ended; use them before that")
 
     def swallowed(self) -> RuntimeError | None:
         """Return the error for a handler that goes on although its job has to wait. None if it need not wait."""
-        if self._waiting is None:
+        if self.wait is None:
             return None
-        error = RuntimeError(
-            f'the handler of "{self.job.task}" has caught leveret.Waiting and gone on, although {self._waiting}; raise '
+        self.advanced, self.job.last_attempt = False, self._last_attempt  # this mistake counts as an attempt
+        return RuntimeError(
+            f'the handler of "{self.job.task}" has caught leveret.Waiting and gone on, although {self._why}; raise '
             "it again, or catch only Exception"
         )
-        error.__cause__ = self._waiting
-        return error
 
     # Entries
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 
 from leveret._base.job_ids import shown_id, split_id
+from leveret._base.waiting import leaves
 from leveret._handlers.ended_hooks import ENDED_TASK
 from leveret._handlers.handler import REJECTED, RETRY_AFTER
 from leveret._jobs.steps_format import sent_children
@@ -347,7 +348,7 @@ class Runs:
         if following is not None and len(following) == 3:  # noqa: PLR2004 - the third is a wait
             self._follow(handler, job, following[2])
             return verdict
-        if thread.runs and not isinstance(error, _MEANT_FOR_JOBS):
+        if thread.runs and not all(isinstance(each, _MEANT_FOR_JOBS) for each in leaves(error)):
             thread.runs[-1].interruption = error
         asked = isinstance(error, RetryAfter) and outcome == RETRY_AFTER
         charged = following is None or following[0]
