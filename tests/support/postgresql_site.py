@@ -58,9 +58,17 @@ def make_app(url: str | None = None, **options: Any) -> leveret.App:
     return made
 
 
+def make_limited_app(url: str | None = None) -> leveret.App:
+    """Return an app that also has the task `alone`, of which one job runs at a time."""
+    made = make_app(url)
+    made.task(name="alone", queue=QUEUE, ignore_result=True, limit=leveret.at_most(1))(note)
+    return made
+
+
 app = make_app()
 scheduled = make_app()
 scheduled.schedule("hourly", leveret.every(hours=1), scheduled.tasks["nap"].args())
+limited = make_limited_app()
 
 
 class Site:

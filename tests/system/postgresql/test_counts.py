@@ -9,8 +9,9 @@ from urllib.parse import urlsplit
 
 import pytest
 from support.postgresql_server import PostgresServer
-from support.postgresql_site import QUEUE, Site
+from support.postgresql_site import QUEUE, Site, make_limited_app
 from support.processes import PATIENCE, until
+from support.processes import leveret as command
 
 CLAIM = ("v1_look", "v1_round", "v1_bodies")
 BUSY_TABLES = ("body", "ready", "leased")
@@ -116,6 +117,47 @@ def test_a_claim_costs_the_same_behind_an_open_transaction(site, dead, task):
     site.sql(COPY, 3_000)
     site.worker("--prefetch", "1")
     assert pages_of_a_claim(site, f"behind {dead:,} dead messages") <= 2 * without
+
+
+def park(site, count):
+    """Send jobs of the task `alone`, and wait until a worker has parked them behind one that runs."""
+    with make_limited_app(site.url()) as app:
+        app.tasks["alone"].send_many((site.file, n, str(site.gate)) for n in range(count))
+    until(lambda: site.count(f"body WHERE queue = '{QUEUE}'") == 0, "all are parked")
+
+
+def pages_of_a_turn(site, when):
+    """Return the pages that a worker reads to return a permit and start the next job. Then one job keeps the permit."""
+    site.gate.touch()
+    during(site, {"v1_round": 10})
+    since = during(site, {"v1_look": 2, "v1_round": 60, "v1_bodies": 30})
+    site.gate.unlink()
+    pages = round(sum(since[name][1] for name in CLAIM) / since["v1_bodies"][0])
+    print(f"pages of a turn {when}: {pages}")
+    return pages
+
+
+@pytest.mark.long("many parked jobs")
+@pytest.mark.parametrize("many", [10_000, pytest.param(100_000, marks=pytest.mark.nightly("parks them twice"))])
+def test_parked_jobs_cost_nothing_while_they_wait_and_letting_one_out_costs_the_same(site, many):
+    site.sql("VACUUM ANALYZE body, ready, delayed, leased, gate, permit, rest, cancelled")  # plans for empty tables
+    site.worker(name="limited")
+    park(site, 1_000)
+    few = pages_of_a_turn(site, "with 1,000 parked jobs")
+
+    site.connect().execute("SELECT pg_current_xact_id()")
+    began = time.monotonic()
+    park(site, many)
+    print(f"parking {many:,} jobs took {time.monotonic() - began:.1f} s")
+    during(site, {"v1_look": 2})  # it sees each new row once
+    idle = during(site, {"v1_look": 3})
+    assert idle["v1_round"][0] == 0
+    assert idle["v1_look"][1] / idle["v1_look"][0] < 50
+    assert pages_of_a_turn(site, f"with {many:,} parked jobs") <= 2 * few
+
+    command("purge", QUEUE, "--yes", "--url", site.url())
+    park(site, 1_000)
+    assert pages_of_a_turn(site, f"behind {many:,} dead ones") <= 2 * few
 
 
 @pytest.mark.long("two runs of a worker")
