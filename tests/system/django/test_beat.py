@@ -5,8 +5,6 @@ from __future__ import annotations
 import pytest
 from support.django_site import Site
 
-pytestmark = pytest.mark.long("migrates a database, and loads Celery")
-
 TASKS = """
 from django.conf import settings
 
@@ -41,6 +39,7 @@ def site(tmp_path):
     return made
 
 
+@pytest.mark.nightly("waits for several readings of the table")
 def test_a_worker_sends_the_rows_and_counts_their_runs_beside_a_bad_row(site):
     with site.worker("--threads", "1"):  # before the tables exist
         site.run(f"""{ROWS}
@@ -58,6 +57,7 @@ assert notes().count("a once") == 1
     assert 'cannot schedule "bad": its args are not JSON' in site.log()
 
 
+@pytest.mark.long("migrates a database, and loads Celery")
 def test_rows_and_the_admin_page_keep_their_meaning(site):
     site.run(f"""{ROWS}
 import json

@@ -56,7 +56,7 @@ class Command(BaseCommand):
             main(words)
         except SystemExit as end:
             if end.code:
-                raise CommandError(f"leveret {words[0] if words else ''} failed", returncode=int(end.code)) from None
+                raise CommandError(" ".join(["leveret", *words[:1], "failed"]), returncode=int(end.code)) from None
         finally:  # for programs that go on after call_command
             for name in variables:
                 os.environ.pop(name, None)
