@@ -8,6 +8,7 @@
 #include <cstdlib>
 #include <string>
 
+#include "message/gates.hpp"
 #include "transports/rabbitmq/amqp/wire.hpp"
 #include "worker/redelivery.hpp"
 
@@ -59,6 +60,11 @@ extern "C" int LLVMFuzzerTestOneInput(const unsigned char* data, std::size_t siz
   d.msg.headers = read.headers;
   check(crashes_of(d) >= 0);
   for (const bool suspects : {false, true}) (void)on_return(d, suspects, true, 3);
+  for (const header& h : read.headers) {
+    message permitted;
+    permitted.headers = {{kHeaderPermit, h.value}};
+    if (const auto held = permits_of(permitted)) check(!held->gates.empty());
+  }
   for (const header& h : read.headers) (void)number_header(read, h.name);
 
   static output out;

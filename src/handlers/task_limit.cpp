@@ -11,7 +11,6 @@
 namespace leveret::core {
 namespace {
 
-constexpr std::size_t kMaxKeyBytes = 200;
 constexpr std::size_t kMaxLimitNameBytes = 255;
 constexpr std::int64_t kMaxPermits = 1'000'000'000;
 
@@ -28,27 +27,6 @@ std::string_view element_of(std::string_view array, std::int64_t position) {
     if (position == 0) return elements.raw_value();
   }
   return {};
-}
-
-/// FNV-1a, because all machines must get the same number.
-std::uint64_t lasting_hash(std::string_view text) {
-  std::uint64_t hash = 0xcbf29ce484222325;
-  for (const char c : text) hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3;
-  return hash;
-}
-
-std::string key_text(std::string_view value) {
-  std::string text;
-  if (std::string plain; json::unescape(value, plain)) {
-    json::append_string_lossy(text, plain);
-    text = text.substr(1, text.size() - 2);
-  } else {
-    json::append_compact(text, value);
-  }
-  if (text.size() <= kMaxKeyBytes) return text;
-  std::size_t kept = kMaxKeyBytes;
-  while ((static_cast<unsigned char>(text[kept]) & 0xc0) == 0x80) --kept;  // not inside a character
-  return text.substr(0, kept) + "…" + std::to_string(lasting_hash(text));
 }
 
 task_limit read_limit(std::string_view task, std::string_view object) {
@@ -82,6 +60,8 @@ task_limit read_limit(std::string_view task, std::string_view object) {
   }
   limit.position = number("position", -1);
   if (const std::string_view given = member_of(object, "default"); !given.empty()) limit.otherwise = given;
+  const std::string type = text("type");
+  limit.type = type == "uuid" ? key_type::uuid : type == "decimal" ? key_type::decimal : key_type::any;
   std::string by = limit.key + limit.header;
   if (!by.empty() && !limit.name.empty()) by = "*";
   limit.gates = "limit " + (limit.name.empty() ? std::string(task) : limit.name) + '\t' +
@@ -103,7 +83,7 @@ std::string task_limit::gate_of(std::string_view line, bool foreign) const {
     value = element_of(member_of(line, "args"), position);
     if (value.empty()) value = member_of(member_of(line, "kwargs"), key);
   }
-  return gates + key_text(value.empty() ? std::string_view(otherwise) : value);
+  return gates + key_text(value.empty() ? std::string_view(otherwise) : value, type);
 }
 
 std::string_view limit_of_gate(std::string_view gate) { return gate.substr(0, gate.rfind('\t') + 1); }

@@ -10,6 +10,8 @@
 #include <string_view>
 #include <vector>
 
+#include "handlers/limit_key.hpp"
+
 namespace leveret::core {
 
 struct task_limit {
@@ -19,13 +21,13 @@ struct task_limit {
   std::string key;                   ///< the parameter for each of whose values the limit holds
   std::int64_t position = -1;        ///< of that parameter; -1: it is only passed by name
   std::string otherwise = "null";    ///< its default, as JSON
+  key_type type = key_type::any;     ///< of that parameter: "uuid" or "decimal" in the signature
   std::string header;                ///< instead of `key`
   /// The names of its gates begin with this: `limit NAME⇥PER⇥BY⇥`. NAME is the task's if the limit has none. PER is in
   /// milliseconds. BY is empty without a key, `*` for a named limit, or else `key` or `header`.
   std::string gates;
 
-  /// The gate for a job. It ends with the key's value as JSON, a string without its quotes. A long value is cut, and
-  /// gets a hash.
+  /// The gate for a job. It ends with the `key_text`. For a foreign object, `key` is the name of a member.
   [[nodiscard]] std::string gate_of(std::string_view line, bool foreign) const;
 };
 

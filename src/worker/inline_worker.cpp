@@ -265,7 +265,8 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   checked.queues = options.queues.empty() ? queues_of(tasks) : std::move(options.queues);
   settings.settling.control = &s.jobs;
   settings.settling.default_task = options.default_task;
-  settings.tasks = &tasks;
+  if (!options.nests) settings.tasks = &tasks;  // a send that runs its job cannot wait for a permit
+  settings.longer_rest = {};
   if (!options.ended_queues.empty()) settings.settling.ended_queue = options.ended_queues.front();
   settings.first = options.ended_queues;
   checked.first_queues = std::move(options.ended_queues);

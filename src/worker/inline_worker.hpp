@@ -24,7 +24,7 @@ struct inline_worker_options {
   std::vector<std::string> ended_queues;  ///< also consumed: notices of ended jobs
   std::uint64_t seed = 1;                 ///< for the random part of retry delays
   std::optional<unix_ms> now;             ///< the time at its start; nullopt: the system's time
-  bool nests = false;                     ///< handlers call `run_until_idle` for the jobs that they send
+  bool nests = false;                     ///< handlers call `run_until_idle` for the jobs that they send; no limits
 };
 
 /// What became of jobs that did not succeed.

@@ -18,6 +18,10 @@ bool contains(std::string_view text, std::string_view part) {
   return ::memmem(text.data(), text.size(), part.data(), part.size()) != nullptr;
 }
 
+std::string_view line_at(const message& m, const std::vector<std::uint32_t>& offsets, std::uint32_t i) {
+  return m.data.view().substr(offsets[i], offsets[i + 1] - 1 - offsets[i]);
+}
+
 /// The index of the limit for which a job must wait next, or the number of limits if it has all permits.
 std::size_t next_limit(const std::vector<std::string>& wanted, const std::optional<permits>& held) {
   if (!held) return 0;
@@ -36,6 +40,7 @@ task_limits::task_limits(const registry* tasks, std::string default_task)
   for (const auto& task : tasks->tasks()) {
     if (task->limits.empty()) continue;
     limited_.push_back(task.get());
+    quoted_names_.push_back('"' + task->name + '"');
     for (const task_limit& limit : task->limits) by_gates_.emplace(limit.gates, &limit);
     const bool may_be_escaped = task->name.find_first_of("/\"\\") != std::string::npos;
     must_decode_ = must_decode_ || may_be_escaped || task->name == default_task_;
@@ -45,8 +50,8 @@ task_limits::task_limits(const registry* tasks, std::string default_task)
 
 bool task_limits::may_concern(const message& m) const {
   const std::string_view data = m.data.view();
-  const auto is_named = [data](const registered_task* task) { return contains(data, task->name); };
-  return must_decode_ || std::any_of(limited_.begin(), limited_.end(), is_named) || contains(data, "\\u");
+  const auto is_named = [data](const std::string& name) { return contains(data, name); };
+  return must_decode_ || std::any_of(quoted_names_.begin(), quoted_names_.end(), is_named) || contains(data, "\\u");
 }
 
 const registered_task* task_limits::task_of(const line_returner& returner) const {
@@ -55,31 +60,50 @@ const registered_task* task_limits::task_of(const line_returner& returner) const
   return tasks_->find(job->foreign ? std::string_view(default_task_) : job->task);
 }
 
-std::optional<planned> task_limits::plan_parking(const delivery& d, const std::string& queue, unix_ms now,
-                                                 const random_source& random, line_returner& returner) const {
+std::vector<std::string> task_limits::gates_of(std::string_view line, const line_returner& returner) const {
+  std::vector<std::string> gates;
+  if (const registered_task* const task = task_of(returner)) {
+    for (const task_limit& limit : task->limits) gates.push_back(limit.gate_of(line, returner.identified()->foreign));
+  }
+  return gates;
+}
+
+bool task_limits::must_wait(const message& m, line_returner& returner) const {
+  if (!may_concern(m)) return false;
+  const std::vector<std::uint32_t> offsets = split_lines(m.data.view());
+  const std::optional<permits> held = offsets.size() == 2 ? permits_of(m) : std::nullopt;
+  for (std::uint32_t i = 0; i + 1 < offsets.size(); ++i) {
+    const std::string_view line = line_at(m, offsets, i);
+    static_cast<void>(returner.identify(m, line, i));
+    const std::vector<std::string> wanted = gates_of(line, returner);
+    if (next_limit(wanted, held) < wanted.size()) return true;
+  }
+  return false;
+}
+
+planned task_limits::plan_parking(const delivery& d, const std::string& queue, unix_ms now, const random_source& random,
+                                  line_returner& returner) const {
   const message& m = d.msg;
-  if (!may_concern(m)) return std::nullopt;
   const std::vector<std::uint32_t> offsets = split_lines(m.data.view());
   const std::optional<permits> held = offsets.size() == 2 ? permits_of(m) : std::nullopt;
   std::vector<parked_message> parked;
   std::vector<std::uint32_t> others;
-  unix_ms longest_rest = 0;
+  std::vector<std::chrono::milliseconds> spans;
   for (std::uint32_t i = 0; i + 1 < offsets.size(); ++i) {
-    const std::string_view line = m.data.view().substr(offsets[i], offsets[i + 1] - 1 - offsets[i]);
+    const std::string_view line = line_at(m, offsets, i);
     const job_identity who = returner.identify(m, line, i);
     const registered_task* const task = task_of(returner);
-    std::vector<std::string> wanted;
-    for (std::size_t n = 0; task != nullptr && n < task->limits.size(); ++n) {
-      wanted.push_back(task->limits[n].gate_of(line, returner.identified()->foreign));
-    }
+    std::vector<std::string> wanted = gates_of(line, returner);
     const std::size_t next = next_limit(wanted, held);
     if (task == nullptr || next == wanted.size()) {
       others.push_back(i);
       continue;
     }
     parked_message& p = parked.emplace_back();
-    p.msg =
-        single_message(m, queue, rewrite_line(line, who.id, returner.identified()->retry_count, nullptr), now, random);
+    const decoded_job& job = *returner.identified();
+    // A foreign object is its handler's argument, so it stays as it is.
+    std::string text = job.foreign ? std::string(line) : rewrite_line(line, who.id, job.retry_count, nullptr);
+    p.msg = single_message(m, queue, std::move(text), now, random);
     p.msg.due = kNeverDue;
     p.job = who.id;
     p.since = id_since(line);
@@ -88,15 +112,16 @@ std::optional<planned> task_limits::plan_parking(const delivery& d, const std::s
     p.most = task->limits[next].most;
     wanted.resize(next + 1);
     p.msg.headers.push_back({kHeaderPermit, permits_text({p.ticket, origin_of(m), std::move(wanted)})});
-    longest_rest = std::max<unix_ms>(longest_rest, task->limits[next].per.count());
+    if (const auto per = task->limits[next].per; std::find(spans.begin(), spans.end(), per) == spans.end()) {
+      spans.push_back(per);
+    }
   }
-  if (parked.empty()) return std::nullopt;
   // They have waited for their turn already.
   const bool has_priority = priority_of(m.queue) != job_priority::normal;
   planned plan = plan_forward(d, others, has_priority ? m.queue : queue, now, random, returner);
   plan.what.changed_gates().parked = std::move(parked);
   plan.began = false;
-  plan.longest_rest = std::chrono::milliseconds(longest_rest);
+  plan.spans = std::move(spans);
   return plan;
 }
 

@@ -26,10 +26,12 @@ class task_limits {
   /// A task that has limits. Null if there is none.
   [[nodiscard]] const registered_task* any() const noexcept { return limited_.empty() ? nullptr : limited_.front(); }
 
-  /// The settlement that parks the jobs of `d` that lack a permit. Nullopt if all of its jobs may run. `queue` is where
-  /// they go when they have one, and where the other jobs of the message go now.
-  [[nodiscard]] std::optional<planned> plan_parking(const delivery& d, const std::string& queue, unix_ms now,
-                                                    const random_source& random, line_returner& returner) const;
+  /// Whether a job of `m` lacks a permit.
+  [[nodiscard]] bool must_wait(const message& m, line_returner& returner) const;
+  /// The settlement that parks these jobs. `queue` is where they go when they have a permit, and where the other jobs
+  /// of the message go now.
+  [[nodiscard]] planned plan_parking(const delivery& d, const std::string& queue, unix_ms now,
+                                     const random_source& random, line_returner& returner) const;
 
   /// How to give back the permits of `d` if its job has begun.
   [[nodiscard]] std::vector<returned_permit> returns_of(const delivery& d, const permits& held,
@@ -40,10 +42,13 @@ class task_limits {
   [[nodiscard]] bool may_concern(const message& m) const;
   /// The task of the job that `returner` has identified last. Null if it is unknown.
   [[nodiscard]] const registered_task* task_of(const line_returner& returner) const;
+  /// The gates of that job, in the order of its task's limits.
+  [[nodiscard]] std::vector<std::string> gates_of(std::string_view line, const line_returner& returner) const;
 
   const registry* tasks_;
   std::string default_task_;
   std::vector<const registered_task*> limited_;
+  std::vector<std::string> quoted_names_;  // of these tasks
   std::map<std::string_view, const task_limit*> by_gates_;
   bool must_decode_ = false;  // a limited task's name may not be in the text of its jobs
 };

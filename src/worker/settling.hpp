@@ -69,7 +69,7 @@ struct planned {
   bool unknown_task = false;       ///< this worker does not know the task of some job
   unix_ms last_retry_due = 0;      ///< of this settlement's retries with backoff; 0: none
   bool began = true;               ///< false: the job that has the delivery's permits has not run
-  std::chrono::milliseconds longest_rest{0};  ///< of the rates for which it parks jobs
+  std::vector<std::chrono::milliseconds> spans;  ///< of the limits for which it parks jobs
 
   [[nodiscard]] tally& of(task_key task);
 };

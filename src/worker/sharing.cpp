@@ -95,9 +95,10 @@ bool tracker::adapt(consumed_queue& queue, bool free) {
 
 // Not if the broker pushes messages: those that it has already sent would wait unseen, so they come here and are
 // returned. Not for queues with different priorities: a thread that becomes free chooses among the jobs that are here.
+// Not while jobs are parked: a job of another key may be behind them.
 void tracker::throttle(consumed_queue& queue) {
   if (broker_.pushes_messages || queue.throttled || queue.held >= window_of(queue).messages) return;
-  if (has_rivals(queue) || loop_.now() < queue.turn_until) return;
+  if (has_rivals(queue) || queue.parks || loop_.now() < queue.turn_until) return;
   queue.throttled = true;
   ++throttled_;
   resize(queue);

@@ -83,8 +83,10 @@ void tracker::on_delivery(consumed_queue& queue, delivery&& d) {
   const std::size_t same = same_as(queue, d.msg);
   if (settled_ids_.contains(d.msg.id, same)) {
     log_.log(LEVERET_INFO, "duplicate_message", d.msg.id, "its jobs have ended here already; acknowledged");
+    note_permits(d);  // a copy may have got permits of its own
     pending p;
     p.plan.what.token = d.token;
+    p.plan.began = false;
     p.queue = &queue;
     settle(std::move(p));
     return;
@@ -239,6 +241,7 @@ void tracker::on_lost(consumed_queue& queue, const std::vector<delivery_token>& 
            std::to_string(tokens.size()) + " of " + queue.name + "; they will be handed out again");
   unclean(queue);
   for (const delivery_token token : tokens) {
+    permits_.erase(token);
     queue.behind.erase(
         std::remove_if(queue.behind.begin(), queue.behind.end(), [&](const delivery& d) { return d.token == token; }),
         queue.behind.end());
@@ -367,6 +370,7 @@ void tracker::stop(std::function<void()> drained) {
       check_drained();
     });
   }
+  park_next();
   for (auto& [token, a] : active_) {
     a.running->wind_down();
     if (!a.queue->ordered && !a.lost) split(token);  // other jobs need not wait for the running ones

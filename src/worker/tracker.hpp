@@ -17,6 +17,7 @@
 #include <string>
 #include <unordered_map>
 #include <unordered_set>
+#include <utility>
 #include <vector>
 
 #include "handlers/call_frame.hpp"
@@ -40,6 +41,8 @@ struct tracker_settings {
   window most;                          ///< messages and bytes at a time, for each queue
   settling_settings settling;
   const registry* tasks = nullptr;  ///< for their limits; null: none has any
+  /// A rate's permit rests so much longer, because stores round their time down to milliseconds.
+  std::chrono::milliseconds longer_rest{1};
   std::int32_t max_crashes = 3;
   bool burst = false;
   std::chrono::milliseconds result_flush{50};
@@ -92,6 +95,10 @@ class tracker {
   [[nodiscard]] loop::clock::time_point last_settled() const noexcept { return last_settled_; }
   /// The running jobs, at most `most`, starting with those of the oldest deliveries.
   [[nodiscard]] std::vector<running_job> running(std::size_t most);
+  /// How many notes it has on permits and steps. None while it has no delivery.
+  [[nodiscard]] std::size_t gate_notes() const noexcept {
+    return permits_.size() + unreported_.size() + steps_.size() + to_park_.size() + parking_;
+  }
   /// Whether every queue is subscribed. The transport reports lost connections.
   [[nodiscard]] bool consuming() const noexcept {
     return !stopping_ && !queues_.empty() && std::all_of(queues_.begin(), queues_.end(), [this](const auto& queue) {
@@ -118,6 +125,7 @@ class tracker {
     std::uint32_t held = 0;    ///< messages that run, wait for a thread or are being settled
     std::uint32_t peak = 0;    ///< the highest number of them since the last check of the threads
     bool throttled = false;    ///< takes no more messages, because all threads are busy with slow jobs
+    bool parks = false;        ///< its last message was parked, which needs no thread
     bool start_once = false;   ///< a job that may start only once has come
     bool offering = false;     ///< is asking whether other workers have room
     loop::clock::time_point offered{};
@@ -150,7 +158,13 @@ class tracker {
     std::size_t same = 0;     ///< see same_as()
     std::uint32_t lines = 0;  ///< 0: did not run here, and says nothing about the speed
     loop::clock::time_point since{};
-    bool last = true;  ///< the delivery ends with it
+    bool last = true;       ///< the delivery ends with it
+    std::size_t parks = 0;  ///< jobs that wait for a permit afterwards
+  };
+  struct limited_delivery {
+    consumed_queue* queue = nullptr;
+    delivery what;
+    loop::clock::time_point since{};
   };
 
   // The queues (tracker_queues.cpp).
@@ -212,9 +226,11 @@ class tracker {
 
   // Limits and steps (tracker_gates.cpp).
   /// Returns true if jobs of the delivery must wait for a permit. Then it is being settled.
-  bool park_limited(consumed_queue& queue, const delivery& d);
-  /// Makes sure that all workers find a queue for jobs with permits, and then settles.
-  void announce(const std::string& name, pending&& p);
+  bool park_limited(consumed_queue& queue, delivery& d);
+  /// Settles deliveries of `to_park_`, or returns them if the worker stops.
+  void park_next();
+  /// Makes sure that all workers find a queue for jobs with permits, and then goes on with `park_next`.
+  void announce(const std::string& name);
   void consume_permit_queue(const std::string& name);
   void note_permits(const delivery& d);
   /// Lets the permits of rates rest, for the jobs that have begun.
@@ -299,7 +315,10 @@ class tracker {
   std::unordered_map<std::string, std::int32_t> survived_;
   /// How deliveries give back their permits, if their jobs begin.
   std::unordered_map<delivery_token, std::vector<returned_permit>> permits_;
-  std::vector<delivery_token> unreported_;  ///< have permits of rates, and had not begun at the last check
+  std::deque<limited_delivery> to_park_;  ///< each counts as a settlement without an answer
+  std::size_t parking_ = 0;               ///< the sum of `pending::parks`
+  /// Deliveries that have permits of rates, and whether a thread had taken their job at the last check.
+  std::vector<std::pair<delivery_token, bool>> unreported_;
   std::unordered_map<std::string, std::vector<job_steps>> steps_;  ///< by message id
   unix_ms rests_until_ = 0;                                        ///< of the permits that a burst waits for
 
@@ -313,6 +332,8 @@ class tracker {
   bool giving_turns_ = false;
   bool burst_timer_ = false;  ///< until the check is answered
   bool keys_stay_logged_ = false;
+  bool order_wins_logged_ = false;
+  bool announcing_ = false;
   bool tasks_asked_ = false;  ///< recently
   std::uint64_t deliveries_ = 0;
   std::uint64_t deliveries_at_check_ = UINT64_MAX;

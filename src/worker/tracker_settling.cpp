@@ -36,7 +36,6 @@ void tracker::on_ended(const std::shared_ptr<work>& w) {
     unthrottle();
   }
   if (a.lost) {
-    permits_.erase(token);
     run_behind(*a.queue);
     check_drained();
     schedule_burst_check();
@@ -127,6 +126,7 @@ void tracker::flush_settlements() {
       p.queue->together = 0;
       p.queue->last_settled = now;
     }
+    park_next();
     check_drained();
     schedule_burst_check();
   });
@@ -181,6 +181,7 @@ void tracker::on_settled(pending&& p, const settle_outcome& outcome, loop::clock
     return;
   }
   lost_.erase(token);
+  parking_ -= p.parks;
   if (!permits_.empty()) permits_.erase(token);
   if (outcome.status != settle_status::settled) {
     log_.log(LEVERET_WARNING, "settle_fenced", p.message_id,

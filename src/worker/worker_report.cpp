@@ -35,6 +35,8 @@ std::string worker_report(const worker_facts& facts) {
   text("host", host_name());
   number("pid", static_cast<std::uint64_t>(getpid()));
   text("version", LEVERET_VERSION);
+  (void)out.key("gates");  // older workers apply no limits, and do not count the ends of children
+  out.raw_trusted("true");
   text("state", facts.stopped ? "stopped" : facts.stopping ? "stopping" : "running");
   (void)out.key("queues");
   out.begin_array();

@@ -47,7 +47,9 @@ class dice {
 struct plan {
   bool faults = true;
   bool ordered = false;
+  bool burst = false;
   bool priorities = false;  // some jobs have one; workers hear of their queues a while after they have started
+  bool limits = false;      // the same for the queue of jobs with permits
   [[nodiscard]] const char* queue() const { return ordered ? kOrderedQueue : kQueue; }
   milliseconds time{0};  // of every attempt; 0: as the dice say
   std::uint32_t threads = 1;
@@ -217,6 +219,10 @@ class faulty_transport final : public transport {
   void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
     inner_->known(kind, id, std::move(then));
   }
+  void change_gates(gate_changes changes, reply<gate_answer> then) override {
+    inner_->change_gates(std::move(changes), std::move(then));
+  }
+  void set_facts(std::vector<fact> facts, done then) override { inner_->set_facts(std::move(facts), std::move(then)); }
   void close(loop::clock::time_point deadline) override { inner_->close(deadline); }
 
   [[nodiscard]] transport& inner() { return *inner_; }
@@ -242,13 +248,15 @@ struct worker_process {
     ordered = p.ordered;
     settings.queues = {p.queue()};
     settings.most = p.held;
+    settings.tasks = &tasks;
+    settings.burst = p.burst;
     decisions =
         std::make_unique<tracker>(broker, l, *threads, settings, seeded_random(d.bits()), log, running.stopping);
     l.post([this] { decisions->start([](const maybe_failure& why) { EXPECT_FALSE(why) << why->text; }); });
-    if (p.priorities) {
-      l.after(milliseconds(d.below(500)),
-              [this] { decisions->find_priorities({priority_queue(kQueue, "high"), priority_queue(kQueue, "low")}); });
-    }
+    std::set<std::string> others;
+    if (p.priorities) others = {priority_queue(kQueue, "high"), priority_queue(kQueue, "low")};
+    if (p.limits) others.insert(permit_queue(kQueue));
+    if (!others.empty()) l.after(milliseconds(d.below(500)), [this, others] { decisions->find_priorities(others); });
   }
 
   void kill() {
@@ -291,6 +299,7 @@ struct worker_process {
   std::unique_ptr<timed_pool> threads;
   std::unique_ptr<tracker> decisions;
   std::uint64_t settle_percent = 0;
+  std::uint64_t deliveries = 0;
   bool ordered = false;
   bool gone = false;  // killed or closed: its loop is not run any more
   bool leaving = false;
@@ -298,6 +307,10 @@ struct worker_process {
 };
 
 inline subscription_id faulty_transport::subscribe(const std::string& queue, window w, subscriber events) {
+  events.on_delivery = [this, inner = std::move(events.on_delivery)](delivery d) {
+    ++process_.deliveries;
+    inner(std::move(d));
+  };
   events.on_lost = [this, inner = std::move(events.on_lost)](const std::vector<delivery_token>& tokens) {
     for (const delivery_token token : tokens) {
       process_.j.may_repeat += process_.threads->started[token];

@@ -93,6 +93,7 @@ constexpr kind_of_job kKinds[] = {{"ok", false, succeed_after<0>},        {"ok_t
 constexpr kind_of_job kPoison{"poison", true, poison};
 
 constexpr const char* kPriorities[] = {"high", "normal", "low"};
+constexpr std::string_view kLimits = R"({"limits":[{"most":3,"name":"all"},{"most":5,"per_ms":500}]})";
 
 // ---- the world ----
 
@@ -102,6 +103,7 @@ class world {
     plan_.faults = seed % 4 != 0;
     plan_.ordered = seed % 5 == 0;
     plan_.priorities = seed % 3 == 0 && !plan_.ordered;
+    plan_.limits = seed % 7 < 2 && !plan_.ordered;
     plan_.threads = 1 + static_cast<std::uint32_t>(dice_.below(4));
     plan_.held = {1 + static_cast<std::uint32_t>(dice_.below(8)), 1u << 20};
     plan_.workers = 1 + dice_.below(3);
@@ -120,6 +122,8 @@ class world {
       t.max_retries = -1;
       t.state = &journal_;
       t.call = kind.call;
+      // With another number of letters, a task has no limit, so that messages have jobs of both kinds.
+      if (plan_.limits && t.name.size % 2 == 0) t.signature = {kLimits.data(), kLimits.size()};
       const std::string why = tasks_.add(t, "simulation");
       if (!why.empty()) throw std::logic_error(why);
     }
@@ -297,7 +301,7 @@ class world {
   bool is_drained() {
     const std::vector<queue_stats> all = queues();
     return std::all_of(all.begin(), all.end(), [](const queue_stats& q) {
-      return q.ready + q.delayed.value_or(0) + q.running.value_or(0) == 0;
+      return q.ready + q.delayed.value_or(0) + q.parked.value_or(0) + q.running.value_or(0) == 0;
     });
   }
 
@@ -340,6 +344,11 @@ class world {
       EXPECT_GE(journal_.dead_results[id], 1) << id << ": its sender was not told that it is dead";
     }
     for (const auto& entry : dead) EXPECT_EQ(journal_.accepted.count(entry.first), 1u) << entry.first << " is nobody's";
+    ask([&] {
+      sender_->read_gates({{}, {}, "limit "}, [](const std::vector<gate_info>& gates, const maybe_failure&) {
+        for (const gate_info& gate : gates) EXPECT_EQ(gate.held, 0u) << gate.gate << " has lost a permit";
+      });
+    });
     // I5: what is repeated had been started and was not settled at a fault.
     std::uint64_t repeated = 0;
     for (const auto& [run, times] : journal_.runs) {

@@ -1,0 +1,17 @@
+/// The text of a limit's key. Equal values get the same text, however their senders wrote them.
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <string_view>
+
+namespace leveret::core {
+
+/// What the strings of a key stand for, if one value has several of them.
+enum class key_type : std::uint8_t { any, uuid, decimal };
+
+/// `value` is valid JSON. A string loses its quotes, a number its needless zeros, and the members of objects are
+/// sorted. The text has no control characters. A long one is cut, and gets a hash.
+[[nodiscard]] std::string key_text(std::string_view value, key_type type);
+
+}  // namespace leveret::core
