@@ -101,8 +101,8 @@ typedef struct leveret_task {
   int32_t max_retries;  /* -1: not set */
   int32_t per_thread;   /* 1: `make` is called once on each pool thread, at the thread's first job of this task */
   void* state;          /* shared handler: passed to `call` as `self`; per-thread: passed to `make` */
-  leveret_string
-      signature; /* JSON for people and `--describe`: {"args":[{"name","type","required"}…],"returns":type} */
+  /* JSON: {"args":[{"name","type","required"}…],"returns":type} for people, and perhaps "limits" for the worker. */
+  leveret_string signature;
   /* Makes a thread's own handler; called by several threads at once. NULL on failure, after the host's `fail`. */
   void* (*make)(void* state, leveret_call* call);
   leveret_outcome (*call)(void* self, leveret_call* call);
@@ -204,6 +204,8 @@ typedef struct leveret_host {
   /* After the first `describe_exception`: the return addresses on the stack where that exception was thrown, the
    * innermost first. */
   void (*thrown_at)(leveret_call* call, void* const* frames, size_t count);
+  /* As `add_task`, for a task whose signature has `limits`. A host without this function would ignore them. */
+  const char* (*add_limited_task)(leveret_registry* registry, const leveret_task* task);
 } leveret_host;
 
 /* Whether a host has this function of leveret_host. */

@@ -7,6 +7,7 @@
 #include <leveret/abi.h>
 
 #include <leveret/arg.hpp>
+#include <leveret/args.hpp>
 #include <leveret/context.hpp>
 #include <leveret/decode.hpp>
 #include <stdexcept>
@@ -30,6 +31,7 @@ struct parameter {
   const char* name = nullptr;              // if the registration names the parameters
   std::shared_ptr<const void> fallback{};  // its default, which outlives the registration
   void (*fall_back)(const void* fallback, void* slot) = nullptr;
+  std::string (*fallback_json)(const leveret_library& library, const void* fallback) = nullptr;  // see kIsPlainKey
 
   [[nodiscard]] bool required() const noexcept { return !optional && fallback == nullptr; }
 };
@@ -71,6 +73,23 @@ class parameter_list {
       text += each.required() ? ",\"required\":true}" : ",\"required\":false}";
     }
     return text + "]";
+  }
+
+  /// For a limit whose key is the parameter `name`: `,"position":…,"default":…`. Throws std::invalid_argument.
+  [[nodiscard]] std::string describe_key(const std::string& task, const std::string& name,
+                                         const leveret_host* host) const {
+    const std::string wrong = "task \"" + task + "\": the key \"" + name + "\" of its limit ";
+    std::size_t i = 0;
+    while (i < all_.size() && (all_[i].name == nullptr || name != all_[i].name)) ++i;
+    if (i == all_.size()) {
+      throw std::invalid_argument(wrong + "is not the name of an argument; name it with leveret::arg in tasks.add");
+    }
+    std::string text = ",\"position\":" + std::to_string(i);
+    if (all_[i].fallback == nullptr) return text;
+    if (all_[i].fallback_json == nullptr) {
+      throw std::invalid_argument(wrong + "has a default that is not a number, a text or an enum; leave it out");
+    }
+    return text + ",\"default\":" + all_[i].fallback_json(*host->library(), all_[i].fallback.get());
   }
 
   /// Reads arguments from `decoded_arguments`. `slots` has the place for each parameter's value, and `given` an element
@@ -213,6 +232,14 @@ template <class Kept, class T>
   }
 }
 
+/// Whether a default of this type can be the key of a limit. Other types may have only a conversion from JSON.
+template <class T>
+inline constexpr bool kIsPlainKey =
+    !has_conversion<T>::value &&
+    (kIsInteger<T> || kIsReal<T> || std::is_same_v<T, bool> || std::is_enum_v<T> || std::is_same_v<T, std::string>);
+template <class T>
+inline constexpr bool kIsPlainKey<std::optional<T>> = kIsPlainKey<T>;
+
 template <class P>
 void say(parameter& of, const std::string& /*task*/, const arg& said) {
   of.name = said.name();
@@ -224,6 +251,11 @@ void say(parameter& of, const std::string& task, const named_value<T>& said) {
   using kept = std::conditional_t<std::is_same_v<value, std::string_view>, std::string, value>;
   of.name = said.name;
   of.fallback = std::make_shared<const kept>(fitting<kept>(task, said.name, said.value));
+  if constexpr (kIsPlainKey<kept>) {
+    of.fallback_json = [](const leveret_library& library, const void* fallback) {
+      return argument_writer::text(library, *static_cast<const kept*>(fallback));
+    };
+  }
   of.fall_back = [](const void* fallback, void* to) {
     auto& place = *static_cast<slot<value>*>(to);
     if constexpr (is_late<slot<value>>::value) {

@@ -11,6 +11,7 @@
 #include <chrono>
 #include <cstdint>
 #include <iterator>
+#include <leveret/args.hpp>
 #include <leveret/decode.hpp>
 #include <leveret/library.hpp>
 #include <leveret/outcome.hpp>
@@ -123,6 +124,11 @@ class sent_handle {
     check(*library_, library_->cancel_job(jobs_.get(), index, terminate ? 1 : 0, &at_once));
     return at_once != 0;
   }
+  template <class V>
+  void tell(std::size_t index, std::string_view name, const V& value) const {
+    const std::string text = argument_writer::text(*library_, value);
+    check(*library_, library_->tell_job(jobs_.get(), index, {name.data(), name.size()}, {text.data(), text.size()}));
+  }
   [[nodiscard]] leveret_ended wait(std::size_t index, std::int64_t timeout_ms) const {
     leveret_ended ended{};
     check(*library_, library_->wait_for_job(jobs_.get(), index, timeout_ms, &ended));
@@ -232,8 +238,14 @@ class LEVERET_VISIBLE_TYPE job {
   /// process is killed. Returns true if the job was waiting and has ended.
   // NOLINTNEXTLINE(modernize-use-nodiscard): not everybody asks
   LEVERET_HIDDEN bool cancel(bool terminate = false) const { return sent_->cancel(index_, terminate); }
-  /// `scheduled`, `queued` or `running`; `succeeded`, `dead`, `expired` or `cancelled`; `pending` if the broker does
-  /// not know more; `unknown` if the broker does not know the job. Does not wait.
+  /// Gives the job a value, which its Python handler gets from `job.receive(name)`. The value is kept if the job does
+  /// not wait for it yet, and the first one wins.
+  template <class V>
+  LEVERET_HIDDEN void tell(std::string_view name, const V& value) const {
+    sent_->tell(index_, name, value);
+  }
+  /// `scheduled`, `queued`, `parked` or `running`; `succeeded`, `dead`, `expired` or `cancelled`; `pending` if the
+  /// broker does not know more; `unknown` if the broker does not know the job. Does not wait.
   [[nodiscard]] LEVERET_HIDDEN std::string state() const { return sent_->state(index_); }
   /// The last progress that the handler reported with `context.set_progress`.
   [[nodiscard]] LEVERET_HIDDEN std::optional<job_progress> progress() const { return sent_->progress(index_); }

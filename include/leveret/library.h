@@ -144,7 +144,7 @@ struct leveret_library {
 
   /* These are about job number `index`. The texts of the next three are valid until the next call on this thread. */
   int (*id_of_job)(leveret_jobs* jobs, size_t index, leveret_string* id);
-  /* `scheduled`, `queued`, `running`, `succeeded`, `dead`, `expired`, `cancelled`, `pending` or `unknown`. */
+  /* `scheduled`, `queued`, `parked`, `running`, `succeeded`, `dead`, `expired`, `cancelled`, `pending` or `unknown`. */
   int (*state_of_job)(leveret_jobs* jobs, size_t index, leveret_string* state);
   /* The handler's last call of `set_progress`. `fraction` is negative if it is unknown. `text` has no data if there was
    * no call. */
@@ -158,6 +158,9 @@ struct leveret_library {
   leveret_string (*why_missing)(leveret_jobs* jobs);
   /* Reads one JSON value. It lives until the next call on this thread. */
   int (*read_value)(leveret_string json, leveret_value* out);
+
+  /* Gives job number `index` one JSON value under a name, for `job.receive` in its Python handler. */
+  int (*tell_job)(leveret_jobs* jobs, size_t index, leveret_string name, leveret_string value);
 };
 
 /* Returns the library's table, or NULL if the library does not support this version. */

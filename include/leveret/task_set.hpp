@@ -3,6 +3,7 @@
 
 #include <functional>
 #include <leveret/handler.hpp>
+#include <leveret/limit.hpp>
 #include <memory>
 
 namespace leveret {
@@ -14,8 +15,9 @@ struct pending_task {
   std::string name;
   std::string queue{};
   std::string signature{};
+  std::string limits{};  // JSON objects with commas between them
   leveret_task abi{};
-  task_rules* rules = nullptr;  // part of its state
+  task_base* about = nullptr;  // part of its state
 
   explicit pending_task(std::string called) : name(std::move(called)) {
     abi.size = sizeof(leveret_task);
@@ -27,12 +29,12 @@ struct pending_task {
     if (abi.destroy_state != nullptr) abi.destroy_state(abi.state);
   }
 
-  /// `state` contains a task_base at `about`, and `destroy` destroys it.
-  void hold(void* state, task_base& about, void (*destroy)(void*), std::string (*returns)(int depth)) {
+  /// `state` contains a task_base at `base`, and `destroy` destroys it.
+  void hold(void* state, task_base& base, void (*destroy)(void*), std::string (*returns)(int depth)) {
     abi.state = state;
     abi.destroy_state = destroy;
-    rules = &about.rules;
-    signature = "{\"args\":" + about.parameters.describe_json() + ",\"returns\":";
+    about = &base;
+    signature = "{\"args\":" + base.parameters.describe_json() + ",\"returns\":";
     append_quoted(signature, returns(0));
     signature += '}';
   }
@@ -113,16 +115,29 @@ class task_options {
   /// its process. Throws std::invalid_argument unless it is more than 0.
   template <class Rep, class Period>
   task_options& soft_limit(std::chrono::duration<Rep, Period> time) {
-    task_->rules->soft_limit = detail::to_milliseconds(time);
-    if (task_->rules->soft_limit.count() > 0) return *this;
+    task_->about->rules.soft_limit = detail::to_milliseconds(time);
+    if (task_->about->rules.soft_limit.count() > 0) return *this;
     throw std::invalid_argument("task \"" + task_->name + "\": soft_limit must be more than 0 seconds");
+  }
+  /// Limits how many of its jobs run or start over all workers: `limit(leveret::at_most(2).key("customer"))`. Call it
+  /// once for each limit. Throws std::invalid_argument if the key is not the name of an argument, or if the worker is
+  /// too old to apply limits.
+  task_options& limit(const at_most& most) {
+    const detail::task_base& about = *task_->about;
+    if (!LEVERET_HOST_HAS(about.host, add_limited_task)) {
+      throw std::invalid_argument("task \"" + task_->name +
+                                  "\" has a limit, and this worker is too old to apply limits; upgrade Leveret");
+    }
+    const std::string described = most.describe_json(task_->name, about.parameters, about.host);
+    task_->limits += (task_->limits.empty() ? "" : ",") + described;
+    return *this;
   }
   /// If the handler throws an E, or a class derived from it, the job is dead immediately, because another attempt would
   /// fail in the same way.
   template <class... E>
   task_options& reject_on() {
     static_assert(sizeof...(E) != 0, "leveret: say which exceptions: reject_on<no_such_image>()");
-    (task_->rules->rejects.push_back(&detail::is_handling<E>), ...);
+    (task_->about->rules.rejects.push_back(&detail::is_handling<E>), ...);
     return *this;
   }
 
@@ -177,8 +192,10 @@ class task_set {
       detail::pending_task& task = *each;
       task.abi.name = {task.name.data(), task.name.size()};
       task.abi.queue = {task.queue.data(), task.queue.size()};
+      if (!task.limits.empty()) task.signature.insert(task.signature.size() - 1, ",\"limits\":[" + task.limits + ']');
       task.abi.signature = {task.signature.data(), task.signature.size()};
-      if (const char* why = host_->add_task(registry, &task.abi)) throw std::invalid_argument(why);
+      const auto add_task = task.limits.empty() ? host_->add_task : host_->add_limited_task;
+      if (const char* why = add_task(registry, &task.abi)) throw std::invalid_argument(why);
       task.abi.destroy_state = nullptr;  // the worker will destroy it
     }
   }

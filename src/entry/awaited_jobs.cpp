@@ -231,6 +231,11 @@ std::string awaited_jobs::state(std::size_t index) const {
     return nullptr;
   };
   if (const char* how = ended()) return how;
+  const auto is_parked = [&] {
+    if (!client_->get_capabilities().gates) return false;
+    return !client_->browse({{}, message_state::parked, broker_id(index), {}, 1, false}).entries.empty();
+  };
+  if (is_parked()) return "parked";
   if (!client_->get_capabilities().browse_live) return "pending";
   // In the order in which a message passes through these states, so that a message that moves is not missed. After a
   // failed attempt or a replay, the job is in another message, whose line has the job's id.
@@ -249,6 +254,7 @@ std::string awaited_jobs::state(std::size_t index) const {
         }
       }
     }
+    if (is_parked()) return "parked";
   }
   if (const char* how = ended()) return how;
   return missed ? "pending" : "unknown";

@@ -183,6 +183,27 @@ int read_value(leveret_string text, leveret_value* out) {
   });
 }
 
+int tell_job(leveret_jobs* jobs, std::size_t index, leveret_string name, leveret_string value) {
+  return guarded([&] {
+    // As in python/leveret/_jobs/steps_format.py.
+    constexpr std::size_t kMaxNameBytes = 255;
+    constexpr std::size_t kMaxValueBytes = 1U << 20U;
+    const std::string_view called = view(name);
+    const std::string wrong = "cannot tell job \"" + jobs->all.id(index) + "\": ";
+    const auto is_control = [](char c) { return static_cast<unsigned char>(c) < 0x20; };
+    if (called.empty() || called.size() > kMaxNameBytes || !json::is_utf8(called) ||
+        std::any_of(called.begin(), called.end(), is_control)) {
+      throw std::invalid_argument(wrong + "the name must have 1 to 255 bytes of UTF-8 and no control characters");
+    }
+    if (value.size > kMaxValueBytes) {
+      throw std::invalid_argument(wrong + "the value has more than 1 MiB; store it, and tell where it is");
+    }
+    json_writer checked;
+    if (!checked.raw(view(value))) throw std::invalid_argument(wrong + "the value is not JSON");
+    jobs->here().asked().tell(jobs->all.broker_id(index), std::string(called), "{\"result\":" + checked.text() + '}');
+  });
+}
+
 }  // namespace
 
 void set_job_functions(leveret_library& library) noexcept {
@@ -210,6 +231,7 @@ void set_job_functions(leveret_library& library) noexcept {
     return string_of(given_text());
   };
   library.read_value = &read_value;
+  library.tell_job = &tell_job;
 }
 
 }  // namespace leveret::core

@@ -170,6 +170,7 @@ leveret_host make_host_functions() noexcept {
   host.fail = &fail;
   host.describe_exception = &describe_exception;
   host.thrown_at = &thrown_at;
+  host.add_limited_task = &add_task;
 
   host.job_id = [](leveret_call* call) { return string_of(call->job_id); };
   host.task_name = [](leveret_call* call) { return string_of(call->job->task); };
