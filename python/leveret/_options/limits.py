@@ -60,7 +60,7 @@ def at_most(
         per: Seconds, a timedelta, or a text like `"1m"`. At most 366 days.
         key: The name of a parameter. The limit then holds for each of its values, and the values take turns.
         header: The name of a header, instead of `key`. Jobs without it share one limit.
-        name: Tasks that give the same name and `per` share one limit. By default each task has its own.
+        name: Tasks that give the same name and `per` share one limit. By default it is the task's name.
 
     Raises:
         TypeError, ValueError: If a value is invalid, or both `key` and `header` are given.
