@@ -59,7 +59,7 @@ def test_a_burst_runs_all_jobs_of_a_short_rate(broker: Broker) -> None:
 
 
 def test_a_worker_without_a_store_does_not_start(node) -> None:
-    done = leveret("worker", "limited:app", "--url", node.url, "--processes", "1", expect=1)
+    done = leveret("worker", "limited:app", "--url", node.url, "--processes", "1", expect=2)
     assert 'cannot apply the limit of "export"' in done.stderr
     assert "add ?results=postgresql://" in done.stderr
 
