@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.long("opens a browser for each test, and needs Chromium")
 
 PAGE = ROOT / "python/leveret/dashboard/page"
-VIEWS = ("", "?view=jobs", "?view=jobs&state=dead", "?view=queues", "?view=schedules", "?view=workers", "?view=limits")
+VIEWS = ("", "?view=jobs", "?view=jobs&state=dead", "?view=queues", "?view=schedules", "?view=workers")
 HTML = "<img src=x onerror=document.title='run'><b>bold</b>"
 
 TASKS = """
@@ -440,7 +440,7 @@ def test_a_parent_shows_its_steps_and_the_tree_of_its_children_and_limits_have_a
     for _ in range(3):
         site.send("ask", HTML)
     site.worker()
-    page = site.open(f"{site.serve()}?view=job&id={job}")
+    page = site.open(f"{site.serve()}?view=job&id={job}", width=390)
     expect(page.locator(".why")).to_contain_text('It waits for 15 of its 30 children "parts"')
     expect(page.locator("p.progress")).to_contain_text("50 %")
     expect(page.get_by_text(f"{HTML} 54", exact=True)).to_be_visible()
@@ -451,6 +451,7 @@ def test_a_parent_shows_its_steps_and_the_tree_of_its_children_and_limits_have_a
     children.locator(".state").first.click()
     expect(children.get_by_role("list", name="Steps")).to_contain_text("25")
     assert page.locator("main img, main b").count() == 0
+    assert page.evaluate("document.documentElement.scrollWidth") == 390
     children.get_by_role("link", name="part").first.click()
     expect(page.locator(".why")).to_contain_text('It waits to be told "checked"')
     page.locator(".facts").get_by_role("link", name=job).click()
@@ -461,6 +462,7 @@ def test_a_parent_shows_its_steps_and_the_tree_of_its_children_and_limits_have_a
     pages.get_by_role("link", name="Limits").click()
     expect(page.get_by_role("table").get_by_role("cell")).to_contain_text(["1 in 1 h", HTML, "1", "1"])
     assert page.locator("main img, main b").count() == 0
+    assert page.evaluate("document.documentElement.scrollWidth") == 390
     pages.get_by_role("link", name="Queues").click()
     page.get_by_role("link", name="18", exact=True).click()
     expect(page.get_by_text("18 jobs found.")).to_be_visible()
