@@ -25,7 +25,7 @@ from leveret._base.awaiting import Entered, worker_loops
 from leveret._base.django_care import cared_for
 from leveret._base.durations import milliseconds
 from leveret._base.errors import Reject, RetryAfter
-from leveret._base.waiting import is_final, is_wait
+from leveret._base.waiting import is_final, is_wait, leaves
 from leveret._handlers.coroutines import Coroutines
 from leveret._handlers.ended_hooks import ended_task
 from leveret._handlers.middleware_chain import surrounded
@@ -155,6 +155,8 @@ class Handler:
         """Return the verdict on an attempt that raised `error`. `steps` is None if it has used none."""
         if steps is not None and steps.wait is not None and is_wait(error):
             verdict: Verdict = RETRY_AFTER, "", 0, (False, None, steps.wait)
+        elif steps is not None and all(each in steps.outages for each in leaves(error)):
+            verdict = _not_counted((FAILED, text_of(error), 0, None), retry_count)
         else:
             verdict = self._judged(error, retry_count)
             if steps is not None and steps.advanced:
@@ -251,7 +253,7 @@ def described(app: AnyApp) -> list[dict[str, Any]]:
 
 
 def _not_counted(verdict: Verdict, retry_count: int) -> Verdict:
-    """Return the verdict on a run that has kept a new step: if it is retried, it does not count as an attempt."""
+    """Return the verdict on a run that does not count as an attempt if it is retried."""
     outcome, text, delay, following = verdict
     if outcome == REJECTED:
         return verdict

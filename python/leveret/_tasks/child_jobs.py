@@ -95,8 +95,8 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
         return steps.keep(STEP + name, Step("start"))
     kept = Step("start", group=sender.group(), children=children)
     status, detail = sender.finish(STEP + name, msgspec.json.encode(kept))
-    if status == "cancelled":  # the worker drops a cancelled job that waits
-        raise steps.waiting("to end, because it was cancelled", now())
+    if status == "cancelled":
+        raise _cancelled(steps)
     if status == "id_taken":
         raise ValueError(
             f'cannot start the children "{name}" of "{steps.job.task}": the id "{shown_id(detail.decode())}" belongs '
@@ -108,6 +108,11 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
             "keeps for a day; none was sent; make the iterable faster"
         )
     return kept if status == "opened" else read_step(detail)
+
+
+def _cancelled(steps: Steps) -> BaseException:
+    """Return what ends the run of a cancelled job. The worker drops such a job when it waits."""
+    return steps.waiting("to end, because it was cancelled", now())
 
 
 def _spec_of_child(steps: Steps, name: str, job: Any, carrying: Callable[[Any], Any] | None) -> Any:
@@ -150,7 +155,11 @@ class Group:
         gate = self._wait(timeout)
         if gate is not None and gate.failed and not gate.sealed:
             self.steps.client.seal_gate(self._gate)
-        return (self._ended(*each) for each in self._rows())
+        return self._ends()
+
+    def _ends(self) -> Iterator[Ended[Any]]:
+        with self.steps.noting_outage():
+            yield from (self._ended(*each) for each in self._rows())
 
     def results(self, timeout: float | timedelta) -> Iterator[Any]:
         """Do what `Children.results` describes."""
@@ -161,8 +170,8 @@ class Group:
 
     def _values(self) -> Iterator[Any]:
         try:
-            for outcomes, line, row in self._rows():
-                yield outcomes.value(0, line, row)
+            with self.steps.noting_outage():
+                yield from (outcomes.value(0, line, row) for outcomes, line, row in self._rows())
         except ResultMismatch as error:
             raise final(error) from None
 
@@ -198,6 +207,8 @@ class Group:
             if now() < until:
                 raise steps.waiting(f'for its children "{name}"', until, self._gate, self.children)
             ended = steps.keep(key, Step(timed_out=True))
+        if gate.failed and steps.job.cancelled:  # its cancelled children are no failures to act on
+            raise _cancelled(steps)
         if ended is not None:
             raise final(
                 TimedOut(
@@ -271,7 +282,7 @@ class Later:
                 yield value
 
     async def _all(self) -> list[Any]:
-        return await self._steps.awaiting(in_thread, lambda: list(self._wait(self._timeout)))  # type: ignore[no-any-return]
+        return await self._steps.awaiting(in_thread, lambda: list(self._wait(self._timeout)))
 
     def __await__(self) -> Generator[Any, None, list[Any]]:
         """Wait for the children, and return their values."""

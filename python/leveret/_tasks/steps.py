@@ -15,7 +15,7 @@ import msgspec
 from leveret._base.blocking import new_lock, warn_of_blocking
 from leveret._base.clock import now
 from leveret._base.durations import duration, milliseconds, moment
-from leveret._base.errors import ResultMismatch, TimedOut, Unsupported, Waiting
+from leveret._base.errors import BrokerUnavailable, PublishUnknown, ResultMismatch, TimedOut, Unsupported, Waiting
 from leveret._base.waiting import final, is_wait
 from leveret._jobs.step_values import codec_of, returned_by
 from leveret._jobs.steps_format import STEP, UNTIL, Step, check_name, entries, read_step
@@ -36,6 +36,7 @@ T = TypeVar("T")
 _MOST_STEPS = 10_000
 """Of a job. It may also have that many deadlines of waits."""
 _MOST_BYTES = 64 << 20
+_OUTAGES = (BrokerUnavailable, PublishUnknown)
 _DOING = {"step": "run the step", "sleep": "sleep", "receive": "receive", "start": "start the children"}
 
 _inside: ContextVar[str | None] = ContextVar("leveret.step", default=None)
@@ -78,6 +79,10 @@ class Steps:
         self.connection = connection_of(spec.app).of_worker or connection_of(spec.app)
         self.advanced = False
         """Whether this run has kept a new step."""
+        self.outages: list[BaseException] = []
+        """The errors that the store has caused. They do not count either."""
+        self._of_functions: list[BaseException] = []
+        """Such errors that the functions of steps have raised, perhaps because of another broker."""
         self.wait: Wait | None = None
         """Of the waits that have reached the handler, the one that is due first."""
         self.caught: set[str] = set()
@@ -104,7 +109,8 @@ class Steps:
         warn_of_blocking(method)
         self._check_going()
         try:
-            return operation(*args)
+            with self.noting_outage():
+                return operation(*args)
         except Waiting as waiting:
             self._stop(waiting)
             raise
@@ -116,7 +122,8 @@ class Steps:
         done: asyncio.Future[None] = loop.create_future()
         self._busy.add(done)
         try:
-            return await operation(*args)
+            with self.noting_outage():
+                return await operation(*args)
         except Waiting as raised:
             waiting = raised
         finally:
@@ -127,6 +134,17 @@ class Steps:
             await asyncio.wait(others)
         self._stop(waiting)
         raise waiting
+
+    @contextmanager
+    def noting_outage(self) -> Generator[None]:
+        """Note the error if the store cannot be reached inside a `with` block."""
+        try:
+            yield
+        except _OUTAGES as error:
+            if error not in self._of_functions:
+                self.outages.append(error)
+                self.job.last_attempt = False
+            raise
 
     def _stop(self, waiting: Waiting) -> None:
         why, wait = waiting.args
@@ -269,8 +287,10 @@ class Steps:
         token = _inside.set(name)
         try:
             yield
-        except BaseException:
+        except BaseException as error:
             self.forget(name)
+            if isinstance(error, _OUTAGES):
+                self._of_functions.append(error)
             raise
         finally:
             _inside.reset(token)

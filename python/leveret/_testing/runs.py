@@ -224,7 +224,7 @@ class Runs:
             run, worker, sent = parts
             parent = current_job(None)
             with self._changed:
-                for message, lines in _lines(answer):
+                for message, lines in _lines(answer, sent):
                     jobs = [shown_id(f"{message}/{line}") for line in lines]
                     run.jobs += self._with_parents(jobs[0]) if tells else jobs
                     if jobs and not tells:
@@ -378,11 +378,12 @@ def _endless(who: str) -> RuntimeError:
     )
 
 
-def _lines(answer: Any) -> list[tuple[str, range]]:
+def _lines(answer: Any, sent: Sent) -> list[tuple[str, range]]:
     """Return the messages and lines of the jobs that a function of the core has sent."""
     if isinstance(answer[0], str):
         message, line, jobs = answer
-        return [(message, range(line, line + 1))] if jobs else []  # 0: the job was there already
+        # 0: the job was there already, or it has a chosen id.
+        return [(message, range(line, line + 1))] if jobs or sent.take_stored(message) else []
     return [(message, range(1, jobs + 1)) for message, jobs in answer[0]]
 
 

@@ -49,6 +49,7 @@ class Sent:
         self._lock = threading.Lock()
         self._messages: list[Message] = []
         self._delays: dict[str, int] = {}
+        self._stored: set[str] = set()
         self._checked = 0
         self._named: set[tuple[str, str]] = set()
 
@@ -58,8 +59,9 @@ class Sent:
             self._messages.append(message)
             self._delays[message.id] = message.delay_ms
             if b'"id_since"' in message.lines:  # a job with a chosen id is known by that, and not by its message
-                chosen = msgspec.json.decode(message.lines.partition(b"\n")[0], type=_Line).id
-                self._delays[chosen.removesuffix("/1")] = message.delay_ms
+                chosen = msgspec.json.decode(message.lines.partition(b"\n")[0], type=_Line).id.removesuffix("/1")
+                self._delays[chosen] = message.delay_ms
+                self._stored.add(chosen)
 
     def messages(self) -> list[Message]:
         """Return all messages in order."""
@@ -72,6 +74,14 @@ class Sent:
         with self._lock:
             self._read()
             return self._delays.get(message, 0)
+
+    def take_stored(self, chosen: str) -> bool:
+        """Return whether a job with this chosen id was stored since the last call for it."""
+        with self._lock:
+            self._read()
+            found = chosen in self._stored
+            self._stored.discard(chosen)
+            return found
 
     def warn_of_jobs_left(self) -> None:
         """Warn of jobs that the engine will never run, once for each task and queue."""

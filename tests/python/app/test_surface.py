@@ -30,14 +30,16 @@ PUBLIC = {name: getattr(module, name) for module in MODULES for name in dir(modu
 
 SENDER = "app args check name options queue send send_async send_many send_many_async send_on_commit"
 SHOWN = {
-    "App": """args as_completed as_completed_async close job load native pause queues results results_async resume
-        schedule schedules send_task task tasks url worker workers""",
+    "App": """args as_completed as_completed_async close job limits load native pause queues results results_async
+        resume schedule schedules send_task task tasks url worker workers""",
     "Args": "keywords positional sender",
-    "CurrentJob": """args cancelled deadline headers id kwargs last_attempt local_tick queue result retry_count
-        set_progress stopping task tick""",
+    "Children": "ends ends_async results results_async",
+    "CurrentJob": """args call call_async cancelled deadline headers id kwargs last_attempt local_tick queue receive
+        receive_async result retry_count set_progress sleep sleep_async start start_async step step_async stopping task
+        tick waiting""",
     "EndedJob": "args ended failure headers id job kwargs queue result started state task",
     "Engine": "advance now run_until_idle sent",
-    "Job": "cancel cancel_async id progress progress_async queue result result_async state task url_id",
+    "Job": "cancel cancel_async id progress progress_async queue result result_async state task tell tell_async url_id",
     "Jobs": "cancel cancel_async count ids index messages results results_async",
     "NativeTask": SENDER,
     "Outgoing": "args headers id kwargs queue task",
@@ -65,6 +67,7 @@ def objects():
         @contextmanager
         def running(self, job):
             found["CurrentJob"] = job
+            found["Children"] = job.start("none", [])
             yield
 
         def ended(self, job):
@@ -199,7 +202,12 @@ def test_each_type_in_a_public_annotation_has_a_public_name():
         if word in ours - PUBLIC.keys()
     }
     # Protocols that stand for `App` and `Args` in modules that may not import these.
-    assert unnamed == {("Engine.__init__", "AnyApp"), ("RetryAfter.__init__", "_Args")}
+    protocols = {("Engine.__init__", "AnyApp"), ("RetryAfter.__init__", "_Args")}
+    methods = ("call", "call_async", "start", "start_async")
+    protocols |= {(f"CurrentJob.{method}", word) for method in methods for word in ("_AnyCall", "_Call")}
+    # Only for type checkers: `Args` with the type of its result, and what `await` and `async for` both accept.
+    for_checkers = {("Children.ends_async", "_Later"), ("Children.results_async", "_Later")}
+    assert unnamed == protocols | for_checkers | {("Sender.args", "_TypedArgs")}
 
 
 def test_each_public_name_has_a_docstring(objects):
