@@ -148,3 +148,24 @@ def wrong_calls_are_errors() -> None:
     add.compiled()  # type: ignore[attr-defined]
     leveret.Wroker()  # type: ignore[attr-defined]
     del text, number
+
+
+async def steps(old: leveret.Args[...]) -> None:
+    """Steps and children have the types of their functions and tasks."""
+    job = leveret.current_job()
+    assert_type(job.step("a", len, "text"), int)
+    assert_type(await job.step_async("b", greet, "ann"), str)
+    assert_type(await job.step_async("c", len, "text"), int)
+    assert_type(job.receive("d", type=int, default=None), int | None)
+    assert_type(job.call("e", add.args(1, 2)), int)
+    assert_type(await job.call_async("f", greet.options(delay=1).args("ann")), str)
+    parts = job.start("g", (greet.args(name) for name in "ab"))
+    assert_type(list(parts.results()), list[str])
+    assert_type(next(parts.ends()), leveret.Ended[str])
+    assert_type(await parts.results_async(), list[str])
+    assert_type([end async for end in parts.ends_async()], list[leveret.Ended[str]])
+    job.start("h", [add.args(1, 2), greet.args("ann"), old]).ends()
+    old = add.args(1, 2)
+    job.call("i", old)
+    job.step("j", add, "one", 2)  # type: ignore[arg-type]
+    job.start("k", add.args(1, 2))  # type: ignore[call-overload]

@@ -265,3 +265,22 @@ def test_without_the_sdk_jobs_carry_nothing(app: leveret.App) -> None:
             assert engine.sent()[0].headers == {}
     finally:
         otel.uninstrument()
+
+
+def test_children_carry_the_trace_and_a_wait_is_no_error(spans: Spans, app: leveret.App) -> None:
+    one, many = (app.task(name=name)(lambda: None) for name in ("one", "many"))
+
+    @app.task
+    def parent() -> None:
+        leveret.current_job().start("many", [many.args()])
+        leveret.current_job().call("one", one.args())
+
+    with Engine(app) as engine:
+        parent.send()
+        engine.run_until_idle()
+    runs = spans.named("process parent")
+    assert [(run.status.status_code, run.events) for run in runs] == [(StatusCode.UNSET, ())] * 2
+    started = {_attributes(span)["leveret.step"]: _context(span) for span in spans.named("start children")}
+    assert [_links(spans.one(f"process {name}")) for name in started] == [[each.span_id] for each in started.values()]
+    trace_id = _context(runs[0]).trace_id
+    assert _context(spans.one("process one")).trace_id == trace_id != _context(spans.one("process many")).trace_id

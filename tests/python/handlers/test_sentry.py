@@ -152,3 +152,23 @@ def test_bad_arguments_and_bad_results_are_captured(events: list[dict[str, Any]]
     kinds = {"object": "BadResult", "large": "BadResult", "17": "BadArguments"}
     assert found == {f"{task}-{kind}": error for task in ("plain", "coroutine") for kind, error in kinds.items()}
     assert not any(event["exception"]["values"][0]["mechanism"]["handled"] for event in events)
+
+
+def test_only_the_real_end_of_a_job_with_steps_is_captured(events: list[dict[str, Any]], app: leveret.App) -> None:
+    failures: list[Exception] = []
+
+    @app.task
+    def work() -> None:
+        job = leveret.current_job()
+        job.sleep("first", 1)
+        job.step("new", int)
+        if failures:
+            raise failures.pop()
+        job.receive("never", timeout=1)
+
+    for retries in (0, 3):
+        failures[:] = [KeyError("after a new step")]
+        with Engine(app) as engine:
+            work.options(max_retries=retries).send()
+            engine.advance(60)
+    assert _exceptions(events) == ["TimedOut"] * 2

@@ -1,0 +1,93 @@
+"""Steps, waits and children with real workers and brokers."""
+
+from __future__ import annotations
+
+import os
+import uuid
+
+import leveret
+import psycopg
+import pytest
+from support.paths import APPS
+from support.processes import PATIENCE, Worker, until
+
+
+@pytest.fixture
+def queue():
+    return f"waiting-{uuid.uuid4().hex[:12]}"
+
+
+def worker(queue, *words, **environment):
+    words = ("waiting:app", *words, "--queue", queue, "--processes", "1", "--threads", "1")
+    return Worker(*words, cwd=APPS, environment=os.environ | {"WAITING_QUEUE": queue} | environment)
+
+
+def wait_parked(*jobs):
+    until(lambda: all(job.state() == "parked" for job in jobs), "the jobs are parked")
+
+
+@pytest.mark.long("starts a worker")
+@pytest.mark.parametrize("kind", ["sqlite", "postgresql", "rabbitmq"])
+def test_jobs_wait_and_are_cancelled_at_the_broker_of_their_worker(kind, url_on, queue):
+    url = url_on(kind) + (f"?results={url_on('sqlite')}" if kind == "rabbitmq" else "")
+    with leveret.App(url) as app, worker(queue, "--url", url):
+        flow = app.send_task("flow", [[1, -1, 3]], queue=queue)
+        tree = app.send_task("tree", [queue, 2], queue=queue, id=queue)
+        silent = app.send_task("approval", queue=queue, ignore_result=True)
+        until(lambda: flow.progress() == (1.0, "4 of 4 children have ended"), "the children have ended")
+        assert flow.tell("word", "done")
+        assert flow.result(PATIENCE) == [[2, None, 6, 20], "DONE"]
+        assert not flow.tell("word")
+
+        assert silent.tell("word", "x")
+        if kind != "rabbitmq":  # which cannot tell whether a job without a result has finished
+            until(lambda: not silent.tell("word"), "the job without a result has finished")
+
+        family = [tree, app.job(f"{queue}x"), app.job(f"{queue}xx")]
+        wait_parked(*family)
+        tree.cancel()
+        for job in family:
+            with pytest.raises(leveret.JobCancelled):
+                job.result(PATIENCE)
+
+
+@pytest.mark.long("starts a worker")
+def test_a_worker_of_apps_with_different_brokers_keeps_steps_at_its_own(url_on, queue):
+    url = url_on("sqlite")
+    with leveret.App(url) as app, worker(queue, "waiting:other", LEVERET_URL=url):
+        job = app.send_task("approval", queue=queue)
+        wait_parked(job)
+        job.tell("word", "here")
+        assert job.result(PATIENCE) == "kept here"
+
+
+def test_a_broker_without_gates_names_the_remedy_before_a_step_runs(node, queue):
+    app, ran = leveret.App(node.url), []
+    task = app.task(name="flow", queue=queue)(lambda: leveret.current_job().step("x", ran.append, 1))
+    with app, app.worker():
+        job = task.send()
+        with pytest.raises(leveret.JobDead, match=r"Unsupported.*results=") as dead:
+            job.result(PATIENCE)
+        with pytest.raises(leveret.Unsupported, match="results="):
+            job.tell("x")
+        assert (dead.value.attempts, ran, job.progress()) == (1, [], None)
+
+
+@pytest.mark.long("starts a worker")
+def test_an_object_of_another_program_has_no_steps(url_on, queue):
+    url = url_on("sqlite")
+    with leveret.App(url) as app, worker(queue, "--url", url, "--default-task", "approval"):
+        message, line, _ = app.client().send_line(b'{"a":1}\n', queue, 0, True, None)  # noqa: FBT003
+        with pytest.raises(leveret.JobDead, match="it was not sent as a job of a task"):
+            app.job(f"{message}/{line}").result(PATIENCE)
+
+
+def test_children_are_sent_outside_the_default_transaction(url_on):
+    url = url_on("postgresql")
+    with psycopg.connect(url.partition("?")[0]) as connection:
+        app = leveret.App(url, defaults={"transaction": connection})
+        child = app.task(name="child")(lambda: 7)
+        flow = app.task(name="flow")(lambda: leveret.current_job().call("child", child.args()))
+        with app, app.worker():
+            connection.execute("SELECT 1")  # opens a transaction
+            assert flow.options(transaction=False).send().result(PATIENCE) == 7
