@@ -276,7 +276,7 @@ class Steps:
 
     # Steps
 
-    def _codec(self, name: str, function: Callable[..., Any]) -> Codec:
+    def _codec(self, name: str, function: Any) -> Codec:
         if not callable(function):
             why = f'it needs a function, not {type(function).__name__}; write job.step("{name}", function, argument)'
             raise self.refusal("step", name, why, TypeError)
