@@ -104,8 +104,8 @@ def declare(kind: Any, name: str | None, given: Mapping[str, Any], function: Any
     known = (NativeSettings if native else TaskSettings).__optional_keys__
     if native and "limit" in given:
         raise TypeError(
-            f'cannot make "{shown}" a task: workers apply limits, and this declaration only sends jobs; give the limit '
-            "where the C++ code adds the task: .limit(leveret::at_most(2))"
+            f'cannot make "{shown}" a task: there is no setting limit; workers apply limits, so give it where the C++ '
+            "code adds the task: .limit(leveret::at_most(2))"
         )
     check_names(given, known, f'cannot make "{shown}" a task: there is no setting')
     place = f"{code.co_filename}:{code.co_firstlineno}"
