@@ -5,7 +5,7 @@
 #include "conformance/side.hpp"
 #include "cpp/support/folder.hpp"
 #include "cpp/support/program.hpp"
-#include "transports/results_store.hpp"
+#include "transports/store_gates.hpp"
 
 namespace leveret::conformance {
 namespace {
@@ -16,7 +16,7 @@ class stored_harness final : public harness {
       : broker_(std::move(broker)), store_(std::move(store)) {}
 
   std::unique_ptr<core::transport> open(core::loop& l, const core::limits& lim) override {
-    return core::with_results(broker_->open(l, lim), core::open_results_store(store_, l, lim), l, lim);
+    return core::with_store(broker_->open(l, lim), store_, nullptr, l, lim);
   }
   std::string unique(const std::string& name) override { return broker_->unique(name); }
   std::unique_ptr<other_consumer> consume(const std::string& queue, core::window w) override {
