@@ -117,6 +117,28 @@ class stage {
       if (o.status != core::publish_status::accepted) return std::to_string(count) + " " + o.why.text;
     }
   }
+  core::maybe_failure change_gates(const core::gate_changes& changes) {
+    return std::get<1>(session_->wait<core::gate_answer, core::maybe_failure>(
+        [&](auto then) { session_->transport().change_gates(changes, then); }));
+  }
+  /// Puts entries or stages messages, of a given size.
+  std::string change_gates_until_refused(const words_t& w) {
+    const std::string text(std::stoul(w.at(2)), 'x');
+    for (std::uint64_t count = 0;; ++count) {
+      core::gate_changes changes;
+      changes.kept = {{"steps", "job"}};
+      if (w.at(1) == "entries") changes.entries = {{"steps", std::to_string(count), text}};
+      if (w.at(1) == "staged") changes.staged = {{"group", count, make_message("q", text)}};
+      if (const core::maybe_failure why = change_gates(changes)) return why->text;
+    }
+  }
+  std::string park(const words_t& w) {
+    core::gate_changes changes;
+    changes.parked = {{make_message(w.at(1), "1\n"), "job", 0, {"steps"}}};
+    changes.parked[0].msg.due = session_->loop().wall() + 3'600'000;
+    const core::maybe_failure why = change_gates(changes);
+    return why ? why->text : "parked";
+  }
   std::string commit_for(const words_t& w) {
     const auto until = std::chrono::steady_clock::now() + std::chrono::milliseconds(std::stoll(w.at(2)));
     int count = 0;
@@ -247,6 +269,8 @@ class stage {
       {"publish_id", &stage::publish_id},
       {"publish_claim", &stage::publish_claim},
       {"publish_until_refused", &stage::publish_until_refused},
+      {"change_gates_until_refused", &stage::change_gates_until_refused},
+      {"park", &stage::park},
       {"commit_for", &stage::commit_for},
       {"subscribe", &stage::subscribe},
       {"unsubscribe", &stage::unsubscribe},

@@ -112,6 +112,14 @@ TEST_F(acks, wait_for_nothing_when_they_store_something) {
   EXPECT_EQ(s.settle(std::move(with_result)).status, settle_status::settled);
 }
 
+TEST_F(acks, wait_for_nothing_when_they_change_gates) {
+  subscription c(s, "q", messages(100));
+  settlement with_gates;
+  with_gates.token = c.next().token;
+  with_gates.changed_gates().returned.push_back({"limit", "ticket"});
+  EXPECT_EQ(s.settle(std::move(with_gates)).status, settle_status::settled);
+}
+
 TEST_F(acks, are_done_when_their_consumer_leaves) {
   auto c = std::make_unique<subscription>(s, "q", messages(100));
   auto answer = acknowledge(c->next());

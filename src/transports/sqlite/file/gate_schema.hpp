@@ -106,7 +106,7 @@ inline constexpr const char* kParkedAt = LEVERET_PARKED "WHERE p.gate = ?1 AND p
 inline constexpr const char* kOldestWaiting =
     LEVERET_PARKED "WHERE p.gate = ?1 AND p.due = " LEVERET_NEVER " AND p.ticket <> '' ORDER BY p.msg LIMIT 1";
 inline constexpr const char* kWaitingBefore =
-    "SELECT count(*) FROM (SELECT 1 FROM parked WHERE gate = ?1 AND due = " LEVERET_NEVER " AND msg < ?2 LIMIT ?3)";
+    "SELECT 1 FROM parked WHERE gate = ?1 AND due = " LEVERET_NEVER " AND msg < ?2 LIMIT ?3";
 inline constexpr const char* kIsParked = "SELECT 1 FROM parked WHERE msg = ?1 AND due > ?2";
 inline constexpr const char* kStaleParked = "SELECT msg, queue FROM parked WHERE due <= ?1 AND due < " LEVERET_NEVER;
 inline constexpr const char* kSetParkedDue = "UPDATE parked SET due = ?2 WHERE msg = ?1";

@@ -5,6 +5,7 @@
 #include <thread>
 
 #include "transports/sqlite/file/bell.hpp"
+#include "transports/sqlite/file/gate_schema.hpp"
 
 namespace leveret::core::sqlite {
 
@@ -141,6 +142,44 @@ constexpr named_sql kHot[] = {
     {"leader", sql::kLeader},
     {"set leader", sql::kSetLeader},
     {"drop leader", sql::kDropLeader},
+    {"gate", sql::kGate},
+    {"gates of job", sql::kGatesOfJob},
+    {"gates from", sql::kGatesFrom},
+    {"expired gate", sql::kExpiredGate},
+    {"save gate", sql::kSaveGate},
+    {"hide gate", sql::kHideGate},
+    {"hide owned", sql::kHideOwned},
+    {"drop gate", sql::kDropGate},
+    {"replace entry", sql::kReplaceEntry},
+    {"entry", sql::kEntry},
+    {"entries from", sql::kEntriesFrom},
+    {"has entry", sql::kHasEntry},
+    {"entry sizes", sql::kEntrySizes},
+    {"drop entry", sql::kDropEntry},
+    {"held permit", sql::kHeldPermit},
+    {"resting permits", sql::kRestingPermits},
+    {"last rest", sql::kLastRest},
+    {"drop permit", sql::kDropPermit},
+    {"parked after", sql::kParkedAfter},
+    {"parked in", sql::kParkedIn},
+    {"parked job", sql::kParkedJob},
+    {"parked at", sql::kParkedAt},
+    {"oldest waiting", sql::kOldestWaiting},
+    {"waiting before", sql::kWaitingBefore},
+    {"is parked", sql::kIsParked},
+    {"stale parked", sql::kStaleParked},
+    {"set parked due", sql::kSetParkedDue},
+    {"set body due", sql::kSetBodyDue},
+    {"drop parked", sql::kDropParked},
+    {"count parked", sql::kCountParked},
+    {"parked counts", sql::kParkedCounts},
+    {"staged of", sql::kStagedOf},
+    {"staged message", sql::kStagedMessage},
+    {"expired staged", sql::kExpiredStaged},
+    {"drop staged", sql::kDropStaged},
+    {"extend claim", sql::kExtendClaim},
+    {"cancelled until", sql::kCancelledUntil},
+    {"drop claim of job", sql::kDropClaimOfJob},
 };
 
 void check_schema(connection& db, const std::string& path) {
@@ -291,6 +330,7 @@ std::vector<std::pair<std::string, std::string>> query_plans(const std::string& 
   at.path = path;
   prepare_file(at);
   connection db = open_database(at, 5000);
+  db.execute(sql::kGateSchema);
   std::vector<std::pair<std::string, std::string>> out;
   for (const named_sql& one : kHot) {
     statement s(db, (std::string("EXPLAIN QUERY PLAN ") + one.text).c_str());

@@ -17,6 +17,7 @@ struct shape {
   const char* name;
   const char* columns;
   bool rowid;
+  bool of_gates = false;  // a file has these tables only if gates were used
 };
 constexpr shape kShapes[] = {
     {table::state, "state", "iii", true},
@@ -30,6 +31,10 @@ constexpr shape kShapes[] = {
     {table::cancelled, "cancelled", "itii", true},
     {table::once, "once", "itti", true},
     {table::fact, "fact", "itbi", true},
+    {table::gate, "gate", "itttiiiiiiii", true, true},
+    {table::entry, "entry", "iibiib", true, true},
+    {table::permit, "permit", "iiiittt", true, true},
+    {table::parked, "parked", "iiitibibbt", true, true},
     {table::body_ids, "sqlite_autoindex_body_1", "tii", false},
     {table::queue_names, "sqlite_autoindex_queue_1", "ti", false},
 };
@@ -72,6 +77,26 @@ constexpr root kRoots[] = {
     {"fact_removed", 0, 26, 0, 0},
     {"dead_by_id", 0, 0, 0, 0},
 };
+constexpr const char* kGateNames[] = {"gate",
+                                      "sqlite_autoindex_gate_1",
+                                      "gate_by_job",
+                                      "gate_by_expires",
+                                      "entry",
+                                      "sqlite_autoindex_entry_1",
+                                      "permit",
+                                      "permit_held",
+                                      "permit_resting",
+                                      "parked",
+                                      "parked_by_queue",
+                                      "parked_by_job",
+                                      "parked_by_gate",
+                                      "parked_by_due",
+                                      "parked_count",
+                                      "staged",
+                                      "sqlite_autoindex_staged_1",
+                                      "staged_by_expires"};
+/// From here on a copy has indexes, but first the tables of gates if it has any.
+constexpr page_number kGatesInCopy = 22;
 constexpr page_number kDiffers = 11;
 constexpr page_number kDiffersFrom3 = 17;
 constexpr page_number kDiffersFrom4 = 19;
@@ -143,22 +168,31 @@ void salvage::walk_schema() {
   // The schema's own tree is short, so the roots are found by hand.
   std::vector<page_number> todo{1};
   std::map<std::string, page_number> roots;
+  bool all_read = true;
   for (std::size_t i = 0; i < todo.size() && i < 1000; ++i) {
     const page_number n = todo[i];
     if (n == 0 || n > pages_.count() || seen_[n] == use::reached) continue;
     seen_[n] = use::reached;
     for (const page_number child : pages_.children(n)) todo.push_back(child);
+    all_read = all_read && pages_.kind_of(n).has_value();
     if (pages_.kind_of(n) != page_file::tree::leaf_table) continue;
     for (std::uint16_t cell = 0; cell < pages_.cells(n); ++cell) {
       const auto r = pages_.read({n, cell});
       if (r && r->size() >= 5 && (*r)[4].what == column::kind::integer) {
         roots[(*r)[2].bytes] = static_cast<page_number>((*r)[4].number);
+      } else {
+        all_read = false;
       }
     }
   }
   found_ = std::any_of(roots.begin(), roots.end(), [](const auto& r) { return is_ours(r.first); });
   if (!roots.empty() && !found_) refuse();
+  const auto is_of_gates = [](const auto& r) {
+    return std::find(std::begin(kGateNames), std::end(kGateNames), r.first) != std::end(kGateNames);
+  };
+  const bool has_gates = std::any_of(roots.begin(), roots.end(), is_of_gates);
   if (roots.empty()) {
+    all_read = false;
     ++unreadable_;
     damage_.emplace_back("page 1, which says where the tables are, cannot be read");
     const auto is_table = [this](page_number n) {
@@ -170,21 +204,24 @@ void salvage::walk_schema() {
                                : !is_table(kDiffersFrom3) ? r.copied_3
                                : !is_table(kDiffersFrom4) ? r.copied_4
                                                           : r.copied;
-      if (page != 0) roots[r.name] = page;
+      if (page != 0 && (page < kGatesInCopy || !is_table(page))) roots[r.name] = page;
     }
   }
   for (const shape& s : kShapes) {
     if (const auto found = roots.find(s.name); found != roots.end()) {
       walk(s.of, s.name, found->second);
-    } else {
+    } else if (!s.of_gates || has_gates) {
       hole(s.of, std::string("where the table ") + s.name + " begins cannot be read");
+    } else if (!all_read) {
+      ++holes_[s.of];
     }
   }
   // Other tables are not needed, but their pages must not look like orphans. An unknown name may be a damaged name of
   // Leveret's own tables.
-  for (const auto& [name, page] : roots) {
-    const auto same = [&name = name](const shape& s) { return name == s.name; };
-    if (is_ours(name) && std::none_of(std::begin(kShapes), std::end(kShapes), same)) walk(table::other, name, page);
+  for (const auto& each : roots) {
+    const auto same = [&each](const shape& s) { return each.first == s.name; };
+    if (std::any_of(std::begin(kShapes), std::end(kShapes), same)) continue;
+    if (is_ours(each.first) || is_of_gates(each)) walk(table::other, each.first, each.second);
   }
 }
 
@@ -287,6 +324,10 @@ void salvage::take(table t, const row& r, row_place at, bool reached) {
     case table::cancelled:
     case table::once:
     case table::fact:
+    case table::gate:
+    case table::entry:
+    case table::permit:
+    case table::parked:
       rows_[t].emplace(number(0), kept_row{at, reached});
       highest_ = std::max(highest_, number(0));
       return;

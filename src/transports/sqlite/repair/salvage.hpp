@@ -32,6 +32,10 @@ enum class table {
   cancelled,
   once,
   fact,
+  gate,
+  entry,
+  permit,
+  parked,
   body_ids,
   queue_names,
   other

@@ -14,10 +14,13 @@
 #include <optional>
 #include <set>
 
+#include "message/gates.hpp"
 #include "transports/sqlite/file/database.hpp"
+#include "transports/sqlite/file/gate_schema.hpp"
 #include "transports/sqlite/file/location.hpp"
 #include "transports/sqlite/file/locks.hpp"
 #include "transports/sqlite/file/schema.hpp"
+#include "transports/sqlite/repair/gates.hpp"
 #include "transports/sqlite/repair/pages.hpp"
 #include "transports/sqlite/repair/salvage.hpp"
 
@@ -180,6 +183,7 @@ class rebuild {
     cancelled();
     claims();
     facts();
+    restore_gates(pages_, from_, to_, next_);
     lost();
     statement state(to_, "UPDATE state SET seq = ?1");
     state.run(next_);
@@ -233,7 +237,9 @@ class rebuild {
     if (!kept.reached && !has_place && places_whole && kept.at.page <= pages_.count()) return;
     const auto r = pages_.read(kept.at);
     if (!r) return;
-    const placed where = has_place ? found->second : placed{(*r)[1].number, msg, 0, placed::kind::ready, false};
+    placed where = has_place ? found->second : placed{(*r)[1].number, msg, 0, placed::kind::ready, false};
+    // The body shows that it waits for a permit.
+    if (!has_place && (*r)[5].number == kNeverDue) where = {where.queue, kStoredNever, 0, placed::kind::delayed, false};
     const std::int64_t q = queue(where.queue);
     const std::string& data = (*r)[8].bytes;
     std::int64_t jobs = (*r)[6].number;
@@ -434,6 +440,7 @@ file_state examine(const std::string& path) {
     for (const check& c : kChecks) {
       if (const std::int64_t wrong = db.integer(c.sql); wrong != 0) note(std::to_string(wrong) + c.what);
     }
+    for (std::string& sentence : damage_of_gates(db)) note(std::move(sentence));
     db.execute("COMMIT");
   } catch (const database_error& e) {
     note(e.what());
@@ -471,6 +478,7 @@ void back_up(const std::string& from, const std::string& to, const progress_repo
         "INSERT INTO ready(queue, seq, msg, jobs, bytes, returns) "
         "SELECT queue, seq, msg, jobs, bytes, returns FROM leased; DELETE FROM leased; DELETE FROM owner; "
         "DELETE FROM consumer; DELETE FROM report; DELETE FROM leader");
+    if (has_gates(db)) db.execute("DELETE FROM staged");
     db.execute(kRecount);
     db.execute("COMMIT");
     end_log(db);
@@ -501,6 +509,7 @@ recovered recover(const std::string& from, const std::string& to, const progress
     db.busy_timeout(kPatienceMs);
     db.execute(kSyncLater);
     out = rebuild(pages, rows_of, db, progress).run();
+    hand_out_free_permits(at, db);
     end_log(db);
   } catch (const database_error& e) {
     failed("cannot recover " + path + " to " + to, e);

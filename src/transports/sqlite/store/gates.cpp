@@ -167,7 +167,8 @@ message_page gate_store::browse(const browse_query& query, std::optional<std::in
     found.until = p.until;
     if (query.id.empty() || !query.counts || !p.waits_for_permit()) continue;
     rows before = prepared(sql::kWaitingBefore).query(blob_view{p.until.gate}, p.msg, kMaxWaitingCounted + 1);
-    const std::int64_t count = before.next() ? before.count(0) : 0;
+    std::int64_t count = 0;
+    while (before.next()) ++count;
     found.jobs_before = static_cast<std::uint64_t>(std::min(count, kMaxWaitingCounted));
     found.more_before = count > kMaxWaitingCounted;
   }
