@@ -80,6 +80,25 @@ class Report(NamedTuple):
     broken: list[str]
 
 
+def read_store() -> Store:
+    """Return what is in the broker of flows.app."""
+    client, store = connection_of(flows.app).client(), Store()
+    for queue in QUEUES:
+        with suppress(leveret.NotFound):
+            for stats in client.stats(queue):
+                states = ("ready", "delayed", "running", "parked")
+                store.jobs |= {f"{queue} {state}": stats[state] or 0 for state in states}
+    for prefix in ("limit ", "ends "):
+        after = ""
+        while page := client.read_gates(prefix=prefix, after=after):
+            for after, job, _, entries, _, _, most, held, waiting, _ in page:
+                if prefix == "limit ":
+                    store.permits[after] = held, waiting
+                else:
+                    store.groups[f"{job} ({after})"] = entries, most
+    return store
+
+
 class FlowRun:
     """One run. It sends, tells and cancels only between faults, so it knows what each flow must do."""
 
@@ -246,23 +265,6 @@ class FlowRun:
         except TimeoutError:
             return UNFINISHED
 
-    def _store(self) -> Store:
-        client, store = connection_of(flows.app).client(), Store()
-        for queue in QUEUES:
-            with suppress(leveret.NotFound):
-                for stats in client.stats(queue):
-                    states = ("ready", "delayed", "running", "parked")
-                    store.jobs |= {f"{queue} {state}": stats[state] or 0 for state in states}
-        for prefix in ("limit ", "ends "):
-            after = ""
-            while page := client.read_gates(prefix=prefix, after=after):
-                for after, job, _, entries, _, _, most, held, waiting, _ in page:
-                    if prefix == "limit ":
-                        store.permits[after] = held, waiting
-                    else:
-                        store.groups[f"{job} ({after})"] = entries, most
-        return store
-
     def go(self, faults: str) -> Report:
         """Break things, let all jobs end, and check the guarantees."""
         try:
@@ -271,7 +273,7 @@ class FlowRun:
             with self._connected():
                 self._finish_round()
                 ended = [Flow(job, right, self._outcome(job, deadline)) for job, right in self._expected.items()]
-                while any(check_store(store := self._store())) and time.monotonic() < deadline:
+                while any(check_store(store := read_store())) and time.monotonic() < deadline:
                     time.sleep(0.2)
         finally:
             self._broker.heal()

@@ -5,16 +5,18 @@ from __future__ import annotations
 import re
 
 import pytest
+from leveret._tasks.publishing import connection_of
 from support.paths import ROOT
 
+from faults import flows
 from faults.flow_checker import CANCELLED, UNFINISHED, Flow, Line, Store, check, read_journal
-from faults.flow_run import COMMIT_POINTS, POINTS
+from faults.flow_run import COMMIT_POINTS, POINTS, read_store
 
 
-def broken(journal="", flows=(), *, repeats_may_exceed=False, **store):
+def broken(journal="", sent=(), *, repeats_may_exceed=False, **store):
     """Return the kinds of broken guarantees. Lines of the journal are separated by semicolons."""
     lines = [Line(*line.split()) for line in journal.split(";") if line]
-    found = check(flows, lines, Store(**store), repeats_may_exceed=repeats_may_exceed)
+    found = check(sent, lines, Store(**store), repeats_may_exceed=repeats_may_exceed)
     return [text.partition(":")[0] for text in found]
 
 
@@ -93,6 +95,24 @@ def test_nothing_is_left_in_the_store():
     assert broken(jobs={"q parked": 1}) == ["jobs are left"]
     assert broken(permits={"held": (1, 0), "waiting": (0, 1)}) == ["permits are left"] * 2
     assert broken(groups={"of a cancelled tree": (1, 2)}) == ["children have not ended"]
+
+
+def test_what_a_tree_has_in_a_real_store_is_found_until_it_is_cancelled(tmp_path, monkeypatch):
+    def left():
+        return set(broken(**vars(read_store())))
+
+    while_running = set()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("POOL", "threads")
+    monkeypatch.setattr(flows.Run, "reach", lambda *_: while_running.update(left()))
+    with connection_of(flows.app).redirected(f"sqlite:///{tmp_path}/jobs.db"):
+        job = flows.tree.send("tree", 1)
+        flows.app.worker().run_until_idle()
+        assert "permits are left" in while_running
+        assert left() == {"jobs are left", "children have not ended"}
+        job.cancel()
+        flows.app.worker().run_until_idle()
+        assert left() == set()
 
 
 def test_a_line_that_was_cut_short_is_left_out(tmp_path):
