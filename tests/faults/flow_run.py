@@ -172,11 +172,11 @@ class FlowRun:
             if (now := journal.stat().st_size) > size:
                 size, deadline = now, time.monotonic() + 0.2
 
-    def _rounds_until(self, condition: Callable[[], bool], what: str) -> None:
+    def _rounds_until(self, condition: Callable[[], bool], what: str, *troubles: str) -> None:
         deadline = time.monotonic() + PATIENCE
         while not condition():
             assert time.monotonic() < deadline, f"not within {PATIENCE} s: {what}"
-            self._round()
+            self._round(("", "fails", *troubles))
             self._let_run(100)
 
     # Faults
@@ -215,12 +215,12 @@ class FlowRun:
         for pool in POOLS:
             kinds = ("", pool, *self._name.split("+"))
             for point in (*(point for kind in kinds for point in POINTS.get(kind, ())), *COMMIT_POINTS):
-                hit = self._chance.randrange(1, 3 if point in ("after_reserve", "before_mark") else 40)
+                hit = self._chance.randrange(1, 2 if point == "after_reserve" else 40)
                 log = self._folder / f"worker{len(self._workers)}.log"
                 log.touch()
                 worker = self._worker(pool, path, f"LEVERET_FAULT_POINT={point}:KILL:{hit}")
-                said = f"KILL at {point}"
-                self._rounds_until(lambda said=said, log=log: said in log.read_text(), f"{log} has {said}")
+                said, keys = f"KILL at {point}", ["key"] * (point == "after_reserve")
+                self._rounds_until(lambda said=said, log=log: said in log.read_text(), f"{log} has {said}", *keys)
                 worker.retire(0)
                 self._faults[f"killed at {point}"] += 1
         for pool in POOLS:

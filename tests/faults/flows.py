@@ -49,7 +49,7 @@ class Run:
     """One run of a handler."""
 
     def __init__(self, flow: str, trouble: str = "") -> None:
-        """Note its beginning. `trouble` is one of DEATHS, or "slow"."""
+        """Note its beginning. `trouble` is one of DEATHS, "slow", "fails" or "key"."""
         self.job = leveret.current_job()
         self.name = os.urandom(6).hex()
         self._flow = flow
@@ -100,7 +100,7 @@ class Run:
 
 @app.task(queue=PARTS_QUEUE)
 def receipt() -> None:
-    """Be sent with an idempotency key."""
+    """Be sent with an idempotency key. Few flows do that: on RabbitMQ, each kill during such a send costs 10 s."""
 
 
 @app.task(queue=PARTS_QUEUE)
@@ -142,7 +142,7 @@ def order(flow: str, trouble: str, customer: int) -> tuple[str, int, str]:
     """Use each way to wait. Return the first step's value, the sum of the children, and what was told."""
     run = Run(flow, trouble)
     job = run.job
-    first = run.step("first", lambda: receipt.options(idempotency_key=flow).send())
+    first = run.step("first", lambda: trouble == "key" and receipt.options(idempotency_key=flow).send())
     run.reach("after-step")
     padding = "x" * PADDING * (trouble == "in-start")
     parts = job.start("parts", (part.args(flow, trouble, at, n, padding) for n, at in enumerate(run.group("p", PARTS))))
