@@ -4,6 +4,7 @@
 #include <chrono>
 #include <utility>
 
+#include "base/wall_clock.hpp"
 #include "message/queue_names.hpp"
 #include "transports/replayed.hpp"
 
@@ -98,7 +99,9 @@ void wake_at(connection& c, unix_ms due, unix_ms now) {
   if (c.timer_due != 0) c.l.cancel(c.timer);
   c.timer_due = due;
   const std::chrono::milliseconds left(std::max<unix_ms>(due - now, 0));
-  c.timer = c.l.after(std::min(left, kLongestSleep), [weak = c.weak_from_this(), number = ++c.timer_number] {
+  // The clock of a test engine never jumps, and a test may let years pass.
+  const std::chrono::milliseconds longest = stopped_wall_clock().load() == 0 ? kLongestSleep : std::chrono::hours(24);
+  c.timer = c.l.after(std::min(left, longest), [weak = c.weak_from_this(), number = ++c.timer_number] {
     if (const auto self = weak.lock()) on_timer(*self, number);
   });
 }
