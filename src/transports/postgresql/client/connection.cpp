@@ -86,6 +86,30 @@ owned_conn connect_now(const address& to, std::chrono::milliseconds timeout) {
   return {pq().connect(keywords.data(), values.data(), 0), pq().finish};
 }
 
+/// Removes the first of several hosts, with its port. Returns false if there is only one.
+bool drop_first_host(address& to) {
+  bool has_more = false;
+  for (auto& [name, list] : to.settings) {
+    const std::size_t comma = list.find(',');
+    if (comma == std::string::npos || (name != "host" && name != "hostaddr" && name != "port")) continue;
+    list.erase(0, comma + 1);
+    has_more = true;
+  }
+  return has_more;
+}
+
+/// libpq gives up at a host that accepts the connection and then closes it, as a proxy in front of a dead server does.
+owned_conn connect_to_any(address to, std::chrono::milliseconds timeout) {
+  while (true) {
+    owned_conn conn = connect_now(to, timeout);
+    if (pq().status(conn.get()) == kConnectionOk) return conn;
+    const std::string why = last_error(conn.get());
+    const auto says = [&why](const char* text) { return why.find(text) != std::string::npos; };
+    const bool was_closed = says("closed the connection") || says("reset by peer") || says("EOF detected");
+    if (!was_closed || !drop_first_host(to)) return conn;
+  }
+}
+
 /// Whether the error says that this server or connection will not serve us any more.
 bool ends_connection(std::string_view state) {
   constexpr std::string_view kReadOnly = "25006";  // a former primary
@@ -98,7 +122,7 @@ connection::connection(const address& to, patience wait) : patience_(std::move(w
   static_cast<void>(pq());
   // On a thread of its own, because nothing can interrupt libpq while it looks up a name or tries hosts. If this
   // function gives up, that thread closes the connection.
-  std::packaged_task<owned_conn()> task([to, timeout = patience_.connect] { return connect_now(to, timeout); });
+  std::packaged_task<owned_conn()> task([to, timeout = patience_.connect] { return connect_to_any(to, timeout); });
   std::future<owned_conn> made = task.get_future();
   {
     const signals_blocked blocked;
