@@ -58,6 +58,9 @@ nav:
       - cancellation.md
       - middleware.md
       - periodic-tasks.md
+      - workflows.md
+      - steps.md
+      - rate-limits.md
       - priorities.md
       - ordering.md
       - duplicates.md
