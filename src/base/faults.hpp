@@ -17,7 +17,7 @@
 ///   before_commit    SQLite: a transaction is complete except for its commit. PostgreSQL: it is about to be sent
 ///   after_commit     SQLite, PostgreSQL: the transaction is committed, and no caller knows
 ///   after_reserve    a key is reserved in the store next to a broker, and its message is not published
-///   before_mark      that message is confirmed, and the store does not know
+///   before_mark      that message, or one that is moved out of the store, is confirmed, and the store does not know
 ///   before_ack       RabbitMQ: everything that a settlement publishes is confirmed, and no acknowledgement is sent
 ///   after_settle     the tracker learns that a delivery is settled, and has noted nothing
 ///   round            SQLite: the writer's thread looks for work

@@ -128,7 +128,8 @@ enum class opening_status : std::uint8_t {
   id_taken     ///< another job, or an earlier message of the group, has a claimed key; the detail is the child's id
 };
 
-/// Gives back the permit that a ticket has, if it has one, and lets out what may leave then.
+/// Gives back the permit that a ticket has, if it has one, and lets out what may leave then. Has no effect on a gate
+/// that belongs to a job.
 struct returned_permit {
   std::string gate;
   std::string ticket;
@@ -155,7 +156,8 @@ struct gate_condition {
 /// **Without a ticket** it waits for `until`, and leaves immediately if that is true already. It is dropped if a
 /// message with the same `job` and `since` is parked at this gate: the job has run twice.
 ///
-/// **With a ticket** it waits for a permit of `until.gate`, and its due time is kNeverDue. The gate is created if
+/// **With a ticket** it waits for a permit of `until.gate`, and its due time is kNeverDue. It is dropped if
+/// its ticket has a permit there, or is parked there for the same job. The gate is created if
 /// necessary, and gets the number `most`. A permit is held by a ticket, or it rests until some time. The store lets out
 /// the oldest message, again and again:
 ///

@@ -30,7 +30,8 @@ auto through_outage(client::clock::time_point deadline, const Call& call) {
   }
 }
 
-/// The gates of those groups that have unfinished children, of the last job with each id, unless it has returned.
+/// The gates of those groups that have unfinished or failed children, of the last job with each id, unless it has
+/// returned.
 std::vector<std::string> open_groups(const std::vector<gate_info>& gates) {
   std::map<std::string, const gate_info*> last;
   for (const gate_info& each : gates) {
@@ -43,7 +44,7 @@ std::vector<std::string> open_groups(const std::vector<gate_info>& gates) {
   for (const gate_info& each : gates) {
     const auto steps = last.find(each.job);
     if (steps == last.end() || steps->second->gate != each.owner || steps->second->sealed) continue;
-    if (!group_of_gate(each.gate).empty() && each.entries < each.most) open.push_back(each.gate);
+    if (!group_of_gate(each.gate).empty() && each.entries - each.failed < each.most) open.push_back(each.gate);
   }
   return open;
 }
@@ -91,11 +92,14 @@ void client::cancel_children(const std::vector<std::string>& parents, bool termi
   std::vector<std::string> groups = open_groups(read_gates({{}, parents}));
   std::vector<std::string> children;
   const auto cancel_unfinished = [&](const std::string& ends) {
-    // The id of a child that has finished may belong to another job by now.
+    // A failed child may have been replayed, or have children that go on. But a chosen id may belong to another job.
     std::unordered_set<std::string> finished;
     for (entry_query query{ends, children}; !query.keys.empty();) {
       const entry_page page = read_entries(query);
-      for (const gate_entry& end : page.entries) finished.insert(end.key);
+      for (const gate_entry& end : page.entries) {
+        if (!end.failed || !is_unique_id(std::string_view(end.key).substr(0, end.key.rfind('/'))))
+          finished.insert(end.key);
+      }
       if (!page.more) break;
       query.keys.erase(query.keys.begin(),
                        std::find(query.keys.begin(), query.keys.end(), page.entries.back().key) + 1);

@@ -399,7 +399,7 @@ class transport {
 
   /// The changes are durable when `then` is called. After a failure they may have been made, and may be repeated.
   virtual void change_gates(gate_changes changes, reply<gate_answer> then);
-  /// Answers in the order of the names. A gate that has expired may still be there.
+  /// The answer is sorted by name. A gate that has expired may still be there.
   virtual void read_gates(gate_query query, reply<std::vector<gate_info>> then);
   virtual void read_entries(entry_query query, reply<entry_page> then);
 

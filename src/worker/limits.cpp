@@ -105,7 +105,7 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
     std::string text = job.foreign ? std::string(line) : rewrite_line(line, who.id, job.retry_count, nullptr);
     p.msg = single_message(m, queue, std::move(text), now, random);
     p.msg.due = kNeverDue;
-    p.job = who.id;
+    p.job = job.foreign ? make_job_id(p.msg.id, 1) : std::string(who.id);  // as the worker will know it
     p.since = id_since(line);
     p.until.gate = wanted[next];
     p.ticket = held && next > 0 ? held->ticket : p.msg.id;

@@ -270,7 +270,7 @@ planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
     failures[0].started = since;
   }
   tell_ends(plan, w, failures, now, returner);
-  if (steps != nullptr || !m.headers.empty()) finish_gates(plan, w, failures, steps, returner);
+  if (steps != nullptr || !m.headers.empty()) finish_gates(plan, w, failures, steps, settings.control, returner);
   if (plan.counts.succeeded == w.lines()) {
     count_succeeded(plan, w, settings.default_task, returner);
     end_claim(plan, m, w.lines(), settings.control);

@@ -77,6 +77,7 @@ struct planned {
 /// A running job that has a `steps_gate`.
 struct job_steps {
   std::string job;
+  /// Empty: an earlier settlement of its message has dealt with the job. The note of its steps may come after that.
   std::string gate;
 };
 
@@ -88,7 +89,7 @@ struct job_steps {
 
 /// Makes the settlement of `w` after its end. Lines in `w.unstarted()` return to the queue, in messages of at most
 /// `jobs_per_part` jobs. `results` are those that are not stored yet. `since`: when the pool got the work; 0: unknown.
-/// `steps` has jobs of `w`, and loses those that did not succeed.
+/// `steps` has jobs of `w`: see `finish_gates`.
 [[nodiscard]] planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
                                       const random_source& random, line_returner& returner,
                                       std::uint32_t jobs_per_part = UINT32_MAX, unix_ms since = 0,

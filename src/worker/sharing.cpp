@@ -250,7 +250,7 @@ void tracker::split(delivery_token token) {
   p.last = false;
   p.queue = a.queue;
   p.plan = plan_part(*w, running, settings_.settling, loop_.wall(), random_, returner_, jobs_per_part(a),
-                     steps_of(w->what().msg));
+                     &steps_[w->what().msg.id]);
   // The rest of the message returns to its queue only if this worker is lost, and then as a message without earlier
   // returns.
   if (!broker_.replaces_in_place) charge_crashes(p.plan.what.publish.front(), crashes_of(w->what()) + 1);

@@ -242,6 +242,7 @@ void tracker::on_lost(consumed_queue& queue, const std::vector<delivery_token>& 
   unclean(queue);
   for (const delivery_token token : tokens) {
     permits_.erase(token);
+    if (forget_to_park(token)) continue;
     queue.behind.erase(
         std::remove_if(queue.behind.begin(), queue.behind.end(), [&](const delivery& d) { return d.token == token; }),
         queue.behind.end());

@@ -229,6 +229,8 @@ class tracker {
   bool park_limited(consumed_queue& queue, delivery& d);
   /// Settles deliveries of `to_park_`, or returns them if the worker stops.
   void park_next();
+  /// Drops a lost delivery that waits to be parked, and returns whether there was one.
+  bool forget_to_park(delivery_token token);
   /// Makes sure that all workers find a queue for jobs with permits, and then goes on with `park_next`.
   void announce(const std::string& name);
   void consume_permit_queue(const std::string& name);

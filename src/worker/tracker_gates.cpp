@@ -137,6 +137,17 @@ void tracker::park_next() {
   }
 }
 
+// A store next to the broker cannot fence it, so its jobs would be parked twice.
+bool tracker::forget_to_park(delivery_token token) {
+  const auto is_it = [token](const limited_delivery& each) { return each.what.token == token; };
+  const auto found = std::find_if(to_park_.begin(), to_park_.end(), is_it);
+  if (found == to_park_.end()) return false;
+  --settling_;
+  --found->queue->held;
+  to_park_.erase(found);
+  return true;
+}
+
 // Workers find the queue by a fact, as they find those of priorities. So do workers that no longer declare the limit.
 void tracker::announce(const std::string& name) {
   announcing_ = true;

@@ -42,7 +42,7 @@ void park_waiting(planned& plan, const message& m, failed_line&& line, unix_ms n
 }
 
 void finish_gates(planned& plan, const work& w, const std::vector<failed_line>& failures, std::vector<job_steps>* steps,
-                  line_returner& returner) {
+                  const job_control* control, line_returner& returner) {
   const message& m = w.what().msg;
   const bool is_single = w.lines() == 1;
   if (is_single && failures.size() == 1 && m.find_header(kHeaderPermit) != nullptr) {
@@ -58,19 +58,28 @@ void finish_gates(planned& plan, const work& w, const std::vector<failed_line>& 
     steps = &from_header;
   }
   if (steps == nullptr) return;
-  std::unordered_map<std::string_view, line_fate> fates;
+  std::unordered_map<std::string, line_fate> fates;
   for (const failed_line& line : failures) fates.emplace(line.id, line.fate);
+  for (const job_steps& each : *steps) {
+    if (each.gate.empty()) fates.emplace(each.job, line_fate::retry);
+  }
   // The others may still run if the message is split, or were taken from their threads.
   const bool others_succeeded = w.unstarted().empty();
   std::vector<job_steps> left;
   for (job_steps& each : *steps) {
+    if (each.gate.empty()) continue;
     const auto found = fates.find(each.job);
     if (found == fates.end() && !others_succeeded) {
       left.push_back(std::move(each));
     } else if (found == fates.end() || found->second == line_fate::expired || found->second == line_fate::cancelled) {
-      finish(plan.what.changed_gates(), each, found != fates.end() && found->second == line_fate::cancelled);
+      // A handler that sees its cancellation may return.
+      const bool cancelled =
+          (found != fates.end() && found->second == line_fate::cancelled) ||
+          (control != nullptr && control->is_cancelled(each.job, first_since_of_gate(each.gate).value_or(0)));
+      finish(plan.what.changed_gates(), each, cancelled);
     }
   }
+  for (const auto& [job, fate] : fates) left.push_back({job, {}});
   *steps = std::move(left);
 }
 

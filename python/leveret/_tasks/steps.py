@@ -8,7 +8,7 @@ import sys
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 import msgspec
 
@@ -76,7 +76,8 @@ class Steps:
         self.id = full_id
         self.app = spec.app
         self.gate, self._first_since, self.since = used
-        self.connection = connection_of(spec.app).of_worker or connection_of(spec.app)
+        own = connection_of(cast("Any", spec.app))
+        self.connection = own.of_worker or own
         self.advanced = False
         """Whether this run has kept a new step."""
         self.outages: list[BaseException] = []

@@ -421,6 +421,20 @@ TEST_F(limits, a_lost_delivery_comes_again_with_its_permit) {
   EXPECT_EQ(starts("b"), std::vector<milliseconds>{150ms});
 }
 
+TEST_F(limits, lost_deliveries_that_wait_to_be_parked_are_not_settled) {
+  all_end = false;
+  deploy({{"t", kOne}});
+  for (int i = 0; i < 3; ++i) send(lines("t", "a", 2));
+  worker_process& worker = start_worker();
+  while (worker.decisions->gate_notes() < 3) ASSERT_TRUE(worker.l.run_one());
+  worker.lose_deliveries();
+  pass(1ms);
+  EXPECT_EQ(stats(kPermitQueue).parked, 5U);
+  worker.stop(1min);
+  pass(1s);
+  EXPECT_TRUE(worker.drained);
+}
+
 TEST_F(limits, a_copy_of_a_message_that_has_ended_gives_its_permit_back) {
   deploy({{"t", kOne}});
   worker_process& worker = start_worker();

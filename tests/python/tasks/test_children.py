@@ -421,6 +421,29 @@ def test_cancelling_a_parked_parent_cancels_its_children_and_theirs(app, tree):
         assert (engine.run_until_idle().cancelled, again.state(), app.job("trr").state()) == (0, "parked", "parked")
 
 
+def test_cancelling_reaches_the_children_of_a_dead_child(app):
+    @app.task
+    def leaf() -> None:
+        current_job().receive("never")
+
+    @app.task
+    def middle() -> None:
+        current_job().start("leaves", [leaf.options(id="leaf").args()])
+        raise leveret.Reject("gives up")
+
+    @app.task
+    def top() -> None:
+        current_job().start("middle", [middle.args()]).ends()
+        current_job().receive("never")
+
+    with Engine(app) as engine:
+        job = top.send()
+        engine.run_until_idle()
+        assert (job.state(), app.job("leaf").state()) == ("parked", "parked")
+        job.cancel()
+        assert app.job("leaf").state() == "cancelled"
+
+
 @pytest.mark.long("2,600 children")
 def test_cancelling_reaches_more_children_than_a_page_has(app, scan, calls):
     @app.task

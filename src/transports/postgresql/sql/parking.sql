@@ -164,9 +164,11 @@ DECLARE
   k record;
 BEGIN
   WITH given AS MATERIALIZED (
-    SELECT p.*, nextval('numbers') AS msg, CASE p.ticket WHEN '' THEN p.due ELSE never_due() END AS latest,
+    -- A worker whose clock is behind would otherwise park the job again and again.
+    SELECT p.*, nextval('numbers') AS msg,
+           CASE WHEN p.ticket <> '' THEN never_due() WHEN p.due <= now THEN now + p.left_ms ELSE p.due END AS latest,
            was_cancelled(p.parked_job, p.since)
-             OR p.ticket = '' AND (p.due <= now OR is_met(p.gate, p.entries, p.from_key, p.to_key)) AS leaves
+             OR p.ticket = '' AND (p.due <= now AND p.left_ms <= 0 OR is_met(p.gate, p.entries, p.from_key, p.to_key)) AS leaves
     FROM unnest(c.parkings, c.parked) p
     WHERE NOT is_there(p.parked_job, p.since, p.gate, p.ticket, c.returned, now)
   ), repeated AS (

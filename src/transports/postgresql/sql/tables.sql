@@ -147,8 +147,10 @@ BEGIN
   -- Gives back the permit of `ticket`, unless that is null. `waiting` is 1 if the message `msg` begins to wait, and -1 if
   -- a message leaves without a permit.
   CREATE TYPE v1_limit_change AS (gate bytea, ticket bytea, most bigint, rest_ms bigint, waiting bigint, msg bigint);
+  -- `left_ms` is the time until it is due, by the clock of the worker.
   CREATE TYPE v1_parking AS (
-    parked_job bytea, since bigint, gate bytea, entries bigint, from_key bytea, to_key bytea, ticket bytea, most bigint);
+    parked_job bytea, since bigint, gate bytea, entries bigint, from_key bytea, to_key bytea, ticket bytea, most bigint,
+    left_ms bigint);
   -- `parkings` and `parked` have the same order.
   CREATE TYPE v1_gate_changes AS (
     kept v1_kept_gate[], entries v1_entry[], sealed bytea[], finished bytea[], returned v1_limit_change[],
