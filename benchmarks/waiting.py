@@ -252,7 +252,13 @@ def instructions_of_a_job(package: str, jobs: int) -> float:
     """Return cachegrind's count for `jobs` + 1,000 jobs on memory://, less that for 1,000, for each job."""
     counts = []
     for count in (1000, 1000 + jobs):
-        command = ["valgrind", "--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null"]
+        command = [
+            "valgrind",
+            "--tool=cachegrind",
+            "--cache-sim=no",
+            "--fair-sched=yes",
+            "--cachegrind-out-file=/dev/null",
+        ]
         command += [sys.executable, "-c", PLAIN_JOBS, str(count)]
         environment = {**os.environ, "PYTHONPATH": package, "PYTHONHASHSEED": "0"}
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
