@@ -128,12 +128,13 @@ enum class opening_status : std::uint8_t {
   id_taken     ///< another job, or an earlier message of the group, has a claimed key; the detail is the child's id
 };
 
-/// Gives back the permit that a ticket has, if it has one, and lets out what may leave then. Has no effect on a gate
-/// that belongs to a job.
+/// Gives back the permit that a ticket has, if it has one, and lets out what may leave then, also the ticket's own
+/// message if it waits for the permit's rest. Has no effect on a gate that belongs to a job.
 struct returned_permit {
   std::string gate;
   std::string ticket;
-  std::uint32_t most = 0;  ///< the gate's new number of permits; 0: unchanged
+  /// The gate's new number of permits; 0: unchanged. When it becomes kNoLimit, no message waits for a rest any more.
+  std::uint32_t most = 0;
   /// The next job with this permit must not start for so long. With 0, the permit keeps an earlier rest.
   std::chrono::milliseconds rest{0};
 };

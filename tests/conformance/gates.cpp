@@ -240,8 +240,10 @@ TEST_P(gates, a_message_takes_the_permit_whose_rest_ends_first_and_is_parked_unt
 
   give_back(s, {{limit, p[4].ticket}});
   EXPECT_EQ(hours_left(p[5]), 5) << "the permit keeps its earlier rest";
+  EXPECT_EQ(c.next().msg.id, p[4].msg.id) << "it does not wait for a permit that it no longer has";
   give_back(s, {{limit, p[3].ticket}, {limit, p[5].ticket, 2}});
   EXPECT_EQ(hours_left(p[6]), 5) << "a lower number removes the permit whose rest ends first";
+  EXPECT_EQ(ids_of(c.next(2)), message_ids({p[3], p[5]}));
 
   const parked_message last = wanting_permit(queue, limit, 2);
   park(s, {last});
@@ -249,6 +251,9 @@ TEST_P(gates, a_message_takes_the_permit_whose_rest_ends_first_and_is_parked_unt
   give_back(s, {{limit, p[2].ticket, 0, std::chrono::milliseconds(50)}});
   EXPECT_EQ(c.next().msg.id, last.msg.id);
   EXPECT_GE(core::wall_clock_now(), before + 50);
+
+  give_back(s, {{limit, last.ticket, core::kNoLimit}});
+  EXPECT_EQ(c.next().msg.id, p[6].msg.id) << "without a limit, it need not wait for five hours";
 }
 
 TEST_P(gates, a_cancelled_job_leaves_its_gate_without_a_permit) {

@@ -109,12 +109,16 @@ class gate_change {
   void give_back(const returned_permit& back) {
     gate* const g = find_gate(all_, back.gate);
     if (g == nullptr || !g->job.empty()) return;
+    if (back.most == kNoLimit && g->most != kNoLimit) {
+      for (const auto& [ticket, permit] : g->held) end_wait(back.gate, permit.holder);
+    }
     if (back.most != 0) g->most = back.most;
     limits_.insert(back.gate);
     const auto held = g->held.find(back.ticket);
     if (held == g->held.end()) return;
     const unix_ms until = back.rest.count() > 0 ? now_ + back.rest.count() : held->second.rests_until;
     if (until > now_) g->resting.insert(until);
+    end_wait(back.gate, held->second.holder);
     g->held.erase(held);
   }
 
@@ -170,6 +174,14 @@ class gate_change {
   }
 
  private:
+  /// Lets out the holder's message if it waits for the rest of its permit.
+  void end_wait(const std::string& name, const permit_holder& holder) {
+    for (const std::uint64_t number : all_with(all_.parked_by_job, holder.job)) {
+      parked_job& p = all_.parked.at(number);
+      if (is_parked(p, now_) && p.ticket == holder.ticket && p.until.gate == name) make_due(p, now_);
+    }
+  }
+
   [[nodiscard]] bool is_there(const parked_message& p) const {
     const gate* const g = find_gate(all_, p.until.gate);
     if (g != nullptr && g->held.count(p.ticket) != 0) return true;

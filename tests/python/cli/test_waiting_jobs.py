@@ -248,6 +248,16 @@ def test_doctor_names_a_lost_permit_and_release_frees_only_that(app, ask, cli, t
     assert cli("limits", "release", "--name", "ask", "--key", "bob", "--yes", "--json")["released"] == 0
 
 
+def test_release_lets_the_jobs_of_a_removed_rate_go_now(app, ask, cli):
+    jobs = ask.send_many([("ann",)] * 5)
+    work(app)
+    with leveret.App(app.url) as deployed:
+        deployed.task(name="ask")(lambda _customer: None)
+        assert cli("limits", "release", "--name", "ask", "--yes") == "freed 1 permit\n"
+        work(deployed)
+    assert [job.state() for job in jobs] == ["succeeded"] * 5
+
+
 def test_doctor_names_a_worker_of_an_older_release(app, ask, cli, tmp_path):
     ask.send_many([("ann",)] * 2)
     work(app)

@@ -94,6 +94,7 @@ DECLARE
   g gate;
   place tid;
   rests bigint;
+  holder bytea;
   step record;
   leaving tid[] := '{}';
 BEGIN
@@ -111,6 +112,13 @@ BEGIN
     g := step.x;
     CONTINUE WHEN g.job <> '';  -- it is not a limit's
     FOREACH c IN ARRAY at_gate.changes LOOP
+      IF c.most = 4294967295 AND g.most <> c.most THEN  -- the limit is lifted, so no message waits for a rest
+        leaving := leaving || ARRAY(
+          SELECT d.ctid FROM permit p, LATERAL (
+            SELECT ctid FROM delayed WHERE job = p.job AND due + 0 = p.rests_until AND gate || '' = g.name
+            OFFSET 0 FOR UPDATE) d
+          WHERE p.gate = g.name AND p.rests_until > now);
+      END IF;
       g.most := coalesce(nullif(c.most, 0), g.most);
       IF g.waiting = 0 AND c.waiting > 0 THEN
         g.first_waiting := c.msg;
@@ -118,8 +126,14 @@ BEGIN
       g.waiting := g.waiting + c.waiting;
       CONTINUE WHEN c.ticket IS NULL;
       DELETE FROM permit WHERE gate = g.name AND ticket = c.ticket
-      RETURNING CASE WHEN c.rest_ms > 0 THEN now + c.rest_ms ELSE rests_until END INTO rests;
-      g.held := g.held - FOUND::int;
+      RETURNING job, rests_until INTO holder, rests;
+      CONTINUE WHEN NOT FOUND;
+      g.held := g.held - 1;
+      IF rests > now THEN  -- its message waits for that time
+        leaving := leaving || ARRAY(
+          SELECT ctid FROM delayed WHERE job = holder AND due + 0 = rests AND gate || '' = g.name FOR UPDATE);
+      END IF;
+      rests := CASE WHEN c.rest_ms > 0 THEN now + c.rest_ms ELSE rests END;
       IF rests > now THEN
         INSERT INTO rest VALUES (rests, g.name);
         g.first_rest := CASE WHEN g.resting = 0 THEN rests ELSE least(g.first_rest, rests) END;

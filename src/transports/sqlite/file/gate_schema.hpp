@@ -89,7 +89,7 @@ inline constexpr const char* kDropEntry = "DELETE FROM entry WHERE n = ?1";
 inline constexpr const char* kAddPermit =
     "INSERT INTO permit VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7) ON CONFLICT DO NOTHING";
 inline constexpr const char* kHeldPermit =
-    "SELECT n, rests_until FROM permit WHERE gate = ?1 AND ticket = ?2 AND ticket <> ''";
+    "SELECT n, rests_until, job FROM permit WHERE gate = ?1 AND ticket = ?2 AND ticket <> ''";
 inline constexpr const char* kRestingPermits =
     "SELECT n, 0, rests_until FROM permit WHERE gate = ?1 AND ticket = '' ORDER BY rests_until";
 inline constexpr const char* kLastRest =

@@ -99,6 +99,11 @@ class gate_store::gate_change {
   void give_back(const returned_permit& back) {
     gate_row* const g = find(back.gate);
     if (g == nullptr || !g->job.empty()) return;
+    if (back.most == kNoLimit && g->most != kNoLimit) {
+      for (rows r = prepared(sql::kPermitHolders).query(g->key, g->held); r.next();) {
+        end_wait(*g, r.text(0), std::string(r.text(1)));
+      }
+    }
     if (back.most != 0) g->most = back.most;
     limits_.insert(back.gate);
     const std::optional<unix_ms> earlier_rest = drop_held(*g, back.ticket);
@@ -266,18 +271,29 @@ class gate_store::gate_change {
     if (const std::optional<result_chunk> again = restarted_chunk(m)) s_.add_result(*again, now_);
   }
 
-  /// Removes the permit of a ticket. Returns the end of the rest that it had when the ticket got it.
+  /// Lets out the message of a ticket if it waits for the rest of its permit.
+  void end_wait(const gate_row& g, std::string_view ticket, const std::string& job) {
+    for (parked_row& p : rows_of_job(job)) {
+      if (p.is_parked(now_) && p.ticket == ticket && p.until.gate == g.name) let_out(std::move(p));
+    }
+  }
+
+  /// Removes the permit of a ticket, and lets its message out if that waits for the permit's rest. Returns the end of
+  /// that rest.
   std::optional<unix_ms> drop_held(gate_row& g, const std::string& ticket) {
     std::int64_t n = 0;
     unix_ms rests_until = 0;
+    std::string job;
     {
       rows r = prepared(sql::kHeldPermit).query(g.key, ticket);
       if (!r.next()) return std::nullopt;
       n = r.integer(0);
       rests_until = r.integer(1);
+      job = r.text(2);
     }
     prepared(sql::kDropPermit).run(n);
     --g.held;
+    if (rests_until > now_) end_wait(g, ticket, job);
     return rests_until;
   }
 
