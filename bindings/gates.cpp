@@ -29,10 +29,10 @@ std::string string_of(const nb::bytes& bytes) { return {bytes.c_str(), bytes.siz
 nb::bytes bytes_of(const std::string& text) { return nb::bytes(text.data(), text.size()); }
 
 std::optional<nb::bytes> keep_entry(const client_handle& self, const std::string& gate, const std::string& job,
-                                    const std::string& key, const nb::bytes& value) {
+                                    const std::string& key, const nb::bytes& value, bool failed) {
   core::gate_changes changes;
   changes.kept.push_back({gate, job});
-  changes.entries.push_back({gate, key, string_of(value)});
+  changes.entries.push_back({gate, key, string_of(value), failed});
   const core::gate_answer answer = without_gil(self, [&](core::client& c) { return c.change_gates(changes); });
   const std::optional<std::string>& earlier = answer.earlier.at(0);
   return earlier ? std::optional(bytes_of(*earlier)) : std::nullopt;
@@ -124,7 +124,9 @@ void init_gates(nb::module_& m, nb::class_<client_handle>& client) {
   using names = std::vector<std::string>;
   client
       .def("keep_entry", &keep_entry, nb::arg("gate"), nb::arg("job"), nb::arg("key"), nb::arg("value"),
-           "Puts an entry into a gate of a job, in one commit. Returns the value that was there first, or None.")
+           nb::arg("failed") = false,
+           "Puts an entry into a gate of a job, in one commit. Returns the value that was there first, or None. A "
+           "failed entry can be replaced.")
       .def(
           "read_gates", &read_gates, nb::arg("names") = names(), nb::arg("jobs") = names(), nb::arg("prefix") = "",
           nb::arg("after") = "", nb::arg("limit") = 1000, nb::arg("holders") = 0,

@@ -11,6 +11,8 @@ namespace {
 /// About as much is staged in one transaction.
 constexpr std::size_t kStagedBytes = 1u << 20;
 constexpr std::size_t kBytesOfAMessage = 500;
+/// A worker has the results of all its messages in memory until they are stored, which takes longer for children.
+constexpr std::uint32_t kChildrenOfAMessage = 250;
 constexpr std::size_t kNumberDigits = 10;
 
 auto shared_by_jobs(const envelope& e) { return std::tie(e.queue, e.shards, e.ended, e.max_crashes); }
@@ -25,8 +27,8 @@ child_sender::child_sender(client& through, std::string parent, std::string step
       group_(make_message_id(wall_clock_now(), system_random())) {}
 
 void child_sender::add(const envelope& e, std::int64_t delay_ms, std::string_view task, std::string_view line) {
-  const bool joins = jobs_ > 0 && e.chosen_id.empty() && to_.chosen_id.empty() && task == task_ &&
-                     delay_ms == delay_ms_ && shared_by_jobs(e) == shared_by_jobs(to_) &&
+  const bool joins = jobs_ > 0 && jobs_ < kChildrenOfAMessage && e.chosen_id.empty() && to_.chosen_id.empty() &&
+                     task == task_ && delay_ms == delay_ms_ && shared_by_jobs(e) == shared_by_jobs(to_) &&
                      lines_.size() + line.size() <= client_.state_->batch_bytes(e);
   if (!joins) {
     end_message();

@@ -159,8 +159,9 @@ class Handler:
             verdict = _not_counted((FAILED, text_of(error), 0, None), retry_count)
         else:
             verdict = self._judged(error, retry_count)
-            if steps is not None and steps.advanced:
-                verdict = _not_counted(verdict, retry_count)
+            if steps is not None:
+                steps.fail(error)
+                verdict = _not_counted(verdict, retry_count) if steps.advanced else verdict
         return verdict if self._told is None else self._told(self, error, verdict, last_attempt)
 
     def _judged(self, error: BaseException, retry_count: int) -> Verdict:

@@ -5,6 +5,7 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 | key | value |
 | --- | --- |
 | `step NAME` | a `Step` |
+| `failed NAME` | the exception of a step, if the handler has caught it and gone on. Empty if it has then raised it |
 | `until N NAME` | `until`: the deadline of a run's N-th wait for a value or for children, counted from 1 |
 | `ended N NAME` | `timed_out`: whether children were unfinished when a run first found that deadline passed |
 """
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "ENDED",
+    "FAILED",
     "STEP",
     "UNTIL",
     "Gate",
@@ -36,6 +38,7 @@ __all__ = [
 ]
 
 STEP = "step "
+FAILED = "failed "
 UNTIL = "until "
 ENDED = "ended "
 _LONGEST_NAME = 255

@@ -96,7 +96,7 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
     kept = Step("start", group=sender.group(), children=children)
     status, detail = sender.finish(STEP + name, msgspec.json.encode(kept))
     if status == "cancelled":
-        raise _cancelled(steps)
+        raise steps.cancellation()
     if status == "id_taken":
         raise ValueError(
             f'cannot start the children "{name}" of "{steps.job.task}": the id "{shown_id(detail.decode())}" belongs '
@@ -108,11 +108,6 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
             "keeps for a day; none was sent; make the iterable faster"
         )
     return kept if status == "opened" else read_step(detail)
-
-
-def _cancelled(steps: Steps) -> BaseException:
-    """Return what ends the run of a cancelled job. The worker drops such a job when it waits."""
-    return steps.waiting("to end, because it was cancelled", now())
 
 
 def _spec_of_child(steps: Steps, name: str, job: Any, carrying: Callable[[Any], Any] | None) -> Any:
@@ -208,7 +203,7 @@ class Group:
                 raise steps.waiting(f'for its children "{name}"', until, self._gate, self.children)
             ended = steps.keep(key, Step(timed_out=True))
         if gate.failed and steps.job.cancelled:  # its cancelled children are no failures to act on
-            raise _cancelled(steps)
+            raise steps.cancellation()
         if ended is not None:
             raise final(
                 TimedOut(

@@ -62,6 +62,7 @@ class CurrentJob:
 
     __slots__ = (
         "_deadline_ms",
+        "_has_seen_cancellation",
         "_headers",
         "_headers_json",
         "_id",
@@ -98,6 +99,7 @@ class CurrentJob:
         self.retry_count = retry_count
         self._deadline_ms = deadline_ms
         self._probe = probe
+        self._has_seen_cancellation = False
         self._spec = spec
         self.args = args
         self.kwargs = {} if kwargs is None else kwargs
@@ -162,9 +164,11 @@ class CurrentJob:
     def cancelled(self) -> bool:
         """Whether `job.cancel()` was called. A long handler should then stop, for example by raising an exception.
 
-        Leveret does not interrupt the handler. If it returns normally, the job succeeds.
+        Leveret does not interrupt the handler. If it returns normally, the job succeeds. But it ends before its next
+        new step, unless it has seen True here: then it may have steps that clean up.
         """
-        return self._probe.cancelled()
+        self._has_seen_cancellation = self._probe.cancelled()
+        return self._has_seen_cancellation
 
     def set_progress(self, fraction: float | None = None, text: str = "") -> None:
         """Report how far the job is. The program that sent it reads this with `job.progress()`.
@@ -210,8 +214,9 @@ class CurrentJob:
         """Call a function and keep its result. Later runs of the job get that result, and do not call the function.
 
         The result is stored as that of a job is, by the function's return annotation. The first run gets the stored
-        value too. If the function raises, nothing is kept. If the worker is killed before the result is stored, the
-        function runs again. It may have steps itself, but must not wait.
+        value too. If the function raises, a retry runs it again. But if the handler catches the exception and goes on,
+        later runs get that exception too. If the worker is killed before the result is stored, the function runs again.
+        It may have steps itself, but must not wait.
 
         Raises:
             TypeError, ValueError: If the name is invalid or was used in this run, the result cannot be stored exactly,

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import inspect
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
@@ -17,8 +18,9 @@ from leveret._base.clock import now
 from leveret._base.durations import duration, milliseconds, moment
 from leveret._base.errors import BrokerUnavailable, PublishUnknown, ResultMismatch, TimedOut, Unsupported, Waiting
 from leveret._base.waiting import final, is_wait
+from leveret._jobs.step_errors import led_to, read_error, write_error
 from leveret._jobs.step_values import codec_of, returned_by
-from leveret._jobs.steps_format import STEP, UNTIL, Step, check_name, entries, read_step
+from leveret._jobs.steps_format import FAILED, STEP, UNTIL, Step, check_name, entries, read_step
 from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:
@@ -43,6 +45,21 @@ _inside: ContextVar[str | None] = ContextVar("leveret.step", default=None)
 """The name of the step whose function runs."""
 _stopped: ContextVar[object] = ContextVar("leveret.stopped", default=None)
 """Marks the threads and asyncio tasks in which a run has raised `Waiting`."""
+
+
+@dataclass
+class _Failure:
+    """The exception of a step's function."""
+
+    steps: Steps
+    name: str
+    error: Exception
+    is_open: bool = True
+    """Whether the handler has neither gone on nor tried the step again."""
+
+
+_failure: ContextVar[_Failure | None] = ContextVar("leveret.failure", default=None)
+"""The last one in this thread or asyncio task."""
 
 
 class Wait(NamedTuple):
@@ -88,6 +105,10 @@ class Steps:
         """Of the waits that have reached the handler, the one that is due first."""
         self.caught: set[str] = set()
         """The gates of children whose failure the handler has got as an exception."""
+        self._kept_errors: dict[str, Exception] = {}
+        """By the name of their step."""
+        self._raised: list[Waiting] = []
+        """By coroutines, which the handler may cancel before the exception reaches it."""
         self._probe = probe
         self._typed: bool = spec.typed
         self._lock = new_lock()
@@ -127,6 +148,7 @@ class Steps:
                 return await operation(*args)
         except Waiting as raised:
             waiting = raised
+            self._raised.append(raised)
         finally:
             self._busy.discard(done)
             done.set_result(None)
@@ -148,11 +170,11 @@ class Steps:
             raise
 
     def _stop(self, waiting: Waiting) -> None:
-        why, wait = waiting.args
         _stopped.set(self._mark)
         with self._lock:
-            if self.wait is None or wait.due < self.wait.due:
-                self._why, self.wait = why, wait
+            for why, wait in (each.args for each in (waiting, *self._raised)):
+                if self.wait is None or wait.due < self.wait.due:
+                    self._why, self.wait = why, wait
 
     def _check_going(self) -> None:
         """Raise if the run is over. A step in a `finally` block does not run for a wait, but in a later run."""
@@ -169,7 +191,7 @@ class Steps:
         self.advanced, self.job.last_attempt = False, self._last_attempt  # this mistake counts as an attempt
         return RuntimeError(
             f'the handler of "{self.job.task}" has caught leveret.Waiting and gone on, although {self._why}; raise '
-            "it again, or catch only Exception"
+            "it again, catch only Exception, and do not use return_exceptions=True of asyncio.gather"
         )
 
     # Entries
@@ -201,6 +223,7 @@ class Steps:
             raise final(error) from None
         kept = self.find(STEP + name)
         self._close_caught()
+        self._keep_failure(unless=name)
         with self._lock:
             if name in self._names:
                 raise self.refusal(
@@ -208,6 +231,8 @@ class Steps:
                 )
             self._names.add(name)
         if kept is None:
+            if self._probe.cancelled() and not self.job._has_seen_cancellation:  # noqa: SLF001 - its own steps
+                raise self.cancellation()
             self._reserve(STEP, kind, name)
             self._add_bytes(kind, name, 0)
         return kept and self._of_kind(kept, kind, name)
@@ -223,6 +248,39 @@ class Steps:
         for gate in self.caught.copy():
             self.client.seal_gate(gate)
             self.caught.discard(gate)
+
+    def _open_failure(self) -> _Failure | None:
+        failure = _failure.get()
+        return failure if failure is not None and failure.steps is self and failure.is_open else None
+
+    def _keep_failure(self, unless: str = "") -> None:
+        """Keep the exception of a step if the handler goes on after it, so that later runs go the same way."""
+        if (failure := self._open_failure()) is None:
+            return
+        if failure.name != unless:
+            self.client.keep_entry(self.gate, self.id, FAILED + failure.name, write_error(failure.error), failed=True)
+            with self._lock:
+                self._names.add(failure.name)
+                self._counts[STEP] += 1
+                self._kept_errors[failure.name] = failure.error
+        failure.is_open = False
+
+    def _raise_kept_error(self, name: str) -> None:
+        kept = self.find(FAILED + name)
+        if kept is not None and kept.kind:
+            self._kept_errors[name] = error = read_error(kept)
+            raise error
+
+    def fail(self, error: BaseException) -> None:
+        """Let the steps run again whose exceptions have ended this run, because the next attempt is for them."""
+        for name, cause in self._kept_errors.items():
+            if led_to(cause, error):
+                with suppress(*_OUTAGES):  # then the next run raises it again
+                    self.client.keep_entry(self.gate, self.id, FAILED + name, b"{}", failed=True)
+
+    def cancellation(self) -> Waiting:
+        """Return what ends the run of a cancelled job. The worker drops such a job when it waits."""
+        return self.waiting("to end, because it was cancelled", now())
 
     def refusal(self, kind: Kind, name: str, why: str, error: type[Exception] = ValueError) -> Exception:
         """Return an error that no retry can change."""
@@ -285,6 +343,7 @@ class Steps:
 
     @contextmanager
     def _running(self, name: str) -> Generator[None]:
+        self._raise_kept_error(name)
         token = _inside.set(name)
         try:
             yield
@@ -292,6 +351,8 @@ class Steps:
             self.forget(name)
             if isinstance(error, _OUTAGES):
                 self._of_functions.append(error)
+            if isinstance(error, Exception):
+                _failure.set(_Failure(self, name, error))
             raise
         finally:
             _inside.reset(token)
@@ -322,7 +383,7 @@ class Steps:
         self, name: str, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Any:
         """Do what `CurrentJob.step_async` describes."""
-        if self._kept is None or self.caught:
+        if self._kept is None or self.caught or self._open_failure():
             kept = await asyncio.to_thread(self.begin, "step", name)
         else:
             kept = self.begin("step", name)
@@ -360,6 +421,7 @@ class Steps:
 
     def waiting(self, why: str, due: int, gate: str = "", count: int = 0, keys: tuple[str, str] = ("", "")) -> Waiting:
         """Return the exception that parks the job until `due`, or until a gate has `count` entries or one of `keys`."""
+        self._keep_failure()
         return Waiting(f"the job waits {why}", Wait(self.gate, gate or self.gate, count, *keys, due))
 
     def deadline(self, kind: Kind, name: str, number: int, timeout: int) -> int:
@@ -409,9 +471,10 @@ class Steps:
         """Return what the job was told, or that the time is over, as a JSON object. Otherwise raise `Waiting`."""
         gate = f"told {self.id}"
         first, behind = f"{name}\n{self._first_since:015}", f"{name}\x0b"
-        for key, value, _, _ in self.client.read_entries(gate, first=first, limit=1)[0]:
+        deadline = self.find(f"{UNTIL}1 {name}")
+        for key, value, _, told_at in self.client.read_entries(gate, first=first, limit=1)[0]:
             if key < behind:
-                return value
+                return value if deadline is None or told_at <= deadline.until else b'{"timed_out":true}'
         until = self.deadline("receive", name, 1, timeout)
         if now() < until:
             why = f'to be told "{name}", for at most {duration((until - now()) / 1000)}'

@@ -177,8 +177,8 @@ class gate_change {
   /// Lets out the holder's message if it waits for the rest of its permit.
   void end_wait(const std::string& name, const permit_holder& holder) {
     for (const std::uint64_t number : all_with(all_.parked_by_job, holder.job)) {
-      parked_job& p = all_.parked.at(number);
-      if (is_parked(p, now_) && p.ticket == holder.ticket && p.until.gate == name) make_due(p, now_);
+      const parked_job& p = all_.parked.at(number);
+      if (is_parked(p, now_) && p.ticket == holder.ticket && p.until.gate == name) leave(number);
     }
   }
 

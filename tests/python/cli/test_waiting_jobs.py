@@ -252,7 +252,7 @@ def test_release_lets_the_jobs_of_a_removed_rate_go_now(app, ask, cli):
     jobs = ask.send_many([("ann",)] * 5)
     work(app)
     with leveret.App(app.url) as deployed:
-        deployed.task(name="ask")(lambda _customer: None)
+        deployed.task(name="ask")(lambda _user: None)
         assert cli("limits", "release", "--name", "ask", "--yes") == "freed 1 permit\n"
         work(deployed)
     assert [job.state() for job in jobs] == ["succeeded"] * 5

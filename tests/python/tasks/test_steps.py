@@ -14,10 +14,12 @@ from decimal import Decimal
 import leveret
 import pytest
 from leveret import current_job
+from leveret._base.clock import now
 from leveret._jobs.steps_format import entries, last_gates
 from leveret._tasks import steps
 from leveret._tasks.publishing import connection_of
 from leveret.testing import Engine
+from support.processes import until
 
 DAY = 86_400
 
@@ -771,3 +773,90 @@ def test_an_eager_send_passes_sleeps_and_returns_at_a_receive(app):
         assert job.result(0) == 4
         with pytest.raises(ZeroDivisionError):
             flow.send().tell("divisor", 0)
+
+
+class DeclinedError(Exception):
+    def __init__(self, *, code):
+        super().__init__(f"declined with {code}")
+        self.code, self.socket = code, object()
+
+
+@pytest.fixture
+def charge(calls):
+    """Fails the first time."""
+
+    def charge():
+        calls["charge"] += 1
+        if calls["charge"] == 1:
+            raise DeclinedError(code=51)
+        return "charged"
+
+    return charge
+
+
+@pytest.mark.parametrize("undoes", [True, False])
+def test_a_step_whose_exception_was_caught_raises_it_again_after_a_wait(app, calls, charge, undoes):
+    def flow():
+        try:
+            return current_job().step("charge", charge)
+        except DeclinedError as error:
+            if undoes:
+                current_job().step("undo", calls.update, ["undo"])
+            current_job().sleep("pause", 60)
+            return str(error), error.code
+
+    assert run_once(app, flow) == ("declined with 51", 51)
+    assert (calls["charge"], calls["undo"]) == (1, undoes)
+
+
+def test_a_coroutine_gets_the_caught_exception_of_a_step_again(app, calls, charge):
+    async def flow():
+        with suppress(DeclinedError):
+            return await current_job().step_async("charge", charge)
+        await current_job().sleep_async("pause", 60)
+        return "not charged"
+
+    assert (run_once(app, flow), calls["charge"]) == ("not charged", 1)
+
+
+def test_a_step_whose_exception_is_raised_after_other_steps_runs_again(app, calls, charge):
+    def flow():
+        try:
+            return current_job().step("charge", charge)
+        except DeclinedError as error:
+            current_job().step("alert", calls.update, ["alert"])
+            raise ValueError("no payment") from error
+
+    assert (run_once(app, flow), calls["alert"]) == ("charged", 1)
+
+
+def test_a_value_that_is_told_after_the_timeout_is_too_late_although_no_worker_ran(url):
+    with leveret.App(url) as app:
+        task = app.task(name="flow")(lambda: current_job().receive("answer", timeout=0.3, default="none"))
+        job = task.send()
+        with app.worker(threads=1) as worker:
+            until(lambda: job.state() in {"parked", "succeeded"}, "the job waits")
+            worker.stop()
+        until(lambda: job.state() != "parked", "its time is over")
+        told_from = now() + 2
+        until(lambda: now() > told_from, "the clock has passed the deadline")
+        job.tell("answer", "late")
+        app.worker(threads=1).run_until_idle(60)
+        assert job.result(60) == "none"
+
+
+@pytest.mark.parametrize("cleans_up", [False, True])
+def test_a_cancelled_job_runs_further_steps_only_if_it_knows_of_the_cancellation(app, calls, cleans_up):
+    @app.task
+    def flow():
+        job = current_job()
+        job.step("cancel", app.job(job.id).cancel)
+        until(job._probe.cancelled, "the worker has heard of the cancellation")  # noqa: SLF001 - without seeing it
+        if cleans_up:
+            assert job.cancelled
+        job.step("next", calls.update, ["next"])
+
+    with app.worker(threads=1):
+        job = flow.send()
+        until(lambda: job.state() in {"succeeded", "cancelled"}, "the job has finished")
+    assert (job.state(), calls["next"]) == (("succeeded", 1) if cleans_up else ("cancelled", 0))
