@@ -61,7 +61,7 @@ nb::tuple send(const client_handle& self, const line_writer& writer, const nb::t
     sent = client->send(e, group_of(writer, want_results), line.view());
   }
   const core::published at = place_of(sent);
-  return nb::make_tuple(lossy_text(at.id), sent.line, at.jobs);
+  return nb::make_tuple(lossy_text(at.id), line_of(sent), at.jobs);
 }
 
 /// As `send`, for a line that was already checked.
@@ -185,7 +185,8 @@ void init_client(nb::module_& m) {
            "Publishes a job, and waits until it is stored. Returns its message's id, its line, and the number of jobs "
            "in the message. `once` is the idempotency key, how long it is held (0: for the window, 1: until the start, "
            "2: until the end), and the window in ms. If another job has the key, returns that job, with 0 as the "
-           "number of jobs. `fields` is as in LineWriter.line. `chosen_id` is the application's name for the job; the "
+           "number of jobs and a negative line. `fields` is as in LineWriter.line. `chosen_id` is the application's "
+           "name for the job; the "
            "line has its chosen_job_id.")
       .def("send_line", &send_line, nb::arg("line"), nb::arg("queue"), nb::arg("delay_ms"), nb::arg("want_results"),
            nb::arg("once"), nb::arg("shards") = 1,

@@ -172,9 +172,12 @@ struct verdict {
 
 /// `said` is (charged, None or the next attempt's arguments as three JSON texts). For a job that waits, it has a third
 /// item: (the gate of its steps, the gate at which it waits, entries, first key, key behind the last, due time).
+/// `charged` is None for an attempt that counts, but that no limit of retries applies to.
 core::next_attempt next_of(nb::handle said) {
   core::next_attempt next;
-  next.charged = nb::cast<bool>(said[0]);
+  const nb::object charged = said[0];
+  next.limited = !charged.is_none();
+  next.charged = !next.limited || nb::cast<bool>(charged);
   if (nb::len(said) > 2) {
     const nb::object w = said[2];
     next.wait = {

@@ -14,6 +14,11 @@ core::published place_of(const core::sent_job& sent) {
   return {sent.existing.substr(0, sent.existing.rfind('/')), 0};
 }
 
+std::int64_t line_of(const core::sent_job& sent) {
+  const std::int64_t line = sent.line;
+  return sent.existing.empty() ? line : -line;
+}
+
 sent_queue::content::content() : file_(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)) {
   if (file_ < 0) throw std::system_error(errno, std::generic_category(), "cannot send from an event loop: eventfd");
 }
@@ -54,7 +59,8 @@ nb::list take(const sent_queue& self) {
   nb::list out;
   for (const sent_queue::answer& a : self.shared()->take()) {
     const core::published at = place_of(a.job);
-    out.append(nb::make_tuple(a.ticket, nb::str(at.id.c_str(), at.id.size()), a.job.line, at.jobs, error_of(a.failed)));
+    out.append(
+        nb::make_tuple(a.ticket, nb::str(at.id.c_str(), at.id.size()), line_of(a.job), at.jobs, error_of(a.failed)));
   }
   return out;
 }

@@ -15,6 +15,8 @@ namespace leveret::bindings {
 
 /// The place of a sent job. Its message has 0 jobs if nothing was stored because the job already exists.
 [[nodiscard]] core::published place_of(const core::sent_job& sent);
+/// The job's line in that message. It is negative if nothing was stored, because an earlier job has the key or the id.
+[[nodiscard]] std::int64_t line_of(const core::sent_job& sent);
 
 class sent_queue {
  public:

@@ -189,11 +189,13 @@ void init_worker(nb::module_& m) {
          std::uint32_t threads, std::uint32_t concurrency, bool burst, const std::string& default_task, double grace,
          std::int32_t max_retries, std::int32_t max_crashes, std::uint32_t prefetch, std::uint64_t max_jobs_per_child,
          std::uint64_t max_bytes_per_child, std::uint64_t max_memory, bool json, bool quiet,
-         const std::string& log_level, const std::string& log_format) {
+         const std::string& log_level, const std::string& log_format, const std::string& name, bool interrupts) {
         const gil_released released;
         core::registry tasks;
         load(plugins, tasks);
         core::worker_command_options options;
+        options.name = name;
+        options.interrupts = interrupts;
         options.child_command = child_command;
         options.url = url;
         options.queues = queues;
@@ -220,7 +222,8 @@ void init_worker(nb::module_& m) {
       nb::arg("processes"), nb::arg("threads"), nb::arg("concurrency"), nb::arg("burst"), nb::arg("default_task"),
       nb::arg("grace"), nb::arg("max_retries"), nb::arg("max_crashes"), nb::arg("prefetch"),
       nb::arg("max_jobs_per_child"), nb::arg("max_bytes_per_child"), nb::arg("max_memory"), nb::arg("json"),
-      nb::arg("quiet"), nb::arg("log_level"), nb::arg("log_format") = "text",
+      nb::arg("quiet"), nb::arg("log_level"), nb::arg("log_format") = "text", nb::arg("name") = "",
+      nb::arg("interrupts") = true,
       "Runs a worker until it stops, and returns its exit code. With `child_command`, child processes run the "
       "handlers. Otherwise threads of this process run those of `plugins`. It handles SIGTERM and SIGINT, so call it "
       "on the main thread. Raises ValueError if a plugin cannot be loaded.");

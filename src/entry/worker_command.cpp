@@ -155,17 +155,20 @@ std::string shortened(const std::string& names) {
 }
 
 void print_banner(const worker& w, const registry& tasks, const std::string& threads, std::chrono::milliseconds grace) {
+  char time[32] = "all the time they need";
+  if (grace <= std::chrono::hours(24))
+    std::snprintf(time, sizeof time, "%.3g s", static_cast<double>(grace.count()) / 1000.0);
   std::fprintf(stderr,
                "leveret %s worker %s\n"
                "  broker   %s\n"
                "  queues   %s%s\n"
                "  tasks    %s\n"
                "  threads  %s\n"
-               "  stop     Ctrl-C or SIGTERM: running jobs get %.3g s, a second one ends them\n",
+               "  stop     Ctrl-C or SIGTERM: running jobs get %s, a second one ends them\n",
                LEVERET_VERSION, w.options().name.c_str(), w.where().c_str(),
                shortened(join(w.options().queues)).c_str(),
                w.options().ordered.empty() ? "" : ("; in order " + join(w.options().ordered)).c_str(),
-               shortened(tasks.names()).c_str(), threads.c_str(), static_cast<double>(grace.count()) / 1000.0);
+               shortened(tasks.names()).c_str(), threads.c_str(), time);
 }
 
 void print_summary(const worker_summary& s, bool json) {
@@ -218,6 +221,7 @@ std::unique_ptr<process_pool> start_children(const worker_command_options& optio
   settings.stopped = [] { return signals_seen != 0; };
   settings.drain_patience = options.grace;
   settings.adopt = true;
+  settings.interrupts = options.interrupts;
   auto children = std::make_unique<process_pool>(std::move(settings));
   const child_description described = children->start();
   for (const described_task& one : described.tasks) {
@@ -275,6 +279,7 @@ int run(const worker_command_options& options, const registry& own_tasks) {
   chosen.max_memory = options.max_memory;
 
   chosen.name = default_worker_name();
+  if (!options.name.empty()) chosen.name.replace(0, chosen.name.rfind(':'), options.name);
 
   const signal_watch signals;
   chosen.on_finished = [&signals] { signals.wake(); };

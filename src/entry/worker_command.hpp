@@ -17,6 +17,7 @@ namespace leveret::core {
 
 struct worker_command_options {
   std::string url;
+  std::string name;                  ///< replaces the host in the worker's name; empty: it stays
   std::vector<std::string> queues;   ///< empty: those of the registered tasks
   std::vector<std::string> ordered;  ///< queues whose ordered queues are consumed too
   std::uint32_t threads = 0;         ///< 0: one for each core
@@ -33,6 +34,7 @@ struct worker_command_options {
   /// The command that starts a child process (pools/children.hpp). Empty: handlers run on threads of this process.
   std::vector<std::string> child_command;
   std::uint32_t processes = 1;
+  bool interrupts = true;         ///< as in `process_settings`
   std::uint32_t concurrency = 0;  ///< attempts in a child that may continue without a thread
   std::uint64_t max_jobs_per_child = 0;
   std::uint64_t max_bytes_per_child = 0;

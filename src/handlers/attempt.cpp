@@ -124,8 +124,9 @@ struct running_attempt {
     }
     // A job that ends early because the worker stops has not failed. It continues on another worker.
     const bool given_back = outcome == LEVERET_RETRY_AFTER && settings.stop_flag->load(std::memory_order_relaxed);
-    const bool charged = !given_back && (outcome != LEVERET_RETRY_AFTER || !next || next->charged);
-    if (charged && !may_retry(settings.retries, retry_count, job_retries, task_retries)) {
+    const bool unlimited = outcome == LEVERET_RETRY_AFTER && next && !next->limited;
+    const bool charged = (unlimited || !given_back) && (outcome != LEVERET_RETRY_AFTER || !next || next->charged);
+    if (charged && !unlimited && !may_retry(settings.retries, retry_count, job_retries, task_retries)) {
       end_dead(sink, kReasonException, failure, true);
       return;
     }

@@ -28,6 +28,7 @@ class log_sink {
 /// What a handler that asks for a retry says about the next attempt, in addition to the delay.
 struct next_attempt {
   bool charged = true;           ///< false: the retry count stays the same, and no limit of retries ends the job
+  bool limited = true;           ///< false: it always counts, but no limit of retries ends the job
   bool other_arguments = false;  ///< the three texts replace the job's arguments; empty: it has none
   std::string args;              ///< a JSON array
   std::string kwargs;            ///< a JSON object

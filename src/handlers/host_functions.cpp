@@ -200,7 +200,7 @@ leveret_host make_host_functions() noexcept {
   host.last_attempt = [](leveret_call* call) { return call->last_attempt() ? 1 : 0; };
   host.next_attempt = [](leveret_call* call, int charged, leveret_string args, leveret_string kwargs) {
     const bool others = args.data != nullptr || kwargs.data != nullptr;
-    call->next = next_attempt{charged != 0, others, std::string(view(args)), std::string(view(kwargs)), {}, {}};
+    call->next = next_attempt{charged != 0, true, others, std::string(view(args)), std::string(view(kwargs)), {}, {}};
   };
   host.library = [] { return leveret_get_library(LEVERET_ABI_VERSION); };
   return host;

@@ -49,7 +49,7 @@ void line_limits::check() {
     child_record& record = records_[child];
     if (!pool_.records_[child].running || record.killed) continue;
     if (!cancelled_.empty()) find_cancelled(child, record);
-    find_late(child, record);
+    if (pool_.settings_.interrupts) find_late(child, record);
     if (!tasks_.empty()) find_greedy_and_idle(child, record);
     if (!record.lines.empty()) end(child, record);
   }

@@ -230,7 +230,7 @@ std::vector<const times_table*> process_pool::times() const {
 void process_pool::cancel(std::string_view job_id, unix_ms time) { state_.cancelled().add(job_id, time); }
 
 bool process_pool::kill_job(std::string_view job_id) {
-  if (!closing_) limits_.cancel(job_id);
+  if (!closing_ && settings_.interrupts) limits_.cancel(job_id);
   return true;
 }
 

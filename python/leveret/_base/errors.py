@@ -34,6 +34,8 @@ __all__ = [
 
 
 _TRACEBACK = "Traceback (most recent call last):"
+NOTES = "\n\nNotes:\n"
+"""What comes before an exception's notes in the text of a failure."""
 
 
 class Error(Exception):
@@ -109,6 +111,7 @@ class JobDead(JobFailed):
         type: The name of the exception's class, as text. None if the failure was not a Python exception.
         message: The exception's message, or all of `error` if the failure was not a Python exception.
         traceback: The worker's traceback, as Python prints it. None if the failure was not a Python exception.
+        notes: What `add_note` has added to the exception: the last 1,000 bytes of it, by lines.
     """
 
     def __init__(self, message: str, id: str, task: str, reason: str, error: str, attempts: int) -> None:  # noqa: A002, PLR0913, PLR0917
@@ -118,6 +121,8 @@ class JobDead(JobFailed):
         self.error = error
         self.attempts = attempts
         head, found, trace = error.partition(f"\n\n{_TRACEBACK}")
+        trace, noted, notes = trace.rpartition(NOTES) if NOTES in trace else (trace, "", "")
+        self.notes = notes.split("\n") if noted else []
         self.type: str | None = None
         self.message = error
         self.traceback: str | None = None
@@ -157,9 +162,12 @@ class RetryAfter(BaseException):
         delay: Seconds or a timedelta.
         job: The arguments of the next attempt. None: the same as now.
         charged: Whether this attempt counts as a failed one.
+        limited: Whether `max_retries` applies.
     """
 
-    def __init__(self, delay: float | timedelta, job: _Args | None = None, *, charged: bool = True) -> None:
+    def __init__(
+        self, delay: float | timedelta, job: _Args | None = None, *, charged: bool = True, limited: bool = True
+    ) -> None:
         """Create it.
 
         Args:
@@ -167,6 +175,8 @@ class RetryAfter(BaseException):
             job: The next attempt gets these arguments: `RetryAfter(5, build.args(run=3))`. They must be of the same
                 task.
             charged: With False the attempt is not counted, so the job may ask again as often as it likes.
+            limited: With False, `retry_count` grows, but `max_retries` does not apply: the handler decides when to
+                give up.
         """
         super().__init__(delay)
         if job is not None and not hasattr(job, "positional"):
@@ -176,6 +186,7 @@ class RetryAfter(BaseException):
         self.delay = delay
         self.job = job
         self.charged = charged
+        self.limited = limited
 
     def __str__(self) -> str:
         """Return what happens to the job."""

@@ -62,9 +62,9 @@ RETRY_AFTER = 3
 
 _log = logging.getLogger("leveret.worker")
 
-_Next = tuple[bool, tuple[str, str, str] | None] | tuple[bool, None, "Wait"]
+_Next = tuple[bool | None, tuple[str, str, str] | None] | tuple[bool, None, "Wait"]
 """Whether an attempt that is followed by another is counted, the next one's args, kwargs and value_types, and what the
-job waits for until then."""
+job waits for until then. None in place of the first: it is counted, but `max_retries` does not apply."""
 _WORKERS_BACKOFF = Policy(backoff=(1.0, 300.0))
 """As `retry_policy` of src/handlers/retry.hpp."""
 Verdict = tuple[int, str, int, _Next | None]
@@ -211,7 +211,8 @@ class Handler:
             writer = _core.LineWriter(spec_of(given.sender).compiled().native)
             line = msgspec.json.decode(writer.line(given.positional, given.keywords), type=_Arguments)
             arguments = bytes(line.args).decode(), bytes(line.kwargs).decode(), bytes(line.value_types).decode()
-        again = None if asked.charged and arguments is None else (asked.charged, arguments)
+        charged = None if asked.charged and not asked.limited else asked.charged
+        again = None if charged and arguments is None else (charged, arguments)
         return RETRY_AFTER, cut(because(asked), LONGEST_TEXT), delay, again
 
 
@@ -256,7 +257,7 @@ def described(app: AnyApp) -> list[dict[str, Any]]:
 def _not_counted(verdict: Verdict, retry_count: int) -> Verdict:
     """Return the verdict on a run that does not count as an attempt if it is retried."""
     outcome, text, delay, following = verdict
-    if outcome == REJECTED:
+    if outcome == REJECTED or (following and following[0] is None):  # the handler counts its retries itself
         return verdict
     if outcome == FAILED:
         delay = delay_of(_WORKERS_BACKOFF, retry_count + 1)

@@ -26,8 +26,10 @@ from leveret._tasks.current_job import current, current_job
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["cancel", "interrupt_by_signal", "limited"]
+__all__ = ["cancel", "interrupt_by_signal", "limited", "options"]
 
+options = {"interrupts": "catchable"}
+"""What `leveret worker --interrupts` says for this process."""
 
 _MOST_PATIENCE = 10.0
 _FIRST = ordinary(SoftTimeLimit)
@@ -37,11 +39,12 @@ _get_ident = original("get_ident")
 class _Entry:
     """A running handler that has a time limit."""
 
-    __slots__ = ("deadline", "patience", "raised", "taken", "thread")
+    __slots__ = ("deadline", "once", "patience", "raised", "taken", "thread")
 
-    def __init__(self, seconds: float) -> None:
+    def __init__(self, seconds: float, once: type[SoftTimeLimit] | None) -> None:
+        self.once = once
         self.deadline = time.monotonic() + seconds
-        self.patience = min(max(seconds, 1.0), _MOST_PATIENCE)
+        self.patience = min(max(seconds, 1.0), _MOST_PATIENCE) if once is None else math.inf
         """Seconds until the next interruption if the handler continues."""
         self.thread = _get_ident()
         self.taken = False
@@ -131,7 +134,7 @@ class _Watch:
         except KeyError:
             return
         if not again:
-            _core.raise_in_thread(entry.thread, _FIRST)
+            _core.raise_in_thread(entry.thread, entry.once or _FIRST)
         elif not _is_ending(entry.thread, SoftTimeLimit):
             _core.raise_in_thread(entry.thread, SoftTimeLimit)
         entry.deadline = time.monotonic() + entry.patience
@@ -152,12 +155,17 @@ def _is_ending(thread: int, kind: type[BaseException]) -> bool:
 _watch = _Watch()
 
 
-def limited(function: Callable[..., Any], seconds: float) -> Callable[..., Any]:
+def limited(
+    function: Callable[..., Any], seconds: float, once: type[SoftTimeLimit] | None = None
+) -> Callable[..., Any]:
     """Return a function that raises `SoftTimeLimit` in `function` after this time, and again if it continues.
 
     Python code is interrupted between two of its steps. Code in C is interrupted only when it returns. A coroutine is
-    cancelled where it awaits, and its job fails with `SoftTimeLimit`.
+    cancelled where it awaits, and its job fails with `SoftTimeLimit`. With `once`, a function that is not async gets
+    that exception instead, and no second one.
     """
+    if options["interrupts"] == "off":
+        return function
     if inspect.iscoroutinefunction(function):
 
         async def call_async(*args: Any, **kwargs: Any) -> Any:
@@ -175,7 +183,7 @@ def limited(function: Callable[..., Any], seconds: float) -> Callable[..., Any]:
         return call_async
 
     def call(*args: Any, **kwargs: Any) -> Any:
-        entry = _Entry(seconds)
+        entry = _Entry(seconds, once)
         try:
             _watch.enter(entry)
             return function(*args, **kwargs)
@@ -235,7 +243,7 @@ def _insist(job: str) -> None:
     never = new_lock()
     never.acquire()
     try:
-        error: type[BaseException] = _Cancelled
+        error: type[BaseException] = _CancelledAgain if options["interrupts"] == "firm" else _Cancelled
         while (thread := _core.raise_in_job(job, None)) is not None:
             if error is _Cancelled or not _is_ending(thread, JobCancelled):
                 _core.raise_in_job(job, error)

@@ -90,7 +90,7 @@ class Failures(Middleware):
         if isinstance(error, Reject):
             return True
         if isinstance(error, RetryAfter):
-            return error.charged and job.last_attempt and not job.stopping
+            return error.charged and error.limited and job.last_attempt and not job.stopping
         return job.last_attempt or self._policy.rejects(error) or is_final(error)
 
 

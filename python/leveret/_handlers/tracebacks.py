@@ -6,6 +6,8 @@ import traceback
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
+from leveret._base.errors import NOTES
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -20,6 +22,7 @@ _MOST_CAUSES = 5
 """How many causes of an exception are described."""
 _LONGEST_CAUSE = 200
 """The most bytes of the text of each cause."""
+_LONGEST_NOTES = 1000
 
 
 def because(error: BaseException) -> str:
@@ -29,7 +32,7 @@ def because(error: BaseException) -> str:
 
 
 def text_of(error: BaseException) -> str:
-    """Return `Type: message`, the traceback, and the same for each cause, cut to fit into a record."""
+    """Return `Type: message`, the traceback, the same for each cause, and the notes, cut to fit into a record."""
     text = cut(headline(error), LONGEST_MESSAGE)
     if error.__traceback__ is None:
         return text
@@ -37,10 +40,20 @@ def text_of(error: BaseException) -> str:
     parts += [
         (f"Caused by {cut(headline(each), _LONGEST_CAUSE)}", each) for each in islice(_behind(error), _MOST_CAUSES)
     ]
+    notes = _notes(error)
     for left, (title, each) in zip(range(len(parts), 0, -1), parts, strict=True):
         text += f"\n\n{title}"
-        text += _frames(each, (LONGEST_TEXT - _size(text)) // left)
-    return text
+        text += _frames(each, (LONGEST_TEXT - _size(text + notes)) // left)
+    return text + notes
+
+
+def _notes(error: BaseException) -> str:
+    """Return the end of an exception's notes under their title. Empty if it has none."""
+    notes: Any = vars(error).get("__notes__")
+    if not notes or not issubclass(type(notes), list):
+        return ""
+    data = "\n".join(note for note in notes if isinstance(note, str)).encode("utf-8", "backslashreplace")
+    return NOTES + data[-_LONGEST_NOTES:].decode("utf-8", "ignore")
 
 
 def headline(error: BaseException) -> str:

@@ -126,6 +126,11 @@ class Job(Generic[C]):
         return self._outcomes.queue
 
     @property
+    def duplicate(self) -> bool:
+        """Whether the send stored nothing, and this is an earlier job with the same id or idempotency key."""
+        return self._message in self._outcomes.duplicates
+
+    @property
     def _place(self) -> tuple[Outcomes, int, int]:
         return self._outcomes, self._message, self._line
 

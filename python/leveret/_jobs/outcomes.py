@@ -29,7 +29,7 @@ from leveret._types.decoding import decode_hook, mismatch
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Container, Iterable, Iterator
 
     from leveret._core import Client
     from leveret._jobs.connection import Connection
@@ -53,6 +53,8 @@ class Outcomes:
 
     uncommitted: Uncommitted | None = None
     """Set if the jobs were sent in a transaction."""
+    duplicates: Container[int] = ()
+    """The messages that are those of earlier jobs with the same key or id."""
 
     def __init__(  # noqa: PLR0913, PLR0917 - what a send knows
         self,

@@ -42,6 +42,7 @@ def command(  # noqa: PLR0913 - each is named at the call
     one_url: bool,
     settings_to: int,
     schedules_to: str = "",
+    interrupts: str = "catchable",
 ) -> list[str]:
     """Return the command line that starts such a process.
 
@@ -53,11 +54,12 @@ def command(  # noqa: PLR0913 - each is named at the call
         one_url: Apps send to `LEVERET_URL`, whatever url they were made with.
         settings_to: The descriptor of a `Report` (app_settings.py).
         schedules_to: The address to notify if an app has schedules (schedules/supervisor.py). Empty: do not notify.
+        interrupts: As `leveret worker` takes it.
     """
     from leveret import _core
 
     words = [sys.executable, "-m", "leveret._programs.child", "--concurrency", str(concurrency)]
-    words += ["--log-level", log_level, "--log-format", log_format]
+    words += ["--log-level", log_level, "--log-format", log_format, "--interrupts", interrupts]
     words += ["--one-url"] * one_url + [f"--settings-to={settings_to}", f"--schedules-to={schedules_to}"]
     # This process loads no app, so only `opentelemetry-instrument` can have imported the module.
     words += ["--instrumented"] * ("leveret.otel" in sys.modules)
@@ -131,6 +133,10 @@ def _serve(arguments: argparse.Namespace) -> None:
     give_way(configure(arguments.log_level, arguments.log_format))
     if arguments.instrumented:
         _instrument()
+    if arguments.interrupts != "catchable":
+        from leveret._handlers.interrupts import options
+
+        options["interrupts"] = arguments.interrupts
     settings = Reporter(arguments.settings_to)
     apps = load_apps(arguments.app, one_url=arguments.one_url)
     tasks = sum(len(app.load()) for app in apps)
@@ -184,6 +190,7 @@ def main() -> NoReturn:
     parser.add_argument("--one-url", action="store_true")
     parser.add_argument("--instrumented", action="store_true")
     parser.add_argument("--schedules-to", default="")
+    parser.add_argument("--interrupts", default="catchable")
     parser.add_argument("--log-level", required=True)
     parser.add_argument("--log-format", required=True)
     parser.add_argument("--app", action="append", default=[])

@@ -17,6 +17,8 @@ from leveret._programs.app_settings import load_apps
 from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from leveret.app import App
     from leveret.schedules.leader import Keeper
 
@@ -45,7 +47,20 @@ def main() -> int:
 
     signal.signal(signal.SIGTERM, stop)
     threading.Thread(target=_follow_worker, args=(stopping,), daemon=True).start()
+    return _keep(arguments, stopping)
 
+
+def keep_alone(targets: Sequence[str], *, one_url: bool, log_level: str, log_format: str) -> int:
+    """Keep the schedules of apps in this process, without a worker, until SIGTERM or Ctrl-C. Return the exit code."""
+    stopping = threading.Event()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda *_: stopping.set())
+    arguments = argparse.Namespace(app=targets, one_url=one_url, log_level=log_level, log_format=log_format)
+    return _keep(arguments, stopping, alone=True)
+
+
+def _keep(arguments: argparse.Namespace, stopping: threading.Event, *, alone: bool = False) -> int:
+    """Load the apps and keep their schedules. A process that is `alone` stays, also while there are none."""
     from leveret._handlers.worker_logs import give_way
     from leveret.logs import configure
     from leveret.schedules.rivals import NameTakenError
@@ -55,7 +70,7 @@ def main() -> int:
     try:
         apps = load_apps(arguments.app, one_url=arguments.one_url)
         _log.disabled = False  # logging.config.dictConfig disables all loggers that it does not name
-        keeper = _connect(apps, stopping)
+        keeper = _connect(apps, stopping, alone=alone)
     except (TypeError, ValueError, ImportError) as error:
         print(f"leveret worker: {error}", file=sys.stderr)  # noqa: T201 - a program that talks to people
         return REFUSED if isinstance(error, NameTakenError) else _SET_UP
@@ -69,7 +84,7 @@ def main() -> int:
     return 0
 
 
-def _connect(apps: list[App], stopping: threading.Event) -> Keeper | None:
+def _connect(apps: list[App], stopping: threading.Event, *, alone: bool) -> Keeper | None:
     """Return the keeper, once the broker answers; None if there are no schedules or the worker exits."""
     from leveret.errors import Error
     from leveret.schedules.leader import Keeper
@@ -78,7 +93,7 @@ def _connect(apps: list[App], stopping: threading.Event) -> Keeper | None:
     while True:
         try:
             keeper = Keeper(apps, connection_of(apps[0]).client())
-            return keeper if keeper.has_work() else None
+            return keeper if alone or keeper.has_work() else None
         except Error as error:
             if stopping.wait(_AGAIN):  # the worker could not connect either, and has said so
                 return None

@@ -57,10 +57,12 @@ class Sends:
     ) -> Job[Any]:
         """Return the `Job` for one line of a message with `jobs` jobs. `line` counts from 1. Call it once per line.
 
-        `jobs` is 0 for a job that was there already: its outcome is looked up.
+        `jobs` is 0 for a job that was there already: its outcome is looked up. `line` is negative for a duplicate.
         """
         if jobs == 0:
-            return Job(outcomes_of(connection, client, task, settings, returns, [(message, 1)], stored=True), 0, line)
+            outcomes = outcomes_of(connection, client, task, settings, returns, [(message, 1)], stored=True)
+            outcomes.duplicates = (0,) if line < 0 else ()
+            return Job(outcomes, 0, abs(line))
         if not settings.want_results:  # its record is created when the job is first asked for something
             return Job((connection, client, task, settings, returns, message, jobs), 0, line)
         if jobs == 1:
@@ -213,9 +215,11 @@ def load_all() -> None:
 
 
 def send_once(
-    client: Client, jobs: Iterator[OneSend], *, want_results: bool
+    client: Client, jobs: Iterator[OneSend], duplicates: set[int], *, want_results: bool
 ) -> tuple[list[tuple[str, int]], Exception | None, BaseException | None, int]:
     """Send jobs with idempotency keys, each in its own message, with up to 256 of them unanswered at a time.
+
+    `duplicates` gets the places of the jobs that were there already.
 
     Returns:
         (message id, 1) of each job before the first that was not accepted, what publishing failed with, what `jobs`
@@ -236,7 +240,8 @@ def send_once(
         nonlocal failed
         while sent - len(answers) > most:
             answered.poll()
-            for ticket, message, _line, jobs_there, error in queue.take():
+            for ticket, message, line, jobs_there, error in queue.take():
+                duplicates.update([ticket] if line < 0 else ())
                 answers[ticket] = (message, error)
                 failed = failed or error
                 if error is None and jobs_there != 0 and want_results:

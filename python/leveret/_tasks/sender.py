@@ -285,6 +285,7 @@ class Sender(Generic[P, C]):
         behind = 0
         places: bytes | None = None
         stored = False
+        duplicates: set[int] = set()
         ones: Iterator[OneSend] | None = None
         if settings.once is not None and settings.once.claims:
             ones = self._each_prepared(jobs)
@@ -294,7 +295,8 @@ class Sender(Generic[P, C]):
             stored = True
             from leveret._tasks.publishing import send_once
 
-            send, eager = partial(send_once, client, ones, want_results=settings.want_results), connection.eager_sends
+            send = partial(send_once, client, ones, duplicates, want_results=settings.want_results)
+            eager = connection.eager_sends
             accepted, failed, raised, behind = send() if eager is None else eager.send(send)
         elif settings.ordered:
             key = settings.key_of(spec.name)
@@ -307,6 +309,7 @@ class Sender(Generic[P, C]):
                 writer, jobs, Args, spec, settings.queue, settings.delay_ms, settings.want_results, settings.shards
             )
         outcomes = outcomes_of(connection, client, spec.name, settings, returns, accepted, stored=stored)
+        outcomes.duplicates = duplicates
         sent: Jobs[Any] = Jobs(outcomes, places)
         if failed is None and raised is None:
             return sent

@@ -263,7 +263,7 @@ class TransactionSend:
             wanted=spec.settings.want_results,
             stored=True,
         )
-        outcomes.uncommitted = self._uncommitted
+        outcomes.uncommitted, outcomes.duplicates = self._uncommitted, self._uncommitted.duplicates
         return outcomes
 
     def _jobs(self) -> Jobs[Any]:

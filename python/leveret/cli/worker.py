@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from contextlib import ExitStack
 
 import click
@@ -14,6 +15,8 @@ __all__ = ["command"]
 
 
 _WORDS, _AGAIN = "leveret.worker.words", "leveret.worker.again"
+_UNLIMITED = 10 * 365 * 86_400.0
+"""Seconds of a grace without a limit."""
 
 
 class _Command(click.Command):
@@ -43,6 +46,33 @@ def _check_reload(*, reload: bool, folders: tuple[str, ...], other: str) -> None
         raise ValueError("--reload-dir needs --reload")
     if reload and other:
         raise ValueError(f"--reload cannot be combined with {other}")
+
+
+def _check_pool(pool: str, apps: list[str], processes: int, threads: int | None) -> None:
+    if pool == "threads" and apps:
+        raise ValueError(f"cannot run {apps[0]} with --pool threads: Python tasks need processes; leave out --pool")
+    if processes * (threads or 1) > _common.MOST_THREADS:
+        raise ValueError(
+            f"cannot run {processes:,} processes with {threads:,} threads each: a worker has at most "
+            f"{_common.MOST_THREADS:,} threads"
+        )
+
+
+def _check_name(name: str) -> None:
+    if not re.fullmatch(r"[A-Za-z0-9_.@-]{0,128}", name):
+        raise ValueError(f'cannot name a worker {name!r}: use up to 128 letters, digits, "_", ".", "@" and "-"')
+
+
+def _keep_schedules(apps: list[str], url: str | None, log_level: str, log_format: str, *, refused: bool) -> int:
+    """Do what --only-schedules says."""
+    from leveret._programs.scheduler import keep_alone
+
+    if refused:
+        raise ValueError("--only-schedules cannot be combined with --burst, --health, --no-schedules or plugins")
+    one_url = _common.url_given(url) is not None
+    if one_url:
+        os.environ["LEVERET_URL"] = _common.shared_url(url)
+    return keep_alone(apps, one_url=one_url, log_level=log_level, log_format=log_format)
 
 
 def _start_again(variables: list[str]) -> int:
@@ -222,6 +252,17 @@ def _start_again(variables: list[str]) -> int:
     envvar="LEVERET_SCHEDULES",
     help="Whether this worker may send the jobs of periodic tasks.",
 )
+@click.option("--only-schedules", is_flag=True, help="Send the jobs of periodic tasks, and run no jobs.")
+@click.option("--unlimited-grace", is_flag=True, help="After SIGTERM or Ctrl-C, wait until all running jobs finish.")
+@click.option(
+    "--interrupts",
+    type=_common.Word(["catchable", "firm", "off"]),
+    default="catchable",
+    show_default=True,
+    help="With firm, `except Exception` does not catch a cancellation. With off, time limits and cancellations "
+    "interrupt no job.",
+)
+@click.option("--name", default="", metavar="NAME", help="The worker's name, before its process id. Default: the host.")
 @click.option("--quiet", is_flag=True, help="Do not print the banner.")
 @_common.as_json
 def command(
@@ -249,6 +290,10 @@ def command(
     reload: bool,
     reload_dirs: tuple[str, ...],
     schedules: bool,
+    only_schedules: bool,
+    unlimited_grace: bool,
+    interrupts: str,
+    name: str,
     quiet: bool,
     as_json: bool,
 ) -> int:
@@ -257,7 +302,10 @@ def command(
     Then running jobs may finish, and the others return to the queue. Without APP and PLUGIN it runs the `app` of
     pyproject.toml or LEVERET_APP, or else the app in tasks.py.
     """
-    _check_reload(reload=reload, folders=reload_dirs, other="--burst" if burst else "--describe" if describe else "")
+    ending = {"--burst": burst, "--describe": describe, "--only-schedules": only_schedules}
+    _check_reload(reload=reload, folders=reload_dirs, other=next(filter(ending.get, ending), ""))
+    _check_name(name)
+    grace = _UNLIMITED if unlimited_grace else grace
     if describe:
         from leveret.cli import _describe
 
@@ -268,13 +316,10 @@ def command(
     from leveret._programs.loading import is_app
 
     apps = [target for target in targets if is_app(target)]
-    if pool == "threads" and apps:
-        raise ValueError(f"cannot run {apps[0]} with --pool threads: Python tasks need processes; leave out --pool")
-    if processes * (threads or 1) > _common.MOST_THREADS:
-        raise ValueError(
-            f"cannot run {processes:,} processes with {threads:,} threads each: a worker has at most "
-            f"{_common.MOST_THREADS:,} threads"
-        )
+    _check_pool(pool, apps, processes, threads)
+    if only_schedules:
+        refused = burst or bool(health) or not schedules or len(apps) != len(targets)
+        return _keep_schedules(apps, url, log_level, log_format, refused=refused)
     if reload:
         from leveret.cli import _reload
 
@@ -313,6 +358,7 @@ def command(
                 one_url=bool(broker),
                 settings_to=report.descriptor,
                 schedules_to=schedules_to,
+                interrupts=interrupts,
             ),
             url=broker,
             processes=processes,
@@ -333,6 +379,8 @@ def command(
             quiet=quiet,
             log_level=log_level,
             log_format=log_format,
+            name=name,
+            interrupts=interrupts != "off",
         )
         code, changed = (code or 1, []) if report.was_stopped() else (code, report.take())
     if not changed:

@@ -39,7 +39,8 @@ SHOWN = {
         tick waiting""",
     "EndedJob": "args ended failure headers id job kwargs queue result started state task",
     "Engine": "advance now run_until_idle sent",
-    "Job": "cancel cancel_async id progress progress_async queue result result_async state task tell tell_async url_id",
+    "Job": """cancel cancel_async duplicate id progress progress_async queue result result_async state task tell
+        tell_async url_id""",
     "Jobs": "cancel cancel_async count ids index messages results results_async",
     "NativeTask": SENDER,
     "Outgoing": "args headers id kwargs queue task",
