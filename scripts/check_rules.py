@@ -70,6 +70,7 @@ __init__
 _programs dashboard pytest_plugin
 cli
 __main__ django
+celery
 """
 
 # The headers of C++17's standard library, and the C ones that the C ABI needs.

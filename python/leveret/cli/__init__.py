@@ -47,6 +47,7 @@ COMMANDS = {
     "setup": "Prepare PostgreSQL or RabbitMQ.",
     "demo": "Run 10,000 jobs and check every result.",
     "bench": "Measure how fast this machine sends and runs jobs.",
+    "celery": "Run an app of leveret.celery, with the options of Celery.",
     "completion": "Print the Tab completion for bash or zsh.",
 }
 

@@ -26,6 +26,9 @@ _IN_MEMORY = "memory://leveret-django-tests"
 class SiteConnection(SendingConnection):
     """In tests it leads to the test database if the site's database is the broker, and otherwise into memory."""
 
+    find_url: Callable[[], str] | None = None
+    """Returns the broker's URL, for a layer above that has settings of its own."""
+
     def __init__(self, given: Mapping[str, Any]) -> None:
         """Take the checked setting LEVERET. Call it before a test runner replaces the databases."""
         super().__init__(broker_url(given), **{key: given.get(key) for key in OF_CONNECTION})
@@ -75,7 +78,14 @@ class SiteConnection(SendingConnection):
 
     def broker_url(self) -> str:
         """Return the broker's URL with its password."""
-        return self._url_of_tests() or super().broker_url()
+        if url := self._url_of_tests():
+            return url
+        return super().broker_url() if self.find_url is None or self.is_redirected else self.find_url()
+
+    def send_to(self, url: str) -> None:
+        """Send to another broker from now on."""
+        self.find_url = None
+        super().send_to(url)
 
     def client(self) -> Client:
         """Return the connection, and connect first if necessary."""

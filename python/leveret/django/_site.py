@@ -24,7 +24,10 @@ if TYPE_CHECKING:
     from leveret._tasks.registry import Row
     from leveret._tasks.task import NativeTask, Task
 
-__all__ = ["SiteApp", "site_app"]
+__all__ = ["SiteApp", "extensions", "site_app"]
+
+extensions: list[Callable[[SiteApp, bool], None]] = []
+"""What layers above add to the app. Each is called when the app is ready, and with True whenever it loads its tasks."""
 
 
 class SiteApp(App):
@@ -38,7 +41,9 @@ class SiteApp(App):
         """
         self.settings = found = checked(given)
         """The checked setting."""
-        self._is_ready = self._has_modules = False
+        self.is_ready = False
+        """Whether `ready` has run."""
+        self._has_modules = False
         defaults: Any = found.get("defaults", {})
         try:
             self._site = SiteConnection(found)
@@ -56,9 +61,9 @@ class SiteApp(App):
 
     def ready(self) -> None:
         """Import what the setting names, once the site's models are loaded. Raises ImproperlyConfigured."""
-        if self._is_ready:
+        if self.is_ready:
             return
-        self._is_ready = True
+        self.is_ready = True
         named = [_imported(each, "middleware") for each in self.settings.get("middleware", ())]
         middleware = [each() if isinstance(each, type) else each for each in named]
         self._registry.lifespan = _imported(self.settings.get("lifespan"), "lifespan")
@@ -69,6 +74,8 @@ class SiteApp(App):
             self._connection.middleware = checked_middleware(middleware)
         except TypeError as error:
             raise ImproperlyConfigured(f"cannot use LEVERET: {error}") from None
+        for extend in extensions:
+            extend(self, False)  # noqa: FBT003 - of a callable
 
     def _read_beat(self, own: Callable[[], Iterable[Row]] | None) -> object:
         """Add django-celery-beat's rows to the site's own schedules. Return the middleware that counts their runs."""
@@ -92,6 +99,8 @@ class SiteApp(App):
         if apps.ready and not self._has_modules:
             autodiscover_modules("tasks")
             self._has_modules = True
+        for extend in extensions if apps.ready else ():
+            extend(self, True)  # noqa: FBT003 - of a callable
         return super().load()
 
 

@@ -1,0 +1,235 @@
+"""The `leveret.App` below a Celery app: its broker, and a task of Leveret's for each of the app's."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import sys
+import threading
+from contextlib import asynccontextmanager, contextmanager
+from datetime import timedelta
+from functools import partial
+from os import getpid
+from typing import TYPE_CHECKING, Any
+
+import leveret
+from leveret._base.job_ids import is_made, split_id
+from leveret._tasks.publishing import connection_of
+from leveret.celery import _flows, _periodic, _running, signals
+from leveret.celery._refusals import refusal
+from leveret.celery._routes import routed
+from leveret.celery._sending import level_of
+from leveret.celery._settings import as_seconds
+from leveret.celery._state import process
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable, Generator
+
+__all__ = ["KEEP_DEAD", "Broker", "lifespan_around"]
+
+KEEP_DEAD = timedelta(days=30)
+_MOST_RETRIES = 1_000_000
+_AT_ONCE = 1000
+_BROKERS = {"amqp", "amqps", "memory", "postgres", "postgresql", "sqlite"}
+_STORES = {"postgres", "postgresql", "redis", "rediss", "sqlite"}
+_CHOOSE = "use postgresql://host/database, amqp://host for RabbitMQ, or sqlite:///jobs.db on one machine"
+
+
+def _plain(url: str) -> tuple[str, str]:
+    """Return the scheme of a URL, and the URL without the names of Celery's drivers."""
+    scheme, mark, rest = url.partition("://")
+    scheme = re.sub(r"^(db\+|sqla\+|sqlalchemy\+|py(?=amqp))|\+(psycopg2?|pysqlite)$", "", scheme)
+    if scheme.startswith("amqp"):
+        rest = re.sub(r"//(?=$|\?)", "/%2F", rest, count=1)  # Celery writes the default virtual host as //
+    return scheme, scheme + mark + rest
+
+
+@contextmanager
+def _process_signals() -> Generator[None]:
+    """Send the signals of a process that runs jobs. As in Celery, a pool of threads sends none."""
+    main = getattr(getattr(sys.modules["__main__"], "__spec__", None), "name", "")
+    quiet = process.command == "beat" or process.pool == "threads" or main == "leveret._programs.scheduler"
+    if not quiet:
+        signals.worker_process_init.send(None)
+    try:
+        yield
+    finally:
+        if not quiet:
+            signals.worker_process_shutdown.send(None, pid=getpid(), exitcode=0)
+
+
+def lifespan_around(own: Callable[[Any], Any] | None) -> Callable[[Any], Any]:
+    """Return a lifespan that sends the signals of a worker's process inside another lifespan, if there is one."""
+
+    @contextmanager
+    def plain(outer: Any) -> Generator[None]:
+        with outer, _process_signals():
+            yield
+
+    @asynccontextmanager
+    async def awaited(outer: Any) -> AsyncGenerator[None]:
+        async with outer:
+            with _process_signals():
+                yield
+
+    def lifespan(app: Any) -> Any:
+        if own is None:
+            return _process_signals()
+        made = own(app)
+        return awaited(made) if hasattr(made, "__aenter__") else plain(made)
+
+    return lifespan
+
+
+class Broker:
+    """Makes the `leveret.App` at its first use, and declares the tasks there. Thread-safe."""
+
+    def __init__(self, app: Any) -> None:
+        self._app = app
+        self._lock = threading.RLock()
+        self._native: leveret.App | None = None
+        self._made_for: object = None
+        self._declared: set[str] = set()
+        self.find_site: Callable[[], leveret.App] | None = None
+        """Returns the app of the Django site, which is then used instead."""
+
+    @property
+    def keeps_results(self) -> bool:
+        """Whether jobs have results. As in Celery, they have none without a `result_backend`."""
+        return bool(self._app.conf.result_backend)
+
+    def url(self) -> str:
+        """Return the broker's URL for Leveret, with its store. Raises Unsupported if it cannot be used."""
+        conf = self._app.conf
+        if not conf.broker_url:
+            raise refusal("an app without a broker", remedy=f"set broker_url; {_CHOOSE}")
+        scheme, url = _plain(str(conf.broker_url))
+        if scheme not in _BROKERS or not isinstance(conf.broker_url, str) or ";amqp" in url:
+            kind = "several URLs" if scheme in _BROKERS or not isinstance(conf.broker_url, str) else scheme
+            raise refusal(f"{kind} as the broker", remedy=f"Leveret cannot keep its jobs there; {_CHOOSE}")
+        kind, store = self.store()
+        if not scheme.startswith("amqp") or kind not in _STORES or "results=" in url:
+            return url
+        from urllib.parse import quote
+
+        return f"{url}{'&' if '?' in url else '?'}results={quote(store, safe='/:')}"
+
+    def store(self) -> tuple[str, str]:
+        """Return the scheme and the URL of `result_backend`. Raises Unsupported for other kinds of backends."""
+        kind, store = _plain(str(self._app.conf.result_backend or "rpc://"))
+        if kind not in _STORES | _BROKERS | {"cache+memory", "rpc"}:
+            raise refusal(
+                f"the result backend {kind}",
+                remedy="set result_backend to the broker's URL, which keeps results for a day; keep what you need for "
+                "longer in a table of your own",
+            )
+        return kind, store
+
+    @property
+    def native(self) -> leveret.App:
+        """The app, with all tasks that are known by now. Another `broker_url` gives another app."""
+        conf = self._app.conf
+        self._app.finalize(auto=True)
+        with self._lock:
+            if self.find_site is not None:
+                native = self.find_site()
+            elif self._native is not None and self._made_for == (conf.broker_url, conf.result_backend):
+                native = self._native
+            else:
+                name = re.sub(r"[^A-Za-z0-9_-]", "-", self._app.main or "celery")[:64]
+                native = leveret.App(self.url(), name=name, keep_dead=KEEP_DEAD, lifespan=lifespan_around(None))
+                self._made_for = conf.broker_url, conf.result_backend
+            self.declare(native)
+            return native
+
+    def declare(self, native: leveret.App) -> None:
+        """Give an app the tasks and the schedules that it does not have yet."""
+        with self._lock:
+            if native is not self._native:
+                self._app.conf.check()
+                self.store()
+                self._native, self._declared = native, set()
+            tasks = self._app.tasks
+            if len(self._declared) != len(tasks):
+                for name in sorted(tasks.keys() - self._declared):
+                    self._declare(native, tasks[name])
+                    self._declared.add(name)
+            if _flows.WALK not in native.tasks:
+                self._declare_own(native)
+
+    def load(self) -> leveret.App:
+        """Import all tasks, declare the schedules, and return the app. Only workers and beat need that."""
+        self._app.import_default_modules()
+        native = self.native
+        _periodic.declare(self._app, native)
+        return native
+
+    def _declare(self, native: leveret.App, task: Any) -> None:
+        app, name = self._app, task.name
+
+        def handler(*args: Any, **kwargs: Any) -> Any:
+            return _running.handle(app.tasks[name], args, kwargs)
+
+        handler.__module__, handler.__qualname__ = type(task).__module__, name.rpartition(".")[2]
+        own = dict(task.leveret or {})
+        if own and not _running.overrides(task, "__call__"):  # keys and limits name the task's parameters
+            vars(handler)["__signature__"] = inspect.signature(task.run)
+        route = routed(app.conf, name, {"queue": getattr(task, "queue", None), "priority": task.priority})
+        hard = as_seconds(task.time_limit) or None
+        expires = task.expires or app.conf.task_default_expires
+        middleware: list[Any] = [_running.Ids(task), *own.pop("middleware", ())]
+        settings: dict[str, Any] = {
+            "queue": route["queue"],
+            "priority": level_of(app.conf, route.get("priority")),
+            "expires": expires if isinstance(expires, (int, float, timedelta)) else None,
+            "hard_limit": hard,
+            "typed": False,
+            "max_crashes": None if task.acks_late else 1,
+            # Only a crash is retried. Leveret would retry after a hard limit as well.
+            "max_retries": _MOST_RETRIES if task.acks_late and not hard else 0,
+            "reject_on": BaseException if task.acks_late and not hard else None,
+            "middleware": middleware + ([_running.Ends(task)] if _running.Ends.is_needed(task) else []),
+        }
+        if own.keys() & {"max_retries", "retry_on", "reject_on"}:
+            del settings["reject_on"], settings["max_retries"]
+        native.task(name=name, **settings | own)(handler)
+
+    def _declare_own(self, native: leveret.App) -> None:
+        """Declare the tasks of chains. They may always run again."""
+        walking = partial(_flows.walk, self._app)
+
+        def walk(chain: Any, root: Any, parent: Any) -> Any:
+            return walking(chain, root, parent)
+
+        settings: dict[str, Any] = {"queue": self._app.conf.task_default_queue, "typed": False, "limit": []}
+        settings |= {"max_retries": 100, "max_crashes": 100, "reject_on": (TypeError, ValueError, leveret.Unsupported)}
+        walk.__qualname__ = "walk"
+        native.task(name=_flows.WALK, **settings)(walk)
+        native.task(name=_flows.SKIP, **settings)(_flows.skip)
+
+    def check_steps(self) -> None:
+        """Raise Unsupported if the broker cannot keep a job that waits."""
+        if not connection_of(self.native).client().capabilities()["gates"]:
+            raise refusal(
+                "chains, chords and links on RabbitMQ without a database",
+                remedy="set result_backend to postgresql://host/database, or to sqlite:///path on one machine",
+            )
+
+    def cancel(self, job: str, *, terminate: bool) -> None:
+        """Cancel a job by its id. That needs no store, unlike `App.job`."""
+        native, (message, line) = self.native, split_id(job)
+        client = connection_of(native).client()
+        if client.cancel([f"{message}/{line}"], terminate)[0] or is_made(message) or not client.capabilities()["gates"]:
+            return
+        # A chain may send the job later, and a cancellation does not apply to later jobs. So leave a result for it.
+        if native.job(job).state() in {"pending", "unknown"}:
+            native.tasks[_flows.SKIP].options(id=job, delay=60, transaction=False).send(None).cancel(
+                terminate=terminate
+            )
+
+    def cancelled(self, jobs: list[str]) -> set[str]:
+        """Return those of the ids that `cancel` was called with."""
+        native, found = self.native, set[str]()
+        for start in range(0, len(jobs), _AT_ONCE):
+            found.update(each[0] for each in connection_of(native).client().fetch_results(jobs[start:][:_AT_ONCE]))
+        return {job for job in found if native.job(job).state() == "cancelled"}

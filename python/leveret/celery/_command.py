@@ -1,0 +1,251 @@
+"""`leveret celery`: Celery's command line, translated to that of `leveret worker`."""
+
+# ruff: noqa: FBT001, T201 - click passes every option by name, and the command line prints
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import socket
+import tempfile
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from leveret.celery._loading import VARIABLE, find_app
+from leveret.celery._periodic import uses_table
+from leveret.celery._refusals import refusal
+from leveret.celery._routes import declared_queues
+from leveret.celery.exceptions import ImproperlyConfigured
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator
+
+__all__ = ["command"]
+
+_LEVELS = {"debug": "debug", "info": "info", "warning": "warning", "error": "error", "critical": "error"}
+_LEVELS |= {"warn": "warning", "fatal": "error"}
+_POOLS = {"prefork": "prefork", "processes": "prefork", "solo": "solo", "threads": "threads"}
+_IGNORED_FLAGS = ("-E", "--task-events", "--events", "--without-gossip", "--without-mingle", "--without-heartbeat")
+_IGNORED_VALUES = ("-O", "--optimization", "--prefetch-multiplier", "-s", "--schedule", "--schedule-filename")
+_IGNORED_VALUES += ("--heartbeat-interval", "--max-interval", "--statedb")
+_BY_REMEDY = {
+    "give a fixed number with -c": "--autoscale",
+    "let the service manager choose the user": "--uid --gid --umask",
+    "let a service manager run it, and keep its standard error": "--detach -D --logfile -f multi",
+    "name the queues to read with -Q": "--exclude-queues -X",
+    "use `leveret purge QUEUE --url URL`": "--purge --discard purge",
+    "use `leveret dashboard`, or `leveret top`": "flower events",
+    "use `leveret send`": "call",
+    "use `leveret jobs`, `leveret pause` or `leveret queues`": "control result list amqp",
+}
+_REMEDIES = {word: remedy for remedy, words in _BY_REMEDY.items() for word in words.split()}
+
+
+class _Commands(click.Group):
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Return a command, or raise with the remedy for one of Celery's."""
+        if cmd_name in _REMEDIES:
+            raise refusal(f"the command {cmd_name}", remedy=_REMEDIES[cmd_name])
+        return super().get_command(ctx, cmd_name)
+
+
+@click.group("celery", cls=_Commands, epilog="Example: leveret celery -A proj worker -l info. Commands have --json.")
+@click.option("-A", "--app", metavar="APP", help="The module with the app, or module:name. Default: CELERY_APP.")
+@click.option("-b", "--broker", metavar="URL", help="The broker, instead of broker_url.")
+@click.option("--result-backend", metavar="URL", help="The store of results, instead of result_backend.")
+@click.option("--workdir", type=click.Path(exists=True, file_okay=False), help="The directory to change to first.")
+@click.option("--skip-checks", is_flag=True, help="Do not run Django's system checks.")
+@click.option("-q", "--quiet", is_flag=True, help="Do not print the banner.")
+@click.option("-C", "--no-color", is_flag=True, hidden=True, expose_value=False)
+def command(**given: Any) -> None:
+    """Run an app of leveret.celery, with the options of Celery's own command."""
+    if given["workdir"]:
+        os.chdir(given["workdir"])
+    for name, variable in (("broker", "BROKER_URL"), ("result_backend", "RESULT_BACKEND"), ("app", "APP")):
+        if given[name]:
+            os.environ[f"CELERY_{variable}"] = given[name]
+    if given["skip_checks"]:
+        os.environ["CELERY_SKIP_CHECKS"] = "1"
+
+
+def _loaded(name: str, settings: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
+    """Return the app, and what its processes need to load it."""
+    if not os.environ.get("CELERY_APP"):
+        raise click.UsageError("Missing -A: name the module with the app.")
+    given: dict[str, Any] = {"command": name, "app": os.environ["CELERY_APP"]}
+    given["settings"] = {key: value for key, value in settings.items() if value is not None}
+    app = find_app(given)
+    try:
+        app.conf.check()
+    except ImproperlyConfigured as error:
+        raise ValueError(str(error)) from None
+    uses_table(app.conf)
+    if app.broker.find_site is None:
+        app.broker.url()
+    return app, given
+
+
+def _of_both(function: Callable[..., int]) -> Callable[..., int]:
+    """Add the options that `worker` and `beat` share."""
+    for option in (
+        click.argument("others", nargs=-1, type=click.UNPROCESSED, metavar=""),
+        click.option("--json", "as_json", is_flag=True, help="Print Leveret's own lines as JSON."),
+        click.option("--pidfile", metavar="FILE", help="The file that has the process id while the command runs."),
+        click.option("-S", "--scheduler", metavar="CLASS", help="Celery's own scheduler, or django-celery-beat's."),
+        click.option(
+            "-l",
+            "--loglevel",
+            type=click.Choice(list(_LEVELS), case_sensitive=False),
+            default="warning",
+            help="How much to log.",
+        ),
+        click.option(*_IGNORED_FLAGS, "ignored_flag", is_flag=True, hidden=True, expose_value=False),
+        click.option(*_IGNORED_VALUES, "ignored_value", hidden=True, expose_value=False),
+    ):
+        function = option(function)
+    return function
+
+
+def _refuse(others: tuple[str, ...]) -> None:
+    for word in others:
+        name = word.partition("=")[0]
+        raise refusal(f"the option {name}", remedy=_REMEDIES.get(name, "see `leveret celery worker --help`"))
+
+
+@contextmanager
+def _pid_in(file: str | None) -> Generator[None]:
+    """Keep the process id in a file. Raises ValueError if the file names another process that runs."""
+    if not file:
+        yield
+        return
+    path, other = Path(file), 0
+    with suppress(FileNotFoundError, ValueError):
+        other = int(path.read_text())
+    if other not in {0, os.getpid()} and Path(f"/proc/{other}").exists():
+        raise ValueError(f"cannot start: {file} names the process {other}, which runs; stop it, or remove the file")
+    path.write_text(f"{os.getpid()}\n")
+    try:
+        yield
+    finally:
+        path.unlink(missing_ok=True)
+
+
+def _run(given: dict[str, Any], words: list[str], options: dict[str, Any]) -> int:
+    """Run `leveret worker` in this process."""
+    from leveret.cli.worker import command as leverets
+
+    context = click.get_current_context()
+    level = _LEVELS[options["loglevel"]]
+    given["level"] = logging.getLevelNamesMapping()[options["loglevel"].upper()]
+    words += [f"--log-level={level}", *["--json", "--log-format=json"] * options["as_json"]]
+    words += ["--quiet"] * bool(context.parent and context.parent.params["quiet"])
+    with _pid_in(options["pidfile"]), tempfile.TemporaryDirectory(prefix="leveret-celery-") as folder:
+        Path(folder, "first").touch()
+        os.environ[VARIABLE] = json.dumps({**given, "first": f"{folder}/first"})
+        with leverets.make_context("worker", ["leveret.celery._worker:app", *words], parent=context) as inner:
+            code: int = leverets.invoke(inner)
+    return code
+
+
+def _node(name: str | None) -> str:
+    """Return a worker's name as Celery makes it."""
+    host = socket.gethostname()
+    first, at, last = (name or "").partition("@")
+    node = f"{first or 'celery'}@{last or host}" if at else f"celery@{first or host}"
+    return node.replace("%h", host).replace("%n", host.partition(".")[0]).replace("%d", host.partition(".")[2])
+
+
+_LENIENT = {"ignore_unknown_options": True}
+
+
+@command.command(context_settings=_LENIENT, epilog="Example: leveret celery -A proj worker -c 4 -Q celery,mail")
+@click.option("-Q", "--queues", metavar="A,B", help="The queues to read. Default: the default one and task_queues.")
+@click.option("-c", "--concurrency", type=click.IntRange(0), help="Jobs at the same time. Default: one for each core.")
+@click.option("-P", "--pool", metavar="POOL", help="prefork, threads or solo. Default: prefork.")
+@click.option("-B", "--beat", is_flag=True, help="Also send the jobs of schedules.")
+@click.option("-n", "--hostname", metavar="NAME", help="The worker's name. Default: celery@HOST.")
+@click.option("-I", "--include", metavar="A,B", help="More modules to import.")
+@click.option("--time-limit", type=float, metavar="SECONDS", help="The hard limit of tasks that have none.")
+@click.option("--soft-time-limit", type=float, metavar="SECONDS", help="The soft limit of tasks that have none.")
+@click.option("--max-tasks-per-child", type=int, metavar="JOBS", help="Replace a process after this number of jobs.")
+@click.option("--max-memory-per-child", type=int, metavar="KIB", help="Replace a process that has more memory.")
+@_of_both
+def worker(**options: Any) -> int:
+    """Run jobs until Ctrl-C or SIGTERM. Then running jobs finish, however long they take."""
+    _refuse(options["others"])
+    settings = {f"task_{name}": options[name] for name in ("soft_time_limit", "time_limit")}
+    for name in ("concurrency", "max_memory_per_child", "max_tasks_per_child", "pool"):
+        settings[f"worker_{name}"] = options[name]
+    app, given = _loaded("worker", settings | {"beat_scheduler": options["scheduler"]})
+    conf = app.conf
+    if (pool := _POOLS.get(str(conf.worker_pool))) is None:
+        raise refusal(f"the pool {conf.worker_pool}", remedy="use --pool threads with a high -c")
+    given["settings"]["worker_pool"] = pool
+    if options["include"]:
+        given["settings"]["include"] = [*(conf.include or ()), *options["include"].split(",")]
+    queues = [name.strip() for name in (options["queues"] or "").split(",") if name.strip()]
+    given |= {"queues": queues or declared_queues(conf), "has_queues": bool(queues)}
+    given |= {"beat": options["beat"], "node": _node(options["hostname"])}
+    count = int(conf.worker_concurrency or 0) or len(os.sched_getaffinity(0))
+    words = [f"--processes={count if pool == 'prefork' else 1}", f"--threads={count if pool == 'threads' else 1}"]
+    words += [f"--queue={','.join(given['queues'])}", f"--name={given['node']}", "--unlimited-grace"]
+    words += [
+        f"--interrupts={'firm' if pool == 'prefork' else 'off'}",
+        "--schedules" if given["beat"] else "--no-schedules",
+    ]
+    if pool == "prefork":
+        words += [f"--max-jobs-per-child={int(conf.worker_max_tasks_per_child or 0)}"]
+        words += [f"--max-memory-per-child={-(-int(conf.worker_max_memory_per_child or 0) // 1024)}"]
+    if "amqp" in str(conf.broker_url).partition(":")[0]:  # a kill makes prefetched jobs dead there
+        words += ["--prefetch=1"]  # the worker raises it to its number of threads
+    return _run(given, words, options)
+
+
+@command.command(context_settings=_LENIENT, epilog="Example: leveret celery -A proj beat -l info")
+@_of_both
+def beat(**options: Any) -> int:
+    """Send the jobs of schedules, and delete failed jobs after 30 days. Several may run."""
+    _refuse(options["others"])
+    _, given = _loaded("beat", {"beat_scheduler": options["scheduler"]})
+    return _run(given | {"beat": True}, ["--only-schedules"], options)
+
+
+def _ask(question: str, destination: str | None, *, as_json: bool) -> int:
+    app, _ = _loaded("", {})
+    answers = getattr(app.control.inspect(destination and [*map(_node, destination.split(","))]), question)()
+    if answers is None:
+        raise click.ClickException("no worker runs; start one with `leveret celery -A APP worker`")
+    if as_json or question != "ping":
+        print(json.dumps(answers))
+    else:
+        print(
+            *(f"->  {node}: OK" for node in answers),
+            f"\n{len(answers)} node{'s' * (len(answers) != 1)} online.",
+            sep="\n",
+        )
+    return 0
+
+
+def _of_questions(function: Callable[..., int]) -> Callable[..., int]:
+    function = click.option("--json", "as_json", is_flag=True, help="Print JSON.")(function)
+    function = click.option("-t", "--timeout", hidden=True, expose_value=False)(function)
+    return click.option("-d", "--destination", metavar="A,B", help="The names of the workers to ask.")(function)
+
+
+@command.command(epilog="Example: leveret celery -A proj status")
+@_of_questions
+def status(destination: str | None, as_json: bool) -> int:
+    """List the workers that run. Exits with 1 if there is none."""
+    return _ask("ping", destination, as_json=as_json)
+
+
+@command.command(epilog="Example: leveret celery -A proj inspect ping -d celery@web1")
+@click.argument("question", type=click.Choice(["active", "active_queues", "ping", "stats"]))
+@_of_questions
+def inspect(question: str, destination: str | None, as_json: bool) -> int:
+    """Show what workers have reported. Exits with 1 if none runs."""
+    return _ask(question, destination, as_json=as_json)

@@ -1,0 +1,122 @@
+"""What `leveret celery` and each of its processes do to load an app."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from contextlib import suppress
+from importlib import import_module
+from pathlib import Path
+from types import ModuleType
+from typing import TYPE_CHECKING, Any
+
+from leveret.celery import signals
+from leveret.celery._forgotten import forgotten_tasks, other_integrations
+from leveret.celery._imports import by_name, import_if_there
+from leveret.celery._state import process
+from leveret.celery.app.base import Celery
+from leveret.celery.utils.log import TaskFormatter, task_logger
+
+if TYPE_CHECKING:
+    import leveret
+
+__all__ = ["VARIABLE", "find_app", "load"]
+
+VARIABLE = "_LEVERET_CELERY"
+"""The environment variable in which the command tells its processes what it was given, as JSON."""
+
+_log = logging.getLogger("leveret.celery")
+
+
+def _app_in(module: ModuleType) -> Any:
+    """Return a module's `app` or `celery`, that of its module `celery`, or its only app."""
+    for name in ("app", "celery"):
+        if isinstance(found := vars(module).get(name), Celery):
+            return found
+    if hasattr(module, "__path__") and (inner := import_if_there(f"{module.__name__}.celery")) is not None:
+        return _app_in(inner)
+    return next((each for each in vars(module).values() if issubclass(type(each), Celery)), None)
+
+
+def find_app(given: dict[str, Any]) -> Any:
+    """Import the app of `-A`, and give it the settings of the command line. Raises ValueError if there is none."""
+    if (here := str(Path.cwd())) not in sys.path:
+        sys.path.insert(0, here)
+    process.command, process.node = given["command"], given.get("node", "")
+    target = given["app"]
+    try:
+        found = by_name(target)
+    except (AttributeError, ImportError) as error:
+        raise ValueError(f"cannot import {target} (looked in {here} first): {error}") from error
+    app = _app_in(found) if isinstance(found, ModuleType) else found
+    if not isinstance(app, Celery):
+        raise ValueError(f"cannot load {target}: it has no app of leveret.celery; import Celery from leveret.celery")  # noqa: TRY004 - what was named is wrong
+    app.set_current()
+    app.set_default()
+    app.conf.update(given["settings"])
+    process.pool = app.conf.worker_pool
+    return app
+
+
+def _set_up_logging(conf: Any, level: int, leverets: list[logging.Handler]) -> None:
+    """Do what Celery's worker does, unless a receiver of `setup_logging` wants to."""
+    root = logging.getLogger()
+    told = {"loglevel": level, "logfile": None, "colorize": False}
+    root.handlers = [each for each in root.handlers if each not in leverets]
+    if signals.setup_logging.send(None, **told, format=conf.worker_log_format):
+        return
+    if conf.worker_hijack_root_logger:
+        root.handlers, task_logger.handlers, logging.getLogger("celery").handlers = [], [], []
+    task_logger.propagate = False
+    for logger, form, signal in (
+        (root, conf.worker_log_format, signals.after_setup_logger),
+        (task_logger, conf.worker_task_log_format, signals.after_setup_task_logger),
+    ):
+        logger.setLevel(level)
+        if not logger.handlers:
+            logger.addHandler(handler := logging.StreamHandler())
+            handler.setFormatter(TaskFormatter(form))
+        signal.send(None, logger=logger, **told, format=form)
+
+
+def _warn(app: Any, native: leveret.App, given: dict[str, Any]) -> None:
+    """Log what people should know at the start."""
+    _log.disabled = False  # logging.config.dictConfig disables all loggers that it does not name
+    for text in other_integrations():
+        _log.warning("%s", text)
+    if ignored := app.conf.ignored():
+        _log.info("these settings have no effect with Leveret: %s", ", ".join(ignored))
+    if given["command"] != "worker":
+        return
+    others = sorted({native.tasks[name].queue for name in app.tasks} - set(given["queues"]))
+    if others and not given["has_queues"]:
+        _log.warning(
+            "this worker does not read %s, to which tasks are sent; name all queues with -Q", ", ".join(others)
+        )
+    if process.pool != "prefork":
+        _log.warning("with --pool %s, time limits and revoke(terminate=True) interrupt no job", process.pool)
+
+
+def _is_first(given: dict[str, Any]) -> bool:
+    """Tell whether this is the first process of the command to ask. The command has made a file for that."""
+    with suppress(FileNotFoundError):
+        Path(given["first"]).unlink()
+        return True
+    return False
+
+
+def load(given: dict[str, Any]) -> leveret.App:
+    """Load the app with all its tasks, in a process that runs jobs or sends those of schedules."""
+    leverets = list(logging.getLogger().handlers)
+    app = find_app(given)
+    is_first = _is_first(given)
+    if os.environ.get("DJANGO_SETTINGS_MODULE") and app.broker.find_site is not None:
+        import_module("leveret.celery._django").set_up(app, sends_schedules=given["beat"] and is_first)
+    native: leveret.App = app.broker.load()
+    if text := forgotten_tasks(app.conf):
+        raise ValueError(f"cannot start: {text}")
+    _set_up_logging(app.conf, given["level"], leverets)
+    if is_first:
+        _warn(app, native, given)
+    return native

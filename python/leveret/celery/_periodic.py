@@ -1,0 +1,97 @@
+"""`beat_schedule` as schedules of Leveret's, or as rows of django-celery-beat's table."""
+
+from __future__ import annotations
+
+import json
+import os
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+from weakref import WeakSet
+
+from leveret.celery import _sending
+from leveret.celery._refusals import refusal
+from leveret.celery._settings import as_seconds
+from leveret.celery.schedules import crontab, maybe_schedule
+
+if TYPE_CHECKING:
+    import leveret
+
+__all__ = ["copy_to_table", "declare", "uses_table", "zone_of"]
+
+_OWN = {"celery.beat.PersistentScheduler", "celery.beat.Scheduler"}
+_OF_TABLE = {"django", "django_celery_beat.schedulers.DatabaseScheduler"}
+_declared: WeakSet[leveret.App] = WeakSet()
+
+
+def uses_table(conf: Any) -> bool:
+    """Tell whether `beat_scheduler` is that of django-celery-beat. Raises Unsupported unless it is that or Celery's."""
+    name = str(conf.beat_scheduler).replace(":", ".")
+    if name not in _OWN | _OF_TABLE:
+        raise refusal(f"the scheduler {conf.beat_scheduler}", "beat_scheduler")
+    return name in _OF_TABLE
+
+
+def zone_of(conf: Any) -> Any:
+    """Return the time zone of crontabs: `timezone`, or else Django's, or else UTC."""
+    if not conf.timezone and os.environ.get("DJANGO_SETTINGS_MODULE"):
+        return import_module("django.conf").settings.TIME_ZONE or "UTC"
+    return conf.timezone or "UTC"
+
+
+def _entries(conf: Any) -> dict[str, Any]:
+    """Return the entries of `beat_schedule`, each with all its keys."""
+    found: dict[str, Any] = {}
+    for name, entry in conf.beat_schedule.items():
+        if entry.get("relative"):
+            raise refusal(f'"relative" in the schedule "{name}"', "relative")
+        found[name] = {"task": entry["task"], "schedule": maybe_schedule(entry["schedule"])}
+        found[name] |= {"args": list(entry.get("args") or ()), "kwargs": dict(entry.get("kwargs") or {})}
+        found[name]["options"] = {
+            key: value for key, value in (entry.get("options") or {}).items() if value is not None
+        }
+    return found
+
+
+def declare(app: Any, native: leveret.App) -> None:
+    """Give Leveret's app the entries, once. Raises Unsupported for what cannot be followed."""
+    conf = app.conf
+    if native in _declared or uses_table(conf):
+        return
+    zone, missed = zone_of(conf), as_seconds(conf.beat_cron_starting_deadline)
+    for name, entry in _entries(conf).items():
+        task, given = app.tasks.get(entry["task"]), entry["options"]
+        if given.keys() & {"countdown", "eta", "link", "link_error", "task_id"}:
+            raise refusal(f'the options of the schedule "{name}"', remedy="let a task send the job with these options")
+        own = {key: getattr(task, key, None) for key in ("expires", "priority", "queue")}
+        options = _sending.translated(app, entry["task"], own | given)
+        kept = options["headers"][_sending.HEADER]
+        kept["due"] = {key: kept[key] for key in ("priority", "soft_time_limit", "time_limit") if key in kept}
+        sender: Any = native.args(entry["task"]).sender
+        job = sender.options(**options).args(*entry["args"], **entry["kwargs"])
+        native.schedule(name, entry["schedule"].when(zone, missed), job)
+    _declared.add(native)
+
+
+def copy_to_table(conf: Any) -> None:
+    """Write the entries into django-celery-beat's table, as its scheduler does when it starts."""
+    models = import_module("django_celery_beat.models")
+    dumps = import_module("kombu.utils.json").dumps
+    for name, entry in _entries(conf).items():
+        when, options = entry["schedule"], dict(entry["options"])
+        row: dict[str, Any] = dict.fromkeys(("clocked", "crontab", "interval", "solar"))
+        if isinstance(when, crontab):
+            row["crontab"] = _first(models.CrontabSchedule, timezone=zone_of(conf), **when.fields)
+        else:
+            unit, size = ("seconds", 1) if when.seconds.is_integer() else ("microseconds", 1_000_000)
+            row["interval"] = _first(models.IntervalSchedule, every=round(when.seconds * size), period=unit)
+        expires = as_seconds(options.pop("expire_seconds", options.pop("expires", None)))
+        row |= {"expire_seconds": expires and round(expires), "headers": json.dumps(options.pop("headers", {}))}
+        row |= {"queue": options.pop("queue", None), "args": dumps(entry["args"]), "kwargs": dumps(entry["kwargs"])}
+        if options:
+            raise refusal(f'{", ".join(options)} in the schedule "{name}"', remedy="give that option to the task")
+        models.PeriodicTask.objects.update_or_create(name=name, defaults={"task": entry["task"], **row})
+
+
+def _first(model: Any, **fields: Any) -> Any:
+    """Return a row with these fields. Several may exist, so `get_or_create` would fail."""
+    return model.objects.filter(**fields).first() or model.objects.create(**fields)

@@ -1,0 +1,106 @@
+"""What Celery has and this package does not, each with its remedy."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from leveret.errors import Unsupported
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = ["REMEDIES", "MissingModules", "missing", "missing_in", "refusal"]
+
+_MANUAL = 'see "Moving from Celery" in the manual for what leveret.celery has'
+_BY_REMEDY = {
+    "arguments travel as JSON, which keeps dataclasses, paths and dates; leave the serializer out": (
+        "serializer task_serializer result_serializer"
+    ),
+    "write leveret={'limit': leveret.at_most(100, per=60)}, which holds over all workers": (
+        "rate_limit task_default_rate_limit"
+    ),
+    "call leveret.current_job().set_progress(…), and read app.leveret.job(id).progress()": "update_state send_event",
+    "send to queues by their names": (
+        "exchange exchange_type routing_key router Broadcast task_default_exchange_type worker_direct"
+    ),
+    "use app.leveret.queues() and the command `leveret purge`": (
+        "amqp broker_connection connection connection_for_read connection_for_write connection_or_acquire pool "
+        "producer producer_or_acquire producer_pool publisher purge discard_all"
+    ),
+    "use the signal worker_process_init, middleware, or leveret.current_job().cancelled": (
+        "bootsteps steps user_options Request Strategy worker control_command broadcast worker_consumer loader "
+        "celeryd_init celeryd_after_setup worker_init worker_ready worker_shutdown worker_shutting_down beat_init "
+        "beat_embedded_init worker_before_create_process heartbeat_sent task_received task_rejected task_unknown "
+        "task_internal_error"
+    ),
+    "use a crontab and a task that checks first, or leveret.App(schedules=…)": (
+        "beat beat_scheduler solar BaseSchedule nowfun relative is_due remaining_estimate"
+    ),
+    "use steps and children: leveret.current_job().call(…) and .start(…)": (
+        "replace on_replace add_to_chord stamp StampingVisitor revoke_by_stamped_headers children collect "
+        "task_allow_error_cb_on_chord_header"
+    ),
+    "send a group, or use send_many of app.leveret.tasks[name]": "chunks map starmap xmap xstarmap skew",
+    "give the options to each task, or to their base class": "task_annotations annotations",
+    "results are kept for a day, and then deleted; keep what you need for longer in a table of your own": (
+        "backend forget save restore delete result_expires"
+    ),
+    "the broker keeps no record of this; use the dashboard, or `leveret jobs list`": (
+        "date_done result_extended scheduled reserved registered revoked query_task events"
+    ),
+    "write all that the connection needs into broker_url": (
+        "broker_use_ssl broker_read_url broker_write_url broker_transport broker_host broker_port broker_user "
+        "broker_password broker_vhost broker_login_method"
+    ),
+    "write all that the connection needs into result_backend": (
+        "redis_backend_use_ssl redis_db redis_host redis_port redis_username redis_password database_url"
+    ),
+    "sign messages with LEVERET_SIGNING_KEYS": "setup_security security_key security_certificate",
+    "set acks_late=True, and call self.retry() where a failed job should run again": (
+        "retry_on_worker_lost acks_on_failure_or_timeout acks_on_failure acks_on_timeout"
+    ),
+    "pydantic models travel as they are; pass the model, and leave the option out": "pydantic",
+    "run the command `leveret celery`": "start worker_main Worker WorkController Beat bin apps",
+    "set task_always_eager, or use leveret.testing.Engine(app.leveret)": "contrib",
+}
+REMEDIES = {name: remedy for remedy, names in _BY_REMEDY.items() for name in names.split()}
+"""By Celery's name for a setting, an option, an attribute or a module."""
+
+
+def refusal(what: str, name: str = "", remedy: str = "") -> Unsupported:
+    """Return the error for something of Celery's. The remedy is the given one, or else that of `name`."""
+    return Unsupported(f"cannot use {what} with leveret.celery: {remedy or REMEDIES.get(name, _MANUAL)}")
+
+
+class _NoAttribute(Unsupported, AttributeError):  # noqa: N818 - as its base
+    """Both, because programs ask with `hasattr` for attributes of their own, such as `connection`."""
+
+
+def missing(owner: object, name: str, like: str = "") -> object:
+    """Do the work of an object's `__getattr__`: raise with the remedy for `like`, or else with that for `name`."""
+    if hasattr(type(owner), name):  # a property has raised AttributeError, which Python has dropped
+        return object.__getattribute__(owner, name)
+    if like or name in REMEDIES:
+        raise _NoAttribute(str(refusal(f"{type(owner).__name__}.{name}", like or name)))
+    raise AttributeError(f"{type(owner).__name__!r} object has no attribute {name!r}; {_MANUAL}")
+
+
+def missing_in(module: str) -> Callable[[str], object]:
+    """Return a module's `__getattr__`. `from … import` would drop the text of an AttributeError."""
+
+    def find(name: str) -> object:
+        if name in REMEDIES:
+            raise refusal(f"{module}.{name}", name)
+        raise AttributeError(f"module {module!r} has no attribute {name!r}; {_MANUAL}")
+
+    return find
+
+
+class MissingModules:
+    """The last finder of imports. It gives the remedy for Celery's other modules."""
+
+    @staticmethod
+    def find_spec(name: str, *_where: object) -> None:
+        """Raise ModuleNotFoundError for a module of this package."""
+        if name.startswith("leveret.celery."):
+            raise ModuleNotFoundError(str(refusal(f"the module {name}", name.rpartition(".")[2])), name=name)

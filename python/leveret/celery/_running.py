@@ -1,0 +1,354 @@
+"""Runs a task once, with Celery's hooks and signals: for a worker, and for eager calls."""
+
+from __future__ import annotations
+
+import json
+import logging
+import socket
+import time
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any
+
+import leveret
+from leveret._handlers.interrupts import limited
+from leveret.celery import _flows, _sending, signals, states
+from leveret.celery._failures import End, ExceptionInfo, end_of, marker, note_arguments
+from leveret.celery._refusals import missing
+from leveret.celery._settings import as_seconds
+from leveret.celery._state import joins_denied, process, running, setting, uuid
+from leveret.celery._trees import tree
+from leveret.celery.exceptions import EncodeError, Ignore, Reject, Retry, SoftTimeLimitExceeded, TimeLimitExceeded
+from leveret.celery.result import TOLD, EagerResult, ResultBase
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = ["Context", "Ends", "Ids", "apply", "handle", "overrides", "requests"]
+
+_REDELIVERED = "leveret.celery.redelivered"
+"""A keyword argument that only the job has, after `Reject(requeue=True)`."""
+
+_log = logging.getLogger("celery.app.trace")
+
+
+class Context:
+    """`self.request`: what a task knows of its job. Headers are attributes too."""
+
+    id: Any = None
+    task: Any = None
+    args: Any = None
+    kwargs: Any = None
+    retries = 0
+    headers: Any = None
+    delivery_info: Any = None
+    hostname: Any = None
+    parent_id: Any = None
+    root_id: Any = None
+    group: Any = None
+    eta: Any = None
+    timelimit: Any = None
+    time_limit: Any = None
+    soft_time_limit: Any = None
+    ignore_result = False
+    is_eager = False
+    called_directly = True
+
+    def __init__(self, *args: Any, **values: Any) -> None:
+        self.update(*args, **values)
+
+    def update(self, *args: Any, **values: Any) -> None:
+        """Set attributes, as `dict.update` does."""
+        vars(self).update(*args, **values)
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """Return an attribute, or the default if there is none."""
+        return getattr(self, key, default)
+
+    def __repr__(self) -> str:
+        return f"<Context: {vars(self)!r}>"
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            return missing(self, name)
+
+
+requests: ContextVar[tuple[tuple[Any, Context], ...]] = ContextVar("leveret.celery.requests", default=())
+"""The tasks that have a request here, each with it. The last one of a task is its current one."""
+entering: ContextVar[Context | None] = ContextVar("leveret.celery.entering", default=None)
+"""The request of an attempt, until `Task.__call__` has taken it."""
+asked: ContextVar[list[tuple[Retry, Any]] | None] = ContextVar("leveret.celery.asked", default=None)
+"""The calls of `Task.retry` in this attempt: the exception, and the next job or the arguments of an eager call."""
+
+
+def overrides(task: Any, method: str) -> bool:
+    """Tell whether a task has a method that is not that of `Task`."""
+    return getattr(getattr(task, method), "__module__", None) != "leveret.celery.app.task"
+
+
+class _Attempt:
+    """One run of a task. Use `run`."""
+
+    def __init__(self, task: Any, request: Context, *, propagate: bool = False) -> None:
+        self._task = task
+        self._request = request
+        self._propagate = propagate
+        self.retries: list[tuple[Retry, Any]] = []
+        self.end = End(states.FAILURE)
+
+    def run(self, call: Callable[[], Any]) -> End:
+        """Call the function between the hooks. Only Leveret's own exceptions and those of `propagate` are raised."""
+        task, request = self._task, self._request
+        about = {"task_id": request.id, "task": task, "args": request.args, "kwargs": request.kwargs}
+        stack = (*requests.get(), (task, request))
+        with setting(requests, stack), setting(running, task), setting(asked, self.retries):
+            try:
+                signals.task_prerun.send(task, **about)
+                self.end = self._call(call)
+                self.tell(self.end)
+            finally:
+                signals.task_postrun.send(task, **about, retval=self.end.value, state=self.end.state)
+        return self.end
+
+    def _call(self, call: Callable[[], Any]) -> End:
+        request = self._request
+        try:
+            self._task.before_start(request.id, request.args, request.kwargs)
+            with setting(entering, request):
+                end = End(states.SUCCESS, call())
+        except leveret.JobCancelled:
+            raise
+        except Exception as error:  # noqa: BLE001 - whatever the task raises
+            kinds = ((Retry, states.RETRY), (Ignore, states.IGNORED), (Reject, states.REJECTED))
+            end = End(next((state for kind, state in kinds if isinstance(error, kind)), states.FAILURE), error)
+        if self.retries and end.state != states.RETRY:
+            if end.state == states.FAILURE:
+                _log.error("Task %s[%s] raised after retry()", request.task, request.id, exc_info=end.value)
+            return End(states.RETRY, self.retries[-1][0])
+        if self._propagate and end.state in {states.FAILURE, states.RETRY}:
+            self.end = end
+            raise end.value
+        return end
+
+    def _hook(self, name: str, *args: Any) -> None:
+        """Call a hook. In a worker, its exception does not change how the job ends."""
+        try:
+            getattr(self._task, name)(*args)
+        except Exception:
+            if self._request.is_eager:
+                raise
+            _log.exception("%s of task %s[%s] has failed", name, self._request.task, self._request.id)
+
+    def tell(self, end: End) -> None:
+        """Call the hooks and send the signals of an end."""
+        task, request, value = self._task, self._request, end.value
+        job = request.id, request.args, request.kwargs
+        if end.state == states.SUCCESS:
+            self._hook("on_success", value, *job)
+            signals.task_success.send(task, result=value)
+        elif end.state == states.RETRY:
+            info = ExceptionInfo(value)
+            self._hook("on_retry", value.exc, *job, info)
+            signals.task_retry.send(task, request=request, reason=value, einfo=info)
+            _log.info("Task %s[%s] retry: %s", task.name, request.id, value)
+        elif end.state == states.FAILURE:
+            self._hook("on_failure", value, *job, ExceptionInfo(value))
+            _send_failure(task, job, value)
+            if isinstance(value, tuple(task.throws)):
+                _log.info("Task %s[%s] raised expected: %r", task.name, request.id, value)
+            else:
+                _log.error("Task %s[%s] raised unexpected: %r", task.name, request.id, value, exc_info=value)
+        if end.state in states.READY_STATES:
+            self._hook("after_return", end.state, value, *job, None)
+
+
+def _send_failure(task: Any, job: tuple[Any, Any, Any], error: BaseException) -> None:
+    told = dict(zip(("task_id", "args", "kwargs"), job, strict=True))
+    signals.task_failure.send(task, **told, exception=error, traceback=error.__traceback__, einfo=ExceptionInfo(error))
+
+
+def _request(task: Any, headers: Any, **values: Any) -> Context:
+    """Return a request. A header does not hide an attribute of `Context`."""
+    request = Context({name: value for name, value in headers.items() if not hasattr(Context, name)})
+    request.update(values, task=task.name, headers=headers, called_directly=False)
+    request.update(hostname=process.node or socket.gethostname(), root_id=request.root_id or request.id)
+    return request
+
+
+def apply(task: Any, args: Any, kwargs: Any, options: dict[str, Any]) -> EagerResult:
+    """Run a task in this thread, with its retries and its callbacks. Nothing waits."""
+    app, above = task.app, running.get()
+    outer = Context() if above is None else above.request
+    throw = app.conf.task_eager_propagates if options.get("throw") is None else options["throw"]
+    facts = {"id": options.get("task_id") or uuid(), "parent_id": outer.id, "root_id": outer.root_id, "is_eager": True}
+    facts["ignore_result"] = options.get("ignore_result", False)
+    way = {"is_eager": True} | {name: options.get(name) for name in ("exchange", "priority", "routing_key")}
+    retries = options.get("retries") or 0
+    while True:
+        args, kwargs = tuple(args or ()), dict(kwargs or {})
+        request = _request(task, options.get("headers") or {}, args=args, kwargs=kwargs, retries=retries, **facts)
+        request.delivery_info = way
+        attempt = _Attempt(task, request, propagate=throw)
+        end = attempt.run(lambda: task(*args, **kwargs))  # noqa: B023 - it is called immediately
+        if not attempt.retries:
+            break
+        (args, kwargs), retries = attempt.retries[-1][1], retries + 1
+    if end.state == states.FAILURE:
+        end = end._replace(traceback=ExceptionInfo(end.value).traceback)
+    if task.store_eager_result and not task.ignore_result:
+        app.eager_results.keep(request.id, end)
+    _call_back(app, request, end, options)
+    result = EagerResult(request.id, end.value, end.state, end.traceback, task.name)
+    result.app = app
+    return result
+
+
+def _call_back(app: Any, request: Context, end: End, options: dict[str, Any]) -> None:
+    """Call the callbacks of an eager call. As in Celery, those of a success are sent unless all calls are eager."""
+    if not any(options.get(name) for name in ("callbacks", "link", "link_error")):
+        return
+    node = tree({"task": request.task, "options": {name: options.get(name) for name in ("link", "link_error")}})
+    links, errbacks = options.get("callbacks") or (node["links"], node["errbacks"])
+    if end.state == states.SUCCESS:
+        for link in links:
+            (_flows.run_eagerly if app.conf.task_always_eager else _flows.launch)(app, link, (end.value,))
+    elif end.state == states.FAILURE:
+        _flows.call_errbacks(app, errbacks, request, end)
+        for errback in _flows.sent_errbacks(app, errbacks):
+            _flows.run_eagerly(app, errback, (request.id,))
+
+
+def _of_job(task: Any, job: Any, args: Any, kwargs: dict[str, Any]) -> Context:
+    """Return the request for a job that is running or has ended."""
+    headers, kwargs = dict(job.headers), dict(kwargs)
+    own = headers.pop(_sending.HEADER, {})
+    way = {"exchange": "", "routing_key": job.queue, "priority": own.get("priority")}
+    way["redelivered"] = kwargs.pop(_REDELIVERED, False)
+    hard, soft = (own.get(name) or as_seconds(getattr(task, name)) for name in ("time_limit", "soft_time_limit"))
+    request = _request(task, headers, id=job.id, args=list(args), kwargs=kwargs, root_id=own.get("root_id"))
+    request.update(delivery_info=way, time_limit=hard, soft_time_limit=soft, timelimit=[hard, soft])
+    request.update(parent_id=own.get("parent_id"), group=own.get("group_id"), eta=own.get("eta"))
+    request.ignore_result = own.get("ignore_result", task.ignore_result or not task.app.broker.keeps_results)
+    return request
+
+
+def _is_for_apply_async(task: Any, headers: dict[str, Any]) -> bool:
+    """Tell whether a schedule has sent a job, and the task has an `apply_async` that must see it first."""
+    own = headers.get(_sending.HEADER)
+    return ("periodic_task_name" in headers if own is None else "due" in own) and overrides(task, "apply_async")
+
+
+def _say(job: leveret.CurrentJob, end: End) -> None:
+    """Say the state of a job that has not finished. A text of progress has at most 1,000 characters."""
+    texts = (TOLD + json.dumps(marker(each)) for each in (end, End(end.state)))
+    job.set_progress(text=next(text for text in texts if len(text) <= 1000))  # noqa: PLR2004 - as said
+
+
+def _storable(task: Any, value: Any) -> Any:
+    """Return a result as it is stored. If hooks will hear of it, raise now if it cannot be stored."""
+    value = value.as_tuple() if isinstance(value, ResultBase) else value
+    hooks = ("after_return", "on_failure", "on_success")
+    if signals.task_success.receivers or signals.task_failure.receivers or any(overrides(task, x) for x in hooks):
+        try:
+            task.app.leveret.tasks[_flows.SKIP].check(value)
+        except (TypeError, ValueError) as error:
+            raise EncodeError(f'cannot store the result of "{task.name}": {str(error).partition(": ")[2]}') from None
+    return value
+
+
+def handle(task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    """Run a job in a worker, and end it as Leveret's handlers do."""
+    job = leveret.current_job()
+    request = _of_job(task, job, args, kwargs)
+    request.retries = job.retry_count
+    own = job.headers.get(_sending.HEADER, {})
+    if _is_for_apply_async(task, job.headers):
+        task.apply_async(args, kwargs, **{**own.get("due", {}), "queue": job.queue, "headers": request.headers})
+        return None
+    is_kept = own.get("passes") or not request.ignore_result
+    if task.track_started and not request.ignore_result:
+        _say(job, End(states.STARTED))
+    function = limited(task, request.soft_time_limit, SoftTimeLimitExceeded) if request.soft_time_limit else task
+
+    def call() -> Any:
+        value = function(*request.args, **request.kwargs)
+        return _storable(task, value) if is_kept and not attempt.retries else value
+
+    attempt, began = _Attempt(task, request), time.monotonic()
+    with setting(joins_denied, process.pool == "prefork"):
+        end = attempt.run(call)
+    if end.state == states.SUCCESS:
+        _log.info("Task %s[%s] succeeded in %.3fs", task.name, request.id, time.monotonic() - began)
+        return end.value if is_kept else None
+    if attempt.retries and (following := attempt.retries[-1][1]) is not None:
+        raise _again(task, job, attempt.retries[-1][0], following) from attempt.retries[-1][0].exc
+    if end.state in {states.IGNORED, states.RETRY}:
+        return marker(End(end.state))
+    if end.state == states.REJECTED and end.value.requeue and task.acks_late:
+        mark = {} if task.leveret else {_REDELIVERED: True}
+        raise leveret.RetryAfter(0, task.app.leveret.args(task.name, *args, **kwargs | mark), charged=False)
+    note_arguments(end.value)
+    raise end.value
+
+
+def _again(task: Any, job: leveret.CurrentJob, retry: Retry, following: _sending.Prepared) -> leveret.RetryAfter:
+    """Return the exception that makes a job run again, as `Task.retry` has prepared it."""
+    options = following["options"]
+    due = options["at"].timestamp() if "at" in options else following["made"] + options.get("delay", 0)
+    if not following["options"]["headers"][_sending.HEADER]["ignore_result"]:
+        _say(job, End(states.RETRY, retry.exc or retry))
+    _sending.announce(following)
+    arguments = task.app.leveret.args(task.name, *following["args"], **following["kwargs"])
+    return leveret.RetryAfter(max(due - time.time(), 0), arguments, limited=False)
+
+
+class Ids(leveret.Middleware):
+    """Does for the jobs of schedules what `apply_async` does for others."""
+
+    def __init__(self, task: Any) -> None:
+        self._task = task
+
+    def sending(self, job: leveret.Outgoing) -> None:
+        """Give a job without an id a UUID, and send the signals."""
+        if job.id is not None:
+            return
+        job.id = uuid()
+        if not _is_for_apply_async(self._task, job.headers):
+            prepared = {"task": job.task, "id": job.id, "args": list(job.args), "kwargs": dict(job.kwargs)}
+            options = {"queue": job.queue, "headers": job.headers}
+            _sending.publishing(whole := {**prepared, "options": options, "made": time.time()})
+            job.headers = dict[str, Any](whole["options"]["headers"])
+            _sending.announce(whole)
+
+
+class Ends(leveret.Middleware):
+    """Tells of the ends that no attempt has seen: a crash, a hard limit, an expiry or a cancellation."""
+
+    def __init__(self, task: Any) -> None:
+        self._task = task
+
+    @staticmethod
+    def is_needed(task: Any) -> bool:
+        """Tell whether anybody listens. Otherwise workers need not send notices."""
+        if signals.task_failure.has_listeners(task) or signals.task_revoked.has_listeners(task):
+            return True
+        return overrides(task, "on_failure") or overrides(task, "after_return")
+
+    def ended(self, job: leveret.EndedJob) -> None:
+        """Send the signal, and call the hooks that Celery calls."""
+        if job.state == "succeeded" or getattr(job.failure, "type", None) is not None:
+            return
+        task, error = self._task, end_of(None, job.failure).value
+        request = _of_job(task, job, job.args, job.kwargs)
+        told = request.id, request.args, request.kwargs
+        if job.state != "dead":
+            forced = job.state == "cancelled" and job.started is not None
+            signum, expired = (15 if forced else None), job.state == "expired"
+            signals.task_revoked.send(task, request=request, terminated=forced, signum=signum, expired=expired)
+            return
+        with setting(requests, ((task, request),)):
+            if isinstance(error, TimeLimitExceeded):
+                attempt = _Attempt(task, request)
+                attempt.tell(End(states.FAILURE, error))
+            else:
+                _send_failure(task, told, error)

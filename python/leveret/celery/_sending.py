@@ -1,0 +1,244 @@
+"""Turns the options of `apply_async` into a job of Leveret's, and sends it.
+
+A prepared job is a plain dict, so that it can be an argument of the job that walks a chain.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from contextvars import ContextVar
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from leveret.celery import signals
+from leveret.celery._refusals import refusal
+from leveret.celery._routes import routed
+from leveret.celery._settings import as_seconds
+from leveret.celery._state import running, setting, uuid
+from leveret.celery.result import AsyncResult
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    import leveret
+
+__all__ = ["HEADER", "Prepared", "announce", "call_of", "caught", "is_caught", "prepare", "publishing", "send"]
+
+Prepared: TypeAlias = dict[str, Any]
+"""`task`, `id`, `args`, `kwargs`, Leveret's `options`, and when it was `made`, from which their durations count."""
+
+HEADER = "celery"
+"""The header with what `self.request` has, and Leveret's job has not."""
+_OF_REQUEST = ("group_id", "ignore_result", "parent_id", "priority", "root_id", "soft_time_limit", "time_limit")
+_KNOWN = {
+    *_OF_REQUEST,
+    *("countdown", "eta", "expires", "headers", "leveret", "queue", "retries", "task_id"),
+    # These change no outcome.
+    *("MessageGroupId", "add_to_parent", "argsrepr", "compression", "confirm_timeout", "delivery_mode", "immutable"),
+    *("kwargsrepr", "retry", "retry_policy", "shadow", "timeout", "trail"),
+}
+_SHORTEST = 0.001
+_catching: ContextVar[tuple[str, list[Prepared]] | None] = ContextVar("leveret.celery.catching", default=None)
+
+
+def _aware(moment: datetime | str) -> datetime:
+    found = datetime.fromisoformat(moment) if isinstance(moment, str) else moment
+    return found if found.tzinfo is not None else found.replace(tzinfo=UTC)
+
+
+def level_of(conf: Any, priority: Any) -> Any:
+    """Return Leveret's priority for a number, by the setting `leveret_priorities`."""
+    if priority is None or priority in {"high", "normal", "low"}:
+        return priority
+    if priority not in conf.leveret_priorities:
+        raise refusal(
+            f"priority={priority!r}",
+            remedy="0 is first on Redis, and last on RabbitMQ; say what each number means, as in the setting "
+            'leveret_priorities = {0: "high", 5: "normal", 9: "low"}',
+        )
+    return conf.leveret_priorities[priority]
+
+
+def check_options(task: str, options: dict[str, Any]) -> None:
+    """Raise for options of a send that are unknown or not supported."""
+    for name in options.keys() - _KNOWN:
+        if (name, options[name]) != ("serializer", "json"):
+            raise refusal(f'the option {name} of "{task}"', name)
+    soft, hard = (as_seconds(options.get(name)) for name in ("soft_time_limit", "time_limit"))
+    if soft and hard and soft > hard:
+        raise ValueError(f'cannot send "{task}": soft_time_limit must be less than or equal to time_limit')
+
+
+def _times(conf: Any, options: dict[str, Any]) -> dict[str, Any]:
+    """Return Leveret's options for when a job may start."""
+    found: dict[str, Any] = {}
+    if countdown := as_seconds(options.get("countdown")):
+        found["delay"] = max(countdown, 0)
+    elif options.get("eta"):
+        found["at"] = _aware(options["eta"]).astimezone(UTC)
+    expires = options.get("expires", conf.task_default_expires)
+    if isinstance(expires, datetime) or (isinstance(expires, str) and ":" in expires):
+        expires = _aware(expires).timestamp() - time.time()
+    if (seconds := as_seconds(expires)) is not None:
+        found["expires"] = max(seconds, _SHORTEST)
+    return found
+
+
+def translated(app: Any, task: str, given: dict[str, Any]) -> dict[str, Any]:
+    """Return Leveret's options for those of a send. They apply also if this program does not have the task."""
+    conf, known = app.conf, app.tasks.get(task)
+    options = routed(conf, task, given)
+    check_options(task, options)
+    ignored = options.get("ignore_result", conf.task_ignore_result if known is None else known.ignore_result)
+    options["ignore_result"] = bool(ignored or not app.broker.keeps_results)
+    if options.get("priority") is None:
+        options["priority"] = conf.task_default_priority
+    own = {name: options[name] for name in _OF_REQUEST if options.get(name) not in (None, "")}
+    for name in own.keys() & {"soft_time_limit", "time_limit"}:
+        own[name] = as_seconds(own[name])
+    found: dict[str, Any] = {
+        "queue": options["queue"],
+        "headers": {**options.get("headers", {}), HEADER: own},
+        "ignore_result": own["ignore_result"] and not conf.task_store_errors_even_if_ignored,
+        "priority": level_of(conf, options["priority"]),
+        "retry_count": options.get("retries"),
+        **_times(conf, options),
+    }
+    if own.get("time_limit"):
+        found |= {"hard_limit": own["time_limit"], "max_retries": 0}
+    if known is None and not conf.task_acks_late:
+        found["max_crashes"] = 1
+    return {name: value for name, value in found.items() if value is not None} | options.get("leveret", {})
+
+
+def prepare(app: Any, task: str, args: Any, kwargs: Any, options: dict[str, Any]) -> Prepared:
+    """Return a job that is ready to be sent, as the receivers of `before_task_publish` have left it."""
+    job_id = str(options.get("task_id") or uuid())
+    parent = running.get()
+    if parent is not None and not parent.request.called_directly:
+        inherited = {"parent_id": parent.request.id, "root_id": parent.request.root_id}
+        if app.conf.task_inherit_parent_priority:
+            inherited["priority"] = parent.request.delivery_info.get("priority")
+        options = inherited | {name: value for name, value in options.items() if value is not None}
+    job: Prepared = {"task": task, "id": job_id, "args": list(args or ()), "kwargs": dict(kwargs or {})}
+    job |= {"options": translated(app, task, options), "made": time.time()}
+    own = job["options"]["headers"][HEADER]
+    own |= {name: _aware(options[name]).isoformat() for name in ("eta",) if options.get(name)}
+    publishing(job)
+    return job
+
+
+def _headers(job: Prepared) -> dict[str, Any]:
+    """Return the headers that Celery itself would give a job."""
+    options = job["options"]
+    own, start = options["headers"].get(HEADER, {}), job["made"]
+    eta = datetime.fromtimestamp(start + options["delay"], UTC) if "delay" in options else options.get("at")
+    expires = datetime.fromtimestamp(start + options["expires"], UTC) if "expires" in options else None
+    return {
+        "lang": "py",
+        "task": job["task"],
+        "id": job["id"],
+        "eta": eta and eta.isoformat(),
+        "expires": expires and expires.isoformat(),
+        "group": own.get("group_id"),
+        "retries": options.get("retry_count", 0),
+        "timelimit": (own.get("time_limit"), own.get("soft_time_limit")),
+        "root_id": own.get("root_id", job["id"]),
+        "parent_id": own.get("parent_id"),
+        "ignore_result": own.get("ignore_result", False),
+    }
+
+
+def _send_signal(signal: signals.Signal, job: Prepared) -> dict[str, Any]:
+    """Send one of the two signals around a send. Return the headers as its receivers have left them."""
+    headers = {name: value for name, value in job["options"]["headers"].items() if name != HEADER}
+    headers |= _headers(job)
+    headers |= {"argsrepr": repr(tuple(job["args"])), "kwargsrepr": repr(job["kwargs"]), "shadow": None}
+    headers["origin"] = f"gen{os.getpid()}@{socket.gethostname()}"
+    more: dict[str, Any] = {}
+    if signal is signals.before_task_publish:
+        more = {"properties": {"correlation_id": job["id"]}, "declare": [], "retry_policy": None}
+    body = job["args"], job["kwargs"], dict.fromkeys(("callbacks", "errbacks", "chain", "chord"))
+    signal.send(job["task"], body=body, exchange="", routing_key=job["options"]["queue"], headers=headers, **more)
+    return headers
+
+
+def publishing(job: Prepared) -> None:
+    """Send `before_task_publish`, and give the job the headers that its receivers have added."""
+    if not signals.before_task_publish.has_listeners(job["task"]):
+        return
+    headers, old = _send_signal(signals.before_task_publish, job), job["options"]["headers"]
+    for name, value in _headers(job).items():
+        if headers.pop(name, value) != value:
+            what = f'a receiver of before_task_publish that changes the header "{name}"'
+            raise refusal(what, remedy="give apply_async that option, or override it in a Task class")
+    for name in ("argsrepr", "kwargsrepr", "origin", "shadow"):
+        headers.pop(name, None)
+    job["options"]["headers"] = headers | {name: old[name] for name in (HEADER,) if name in old}
+
+
+def announce(job: Prepared) -> None:
+    """Send `after_task_publish`."""
+    if signals.after_task_publish.has_listeners(job["task"]):
+        _send_signal(signals.after_task_publish, job)
+
+
+def call_of(app: Any, job: Prepared) -> leveret.Args[Any]:
+    """Return a prepared job as Leveret's `start` takes it."""
+    options = dict(job["options"], id=job["id"])
+    waited = max(time.time() - job["made"], 0)
+    for name in options.keys() & {"delay", "expires"}:
+        options[name] = max(options[name] - waited, _SHORTEST)
+    call: leveret.Args[Any] = (
+        app.leveret.args(job["task"]).sender.options(**options).args(*job["args"], **job["kwargs"])
+    )
+    return call
+
+
+def result_of(app: Any, job: Prepared) -> AsyncResult:
+    """Return the result of a job that is sent, or will be."""
+    result = AsyncResult(job["id"], app=app)
+    result.ignored = app.broker.keeps_results and job["options"]["headers"][HEADER]["ignore_result"]
+    return result
+
+
+def send(app: Any, job: Prepared) -> AsyncResult:
+    """Send a job. Raises ValueError if an unfinished job has its id."""
+    call: Any = call_of(app, job)
+    result = result_of(app, job)
+    result.sent = sent = call.sender.send(*call.positional, **call.keywords)
+    if sent.duplicate:
+        if sent.id == job["id"]:
+            raise ValueError(
+                f'cannot send "{job["task"]}": an unfinished job has the id "{job["id"]}"; choose another task_id, or '
+                "wait for that job"
+            )
+        result.id = sent.id  # the job that has its idempotency key
+    else:
+        announce(job)
+    return result
+
+
+def caught(job_id: str, apply_async: Callable[[], object]) -> Prepared | None:
+    """Call a task's own `apply_async`, and return the job with this id instead of sending it. None if it made none."""
+    jobs: list[Prepared] = []
+    with setting(_catching, (job_id, jobs)):
+        apply_async()
+    return jobs[-1] if jobs else None
+
+
+def is_catching(job_id: object) -> bool:
+    """Tell whether `caught` waits for the job with this id."""
+    catching = _catching.get()
+    return catching is not None and catching[0] == job_id
+
+
+def is_caught(job: Prepared) -> bool:
+    """Hand a job over to `caught` if that waits for it, and tell whether it does."""
+    catching = _catching.get()
+    if catching is None or catching[0] != job["id"]:
+        return False
+    catching[1].append(job)
+    return True

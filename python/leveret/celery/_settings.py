@@ -1,0 +1,235 @@
+"""`app.conf`: Celery's settings under their new names, their old names, and a namespace."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, cast
+
+from leveret.celery._imports import by_name
+from leveret.celery._refusals import refusal
+from leveret.celery.exceptions import ImproperlyConfigured
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+__all__ = ["Settings", "as_seconds"]
+
+_DAY = timedelta(days=1)
+_FOLLOWED: dict[str, Any] = {
+    **dict.fromkeys(("broker_url", "result_backend", "timezone", "task_routes", "task_queues")),
+    **dict.fromkeys(("task_default_expires", "task_default_priority", "task_soft_time_limit", "task_time_limit")),
+    **dict.fromkeys(("worker_concurrency", "worker_max_memory_per_child", "worker_max_tasks_per_child")),
+    **dict.fromkeys(("task_acks_late", "task_always_eager", "task_eager_propagates", "task_ignore_result"), False),
+    **dict.fromkeys(("task_store_eager_result", "task_store_errors_even_if_ignored", "task_track_started"), False),
+    **dict.fromkeys(("enable_utc", "task_create_missing_queues", "worker_hijack_root_logger"), True),
+    **dict.fromkeys(("imports", "include", "leveret_left_on_celery"), ()),
+    "beat_cron_starting_deadline": None,
+    "beat_schedule": {},
+    "beat_scheduler": "celery.beat:PersistentScheduler",
+    "leveret_priorities": {},
+    "task_default_queue": "celery",
+    "task_inherit_parent_priority": False,
+    "worker_log_format": "[%(asctime)s: %(levelname)s/%(processName)s] %(message)s",
+    "worker_pool": "prefork",
+    "worker_task_log_format": "[%(asctime)s: %(levelname)s/%(processName)s] %(task_name)s[%(task_id)s]: %(message)s",
+}
+"""The settings that apply, with their defaults."""
+_FIXED: dict[str, Any] = {
+    **dict.fromkeys(("broker_read_url", "broker_write_url", "broker_transport", "broker_login_method")),
+    **dict.fromkeys(("broker_host", "broker_port", "broker_user", "broker_password", "broker_vhost", "broker_use_ssl")),
+    **dict.fromkeys(("redis_backend_use_ssl", "redis_db", "redis_host", "redis_port", "redis_username")),
+    **dict.fromkeys(("redis_password", "database_url", "security_key", "security_certificate", "worker_direct")),
+    **dict.fromkeys(("task_annotations", "task_default_rate_limit", "task_allow_error_cb_on_chord_header")),
+    **dict.fromkeys(("task_serializer", "result_serializer"), "json"),
+    **dict.fromkeys(("task_acks_on_failure_or_timeout", "task_acks_on_failure", "task_acks_on_timeout"), True),
+    "task_retry_on_worker_lost": None,
+    "worker_consumer": "celery.worker.consumer:Consumer",
+}
+"""The settings that are refused with any other value. For None, any false value will do."""
+_IGNORED: dict[str, Any] = {
+    **dict.fromkeys(("result_accept_content", "result_compression", "task_compression", "result_persistent")),
+    **dict.fromkeys(("broker_pool_limit", "broker_heartbeat", "broker_connection_timeout", "broker_connection_retry")),
+    **dict.fromkeys(("broker_connection_retry_on_startup", "broker_connection_max_retries", "result_extended")),
+    **dict.fromkeys(("task_publish_retry", "task_publish_retry_policy", "task_reject_on_worker_lost")),
+    **dict.fromkeys(("task_default_exchange", "task_default_routing_key", "task_queue_max_priority")),
+    **dict.fromkeys(("task_send_sent_event", "worker_send_task_events", "worker_redirect_stdouts", "worker_state_db")),
+    **dict.fromkeys(("beat_max_loop_interval", "beat_schedule_filename", "worker_disable_rate_limits")),
+    "accept_content": ("json",),
+    "broker_transport_options": {},
+    "result_backend_transport_options": {},
+    "result_expires": _DAY,
+    "task_default_exchange_type": "direct",
+    "worker_prefetch_multiplier": 4,
+}
+"""The settings that programs may read and set, and that change no outcome once `check` has passed."""
+_DEFAULTS = _FOLLOWED | _FIXED | _IGNORED
+_OLD = {
+    "beat_schedule": "CELERYBEAT_SCHEDULE",
+    "beat_scheduler": "CELERYBEAT_SCHEDULER",
+    "database_url": "CELERY_RESULT_DBURI",
+    "result_expires": "CELERY_TASK_RESULT_EXPIRES",
+    "task_eager_propagates": "CELERY_EAGER_PROPAGATES_EXCEPTIONS",
+    "task_serializer": "CELERY_TASK_SERIALIZER",
+    "task_soft_time_limit": "CELERYD_TASK_SOFT_TIME_LIMIT",
+    "task_time_limit": "CELERYD_TASK_TIME_LIMIT",
+    "worker_direct": "CELERY_WORKER_DIRECT",
+}
+_PREFIXES = ("global_keyprefix", "queue_name_prefix")
+_ABSENT: Any = object()
+
+
+def _old_name(name: str) -> str:
+    group, _, rest = name.upper().partition("_")
+    by_group = {"BROKER": name.upper(), "TASK": f"CELERY_{rest}", "WORKER": f"CELERYD_{rest}"}
+    return _OLD.get(name) or by_group.get(group, f"CELERY_{name.upper()}")
+
+
+_OLD_NAMES = {name: _old_name(name) for name in _DEFAULTS}
+_NEW_NAMES = {old: name for name, old in _OLD_NAMES.items()}
+
+
+def as_seconds(value: Any) -> float | None:
+    """Return a number, its text or a timedelta in seconds. None stays None."""
+    if value is None or value == "":
+        return None
+    return value.total_seconds() if isinstance(value, timedelta) else float(value)
+
+
+def _read(source: Any, key: str) -> Any:
+    if isinstance(source, Mapping):
+        return cast("Mapping[str, Any]", source).get(key, _ABSENT)
+    return getattr(source, key, _ABSENT)
+
+
+class Settings:
+    """The settings of an app, as attributes and as items. Each is looked up when it is read."""
+
+    def __init__(self, first_use: Callable[[], None]) -> None:
+        vars(self).update(changes={}, _source=None, _prefix="", _added=[], _first_use=first_use, _own={})
+
+    if TYPE_CHECKING:
+        changes: dict[str, Any]
+        _source: Any
+        _prefix: str
+        _added: list[Any]
+        _first_use: Callable[[], None] | None
+        _own: dict[str, Any]
+
+    def use(self, source: Any, namespace: str | None) -> None:
+        """Read settings from an object, a mapping, or the name of one. The name is imported at the first use."""
+        vars(self).update(_source=source, _prefix=f"{namespace.rstrip('_')}_" if namespace else self._prefix)
+
+    def add_defaults(self, source: Any) -> None:
+        """Add a mapping, or a function that returns one, for the settings that nothing else has."""
+        self._added.insert(0, source)
+
+    def load(self) -> None:
+        """Import what is named, and tell the app of the first use."""
+        if self._source is None and (module := os.environ.get("CELERY_CONFIG_MODULE")):
+            self.use(module, None)
+        if isinstance(self._source, str):
+            self.use(by_name(self._source), None)
+        if (first_use := self._first_use) is not None:
+            vars(self)["_first_use"] = None
+            first_use()
+
+    @property
+    def is_loaded(self) -> bool:
+        """Whether a setting was read."""
+        return self._first_use is None
+
+    def _name(self, key: str) -> str:
+        """Return a setting's new name."""
+        short = key[len(self._prefix) :].lower()
+        if self._prefix and key.upper().startswith(self._prefix.upper()):
+            return short if short in _DEFAULTS else key
+        return _NEW_NAMES.get(key, key)
+
+    def _given(self, name: str) -> Any:
+        """Return what the program has set."""
+        self.load()
+        if name in {"broker_url", "result_backend"} and (value := os.environ.get(f"CELERY_{name.upper()}")):
+            return value
+        prefixed = self._prefix + name
+        keys = (
+            (prefixed.upper() if self._prefix.isupper() else prefixed) if self._prefix else _OLD_NAMES.get(name, name)
+        )
+        value = self.changes.get(name, _ABSENT)
+        for place, source in enumerate((self._source, *self._added)):
+            if value is not _ABSENT:
+                break
+            if place and callable(source):
+                self._added[place - 1] = source = source()  # noqa: PLW2901 - it is called once
+            value = _read(source, keys)
+            value = _read(source, name) if value is _ABSENT else value
+        return value
+
+    def __getitem__(self, key: str) -> Any:
+        name = self._name(key)
+        value = self._given(name)
+        if value is _ABSENT:
+            value = _DEFAULTS[name]
+            if isinstance(value, dict):  # programs add to the default
+                return self._own.setdefault(name, {})
+        return value
+
+    def __setitem__(self, key: str, value: Any) -> None:
+        self.changes[self._name(key)] = value
+
+    def __delitem__(self, key: str) -> None:
+        self.changes.pop(self._name(key), None)
+
+    def __getattr__(self, key: str) -> Any:
+        try:
+            return self[key] if key[0] != "_" else vars(self)[key]
+        except KeyError:
+            raise AttributeError(f"leveret.celery has no setting {key!r}") from None
+
+    __setattr__ = __setitem__
+    __delattr__ = __delitem__
+
+    def __contains__(self, key: str) -> bool:
+        return self.get(key, _ABSENT) is not _ABSENT
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(_DEFAULTS | self.changes)
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """Return a setting, or the default if there is none of this name."""
+        try:
+            return self[key]
+        except KeyError:
+            return default
+
+    def setdefault(self, key: str, default: Any = None) -> Any:
+        """Set a setting if there is none of this name, and return its value."""
+        if key not in self:
+            self[key] = default
+        return self[key]
+
+    def update(self, *others: Any, **values: Any) -> None:
+        """Set several settings, as `dict.update` does."""
+        for key, value in dict[str, Any](*others, **values).items():
+            self[key] = value
+
+    def ignored(self) -> list[str]:
+        """Return the settings that the program has set, and that have no effect."""
+        return [name for name in _IGNORED if self._given(name) is not _ABSENT]
+
+    def check(self) -> None:
+        """Raise Unsupported for a setting that would change an outcome, and that leveret.celery does not follow."""
+        for name, allowed in _FIXED.items():
+            value = self[name]
+            if value not in (None, allowed) and (value or allowed is not None):
+                raise refusal(f"the setting {name}", name.removeprefix("task_") if "_on_" in name[:16] else name)
+        if self.task_default_exchange_type == "fanout":
+            raise refusal("a fanout exchange", "exchange")
+        if self.result_backend and not 0 < (as_seconds(self.result_expires) or 0) <= _DAY.total_seconds():
+            raise refusal(f"result_expires={self.result_expires!r}", "result_expires")
+        for name in ("broker_transport_options", "result_backend_transport_options"):
+            if any(self[name] and self[name].get(key) for key in _PREFIXES):
+                raise refusal(f"the prefix in {name}", remedy="give the application a database or a file of its own")
+        if not self.enable_utc and not self.timezone:
+            raise ImproperlyConfigured("cannot use enable_utc=False without a time zone: set timezone")

@@ -1,0 +1,100 @@
+"""The current app, the current task, and the objects that stand for them."""
+
+from __future__ import annotations
+
+import threading
+import uuid as uuids
+import weakref
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator
+
+__all__ = ["Proxy", "apps", "current_app", "joins_denied", "process", "running", "setting", "this_thread", "uuid"]
+
+T = TypeVar("T")
+
+
+@dataclass
+class _Process:
+    """What holds for the whole process."""
+
+    default_app: Any = None
+    """The current app of threads that have not chosen one."""
+    make_app: Any = None
+    """Makes an app if the program has none."""
+    command: str = ""
+    """`worker` or `beat`, in the processes of `leveret celery`."""
+    pool: str = "prefork"
+    node: str = ""
+    """The worker's name."""
+
+
+process = _Process()
+this_thread = threading.local()
+apps: weakref.WeakSet[Any] = weakref.WeakSet()
+running: ContextVar[Any] = ContextVar("leveret.celery.running", default=None)
+"""The innermost task that is being called."""
+joins_denied: ContextVar[bool] = ContextVar("leveret.celery.joins_denied", default=False)
+"""Whether waiting for a result raises, because it could block the only worker."""
+
+
+def uuid() -> str:
+    """Return a new id for a job."""
+    return str(uuids.uuid4())
+
+
+def current_app() -> Any:
+    """Return the app of this thread, or else the one that was made last."""
+    return getattr(this_thread, "app", None) or process.default_app or process.make_app()
+
+
+@contextmanager
+def setting(variable: ContextVar[T], value: T) -> Generator[None]:
+    """Give a context variable a value inside a `with` block."""
+    token = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(token)
+
+
+class Proxy:
+    """Stands for an object that is found at each use. Patches of its attributes reach that object."""
+
+    __slots__ = ("__weakref__", "_find")
+
+    def __init__(self, find: Callable[[], Any]) -> None:
+        object.__setattr__(self, "_find", find)
+
+    def __getattribute__(self, name: str) -> Any:
+        find = object.__getattribute__(self, "_find")
+        return find if name == "_get_current_object" else getattr(find(), name)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        setattr(self._get_current_object(), name, value)
+
+    def __delattr__(self, name: str) -> None:
+        delattr(self._get_current_object(), name)
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Call the object."""
+        return self._get_current_object()(*args, **kwargs)
+
+    def __bool__(self) -> bool:
+        return bool(self._get_current_object())
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self._get_current_object() == other)
+
+    def __hash__(self) -> int:
+        return hash(self._get_current_object())
+
+    def __dir__(self) -> list[str]:
+        return dir(self._get_current_object())
+
+    def __repr__(self) -> str:
+        return repr(self._get_current_object())

@@ -1,0 +1,119 @@
+"""`app.control`: revoke jobs, and ask which workers run. Answers come from the reports that workers store."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from fnmatch import fnmatchcase
+from typing import TYPE_CHECKING, Any
+
+from leveret.celery._refusals import missing, refusal
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    import leveret
+
+__all__ = ["Control", "Inspect"]
+
+_SIGNALS = {"9", "15", "KILL", "TERM"}
+_OF_REPLIES = {"callback", "connection", "limit", "reply", "timeout", "wait"}
+
+
+def _several(given: Any) -> list[Any]:
+    return list(given) if type(given) in {list, set, tuple} else [given]
+
+
+class Inspect:
+    """What workers have reported in the last seconds, by their names. Each method returns None if none runs."""
+
+    def __init__(self, destination: Any = None, timeout: Any = None, app: Any = None, **options: Any) -> None:  # noqa: ARG002 - nothing waits
+        self.app = app
+        self.destination = destination
+        self._pattern = options.get("pattern") or "*"
+
+    def _each(self, answer: Callable[[leveret.WorkerInfo], Any]) -> dict[str, Any] | None:
+        found: dict[str, Any] = {}
+        for worker in self.app.leveret.workers():
+            node = worker.name.rpartition(":")[0]
+            if fnmatchcase(node, self._pattern) and (not self.destination or node in _several(self.destination)):
+                found[worker.name if node in found else node] = answer(worker)
+        return found or None
+
+    def ping(self, destination: Any = None) -> dict[str, Any] | None:
+        """Return `{"ok": "pong"}` for each worker."""
+        self.destination = destination or self.destination
+        return self._each(lambda _: {"ok": "pong"})
+
+    def active(self, safe: object = None) -> dict[str, Any] | None:  # noqa: ARG002 - no arguments are shown
+        """Return the running jobs of each worker: their `id`, `name`, `hostname` and `time_start`."""
+
+        def jobs(worker: leveret.WorkerInfo) -> list[dict[str, Any]]:
+            node = worker.name.rpartition(":")[0]
+            return [
+                {
+                    "id": job.id,
+                    "name": job.task,
+                    "type": job.task,
+                    "hostname": node,
+                    "time_start": job.since.timestamp(),
+                }
+                for job in worker.running
+                if not job.task.startswith("leveret.")
+            ]
+
+        return self._each(jobs)
+
+    def active_queues(self) -> dict[str, Any] | None:
+        """Return the queues of each worker, each as a dict with its `name`."""
+        return self._each(lambda each: [{"name": name} for name in each.queues if not name.startswith("leveret.")])
+
+    def stats(self) -> dict[str, Any] | None:
+        """Return each worker's `pid`, `uptime` and `pool`, and its counts of outcomes."""
+        return self._each(
+            lambda worker: {
+                "pid": worker.pid,
+                "uptime": round((datetime.now(UTC) - worker.started).total_seconds()),
+                "pool": {"max-concurrency": worker.threads},
+                **{name: getattr(worker, name) for name in ("cancelled", "dead", "retried", "succeeded")},
+            }
+        )
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            return missing(self, name)
+
+
+class Control:
+    """Commands for the workers of an app."""
+
+    def __init__(self, app: Any = None) -> None:
+        self.app = app
+
+    def inspect(self, destination: Any = None, timeout: Any = None, **options: Any) -> Inspect:
+        """Return what answers for all workers, or for those that are named."""
+        return Inspect(destination, timeout, **{"app": self.app, **options})
+
+    def ping(self, destination: Any = None, timeout: Any = None, **_options: Any) -> list[dict[str, Any]]:
+        """Return `{name: {"ok": "pong"}}` for each worker."""
+        return [{node: answer} for node, answer in (self.inspect(destination, timeout).ping() or {}).items()]
+
+    def revoke(self, task_id: Any, *, terminate: bool = False, signal: Any = None, **options: Any) -> None:
+        """Keep one job or several from starting. With `terminate`, also end them if they run in a prefork pool."""
+        if signal is not None and str(getattr(signal, "name", signal)).upper().removeprefix("SIG") not in _SIGNALS:
+            raise refusal(f"revoke(signal={signal!r})", remedy="let the task check leveret.current_job().cancelled")
+        for name, value in options.items():
+            if value is not None and name not in _OF_REPLIES:
+                raise refusal(f"revoke({name}=…)", remedy="a revocation holds for all workers; leave the option out")
+        if not self.app.conf.task_always_eager:
+            for each in _several(task_id):
+                self.app.broker.cancel(str(each), terminate=terminate)
+
+    def terminate(self, task_id: Any, **options: Any) -> None:
+        """Do what `revoke` does with `terminate`."""
+        self.revoke(task_id, terminate=True, **options)
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            return missing(self, name)

@@ -1,0 +1,329 @@
+"""`Task`: the class of which each task is an object."""
+
+# ruff: noqa: PLR0913, PLR0917 - the parameters are Celery's
+
+from __future__ import annotations
+
+import inspect
+import random
+from copy import deepcopy
+from functools import partial, wraps
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+from leveret.celery import _running, _sending
+from leveret.celery._refusals import missing, missing_in, refusal
+from leveret.celery._routes import routed
+from leveret.celery._running import Context, requests
+from leveret.celery._state import current_app, joins_denied, running, setting
+from leveret.celery.canvas import Signature
+from leveret.celery.exceptions import Ignore, MaxRetriesExceededError, OperationalError, Retry
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from datetime import datetime
+
+    from leveret.celery.result import AsyncResult, EagerResult
+
+__all__ = ["BaseTask", "Context", "Task", "check_options", "set_up"]
+
+_SENT_WITH = ("expires", "priority", "queue", "routing_key", "exchange", "soft_time_limit", "time_limit")
+"""The attributes of a task that are options of each send."""
+_FIXED: dict[str, Any] = {
+    **dict.fromkeys(("Request", "Strategy", "on_replace", "pydantic", "rate_limit", "retry_on_worker_lost")),
+    **dict.fromkeys(("acks_on_failure", "acks_on_failure_or_timeout", "acks_on_timeout"), True),
+    "serializer": "json",
+}
+"""The options that are refused with any other value. For None, any false value will do."""
+
+
+class _Setting:
+    """An attribute of tasks whose default is a setting of their app, as it is at the moment."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __get__(self, task: Any, owner: Any = None) -> Any:
+        return None if task is None else task.app.conf[self._name]
+
+
+class Task:
+    """A task. `delay` calls `apply_async`; a worker calls the object, which calls `run`. All can be overridden."""
+
+    name: Any = None
+    typing = True
+    """Whether `apply_async` checks the number and the names of the arguments."""
+    max_retries: int | None = 3
+    default_retry_delay: Any = 180
+    throws: tuple[type[BaseException], ...] = ()
+    """The exceptions that are logged as expected ones."""
+    expires: Any = None
+    priority: Any = None
+    leveret: Any = None
+    """Settings of Leveret's own for this task, such as `{"limit": leveret.at_most(2)}`."""
+    is_bound = False
+    """Whether it was declared with `bind=True`."""
+    acks_late: Any = _Setting("task_acks_late")
+    ignore_result: Any = _Setting("task_ignore_result")
+    soft_time_limit: Any = _Setting("task_soft_time_limit")
+    store_eager_result: Any = _Setting("task_store_eager_result")
+    time_limit: Any = _Setting("task_time_limit")
+    track_started: Any = _Setting("task_track_started")
+    MaxRetriesExceededError = MaxRetriesExceededError
+    OperationalError = OperationalError
+    _app: Any = None
+    _parameters: inspect.Signature | None = None
+
+    @property
+    def app(self) -> Any:
+        """The task's app."""
+        return self._app or current_app()
+
+    @app.setter
+    def app(self, app: Any) -> None:
+        self._app = app
+
+    @classmethod
+    def on_bound(cls, app: Any) -> None:
+        """Run when a task of this class is added to an app."""
+
+    def run(self, *args: Any, **kwargs: Any) -> Any:
+        """Do the work."""
+        raise NotImplementedError(f"cannot run {self.name}: define the method run")
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Call `run` in this thread."""
+        if _running.entering.get() is self.request:  # an attempt, which has its request already
+            with setting(_running.entering, None):
+                return self.run(*args, **kwargs)
+        request = Context(vars(self.request), args=args, kwargs=kwargs)
+        with setting(requests, (*requests.get(), (self, request))), setting(running, self):
+            return self.run(*args, **kwargs)
+
+    # The request
+
+    @property
+    def request(self) -> Any:
+        """What is known of the job that is running. Outside of a job, `called_directly` is true."""
+        for task, request in reversed(requests.get()):
+            if task is self:
+                return request
+        return vars(self).get("_no_request") or vars(self).setdefault("_no_request", Context())
+
+    def push_request(self, *args: Any, **values: Any) -> None:
+        """Give the task a request until `pop_request`, for tests."""
+        requests.set((*requests.get(), (self, Context(*args, **{**vars(self.request), **values}))))
+
+    def pop_request(self) -> None:
+        """Remove the last request."""
+        stack = requests.get()
+        last = [place for place, (task, _) in enumerate(stack) if task is self][-1:]
+        requests.set(tuple(each for place, each in enumerate(stack) if place not in last))
+
+    # Sending
+
+    def delay(self, /, *args: Any, **kwargs: Any) -> AsyncResult:
+        """Send a job with these arguments."""
+        return self.apply_async(args, kwargs)
+
+    def apply_async(
+        self,
+        args: Any = None,
+        kwargs: Any = None,
+        task_id: Any = None,
+        producer: Any = None,
+        link: Any = None,
+        link_error: Any = None,
+        shadow: Any = None,  # noqa: ARG002 - it only names a job in Celery's logs
+        **options: Any,
+    ) -> AsyncResult:
+        """Send a job. With `task_always_eager`, run it instead."""
+        app = self.app
+        app.finalize(auto=True)
+        if not isinstance(args or (), (list, tuple)) or not hasattr(kwargs or {}, "keys"):
+            raise TypeError(f'cannot send "{self.name}": args must be a list or a tuple, and kwargs a dict')
+        if self.typing and self._parameters is not None:
+            try:
+                self._parameters.bind(*(args or ()), **(kwargs or {}))
+            except TypeError as error:
+                raise TypeError(f'cannot send "{self.name}": {error}') from None
+        own = {name: value for name in _SENT_WITH if (value := _own_option(self, name)) is not None}
+        options = {**own, **{name: value for name, value in options.items() if value is not None}}
+        options |= {"producer": producer} if producer is not None else {}
+        if app.conf.task_always_eager and not _sending.is_catching(task_id):
+            _sending.check_options(self.name, routed(app.conf, self.name, options))
+            args, kwargs = deepcopy((args, kwargs))  # as through a broker, the task cannot change the caller's values
+            with setting(joins_denied, True):  # noqa: FBT003 - the variable's value
+                return self.apply(args, kwargs, task_id=task_id, link=link, link_error=link_error, **options)
+        options.setdefault("ignore_result", self.ignore_result)
+        result: AsyncResult = app.send_task(
+            self.name, args, kwargs, task_id=task_id, link=link, link_error=link_error, **options
+        )
+        return result
+
+    def delay_on_commit(self, /, *args: Any, **kwargs: Any) -> None:
+        """Call `delay` when the transaction of Django's default database commits."""
+        self._on_commit(partial(self.delay, *args, **kwargs))
+
+    def apply_async_on_commit(self, *args: Any, **options: Any) -> None:
+        """Call `apply_async` when the transaction of Django's default database commits."""
+        self._on_commit(partial(self.apply_async, *args, **options))
+
+    @staticmethod
+    def _on_commit(send: Callable[[], object]) -> None:
+        import_module("django.db.transaction").on_commit(send)
+
+    def apply(self, args: Any = None, kwargs: Any = None, **options: Any) -> EagerResult:
+        """Run the task in this thread, with its hooks, signals and retries. With `throw`, raise its exception."""
+        return _running.apply(self, args, kwargs, options)
+
+    def AsyncResult(self, task_id: Any, **options: Any) -> Any:  # noqa: N802 - the name is Celery's
+        """Return the result of a job by its id."""
+        return self.app.AsyncResult(task_id, **options)
+
+    def signature(self, args: Any = None, kwargs: Any = None, options: Any = None, **more: Any) -> Signature:
+        """Return the task with arguments and options, to be sent later."""
+        return Signature(self, args, kwargs, options, **more)
+
+    subtask = signature
+
+    def s(self, /, *args: Any, **kwargs: Any) -> Signature:
+        """Return a signature with these arguments."""
+        return self.signature(args, kwargs)
+
+    def si(self, /, *args: Any, **kwargs: Any) -> Signature:
+        """Return a signature that takes no more arguments, such as the result before it in a chain."""
+        return self.signature(args, kwargs, immutable=True)
+
+    # Retries
+
+    def retry(
+        self,
+        args: Any = None,
+        kwargs: Any = None,
+        exc: BaseException | None = None,
+        throw: bool = True,  # noqa: FBT001, FBT002 - as in Celery
+        eta: datetime | None = None,
+        countdown: float | None = None,
+        max_retries: int | None = None,
+        **options: Any,
+    ) -> Retry:
+        """Have the job run again when this attempt ends, and raise `Retry`. Catching that changes nothing.
+
+        Raises:
+            MaxRetriesExceededError: After the last retry, unless `exc` is given. Then that is raised.
+        """
+        request = self.request
+        if request.called_directly:
+            raise exc or Retry("Task can be retried")
+        args, kwargs = request.args if args is None else args, request.kwargs if kwargs is None else kwargs
+        most = self.max_retries if max_retries is None else max_retries
+        if most is not None and request.retries >= int(most):
+            text = f"Can't retry {self.name}[{request.id}] args:{tuple(args or ())} kwargs:{kwargs}"
+            raise exc or self.MaxRetriesExceededError(text, task_args=args, task_kwargs=kwargs)
+        if eta is None and countdown is None:
+            countdown = self.default_retry_delay
+        retry = Retry(exc=exc, when=eta or countdown)
+        asked, following = _running.asked.get(), (args, kwargs)
+        if asked is not None:
+            times = {"countdown": countdown, "eta": eta}
+            asked.append((retry, following if request.is_eager else self._next_job(args, kwargs, times, options)))
+        if throw:
+            raise retry
+        return retry
+
+    def _next_job(self, args: Any, kwargs: Any, times: dict[str, Any], given: dict[str, Any]) -> Any:
+        """Prepare the next attempt by `apply_async`, as in Celery. A job keeps its queue, headers and limits."""
+        request = self.request
+        kept = {"queue": request.delivery_info["routing_key"], "priority": request.delivery_info["priority"]}
+        kept |= {name: request.get(name) for name in ("headers", "ignore_result", "soft_time_limit", "time_limit")}
+        for name, value in given.items():
+            if value is not None and value != kept.get(name):
+                raise refusal(f"retry({name}=…)", remedy="a job keeps its options; send a new job, and return")
+        options = {**kept, **times, "task_id": request.id, "retries": request.retries + 1}
+        return _sending.caught(request.id, partial(self.apply_async, args, dict(kwargs or {}), **options))
+
+    # Hooks
+
+    def before_start(self, task_id: str, args: Any, kwargs: Any) -> None:
+        """Run before each attempt."""
+
+    def on_success(self, retval: Any, task_id: str, args: Any, kwargs: Any) -> None:
+        """Run after the task has returned, before its result is stored."""
+
+    def on_retry(self, exc: Any, task_id: str, args: Any, kwargs: Any, einfo: Any) -> None:
+        """Run after an attempt that has asked for another."""
+
+    def on_failure(self, exc: Any, task_id: str, args: Any, kwargs: Any, einfo: Any) -> None:
+        """Run after an exception or a hard time limit."""
+
+    def after_return(self, status: str, retval: Any, task_id: str, args: Any, kwargs: Any, einfo: Any) -> None:
+        """Run after `on_success` and `on_failure`."""
+
+    def update_state(self, *_args: Any, **_kwargs: Any) -> None:
+        """Raise Unsupported."""
+        raise refusal("Task.update_state", "update_state")
+
+    def __repr__(self) -> str:
+        return f"<@task: {self.name}>"
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            return missing(self, name)
+
+
+BaseTask = Task
+
+
+def _own_option(task: Task, name: str) -> Any:
+    """Return an option that the task itself has. Those of the settings apply in the worker."""
+    is_own = name in vars(task) or getattr(type(task), name, None) is not None
+    return getattr(task, name) if is_own else None
+
+
+def check_options(name: str, option: Callable[[str], Any]) -> None:
+    """Raise Unsupported for an option of a task that would change an outcome, and that is not followed."""
+    for key, allowed in _FIXED.items():
+        value = option(key)
+        if value not in (None, allowed) and (value or allowed is not None):
+            raise refusal(f'{key} of the task "{name}"', key)
+    if option("backend") is not None:
+        raise refusal(f'the backend of the task "{name}"', remedy="all tasks of an app share one store")
+
+
+def set_up(task: Task, app: Any) -> None:
+    """Make an object a task of an app. Raises Unsupported for its options."""
+    check_options(task.name, lambda key: inspect.getattr_static(task, key, None))
+    if inspect.iscoroutinefunction(task.run):
+        raise refusal(f'the async function "{task.name}"', remedy="declare it with @app.leveret.task")
+    task.app = app
+    vars(task)["_parameters"] = inspect.signature(task.run, follow_wrapped=False)
+    if getattr(task, "autoretry_for", None) and "_orig_run" not in vars(task):
+        vars(task).update(_orig_run=task.run, run=_retrying(task))
+    task.on_bound(app)
+
+
+def _retrying(task: Any) -> Callable[..., Any]:
+    """Return a `run` that calls `retry` after the exceptions of `autoretry_for`."""
+
+    @wraps(task.run)
+    def run(*args: Any, **kwargs: Any) -> Any:
+        try:
+            return task._orig_run(*args, **kwargs)  # noqa: SLF001 - tests patch it under this name
+        except (Ignore, Retry, *getattr(task, "dont_autoretry_for", ())):
+            raise
+        except tuple(task.autoretry_for) as error:
+            options = dict(getattr(task, "retry_kwargs", {}))
+            if factor := float(getattr(task, "retry_backoff", 0) or 0):
+                doubled = int(max(1, factor)) << min(task.request.retries, 64)
+                longest = min(doubled, int(getattr(task, "retry_backoff_max", 600)))
+                jitter = getattr(task, "retry_jitter", True)
+                options["countdown"] = random.randint(0, longest) if jitter else longest  # noqa: S311 - no secret
+            raise task.retry(exc=error, **options)  # noqa: B904 - `retry` raises, with this error as its context
+
+    return run
+
+
+if not TYPE_CHECKING:  # otherwise type checkers would accept every name
+    __getattr__ = missing_in(__name__)

@@ -1,0 +1,405 @@
+"""The results of jobs and of groups, in Celery's words."""
+
+from __future__ import annotations
+
+import json
+import time
+from typing import TYPE_CHECKING, Any
+
+import leveret
+from leveret.celery import exceptions, states
+from leveret.celery._failures import End, end_of, end_of_value
+from leveret.celery._refusals import missing, missing_in, refusal
+from leveret.celery._state import current_app, joins_denied, setting
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+    from contextlib import AbstractContextManager
+
+__all__ = ["AsyncResult", "EagerResult", "GroupResult", "ResultBase", "ResultSet", "allow_join_result"]
+
+TOLD = "leveret.celery "
+"""The start of a progress text with which a job that has not finished says its state."""
+_FINISHED = {"succeeded", "dead", "expired", "cancelled"}
+
+
+def allow_join_result() -> AbstractContextManager[None]:
+    """Let a task wait for results inside a `with` block."""
+    return setting(joins_denied, False)  # noqa: FBT003 - the variable's value
+
+
+def _check_join(*, denied: bool) -> None:
+    if denied and joins_denied.get():
+        raise RuntimeError(
+            "Never call result.get() within a task! It may wait for a job that no free worker can run; use a chain, "
+            "or pass disable_sync_subtasks=False"
+        )
+
+
+def _left(deadline: float | None) -> float | None:
+    return None if deadline is None else max(deadline - time.monotonic(), 0.001)
+
+
+class ResultBase:
+    """What results of jobs and of groups have in common."""
+
+    id: Any
+    parent: Any = None
+    """The result of what comes before it in a chain."""
+
+    def __init__(self, app: Any) -> None:
+        self.app = app or current_app()
+
+    def as_tuple(self) -> tuple[Any, ...]:
+        """Return the ids as nested tuples, for `result_from_tuple`. A task that returns a result returns these."""
+        return (self.id, self.parent and self.parent.as_tuple()), None
+
+    def __bool__(self) -> bool:
+        return True
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            of_record = name in {"args", "kwargs", "name", "queue", "retries", "worker"}
+            return missing(self, name, "result_extended" if of_record else "")
+
+
+class AsyncResult(ResultBase):
+    """The state and the result of a job, by its id. A job that the broker does not know is PENDING."""
+
+    TimeoutError = exceptions.TimeoutError
+
+    def __init__(
+        self,
+        id: Any,  # noqa: A002 - as in Celery
+        backend: Any = None,  # noqa: ARG002 - as in Celery
+        task_name: Any = None,  # noqa: ARG002 - as in Celery
+        app: Any = None,
+        parent: Any = None,
+    ) -> None:
+        if id is None:
+            raise ValueError("cannot look up a result: its id is None")
+        super().__init__(app)
+        self.id = id
+        self.parent = parent
+        self.ignored = False
+        """Whether the job was sent with `ignore_result`."""
+        self.sent: leveret.Job[Any] | None = None
+        """The job as Leveret's `send` returned it. On RabbitMQ without a store, only this one gets the result."""
+        self._end: End | None = None
+
+    @property
+    def task_id(self) -> Any:
+        """The same as `id`."""
+        return self.id
+
+    def _job(self) -> leveret.Job[Any] | None:
+        """Return Leveret's job. None if the result cannot come from the broker."""
+        self._end = self._end or self.app.eager_results.find(self.id)
+        if self._end is not None or (self.sent is None and self.app.conf.task_always_eager):
+            return None
+        if not self.app.broker.keeps_results:
+            raise NotImplementedError(
+                f"cannot get the result of job {self.id}: no result backend is configured; set result_backend to the "
+                "broker's URL"
+            )
+        if self.ignored and not self.app.conf.task_store_errors_even_if_ignored:
+            return None
+        job: leveret.Job[Any] = self.sent or self.app.leveret.job(str(self.id))
+        return job
+
+    def _wait(self, job: leveret.Job[Any], timeout: float | None) -> End:
+        try:
+            end = end_of(job.result(timeout), None)
+        except leveret.JobFailed as failure:
+            end = end_of(None, failure)
+        except leveret.ResultTimeout as error:
+            raise exceptions.TimeoutError(str(error)) from None
+        if end.state in states.READY_STATES:
+            self._end = end
+        return end
+
+    def _now(self) -> End:
+        """Return the state, without waiting."""
+        job = self._job()
+        if job is None:
+            return self._end or End(states.PENDING)
+        state = job.state()
+        if state in _FINISHED:
+            end = _off_the_loop(lambda: self._wait(job, 0))
+            return End(states.PENDING) if end.state == states.IGNORED else end
+        progress = None if state == "unknown" else job.progress()
+        if progress is not None and progress.text.startswith(TOLD):
+            return end_of_value(json.loads(progress.text.removeprefix(TOLD)))
+        return End(states.PENDING)
+
+    def get(
+        self,
+        timeout: float | None = None,
+        propagate: bool = True,  # noqa: FBT001, FBT002 - as in Celery
+        interval: float = 0.5,  # noqa: ARG002 - as in Celery
+        *,
+        disable_sync_subtasks: bool = True,
+        callback: Callable[[Any, Any], object] | None = None,
+        **options: Any,
+    ) -> Any:
+        """Wait for the job, and return its result. With `propagate`, raise its exception."""
+        _check_options(options)
+        if self.ignored:
+            return None
+        _check_join(denied=disable_sync_subtasks)
+        end = self._ended(timeout or None)
+        if propagate and end.state in states.PROPAGATE_STATES:
+            if isinstance(end.value, exceptions.ChordError) and options.get("follow_parents", True):
+                self._raise_of_parents()
+            raise end.value
+        if callback is not None:
+            callback(self.id, end.value)
+        return end.value
+
+    wait = get
+
+    def _ended(self, timeout: float | None) -> End:
+        job = self._job()
+        end = self._end if job is None else _off_the_loop(lambda: self._wait(job, timeout))
+        if end is None or (end.state not in states.READY_STATES and job is not None):
+            why = "no eager call has stored it" if end is None else "its task has raised Ignore or Retry"
+            raise exceptions.TimeoutError(f"job {self.id} will have no result: {why}")
+        return end
+
+    def _raise_of_parents(self) -> None:
+        """Raise the exception that has made a chord fail."""
+        parent = self.parent
+        while parent is not None:
+            parent.maybe_throw()
+            parent = parent.parent
+
+    def maybe_throw(self) -> Any:
+        """Raise the job's exception if it has failed. Otherwise return `result`."""
+        end = self._now()
+        if end.state in states.PROPAGATE_STATES:
+            raise end.value
+        return end.value
+
+    @property
+    def state(self) -> str:
+        """PENDING, STARTED, RETRY, SUCCESS, FAILURE or REVOKED."""
+        return self._now().state
+
+    @property
+    def status(self) -> str:
+        """The same as `state`."""
+        return self.state
+
+    @property
+    def result(self) -> Any:
+        """What the task has returned or raised. None before."""
+        return self._now().value
+
+    @property
+    def info(self) -> Any:
+        """The same as `result`."""
+        return self.result
+
+    @property
+    def traceback(self) -> str | None:
+        """The traceback of a failed job, as text."""
+        return self._now().traceback
+
+    def ready(self) -> bool:
+        """Tell whether the job has finished."""
+        return self.state in states.READY_STATES
+
+    def successful(self) -> bool:
+        """Tell whether the job has succeeded."""
+        return self.state == states.SUCCESS
+
+    def failed(self) -> bool:
+        """Tell whether the job has failed."""
+        return self.state == states.FAILURE
+
+    def revoke(self, **options: Any) -> None:
+        """Do what `app.control.revoke` does."""
+        self.app.control.revoke(self.id, **options)
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self.id == (other.id if isinstance(other, AsyncResult) else other))
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+    def __str__(self) -> str:
+        return str(self.id)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}: {self.id}>"
+
+
+def _check_options(options: dict[str, Any]) -> None:
+    for name, value in options.items():
+        if value is not None and name not in {"follow_parents", "no_ack"}:
+            raise refusal(f"get({name}=…)", "update_state")
+
+
+def _off_the_loop(call: Callable[[], End]) -> End:
+    """Call a function that waits. Leveret refuses to block an event loop, but Celery's callers may rely on it."""
+    import asyncio
+    from concurrent.futures import ThreadPoolExecutor
+
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        pass
+    else:
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(call).result()
+    return call()
+
+
+class EagerResult(AsyncResult):
+    """The result of a task that was run in this process."""
+
+    def __init__(self, id: Any, ret_value: Any, state: str, traceback: str | None = None, name: Any = None) -> None:  # noqa: A002 - as in Celery
+        super().__init__(id)
+        self.name = name
+        self._end = End(state, ret_value, traceback)
+
+    def _job(self) -> None:
+        return None
+
+    def ready(self) -> bool:
+        """Return True."""
+        return True
+
+    def revoke(self, **_options: Any) -> None:
+        """Set the state to REVOKED."""
+        self._end = End(states.REVOKED, exceptions.TaskRevokedError("revoked"))
+
+    def forget(self) -> None:
+        """Do nothing, because no broker has the result."""
+
+
+class EagerResults:
+    """The results of eager calls with `task_store_eager_result`. Only this process has them, for a day."""
+
+    def __init__(self) -> None:
+        self._ends: dict[str, tuple[float, End]] = {}
+
+    def keep(self, job: str, end: End) -> None:
+        """Keep an end, and drop the old ones."""
+        now = time.monotonic()
+        self._ends.pop(job, None)
+        self._ends[job] = now + 86_400, end
+        if len(self._ends) % 1000 == 0:
+            for old in [key for key, (until, _) in list(self._ends.items()) if until < now]:
+                self._ends.pop(old, None)
+
+    def find(self, job: str) -> End | None:
+        """Return a job's end, if it was kept."""
+        return self._ends.get(str(job), (0, None))[1]
+
+
+class ResultSet(ResultBase):
+    """Several results, in order."""
+
+    def __init__(self, results: Iterable[Any] | None, app: Any = None) -> None:
+        super().__init__(app)
+        self.results = list(results or ())
+
+    def add(self, result: Any) -> None:
+        """Add a result that is not there yet."""
+        if result not in self.results:
+            self.results.append(result)
+
+    def get(
+        self,
+        timeout: float | None = None,
+        propagate: bool = True,  # noqa: FBT001, FBT002 - as in Celery
+        interval: float = 0.5,  # noqa: ARG002 - as in Celery
+        **options: Any,
+    ) -> list[Any]:
+        """Wait for all jobs, and return their results. With `propagate`, raise the first exception."""
+        deadline = time.monotonic() + timeout if timeout else None
+        return [each.get(_left(deadline), propagate, **options) for each in self.results]
+
+    join = join_native = get
+
+    def maybe_throw(self) -> None:
+        """Raise the exception of the first job that has failed, if any."""
+        for each in self.results:
+            each.maybe_throw()
+
+    def ready(self) -> bool:
+        """Tell whether all jobs have finished."""
+        return all(each.ready() for each in self.results)
+
+    def waiting(self) -> bool:
+        """Tell whether a job has not finished."""
+        return not self.ready()
+
+    def successful(self) -> bool:
+        """Tell whether all jobs have succeeded."""
+        return all(each.successful() for each in self.results)
+
+    def failed(self) -> bool:
+        """Tell whether a job has failed."""
+        return any(each.failed() for each in self.results)
+
+    def completed_count(self) -> int:
+        """Return how many jobs have succeeded."""
+        return sum(each.successful() for each in self.results)
+
+    def revoke(self, **options: Any) -> None:
+        """Revoke all jobs."""
+        for each in self.results:
+            each.revoke(**options)
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self.results)
+
+    def __getitem__(self, index: int) -> Any:
+        return self.results[index]
+
+    def __len__(self) -> int:
+        return len(self.results)
+
+
+class GroupResult(ResultSet):
+    """The results of a group. Its id finds nothing in other programs: keep the ids of its jobs, or `as_tuple()`."""
+
+    def __init__(self, id: Any = None, results: Any = None, parent: Any = None, app: Any = None) -> None:  # noqa: A002 - as in Celery
+        super().__init__(results, app)
+        self.id = id
+        self.parent = parent
+
+    @property
+    def children(self) -> list[Any]:
+        """The same as `results`."""
+        return self.results
+
+    @classmethod
+    def restore(cls, *_args: Any, **_kwargs: Any) -> None:
+        """Raise Unsupported."""
+        raise refusal("GroupResult.restore", remedy="keep result.as_tuple(), and call result_from_tuple")
+
+    save = restore
+
+    def as_tuple(self) -> tuple[Any, ...]:
+        """Return the ids of the group and its jobs."""
+        return super().as_tuple()[0], [each.as_tuple() for each in self.results]
+
+    def __repr__(self) -> str:
+        return f"<GroupResult: {self.id} [{', '.join(each.id for each in self.results)}]>"
+
+
+def result_from_tuple(r: Any, app: Any = None) -> Any:
+    """Return the result of which `as_tuple` gave these ids."""
+    (own, before), members = r
+    parent = before and result_from_tuple(before, app)
+    if members is None:
+        return AsyncResult(own, app=app, parent=parent)
+    return GroupResult(own, [result_from_tuple(each, app) for each in members], parent, app)
+
+
+if not TYPE_CHECKING:  # otherwise type checkers would accept every name
+    __getattr__ = missing_in(__name__)

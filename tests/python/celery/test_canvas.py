@@ -1,0 +1,187 @@
+"""Signatures, chains, groups, chords and callbacks."""
+
+from __future__ import annotations
+
+import json
+from contextvars import ContextVar
+from types import SimpleNamespace
+
+import leveret
+import pytest
+from leveret.celery import Task, chain, chord, group, signature
+from leveret.celery.exceptions import ChordError, Ignore, TaskRevokedError
+from leveret.celery.result import result_from_tuple
+
+
+@pytest.fixture
+def t(app):
+    """Some tasks, and `calls`, in which `note` and the error callbacks write."""
+    calls = []
+
+    def fail(*args):
+        raise KeyError(*args)
+
+    def ignore():
+        raise Ignore
+
+    functions = {
+        "add": lambda x, y: x + y,
+        "same": lambda x=None: x,
+        "total": lambda numbers: sum(numbers),  # noqa: PLW0108
+        "note": lambda value: calls.append(value),  # noqa: PLW0108
+        "details": lambda request, error, traceback: calls.append((request.id, type(error), "in fail" in traceback)),
+        "fail": fail,
+        "ignore": ignore,
+    }
+    return SimpleNamespace(calls=calls, **{name: app.task(name=name)(each) for name, each in functions.items()})
+
+
+@pytest.fixture
+def run(start):
+    engines = []
+
+    def call(flow, *args, **options):
+        engines.extend([] if engines else [start()])
+        result = flow.apply_async(args, **options)
+        engines[0].advance(3600)
+        return result
+
+    return call
+
+
+FLOWS = [
+    (lambda t: t.add.s(1, 2) | t.add.s(10) | t.add.s(100), 113),
+    (lambda t: chain(t.add.s(1, 2), t.add.si(5, 5), chain([t.add.s(1), t.add.s(1)])), 12),
+    (lambda t: group(t.add.s(n, n) for n in range(3)), [0, 2, 4]),
+    (lambda t: group(t.same.s(1), group(t.same.s(2), t.same.s(3))), [1, 2, 3]),
+    (lambda t: group(t.same.s(1), t.same.s(1) | group(t.add.s(2), t.add.s(3))), [1, [3, 4]]),
+    (lambda t: chord([t.add.s(n, n) for n in range(20)], t.total.s()), 380),
+    (lambda t: chord([], t.same.s()), []),
+    (lambda t: group(t.add.s(1, 1)) | t.same.s(), [2]),
+    (lambda t: t.add.s(1, 1) | group(t.add.s(1)) | t.same.s(), 3),
+    (lambda t: t.same.s(1) | group(t.add.s(1), t.add.s(2) | t.add.s(3)) | t.total.s() | t.add.s(1), 9),
+    (lambda t: group(t.same.s(1), t.same.s(2)) | group(t.same.s(), t.total.s()), [[1, 2], 3]),
+    (lambda t: chord([chord([t.same.s(1), t.same.s(2)], t.total.s()), t.same.s(4)], t.total.s()), 7),
+    (lambda t: chain(t.add.s(1), t.add.s(2)).clone((10,)), 13),
+    (lambda t: chord([t.add.s(1), t.add.si(2, 2)], t.total.s()).clone((10,)), 15),
+]
+
+
+@pytest.mark.parametrize("eager", [False, True])
+def test_flows_give_celerys_results_also_after_a_way_through_json(app, t, run, eager):
+    app.conf.task_always_eager = eager
+    for make, expected in FLOWS:
+        assert run(make(t)).get() == expected
+        assert run(signature(json.loads(json.dumps(make(t))))).get() == expected
+
+
+def test_a_signature_is_changed_only_by_set_and_freeze(t, run):
+    first = t.add.s(1).set(countdown=1)
+    second = first.clone((2,), queue="celery")
+    assert (first.args, first.options, second.args, second()) == ((1,), {"countdown": 1}, (2, 1), 3)
+    flow = second | chord([first, first], t.total.s())
+    assert run(flow).id != run(flow).id
+    frozen = flow.freeze()
+    sent = run(flow)
+    assert (frozen.get(), frozen.parent.get(), frozen.parent.parent.get()) == (8, [4, 4], 3)
+    assert result_from_tuple(sent.as_tuple()).parent.results == frozen.parent.results
+
+
+def test_a_group_is_sent_directly_and_a_chain_is_one_job_in_the_queue_of_its_first_task(t, start):
+    engine = start("celery", "first")
+    result = group(t.same.s(1), t.same.s(2))()
+    assert ([job.task for job in engine.sent()], result.ready()) == (["same", "same"], False)
+    (t.same.s(1).set(queue="first") | t.same.s())()
+    assert [(job.task, job.queue) for job in engine.sent()[2:]] == [("leveret.celery.walk", "first")]
+    engine.run_until_idle()
+    assert (result.join(), result.completed_count()) == ([1, 2], 2)
+
+
+def test_each_job_is_prepared_once_by_its_own_apply_async_the_first_ones_in_the_sender(app, run, heard):
+    user, prepared, told = ContextVar("user", default="nobody"), [], heard("after_task_publish")
+
+    class WithUser(Task):
+        def apply_async(self, args=None, kwargs=None, **options):
+            prepared.append(user.get())
+            return super().apply_async(args, kwargs, headers={"user": user.get()}, **options)
+
+    who = app.task(base=WithUser, bind=True)(lambda self, *before: [*before, self.request.user])
+    run(who.s())
+    token = user.set("ann")
+    result = run(group(who.s(), who.s() | who.si()) | who.s())
+    user.reset(token)
+    assert result.get() == [[["ann"], ["nobody"]], "nobody"]
+    assert (prepared[1:], len(told)) == (["ann", "ann", "nobody", "nobody"], 5)
+
+
+def test_jobs_of_a_chain_know_their_parent_and_their_root(app, run):
+    ids = app.task(bind=True)(lambda self: (self.request.root_id, self.request.parent_id))
+    last = run(ids.si() | ids.si() | ids.si())
+    root = last.parent.parent.id
+    assert (last.parent.parent.get(), last.get()) == ((root, None), (root, last.parent.id))
+
+
+def test_a_failure_ends_a_chain_and_reaches_those_who_have_only_the_last_id(app, t, run):
+    result = run((t.same.s(7) | t.fail.s() | t.note.s()).on_error(t.details.s()).on_error(t.note.s()))
+    with pytest.raises(KeyError, match="7"):
+        app.AsyncResult(result.id).get()
+    assert t.calls == [(result.parent.id, KeyError, True), result.parent.id]
+
+
+def test_a_chord_with_a_failed_part_waits_for_the_others_and_calls_back_once(app, t, run):
+    header = [t.fail.s(1), t.same.s() | t.fail.s(), t.note.s("slow").set(countdown=60)]
+    result = run(chord(header, t.note.s()), link_error=[t.details.s(), t.note.s()])
+    assert t.calls == ["slow", (result.id, ChordError, True), result.id]
+    assert (result.state, type(app.AsyncResult(result.id).result)) == ("FAILURE", ChordError)
+    with pytest.raises(KeyError):
+        result.get()
+
+
+@pytest.mark.parametrize("eager", [False, True])
+def test_links_get_the_result_and_error_callbacks_the_id(app, t, run, eager):
+    app.conf.task_always_eager = eager
+    good = run(t.add, 1, 2, link=t.add.s(10) | t.note.s(), link_error=t.note.s())
+    bad = run(t.fail, link=t.note.s(), link_error=[t.note.s(), t.details.s()])
+    assert (good.get(), t.calls) == (3, [13, (bad.id, KeyError, True), bad.id])
+
+
+def test_a_result_is_passed_on_also_if_results_are_ignored(app, t, run):
+    app.conf.task_ignore_result = True
+    anything = app.task(lambda: object())  # noqa: PLW0108
+    result = run(anything.s() | chord([t.same.si(1), t.same.si(2) | t.same.s()], t.note.s()))
+    assert (t.calls, result.ignored, result.get()) == ([[1, 2]], True, None)
+
+
+def test_a_chain_waits_for_retries_and_ends_at_ignore(app, t, run):
+    flaky = app.task(bind=True)(lambda self: self.request.retries or self.retry())
+    assert run(flaky.s() | t.add.s(1)).get() == 2
+    assert (run(t.ignore.s() | t.note.s()).state, t.calls) == ("PENDING", [])
+
+
+@pytest.mark.parametrize(("which", "after"), [(0, 0), (0, 1), (1, 1)])
+def test_a_job_of_a_chain_can_be_revoked_before_it_is_sent(t, start, which, after):
+    engine = start()
+    result = (t.same.s(1).set(countdown=60) | t.same.s() | t.note.s())()
+    if after:
+        engine.advance(after)
+    [result.parent.parent, result.parent][which].revoke()
+    engine.advance(3600)
+    with pytest.raises(TaskRevokedError):
+        result.get()
+    assert t.calls == []
+
+
+def test_a_job_that_cannot_be_sent_fails_its_chain(t, run):
+    result = run((t.same.s(1) | t.add.s() | t.note.s()).on_error(t.note.s()))
+    assert (type(result.result), t.calls) == (TypeError, [result.parent.id])
+
+
+def test_mistakes_in_a_flow_are_raised_where_it_is_sent(t, start):
+    engine = start()
+    with pytest.raises(ValueError, match="more than the 1048576"):
+        (t.same.s(1) | t.note.si("x" * (1 << 20)))()
+    with pytest.raises(leveret.Unsupported, match="leveret_priorities"):
+        (t.same.s(1) | t.same.s().set(priority=1))()
+    with pytest.raises(leveret.Unsupported, match="use a chord"):
+        group(t.same.s(1), t.same.s(2)).apply_async(link=t.note.s())
+    assert engine.sent() == []

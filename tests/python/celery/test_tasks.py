@@ -1,0 +1,403 @@
+"""Sending, running, retries, hooks, signals and results. An engine runs the jobs, or the calls are eager."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import uuid
+from datetime import UTC, date, datetime, timedelta
+from unittest.mock import patch
+
+import leveret
+import pytest
+from leveret.celery import Task, signals
+from leveret.celery.exceptions import (
+    EncodeError,
+    Ignore,
+    MaxRetriesExceededError,
+    Reject,
+    Retry,
+    TaskRevokedError,
+    TimeoutError,  # noqa: A004 - the name is Celery's
+)
+from leveret.celery.result import allow_join_result
+
+
+class OutOfStockError(Exception):
+    def __init__(self, item, *, count):
+        super().__init__(item, count)
+
+
+def echo(*args, **kwargs):
+    return args, kwargs
+
+
+def fail(*args):
+    raise KeyError(*args)
+
+
+@pytest.fixture(params=["worker", "eager"])
+def run(request, app, start):
+    """Sends a job, lets it finish with all its retries, and returns its result."""
+
+    def call(task, *args, **options):
+        app.conf.task_always_eager = request.param == "eager"
+        engine = None if app.conf.task_always_eager else start()
+        result = task.apply_async(args, **options)
+        if engine:
+            engine.advance(86_400 / 2)
+        return result
+
+    return call
+
+
+def test_values_keep_their_types_and_annotations_do_not_count(app, run):
+    @app.task
+    def same(value: str) -> int:
+        return value
+
+    result = run(same, (date(2027, 1, 4), {1: 2}))
+    assert (result.get(), result.state, result.successful()) == ((date(2027, 1, 4), {1: 2}), "SUCCESS", True)
+    assert uuid.UUID(result.id).version == 4
+
+
+def test_number_and_names_of_arguments_are_checked_at_the_send(app, start):
+    strict, loose = app.task(name="strict")(lambda x: x), app.task(name="loose", typing=False)(lambda x: x)
+    engine = start()
+    with pytest.raises(TypeError, match='cannot send "strict"'):
+        strict.delay(y=1)
+    result = loose.delay()
+    engine.run_until_idle()
+    assert isinstance(result.result, TypeError)
+
+
+def test_delay_calls_apply_async_which_tests_can_patch(app):
+    task = app.task(echo)
+    for target in (task, Task):
+        with patch.object(target, "apply_async") as sent:
+            task.delay(1, a=2)
+        sent.assert_called_once_with((1,), {"a": 2})
+
+
+def test_a_class_can_add_an_argument_and_remove_it_again_also_in_a_retry(app, run):
+    users = []
+
+    class WithUser(Task):
+        typing = False
+
+        def apply_async(self, args=None, kwargs=None, **options):
+            return super().apply_async(args, {**(kwargs or {}), "user": "ann"}, **options)
+
+        def __call__(self, *args, **kwargs):
+            users.append(kwargs.pop("user", "ann" if self.request.is_eager else None))
+            return super().__call__(*args, **kwargs)
+
+    @app.task(base=WithUser, bind=True)
+    def work(self, run=0):
+        return run or self.retry(kwargs={"run": 5}), self.request.called_directly
+
+    assert (run(work).get(), users) == ((5, False), ["ann", "ann"])
+
+
+def test_the_options_of_a_send_reach_the_job(app, start):
+    @app.task(bind=True, time_limit=60)
+    def facts(self):
+        request = self.request
+        return request.id, request.headers, request.tenant, request.delivery_info["routing_key"], request.timelimit
+
+    engine = start("mail")
+    result = facts.apply_async(queue="mail", countdown=60, headers={"tenant": "a"}, task_id="x", soft_time_limit=30)
+    engine.advance(59)
+    assert (result.state, result.ready(), result.result) == ("PENDING", False, None)
+    with pytest.raises(TimeoutError):
+        result.get(timeout=1)
+    with pytest.raises(ValueError, match='an unfinished job has the id "x"'):
+        facts.apply_async(task_id="x")
+    engine.advance(2)
+    assert app.AsyncResult("x").get() == ("x", {"tenant": "a"}, "a", "mail", [60, 30])
+
+
+def test_an_eta_without_a_zone_is_utc_and_an_expired_job_is_revoked(app, start, heard):
+    task, told = app.task(echo), heard("task_revoked")
+    engine = start()
+    soon = (datetime.now(UTC) + timedelta(hours=1)).replace(tzinfo=None)
+    timely, late = task.apply_async(eta=soon), task.apply_async(eta=soon, expires=soon - timedelta(minutes=1))
+    engine.advance(3000)
+    assert timely.state == "PENDING"
+    engine.advance(1000)
+    assert (timely.state, late.state) == ("SUCCESS", "REVOKED")
+    assert [(each["request"].id, each["expired"]) for _, each in told] == [(late.id, True)]
+
+
+def test_a_revoked_job_does_not_run(app, start):
+    task = app.task(fail)
+    engine = start()
+    result = task.delay()
+    result.revoke()
+    assert engine.run_until_idle().dead == 0
+    with pytest.raises(TaskRevokedError):
+        result.get()
+
+
+def test_routes_choose_the_queue(app, start):
+    app.conf.task_routes = {"mail.*": "mail", "mail.bulk": {"queue": "bulk"}, re.compile(r"img\d"): {"queue": "img"}}
+    app.conf.leveret_priorities = {9: "low"}
+    own = app.task(name="mail.own", queue="own")(echo)
+    engine = start()
+    for name in ("mail.one", "mail.bulk", "img1", "other"):
+        app.send_task(name)
+    own.delay()
+    own.apply_async(queue="given", priority=9)
+    queues = ["mail", "bulk", "img", "celery", "own", "given.priority.low"]
+    assert [job.queue for job in engine.sent()] == queues
+
+
+def test_a_job_knows_its_parent_and_its_root(app, start):
+    seen = []
+
+    @app.task(bind=True)
+    def nest(self, depth):
+        seen.append((self.request.id, self.request.parent_id, self.request.root_id))
+        if depth:
+            self.delay(depth - 1)
+
+    engine = start()
+    root = nest.delay(2).id
+    engine.run_until_idle()
+    assert [each[1:] for each in seen] == [(None, root), (root, root), (seen[1][0], root)]
+
+
+def test_a_failure_is_not_retried_and_get_raises_it_with_its_arguments(app, run):
+    runs = []
+    result = run(app.task(lambda: fail(runs.append(1) or 17, "a")))
+    with pytest.raises(KeyError) as raised:
+        result.get()
+    assert (raised.value.args, runs, result.state, result.failed()) == ((17, "a"), [1], "FAILURE", True)
+    assert isinstance(result.get(propagate=False), KeyError)
+    assert "in fail" in result.traceback
+
+
+def test_an_exception_that_cannot_be_made_again_keeps_its_class_or_its_name(app, start):
+    class LocalError(Exception):
+        pass
+
+    errors = [OutOfStockError("hare", count=2), LocalError("x"), ValueError("y" * 5000), OSError(2, "gone")]
+
+    @app.task
+    def throw(number):
+        raise errors[number]
+
+    engine = start()
+    results = [throw.delay(number) for number in range(4)]
+    engine.run_until_idle()
+    own, local, long, system = (each.result for each in results)
+    assert (type(own), own.args, type(local).__name__, local.args) == (
+        OutOfStockError,
+        ("hare", 2),
+        "LocalError",
+        ("x",),
+    )
+    assert (type(long), str(long)[:800], type(system), system.errno) == (ValueError, "y" * 800, FileNotFoundError, 2)
+
+
+@pytest.mark.parametrize(("exc", "raised"), [(None, MaxRetriesExceededError), (KeyError(1), KeyError)])
+def test_a_task_is_retried_three_times(app, run, exc, raised):
+    counts = []
+
+    @app.task(bind=True)
+    def flaky(self):
+        counts.append(self.request.retries)
+        raise self.retry(exc=exc)
+
+    assert (type(run(flaky).result), counts) == (raised, [0, 1, 2, 3])
+
+
+def test_a_retry_waits_180_seconds_and_has_a_state(app, start):
+    @app.task(bind=True)
+    def flaky(self):
+        return self.request.retries or self.retry(exc=KeyError(1))
+
+    engine = start()
+    result = flaky.delay()
+    engine.advance(170)
+    assert (result.state, result.result.args) == ("RETRY", (1,))
+    engine.advance(10)
+    assert result.get() == 1
+
+
+@pytest.mark.parametrize("throw", [True, False])
+def test_the_call_decides_a_retry_and_not_the_exception(app, run, throw):
+    @app.task(bind=True, max_retries=None)
+    def catching(self):
+        try:
+            if self.request.retries < 5:
+                assert self.retry(countdown=1, throw=throw).when == 1
+        except Exception as error:  # noqa: BLE001
+            assert isinstance(error, Retry)  # noqa: PT017
+        return self.request.retries
+
+    assert run(catching).get() == 5
+
+
+def test_a_retry_cannot_change_the_queue(app, start):
+    task = app.task(bind=True)(lambda self: self.retry(queue="other"))
+    engine = start()
+    result = task.delay()
+    engine.run_until_idle()
+    assert "send a new job" in str(result.result)
+
+
+def test_autoretry_backs_off_and_spares_other_exceptions(app, heard):
+    told, errors = heard("task_retry"), [KeyError(), LookupError(), KeyError(), KeyError(), IndexError()]
+
+    class Patient(Task):
+        autoretry_for, dont_autoretry_for = (LookupError,), (IndexError,)
+        retry_backoff, retry_backoff_max, retry_jitter, retry_kwargs = 3, 20, False, {"max_retries": 9}
+
+    @app.task(base=Patient)
+    def flaky():
+        raise errors.pop(0)
+
+    assert isinstance(flaky.apply().result, IndexError)
+    assert [each["reason"].when for _, each in told] == [3, 6, 12, 20]
+
+
+def test_tests_can_call_a_task_with_a_request_of_their_own(app):
+    task = app.task(bind=True)(lambda self: self.retry(exc=KeyError()))
+    with pytest.raises(KeyError):
+        task()
+    task.push_request(called_directly=False, retries=1)
+    with pytest.raises(Retry):
+        task.run()
+    task.pop_request()
+    assert task.request.get("retries") == 0
+
+
+def test_hooks_and_signals_come_in_celerys_order(app, run, heard):
+    told = heard("task_prerun", "task_postrun", "task_success", "task_retry", "task_failure")
+    hooks = ("before_start", "on_success", "on_retry", "on_failure", "after_return")
+    base = type("Told", (Task,), {name: lambda _, *args, name=name: told.append((name, args)) for name in hooks})
+    signals.task_prerun.connect(lambda **_: 1 / 0, weak=False)
+
+    @app.task(base=base, bind=True)
+    def flaky(self, x):
+        return x if self.request.retries else self.retry()
+
+    result = run(flaky, 7)
+    assert [name for name, _ in told] == [
+        *("task_prerun", "before_start", "on_retry", "task_retry", "task_postrun"),
+        *("task_prerun", "before_start", "on_success", "task_success", "after_return", "task_postrun"),
+    ]
+    last = told[-1][1]
+    assert (last["sender"], last["task_id"], last["retval"], last["state"]) == (flaky, result.id, 7, "SUCCESS")
+
+
+def test_a_failure_is_told_once_and_logged_unless_it_is_expected(app, run, heard, caplog):
+    told = heard("task_failure")
+    base = type("Told", (Task,), {"on_failure": lambda _, *args: told.append(("on_failure", args))})
+    result = run(app.task(base=base, throws=(KeyError,))(fail), 17)
+    (_, (error, job, args, _, info)), (_, signalled) = told
+    assert (job, list(args), info.exception, signalled["exception"]) == (result.id, [17], error, error)
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
+
+
+def test_receivers_can_add_headers_and_arguments_but_not_change_celerys_own(app, start, heard):
+    task = app.task(bind=True, typing=False)(lambda self, **kwargs: (self.request.headers, kwargs))
+    told, changes = heard("after_task_publish"), {"tenant": "ann"}
+
+    @signals.before_task_publish.connect(sender=task.name)
+    def add(headers, body, **_):
+        headers.update(changes)
+        body[1]["by"] = headers["id"]
+
+    engine = start()
+    result = task.delay()
+    engine.run_until_idle()
+    assert result.get() == ({"tenant": "ann"}, {"by": result.id})
+    assert [each["headers"]["id"] for _, each in told] == [result.id]
+    changes["eta"] = "2030-01-01"
+    with pytest.raises(leveret.Unsupported, match="give apply_async that option"):
+        task.delay()
+    assert signals.before_task_publish.disconnect(add, sender=task.name)
+    task.delay()
+
+
+def test_ignore_and_reject_end_a_job_without_hooks(app, start, heard):
+    told = heard("task_failure", "task_success")
+
+    @app.task(bind=True, acks_late=True)
+    def end(self, how):
+        if self.request.delivery_info["redelivered"]:
+            raise Reject("second")
+        raise {"ignore": Ignore(), "requeue": Reject(requeue=True), "fail": KeyError()}[how]
+
+    engine = start()
+    ignored, rejected, failed = map(end.delay, ("ignore", "requeue", "fail"))
+    assert engine.advance(3600).dead == 2
+    assert (ignored.state, rejected.state, rejected.result.reason) == ("PENDING", "FAILURE", "second")
+    assert [each["task_id"] for _, each in told] == [failed.id]
+
+
+@pytest.mark.parametrize("settings", [{"task_ignore_result": True}, {"result_backend": None}])
+def test_a_result_that_nobody_keeps_may_be_any_object(app, start, settings):
+    app.conf.update(settings)
+    task = app.task(lambda: object())  # noqa: PLW0108
+    engine = start()
+    result = task.delay()
+    assert engine.run_until_idle().succeeded == 1
+    if app.conf.result_backend:
+        assert (result.get(), result.state) == (None, "PENDING")
+    else:
+        with pytest.raises(NotImplementedError, match="set result_backend"):
+            result.get()
+
+
+def test_a_result_that_cannot_be_stored_is_a_failure(app, start, heard):
+    task, told = app.task(lambda: object()), heard("task_success", "task_failure")  # noqa: PLW0108
+    engine = start()
+    result = task.delay()
+    engine.run_until_idle()
+    assert (type(result.result), [name for name, _ in told]) == (EncodeError, ["task_failure"])
+
+
+def test_a_task_may_not_wait_for_a_result_unless_it_says_so(app, run):
+    inner = app.task(echo)
+
+    @app.task
+    def outer():
+        with pytest.raises(RuntimeError, match="Never call"):
+            inner.apply().get()
+        with allow_join_result():
+            return inner.apply().get(), inner.apply().get(disable_sync_subtasks=False)
+
+    assert run(outer).successful()
+
+
+def test_a_result_can_be_read_in_an_event_loop(app):
+    task = app.task(echo)
+
+    async def view():
+        return app.AsyncResult(result.id).get(timeout=120), app.AsyncResult(result.id).state
+
+    with app.leveret, app.leveret.worker():
+        result = task.delay(1)
+        assert asyncio.run(view()) == (((1,), {}), "SUCCESS")
+
+
+def test_eager_calls_need_no_broker_and_can_raise_and_store(app):
+    app.conf.update(broker_url="redis://nowhere", task_always_eager=True)
+    changing, failing, given = app.task(lambda items: items.pop()), app.task(fail), [1]
+    result = changing.delay(given)
+    assert (result.get(), given, app.AsyncResult(result.id).state) == (1, [1], "PENDING")
+    app.conf.update(task_store_eager_result=True, task_eager_propagates=True)
+    assert app.AsyncResult(changing.delay(given).id).get() == 1
+    with pytest.raises(KeyError):
+        failing.delay()
+    assert failing.apply(throw=False).failed()
+
+
+def test_leverets_own_settings_apply(app, start):
+    task = app.task(leveret={"idempotency_key": "order", "limit": leveret.at_most(1, key="order")})(lambda order: order)
+    engine = start()
+    first, second = task.delay(1), task.delay(order=1)
+    assert (engine.run_until_idle().succeeded, second.id, second.get()) == (1, first.id, 1)

@@ -1,0 +1,272 @@
+"""`leveret celery` with real processes."""
+
+from __future__ import annotations
+
+import json
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import pytest
+from support.django_site import Site
+from support.processes import LEVERET, PATIENCE, leveret, until
+
+SHOP = """
+import os, time
+from leveret.celery import Celery, Task, signals
+from leveret.celery.exceptions import *
+from leveret.celery.utils.log import get_task_logger
+
+app = Celery("shop", broker=URL, backend=BACKEND)
+app.conf.beat_schedule = {"often": {"task": "shop.note", "schedule": 0.5, "args": ["beat"]}}
+
+def write(*words):
+    with open("notes", "a") as file:
+        print(*words, file=file)
+
+def notes():
+    return open("notes").read().splitlines() if os.path.exists("notes") else []
+
+def until(true):
+    while not true():
+        time.sleep(0.01)
+
+class Told(Task):
+    def on_failure(self, exc, *_):
+        write("on_failure", type(exc).__name__)
+
+for name in ("worker_process_init", "worker_process_shutdown", "after_setup_logger", "after_setup_task_logger"):
+    getattr(signals, name).connect(lambda signal, **_: write(signal.name), weak=False)
+
+@signals.task_failure.connect
+def failed(exception, **_):
+    write("task_failure", type(exception).__name__)
+
+@signals.task_revoked.connect
+def revoked(terminated, **_):
+    write("task_revoked", terminated)
+
+@app.task(bind=True)
+def note(self, text):
+    get_task_logger(__name__).warning("noting %s", text)
+    write(text)
+    return self.request.hostname
+
+@app.task(queue="mail")
+def mail(): pass
+
+def crash(text):
+    write(text)
+    os._exit(1)
+
+early, late = app.task(name="early", base=Told)(crash), app.task(name="late", acks_late=True)(crash)
+
+@app.task(base=Told, track_started=True, acks_late=True)
+def wait(text, seconds=1000):
+    write(text)
+    try:
+        time.sleep(seconds)
+    except SoftTimeLimitExceeded:
+        return "soft"
+    except Exception:
+        return "caught"
+    return "slept"
+
+@app.task
+def wait_for(text):
+    write("waiting")
+    until(lambda: text in notes())
+    write("finished")
+"""
+
+
+class Shop:
+    def __init__(self, folder, url=None, backend=None):
+        self.folder = folder
+        if url:
+            (folder / "shop.py").write_text(f"URL, BACKEND = {url!r}, {backend or url!r}\n{SHOP}")
+
+    def text(self, name):
+        file = self.folder / name
+        return file.read_text() if file.exists() else ""
+
+    def run(self, program):
+        words = [sys.executable, "-c", f"from shop import *\n{program}"]
+        ran = subprocess.run(words, cwd=self.folder, capture_output=True, text=True, timeout=PATIENCE, check=False)
+        assert ran.returncode == 0, ran.stderr + self.text("log")
+
+    @contextmanager
+    def command(self, words):
+        with (self.folder / "log").open("a") as log:
+            process = subprocess.Popen([LEVERET, "celery", "-A", "shop", *words.split()], cwd=self.folder, stderr=log)
+        try:
+            yield process
+            if not self.text("log").count("stopping"):
+                process.send_signal(signal.SIGTERM)
+            assert process.wait(PATIENCE) == 0, self.text("log")
+        finally:
+            process.kill()
+            process.wait()
+
+
+@pytest.fixture
+def shop(tmp_path):
+    return Shop(tmp_path, f"sqlite:///{tmp_path}/jobs.db")
+
+
+@pytest.mark.long("starts a worker's process six times")
+def test_crashes_limits_and_revocations_end_jobs_as_in_celery(shop):
+    with shop.command("worker -c 1"):
+        shop.run("""
+assert type(early.delay("early").get(propagate=False)) is WorkerLostError
+assert type(late.delay("late").get(propagate=False)) is WorkerLostError
+assert wait.apply_async(["soft"], soft_time_limit=0.1).get() == "soft"
+assert type(wait.apply_async(["hard"], time_limit=1).get(propagate=False)) is TimeLimitExceeded
+result = wait.delay("ended")
+until(lambda: result.state == "STARTED" and "ended" in notes())
+result.revoke(terminate=True)
+assert type(result.get(propagate=False)) is TaskRevokedError
+until(lambda: "task_revoked True" in notes() and sum("failure" in line for line in notes()) == 4)
+assert [notes().count(text) for text in ("early", "late", "hard", "beat")] == [1, 3, 1, 0], notes()
+assert sorted(line for line in notes() if "failure" in line) == [
+    "on_failure TimeLimitExceeded", "task_failure TimeLimitExceeded", *["task_failure WorkerLostError"] * 2
+]
+""")
+
+
+@pytest.mark.long("starts a worker and beat")
+def test_a_worker_has_a_name_logs_warns_and_finishes_its_jobs_and_beat_sends_schedules(shop):
+    with shop.command("worker -c 1 -l INFO -n one@here --pidfile pid -E -Ofair --without-gossip") as worker:
+        shop.run("""
+assert note.delay("hello").get() == "one@here"
+until(app.control.ping)
+assert app.control.ping() == [{"one@here": {"ok": "pong"}}] and app.control.inspect(["other"]).ping() is None
+assert app.control.inspect().stats()["one@here"]["pid"] == int(open("pid").read())
+assert app.control.inspect().active().keys() == {"one@here"}
+""")
+        said = leveret("celery", "-A", "shop", "status", "--json", cwd=shop.folder).stdout
+        assert json.loads(said) == {"one@here": {"ok": "pong"}}
+        with shop.command("beat") as beat:
+            until(lambda: "beat\n" in shop.text("notes"), "a job of the schedule")
+        assert beat.returncode == 0
+        shop.run("wait_for.delay('go')\nuntil(lambda: 'waiting' in notes())")
+        worker.send_signal(signal.SIGTERM)
+        until(lambda: "stopping" in shop.text("log"), "the worker stops")
+        with (shop.folder / "notes").open("a") as notes:
+            notes.write("go\n")
+    notes, log = shop.text("notes").split(), shop.text("log")
+    assert notes[:4] == ["after_setup_logger", "after_setup_task_logger", "worker_process_init", "hello"]
+    assert (notes[-2:], notes.count("worker_process_init")) == (["finished", "worker_process_shutdown"], 1)
+    for text in ("] shop.note[", "]: noting hello", "does not read mail", "running jobs get all the time they need"):
+        assert text in log
+    assert shop.text("pid") == ""
+
+
+@pytest.mark.long("starts a worker")
+def test_a_pool_of_threads_interrupts_nothing_and_says_so(shop):
+    with shop.command("worker --pool threads -c 2 -Q celery --time-limit 0.1 --soft-time-limit 0.05"):
+        shop.run("""
+assert wait.apply_async(["slow", 0.6], time_limit=0.1).get() == "slept"
+result = wait_for.delay("go")
+until(lambda: "waiting" in notes())
+result.revoke(terminate=True)
+note.apply_async(["go"], countdown=1)
+assert result.get() is None
+""")
+    assert "interrupt no job" in shop.text("log")
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        pytest.param("postgresql", marks=[pytest.mark.long("starts a worker"), pytest.mark.postgresql_in_ci]),
+        pytest.param("rabbitmq", marks=pytest.mark.nightly("starts a worker and two servers")),
+    ],
+)
+def test_a_chord_runs_on_other_brokers(kind, url_on, tmp_path):
+    shop = Shop(tmp_path, url_on(kind), url_on("postgresql"))
+    with shop.command("worker -c 1"):
+        shop.run("""
+from leveret.celery import chord
+result = chord([note.s("a"), note.s("b") | note.si("c")], note.si("d"))()
+assert result.get() == app.AsyncResult(result.parent[1].id).get()
+assert sorted(notes()[-4:]) == list("abcd") and notes()[-1] == "d"
+""")
+
+
+@pytest.mark.nightly("starts a worker and RabbitMQ")
+def test_rabbitmq_without_a_store_has_results_for_the_sender_and_refuses_chains(url_on, tmp_path):
+    shop = Shop(tmp_path, url_on("rabbitmq"), "rpc://")
+    with shop.command("worker -c 1"):
+        shop.run("""
+import leveret, pytest
+from leveret.celery import group
+assert len(group(note.s("a"), note.s("b"))().get()) == 2
+with pytest.raises(leveret.Unsupported, match="set result_backend"):
+    (note.s("a") | note.s())()
+""")
+
+
+SITE = """
+import os
+from leveret.celery import Celery
+os.environ.setdefault("DJANGO_SETTINGS_MODULE", "shop.settings")
+app = Celery("shop")
+app.config_from_object("django.conf:settings", namespace="CELERY")
+app.autodiscover_tasks()
+"""
+SETTINGS = """
+INSTALLED_APPS += ["django_celery_beat"]
+CELERY_BROKER_URL = CELERY_RESULT_BACKEND = f"sqlite:///{BASE_DIR}/jobs.db"
+CELERY_BEAT_SCHEDULER = "django_celery_beat.schedulers:DatabaseScheduler"
+CELERY_BEAT_SCHEDULE = {"often": {"task": "shop.tasks.add_group", "schedule": 1, "args": ["beat"]}}
+"""
+TASKS = """
+from leveret.celery import shared_task
+
+@shared_task
+def add_group(name):
+    from django.contrib.auth.models import Group
+    Group.objects.get_or_create(name=name)
+"""
+
+
+@pytest.fixture
+def site(tmp_path):
+    made = Site(tmp_path, settings=SETTINGS)
+    made.write("shop/celery.py", SITE)
+    made.write("shop/__init__.py", "from .celery import app as celery_app")
+    made.append("shop/tasks.py", TASKS)
+    made.append("shop/urls.py", TASKS.replace("add_group", "in_view"))
+    return made
+
+
+@pytest.mark.long("starts Django four times")
+def test_a_django_site_has_all_its_tasks_and_its_table_of_schedules(site):
+    site.run("call_command('migrate', verbosity=0)")
+    with Shop(site.folder).command("worker -c 1 -B"):
+        site.run("""
+from django.contrib.auth.models import Group
+from django.test import override_settings
+from django_celery_beat.models import PeriodicTask
+from shop.tasks import add_group
+from shop.urls import in_view
+with transaction.atomic():
+    add_group.delay_on_commit("committed")
+with pytest.raises(KeyError), transaction.atomic():
+    add_group.delay_on_commit("rolled back")
+    raise KeyError
+in_view.delay("view").get(timeout=100)
+with override_settings(CELERY_TASK_ALWAYS_EAGER=True):
+    assert add_group.delay("eager").successful()
+until(lambda: {group.name for group in Group.objects.all()} == {"beat", "committed", "eager", "view"})
+assert [row.name for row in PeriodicTask.objects.all()] == ["often"]
+assert {"shop.tasks.add_group", "shop.tasks.welcome"} <= app.load().keys()
+""")
+
+
+@pytest.mark.long("starts Django and Celery")
+def test_a_check_names_the_module_whose_import_was_forgotten(site):
+    site.append("shop/urls.py", TASKS.replace("leveret.celery", "celery"))
+    assert "shop.urls declares tasks on Celery itself" in site.python("manage.py", "check", expect=1)
