@@ -54,7 +54,7 @@ def keep_alone(targets: Sequence[str], *, one_url: bool, log_level: str, log_for
     """Keep the schedules of apps in this process, without a worker, until SIGTERM or Ctrl-C. Return the exit code."""
     stopping = threading.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: stopping.set())
+        signal.signal(number, lambda _number, _frame: stopping.set())
     arguments = argparse.Namespace(app=targets, one_url=one_url, log_level=log_level, log_format=log_format)
     return _keep(arguments, stopping, alone=True)
 

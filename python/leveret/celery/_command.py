@@ -26,12 +26,18 @@ if TYPE_CHECKING:
 
 __all__ = ["command"]
 
-_LEVELS = {"debug": "debug", "info": "info", "warning": "warning", "error": "error", "critical": "error"}
-_LEVELS |= {"warn": "warning", "fatal": "error"}
+_LEVELS = {
+    **{level: level for level in ("debug", "info", "warning", "error")},
+    "critical": "error",
+    "fatal": "error",
+    "warn": "warning",
+}
 _POOLS = {"prefork": "prefork", "processes": "prefork", "solo": "solo", "threads": "threads"}
 _IGNORED_FLAGS = ("-E", "--task-events", "--events", "--without-gossip", "--without-mingle", "--without-heartbeat")
-_IGNORED_VALUES = ("-O", "--optimization", "--prefetch-multiplier", "-s", "--schedule", "--schedule-filename")
-_IGNORED_VALUES += ("--heartbeat-interval", "--max-interval", "--statedb")
+_IGNORED_VALUES = (
+    *("-O", "--optimization", "--prefetch-multiplier", "-s", "--schedule", "--schedule-filename"),
+    *("--heartbeat-interval", "--max-interval", "--statedb"),
+)
 _BY_REMEDY = {
     "give a fixed number with -c": "--autoscale",
     "let the service manager choose the user": "--uid --gid --umask",

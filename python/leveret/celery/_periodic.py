@@ -46,9 +46,8 @@ def _entries(conf: Any) -> dict[str, Any]:
             raise refusal(f'"relative" in the schedule "{name}"', "relative")
         found[name] = {"task": entry["task"], "schedule": maybe_schedule(entry["schedule"])}
         found[name] |= {"args": list(entry.get("args") or ()), "kwargs": dict(entry.get("kwargs") or {})}
-        found[name]["options"] = {
-            key: value for key, value in (entry.get("options") or {}).items() if value is not None
-        }
+        options = dict[str, Any](entry.get("options") or ())
+        found[name]["options"] = {key: value for key, value in options.items() if value is not None}
     return found
 
 

@@ -314,11 +314,11 @@ class Ids(leveret.Middleware):
             return
         job.id = uuid()
         if not _is_for_apply_async(self._task, job.headers):
-            prepared = {"task": job.task, "id": job.id, "args": list(job.args), "kwargs": dict(job.kwargs)}
-            options = {"queue": job.queue, "headers": job.headers}
-            _sending.publishing(whole := {**prepared, "options": options, "made": time.time()})
-            job.headers = dict[str, Any](whole["options"]["headers"])
-            _sending.announce(whole)
+            prepared: _sending.Prepared = {"task": job.task, "id": job.id, "args": job.args, "kwargs": job.kwargs}
+            prepared |= {"options": {"queue": job.queue, "headers": job.headers}, "made": time.time()}
+            _sending.publishing(prepared)
+            job.headers = prepared["options"]["headers"]
+            _sending.announce(prepared)
 
 
 class Ends(leveret.Middleware):

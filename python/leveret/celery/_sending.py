@@ -110,7 +110,7 @@ def translated(app: Any, task: str, given: dict[str, Any]) -> dict[str, Any]:
         found |= {"hard_limit": own["time_limit"], "max_retries": 0}
     if known is None and not conf.task_acks_late:
         found["max_crashes"] = 1
-    return {name: value for name, value in found.items() if value is not None} | options.get("leveret", {})
+    return {**{name: value for name, value in found.items() if value is not None}, **options.get("leveret", {})}
 
 
 def prepare(app: Any, task: str, args: Any, kwargs: Any, options: dict[str, Any]) -> Prepared:

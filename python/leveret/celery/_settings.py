@@ -187,8 +187,11 @@ class Settings:
         except KeyError:
             raise AttributeError(f"leveret.celery has no setting {key!r}") from None
 
-    __setattr__ = __setitem__
-    __delattr__ = __delitem__
+    def __setattr__(self, key: str, value: Any) -> None:
+        self[key] = value
+
+    def __delattr__(self, key: str) -> None:
+        del self[key]
 
     def __contains__(self, key: str) -> bool:
         return self.get(key, _ABSENT) is not _ABSENT

@@ -33,7 +33,8 @@ def as_list(given: Any) -> list[Any]:
 
 def parts(node: Node) -> list[Node]:
     """Return the members of a group, or else the node itself."""
-    return node.get("group", [node])
+    found: list[Node] = node.get("group", [node])
+    return found
 
 
 def firsts(node: Node) -> Iterator[Node]:
@@ -55,12 +56,13 @@ def tasks(node: Node) -> Iterator[Node]:
     """Yield all tasks of a node, without their callbacks."""
     if "task" in node:
         yield node
-    for each in node.get("group", node.get("chain", ())):
+    for each in node.get("group") or node.get("chain", []):
         yield from tasks(each)
 
 
 def _steps(node: Node) -> list[Node]:
-    return node.get("chain", [node])
+    found: list[Node] = node.get("chain", [node])
+    return found
 
 
 def _takes(node: Node) -> bool:
@@ -146,11 +148,11 @@ def tree(signature: Any) -> Node:
     options = {name: value for name, value in signature.get("options", {}).items() if value is not None}
     links = {name: options.pop(name, None) for name in ("link", "link_error")}
     chosen = options.pop("task_id", None)
-    kind, kwargs = signature.get("subtask_type"), signature.get("kwargs") or {}
+    kind, kwargs = signature.get("subtask_type"), dict[str, Any](signature.get("kwargs") or ())
     node: Node
     if kind is None:
         node = {"task": signature["task"], "id": chosen and str(chosen), "args": list(signature.get("args") or ())}
-        node |= {"kwargs": dict(kwargs), "options": options, "immutable": bool(signature.get("immutable"))}
+        node |= {"kwargs": kwargs, "options": options, "immutable": bool(signature.get("immutable"))}
         return with_links(node | {"links": [], "errbacks": []}, links)
     if kind == "group":
         node = _group(kwargs["tasks"], chosen)

@@ -44,7 +44,7 @@ class Signature(dict[str, Any]):
         if not isinstance(task, str):
             self._type, task = task, task.name
         marks = {"immutable": bool(more.pop("immutable", False)), "subtask_type": more.pop("subtask_type", None)}
-        options = {**(options or {}), **more}
+        options = dict[str, Any](options or (), **more)
         super().__init__(task=task, args=tuple(args or ()), kwargs=dict(kwargs or {}), options=options, **marks)
 
     @classmethod
@@ -197,7 +197,7 @@ class Signature(dict[str, Any]):
         args, kwargs = self._merged(args, kwargs)
         return self.type(*args, **kwargs)
 
-    def __or__(self, other: Any) -> Any:  # type: ignore[override]
+    def __or__(self, other: Any) -> Any:
         """Return a chain. What follows a group makes a chord."""
         if not isinstance(other, Signature):
             return NotImplemented
@@ -205,7 +205,7 @@ class Signature(dict[str, Any]):
             return chord(self, other, app=self._app)
         return chain(*_links(self), *_links(other), app=self._app)
 
-    def __ior__(self, other: Any) -> Any:  # type: ignore[override]
+    def __ior__(self, other: Any) -> Any:
         return self | other
 
     def __invert__(self) -> Any:
@@ -295,7 +295,7 @@ class chord(Signature):
         self.kwargs["header"] = header = [each.clone() for each in self.tasks]
         super()._freeze(chosen, seen - set(map(id, header)))
 
-    def __call__(self, body: Any = None, /, **options: Any) -> Any:  # type: ignore[override]
+    def __call__(self, body: Any = None, /, **options: Any) -> Any:
         """Send the chord, with this body."""
         body = options.pop("body", body) or self.body
         return Signature.from_dict({**self, "kwargs": {**self.kwargs, "body": body}}, self._app).apply_async(**options)

@@ -9,7 +9,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache, partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from leveret.celery import _flows, _sending
 from leveret.celery._broker import Broker
@@ -221,8 +221,8 @@ class Celery:
         run = function if options.get("bind") else staticmethod(function)
         own |= {"run": run, "__wrapped__": run, "is_bound": bool(options.get("bind")), "_app": self}
         own |= {"name": self.name_of(function, options), "__doc__": function.__doc__, "__module__": function.__module__}
-        task = type(function.__name__, (by_name(options.get("base")) or self.Task,), own)()
-        vars(task).update(__name__=function.__name__, __qualname__=getattr(function, "__qualname__", ""))
+        task: Any = type(function.__name__, (by_name(options.get("base")) or self.Task,), own)()
+        task.__name__, task.__qualname__ = function.__name__, getattr(function, "__qualname__", "")
         return self.register_task(task)
 
     def add_shared(self, function: Any, options: dict[str, Any], *, borrowed: bool = False) -> None:
@@ -234,10 +234,11 @@ class Celery:
 
     def register_task(self, task: Any, **options: Any) -> Any:
         """Add a task that is written as a class, or an object of one. Return the object."""
-        task = task() if inspect.isclass(task) else task
-        vars(task).update(options)
+        task = cast("Any", task() if inspect.isclass(task) else task)
+        for name, value in options.items():
+            setattr(task, name, value)
         task.name = task.name or self.gen_task_name(type(task).__name__, type(task).__module__)
-        if not self.strict_typing and "typing" not in vars(type(task)):
+        if not self.strict_typing and "typing" not in vars(task.__class__):
             task.typing = False
         set_up(task, self)
         self._tasks[task.name] = task
