@@ -6,7 +6,7 @@ import inspect
 import re
 import sys
 import threading
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from os import getpid
@@ -90,6 +90,7 @@ class Broker:
         self._native: leveret.App | None = None
         self._made_for: object = None
         self._declared: set[str] = set()
+        self._own_queues: set[str] = set()
         self.find_site: Callable[[], leveret.App] | None = None
         """Returns the app of the Django site, which is then used instead."""
 
@@ -148,7 +149,7 @@ class Broker:
             if native is not self._native:
                 self._app.conf.check()
                 self.store()
-                self._native, self._declared = native, set()
+                self._native, self._declared, self._own_queues = native, set(), set()
             tasks = self._app.tasks
             if len(self._declared) != len(tasks):
                 for name in sorted(tasks.keys() - self._declared):
@@ -206,6 +207,25 @@ class Broker:
         walk.__qualname__ = "walk"
         native.task(name=_flows.WALK, **settings)(walk)
         native.task(name=_flows.SKIP, **settings)(_flows.skip)
+
+    def check_queue(self, queue: str) -> None:
+        """Raise Unsupported for a queue of RabbitMQ that Leveret has not declared. Each name is checked once."""
+        if queue in self._own_queues:
+            return
+        connection = connection_of(self.native)
+        if connection.broker_url().startswith("amqp"):
+            client = connection.client()
+            client.declare(queue)
+            try:
+                with suppress(leveret.PublishRefused):  # a sender may lack the permission to look
+                    client.stats(f"{queue}.dead")  # Leveret declares this one only together with its own queue
+            except leveret.NotFound:
+                raise refusal(
+                    f'the queue "{queue}" of {connection.url}',
+                    remedy="Leveret has not declared it, so it may be Celery's; give Leveret a virtual host of its "
+                    "own, or delete the queue once it is empty",
+                ) from None
+        self._own_queues.add(queue)
 
     def check_steps(self) -> None:
         """Raise Unsupported if the broker cannot keep a job that waits."""

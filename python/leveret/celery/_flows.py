@@ -74,6 +74,7 @@ def _walking(app: Any, node: Node, root: str | None, parent: str | None) -> Any:
     """Return the job that walks a tree whose first jobs are prepared."""
     first = next(firsts(node), None)
     queue = app.conf.task_default_queue if first is None else first["job"]["options"]["queue"]
+    app.broker.check_queue(queue)
     chain = node if "chain" in node else {"chain": [node], "passes": node.get("passes", False)}
     return app.leveret.tasks[WALK].options(queue=queue).args(chain, root, parent)
 

@@ -17,6 +17,7 @@ from leveret.celery._imports import by_name, import_if_there
 from leveret.celery._state import process
 from leveret.celery.app.base import Celery
 from leveret.celery.utils.log import TaskFormatter, task_logger
+from leveret.errors import BrokerUnavailable
 
 if TYPE_CHECKING:
     import leveret
@@ -116,6 +117,10 @@ def load(given: dict[str, Any]) -> leveret.App:
     native: leveret.App = app.broker.load()
     if text := forgotten_tasks(app.conf):
         raise ValueError(f"cannot start: {text}")
+    if is_first:
+        with suppress(BrokerUnavailable):  # the worker says that itself, and beat tries again
+            for queue in given.get("queues") or {task.queue for task in native.tasks.values()}:
+                app.broker.check_queue(queue)
     _set_up_logging(app.conf, given["level"], leverets)
     if is_first:
         _warn(app, native, given)

@@ -188,6 +188,7 @@ def announce(job: Prepared) -> None:
 def call_of(app: Any, job: Prepared) -> leveret.Args[Any]:
     """Return a prepared job as Leveret's `start` takes it."""
     options = dict(job["options"], id=job["id"])
+    app.broker.check_queue(options["queue"])
     waited = max(time.time() - job["made"], 0)
     for name in options.keys() & {"delay", "expires"}:
         options[name] = max(options[name] - waited, _SHORTEST)

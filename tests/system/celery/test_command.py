@@ -8,6 +8,7 @@ import subprocess
 import sys
 from contextlib import contextmanager
 
+import pika
 import pytest
 from support.django_site import Site
 from support.processes import LEVERET, PATIENCE, leveret, until
@@ -196,8 +197,12 @@ assert sorted(notes()[-4:]) == list("abcd") and notes()[-1] == "d"
 
 
 @pytest.mark.nightly("starts a worker and RabbitMQ")
-def test_rabbitmq_without_a_store_has_results_for_the_sender_and_refuses_chains(url_on, tmp_path):
-    shop = Shop(tmp_path, url_on("rabbitmq"), "rpc://")
+def test_rabbitmq_without_a_store_has_results_for_the_sender_and_refuses_chains_and_celerys_queues(url_on, tmp_path):
+    shop = Shop(tmp_path, url := url_on("rabbitmq"), "rpc://")
+    with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+        connection.channel().queue_declare("of-celery", durable=True)
+    said = leveret("celery", "-A", "shop", "worker", "-c", "1", "-Q", "of-celery", cwd=tmp_path, expect=2).stderr
+    assert "it may be Celery's" in said
     with shop.command("worker -c 1"):
         shop.run("""
 import leveret, pytest
@@ -205,6 +210,8 @@ from leveret.celery import group
 assert len(group(note.s("a"), note.s("b"))().get()) == 2
 with pytest.raises(leveret.Unsupported, match="set result_backend"):
     (note.s("a") | note.s())()
+with pytest.raises(leveret.Unsupported, match="it may be Celery's"):
+    note.apply_async(["a"], queue="of-celery")
 """)
 
 
