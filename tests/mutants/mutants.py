@@ -380,7 +380,7 @@ MUTANTS = (
     Mutant(
         "shards that messages speak of are not heard of",
         "src/worker/tracker.cpp",
-        "  if (!d.msg.headers.empty()) hear_of_shards(queue, d.msg);\n",
+        "    hear_of_shards(queue, d.msg);\n",
         "",
         "shards_test",
     ),

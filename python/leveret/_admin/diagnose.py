@@ -163,7 +163,12 @@ def _of_ended(job: Job | Outcome) -> str | None:
     died, queue = (job.time, job.queue) if isinstance(job, Job) else (None, "")
     dead = f"It has been dead since {_moment(died)}" if died else "It is dead"
     option = f" --queue {main_queue(queue)}" if queue else ""
-    return f"{dead}, because {because}. When the cause is fixed, run it again: leveret dead replay {job.id}{option}"
+    raised = error.partition(":")[0].rpartition(".")[2]
+    if raised == "TimedOut" and job.reason == "rejected":
+        return f"{dead}, because {because}. A replay would time out too: send a new job."
+    first = "replay its dead child. Then " if raised == "JobDead" and job.reason == "rejected" else ""
+    replay = f"leveret dead replay {job.id}{option}"
+    return f"{dead}, because {because}. When the cause is fixed, {first}run it again: {replay}"
 
 
 def _of_missing(client: Client) -> str:

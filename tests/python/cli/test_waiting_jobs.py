@@ -258,6 +258,15 @@ def test_release_lets_the_jobs_of_a_removed_rate_go_now(app, ask, cli):
     assert [job.state() for job in jobs] == ["succeeded"] * 5
 
 
+def test_why_says_which_replay_can_help_a_dead_parent(app, cli):
+    child = app.task(name="child", max_retries=0)(lambda: 1 / 0)
+    parent = app.task(name="parent")(lambda: leveret.current_job().call("one", child.args())).send()
+    impatient = app.task(name="impatient")(lambda: leveret.current_job().receive("answer", timeout=0)).send()
+    work(app)
+    assert "replay its dead child. Then run it again" in " ".join(cli("jobs", "why", parent.id).split())
+    assert "A replay would time out too" in " ".join(cli("jobs", "why", impatient.id).split())
+
+
 def test_doctor_names_a_worker_of_an_older_release(app, ask, cli, tmp_path):
     ask.send_many([("ann",)] * 2)
     work(app)
