@@ -87,7 +87,8 @@ constexpr const char* kSecond = R"({"task":"t","args":[1],"retry_count":1,"heade
 TEST(NextAttempt, ThatIsNotChargedLeavesTheRetryCountAsItIs) {
   const outcome charged = run([](leveret_call& call) { return again(call, {}); }, kSecond);
   EXPECT_EQ(charged.failure.fate, line_fate::dead) << "one retry is allowed";
-  const outcome free = run([](leveret_call& call) { return again(call, {false, false, {}, {}, {}}); }, kSecond);
+  const outcome free =
+      run([](leveret_call& call) { return again(call, {false, true, false, {}, {}, {}, {}}); }, kSecond);
   EXPECT_EQ(free.failure.fate, line_fate::retry_after);
   EXPECT_EQ(free.failure.delay.count(), 5'000);
   EXPECT_EQ(free.failure.text, R"({"id":"m/1","task":"t","args":[1],"retry_count":1,"headers":{"tenant":"north"}})");
@@ -95,11 +96,12 @@ TEST(NextAttempt, ThatIsNotChargedLeavesTheRetryCountAsItIs) {
 
 TEST(NextAttempt, MayHaveOtherArguments) {
   const outcome other =
-      run([](leveret_call& call) { return again(call, {false, true, "[2]", R"({"run":3})", {}}); }, kSecond);
+      run([](leveret_call& call) { return again(call, {false, true, true, "[2]", R"({"run":3})", {}, {}}); }, kSecond);
   EXPECT_EQ(other.failure.text,
             R"({"id":"m/1","task":"t","retry_count":1,"headers":{"tenant":"north"},"args":[2],"kwargs":{"run":3}})");
   const std::string large = "[\"" + std::string(kMaxLineBytes, 'x') + "\"]";
-  const outcome too_large = run([&](leveret_call& call) { return again(call, {false, true, large, {}, {}}); }, kSecond);
+  const outcome too_large =
+      run([&](leveret_call& call) { return again(call, {false, true, true, large, {}, {}, {}}); }, kSecond);
   EXPECT_EQ(too_large.failure.fate, line_fate::dead);
 }
 

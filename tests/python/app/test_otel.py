@@ -268,7 +268,7 @@ def test_without_the_sdk_jobs_carry_nothing(app: leveret.App) -> None:
 
 
 def test_children_carry_the_trace_and_a_wait_is_no_error(spans: Spans, app: leveret.App) -> None:
-    one, many = (app.task(name=name)(lambda: None) for name in ("one", "many"))
+    one, many = app.task(name="one")(lambda: None), app.task(name="many")(lambda: None)
 
     @app.task
     def parent() -> None:

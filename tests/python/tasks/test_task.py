@@ -10,6 +10,7 @@ from zoneinfo import ZoneInfo
 
 import leveret
 import pytest
+from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret.testing import Engine
 
@@ -240,15 +241,22 @@ def test_a_point_in_time_is_one_whatever_the_clocks_do(app: leveret.App) -> None
     def wake() -> None:
         raise NotImplementedError
 
+    def due_of(sender):
+        client, message = connection_of(app).client(), sender.send().id.partition("/")[0]
+        (found,) = [
+            each for state in ("delayed", "ready") for each in client.browse("default", state, message, "", 1)[0]
+        ]
+        return found["due"]
+
     zone = ZoneInfo("Europe/Berlin")
     at = (dt.datetime.now(zone) + dt.timedelta(days=1)).replace(microsecond=250)
     assert wake.options(at=at).settings.at_ms == math.ceil(at.timestamp() * 1000)
     late = wake.options(at=at)
-    assert late.settings.timed().delay_ms == pytest.approx(86_400_000, abs=60_000)
+    assert due_of(late) == late.settings.at_ms
     assert late.options(delay=5).settings.timed().delay_ms == 5_000
     assert late.options(max_retries=1).settings.at_ms == late.settings.at_ms
     past = wake.options(at=dt.datetime.now(dt.UTC) - dt.timedelta(days=1))
-    assert past.settings.timed().delay_ms == 0
+    assert due_of(past) == 0
 
 
 def test_a_point_in_time_counts_at_each_send() -> None:

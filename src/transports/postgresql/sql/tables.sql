@@ -103,8 +103,7 @@ BEGIN
   CREATE TABLE permit (
     since bigint NOT NULL, rests_until bigint NOT NULL, gate bytea, ticket bytea, job bytea NOT NULL,
     queue text COLLATE "C" NOT NULL, PRIMARY KEY (gate, ticket));
-  CREATE TABLE rest (until bigint NOT NULL, gate bytea NOT NULL);
-  CREATE INDEX ON rest (gate, until);
+  CREATE TABLE rest (until bigint, gate bytea, n bigint DEFAULT nextval('numbers'), PRIMARY KEY (gate, until, n));
 
   -- Cancellations and facts are rare, so they get their numbers under the lock of a row, and commit in that order.
   CREATE TABLE counter (name text PRIMARY KEY, n bigint NOT NULL);
