@@ -83,7 +83,10 @@ def launch(app: Any, node: Node, given: tuple[Any, ...] = ()) -> Any:
     """Send a tree, and return its result. A group that nothing follows needs no walking job."""
     node = named(node)
     if "group" in node:
-        return GroupResult(node["id"], [launch(app, each, given) for each in node["group"]], app=app)
+        results = [launch(app, each, given) for each in node["group"]]
+        if len(results) == 1 and isinstance(results[0], GroupResult):  # as in Celery
+            return results[0]
+        return GroupResult(node["id"], results, app=app)
     if _is_plain(node):
         return _apply_async(app, node, given, {})
     if not any(tasks(node)):

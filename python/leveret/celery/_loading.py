@@ -90,7 +90,7 @@ def _warn(app: Any, native: leveret.App, given: dict[str, Any]) -> None:
         _log.info("these settings have no effect with Leveret: %s", ", ".join(ignored))
     if given["command"] != "worker":
         return
-    others = sorted({native.tasks[name].queue for name in app.tasks} - set(given["queues"]))
+    others = sorted({task.queue for task in native.tasks.values()} - set(given["queues"]))
     if others and not given["has_queues"]:
         _log.warning(
             "this worker does not read %s, to which tasks are sent; name all queues with -Q", ", ".join(others)
@@ -111,6 +111,8 @@ def load(given: dict[str, Any]) -> leveret.App:
     """Load the app with all its tasks, in a process that runs jobs or sends those of schedules."""
     leverets = list(logging.getLogger().handlers)
     app = find_app(given)
+    if process.pool == "prefork":
+        process.jobs_left = int(app.conf.worker_max_tasks_per_child or 0) or None
     is_first = _is_first(given)
     if os.environ.get("DJANGO_SETTINGS_MODULE") and app.broker.find_site is not None:
         import_module("leveret.celery._django").set_up(app, sends_schedules=given["beat"] and is_first)

@@ -256,11 +256,21 @@ def _storable(task: Any, value: Any) -> Any:
     return value
 
 
+def _count_job(request: Context) -> None:
+    """Return a job to its queue if this process has run its last one. The worker looks only every 0.1 seconds."""
+    if process.jobs_left == 0:
+        time.sleep(min(0.1, (request.time_limit or 1) / 2))  # or the process would return the whole queue meanwhile
+        raise leveret.RetryAfter(0, charged=False)
+    if process.jobs_left is not None:
+        process.jobs_left -= 1
+
+
 def handle(task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     """Run a job in a worker, and end it as Leveret's handlers do."""
     job = leveret.current_job()
     request = _of_job(task, job, args, kwargs)
     request.retries = job.retry_count
+    _count_job(request)
     own = job.headers.get(_sending.HEADER, {})
     if _is_for_apply_async(task, job.headers):
         task.apply_async(args, kwargs, **{**own.get("due", {}), "queue": job.queue, "headers": request.headers})

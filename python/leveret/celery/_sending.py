@@ -37,7 +37,7 @@ _KNOWN = {
     *("countdown", "eta", "expires", "headers", "leveret", "queue", "retries", "task_id"),
     # These change no outcome.
     *("MessageGroupId", "add_to_parent", "argsrepr", "compression", "confirm_timeout", "delivery_mode", "immutable"),
-    *("kwargsrepr", "retry", "retry_policy", "shadow", "timeout", "trail"),
+    *("kwargsrepr", "retry", "retry_policy", "shadow", "throw", "timeout", "trail"),
 }
 _SHORTEST = 0.001
 _catching: ContextVar[tuple[str, list[Prepared]] | None] = ContextVar("leveret.celery.catching", default=None)
@@ -92,6 +92,7 @@ def translated(app: Any, task: str, given: dict[str, Any]) -> dict[str, Any]:
     options = routed(conf, task, given)
     check_options(task, options)
     ignored = options.get("ignore_result", conf.task_ignore_result if known is None else known.ignore_result)
+    keeps_errors = conf.task_store_errors_even_if_ignored if known is None else known.store_errors_even_if_ignored
     options["ignore_result"] = bool(ignored or not app.broker.keeps_results)
     if options.get("priority") is None:
         options["priority"] = conf.task_default_priority
@@ -101,7 +102,7 @@ def translated(app: Any, task: str, given: dict[str, Any]) -> dict[str, Any]:
     found: dict[str, Any] = {
         "queue": options["queue"],
         "headers": {**options.get("headers", {}), HEADER: own},
-        "ignore_result": own["ignore_result"] and not conf.task_store_errors_even_if_ignored,
+        "ignore_result": own["ignore_result"] and not keeps_errors,
         "priority": level_of(conf, options["priority"]),
         "retry_count": options.get("retries"),
         **_times(conf, options),
@@ -209,7 +210,8 @@ def send(app: Any, job: Prepared) -> AsyncResult:
     """Send a job. Raises ValueError if an unfinished job has its id."""
     call: Any = call_of(app, job)
     result = result_of(app, job)
-    result.sent = sent = call.sender.send(*call.positional, **call.keywords)
+    sent = call.sender.send(*call.positional, **call.keywords)
+    result.sent = None if job["options"]["ignore_result"] else sent
     if sent.duplicate:
         if sent.id == job["id"]:
             raise ValueError(

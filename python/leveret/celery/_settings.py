@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, cast
 
 from leveret.celery._imports import by_name
-from leveret.celery._refusals import refusal
+from leveret.celery._refusals import REMEDIES, refusal
 from leveret.celery.exceptions import ImproperlyConfigured
 
 if TYPE_CHECKING:
@@ -97,6 +97,12 @@ def as_seconds(value: Any) -> float | None:
     return value.total_seconds() if isinstance(value, timedelta) else float(value)
 
 
+def _check_fixed(name: str, value: Any) -> None:
+    allowed = _FIXED[name]
+    if value not in (None, allowed) and (value or allowed is not None):
+        raise refusal(f"the setting {name}", name if name in REMEDIES else name.removeprefix("task_"))
+
+
 def _read(source: Any, key: str) -> Any:
     if isinstance(source, Mapping):
         return cast("Mapping[str, Any]", source).get(key, _ABSENT)
@@ -127,7 +133,7 @@ class Settings:
 
     def load(self) -> None:
         """Import what is named, and tell the app of the first use."""
-        if self._source is None and (module := os.environ.get("CELERY_CONFIG_MODULE")):
+        if self._first_use is not None and self._source is None and (module := os.environ.get("CELERY_CONFIG_MODULE")):
             self.use(module, None)
         if isinstance(self._source, str):
             self.use(by_name(self._source), None)
@@ -176,7 +182,10 @@ class Settings:
         return value
 
     def __setitem__(self, key: str, value: Any) -> None:
-        self.changes[self._name(key)] = value
+        name = self._name(key)
+        if name in _FIXED and self.is_loaded:  # `check` may have run already
+            _check_fixed(name, value)
+        self.changes[name] = value
 
     def __delitem__(self, key: str) -> None:
         self.changes.pop(self._name(key), None)
@@ -223,10 +232,8 @@ class Settings:
 
     def check(self) -> None:
         """Raise Unsupported for a setting that would change an outcome, and that leveret.celery does not follow."""
-        for name, allowed in _FIXED.items():
-            value = self[name]
-            if value not in (None, allowed) and (value or allowed is not None):
-                raise refusal(f"the setting {name}", name.removeprefix("task_") if "_on_" in name[:16] else name)
+        for name in _FIXED:
+            _check_fixed(name, self[name])
         if self.task_default_exchange_type == "fanout":
             raise refusal("a fanout exchange", "exchange")
         if self.result_backend and not 0 < (as_seconds(self.result_expires) or 0) <= _DAY.total_seconds():

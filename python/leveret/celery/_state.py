@@ -31,6 +31,8 @@ class _Process:
     pool: str = "prefork"
     node: str = ""
     """The worker's name."""
+    jobs_left: int | None = None
+    """How many more jobs the process may run, by `worker_max_tasks_per_child`. None: any number."""
 
 
 process = _Process()

@@ -11,7 +11,7 @@ A chord is a chain in which something follows a group. A node with `passes` has 
 
 from __future__ import annotations
 
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from leveret.celery._refusals import refusal
@@ -87,12 +87,14 @@ def with_links(node: Node, options: dict[str, Any]) -> Node:
     if not (links or errbacks):
         return node
     last = _steps(node)[-1:]
-    if links and any("group" in step for step in last):
-        raise refusal("a link of a group", remedy="use a chord: group(…) | callback")
     for step in last:
-        step.get("links", []).extend(links)
-        if any(map(_takes, links)):
-            _passes(step)
+        if "group" in step:  # as in Celery, they follow its first member, and get no result
+            for task in [task for link in links for task in firsts(link)]:
+                task["immutable"] = True
+        for task in islice(_lasts(step), 1):
+            task["links"] = [*task["links"], *links]
+            if any(map(_takes, links)):
+                _passes(task)
     # A failure in the header of a chord is one of its body, so the callbacks are called once.
     for step in _steps(node):
         for task in [step] if "task" in step else _errors_of(step) if step is last[0] else ():

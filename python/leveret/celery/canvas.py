@@ -265,6 +265,12 @@ class group(_Several):
         """Send the group."""
         return self.apply_async(args, **options)
 
+    def apply_async(self, args: Any = None, kwargs: Any = None, **options: Any) -> Any:
+        """Send the group. As in Celery, `link` is not an option here."""
+        if options.get("link"):
+            raise TypeError("cannot add a link to a group: use a chord, as in group(…) | callback")
+        return super().apply_async(args, kwargs, **options)
+
 
 class chord(Signature):
     """A group, and a body that gets the list of its results."""
@@ -320,6 +326,8 @@ def maybe_signature(d: Any, app: Any = None) -> Any:
     """Return the signature of a dict. A signature and None are returned as they are."""
     if d is None or isinstance(d, Signature):
         return d
+    if hasattr(d, "apply_async") and hasattr(d, "name"):  # a task, without arguments
+        return Signature(d)
     if not hasattr(d, "keys"):
         raise TypeError(f"cannot use {d!r} as a signature: write task.s(…)")
     return Signature.from_dict(d, app)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import leveret
@@ -103,7 +104,7 @@ class AsyncResult(ResultBase):
                 f"cannot get the result of job {self.id}: no result backend is configured; set result_backend to the "
                 "broker's URL"
             )
-        if self.ignored and not self.app.conf.task_store_errors_even_if_ignored:
+        if self.ignored and self.sent is None:
             return None
         job: leveret.Job[Any] = self.sent or self.app.leveret.job(str(self.id))
         return job
@@ -171,7 +172,8 @@ class AsyncResult(ResultBase):
         """Raise the exception that has made a chord fail."""
         parent = self.parent
         while parent is not None:
-            parent.maybe_throw()
+            with suppress(exceptions.ChordError):  # an earlier task of the body
+                parent.maybe_throw()
             parent = parent.parent
 
     def maybe_throw(self) -> Any:
@@ -228,6 +230,9 @@ class AsyncResult(ResultBase):
     def __hash__(self) -> int:
         return hash(self.id)
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return result_from_tuple, (self.as_tuple(),)
+
     def __str__(self) -> str:
         return str(self.id)
 
@@ -266,6 +271,9 @@ class EagerResult(AsyncResult):
 
     def _job(self) -> None:
         return None
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return EagerResult, (self.id, self.result, self.state, self.traceback)
 
     def ready(self) -> bool:
         """Return True."""

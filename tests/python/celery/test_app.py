@@ -157,6 +157,12 @@ def test_a_setting_that_would_change_an_outcome_is_refused(app, settings, remedy
     assert "secret" not in str(raised.value)
 
 
+def test_such_a_setting_is_refused_also_after_the_first_send(app):
+    app.task(add).delay(1, 2)
+    with pytest.raises(leveret.Unsupported, match="travel as JSON"):
+        app.conf.task_serializer = "pickle"
+
+
 def test_settings_that_change_no_outcome_are_listed(app):
     app.conf.update(accept_content=["json"], result_expires="3600", broker_transport_options={"visibility_timeout": 9})
     app.task(add).delay(1, 2)

@@ -133,8 +133,9 @@ def test_a_chord_with_a_failed_part_waits_for_the_others_and_calls_back_once(app
     result = run(chord(header, t.note.s()), link_error=[t.details.s(), t.note.s()])
     assert t.calls == ["slow", (result.id, ChordError, True), result.id]
     assert (result.state, type(app.AsyncResult(result.id).result)) == ("FAILURE", ChordError)
-    with pytest.raises(KeyError):
-        result.get()
+    for failed in (result, run(chord([t.fail.s()], t.same.s() | t.same.s()))):
+        with pytest.raises(KeyError):
+            failed.get()
 
 
 @pytest.mark.parametrize("eager", [False, True])
@@ -143,6 +144,17 @@ def test_links_get_the_result_and_error_callbacks_the_id(app, t, run, eager):
     good = run(t.add, 1, 2, link=t.add.s(10) | t.note.s(), link_error=t.note.s())
     bad = run(t.fail, link=t.note.s(), link_error=[t.note.s(), t.details.s()])
     assert (good.get(), t.calls) == (3, [13, (bad.id, KeyError, True), bad.id])
+
+
+def test_a_link_of_a_group_follows_its_first_member_and_its_error_callback_each_failure(t, run):
+    flow = group(t.same.s(1), t.fail.s(), t.fail.s())
+    flow.link(t.note.s("linked"))
+    result = run(flow.on_error(t.note.s()))
+    assert sorted(t.calls) == sorted(["linked", result[1].id, result[2].id])
+
+
+def test_a_group_of_one_chain_that_ends_in_a_group_has_the_results_of_that(t, run):
+    assert run(group(t.same.s(3) | group(t.add.s(1), t.add.s(2)))).get() == [4, 5]
 
 
 def test_a_result_is_passed_on_also_if_results_are_ignored(app, t, run):
@@ -182,6 +194,6 @@ def test_mistakes_in_a_flow_are_raised_where_it_is_sent(t, start):
         (t.same.s(1) | t.note.si("x" * (1 << 20)))()
     with pytest.raises(leveret.Unsupported, match="leveret_priorities"):
         (t.same.s(1) | t.same.s().set(priority=1))()
-    with pytest.raises(leveret.Unsupported, match="use a chord"):
+    with pytest.raises(TypeError, match="use a chord"):
         group(t.same.s(1), t.same.s(2)).apply_async(link=t.note.s())
     assert engine.sent() == []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import re
 import uuid
 from datetime import UTC, date, datetime, timedelta
@@ -350,6 +351,14 @@ def test_a_result_that_nobody_keeps_may_be_any_object(app, start, settings):
     else:
         with pytest.raises(NotImplementedError, match="set result_backend"):
             result.get()
+
+
+def test_a_task_can_keep_its_errors_although_its_result_is_ignored(app, start):
+    task = app.task(ignore_result=True, store_errors_even_if_ignored=True)(fail)
+    engine = start()
+    result = task.delay()
+    engine.run_until_idle()
+    assert (result.state, result.get(), copy.deepcopy(result).state) == ("FAILURE", None, "FAILURE")
 
 
 def test_a_result_that_cannot_be_stored_is_a_failure(app, start, heard):

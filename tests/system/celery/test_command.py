@@ -178,6 +178,18 @@ assert result.get() is None
     assert "interrupt no job" in shop.text("log")
 
 
+@pytest.mark.long("starts a worker's process three times")
+def test_processes_are_replaced_and_an_application_can_set_up_its_own_logging(shop):
+    with (shop.folder / "shop.py").open("a") as module:
+        module.write("app.conf.worker_max_tasks_per_child = '1'\n")
+        module.write("signals.setup_logging.connect(lambda loglevel, **_: write(loglevel), weak=False)\n")
+    with shop.command("worker -c 1 -l error"):
+        shop.run("note.delay('first').get(), note.delay('second').get()")
+    notes = shop.text("notes").split()
+    assert notes[:3] == ["40", "worker_process_init", "first"]
+    assert "worker_process_init" in notes[3 : notes.index("second")]
+
+
 @pytest.mark.parametrize(
     "kind",
     [
@@ -275,5 +287,8 @@ assert {"shop.tasks.add_group", "shop.tasks.welcome"} <= app.load().keys()
 
 @pytest.mark.long("starts Django and Celery")
 def test_a_check_names_the_module_whose_import_was_forgotten(site):
+    site.append("shop/settings.py", "CELERY_LEVERET_LEFT_ON_CELERY = ['shop.tasks']")
+    site.write("shop/tasks.py", TASKS.replace("leveret.celery", "celery"))
+    site.append("shop/urls.py", "import shop.tasks")
     site.append("shop/urls.py", TASKS.replace("leveret.celery", "celery"))
-    assert "shop.urls declares tasks on Celery itself" in site.python("manage.py", "check", expect=1)
+    assert ") shop.urls declares tasks on Celery itself" in site.python("manage.py", "check", expect=1)

@@ -67,6 +67,7 @@ class Task:
     ignore_result: Any = _Setting("task_ignore_result")
     soft_time_limit: Any = _Setting("task_soft_time_limit")
     store_eager_result: Any = _Setting("task_store_eager_result")
+    store_errors_even_if_ignored: Any = _Setting("task_store_errors_even_if_ignored")
     time_limit: Any = _Setting("task_time_limit")
     track_started: Any = _Setting("task_track_started")
     MaxRetriesExceededError = MaxRetriesExceededError
