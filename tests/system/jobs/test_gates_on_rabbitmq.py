@@ -9,6 +9,7 @@ from urllib.parse import quote, urlsplit
 
 import leveret
 import pytest
+from faults.pointed import pointed_package
 from leveret import _core
 from support.paths import APPS
 from support.processes import PATIENCE, Worker, until
@@ -23,10 +24,6 @@ OLD = "old:geheim-0123456789abcdef-0123456789"
 NEW = "new:geheim-fedcba9876543210-fedcba9876"
 
 
-def at_night(*faults):
-    return [pytest.param(fault, marks=pytest.mark.nightly("another moment for the same kill")) for fault in faults]
-
-
 class Site:
     """A virtual host with a store, for the tasks of apps/gated.py."""
 
@@ -35,7 +32,8 @@ class Site:
         self.url = f"{host.url}?results={quote(store, safe='')}"
 
     def worker(self, *words, url=None, fault="", banner=True):
-        environment = {**os.environ, "PYTHONPATH": str(APPS), "LEVERET_FAULT_POINT": fault}
+        path = f"{pointed_package()}{os.pathsep}{APPS}" if fault else str(APPS)
+        environment = {**os.environ, "PYTHONPATH": path, "LEVERET_FAULT_POINT": fault}
         environment["LEVERET_URL"] = url or self.url
         words = ("--processes", "1", "--threads", "2", *words)
         return Worker("gated:app", *words, environment=environment, cwd=self.folder, banner=banner)
@@ -112,7 +110,8 @@ def test_results_and_progress_of_children_go_to_no_queue_and_a_replay_keeps_thei
     assert not [line for line in worker.log if "progress_lost" in line]
 
 
-@pytest.mark.parametrize("fault", ["before_mark:KILL:1", *at_night("before_ack:KILL:1", "before_ack:KILL:3")])
+@pytest.mark.nightly("builds a core with fault points")
+@pytest.mark.parametrize("fault", ["before_mark:KILL:1", "before_ack:KILL:1", "before_ack:KILL:3"])
 def test_a_kill_between_store_and_broker_loses_no_child_and_sends_none_twice(site, fault):
     job = site.send("parent", [2, 3, 4])
     with site.worker(fault=fault, banner=False) as killed:
@@ -125,7 +124,8 @@ def test_a_kill_between_store_and_broker_loses_no_child_and_sends_none_twice(sit
     assert len({line for line in site.notes() if line.startswith("child")}) == 3
 
 
-@pytest.mark.parametrize("fault", ["before_ack:KILL:1", *at_night("before_mark:KILL:1", "before_ack:KILL:10")])
+@pytest.mark.nightly("builds a core with fault points")
+@pytest.mark.parametrize("fault", ["before_ack:KILL:1", "before_mark:KILL:1", "before_ack:KILL:10"])
 def test_a_kill_between_store_and_broker_leaks_no_permit(site, fault):
     jobs = [site.send("export", n) for n in range(8)]
     with site.worker(fault=fault, banner=False) as killed:
