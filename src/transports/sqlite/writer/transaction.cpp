@@ -21,6 +21,8 @@ constexpr std::chrono::milliseconds kSayLocked{50};
 constexpr std::chrono::milliseconds kSayAgain{200};
 constexpr std::size_t kDueAtOnce = 1000;
 constexpr std::uint64_t kLeaseAtOnce = 1024;
+/// With more subscriptions, it costs less to ask for the next queue with ready messages than to try each.
+constexpr std::size_t kFewSubscriptions = 32;
 
 std::size_t bytes_of(const write_op& op) {
   if (const auto* gates = std::get_if<change_gates_op>(&op)) return gates->bytes;
@@ -424,6 +426,8 @@ void writer::step_leases() {
     closing = closing_;
   }
   if (closing || owner == 0) return;
+  queue_key from = INT64_MAX;
+  queue_key ready = 0;
   for (auto& [id, s] : subs_) {
     if (!s.maybe_ready) continue;
     if (new_owner_ != 0) {  // it has lost all its messages
@@ -431,6 +435,16 @@ void writer::step_leases() {
       s.freed_bytes = s.bytes;
     }
     if (!has_room(s)) continue;
+    if (subs_.size() > kFewSubscriptions) {
+      if (s.key < from || s.key > ready) {
+        from = s.key;
+        ready = store_.next_ready(from);
+      }
+      if (s.key != ready) {
+        exhausted_.push_back(id);
+        continue;
+      }
+    }
     const std::uint64_t out = s.messages - s.freed_messages;
     const std::uint64_t out_bytes = s.bytes - s.freed_bytes;
     bool more = false;
