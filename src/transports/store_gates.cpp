@@ -44,7 +44,7 @@ void add_stored(queue_stats& to, const queue_stats& stored) {
   to.ready += stored.ready + stored.running.value_or(0);
   to.parked = stored.parked.value_or(0);
   // The broker cannot count its own, so 0 would be wrong.
-  if (stored.delayed.value_or(0) > 0) to.delayed = to.delayed.value_or(0) + *stored.delayed;
+  if (stored.delayed.value_or(0) > 0) to.delayed = to.delayed.value_or(0) + stored.delayed.value_or(0);
   to.approximate = to.approximate || stored.approximate;
 }
 
@@ -273,7 +273,7 @@ class gated_transport final : public forwarding_transport {
   // Waits for the messages that are on their way, because another worker would publish them again.
   void end_relay(loop::clock::time_point deadline) {
     if (!has_subscribed_.exchange(false)) return;
-    const auto wait_for = [this](loop::clock::duration patience, auto begin) {
+    const auto wait_for = [this](loop::clock::duration patience, const auto& begin) {
       const auto ended = std::make_shared<std::promise<void>>();
       const std::future<void> end = ended->get_future();
       on_loop([begin, ended] { begin([ended] { ended->set_value(); }); });

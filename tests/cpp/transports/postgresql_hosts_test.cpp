@@ -20,7 +20,7 @@ TEST(postgresql_hosts, a_host_that_accepts_the_connection_and_then_closes_it_is_
   sockaddr_in at{};
   at.sin_family = AF_INET;
   at.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
-  auto* const any = static_cast<sockaddr*>(static_cast<void*>(&at));
+  auto* const any = reinterpret_cast<sockaddr*>(&at);
   socklen_t size = sizeof at;
   ASSERT_EQ(::bind(listener, any, size), 0);
   ASSERT_EQ(::listen(listener, 4), 0);

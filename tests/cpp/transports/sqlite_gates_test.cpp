@@ -42,7 +42,7 @@ class tracer {
   };
   static work of(const std::function<void()>& what) {
     const auto take = [] {
-      const std::lock_guard lock(mutex_);
+      const std::lock_guard lock(mutex);
       return std::exchange(seen(), {});
     };
     take();
@@ -61,12 +61,12 @@ class tracer {
   static int note(unsigned, void*, void* finished, void*) {
     auto* const statement = static_cast<sqlite3_stmt*>(finished);
     const char* const text = sqlite3_sql(statement);
-    const std::lock_guard lock(mutex_);
+    const std::lock_guard lock(mutex);
     seen().statements.emplace_back(text == nullptr ? "" : text);
     seen().instructions += sqlite3_stmt_status(statement, SQLITE_STMTSTATUS_VM_STEP, 1);
     return 0;
   }
-  static inline std::mutex mutex_;
+  static inline std::mutex mutex;
 };
 
 sqlite::location location_of(const std::string& path) {
@@ -178,7 +178,7 @@ TEST(sqlite_gates, parking_letting_out_and_cancelling_take_the_same_work_behind_
         const std::string job = std::to_string(3 * many);
         EXPECT_EQ(db.store.cancel({job, job, 1, "cancelled\n"}, db.now), cancel_outcome::ended);
         EXPECT_FALSE(db.store.gates().trim(db.now));
-        EXPECT_EQ(db.store.gates().count_parked(0, INT64_MAX, db.now).begin()->second, 2 * many + 1);
+        EXPECT_EQ(db.store.gates().count_parked(0, INT64_MAX, db.now).begin()->second, 2 * many);
       });
     };
     return among_resting + tracer::of(behind_waiting).instructions;

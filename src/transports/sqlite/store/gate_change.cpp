@@ -265,7 +265,7 @@ class gate_store::gate_change {
       m.due = r.integer(4);
       m.jobs = static_cast<std::uint32_t>(r.count(5));
       m.headers = decode_headers(r.blob(6));
-      m.data = body(std::string(r.blob(7)));
+      m.data = body(r.blob(7));
     }
     s_.publish(m, s_.declare(m.queue), now_);
     if (const std::optional<result_chunk> again = restarted_chunk(m)) s_.add_result(*again, now_);
