@@ -7,6 +7,7 @@
 #include <memory>
 #include <optional>
 #include <string>
+#include <string_view>
 #include <utility>
 #include <vector>
 
@@ -89,6 +90,18 @@ struct result_chunk {
   std::vector<start> starts = {};  ///< in any order; only for notices of ended jobs, and not stored
 };
 
+/// What is kept of finished jobs besides their results is a *record*. It is stored as a chunk for this address, which
+/// no program watches. So a store finds its oldest records without a further index.
+inline constexpr std::string_view kRecordAddress = "leveret.records";
+
+/// The id with which `transport::fetch` finds the records of a message's jobs.
+[[nodiscard]] inline std::string record_id(std::string_view message_id) { return "record\t" + std::string(message_id); }
+[[nodiscard]] inline result_chunk record_chunk(std::string_view message_id, std::uint32_t first_line,
+                                               std::uint32_t last_line, std::string data) {
+  return {record_id(message_id), std::string(kRecordAddress), first_line, last_line, std::move(data)};
+}
+[[nodiscard]] inline bool is_record(const result_chunk& chunk) { return chunk.reply == kRecordAddress; }
+
 /// A dead job, kept until it is purged or replayed. `record` is the contract's dead record, a JSON object with id,
 /// task, queue, reason, error, attempts and body.
 struct dead_job {
@@ -123,6 +136,7 @@ struct settlement {
   std::function<void(message&)> sign_notice;
   /// Done in the same transaction, also if the settlement is not final. Null: none. Copies of a settlement share them.
   std::shared_ptr<const gate_changes> gates;
+  std::vector<result_chunk> records;  ///< from `record_chunk`; stored like `results`. Needs `capabilities::records`
 
   /// `gates` for changing them, without changing those of a copy.
   [[nodiscard]] gate_changes& changed_gates();

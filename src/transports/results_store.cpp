@@ -4,6 +4,7 @@
 #include <atomic>
 #include <condition_variable>
 #include <future>
+#include <iterator>
 #include <map>
 #include <memory>
 #include <mutex>
@@ -57,6 +58,7 @@ class storing_transport final : public forwarding_transport {
     capabilities can = broker_->get_capabilities();
     can.fetch = true;
     can.claims = true;
+    can.records = store_->wants_records();
     return can;
   }
   [[nodiscard]] health how_it_is() const override {
@@ -88,8 +90,8 @@ class storing_transport final : public forwarding_transport {
     part without;
     part with;
     for (std::size_t i = 0; i < settlements.size(); ++i) {
-      (settlements[i].results.empty() && settlements[i].released.empty() ? without : with)
-          .add(i, std::move(settlements[i]));
+      settlement& s = settlements[i];
+      (s.results.empty() && s.records.empty() && s.released.empty() ? without : with).add(i, std::move(s));
     }
     all->open = with.places.empty() ? 1 : 2;
     // Settlements without results do not wait for the store.
@@ -298,7 +300,11 @@ class storing_transport final : public forwarding_transport {
   // The store comes before the broker: a delivery whose results could not be stored is not settled, and is tried again.
   void keep(part what, const std::shared_ptr<parts>& all) {
     std::vector<result_chunk> results;
-    for (const settlement& s : what.settlements) results.insert(results.end(), s.results.begin(), s.results.end());
+    for (settlement& s : what.settlements) {
+      // Records come first, so that a program that has seen a result finds the record too.
+      std::move(s.records.begin(), s.records.end(), std::back_inserter(results));
+      results.insert(results.end(), s.results.begin(), s.results.end());
+    }
     if (results.empty()) {
       settle_at_broker(std::move(what), all);
       return;
@@ -316,7 +322,8 @@ class storing_transport final : public forwarding_transport {
     std::size_t chunk = 0;
     for (std::size_t i = 0; i < waiting.places.size(); ++i) {
       const failure* failed = nullptr;
-      for (const std::size_t end = chunk + waiting.settlements[i].results.size(); chunk < end; ++chunk) {
+      const settlement& s = waiting.settlements[i];
+      for (const std::size_t end = chunk + s.records.size() + s.results.size(); chunk < end; ++chunk) {
         const maybe_failure& why = kept[chunk];
         if (why && failed == nullptr) failed = &*why;
       }
@@ -366,6 +373,7 @@ class results_in_transport final : public results_store {
   void exchange(exchanged_value what, transport::reply<std::string> then) override {
     store_->exchange(std::move(what), std::move(then));
   }
+  [[nodiscard]] bool wants_records() const override { return store_->get_capabilities().records; }
   [[nodiscard]] health how_it_is() const override { return store_->how_it_is(); }
   [[nodiscard]] std::string where() const override { return store_->where(); }
   void close(loop::clock::time_point deadline) override { store_->close(deadline); }

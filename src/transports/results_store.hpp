@@ -32,6 +32,8 @@ class results_store {
   /// As transport::exchange.
   virtual void exchange(exchanged_value what, transport::reply<std::string> then) = 0;
 
+  /// As capabilities::records.
+  [[nodiscard]] virtual bool wants_records() const { return false; }
   [[nodiscard]] virtual health how_it_is() const = 0;
   /// The absolute path or host, for people. Never contains a password.
   [[nodiscard]] virtual std::string where() const = 0;

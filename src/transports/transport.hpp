@@ -45,6 +45,7 @@ struct capabilities {
   bool facts = false;         ///< facts are stored, and each role has one leader
   bool transactions = false;  ///< messages can be stored in a transaction of the caller: see `query_to_publish`
   bool gates = false;         ///< jobs can be parked, and can keep steps (message/gates.hpp)
+  bool records = false;       ///< records of finished jobs are wanted: see `limits::keep_finished`
 
   // How the broker behaves. Each is independent of the others.
 
@@ -90,12 +91,23 @@ struct limits {
   /// such limit.
   std::uint32_t ack_flush_commits = 8;
   std::chrono::seconds result_ttl{86'400};
-  std::uint64_t result_cap_bytes = 1ull << 30;
+  std::uint64_t result_cap_bytes = 1ull << 30;  ///< for results and records together; above it, records go first
+  /// How long records stay. Results stay at least as long. 0: no records. Nullopt: `result_ttl`, but no records in
+  /// Redis, which has them in memory.
+  std::optional<std::chrono::seconds> keep_finished;
   std::uint64_t seed = 0;   ///< for jitter; 0: seeded by the system
   std::string client_name;  ///< shown to operators; empty: host and process id
   /// Called on the loop when the transport finds that the broker loses data, with the log's event and text. May be
   /// null.
   std::function<void(const char* event, const std::string& text)> warn;
+
+  [[nodiscard]] std::chrono::seconds keep_records() const { return keep_finished.value_or(result_ttl); }
+  [[nodiscard]] std::chrono::seconds keep_results() const {
+    return keep_records() > result_ttl ? keep_records() : result_ttl;
+  }
+  [[nodiscard]] std::chrono::seconds time_to_keep(const result_chunk& chunk) const {
+    return is_record(chunk) ? keep_records() : keep_results();
+  }
 };
 
 struct queue_stats {
@@ -351,9 +363,9 @@ class transport {
   virtual void release(std::vector<delivery_token> tokens, done then) = 0;
 
   /// Passes on result chunks for the address `reply`, starting with those that are already stored. Results that no
-  /// program watches stay stored for `result_ttl`. A chunk without lines (first_line 0) reports a job's progress, on
-  /// brokers that do not store reports: `id` is the job's id, and `data` the report's body. The callback is called on
-  /// the loop until `unwatch`.
+  /// program watches stay stored for `limits::keep_results`. A chunk without lines (first_line 0) reports a job's
+  /// progress, on brokers that do not store reports: `id` is the job's id, and `data` the report's body. The callback
+  /// is called on the loop until `unwatch`.
   virtual void watch(const std::string& reply, std::function<void(result_chunk)> on_result, done then) = 0;
   virtual void unwatch(const std::string& reply, done then) = 0;
   /// Notes that a caller waits for results until then. A transport that polls looks more often.
@@ -361,7 +373,8 @@ class transport {
   /// Creates a reply address, which is durable before `then` is called. On RabbitMQ it exists until this transport is
   /// closed.
   virtual void make_reply(reply<std::string> then) = 0;
-  /// Looks up result chunks by message id, from any process. Without the capability: errc::unsupported.
+  /// Looks up result chunks by message id, and records by `record_id`, from any process. Without the capability:
+  /// errc::unsupported.
   virtual void fetch(std::vector<std::string> message_ids, reply<std::vector<result_chunk>> then) = 0;
 
   /// Stores results that no program watches, for `fetch`. They are durable when `then` is called. Without the

@@ -316,6 +316,7 @@ settle_outcome settle_one(connection& c, settlement& s, unix_ms now, touched_que
     note_ends(c, chunk, now, touched);
     store_result(c, std::move(chunk), now);
   }
+  for (result_chunk& record : s.records) store_result(c, std::move(record), now);
   for (message& notice : s.notices) tell(b, std::move(notice), now, touched);
   return {settle_status::settled, {}};
 }
@@ -328,7 +329,7 @@ void store_result(connection& c, result_chunk chunk, unix_ms now, bool at_any_ra
   if (watched) {
     found->second.owner->call([to = found->second.on_result, chunk] { (*to)(chunk); });
   }
-  const unix_ms expires = now + std::chrono::duration_cast<std::chrono::milliseconds>(c.lim.result_ttl).count();
+  const unix_ms expires = now + std::chrono::milliseconds(c.lim.time_to_keep(chunk)).count();
   b.results.add(std::move(chunk), watched, expires, c.lim.result_cap_bytes);
 }
 

@@ -30,6 +30,7 @@ class memory_transport final : public transport {
   [[nodiscard]] capabilities get_capabilities() const override {
     capabilities can;
     can.fetch = true;
+    can.records = c_->lim.keep_records().count() > 0;
     can.list_queues = true;
     can.browse_live = true;
     can.job_reports = true;

@@ -28,10 +28,12 @@ void forget(std::unordered_map<std::string, std::deque<std::uint64_t>>& index, c
 void result_store::add(result_chunk chunk, bool handed, unix_ms expires, std::uint64_t cap_bytes) {
   const sequence number = ++last_;
   bytes_ += cost(chunk);
+  if (is_record(chunk)) record_bytes_ += cost(chunk);
   by_id_[chunk.id].push_back(number);
   if (!handed) waiting_[chunk.reply].push_back(number);
   kept& k = all_.emplace(number, kept{std::move(chunk), expires, false}).first->second;
   if (handed) hand(number, k);
+  while (record_bytes_ > 0 && (bytes_ > cap_bytes || record_bytes_ > kHandedBytes)) drop(oldest_record());
   while (bytes_ > cap_bytes && !all_.empty()) drop(all_.begin());
 }
 
@@ -58,8 +60,13 @@ std::vector<result_chunk> result_store::find(const std::string& id) const {
 }
 
 void result_store::expire(unix_ms now) {
-  // All chunks of a process have the same lifetime, so the oldest expire first.
+  // All records of a process have the same lifetime, and so have all results. So the oldest expire first.
+  while (record_bytes_ > 0 && oldest_record()->second.expires <= now) drop(oldest_record());
   while (!all_.empty() && all_.begin()->second.expires <= now) drop(all_.begin());
+}
+
+std::map<result_store::sequence, result_store::kept>::iterator result_store::oldest_record() {
+  return all_.find(waiting_.at(std::string(kRecordAddress)).front());
 }
 
 void result_store::hand(sequence number, kept& k) {
@@ -76,6 +83,7 @@ void result_store::hand(sequence number, kept& k) {
 void result_store::drop(std::map<sequence, kept>::iterator which) {
   const kept& k = which->second;
   bytes_ -= cost(k.chunk);
+  if (is_record(k.chunk)) record_bytes_ -= cost(k.chunk);
   if (k.handed) {
     handed_bytes_ -= cost(k.chunk);
     if (!handed_.empty() && handed_.front() == which->first) handed_.pop_front();

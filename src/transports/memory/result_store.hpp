@@ -16,6 +16,7 @@ namespace leveret::core::memory {
 
 /// A chunk is removed when it expires, or when there are too many bytes, oldest first. Of the chunks that their sender
 /// has received, only kHandedBytes are kept, because they are needed only if another client looks them up.
+/// Records have the same limit for themselves, and go before any result.
 class result_store {
  public:
   static constexpr std::size_t kHandedBytes = 64u << 20;
@@ -37,6 +38,8 @@ class result_store {
   using sequence = std::uint64_t;
 
   void drop(std::map<sequence, kept>::iterator which);
+  /// Only if there is one.
+  [[nodiscard]] std::map<sequence, kept>::iterator oldest_record();
   void hand(sequence number, kept& k);
 
   std::map<sequence, kept> all_;
@@ -46,6 +49,7 @@ class result_store {
   sequence last_ = 0;
   std::uint64_t bytes_ = 0;
   std::uint64_t handed_bytes_ = 0;
+  std::uint64_t record_bytes_ = 0;
 };
 
 }  // namespace leveret::core::memory

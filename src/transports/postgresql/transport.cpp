@@ -30,6 +30,7 @@ class postgresql_transport final : public transport {
   [[nodiscard]] capabilities get_capabilities() const override {
     capabilities c;
     c.fetch = true;
+    c.records = driver_.lim().keep_records().count() > 0;
     c.list_queues = true;
     c.browse_live = true;
     c.job_reports = true;

@@ -35,6 +35,7 @@ class sqlite_transport final : public transport {
     c.claims = true;
     c.facts = true;
     c.gates = true;
+    c.records = limits_.keep_records().count() > 0;
     c.replaces_in_place = true;
     return c;
   }

@@ -22,7 +22,7 @@ void add_message(array& to, std::int64_t ref, const message& m, unix_ms now) {
 }
 
 void add_result(array& to, std::int64_t ref, const result_chunk& r, const limits& lim) {
-  const std::int64_t keep_ms = lim.result_ttl / std::chrono::milliseconds(1);
+  const std::int64_t keep_ms = lim.time_to_keep(r) / std::chrono::milliseconds(1);
   to.add_row(ref, r.id, r.reply, std::int64_t{r.first_line}, std::int64_t{r.last_line}, keep_ms, r.data);
 }
 

@@ -33,6 +33,7 @@ std::size_t bytes_of(const settlement& s) {
   for (const result_chunk& r : s.results) {
     bytes += r.data.size() + (is_group_reply(r.reply) ? kGateRowBytes * (r.last_line - r.first_line + 1) : 0);
   }
+  for (const result_chunk& r : s.records) bytes += r.data.size();
   for (const dead_job& d : s.dead) bytes += d.record.size();
   if (!s.gates) return bytes;
   for (const parked_message& p : s.gates->parked) bytes += p.msg.data.size() + kGateRowBytes;
@@ -60,6 +61,7 @@ struct settling {
       add_result(results, 0, r, lim);
       gates.add_ends(r);
     }
+    for (const result_chunk& r : s.records) add_result(results, 0, r, lim);
     for (const claimed_key& k : s.released) {
       keys.add_row(ref, k.key, k.job, k.cancelled ? released_note(k.key) : std::string());
     }

@@ -55,8 +55,9 @@ BEGIN
   RETURN NEXT;
 END $$;
 
--- Removes up to 5,000 expired rows of each kind, and the oldest results above `cap_bytes`. Returns true if there may be
--- more; then call it with `goes_on`. Otherwise it does nothing if any program has cleaned in the last seconds.
+-- Removes up to 5,000 expired rows of each kind, and above `cap_bytes` the oldest records of finished jobs, then the
+-- oldest results. Returns true if there may be more; then call it with `goes_on`. Otherwise it does nothing if any
+-- program has cleaned in the last seconds.
 CREATE OR REPLACE FUNCTION v1_clean(cap_bytes bigint, goes_on boolean) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
   step CONSTANT bigint := 5000;
@@ -82,13 +83,22 @@ BEGIN
     c.seen := greatest(c.seen, (SELECT max(n) FROM result));
     c.time := now;
   END IF;
-  FOR r IN SELECT n, expires, octet_length(data) AS bytes FROM result WHERE n <= c.counted ORDER BY n LIMIT step LOOP
+  FOR r IN SELECT n, expires, octet_length(data) AS bytes FROM result
+           WHERE reply = 'leveret.records' AND n <= c.counted ORDER BY xid, n LIMIT step LOOP
     EXIT WHEN r.expires > now AND c.result_bytes <= cap_bytes;
     numbers := numbers || r.n;
     c.result_bytes := greatest(c.result_bytes - r.bytes, 0);
   END LOOP;
   DELETE FROM result WHERE n = ANY (numbers);
   more := cardinality(numbers) = step;
+  numbers := '{}';
+  FOR r IN SELECT n, expires, octet_length(data) AS bytes FROM result WHERE n <= c.counted ORDER BY n LIMIT step LOOP
+    EXIT WHEN r.expires > now AND (more OR c.result_bytes <= cap_bytes);
+    numbers := numbers || r.n;
+    c.result_bytes := greatest(c.result_bytes - r.bytes, 0);
+  END LOOP;
+  DELETE FROM result WHERE n = ANY (numbers);
+  more := more OR cardinality(numbers) = step;
   UPDATE cleaning SET time = c.time, result_bytes = c.result_bytes, counted = c.counted, seen = c.seen;
 
   WITH gone AS (

@@ -100,6 +100,7 @@ store::store(const location& at, store_options options)
       {&results_for_, sql::kResultsFor},
       {&results_of_, sql::kResultsOf},
       {&oldest_results_, sql::kOldestResults},
+      {&oldest_records_, sql::kOldestRecords},
       {&drop_result_, sql::kDropResult},
       {&add_dead_, sql::kAddDead},
       {&dead_, sql::kDead},

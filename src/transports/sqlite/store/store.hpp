@@ -45,6 +45,7 @@ struct lease {
 struct store_options {
   std::chrono::milliseconds lease{30'000};
   std::chrono::seconds result_ttl{86'400};
+  std::chrono::seconds record_ttl{86'400};
   std::uint64_t result_cap_bytes = 1ull << 30;
   std::string client_name;
   std::uint64_t seed = 0;
@@ -155,8 +156,8 @@ class store {
 
   // Results and dead jobs.
   void add_result(const result_chunk& r, unix_ms now);
-  /// Drops results that have expired or exceed the size limit, oldest first, in limited steps. Returns true if there
-  /// may be more.
+  /// Drops records, then results, that have expired or exceed the size limit, oldest first, in limited steps. Returns
+  /// true if there may be more.
   bool trim_results(unix_ms now, std::size_t limit);
   [[nodiscard]] bool results_to_trim(unix_ms now);
   void add_dead(const dead_job& job);
@@ -302,7 +303,7 @@ class store {
   statement add_body_, add_ready_, add_delayed_, first_due_, due_, drop_delayed_, first_ready_, ready_, drop_ready_,
       running_;
   statement add_lease_, has_lease_, drop_lease_, leases_of_, drop_lease_of_, drop_body_, body_;
-  statement add_result_, results_for_, results_of_, oldest_results_, drop_result_;
+  statement add_result_, results_for_, results_of_, oldest_results_, oldest_records_, drop_result_;
   statement add_dead_, dead_, oldest_dead_, drop_dead_, ready_up_to_, delayed_after_;
   statement add_owner_, move_owner_, has_owner_, drop_owner_, owners_, set_consumer_, drop_consumer_;
   statement drop_consumers_of_, consumers_, all_queues_, one_queue_;

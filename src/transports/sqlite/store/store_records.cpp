@@ -21,35 +21,42 @@ std::uint32_t line_number(const rows& r, int column) {
 
 void store::add_result(const result_chunk& r, unix_ms now) {
   const std::int64_t n = next_seq();
-  const unix_ms expires = now + std::chrono::duration_cast<std::chrono::milliseconds>(options_.result_ttl).count();
+  const unix_ms expires =
+      now + std::chrono::milliseconds(is_record(r) ? options_.record_ttl : options_.result_ttl).count();
   add_result_.run(n, r.reply, r.id, static_cast<std::int64_t>(r.first_line), static_cast<std::int64_t>(r.last_line),
                   expires, blob_view{r.data});
   result_bytes_ += static_cast<std::int64_t>(r.data.size());
   state_changed_ = true;
-  if (!r.reply.empty()) rings_ |= reply_interest(r.reply);
+  if (!r.reply.empty() && !is_record(r)) rings_ |= reply_interest(r.reply);
   if (is_group_reply(r.reply)) gates_.note_ends(r, now);
 }
 
 bool store::results_to_trim(unix_ms now) {
-  rows r = oldest_results_.query(std::int64_t{1});
-  return r.next() && r.integer(1) <= now;
+  const auto has_expired = [now](statement& oldest) {
+    rows r = oldest.query(std::int64_t{1});
+    return r.next() && r.integer(1) <= now;
+  };
+  return has_expired(oldest_records_) || has_expired(oldest_results_);
 }
 
 bool store::trim_results(unix_ms now, std::size_t limit) {
   load_state();
-  std::vector<std::int64_t> drop;
   const auto cap = static_cast<std::int64_t>(std::min<std::uint64_t>(options_.result_cap_bytes, INT64_MAX));
-  {
-    rows r = oldest_results_.query(static_cast<std::int64_t>(limit));
-    while (r.next()) {
-      if (r.integer(1) > now && result_bytes_ <= cap) break;
-      drop.push_back(r.integer(0));
-      result_bytes_ -= r.count(2);
+  for (statement* const oldest : {&oldest_records_, &oldest_results_}) {
+    std::vector<std::int64_t> drop;
+    {
+      rows r = oldest->query(static_cast<std::int64_t>(limit));
+      while (r.next()) {
+        if (r.integer(1) > now && result_bytes_ <= cap) break;
+        drop.push_back(r.integer(0));
+        result_bytes_ -= r.count(2);
+      }
     }
+    for (const std::int64_t n : drop) drop_result_.run(n);
+    if (!drop.empty()) state_changed_ = true;
+    if (drop.size() == limit) return true;
   }
-  for (const std::int64_t n : drop) drop_result_.run(n);
-  if (!drop.empty()) state_changed_ = true;
-  return drop.size() == limit;
+  return false;
 }
 
 void store::add_dead(const dead_job& job) {

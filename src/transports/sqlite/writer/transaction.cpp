@@ -74,7 +74,7 @@ bool writer::may_wait(const write_op& op) const {
   return settle != nullptr && limits_.ack_flush.count() > 0 && !blocked_ &&
          std::all_of(settle->settlements.begin(), settle->settlements.end(), [](const settlement& s) {
            return s.final && s.results.empty() && s.publish.empty() && s.dead.empty() && s.released.empty() &&
-                  s.notices.empty() && !s.gates;
+                  s.notices.empty() && !s.gates && s.records.empty();
          });
 }
 
@@ -359,7 +359,10 @@ settle_outcome writer::settle_one(settlement& s) {
   }
   if (s.gates) store_.gates().change(*s.gates, now);
   for (const result_chunk& r : s.results) store_.add_result(r, now);
-  if (!s.results.empty()) store_.trim_results(now, std::max(kTrimAtOnce, 2 * s.results.size()));
+  for (const result_chunk& r : s.records) store_.add_result(r, now);
+  if (const std::size_t added = s.results.size() + s.records.size(); added > 0) {
+    store_.trim_results(now, std::max(kTrimAtOnce, 2 * added));
+  }
   if (part) replaced_.emplace_back(s.token, l);
   return s.final ? end(settle_status::settled, {}) : settle_outcome{settle_status::settled, {}};
 }

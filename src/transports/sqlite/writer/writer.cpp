@@ -26,7 +26,8 @@ const bool kMayLinger = std::thread::hardware_concurrency() > 1;
 store_options options_of(const limits& lim) {
   store_options o;
   o.lease = lim.lease;
-  o.result_ttl = lim.result_ttl;
+  o.result_ttl = lim.keep_results();
+  o.record_ttl = lim.keep_records();
   o.result_cap_bytes = lim.result_cap_bytes;
   o.client_name = lim.client_name;
   o.seed = 0;  // never the same in two processes, because it generates the fencing tokens

@@ -1,6 +1,7 @@
 /// One call of the store: a command for each chunk or message id, and their replies. Used on the I/O thread only.
 #pragma once
 
+#include <algorithm>
 #include <chrono>
 #include <cstdint>
 #include <string>
@@ -21,8 +22,8 @@ namespace leveret::core::redis {
 //
 // The chunk is the field and not the value, so that storing the same chunk again changes nothing. A range of lines
 // alone does not identify a chunk, because an interrupted delivery leaves a chunk with only some of its lines. The
-// places keep the order in which chunks came, for lines that ended twice. The key expires as a whole, result_ttl after
-// its newest chunk. See docs/adr/0017-results-in-redis.md.
+// places keep the order in which chunks came, for lines that ended twice. The key expires as a whole, `time_to_keep`
+// after its newest chunk. See docs/adr/0017-results-in-redis.md.
 inline constexpr const char* kKeyPrefix = "leveret:result:";
 inline constexpr const char* kClaimPrefix = "leveret:once:";
 
@@ -43,7 +44,7 @@ class operation {
   void unsend();
 
   template <class Send>
-  void encode(std::size_t index, const std::string& ttl_seconds, Send&& send) const;
+  void encode(std::size_t index, const limits& lim, Send&& send) const;
   void answer(std::size_t index, const reply& got, const std::string& where);
   /// Fails everything that has no reply.
   void fail(errc code, const std::string& why, const std::string& where);
@@ -97,14 +98,15 @@ inline constexpr const char* kExchangeScript =
     "if left > 0 then redis.call('SET', KEYS[1], ARGV[2], 'PX', left) end end return ARGV[2]";
 
 template <class Send>
-void operation::encode(std::size_t index, const std::string& ttl_seconds, Send&& send) const {
+void operation::encode(std::size_t index, const limits& lim, Send&& send) const {
   if (keeps()) {
     const result_chunk& chunk = chunks_[index];
     const std::string key = kKeyPrefix + chunk.id;
     const std::string field =
         std::to_string(chunk.first_line) + "-" + std::to_string(chunk.last_line) + " " + chunk.data;
     const char* const script = replayed_in(chunk.data).empty() ? kKeepScript : kRestartScript;
-    send(command{"EVAL", script, "1", key, field, ttl_seconds});
+    const std::string ttl = std::to_string(std::max<std::int64_t>(1, lim.time_to_keep(chunks_[index]).count()));
+    send(command{"EVAL", script, "1", key, field, ttl});
   } else if (exchanges()) {
     const std::string key = kClaimPrefix + exchanged_.key;
     const std::string ttl = std::to_string(exchanged_.ttl.count());

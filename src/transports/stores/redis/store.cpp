@@ -31,7 +31,6 @@ class redis_store final : public results_store {
       : endpoint_(parse_url(url)),
         where_(endpoint_.where()),
         limits_(lim),
-        ttl_seconds_(std::to_string(std::max<std::int64_t>(1, lim.result_ttl.count()))),
         loop_(l),
         random_(lim.seed != 0 ? seeded_random(lim.seed) : system_random()) {
     reactor_.set_round_hook([this] { close_when_done(); });
@@ -57,6 +56,7 @@ class redis_store final : public results_store {
   }
 
   [[nodiscard]] std::string where() const override { return where_; }
+  [[nodiscard]] bool wants_records() const override { return limits_.keep_finished > std::chrono::seconds(0); }
   [[nodiscard]] health how_it_is() const override {
     const std::lock_guard lock(health_mutex_);
     return health_;
@@ -148,7 +148,7 @@ class redis_store final : public results_store {
         continue;
       }
       const std::size_t index = op->take_next();
-      op->encode(index, ttl_seconds_, [this](const command& words) { connection_->send(words); });
+      op->encode(index, limits_, [this](const command& words) { connection_->send(words); });
       sent_.push_back({op, index});
     }
   }
@@ -292,7 +292,6 @@ class redis_store final : public results_store {
   const endpoint endpoint_;
   const std::string where_;
   const limits limits_;
-  const std::string ttl_seconds_;
   loop& loop_;
   const random_source random_;  // used on the I/O thread
 
