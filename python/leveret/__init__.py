@@ -49,6 +49,7 @@ from leveret.errors import (
 
 if TYPE_CHECKING:
     from leveret._admin.info import LimitInfo, QueueInfo, RunningJob, WorkerInfo
+    from leveret._admin.job_info import FailedAttempt, JobInfo
     from leveret._options.options import DefaultSettings, SendOptions
     from leveret._tasks.cron import Cron, Every, When, cron, every
     from leveret._tasks.declare import NativeSettings, TaskSettings
@@ -71,11 +72,13 @@ __all__ = [
     "EndedJob",
     "Error",
     "Every",
+    "FailedAttempt",
     "Job",
     "JobCancelled",
     "JobDead",
     "JobExpired",
     "JobFailed",
+    "JobInfo",
     "JobState",
     "Jobs",
     "Limit",
@@ -124,6 +127,7 @@ __all__ = [
 
 _LAZY = {
     **dict.fromkeys(("LimitInfo", "QueueInfo", "RunningJob", "WorkerInfo"), "leveret._admin.info"),
+    **dict.fromkeys(("FailedAttempt", "JobInfo"), "leveret._admin.job_info"),
     **dict.fromkeys(("Cron", "Every", "When", "cron", "every"), "leveret._tasks.cron"),
     **dict.fromkeys(("DefaultSettings", "NativeSettings", "SendOptions", "TaskSettings"), "leveret._tasks.hints"),
     **dict.fromkeys(("Schedule", "Schedules"), "leveret.schedules.control"),

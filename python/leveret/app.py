@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from leveret._admin.info import LimitInfo, QueueInfo, WorkerInfo
+    from leveret._admin.job_info import JobInfo
     from leveret._options.options import DefaultSettings, SendOptions
     from leveret._tasks.cron import When
     from leveret._tasks.current_job import CurrentJob
@@ -377,6 +378,25 @@ class App:
         name, queue = ("", "") if task is None else (task.name, "")
         record = Outcomes(self._connection, client, name, queue, returns, [(message, line)], wanted=True, stored=True)
         return Job(record, 0, line)
+
+    def find_job(self, id: str | UUID, /) -> JobInfo | None:  # noqa: A002 - as above
+        """Ask the broker for a job's task, arguments, state, times and attempts. Another program may have sent it.
+
+        The arguments are converted to the annotations of the job's task, if the app has that task.
+
+        Args:
+            id: The job's `id` or `url_id`.
+
+        Returns:
+            None if the broker has no trace of the job.
+
+        Raises:
+            ValueError: If the text is not a job id.
+        """
+        from leveret._admin.job_info import job_info
+
+        message, line = split_id(id)
+        return job_info(self._connection.client(), f"{message}/{line}", self.tasks)
 
     def results(self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None) -> Iterator[Ended[R]]:
         """Wait for many jobs and yield them in the given order. The broker is asked for all of them together.

@@ -78,6 +78,20 @@ class Job(NamedTuple):
     """Why it is dead."""
     error: str = ""
     """The error of which it died."""
+    line: bytes = b""
+    """As it is stored."""
+    worker: str | None = None
+    """The one that runs it, or on which it finished."""
+    started: int | None = None
+    """When its current or last attempt began."""
+    finished: int | None = None
+
+    @property
+    def sent(self) -> int | None:
+        """When it was sent, if its id or its line says that."""
+        fields = _fields(self.line)
+        since = fields.get("first_since") or fields.get("id_since")
+        return sent(self.id) or (since if type(since) is int else None)
 
     @property
     def attempts(self) -> list[Attempt]:
@@ -87,6 +101,7 @@ class Job(NamedTuple):
     def as_json(self) -> dict[str, Any]:
         """Return it as `leveret jobs list --json` prints it."""
         fields = self._asdict()
+        del fields["line"], fields["worker"], fields["started"], fields["finished"]
         if self.state != "dead":
             del fields["reason"], fields["error"]
         return fields
@@ -130,7 +145,8 @@ class DeadJob(NamedTuple):
 
     def job(self) -> Job:
         """Return it with what its line says."""
-        fields = _fields(self.written.get("body", ""))
+        line = self.written.get("body", "").encode()
+        fields, attempts = _fields(line), self.written["attempts"]
         return Job(
             id=self.id,
             task=self.task,
@@ -141,9 +157,12 @@ class DeadJob(NamedTuple):
             headers=fields.get("headers") or {},
             due=None,
             time=self.time,
-            errors=self.written["attempts"],
+            errors=attempts,
             reason=self.reason,
             error=self.error,
+            line=line,
+            worker=attempts[-1].get("worker") if attempts else None,
+            finished=self.time,
         )
 
     def as_json(self) -> dict[str, Any]:
@@ -210,6 +229,7 @@ class Message(msgspec.Struct, frozen=True):
                 due=self.due if 0 < self.due < NEVER else None,
                 time=sent(id_) or sent(self.id),
                 errors=fields.get("errors", []),
+                line=line,
             )
             yield number, job
 

@@ -12,8 +12,8 @@ from fastapi import Depends, FastAPI
 from fastapi.testclient import TestClient
 
 PUBLIC = {name: getattr(module, name) for module in (leveret, leveret.testing) for name in module.__all__}
-VALUES = """Cron DefaultSettings Every JobState LimitInfo Priority Progress QueueInfo RunningJob Schedule SendOptions
-    SentJob UniqueUntil When WorkerCounts WorkerInfo"""
+VALUES = """Cron DefaultSettings Every FailedAttempt JobInfo JobState LimitInfo Priority Progress QueueInfo RunningJob
+    Schedule SendOptions SentJob UniqueUntil When WorkerCounts WorkerInfo"""
 """The types that contain only data."""
 
 

@@ -1,0 +1,120 @@
+"""What `App.find_job` returns: a job with the arguments that were sent."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
+
+import msgspec
+
+from leveret._admin.jobs import Job, sent
+from leveret._admin.lookup import locate
+from leveret._admin.names import main_queue
+from leveret._base.job_ids import shown_id
+from leveret._jobs.job import JobState  # noqa: TC001 - pydantic reads the annotations
+from leveret._jobs.state import REPLAYED
+from leveret._tasks.spec import spec_of
+from leveret._types.arguments import JobLine, arguments, parameters_of
+from leveret._types.objects import MOST_CLASSES
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from leveret._admin.jobs import Attempt
+    from leveret._core import Client
+    from leveret._types.arguments import Parameter
+
+__all__ = ["FailedAttempt", "JobInfo", "job_info"]
+
+
+class FailedAttempt(NamedTuple):
+    """An attempt that failed, as `JobInfo.attempts` lists it."""
+
+    time: datetime | None
+    """When it failed, in UTC."""
+    worker: str | None
+    """The name of the worker that ran it."""
+    error: str
+    """The type and the message of its error, then the traceback. It is cut at 1 KiB unless the job died of it."""
+
+
+class JobInfo(NamedTuple):
+    """A job, as `App.find_job` returns it. What the broker does not know is None or empty."""
+
+    id: str
+    """The id of the job."""
+    task: str | None
+    """The name of its task."""
+    queue: str | None
+    """The name of its queue."""
+    state: JobState
+    """As `Job.state` returns it, but never `unknown`."""
+    args: tuple[Any, ...]
+    """Its positional arguments."""
+    kwargs: dict[str, Any]
+    """Its keyword arguments."""
+    headers: dict[str, Any]
+    """The headers with which it was sent."""
+    retry_count: int
+    """How many attempts had failed before its current or last one."""
+    sent: datetime | None
+    """When it was sent, in UTC."""
+    started: datetime | None
+    """When its current or last attempt began, in UTC. None while it waits."""
+    finished: datetime | None
+    """When it finished, in UTC."""
+    worker: str | None
+    """The name of the worker that runs it, or on which it finished."""
+    attempts: tuple[FailedAttempt, ...]
+    """Its last 16 failed attempts, oldest first. For a dead job they include the last one."""
+
+
+def job_info(client: Client, id_: str, tasks: Mapping[str, Any]) -> JobInfo | None:
+    """Return the job with the id `<message>/<line>`. The annotations of its task count if that is among `tasks`."""
+    job = locate(client, id_, sure=False)[0]
+    if job is None:
+        return None
+    state = cast("JobState", "pending" if job.state == REPLAYED else job.state)
+    if not isinstance(job, Job):
+        return JobInfo(shown_id(id_), None, None, state, (), {}, {}, 0, _time(sent(id_)), None, None, None, ())
+    line = JobLine()
+    with suppress(msgspec.DecodeError):  # another program may have sent anything
+        line = msgspec.json.decode(job.line, type=JobLine)
+    spec = spec_of(tasks[job.task]) if job.task in tasks else None
+    taken = _ANY if spec is None else _parameters(spec.function, spec.name, typed=spec.typed)
+    args, kwargs = arguments(line, taken)
+    return JobInfo(
+        id=shown_id(id_),
+        task=job.task,
+        queue=main_queue(job.queue),
+        state=state,
+        args=args,
+        kwargs=kwargs,
+        headers=line.headers or {},
+        retry_count=job.retry_count or 0,
+        sent=_time(job.sent),
+        started=_time(job.started),
+        finished=_time(job.finished),
+        worker=job.worker,
+        attempts=tuple(map(_failed, job.attempts)),
+    )
+
+
+_parameters = lru_cache(MOST_CLASSES)(parameters_of)
+_ANY: list[Parameter] = parameters_of(lambda *_args, **_kwargs: None, "")
+"""For a task that the app does not have. Only the types that travel with the arguments count."""
+
+
+def _time(milliseconds: int | None) -> datetime | None:
+    with suppress(ValueError, OverflowError, OSError):  # another program may have written any number
+        return None if milliseconds is None else datetime.fromtimestamp(milliseconds / 1000, UTC)
+    return None
+
+
+def _failed(attempt: Attempt) -> FailedAttempt:
+    time = None
+    with suppress(ValueError):
+        time = datetime.fromisoformat(str(attempt.time))
+    return FailedAttempt(time, attempt.worker, attempt.error)
