@@ -145,6 +145,40 @@ TEST_P(conformance, results_are_looked_up_by_message_or_that_is_unsupported) {
   EXPECT_EQ(reader.wait(3).size(), 3u);
 }
 
+TEST_P(conformance, records_are_stored_with_a_settlement_and_looked_up_apart_from_results) {
+  side s(broker());
+  const core::capabilities can = s.transport().get_capabilities();
+  if (!can.records) {
+    EXPECT_FALSE(can.gates) << "every database keeps records";
+    return;
+  }
+  const std::string queue = declared(s);
+  const std::string reply = s.must_make_reply();
+  s.must_publish(make_messages(queue, 1));
+  consumer c(s, queue, {});
+  settlement end;
+  end.token = c.next().token;
+  end.final = false;
+  end.records = {core::record_chunk("m1", 1, 2, "first")};
+  s.must_settle(end);
+  end.final = true;
+  end.results = {make_chunk("m1", reply, 3, "3")};
+  end.records = {core::record_chunk("m1", 3, 3, "second")};
+  s.must_settle(end);
+
+  side other(broker());
+  const auto data_of = [&other](const std::string& id) {
+    auto [then, answered] = other.once<std::vector<result_chunk>, core::maybe_failure>("fetch");
+    other.transport().fetch({id}, std::move(then));
+    const auto [chunks, why] = answered.get();
+    std::string all = why ? why->text : "";
+    for (const result_chunk& chunk : chunks) all += std::to_string(chunk.last_line) + ":" + chunk.data;
+    return all;
+  };
+  EXPECT_EQ(data_of(core::record_id("m1")), "2:first3:second");
+  EXPECT_EQ(data_of("m1"), "3:{\"line\":3,\"result\":3}\n");
+}
+
 TEST_P(conformance, results_can_be_kept_for_looking_up_alone) {
   side s(broker());
   auto [kept, was_kept] = s.once<core::maybe_failure>("keep_results");

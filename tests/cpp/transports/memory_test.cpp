@@ -269,6 +269,27 @@ TEST(result_store, drops_the_oldest_past_the_cap) {
   EXPECT_EQ(store.find("7").size(), 1u);
 }
 
+TEST(result_store, drops_records_before_any_result_and_after_their_own_time) {
+  memory::result_store store;
+  for (int i = 0; i < 3; ++i) {
+    store.add(chunk_of(std::to_string(i), "r", 10'000), false, 2'000, 45'000);
+    store.add(record_chunk(std::to_string(i), 1, 1, std::string(10'000, 'x')), false, 1'000, 45'000);
+  }
+  EXPECT_TRUE(store.find(record_id("1")).empty());
+  EXPECT_EQ(store.find(record_id("2")).size(), 1u);
+  store.expire(1'000);
+  EXPECT_TRUE(store.find(record_id("2")).empty());
+  EXPECT_EQ(ids_of(store.take("r")), (std::vector<std::string>{"0", "1", "2"}));
+}
+
+TEST(result_store, keeps_only_the_newest_megabytes_of_records) {
+  memory::result_store store;
+  const std::string mebibyte(1u << 20, 'x');
+  for (int i = 0; i < 100; ++i) store.add(record_chunk(std::to_string(i), 1, 1, mebibyte), false, 1'000, UINT64_MAX);
+  EXPECT_TRUE(store.find(record_id("36")).empty());
+  EXPECT_EQ(store.find(record_id("37")).size(), 1u);
+}
+
 TEST(result_store, of_what_watchers_had_only_the_newest_megabytes_are_kept) {
   constexpr std::uint64_t kNoCap = 1ull << 40;
   constexpr std::size_t kMebibyte = 1u << 20;

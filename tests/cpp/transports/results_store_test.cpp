@@ -193,6 +193,31 @@ TEST_P(every_store, forgets_results_after_their_time) {
   EXPECT_TRUE(gone);
 }
 
+TEST_P(every_store, forgets_records_after_their_own_time_and_keeps_the_results) {
+  limits lim = patient();
+  lim.keep_finished = std::chrono::seconds(1);
+  store_session store(url(), lim);
+  store.keep({chunk("m", 1, 1, "result"), record_chunk("m", 1, 1, "record")});
+  const auto patience = std::chrono::steady_clock::now() + std::chrono::seconds(60);
+  bool gone = false;
+  while (!gone && std::chrono::steady_clock::now() < patience) {
+    store.keep({chunk("another", 1, 1, "x")});
+    gone = store.fetch({record_id("m")}).empty();
+  }
+  EXPECT_TRUE(gone);
+  EXPECT_EQ(store.fetch({"m"}).size(), 1u);
+}
+
+TEST_P(every_store, wants_records_unless_it_is_redis_or_the_setting_says_otherwise) {
+  const std::string at = url();
+  limits lim = patient();
+  EXPECT_EQ(store_session(at, lim).store().wants_records(), GetParam() != std::string("redis"));
+  lim.keep_finished = std::chrono::seconds(60);
+  EXPECT_TRUE(store_session(at, lim).store().wants_records());
+  lim.keep_finished = std::chrono::seconds(0);
+  EXPECT_FALSE(store_session(at, lim).store().wants_records());
+}
+
 TEST_P(every_store, answers_after_its_end_that_it_is_closed) {
   store_session store(url());
   store.close();

@@ -378,6 +378,28 @@ TEST(sqlite, results_past_their_cap_or_time_are_dropped_the_oldest_first) {
   EXPECT_TRUE(short_lived.fetch({"m", "n"}).empty()) << "pushed out, and run out";
 }
 
+TEST(sqlite, at_the_cap_records_go_before_any_result) {
+  const folder f;
+  limits lim;
+  lim.result_cap_bytes = 10'000;
+  session s(f.url(), lim);
+  s.declare("q");
+  s.must_publish(make_messages("q", 1));
+  subscription c(s, "q");
+  settlement part;
+  part.token = c.next().token;
+  part.final = false;
+  for (std::uint32_t i = 1; i <= 8; ++i) {
+    part.results = {chunk("m", "me", i, std::string(1000, 'r'))};
+    part.records = {record_chunk("m", i, i, std::string(1000, 'r'))};
+    EXPECT_EQ(s.settle(part).status, settle_status::settled);
+  }
+  EXPECT_EQ(s.fetch({"m"}).size(), 8u);
+  const auto records = s.fetch({record_id("m")});
+  ASSERT_EQ(records.size(), 2u);
+  EXPECT_EQ(records[0].first_line, 7u);
+}
+
 TEST(sqlite, dead_jobs_are_listed_in_pages_and_purged) {
   const folder f;
   session s(f.url());
