@@ -7,6 +7,9 @@ namespace leveret::core::rabbitmq {
 namespace {
 
 constexpr std::chrono::seconds kLinkClosesIn{1};
+// A restarted broker accepts connections before its streams are running.
+constexpr std::chrono::milliseconds kAskAgainIn{250};
+constexpr int kAskAgain = 20;
 // RabbitMQ removes only whole segments from a stream.
 constexpr std::int64_t kSegmentBytes = 1'000'000;
 constexpr std::int64_t kStreamBytes = 100'000'000;
@@ -20,6 +23,31 @@ void describe(table& arguments, const std::string& stream) {
   arguments.integer("x-max-length-bytes", stream == kFactsStream ? kFactsBytes : kStreamBytes)
       .integer("x-stream-max-segment-size-bytes", kSegmentBytes);
   if (stream != kFactsStream) arguments.text("x-max-age", stream == kControlStream ? "30D" : "1h");
+}
+
+// A stream that exists with other arguments is used unchanged, like every queue.
+void declare_stream(operation& op, const std::string& stream, int tries_left, const std::function<void()>& then) {
+  table arguments;
+  describe(arguments, stream);
+  amqp_queue_declare_t method{};
+  method.queue = as_bytes(stream);
+  method.durable = 1;
+  method.arguments = arguments.raw();
+  op.call(AMQP_QUEUE_DECLARE_METHOD, &method, [&op, stream, tries_left, then](const call_result& r) {
+    if (r.done() || (r.code == AMQP_PRECONDITION_FAILED && !is_queue_limit(r))) {
+      op.finish();
+      then();
+    } else if (r.code != AMQP_NOT_FOUND) {
+      op.refuse(errc::refused, r, kNeedsStreams);
+    } else if (tries_left == 0) {
+      op.refuse(errc::refused, r, "try again when the server that has the stream is running");
+    } else {
+      op.later(kAskAgainIn, [stream, tries_left, then](operation& again) {
+        again.fresh_channel();
+        if (!again.ended()) declare_stream(again, stream, tries_left - 1, then);
+      });
+    }
+  });
 }
 
 }  // namespace
@@ -51,7 +79,6 @@ control::control(reactor& r, link& l, link& publishing, loop& to, operations& op
   link_.add(std::move(u));
 }
 
-// A stream that exists with other arguments is used unchanged, like every queue.
 void control::declare(const std::string& stream, done then) {
   if (declared_.count(stream) != 0) {
     then({});
@@ -61,19 +88,8 @@ void control::declare(const std::string& stream, done then) {
   operations_.run(
       "declare the stream \"" + stream + "\"",
       [this, stream, answer](operation& op) {
-        table arguments;
-        describe(arguments, stream);
-        amqp_queue_declare_t method{};
-        method.queue = as_bytes(stream);
-        method.durable = 1;
-        method.arguments = arguments.raw();
-        op.call(AMQP_QUEUE_DECLARE_METHOD, &method, [this, &op, stream, answer](const call_result& r) {
-          if (!r.done() && (r.code != AMQP_PRECONDITION_FAILED || is_queue_limit(r))) {
-            op.refuse(errc::refused, r, kNeedsStreams);
-            return;
-          }
+        declare_stream(op, stream, kAskAgain, [this, stream, answer] {
           declared_.insert(stream);
-          op.finish();
           (*answer)({});
         });
       },
