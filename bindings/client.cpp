@@ -170,8 +170,9 @@ void init_client(nb::module_& m) {
   init_transaction(m, client);
   init_gates(m, client);
   client
-      .def(nb::init<const std::string&, double, std::size_t, double, bool>(), nb::arg("url"),
-           nb::arg("publish_deadline"), nb::arg("batch_bytes"), nb::arg("linger") = 0.0, nb::arg("record") = false)
+      .def(nb::init<const std::string&, double, std::size_t, double, bool, std::optional<std::int64_t>>(),
+           nb::arg("url"), nb::arg("publish_deadline"), nb::arg("batch_bytes"), nb::arg("linger") = 0.0,
+           nb::arg("record") = false, nb::arg("keep_finished") = nb::none())
       .def("take_recorded", &client_handle::take_recorded,
            nb::sig("def take_recorded(self) -> list[tuple[str, str, int, bytes]]"),
            "Returns (message id, queue, delay in ms, lines) for each message since the last call, if the client "
@@ -278,6 +279,23 @@ void init_client(nb::module_& m) {
           },
           nb::arg("ids"),
           nb::sig("def fetch_results(self, ids: collections.abc.Sequence[str]) -> list[tuple[str, int, int, bytes]]"))
+      .def(
+          "keep_record",
+          [](const client_handle& self, const std::string& message, std::uint32_t line, const nb::bytes& data) {
+            core::result_chunk record = core::record_chunk(message, line, line, std::string(data.c_str(), data.size()));
+            without_gil(self, [&](core::client& c) {
+              c.keep_record(std::move(record));
+              return 0;
+            });
+          },
+          nb::arg("message"), nb::arg("line"), nb::arg("data"),
+          "Stores a record of the job with this first message and line.")
+      .def(
+          "is_id_held",
+          [](const client_handle& self, const std::string& id) {
+            return without_gil(self, [&](core::client& c) { return c.is_id_held(id); });
+          },
+          nb::arg("id"), "Whether an unfinished job has this chosen id. None if the broker cannot tell.")
       .def(
           "declare",
           [](const client_handle& self, const std::string& queue) {
@@ -480,6 +498,7 @@ void init_client(nb::module_& m) {
             out["facts"] = can.facts;
             out["transactions"] = can.transactions;
             out["gates"] = can.gates;
+            out["records"] = can.records;
             return out;
           },
           nb::sig("def capabilities(self) -> dict[str, bool]"))

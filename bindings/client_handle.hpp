@@ -22,8 +22,10 @@ namespace leveret::bindings {
 
 class client_handle {
  public:
-  client_handle(const std::string& url, double publish_deadline, std::size_t batch_bytes, double linger, bool record) {
+  client_handle(const std::string& url, double publish_deadline, std::size_t batch_bytes, double linger, bool record,
+                std::optional<std::int64_t> keep_finished) {
     core::client_options options;
+    if (keep_finished) options.lim.keep_finished = std::chrono::seconds(*keep_finished);
     if (record) {
       recorded_ = std::make_shared<recorded>();
       options.on_publish = [kept = recorded_](const core::message& m) {

@@ -133,6 +133,8 @@ nb::tuple facts_of(running_job& job) {
     job.flag->id_since = frame.id_since;
     job.flag->reply = frame.reply;
     job.flag->message_id = frame.message_id;
+    job.flag->line = frame.line;
+    job.flag->worker = frame.worker;
     if (!frame.job->foreign) job.flag->first_since = core::first_since(frame.job_id, frame.line);
     job.flag->stopping.store(frame.stopping, std::memory_order_release);
   }
@@ -531,6 +533,8 @@ void init_handlers(nb::module_& m) {
       .def("cancelled", &job_probe::cancelled)
       .def("set_progress", &job_probe::set_progress, nb::arg("body"))
       .def("running", &job_probe::running)
+      .def("to_record", &job_probe::to_record, nb::sig("def to_record(self) -> tuple[str, bytes, str] | None"),
+           "The job's id, its line if its result is wanted, and the worker's name. None if the attempt is over.")
       .def("steps", &job_probe::steps, nb::sig("def steps(self) -> typing.Any"), "What `set_steps` has set, or None.")
       .def("set_steps", &job_probe::set_steps, nb::arg("steps"),
            "Keeps an object for the verdict on the attempt, unless there is one already or the attempt is over.")

@@ -5,9 +5,11 @@
 #include <memory>
 #include <optional>
 #include <string>
+#include <string_view>
 #include <tuple>
 #include <utility>
 
+#include "arguments.hpp"
 #include "bindings.hpp"
 #include "handlers/job_control.hpp"
 #include "message/gates.hpp"
@@ -23,6 +25,8 @@ struct stop_flag {
   core::unix_ms id_since = 0;
   std::string reply;
   std::string message_id;
+  std::string_view line;  // only read while `stopping` is set, like the next one
+  std::string_view worker;
   std::optional<core::unix_ms> first_since;  // none for a foreign object, whose id changes with its message
   nb::object steps;  // the attempt's leveret._tasks.steps.Steps, from its first step until the handler has ended
 };
@@ -45,6 +49,11 @@ class job_probe {
     const std::string gate = core::steps_gate(flag_->id, *flag_->first_since);
     if (flag_->control != nullptr) flag_->control->has_steps(flag_->message_id, flag_->id, gate);
     return std::tuple(gate, *flag_->first_since, flag_->id_since);
+  }
+  [[nodiscard]] nb::object to_record() const {
+    if (!running()) return nb::none();
+    const nb::bytes line(flag_->line.data(), flag_->reply.empty() ? 0 : flag_->line.size());
+    return nb::make_tuple(text(flag_->id), line, text(flag_->worker));
   }
   [[nodiscard]] nb::object steps() const { return flag_->steps.is_valid() ? flag_->steps : nb::none(); }
   void set_steps(nb::object steps) const {

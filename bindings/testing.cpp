@@ -28,7 +28,7 @@ class test_worker {
   test_worker(const std::string& url, const std::vector<std::string>& queues, const std::vector<std::string>& plugins,
               const nb::object& handlers, std::uint64_t seed, const std::string& log_level,
               const std::vector<std::string>& ordered_by_tasks, const std::vector<std::string>& ended_queues,
-              std::optional<std::int64_t> now, bool nests)
+              std::optional<std::int64_t> now, bool nests, std::optional<std::int64_t> keep_finished)
       : log_(log_level) {
     for (const std::string& path : plugins) core::load_plugin(path, tasks_);
     add_handlers(handlers, tasks_);
@@ -40,6 +40,7 @@ class test_worker {
     options.seed = seed;
     options.now = now;
     options.nests = nests;
+    if (keep_finished) options.lim.keep_finished = std::chrono::seconds(*keep_finished);
     const gil_released released;
     worker_ = std::make_unique<core::inline_worker>(std::move(options), tasks_, log_);
   }
@@ -107,10 +108,10 @@ void init_testing(nb::module_& m) {
   nb::class_<test_worker>(m, "TestWorker", "A worker on its caller's thread, in virtual time, on memory://.")
       .def(nb::init<const std::string&, const std::vector<std::string>&, const std::vector<std::string>&,
                     const nb::object&, std::uint64_t, const std::string&, const std::vector<std::string>&,
-                    const std::vector<std::string>&, std::optional<std::int64_t>, bool>(),
+                    const std::vector<std::string>&, std::optional<std::int64_t>, bool, std::optional<std::int64_t>>(),
            nb::arg("url"), nb::arg("queues"), nb::arg("plugins"), nb::arg("handlers"), nb::arg("seed"),
            nb::arg("log_level"), nb::arg("ordered_by_tasks"), nb::arg("ended_queues") = std::vector<std::string>(),
-           nb::arg("now") = nb::none(), nb::arg("nests") = false)
+           nb::arg("now") = nb::none(), nb::arg("nests") = false, nb::arg("keep_finished") = nb::none())
       .def("run_until_idle", &test_worker::run_until_idle, nb::arg("older") = 0,
            "Runs the jobs that are ready, and those that they send, but not the first `older` messages. Any thread.")
       .def("advance", &test_worker::advance, nb::arg("ms"), nb::arg("older") = 0,

@@ -1,6 +1,7 @@
 /// Workers for Python: the command, a worker inside this process, and the tasks of plugins.
 #include "worker/worker.hpp"
 
+#include <nanobind/stl/optional.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/string_view.h>
 #include <nanobind/stl/vector.h>
@@ -45,7 +46,7 @@ class embedded_worker {
                   const std::vector<std::string>& queues, std::uint32_t threads, bool burst,
                   const std::string& log_level, const nb::object& handlers, bool keep_log,
                   const std::vector<std::string>& ordered_by_tasks, const std::vector<std::string>& first_queues,
-                  const std::string& ended_queue)
+                  const std::string& ended_queue, std::optional<std::int64_t> keep_finished)
       : used_(std::make_unique<used_by_threads>(log_level, keep_log)) {
     kept_ = used_->kept;
     load(plugins, used_->tasks);
@@ -56,6 +57,7 @@ class embedded_worker {
     options.ordered_by_tasks = ordered_by_tasks;
     options.first_queues = first_queues;
     options.ended_queue = ended_queue;
+    if (keep_finished) options.lim.keep_finished = std::chrono::seconds(*keep_finished);
     options.threads = threads;
     options.burst = burst;
     worker_ = std::make_unique<core::worker>(std::move(options), used_->tasks, *used_->log);
@@ -159,16 +161,17 @@ void init_worker(nb::module_& m) {
   nb::class_<embedded_worker>(m, "Worker", "A worker on threads of this process.")
       .def(nb::init<const std::vector<std::string>&, const std::string&, const std::vector<std::string>&, std::uint32_t,
                     bool, const std::string&, const nb::object&, bool, const std::vector<std::string>&,
-                    const std::vector<std::string>&, const std::string&>(),
+                    const std::vector<std::string>&, const std::string&, std::optional<std::int64_t>>(),
            nb::arg("plugins"), nb::arg("url"), nb::arg("queues"), nb::arg("threads"), nb::arg("burst"),
            nb::arg("log_level"), nb::arg("handlers") = nb::none(), nb::arg("keep_log") = false,
            nb::arg("ordered_by_tasks") = std::vector<std::string>(),
            nb::arg("first_queues") = std::vector<std::string>(), nb::arg("ended_queue") = "",
+           nb::arg("keep_finished") = nb::none(),
            nb::sig("def __init__(self, plugins: collections.abc.Sequence[str], url: str, queues: "
                    "collections.abc.Sequence[str], threads: int, burst: bool, log_level: str, handlers: "
                    "collections.abc.Iterable[object] | None = None, keep_log: bool = False, ordered_by_tasks: "
                    "collections.abc.Sequence[str] = (), first_queues: collections.abc.Sequence[str] = (), ended_queue: "
-                   "str = '') -> None"))
+                   "str = '', keep_finished: int | None = None) -> None"))
       .def("start", &embedded_worker::start, "Opens the broker. The worker consumes when this returns.")
       .def("wait_finished", &embedded_worker::wait_finished, nb::arg("seconds"),
            "Waits for a burst. Returns whether it has emptied its queues in time.")
@@ -189,7 +192,8 @@ void init_worker(nb::module_& m) {
          std::uint32_t threads, std::uint32_t concurrency, bool burst, const std::string& default_task, double grace,
          std::int32_t max_retries, std::int32_t max_crashes, std::uint32_t prefetch, std::uint64_t max_jobs_per_child,
          std::uint64_t max_bytes_per_child, std::uint64_t max_memory, bool json, bool quiet,
-         const std::string& log_level, const std::string& log_format, const std::string& name, bool interrupts) {
+         const std::string& log_level, const std::string& log_format, const std::string& name, bool interrupts,
+         std::optional<std::int64_t> keep_finished) {
         const gil_released released;
         core::registry tasks;
         load(plugins, tasks);
@@ -209,6 +213,7 @@ void init_worker(nb::module_& m) {
         options.max_retries = max_retries;
         options.max_crashes = max_crashes;
         options.lim.prefetch_messages = prefetch;
+        if (keep_finished) options.lim.keep_finished = std::chrono::seconds(*keep_finished);
         options.max_jobs_per_child = max_jobs_per_child;
         options.max_bytes_per_child = max_bytes_per_child;
         options.max_memory = max_memory;
@@ -223,7 +228,7 @@ void init_worker(nb::module_& m) {
       nb::arg("grace"), nb::arg("max_retries"), nb::arg("max_crashes"), nb::arg("prefetch"),
       nb::arg("max_jobs_per_child"), nb::arg("max_bytes_per_child"), nb::arg("max_memory"), nb::arg("json"),
       nb::arg("quiet"), nb::arg("log_level"), nb::arg("log_format") = "text", nb::arg("name") = "",
-      nb::arg("interrupts") = true,
+      nb::arg("interrupts") = true, nb::arg("keep_finished") = nb::none(),
       "Runs a worker until it stops, and returns its exit code. With `child_command`, child processes run the "
       "handlers. Otherwise threads of this process run those of `plugins`. It handles SIGTERM and SIGINT, so call it "
       "on the main thread. Raises ValueError if a plugin cannot be loaded.");

@@ -112,8 +112,12 @@ export interface Job {
   retry_count?: number;
   arguments?: unknown;
   headers?: Record<string, unknown> | null;
-  /** Null if the application chose the id: the time is in those that Leveret makes. */
+  /** Null if neither the id nor the job says it. */
   sent: number | null;
+  /** These three are in the record of a finished job. */
+  started?: number | null;
+  finished?: number | null;
+  worker?: string | null;
   due?: number | null;
   reason?: string | null;
   error?: string | null;

@@ -96,6 +96,18 @@ function Progress({ progress }: { progress: NonNullable<Job["progress"]> }) {
   );
 }
 
+function Moment({ name, at }: { name: string; at: number | null | undefined }) {
+  if (!at) return null;
+  return (
+    <>
+      <dt>{name}</dt>
+      <dd>
+        <Time at={at} /> <span class="muted">{exact(at)}</span>
+      </dd>
+    </>
+  );
+}
+
 function Attempts({ job }: { job: Job }) {
   const attempts = job.attempts ?? [];
   if (!attempts.length) return null;
@@ -175,20 +187,14 @@ export function JobView() {
                   </dd>
                 </>
               )}
-              {job.sent && (
+              <Moment name="Sent" at={job.sent} />
+              <Moment name={job.state === "parked" ? "Waits at most until" : "Due"} at={job.due} />
+              <Moment name="Started" at={job.started} />
+              <Moment name="Finished" at={job.finished} />
+              {job.worker && (
                 <>
-                  <dt>Sent</dt>
-                  <dd>
-                    <Time at={job.sent} /> <span class="muted">{exact(job.sent)}</span>
-                  </dd>
-                </>
-              )}
-              {job.due && (
-                <>
-                  <dt>{job.state === "parked" ? "Waits at most until" : "Due"}</dt>
-                  <dd>
-                    <Time at={job.due} /> <span class="muted">{exact(job.due)}</span>
-                  </dd>
+                  <dt>Worker</dt>
+                  <dd>{job.worker}</dd>
                 </>
               )}
               {job.reason && (

@@ -80,6 +80,7 @@ class App:
         defaults: DefaultSettings | None = None,
         full_names: bool = False,
         keep_dead: float | timedelta | None = None,
+        keep_finished: float | timedelta | None = None,
     ) -> None:
         """Create an app. This does not connect to the broker or create a file.
 
@@ -119,6 +120,9 @@ class App:
                 the same name. `name=` of a task still wins.
             keep_dead: Seconds or a timedelta after which workers delete dead jobs, since they hold arguments. By
                 default they stay until you delete them.
+            keep_finished: Seconds or a timedelta for which `find_job` has the arguments, times and worker of a finished
+                job. With 0 only its result is kept. By default the configured value, or a day; 0 with Redis as the
+                store. Results stay a day, or this long if it is longer.
 
         Raises:
             TypeError: If `include` is a str instead of a list, or `defaults` has an unknown setting.
@@ -126,7 +130,12 @@ class App:
         """
         self._name = _checked_name(name)
         self._connection = SendingConnection(
-            url, publish_deadline=publish_deadline, batch_bytes=batch_bytes, linger=linger, results=results
+            url,
+            publish_deadline=publish_deadline,
+            batch_bytes=batch_bytes,
+            linger=linger,
+            results=results,
+            keep_finished=keep_finished,
         )
         try:
             self._connection.middleware = checked_middleware(middleware)
@@ -388,7 +397,7 @@ class App:
             id: The job's `id` or `url_id`.
 
         Returns:
-            None if the broker has no trace of the job.
+            None if the broker has no trace of the job. On RabbitMQ that is also so before the job's first start.
 
         Raises:
             ValueError: If the text is not a job id.

@@ -186,6 +186,7 @@ class Engine:
                 handlers.ended_queues,
                 self._now,
                 self._eager,
+                connection_of(self._app).seconds_to_keep(),
             )
             stack.callback(worker.close)
             stack.enter_context(told_by(worker.wall))

@@ -237,6 +237,7 @@ class Worker:
                 ordered_by_tasks=ordered_queues(self._app),
                 first_queues=handlers.ended_queues,
                 ended_queue=next(iter(handlers.ended_queues), ""),
+                keep_finished=connection_of(self._app).seconds_to_keep(),
             )
         )
 

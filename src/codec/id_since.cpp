@@ -75,7 +75,8 @@ void mark_result(result_chunk& result, const message& m) {
 
 unix_ms take_mark(result_chunk& result) {
   constexpr std::string_view kEnd = "}\n";
-  if (is_unique_id(result.id)) return 0;
+  // The field in a record belongs to a job's line. Not `is_record`, because Redis keeps no address.
+  if (is_unique_id(result.id) || result.id.rfind(record_id({}), 0) == 0) return 0;
   const std::size_t at = result.data.rfind(kSinceField);
   if (at == std::string::npos) return 0;
   std::string_view rest = std::string_view(result.data).substr(at + kSinceField.size());

@@ -237,6 +237,9 @@ std::unique_ptr<process_pool> start_children(const worker_command_options& optio
   }
   const auto told = described.facts.find(kFactUrl);
   if (chosen.url.empty() && told != described.facts.end()) chosen.url = told->second;
+  if (const auto kept = described.facts.find(kFactKeepFinished); kept != described.facts.end()) {
+    chosen.lim.keep_finished = std::chrono::seconds(std::stoll(kept->second));
+  }
   const auto names_in = [&described](const char* fact) {
     std::vector<std::string> names;
     const auto found = described.facts.find(fact);

@@ -117,6 +117,7 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
   CLI::App app{"A Leveret worker: executes jobs of the tasks compiled into it."};
   worker_command_options options;
   double grace = 25;
+  double keep_finished = -1;
   bool describe_only = false;
   std::vector<setting> settings;
   const auto add = [&app, &settings](const char* name, const std::string& variable, auto& value, const char* help) {
@@ -142,6 +143,10 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
       "Memory for messages that are held: 256MB, 1GiB (default: 256MiB)")
       ->transform(bytes_of)
       ->check(CLI::Range(kLeastMemory, std::uint64_t{1} << 40));
+  add("--keep-finished", "LEVERET_KEEP_FINISHED", keep_finished,
+      "Time for which finished jobs keep their arguments: 0, 7d (default: 1d, and 0 in Redis)")
+      ->transform(seconds_of)
+      ->check(CLI::Range(0.0, 3'153'600'000.0));
   add("--log-level", "LEVERET_LOG_LEVEL", options.log_level, "debug, info, warning or error (default: info)")
       ->transform(word_of);
   add("--log-format", "LEVERET_LOG_FORMAT", options.log_format,
@@ -169,6 +174,7 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
   options.ordered = split(options.ordered);
   if (trimmed(options.url).empty()) options.url = default_url();
   options.grace = std::chrono::milliseconds(std::llround(grace * 1000));
+  if (keep_finished >= 0) options.lim.keep_finished = std::chrono::seconds(std::llround(std::ceil(keep_finished)));
   return run_worker_command(options, tasks);
 }
 

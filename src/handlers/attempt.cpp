@@ -221,6 +221,7 @@ attempt_runner::attempt_runner(const run_settings& settings, const loop& l, time
   frame_.retries = &settings.retries;
   frame_.control = settings.control;
   frame_.log = settings.log;
+  frame_.worker = settings.worker;
   frame_.deferring = this;
 }
 
@@ -425,7 +426,10 @@ void attempt_runner::run_task(outcome_sink& sink) {
   } else {
     const auto limit = job_.hard_limit_ms ? limit_of(*job_.hard_limit_ms) : task->hard_limit;
     if (limit.count() > 0) sink.limit(limit);
-    if (m.tells_start) started_ = loop_.wall();
+    if (m.wants_results) {
+      if (m.tells_start || !times_.in_lap()) wall_ = loop_.wall();  // very short jobs share a reading
+      started_ = wall_;
+    }
     sink_ = &sink;
     outcome = task->abi.call(self, &frame_);
     if (std::exchange(sink_, nullptr) == nullptr) return;  // deferred

@@ -76,7 +76,7 @@ struct message_view {
   unix_ms unknown_since = 0;  ///< when a worker first did not know one of its tasks; 0: never
   bool wants_results = true;  ///< its sender or a notice needs them
   std::string_view reply;     ///< the address of its sender; empty: none
-  /// There are notices of its jobs' ends, so outcomes must include when the last attempt began.
+  /// There are notices of its jobs' ends, so outcomes must include exactly when the last attempt began.
   bool tells_start = false;
   unix_ms due = 0;  ///< 0: immediately
 };
@@ -91,7 +91,7 @@ class outcome_sink {
   virtual ~outcome_sink() = default;
 
   /// `json` is the result, or empty. If no results are needed, the sink drops it. `started` is when the attempt began,
-  /// or 0 if no notice needs that.
+  /// or 0 if no results are needed.
   virtual void succeeded(const job_identity& who, std::string_view json, unix_ms started) = 0;
   /// `dead_reason` and `attempts` are only for dead lines.
   virtual void failed(const job_identity& who, failed_line failure, std::string_view dead_reason,
@@ -154,6 +154,7 @@ class attempt_runner final : deferring {
   std::string_view line_;
   const registered_task* task_ = nullptr;  // null: unknown
   unix_ms started_ = 0;                    // 0: not started, or not needed
+  unix_ms wall_ = 0;                       // when the clock was last read for it
   std::uint64_t task_number_ = 0;          // of the decoded job
   std::string id_;               // the id of a line without its own: the message's id with room for any number
   std::size_t id_size_ = 0;      // how much of it is used; 0: it is of another message

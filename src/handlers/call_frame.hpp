@@ -76,6 +76,7 @@ struct leveret_call {
   bool wants_result = true;             ///< false: a result would be dropped, so it need not be written
   const std::atomic<bool>* stopping = nullptr;
   leveret::core::job_control* control = nullptr;  ///< may be null
+  std::string_view worker;                        ///< its name in records
   std::string_view reply;                         ///< of its message: the address of its sender
   leveret::core::log_sink* log = nullptr;
   leveret::core::deferring* deferring = nullptr;

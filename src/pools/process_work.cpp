@@ -140,13 +140,7 @@ std::vector<failed_line> process_work::take_failures() { return std::exchange(fa
 
 void process_work::fail(failed_line failure, std::string_view result_id, std::uint32_t result_line,
                         std::string_view dead_reason, std::uint32_t attempts) {
-  if (failure.fate == line_fate::dead && wants_results()) {
-    results_.add_dead(result_id, result_line, dead_reason, failure.error, attempts);
-  }
-  if (failure.fate == line_fate::expired && wants_results()) {
-    results_.add_expired(result_id, result_line, failure.error, attempts);
-  }
-  if (failure.fate == line_fate::cancelled && wants_results()) results_.add_cancelled(result_id, result_line);
+  if (wants_results()) results_.add_failure(result_id, result_line, failure, dead_reason, attempts);
   failures_.push_back(std::move(failure));
   ++failed_;
 }

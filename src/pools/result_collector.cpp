@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "codec/codec.hpp"
+#include "handlers/attempt.hpp"
 
 namespace leveret::core {
 namespace {
@@ -81,11 +82,18 @@ void result_collector::add_to(part& p, std::uint32_t line, std::string_view json
   last.end = static_cast<std::uint32_t>(p.bytes);
 }
 
-void result_collector::add_start(part& p, std::uint32_t line, unix_ms started) {
-  if (p.starts.empty() || p.starts.back().time != started || p.starts.back().line + p.starts.back().count != line) {
-    p.starts.push_back({line, 0, started});
+void result_collector::add_failure(std::string_view id, std::uint32_t line, const failed_line& failure,
+                                   std::string_view dead_reason, std::uint32_t attempts) {
+  if (failure.fate == line_fate::dead) {
+    add_dead(id, line, dead_reason, failure.error, attempts);
+  } else if (failure.fate == line_fate::expired) {
+    add_expired(id, line, failure.error, attempts);
+  } else if (failure.fate == line_fate::cancelled) {
+    add_cancelled(id, line);
+  } else {
+    return;
   }
-  ++p.starts.back().count;
+  add_start(part_of(id), line, failure.started);
 }
 
 void result_collector::add_dead(std::string_view id, std::uint32_t line, std::string_view reason,

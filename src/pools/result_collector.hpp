@@ -13,6 +13,8 @@
 
 namespace leveret::core {
 
+struct failed_line;
+
 /// The results by message. If there are several threads, the caller's lock guards it.
 class result_collector {
  public:
@@ -20,7 +22,7 @@ class result_collector {
   /// collector.
   result_collector(std::string_view own_id, std::string_view reply) : own_id_(own_id), reply_(reply) {}
 
-  /// `json` is one value, or empty for none. `started`: when the attempt began, or 0 if no notice needs that.
+  /// `json` is one value, or empty for none. `started`: when the attempt began, or 0 if that is not needed.
   void add(std::string_view id, std::uint32_t line, std::string_view json, unix_ms started = 0) {
     if (started != 0) add_start(is_own(id) ? own_ : part_of(id), line, started);
     if (!is_own(id)) {
@@ -35,6 +37,9 @@ class result_collector {
                 std::uint32_t attempts);
   void add_expired(std::string_view id, std::uint32_t line, std::string_view error = {}, std::uint32_t attempts = 0);
   void add_cancelled(std::string_view id, std::uint32_t line);
+  /// Does one of these three if the job of `failure` has ended, and notes its start.
+  void add_failure(std::string_view id, std::uint32_t line, const failed_line& failure, std::string_view dead_reason,
+                   std::uint32_t attempts);
 
   /// Takes the results since the last call.
   [[nodiscard]] result_collector take() noexcept {
@@ -85,7 +90,12 @@ class result_collector {
   }
   part& part_of(std::string_view id);
   static void add_to(part& p, std::uint32_t line, std::string_view json);
-  static void add_start(part& p, std::uint32_t line, unix_ms started);
+  static void add_start(part& p, std::uint32_t line, unix_ms started) {
+    if (p.starts.empty() || p.starts.back().time != started || p.starts.back().line + p.starts.back().count != line) {
+      p.starts.push_back({line, 0, started});
+    }
+    ++p.starts.back().count;
+  }
   static std::string& lines_of(part& p, std::uint32_t line);
   static result_chunk write_chunk(std::string_view id, std::string_view reply, const std::vector<const part*>& parts);
   static bool write_in_order(std::string& out, const std::vector<told_run>& told, std::uint32_t first,

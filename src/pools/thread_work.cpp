@@ -99,13 +99,7 @@ bool thread_work::failed(std::uint32_t thread, failed_line failure, std::string_
 void thread_work::record(result_collector& results, std::vector<failed_line>& failures, failed_line failure,
                          std::string_view result_id, std::uint32_t result_line, std::string_view dead_reason,
                          std::uint32_t attempts) const {
-  if (failure.fate == line_fate::dead && wants_results()) {
-    results.add_dead(result_id, result_line, dead_reason, failure.error, attempts);
-  }
-  if (failure.fate == line_fate::expired && wants_results()) {
-    results.add_expired(result_id, result_line, failure.error, attempts);
-  }
-  if (failure.fate == line_fate::cancelled && wants_results()) results.add_cancelled(result_id, result_line);
+  if (wants_results()) results.add_failure(result_id, result_line, failure, dead_reason, attempts);
   failures.push_back(std::move(failure));
 }
 

@@ -108,6 +108,10 @@ class client {
 
   /// Looks up results by message id, from any process, if the transport supports `fetch`. Throws unsupported.
   [[nodiscard]] std::vector<result_chunk> fetch_results(const std::vector<std::string>& message_ids);
+  /// Stores what `record_chunk` has made. Throws unsupported.
+  void keep_record(result_chunk record);
+  /// Whether an unfinished job has this chosen id. Nullopt if the transport cannot tell.
+  [[nodiscard]] std::optional<bool> is_id_held(const std::string& chosen_id);
 
   /// Asks the broker even if this client has declared the queue before.
   void declare(const std::string& queue);

@@ -105,10 +105,11 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
     if (!meant(entry)) return fate;
     std::optional<replayed_job> job = replay_record(entry.record);
     if (!job) return fate;
-    renew_id_since(job->id, job->line, s.ids.for_job(s.events.wall()));
+    const unix_ms now = s.events.wall();
+    renew_id_since(job->id, job->line, s.ids.for_job(now));
     fate.stays = false;
     message m;
-    m.id = make_message_id(s.events.wall(), s.random);
+    m.id = make_message_id(now, s.random);  // not after its id_since, as that of a send
     m.queue = queue;
     m.data = body(job->line + "\n");
     m.jobs = 1;

@@ -62,17 +62,29 @@ std::vector<result_chunk> client::fetch_results(const std::vector<std::string>& 
   // A job may wait for longer than the note of its send is kept. If it holds the id, a cancelled job was an earlier
   // one.
   const auto is_earlier = [this](const result_chunk& end) {
-    if (is_unique_id(end.id) || end.data != kCancelledAlone) return false;
-    const auto holder = answer<std::string>::make();
-    state_->ask([&](transport& t) { t.exchange({key_of_id(end.id), {}, {}, {}}, holder->callback(holder)); });
-    try {
-      return !holder->get().empty();
-    } catch (const leveret::unsupported&) {
-      return false;  // the memory transport
-    }
+    return !is_unique_id(end.id) && end.data == kCancelledAlone && is_id_held(end.id).value_or(false);
   };
   results.erase(std::remove_if(results.begin(), results.end(), is_earlier), results.end());
   return results;
+}
+
+void client::keep_record(result_chunk record) {
+  const auto wait = answer<bool>::make();
+  state_->ask([&](transport& t) {
+    t.keep_results({std::move(record)},
+                   [then = wait->callback(wait)](maybe_failure why) { then(true, std::move(why)); });
+  });
+  static_cast<void>(wait->get());
+}
+
+std::optional<bool> client::is_id_held(const std::string& chosen_id) {
+  const auto holder = answer<std::string>::make();
+  state_->ask([&](transport& t) { t.exchange({key_of_id(chosen_id), {}, {}, {}}, holder->callback(holder)); });
+  try {
+    return !holder->get().empty();
+  } catch (const leveret::unsupported&) {
+    return std::nullopt;  // the memory transport
+  }
 }
 
 std::string client::progress(const std::string& job_id) {

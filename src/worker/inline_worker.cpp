@@ -257,12 +257,13 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   checked.default_task = options.default_task;
   check_worker_options(checked, tasks);
   state& s = *state_;
-  s.broker = open_memory(options.url, s.events, {});
+  s.broker = open_memory(options.url, s.events, options.lim);
   if (options.nests) s.broker = std::make_unique<watched_broker>(std::move(s.broker), s.settled);
   s.running.control = &s.jobs;
   s.runs = std::make_unique<inline_pool>(s.running, s.events, options.nests);
   tracker_settings settings;
   checked.queues = options.queues.empty() ? queues_of(tasks) : std::move(options.queues);
+  settings.worker = s.running.worker;
   settings.settling.control = &s.jobs;
   settings.settling.default_task = options.default_task;
   if (!options.nests) settings.tasks = &tasks;  // a send that runs its job cannot wait for a permit

@@ -12,6 +12,7 @@
 #include "handlers/call_frame.hpp"
 #include "handlers/registry.hpp"
 #include "message/message.hpp"
+#include "transports/transport.hpp"
 #include "worker/settling.hpp"
 
 namespace leveret::core {
@@ -25,6 +26,7 @@ struct inline_worker_options {
   std::uint64_t seed = 1;                 ///< for the random part of retry delays
   std::optional<unix_ms> now;             ///< the time at its start; nullopt: the system's time
   bool nests = false;                     ///< handlers call `run_until_idle` for the jobs that they send; no limits
+  limits lim = {};
 };
 
 /// What became of jobs that did not succeed.

@@ -254,8 +254,7 @@ void tracker::split(delivery_token token) {
   // The rest of the message returns to its queue only if this worker is lost, and then as a message without earlier
   // returns.
   if (!broker_.replaces_in_place) charge_crashes(p.plan.what.publish.front(), crashes_of(w->what()) + 1);
-  std::move(a.unstored.begin(), a.unstored.end(), std::back_inserter(p.plan.what.results));
-  a.unstored.clear();
+  complete(p.plan.what, a, *w);
   ++a.flushing;
   settle(std::move(p));
 }

@@ -283,8 +283,7 @@ void tracker::tick_results() {
     p.last = false;
     p.queue = a.queue;
     p.plan = plan_results(*a.running, loop_.wall(), returner_);
-    std::move(a.unstored.begin(), a.unstored.end(), std::back_inserter(p.plan.what.results));
-    a.unstored.clear();
+    complete(p.plan.what, a, *a.running);
     if (p.plan.what.results.empty() && p.plan.ended.empty()) continue;
     ++a.flushing;
     settle(std::move(p));

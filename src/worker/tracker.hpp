@@ -40,6 +40,7 @@ struct tracker_settings {
   std::vector<std::string> start_once;  ///< those of tasks whose jobs no fault may start twice
   window most;                          ///< messages and bytes at a time, for each queue
   settling_settings settling;
+  std::string worker;               ///< its name in records
   const registry* tasks = nullptr;  ///< for their limits; null: none has any
   /// A rate's permit rests so much longer, because stores round their time down to milliseconds.
   std::chrono::milliseconds longer_rest{1};
@@ -150,6 +151,7 @@ class tracker {
     bool doubtful = false;  ///< it is unknown whether the message was replaced, so it is returned when it has ended
     bool ended = false;
     std::vector<result_chunk> unstored;  ///< from a flush that failed
+    std::set<std::string> recorded;      ///< see record_ends
   };
   struct pending {
     planned plan;
@@ -216,6 +218,8 @@ class tracker {
   void forgive(delivery& d) const;
   void on_ended(const std::shared_ptr<work>& w);
   [[nodiscard]] bool runs_of(const consumed_queue& queue) const;
+  /// Adds what the delivery's earlier settlements failed to store, and the records of its jobs.
+  void complete(settlement& s, active& a, const work& w);
   void settle(pending&& p);
   void settle_again(pending&& p);
   void flush_settlements();

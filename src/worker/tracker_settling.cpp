@@ -8,6 +8,7 @@
 #include "base/faults.hpp"
 #include "message/crashes.hpp"
 #include "worker/ended_jobs.hpp"
+#include "worker/job_records.hpp"
 #include "worker/measures.hpp"
 #include "worker/tracker.hpp"
 
@@ -73,9 +74,19 @@ void tracker::on_ended(const std::shared_ptr<work>& w) {
   const unix_ms now = loop_.wall();
   const unix_ms since = now - std::chrono::duration_cast<std::chrono::milliseconds>(loop_.now() - a.since).count();
   p.plan = plan_settlement(*w, settings_.settling, now, random_, returner_, part, since, steps ? &*steps : nullptr);
-  std::move(a.unstored.begin(), a.unstored.end(), std::back_inserter(p.plan.what.results));
+  complete(p.plan.what, a, *w);
   if (p.plan.unknown_task) ask_for_tasks();
   settle(std::move(p));
+}
+
+void tracker::complete(settlement& s, active& a, const work& w) {
+  if (w.what().msg.reply.empty()) return;
+  std::move(a.unstored.begin(), a.unstored.end(), std::back_inserter(s.results));
+  a.unstored.clear();
+  if (!broker_.records) return;
+  const unix_ms now = loop_.wall();
+  record_ends(s, w, a.recorded, settings_.worker, now, returner_);
+  record_moves(s, w.what().msg, !broker_.browse_live, now, returner_);
 }
 
 void tracker::ask_for_tasks() {
@@ -155,6 +166,7 @@ void tracker::on_settled(pending&& p, const settle_outcome& outcome, loop::clock
       }
       // If this were repeated, jobs that are already elsewhere would be published twice.
       a.doubtful = a.doubtful || part;
+      a.recorded.clear();
       if (!part) {
         std::move(p.plan.what.results.begin(), p.plan.what.results.end(), std::back_inserter(a.unstored));
       }

@@ -304,6 +304,7 @@ void worker::start() {
   settings.queues = subscribed_queues(s.options);
   settings.first = s.options.first_queues;
   settings.tasks = &s.tasks;
+  settings.worker = s.options.name;
   settings.start_once = s.options.start_once;
   // With fewer messages than threads, some threads would have no job.
   settings.most = {s.options.lim.prefetch_messages, s.options.lim.prefetch_bytes};

@@ -20,6 +20,8 @@ namespace leveret::core {
 
 /// A fact that a child process may tell: `worker_options::start_once`, with commas between the queues.
 inline constexpr const char* kFactStartOnce = "start_once";
+/// Another one: `limits::keep_finished`, in seconds.
+inline constexpr const char* kFactKeepFinished = "keep_finished";
 
 struct worker_options {
   std::string url;

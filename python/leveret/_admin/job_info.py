@@ -9,12 +9,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 
-from leveret._admin.jobs import Job, sent
-from leveret._admin.lookup import locate
+from leveret._admin.jobs import Attempt, Outcome, sent
+from leveret._admin.lookup import follow
 from leveret._admin.names import main_queue
 from leveret._base.job_ids import shown_id
 from leveret._jobs.job import JobState  # noqa: TC001 - pydantic reads the annotations
-from leveret._jobs.state import REPLAYED
 from leveret._tasks.spec import spec_of
 from leveret._types.arguments import JobLine, arguments, parameters_of
 from leveret._types.objects import MOST_CLASSES
@@ -22,7 +21,6 @@ from leveret._types.objects import MOST_CLASSES
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from leveret._admin.jobs import Attempt
     from leveret._core import Client
     from leveret._types.arguments import Parameter
 
@@ -62,33 +60,37 @@ class JobInfo(NamedTuple):
     sent: datetime | None
     """When it was sent, in UTC."""
     started: datetime | None
-    """When its current or last attempt began, in UTC. None while it waits."""
+    """When its current or last attempt began, in UTC. Usually known only once it has finished."""
     finished: datetime | None
     """When it finished, in UTC."""
     worker: str | None
     """The name of the worker that runs it, or on which it finished."""
     attempts: tuple[FailedAttempt, ...]
-    """Its last 16 failed attempts, oldest first. For a dead job they include the last one."""
+    """Its failed attempts, oldest first: the last 16 that were retried, and the one of which it died."""
 
 
 def job_info(client: Client, id_: str, tasks: Mapping[str, Any]) -> JobInfo | None:
     """Return the job with the id `<message>/<line>`. The annotations of its task count if that is among `tasks`."""
-    job = locate(client, id_, sure=False)[0]
-    if job is None:
+    found = follow(client, id_)
+    if found is None:
         return None
-    state = cast("JobState", "pending" if job.state == REPLAYED else job.state)
-    if not isinstance(job, Job):
+    state = cast("JobState", found.state)
+    job = found.recorded if isinstance(found, Outcome) else found
+    if job is None:
         return JobInfo(shown_id(id_), None, None, state, (), {}, {}, 0, _time(sent(id_)), None, None, None, ())
     line = JobLine()
     with suppress(msgspec.DecodeError):  # another program may have sent anything
         line = msgspec.json.decode(job.line, type=JobLine)
-    spec = spec_of(tasks[job.task]) if job.task in tasks else None
+    spec = spec_of(tasks[job.task]) if isinstance(job.task, str) and job.task in tasks else None
     taken = _ANY if spec is None else _parameters(spec.function, spec.name, typed=spec.typed)
     args, kwargs = arguments(line, taken)
+    attempts = tuple(map(_failed, job.attempts))
+    if isinstance(found, Outcome) and found.error and found.attempt_count > (job.retry_count or 0):
+        attempts += (FailedAttempt(_time(job.finished), job.worker, found.error),)
     return JobInfo(
         id=shown_id(id_),
         task=job.task,
-        queue=main_queue(job.queue),
+        queue=main_queue(job.queue) or None,
         state=state,
         args=args,
         kwargs=kwargs,
@@ -98,7 +100,7 @@ def job_info(client: Client, id_: str, tasks: Mapping[str, Any]) -> JobInfo | No
         started=_time(job.started),
         finished=_time(job.finished),
         worker=job.worker,
-        attempts=tuple(map(_failed, job.attempts)),
+        attempts=attempts,
     )
 
 

@@ -30,6 +30,7 @@ __all__ = [
     "Outcome",
     "browse",
     "find_parked",
+    "job_of",
     "messages",
     "page_for_all",
     "records",
@@ -89,9 +90,12 @@ class Job(NamedTuple):
     @property
     def sent(self) -> int | None:
         """When it was sent, if its id or its line says that."""
-        fields = _fields(self.line)
-        since = fields.get("first_since") or fields.get("id_since")
-        return sent(self.id) or (since if type(since) is int else None)
+        return sent(self.id) or _time_in(self.line, "first_since") or self.since or None
+
+    @property
+    def since(self) -> int:
+        """When it was sent with a chosen id, or replayed. Otherwise 0."""
+        return _time_in(self.line, "id_since")
 
     @property
     def attempts(self) -> list[Attempt]:
@@ -171,7 +175,7 @@ class DeadJob(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """A job of which the broker has only the result."""
+    """A job of which the broker has only the result, and perhaps a record."""
 
     id: str
     state: str
@@ -181,10 +185,16 @@ class Outcome(NamedTuple):
     """Only if it is dead, like `error` and `attempt_count`."""
     error: str = ""
     attempt_count: int = 0
+    recorded: Job | None = None
+    """The job as its record has it."""
 
     def as_json(self) -> dict[str, Any]:
         """Return it as `leveret jobs show --json` prints it."""
-        fields = {"id": self.id, "state": self.state}
+        fields: dict[str, Any] = {"id": self.id, "state": self.state}
+        if (job := self.recorded) is not None:
+            times = {"sent": job.sent, "started": job.started, "finished": job.finished}
+            shown = ("task", "queue", "retry_count", "arguments", "headers", "errors", "worker")
+            fields |= {name: getattr(job, name) for name in shown} | times
         if self.state == "dead":
             return {**fields, "reason": self.reason, "error": self.error, "attempts": self.attempt_count}
         return {**fields, "result": self.result} if self.state == "succeeded" else fields
@@ -214,24 +224,31 @@ class Message(msgspec.Struct, frozen=True):
     def read(self, queue: str, state: str) -> Iterator[tuple[int, Job]]:
         """Yield its jobs with the numbers of their lines."""
         for number, line in enumerate(self.data.split(b"\n"), 1):
-            if not line.strip():
-                continue
-            fields = _fields(line)
-            id_ = str(fields["id"]) if "task" in fields and "id" in fields else f"{self.id}/{number}"
-            job = Job(
-                id=id_,
-                task=fields.get("task"),
-                queue=queue,
-                state=state,
-                retry_count=fields.get("retry_count"),
-                arguments=_arguments(fields),
-                headers=fields.get("headers") or {},
-                due=self.due if 0 < self.due < NEVER else None,
-                time=sent(id_) or sent(self.id),
-                errors=fields.get("errors", []),
-                line=line,
-            )
-            yield number, job
+            if line.strip():
+                job = job_of(line, f"{self.id}/{number}", queue, state)
+                yield (
+                    number,
+                    job._replace(due=self.due if 0 < self.due < NEVER else None, time=job.time or sent(self.id)),
+                )
+
+
+def job_of(line: bytes, id_: str, queue: str, state: str) -> Job:
+    """Parse a job's line. `id_` counts unless the line has one."""
+    fields = _fields(line)
+    id_ = str(fields["id"]) if "task" in fields and "id" in fields else id_
+    return Job(
+        id=id_,
+        task=fields.get("task"),
+        queue=queue,
+        state=state,
+        retry_count=fields.get("retry_count"),
+        arguments=_arguments(fields),
+        headers=fields.get("headers") or {},
+        due=None,
+        time=sent(id_),
+        errors=fields.get("errors", []),
+        line=line,
+    )
 
 
 def browse(client: Client, queue: str, state: str, limit: int, id_: str = "") -> list[Message]:
@@ -293,6 +310,11 @@ def _fields(line: str | bytes) -> dict[str, Any]:
     except ValueError:
         return {}
     return cast("dict[str, Any]", found) if isinstance(found, dict) else {}
+
+
+def _time_in(line: bytes, name: str) -> int:
+    time = _fields(line).get(name) if name.encode() in line else 0
+    return time if type(time) is int else 0
 
 
 def _arguments(fields: dict[str, Any]) -> Any:

@@ -11,13 +11,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from leveret._admin.brokers import abilities
-from leveret._admin.jobs import DeadJob, Outcome, browse, find_parked, messages
+from leveret._admin.jobs import STATES, DeadJob, Job, Message, Outcome, browse, find_parked, job_of, messages, sent
 from leveret._admin.names import main_queue
 from leveret._admin.queues import family, has_some, known_queues, queues_to_search, stats_of
 from leveret._admin.read_ahead import ahead
+from leveret._admin.records import Recorded, read_records, record_id
 from leveret._admin.steps import parent_of, steps_gate
+from leveret._admin.workers import workers
 from leveret._base.errors import NotFound
-from leveret._base.job_ids import is_made
+from leveret._base.job_ids import is_made, shown_id
 from leveret._jobs.result_chunks import ChunkReader, Row
 from leveret._jobs.state import REPLAYED, SEARCHES, may_move
 from leveret._jobs.steps_format import last_gates
@@ -26,17 +28,18 @@ from leveret._types.encoding import to_builtins
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from leveret._admin.jobs import Job, Message
     from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
-__all__ = ["Details", "cancel", "final_state", "find_job", "locate"]
+__all__ = ["Details", "cancel", "final_state", "find_job", "follow", "locate"]
 
 _WAITING = ("scheduled", "queued", "running")
 """In the order in which a message passes through them, so that a message that moves during the search is found."""
 _MOST_SEARCHED = 10_000
 _MOST_BYTES = 64 << 20
 """The most messages and bytes that are searched for a job with an id of its own."""
+_MOST_MOVES = 4
+"""How many of a job's last moves are tried before a search. A move names a range of lines, so it may not be its own."""
 
 
 class Details(NamedTuple):
@@ -55,6 +58,16 @@ class Details(NamedTuple):
         return {**self.job.as_json(), "progress": self.progress, **({"parent": self.parent} if self.parent else {})}
 
 
+class _Kept(NamedTuple):
+    """What the results and the records of a job's first message say of it."""
+
+    end: Outcome | None
+    """With its record. None if it has not finished, or has no result."""
+    sent_in: str
+    """The message in which it was last sent with a chosen id, or replayed."""
+    recorded: Recorded
+
+
 def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
     """Return what the broker has of a job.
 
@@ -70,6 +83,8 @@ def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
     can = abilities(client)
     found, message = locate(client, id_, queue)
     spelled = found.id if found else id_ if _place(id_)[0] else f"{id_}/1"
+    if isinstance(found, Outcome):
+        found = _kept(client, spelled).end or found
     gate = steps_gate(client, spelled)
     if found is None and gate is not None and not gate.returned and not can.shows_waiting_jobs:
         found = Outcome(spelled, "pending")
@@ -133,6 +148,109 @@ def locate(
     return None, None
 
 
+def follow(client: Client, id_: str) -> Job | Outcome | None:
+    """Return a job by its id `<message>/<line>`, with what its record and its worker say of it.
+
+    Unlike `locate`, it asks for the messages that the job's records name, and never reads RabbitMQ's dead jobs for a
+    job that has not finished. So a program may call it often.
+    """
+    can = abilities(client)
+    kept = _kept(client, id_)
+    for _ in range(SEARCHES):
+        if kept.end is not None:
+            is_bare = kept.end.state == "dead" and kept.end.recorded is None
+            return next(_dead(client, _queues(client, None), id_), kept.end) if is_bare else kept.end
+        if parked := find_parked(client, id_):
+            return parked[0]
+        if found := _in_queues(client, id_, kept) if can.shows_waiting_jobs else _unseen(client, id_, kept):
+            return found
+        before, kept = kept, _kept(client, id_)  # it may have finished or moved during the search
+        if kept == before and not (can.shows_waiting_jobs and may_move(client, id_)):
+            break
+    return kept.end
+
+
+def _kept(client: Client, id_: str) -> _Kept:
+    message, line = _place(id_)
+    chunks = client.fetch_results([message, record_id(message)]) if message and abilities(client).keeps_results else []
+    results = [chunk for of, _, _, chunk in chunks if of == message]
+    note = re.compile(rb'\{"line":%d,"count":0,"state":"replayed","message":"([^"]*)"' % line)
+    sent_in = next((found[1].decode() for chunk in reversed(results) if (found := note.match(chunk))), "")
+    recorded = read_records(id_, [each for each in chunks if each[0] != message], sent(sent_in) or 0)
+    end = _outcome(id_, results)
+    if end is None or end.state == REPLAYED:
+        return _Kept(None, sent_in, recorded)
+    job = recorded.job
+    # A job that was cancelled while it waited has no end in its records.
+    job = job if job is None or job.finished else job._replace(worker=None, started=None)
+    return _Kept(end._replace(recorded=job), sent_in, recorded)
+
+
+def _in_queues(client: Client, id_: str, kept: _Kept) -> Job | Outcome | None:
+    """Look for a job that has no result, at a broker that shows its queues."""
+    message, line = _place(id_)
+    queues = _queues(client, None)
+    names = [
+        stats.name for stats in queues if stats.parked or any(has_some(client, stats, state) for state in _WAITING)
+    ]
+    likely = [(name, kept.sent_in or message) for name in names]
+    moves = kept.recorded.messages[:_MOST_MOVES]
+    # An earlier job with the same chosen id may still be in one of the moves.
+    job, _ = _ask_for(client, id_, [*likely, *moves] if kept.sent_in else [*moves, *likely])
+    if job is not None:
+        begun = kept.recorded.job
+        is_noted = begun is not None and begun.state == job.state == "running" and not begun.finished
+        return begun if begun and is_noted and begun.retry_count == job.retry_count else job
+    is_held = client.is_id_held(message) if line == 1 and not is_made(message) else None
+    is_known = bool(is_held or moves)
+    if is_known or is_held is None:  # a limit, a crash or an older worker moves a job without a record
+        job, is_cut = _ask_for(client, id_, [(name, id_) for name in names])
+        if job is not None:
+            return job
+        is_known = is_known and is_cut
+    return next(_dead(client, queues, id_), Outcome(id_, "pending") if is_known else None)
+
+
+def _ask_for(client: Client, id_: str, places: list[tuple[str, str]]) -> tuple[Job | None, bool]:
+    """Look for a job in queues, each with the id to ask for. Also return whether the broker has cut a search short."""
+    is_cut = False
+    for queue, sought in places:
+        for state in (*_WAITING, "queued"):  # a worker may have returned it meanwhile
+            with suppress(NotFound):
+                entries, more = client.browse(queue, STATES[state], sought, "", 1, counts=False)
+                is_cut = is_cut or more
+                for message in msgspec.convert(entries, list[Message]):
+                    for _, job in message.read(queue, state):
+                        if job.id == id_:
+                            return job._replace(worker=_holder(client, message)), False
+    return None, is_cut
+
+
+def _holder(client: Client, message: Message) -> str | None:
+    """Return the name of the worker that has a message."""
+    if message.holder_name or not message.holder:
+        return message.holder_name or None
+    return next((worker.name for worker in workers(client) if worker.pid == message.holder), None)
+
+
+def _unseen(client: Client, id_: str, kept: _Kept) -> Job | Outcome | None:
+    """Return what is known of a job that has no result, at a broker that does not show its queues."""
+    job = kept.recorded.job
+    if job is not None and job.state == "running" and not job.finished:
+        return job
+    if not abilities(client).keeps_results:
+        for dead in _dead(client, [stats for stats in _queues(client, None) if stats.dead], id_):
+            return dead
+    for worker in workers(client):
+        for running in worker.running:
+            if running.id == shown_id(id_) and running.since >= max(kept.recorded.time, sent(kept.sent_in) or 0):
+                job = job or job_of(b"", id_, "", "running")._replace(task=running.task)
+                return job._replace(state="running", worker=worker.name, started=None, finished=None)
+    if job is not None and not job.finished:
+        return job
+    return Outcome(id_, "pending") if job or kept.sent_in else None
+
+
 def _search(client: Client, id_: str, queue: str | None, *, sure: bool) -> tuple[Job | None, Message | None]:
     """Look for a job in the queues, as `locate` does. Look again if it may have passed a gate at that moment."""
     can = abilities(client)
@@ -190,11 +308,16 @@ def _place(id_: str) -> tuple[str, int]:
 
 def _end(client: Client, id_: str) -> Outcome | None:
     """Return how a job ended, if the broker has its result."""
-    message, line = _place(id_)
+    message, _ = _place(id_)
+    chunks = client.fetch_results([message]) if message and abilities(client).keeps_results else []
+    return _outcome(id_, [chunk for _, _, _, chunk in chunks])
+
+
+def _outcome(id_: str, chunks: list[bytes]) -> Outcome | None:
+    _, line = _place(id_)
     outcomes: dict[int, Row[Any]] = {}
     reader = ChunkReader(Any)
-    ids = [message] if message and abilities(client).keeps_results else []
-    for _, _, _, chunk in client.fetch_results(ids) if ids else ():
+    for chunk in chunks:
         reader.read(chunk, line, outcomes, replays=True)
     row = outcomes.get(line)
     if row is None:

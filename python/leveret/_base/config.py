@@ -188,6 +188,7 @@ _ALL = (
     Key("publish_deadline", "seconds", 30.0, "After which a send without an answer raises", 0, 86_400),
     Key("batch_bytes", "size", 64 << 10, "Up to which send_many packs jobs into one message", 1, 1 << 20),
     Key("linger", "seconds", 0.0, "For which a job sent alone waits for others to share its message", 0, 1),
+    Key("keep_finished", "seconds", None, "For which finished jobs keep their arguments; a day", 0, 3_153_600_000),
     Key("signing_keys", "secret", None, "Keys of signed messages, ID:SECRET, the one that signs first; or @FILE"),
     Key("dashboard_password", "secret", None, "The password of `leveret dashboard --user NAME`"),
     Key("health", "text", None, "Where a worker answers probes: HOST:PORT"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import math
 import os
 import threading
 import weakref
@@ -69,7 +70,7 @@ class Connection:
         """Return how long to wait for results. Not at all in a test's thread, where no job runs meanwhile."""
         return 0.0 if self.engine_thread and self.engine_thread == threading.get_ident() else timeout
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - each is named at the call
         self,
         url: str | None,
         *,
@@ -77,6 +78,7 @@ class Connection:
         batch_bytes: int | None,
         linger: float | timedelta | None,
         results: str | None,
+        keep_finished: float | timedelta | None = None,
     ) -> None:
         """Check the settings, which `App` describes. Does not connect."""
         self._url = url
@@ -88,6 +90,8 @@ class Connection:
         self._linger = None if linger is None else seconds(linger, "linger")
         if self._linger is not None and self._linger > _LONGEST_LINGER:
             raise ValueError(f"linger must be at most {_LONGEST_LINGER:g} second, not {self._linger:g}")
+        self.keep_finished = None if keep_finished is None else math.ceil(seconds(keep_finished, "keep_finished"))
+        """The app's own value, in seconds."""
         self._closed = False
         self._record: bool = False
         self.generation = 0
@@ -113,6 +117,11 @@ class Connection:
 
         return _core.display_url(self.broker_url())
 
+    def seconds_to_keep(self) -> int | None:
+        """Return `keep_finished`, or else the configured value."""
+        kept = config.lookup("keep_finished").value if self.keep_finished is None else self.keep_finished
+        return None if kept is None else math.ceil(kept)
+
     def client(self) -> Client:
         """Return the connection, and connect first if necessary."""
         if _process != os.getpid():  # checked inline, because every send runs this
@@ -137,6 +146,7 @@ class Connection:
                     config.lookup("batch_bytes").value if size is None else size,
                     config.lookup("linger").value if linger is None else linger,
                     record=self._record,
+                    keep_finished=self.seconds_to_keep(),
                 )
                 self._client = client if self.eager_sends is None else self.eager_sends.around(client)
             return self._client

@@ -117,6 +117,19 @@ def _agree_on_broker(child: PoolChild, apps: Sequence[AnyApp]) -> None:
             connection_of(app).of_worker = shared
 
 
+def _agree_on_records(child: PoolChild, apps: Sequence[AnyApp]) -> None:
+    """Tell the worker the `keep_finished` of its apps. Raises ValueError if they differ."""
+    given = sorted({kept for app in apps if (kept := connection_of(app).keep_finished) is not None})
+    if len(given) > 1:
+        raise ValueError(
+            f"cannot start a worker: its apps have different values of keep_finished, {given[0]} s and {given[-1]} s; "
+            "give them the same one, or start a worker for each"
+        )
+    if given:
+        child.tell("keep_finished", str(given[0]))
+        os.environ["LEVERET_KEEP_FINISHED"] = str(given[0])  # for the other apps
+
+
 def _serve(arguments: argparse.Namespace) -> None:
     """Load everything, and run handlers until the worker ends."""
     from leveret import _core
@@ -162,6 +175,7 @@ def _serve(arguments: argparse.Namespace) -> None:
             arguments.log_format,
         )
         _agree_on_broker(child, apps)
+        _agree_on_records(child, apps)
         for fact, queues in (
             ("ordered", ordered_queues(*apps)),
             ("ended", getattr(handlers, "ended_queues", ())),

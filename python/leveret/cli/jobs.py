@@ -92,7 +92,7 @@ def show_jobs(
 )
 @_common.as_json
 def show(job: str, url: str | None, limit: int, as_json: bool) -> None:
-    """Show the state, arguments, result, progress, errors, steps and children of the job with the id JOB.
+    """Show the state, arguments, times, result, progress, errors, steps and children of the job with the id JOB.
 
     On RabbitMQ it finds dead jobs only in the queues `default` and `native`.
     """
@@ -152,7 +152,7 @@ def _time(milliseconds: int) -> str:
 
 def _readable(job: dict[str, Any], name: str, value: Any) -> Iterator[tuple[str, str]]:
     """Give a field of a job for people: lines with names."""
-    if name in {"time", "due"}:
+    if name in {"time", "due", "sent", "started", "finished"}:
         yield {"time": "died" if job["state"] == "dead" else "sent"}.get(name, name), _time(value)
     elif name == "progress":
         share = "" if value.get("progress") is None else f"{value['progress']:.0%}"

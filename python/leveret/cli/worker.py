@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 from contextlib import ExitStack
@@ -9,6 +10,7 @@ from contextlib import ExitStack
 import click
 
 from leveret._base import config
+from leveret._base.config import KEYS
 from leveret.cli import _common
 
 __all__ = ["command"]
@@ -214,6 +216,13 @@ def _start_again(variables: list[str]) -> int:
     help="The memory for all messages in the worker: 256MB, 1GiB. Default: 256MiB for each queue.",
 )
 @click.option(
+    "--keep-finished",
+    type=_common.Seconds(0, KEYS["keep_finished"].high),
+    envvar="LEVERET_KEEP_FINISHED",
+    metavar="DURATION",
+    help="How long finished jobs keep their arguments, unless the app sets it. Default: 1d, and 0 in Redis.",
+)
+@click.option(
     "--pool",
     type=_common.Word(["processes", "threads"]),
     default="processes",
@@ -283,6 +292,7 @@ def command(
     max_memory_per_child: int,
     prefetch: int,
     max_memory: int,
+    keep_finished: float | None,
     log_level: str,
     log_format: str,
     describe: bool,
@@ -336,6 +346,8 @@ def command(
     broker = _common.shared_url(url) if _common.url_given(url) is not None or not apps else ""
     if broker:
         os.environ["LEVERET_URL"] = broker  # for what handlers send
+    if keep_finished is not None:
+        os.environ["LEVERET_KEEP_FINISHED"] = str(keep_finished)  # the same
     with ExitStack() as stack:
         report = stack.enter_context(Report())
         schedules_to = ""
@@ -381,6 +393,7 @@ def command(
             log_format=log_format,
             name=name,
             interrupts=interrupts != "off",
+            keep_finished=None if keep_finished is None else math.ceil(keep_finished),
         )
         code, changed = (code or 1, []) if report.was_stopped() else (code, report.take())
     if not changed:

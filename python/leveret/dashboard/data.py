@@ -123,9 +123,10 @@ class Data:
             "attempts": [],
             "has_steps": details.gate is not None,
         }
-        if isinstance(job, Job):
+        if (whole := job if isinstance(job, Job) else job.recorded) is not None:
             del shown["errors"]
-            shown |= {"queue": main_queue(job.queue), "attempts": [_attempt(each) for each in job.attempts]}
+            attempts = [_attempt(each) for each in whole.attempts]
+            shown |= {"queue": main_queue(whole.queue), "sent": whole.sent, "attempts": attempts}
         return shown
 
     def _steps(self, query: dict[str, str]) -> dict[str, Any]:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import json
 import re
+from os.path import commonprefix
 from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, quote_plus
 
+from leveret._base.job_ids import is_made
 from leveret._tasks.spec import spec_of
 
 if TYPE_CHECKING:
@@ -22,6 +25,8 @@ _TEXTS = ("error", "traceback", "why")
 """Fields of a job and its attempts whose text may have an argument."""
 _SHORT = 4
 """Characters up to which a hidden value is searched for in texts as a whole word only: `7` is in many words."""
+_START = 16
+"""Characters by which a longer hidden value is found in a text, because an error may have only its start."""
 
 
 class Hiding:
@@ -84,7 +89,12 @@ class Hiding:
         for name in _CONTENT:
             if name in job:
                 shown[name] = self._fields(job[name], secrets)
-        return _without(shown, secrets) if secrets else shown
+        if not secrets:
+            return shown
+        # Leveret has made these, and a hidden 1 is a part of many ids.
+        own = ("state", "worker", "id") if is_made(str(job.get("id"))) else ("state", "worker")
+        cleaned: dict[str, Any] = _without(shown, secrets)
+        return cleaned | {name: job[name] for name in own if name in job}
 
     def _arguments(self, job: dict[str, Any], secrets: set[str]) -> Any:
         """Return a job's arguments: an array (positional), an object (named), or an array ending in one (both)."""
@@ -159,17 +169,35 @@ def _type_of(error: Any) -> Any:
     return f"{found[0]}: {HIDDEN}" if found else HIDDEN
 
 
+def _spellings(secret: str) -> set[str]:
+    """Return a value as it is, as Python, JSON and URLs write it, and each of its lines."""
+    quoted = (repr(secret), json.dumps(secret), json.dumps(secret, ensure_ascii=False))
+    data = secret.encode(errors="replace")
+    lines = filter(None, map(str.strip, secret.splitlines()))
+    return {secret, *(each[1:-1] for each in quoted), quote(data), quote(data, safe=""), quote_plus(data), *lines}
+
+
 def _without(value: Any, secrets: set[str]) -> Any:
-    """Return a value whose texts do not contain the secrets, as they are or as Python and JSON write them."""
-    spelled = {text for each in secrets for text in (each, repr(each)[1:-1], json.dumps(each)[1:-1])}
-    spelled |= {json.dumps(each, ensure_ascii=False)[1:-1] for each in secrets}
+    """Return a value whose texts do not contain the secrets in any spelling, nor the start of a long one."""
+    by_start: dict[str, list[str]] = {}
+    for each in {text for secret in secrets for text in _spellings(secret)}:
+        by_start.setdefault(each[:_START], []).append(each)
     parts = [
         re.escape(each) if len(each) > _SHORT else rf"(?<!\w){re.escape(each)}(?!\w)"
-        for each in sorted(spelled, key=len, reverse=True)
+        for each in sorted(by_start, key=len, reverse=True)
     ]
     pattern = re.compile("|".join(parts))
 
     def clean(_: str, value: Any) -> Any:
-        return pattern.sub(HIDDEN, value) if isinstance(value, str) else _inside(value, clean)
+        if not isinstance(value, str):
+            return _inside(value, clean)
+        kept: list[str] = []
+        end = 0
+        while found := pattern.search(value, end):
+            start = found.start()
+            kept.append(value[end:start])
+            pairs = ([each, value[start : start + len(each)]] for each in by_start[found[0]])
+            end = start + max(len(commonprefix(pair)) for pair in pairs)  # noqa: RUF071 - they are not paths
+        return HIDDEN.join([*kept, value[end:]])
 
     return clean("", value)

@@ -1,0 +1,23 @@
+/// Records, from which any program can learn what a job was after its message is gone (contracts/README.md, Records of
+/// jobs). A record is a head of one line and the lines of a message as they are, so no job is decoded or written for
+/// it, unless it has left its first message.
+#pragma once
+
+#include <set>
+#include <string>
+
+#include "handlers/attempt.hpp"
+#include "message/message.hpp"
+#include "pools/work.hpp"
+
+namespace leveret::core {
+
+/// Adds records for the results of a settlement of `w`. `recorded` has the first messages whose lines earlier
+/// settlements of `w` have stored. It is updated for the next one.
+void record_ends(settlement& s, const work& w, std::set<std::string>& recorded, const std::string& worker, unix_ms now,
+                 line_returner& returner);
+
+/// Adds records that name the messages in which jobs of `from` continue. `with_lines`: the broker cannot show them.
+void record_moves(settlement& s, const message& from, bool with_lines, unix_ms now, line_returner& returner);
+
+}  // namespace leveret::core
