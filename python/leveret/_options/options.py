@@ -249,21 +249,24 @@ def _exceptions(value: Any, name: str) -> tuple[type[BaseException], ...]:
 
 def check_id(chosen: Any) -> str:
     """Return an id that the application chose for a job. Raises TypeError or ValueError if it cannot be one."""
-    id_field(chosen)
+    _job_id(chosen)
     return str(chosen)
 
 
-def id_field(chosen: Any) -> str:
-    """Return the member of a job's line with the id that the application chose, and a comma before it."""
-    import json  # not at the top: `import leveret` imports this module
-
+def _job_id(chosen: Any) -> str:
     from leveret import _core
 
     chosen = uuid_as_text(chosen)
     if not isinstance(chosen, str):
         raise TypeError(f"id must be a str, not {type(chosen).__name__}")
-    job = _core.chosen_job_id(chosen.encode(errors="backslashreplace").decode())
-    return ',"id":' + json.dumps(job, ensure_ascii=False)
+    return _core.chosen_job_id(chosen.encode(errors="backslashreplace").decode())
+
+
+def id_field(chosen: Any) -> str:
+    """Return the member of a job's line with the id that the application chose, and a comma before it."""
+    import json.encoder  # not at the top: `import leveret` imports this module
+
+    return ',"id":' + json.encoder.encode_basestring(_job_id(chosen))
 
 
 CHECKS: dict[str, tuple[str, Callable[[Any, str], Any]]] = {

@@ -142,6 +142,9 @@ class Sender(Generic[P, C]):
         sender: Sender[P, C] = Sender(self, spec.function, spec.name, settings)
         if spec.app is None:
             spec.derived.append((sender._spec, options))
+        elif spec.route is not None and options.keys() == {"id"}:  # no part of a route has the id
+            sender._spec.sending = spec.sending
+            sender._spec.route = (*spec.route[:3], False, *spec.route[4:])
         return sender
 
     @overload
