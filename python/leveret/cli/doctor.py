@@ -15,6 +15,7 @@ from urllib.parse import unquote, urlsplit
 import click
 
 from leveret._admin.brokers import file_of, kind_of
+from leveret._base.more_checks import more_checks
 from leveret.cli import (
     _common,
     _gates_check,
@@ -140,6 +141,8 @@ def examine(
     checks.run("plugin", demo_status)
     checks.run("compiler", compiler_status)
     checks.run("service", service_status)
+    for name, look in more_checks.items():
+        checks.run(name, look)
     try:
         chosen = _common.broker_url(url)
     except ValueError as error:
