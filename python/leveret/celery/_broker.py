@@ -11,14 +11,16 @@ from datetime import timedelta
 from functools import partial
 from os import getpid
 from typing import TYPE_CHECKING, Any
+from uuid import NAMESPACE_OID, uuid5
 
 import leveret
 from leveret._base.job_ids import is_made, split_id
 from leveret._tasks.publishing import connection_of
+from leveret._tasks.spec import spec_of
 from leveret.celery import _flows, _periodic, _running, signals
 from leveret.celery._refusals import refusal
 from leveret.celery._routes import routed
-from leveret.celery._sending import level_of
+from leveret.celery._sending import HEADER, MOST_RETRIES, level_of, sender_for
 from leveret.celery._settings import as_seconds
 from leveret.celery._state import process
 
@@ -28,8 +30,9 @@ if TYPE_CHECKING:
 __all__ = ["KEEP_DEAD", "Broker", "lifespan_around"]
 
 KEEP_DEAD = timedelta(days=30)
-_MOST_RETRIES = 1_000_000
 _AT_ONCE = 1000
+_PLAIN = {"hard_limit", "headers", "ignore_result", "max_retries", "priority", "queue"}
+"""The options that are the same for many jobs of a task."""
 _BROKERS = {"amqp", "amqps", "memory", "postgres", "postgresql", "sqlite"}
 _STORES = {"postgres", "postgresql", "redis", "rediss", "sqlite"}
 _CHOOSE = "use postgresql://host/database, amqp://host for RabbitMQ, or sqlite:///jobs.db on one machine"
@@ -42,6 +45,11 @@ def _plain(url: str) -> tuple[str, str]:
     if scheme.startswith("amqp"):
         rest = re.sub(r"//(?=$|\?)", "/%2F", rest, count=1)  # Celery writes the default virtual host as //
     return scheme, scheme + mark + rest
+
+
+def _mark_of(job: str) -> str:
+    """Return the id of the cancelled job that says that this one was revoked before it was sent."""
+    return f"revoked-{uuid5(NAMESPACE_OID, job).hex}"
 
 
 @contextmanager
@@ -91,6 +99,7 @@ class Broker:
         self._made_for: object = None
         self._declared: set[str] = set()
         self._own_queues: set[str] = set()
+        self._senders: dict[str, tuple[dict[str, Any], Any]] = {}
         self.find_site: Callable[[], leveret.App] | None = None
         """Returns the app of the Django site, which is then used instead."""
 
@@ -103,7 +112,9 @@ class Broker:
         """Return the broker's URL for Leveret, with its store. Raises Unsupported if it cannot be used."""
         conf = self._app.conf
         if not conf.broker_url:
-            raise refusal("an app without a broker", remedy=f"set broker_url; {_CHOOSE}")
+            of_site = ', or LEVERET = {"database": "default"} for the site\'s own PostgreSQL' * bool(self.find_site)
+            what = f'the app "{self._app.main or "__main__"}" without a broker'
+            raise refusal(what, remedy=f"set broker_url{of_site}; {_CHOOSE}")
         scheme, url = _plain(str(conf.broker_url))
         if scheme not in _BROKERS or not isinstance(conf.broker_url, str) or ";amqp" in url:
             kind = "several URLs" if scheme in _BROKERS or not isinstance(conf.broker_url, str) else scheme
@@ -149,7 +160,7 @@ class Broker:
             if native is not self._native:
                 self._app.conf.check()
                 self.store()
-                self._native, self._declared, self._own_queues = native, set(), set()
+                self._native, self._declared, self._own_queues, self._senders = native, set(), set(), {}
             tasks = self._app.tasks
             if len(self._declared) != len(tasks):
                 for name in sorted(tasks.keys() - self._declared):
@@ -165,6 +176,15 @@ class Broker:
         _periodic.declare(self._app, native)
         return native
 
+    def tells_crashes_from_limits(self, task: Any) -> bool:
+        """Tell whether a task with a hard limit runs again after its process has crashed.
+
+        Leveret then retries after the limit as well. The next attempt looks the cause up, and ends the job.
+        """
+        if not (task.acks_late and task.reject_on_worker_lost) or self._native is None:
+            return False
+        return not connection_of(self._native).broker_url().startswith("amqp")
+
     def _declare(self, native: leveret.App, task: Any) -> None:
         app, name = self._app, task.name
 
@@ -178,6 +198,7 @@ class Broker:
         route = routed(app.conf, name, {"queue": getattr(task, "queue", None), "priority": task.priority})
         hard = as_seconds(task.time_limit) or None
         expires = task.expires or app.conf.task_default_expires
+        repeats = task.acks_late and (not hard or self.tells_crashes_from_limits(task))
         middleware: list[Any] = [_running.Ids(task), *own.pop("middleware", ())]
         settings: dict[str, Any] = {
             "queue": route["queue"],
@@ -186,9 +207,8 @@ class Broker:
             "hard_limit": hard,
             "typed": False,
             "max_crashes": None if task.acks_late else 1,
-            # Only a crash is retried. Leveret would retry after a hard limit as well.
-            "max_retries": _MOST_RETRIES if task.acks_late and not hard else 0,
-            "reject_on": BaseException if task.acks_late and not hard else None,
+            "max_retries": MOST_RETRIES if repeats else 0,  # only for crashes
+            "reject_on": BaseException if repeats else None,
             "middleware": middleware + ([_running.Ends(task)] if _running.Ends.is_needed(task) else []),
         }
         if own.keys() & {"max_retries", "retry_on", "reject_on"}:
@@ -207,6 +227,20 @@ class Broker:
         walk.__qualname__ = "walk"
         native.task(name=_flows.WALK, **settings)(walk)
         native.task(name=_flows.SKIP, **settings)(_flows.skip)
+
+    def sender(self, task: str, options: dict[str, Any]) -> Any:
+        """Return the sender for jobs that will get an id. Making it takes long, so a task keeps its last plain one."""
+        native = self.native
+        last = self._senders.get(task)
+        if last is not None and last[0] == options:
+            return last[1]
+        sender = sender_for(native, task, options)
+        spec = spec_of(sender)
+        spec.middleware = tuple(each for each in spec.middleware if not isinstance(each, _running.Ids))
+        spec.find_route()
+        if task in self._declared and options.keys() <= _PLAIN and options["headers"].keys() == {HEADER}:
+            self._senders[task] = options, sender
+        return sender
 
     def check_queue(self, queue: str) -> None:
         """Raise Unsupported for a queue of RabbitMQ that Leveret has not declared. Each name is checked once."""
@@ -241,15 +275,18 @@ class Broker:
         client = connection_of(native).client()
         if client.cancel([f"{message}/{line}"], terminate)[0] or is_made(message) or not client.capabilities()["gates"]:
             return
-        # A chain may send the job later, and a cancellation does not apply to later jobs. So leave a result for it.
+        # A chain may send the job later, and a cancellation does not apply to later jobs. So leave a mark, which the
+        # chain looks for before and after its send. Then cancel again: the send may have come before the mark.
+        stand_in = native.tasks[_flows.SKIP].options(delay=60, transaction=False)
+        stand_in.options(id=_mark_of(job)).send(None).cancel()
         if native.job(job).state() in {"pending", "unknown"}:
-            native.tasks[_flows.SKIP].options(id=job, delay=60, transaction=False).send(None).cancel(
-                terminate=terminate
-            )
+            stand_in.options(id=job).send(None)  # so that its state is REVOKED from now on
+        client.cancel([f"{message}/{line}"], terminate)
 
     def cancelled(self, jobs: list[str]) -> set[str]:
         """Return those of the ids that `cancel` was called with."""
-        native, found = self.native, set[str]()
+        client, found = connection_of(self.native).client(), set[str]()
         for start in range(0, len(jobs), _AT_ONCE):
-            found.update(each[0] for each in connection_of(native).client().fetch_results(jobs[start:][:_AT_ONCE]))
-        return {job for job in found if native.job(job).state() == "cancelled"}
+            marks = {_mark_of(job): job for job in jobs[start : start + _AT_ONCE]}
+            found.update(marks[each[0]] for each in client.fetch_results(list(marks)))
+        return found

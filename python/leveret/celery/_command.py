@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from leveret._base.more_checks import more_checks
+from leveret._tasks.publishing import connection_of
 from leveret.celery._loading import VARIABLE, find_app
 from leveret.celery._periodic import uses_table
 from leveret.celery._refusals import refusal
@@ -220,13 +222,28 @@ def beat(**options: Any) -> int:
     return _run(given | {"beat": True}, ["--only-schedules"], options)
 
 
+@command.command(epilog="Example: leveret celery -A proj doctor")
+@click.option("--management", metavar="URL", help="RabbitMQ's management plugin. Default: port 15672 of the broker.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
+@click.pass_context
+def doctor(context: click.Context, **options: Any) -> int:
+    """Run `leveret doctor` for the app's broker and queues, and list the settings that have no effect."""
+    from leveret.cli.doctor import command as leverets
+
+    app, _ = _loaded("", {})
+    more_checks["celery settings"] = app.conf.status
+    url = connection_of(app.leveret).broker_url()
+    code: int = context.invoke(leverets, url=url, queues=tuple(declared_queues(app.conf)), full=False, **options)
+    return code
+
+
 def _ask(question: str, destination: str | None, *, as_json: bool) -> int:
     app, _ = _loaded("", {})
     answers = getattr(app.control.inspect(destination and [*map(_node, destination.split(","))]), question)()
     if answers is None:
         raise click.ClickException("no worker runs; start one with `leveret celery -A APP worker`")
     if as_json or question != "ping":
-        print(json.dumps(answers))
+        print(json.dumps(answers, default=str))
     else:
         print(
             *(f"->  {node}: OK" for node in answers),

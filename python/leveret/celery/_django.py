@@ -13,6 +13,7 @@ from django.core.signals import request_started
 from django.db import connections
 from django.utils.module_loading import import_string
 
+from leveret._base.more_checks import more_checks
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import registry_of
 from leveret.celery import _periodic
@@ -39,6 +40,7 @@ def turn_on(app: Any) -> None:
     app.broker.find_site = lambda: _joined(site_app())
     extensions.append(_extend)
     checks.register(_check)
+    more_checks["celery settings"] = app.conf.status
     request_started.connect(_make_site)
 
 

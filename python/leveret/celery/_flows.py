@@ -50,20 +50,27 @@ def _apply_async(app: Any, task: Node, given: tuple[Any, ...], more: dict[str, A
     return call(_arguments(task, given), dict(task["kwargs"]), **{**more, **task["options"], "task_id": task["id"]})
 
 
+def _keep(task: Node, job: _sending.Prepared) -> None:
+    """Put a prepared job into its node."""
+    job["options"]["headers"][_sending.HEADER]["passes"] = task.get("passes", False)
+    task |= {"job": job, "args": [], "kwargs": {}, "options": {}}
+
+
+def _unprepared(task: Node) -> leveret.Unsupported:
+    return refusal(
+        f'"{task["task"]}" in a chain, a chord or a link',
+        remedy="its apply_async must call that of Task immediately, with the task_id that it was given",
+    )
+
+
 def _prepare(app: Any, node: Node, given: tuple[Any, ...], family: dict[str, Any]) -> list[_sending.Prepared]:
     """Prepare the jobs with which a tree begins, and return them."""
-    jobs: list[_sending.Prepared] = []
     for task in firsts(node):
         job = task.get("job") or _sending.caught(task["id"], partial(_apply_async, app, task, given, family))
         if job is None:
-            raise refusal(
-                f'"{task["task"]}" in a chain, a chord or a link',
-                remedy="its apply_async must call that of Task immediately, with the task_id that it was given",
-            )
-        job["options"]["headers"][_sending.HEADER]["passes"] = task.get("passes", False)
-        task |= {"job": job, "args": [], "kwargs": {}, "options": {}}
-        jobs.append(job)
-    return jobs
+            raise _unprepared(task)
+        _keep(task, job)
+    return [task["job"] for task in firsts(node)]
 
 
 def _is_plain(node: Node) -> bool:
@@ -92,18 +99,52 @@ def launch(app: Any, node: Node, given: tuple[Any, ...] = ()) -> Any:
     if not any(tasks(node)):
         return None
     app.broker.check_steps()
-    above = running.get()
-    root = (above and above.request.root_id) or next(tasks(node))["id"]
     result = result_of(app, node)
-    jobs = _prepare(app, node, given, {"root_id": root})
-    for task in tasks(node):
-        if "job" not in task:  # so that a mistake is raised here, and not in a worker
-            _sending.translated(app, task["task"], task["options"])
-    call = _walking(app, node, root, above and above.request.id)
-    call.sender.options(ignore_result=True).send(*call.positional)
-    for job in jobs:
-        _sending.announce(job)
+    _Launch(app, node).run(given)
     return result
+
+
+class _Launch:
+    """Sends the job that walks a tree, once the tasks' own `apply_async` have made its first jobs.
+
+    As in Celery, those may wait for a commit. If they are mocks, nothing is sent.
+    """
+
+    def __init__(self, app: Any, node: Node) -> None:
+        above = running.get()
+        self._app = app
+        self._node = node
+        self._parent = above and above.request.id
+        self._root = (above and above.request.root_id) or next(tasks(node))["id"]
+        self._absent = {task["id"]: task for task in firsts(node) if "job" not in task}
+
+    def run(self, given: tuple[Any, ...]) -> None:
+        """Check the later tasks, so that a mistake is raised here and not in a worker. Then ask for the first jobs."""
+        for task in tasks(self._node):
+            if "job" in task:
+                _keep(task, task["job"])
+            elif task["id"] not in self._absent:
+                _sending.translated(self._app, task["task"], task["options"])
+        asked = list(self._absent.values())
+        if not asked:
+            self._send()
+        for task in asked:
+            _apply_async(self._app, task, given, {"root_id": self._root, _sending.TAKER: self._take})
+        if 0 < len(self._absent) < len(asked):
+            raise _unprepared(next(iter(self._absent.values())))
+
+    def _take(self, job: _sending.Prepared) -> None:
+        if job["id"] not in self._absent:
+            raise _unprepared(job)
+        _keep(self._absent.pop(job["id"]), job)
+        if not self._absent:
+            self._send()
+
+    def _send(self) -> None:
+        call = _walking(self._app, self._node, self._root, self._parent)
+        call.sender.options(ignore_result=True).send(*call.positional)
+        for task in firsts(self._node):
+            _sending.announce(task["job"])
 
 
 def _wants_details(app: Any, errback: Node) -> bool:
@@ -147,16 +188,21 @@ class _Walk:
         self._parent = parent
         self._prepared: dict[str, _sending.Prepared] = {}
         """The jobs that this run has prepared and not yet announced, by id."""
+        self._unrevoked: list[str] = []
+        """The jobs that this run is sending, and that were not revoked before."""
 
     def _calls(self, nodes: list[Node], given: tuple[Any, ...], *, alone: bool = False) -> Iterator[Any]:
         """Prepare and yield a job for each branch. This job looks after the callbacks of a task that is `alone`."""
-        revoked = self._app.broker.cancelled([node["id"] for node in nodes if alone or _is_plain(node)])
+        own = [node["id"] for node in nodes if alone or _is_plain(node)]
+        revoked = self._app.broker.cancelled(own)
+        self._unrevoked = [each for each in own if each not in revoked]
         for node in nodes:
             is_new = any("job" not in task for task in firsts(node))
             jobs = _prepare(self._app, node, given, {"root_id": self._root, "parent_id": self._parent})
             self._prepared |= {job["id"]: job for job in jobs if is_new}
             if node["id"] in revoked:  # it expires before it is due, so it ends as REVOKED and sends that signal
                 node["job"]["options"] |= {"at": None, "delay": 1, "expires": 0}
+                node["job"]["options"]["headers"][_sending.HEADER]["revoked"] = True
                 node["job"]["made"] = time.time()
             if alone or _is_plain(node):
                 yield _sending.call_of(self._app, node["job"])
@@ -164,8 +210,10 @@ class _Walk:
                 yield _walking(self._app, node, self._root, self._parent)
 
     def _start(self, name: str, calls: Iterable[Any]) -> leveret.Children[Any]:
-        self._prepared = {}
+        self._prepared, self._unrevoked = {}, []
         children: leveret.Children[Any] = self._job.start(name, calls)
+        for late in self._app.broker.cancelled(self._unrevoked):
+            self._app.leveret.job(late).cancel()
         for job in self._prepared.values():
             _sending.announce(job)
         return children
@@ -191,7 +239,7 @@ class _Walk:
                 raise
             except Exception as error:  # noqa: BLE001 - whatever the application raises
                 _log.exception("cannot send the job that follows %s", self._parent)
-                return self._fail(steps[number:], End(states.FAILURE, error), step)
+                return self._fail(steps[number:], End(states.FAILURE, error), step, given)
             ends = [end_of(each.result, each.failure) for each in children.ends(_FOREVER)]
             self._parent = ([self._parent] + [each["id"] for each in tasks(step)])[-1]
             end = ends[0] if "task" in step else _together(step, ends, is_header=number + 1 < len(steps))
@@ -199,28 +247,30 @@ class _Walk:
                 return end
             if end.state != states.SUCCESS:
                 rest = steps[number + 1 :]
-                return self._fail(rest, end, step if "task" in step else next(iter(rest), None))
+                failed, taken = (step, given) if "task" in step else (next(iter(rest), None), ())
+                return self._fail(rest, end, failed, taken)
             self._call_back(f"link {number}", step.get("links", []), end.value)
         return end
 
-    def _fail(self, rest: list[Node], end: End, failed: Node | None) -> End:
+    def _fail(self, rest: list[Node], end: End, failed: Node | None, given: tuple[Any, ...]) -> End:
         """Call the error callbacks of the step that has failed, and end the tasks that are left out."""
         if failed is not None and end.state == states.FAILURE:
             errbacks = list({each["key"]: each for task in firsts(failed) for each in task["errbacks"]}.values())
             if errbacks:
                 self._parent = failed["id"]
-                self._job.step("errbacks", call_errbacks, self._app, errbacks, self._request(failed), end)
+                self._job.step("errbacks", call_errbacks, self._app, errbacks, self._request(failed, given), end)
                 self._call_back("errback", sent_errbacks(self._app, errbacks), failed["id"])
         if left := [task["id"] for step in rest for task in tasks(step)]:
             sender, told = self._app.leveret.tasks[SKIP].options(queue=self._job.queue), marker(end)
             self._job.start("skipped", (sender.options(id=each).args(told) for each in left))
         return end
 
-    def _request(self, failed: Node) -> SimpleNamespace:
-        """Return what an error callback is told of the job that has failed."""
+    def _request(self, failed: Node, given: tuple[Any, ...]) -> SimpleNamespace:
+        """Return what an error callback is told of the job that has failed. `given` is the result before it."""
         job = failed.get("job", failed)
+        args = list(_arguments(job, given)) if "immutable" in job else job.get("args", [])
         found = {"id": failed["id"], "task": job.get("task"), "root_id": self._root}
-        return SimpleNamespace(args=job.get("args", []), kwargs=job.get("kwargs", {}), **found)
+        return SimpleNamespace(args=args, kwargs=job.get("kwargs", {}), **found)
 
 
 def _together(group: Node, ends: list[End], *, is_header: bool) -> End:

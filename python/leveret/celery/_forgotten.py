@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from typing import Any
 
@@ -21,7 +22,8 @@ def forgotten_tasks(conf: Any) -> str:
         return ""
     return (
         f"{', '.join(left)} declares tasks on Celery itself, so no worker of Leveret gets their jobs; import from "
-        "leveret.celery there, or name the module in the setting leveret_left_on_celery"
+        "leveret.celery there. If you cannot edit it, and do not use its tasks or still run Celery for them, add this "
+        f"setting: {conf.spelled('leveret_left_on_celery')} = {json.dumps([*conf.leveret_left_on_celery, *left])}"
     )
 
 

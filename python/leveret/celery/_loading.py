@@ -86,6 +86,8 @@ def _warn(app: Any, native: leveret.App, given: dict[str, Any]) -> None:
     _log.disabled = False  # logging.config.dictConfig disables all loggers that it does not name
     for text in other_integrations():
         _log.warning("%s", text)
+    for text in app.conf.misnamed():
+        _log.warning("%s", text)
     if ignored := app.conf.ignored():
         _log.info("these settings have no effect with Leveret: %s", ", ".join(ignored))
     if given["command"] != "worker":
@@ -95,6 +97,9 @@ def _warn(app: Any, native: leveret.App, given: dict[str, Any]) -> None:
         _log.warning(
             "this worker does not read %s, to which tasks are sent; name all queues with -Q", ", ".join(others)
         )
+    wanting = [task for task in app.tasks.values() if task.acks_late and task.reject_on_worker_lost and task.time_limit]
+    if limited := [task.name for task in wanting if not app.broker.tells_crashes_from_limits(task)]:
+        _log.warning("on RabbitMQ, a job with a time limit is dead after its process crashed: %s", ", ".join(limited))
     if process.pool != "prefork":
         _log.warning("with --pool %s, time limits and revoke(terminate=True) interrupt no job", process.pool)
 

@@ -23,15 +23,15 @@ _BY_REMEDY = {
     "send to queues by their names": (
         "exchange exchange_type routing_key router Broadcast task_default_exchange_type worker_direct"
     ),
-    "use app.leveret.queues() and the command `leveret purge`": (
+    "use app.leveret.queues(), and the commands `leveret jobs list` and `leveret purge`": (
         "amqp broker_connection connection connection_for_read connection_for_write connection_or_acquire pool "
         "producer producer_or_acquire producer_pool publisher purge discard_all"
     ),
     "use the signal worker_process_init, middleware, or leveret.current_job().cancelled": (
-        "bootsteps steps user_options Request Strategy worker control_command broadcast worker_consumer loader "
+        "bootsteps steps user_options Request Strategy worker control_command broadcast worker_consumer worker_agent "
         "celeryd_init celeryd_after_setup worker_init worker_ready worker_shutdown worker_shutting_down beat_init "
         "beat_embedded_init worker_before_create_process heartbeat_sent task_received task_rejected task_unknown "
-        "task_internal_error"
+        "task_internal_error eventlet_pool_started eventlet_pool_preshutdown eventlet_pool_postshutdown"
     ),
     "use a crontab and a task that checks first, or leveret.App(schedules=…)": (
         "beat beat_scheduler solar BaseSchedule nowfun relative is_due remaining_estimate"
@@ -40,13 +40,16 @@ _BY_REMEDY = {
         "replace on_replace add_to_chord stamp StampingVisitor revoke_by_stamped_headers children collect "
         "task_allow_error_cb_on_chord_header"
     ),
+    "to end a chain early, raise leveret.celery.exceptions.Ignore": "callbacks chain chord errbacks",
     "send a group, or use send_many of app.leveret.tasks[name]": "chunks map starmap xmap xstarmap skew",
+    "give a fixed number with -c": "worker_autoscaler",
+    "leave it out; jobs have Leveret's own format": "task_protocol",
     "give the options to each task, or to their base class": "task_annotations annotations",
     "results are kept for a day, and then deleted; keep what you need for longer in a table of your own": (
         "backend forget save restore delete result_expires"
     ),
-    "the broker keeps no record of this; use the dashboard, or `leveret jobs list`": (
-        "date_done result_extended scheduled reserved registered revoked query_task events"
+    "workers do not report this; use the dashboard, or `leveret jobs list`": (
+        "scheduled reserved registered revoked query_task events"
     ),
     "write all that the connection needs into broker_url": (
         "broker_use_ssl broker_read_url broker_write_url broker_transport broker_host broker_port broker_user "
@@ -61,7 +64,17 @@ _BY_REMEDY = {
     ),
     "pydantic models travel as they are; pass the model, and leave the option out": "pydantic",
     "run the command `leveret celery`": "start worker_main Worker WorkController Beat bin apps",
-    "set task_always_eager, or use leveret.testing.Engine(app.leveret)": "contrib",
+    "set task_always_eager, or use leveret.testing.Engine(app.leveret)": "pytest testing",
+    "call AsyncResult.revoke, and let the task check leveret.current_job().cancelled": "abortable",
+    "Leveret never raises it or warns with it; leave it out": (
+        "AlreadyRegistered AlwaysEagerIgnored BackendError BackendGetMetaError BackendStoreError CeleryWarning "
+        "CDeprecationWarning CPendingDeprecationWarning DuplicateNodenameWarning FixupWarning IncompleteStream "
+        "InvalidTaskError NotConfigured SecurityError SecurityWarning Terminated"
+    ),
+    "stop the worker with SIGTERM": "WorkerShutdown WorkerTerminate shutdown",
+    "use leveret.celery.current_app": "app_or_default default_app",
+    "use the module logging, or TaskFormatter of leveret.celery.utils.log": "ColorFormatter LoggingProxy base_logger",
+    "use the sets of leveret.celery.states, such as READY_STATES": "precedence",
 }
 REMEDIES = {name: remedy for remedy, names in _BY_REMEDY.items() for name in names.split()}
 """By Celery's name for a setting, an option, an attribute or a module."""
@@ -76,12 +89,12 @@ class _NoAttribute(Unsupported, AttributeError):  # noqa: N818 - as its base
     """Both, because programs ask with `hasattr` for attributes of their own, such as `connection`."""
 
 
-def missing(owner: object, name: str, like: str = "") -> object:
-    """Do the work of an object's `__getattr__`: raise with the remedy for `like`, or else with that for `name`."""
+def missing(owner: object, name: str) -> object:
+    """Do the work of an object's `__getattr__`: raise with the remedy for a name."""
     if hasattr(type(owner), name):  # a property has raised AttributeError, which Python has dropped
         return object.__getattribute__(owner, name)
-    if like or name in REMEDIES:
-        raise _NoAttribute(str(refusal(f"{type(owner).__name__}.{name}", like or name)))
+    if name in REMEDIES:
+        raise _NoAttribute(str(refusal(f"{type(owner).__name__}.{name}", name)))
     raise AttributeError(f"{type(owner).__name__!r} object has no attribute {name!r}; {_MANUAL}")
 
 

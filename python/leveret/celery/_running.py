@@ -13,20 +13,17 @@ import leveret
 from leveret._handlers.interrupts import limited
 from leveret.celery import _flows, _sending, signals, states
 from leveret.celery._failures import End, ExceptionInfo, end_of, marker, note_arguments
-from leveret.celery._refusals import missing
+from leveret.celery._refusals import missing, refusal
 from leveret.celery._settings import as_seconds
 from leveret.celery._state import joins_denied, process, running, setting, uuid
 from leveret.celery._trees import tree
 from leveret.celery.exceptions import EncodeError, Ignore, Reject, Retry, SoftTimeLimitExceeded, TimeLimitExceeded
-from leveret.celery.result import TOLD, EagerResult, ResultBase
+from leveret.celery.result import REDELIVERED, TOLD, EagerResult, ResultBase
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 __all__ = ["Context", "Ends", "Ids", "apply", "handle", "overrides", "requests"]
-
-_REDELIVERED = "leveret.celery.redelivered"
-"""A keyword argument that only the job has, after `Reject(requeue=True)`."""
 
 _log = logging.getLogger("celery.app.trace")
 
@@ -63,6 +60,11 @@ class Context:
     def get(self, key: str, default: Any = None) -> Any:
         """Return an attribute, or the default if there is none."""
         return getattr(self, key, default)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name in {"callbacks", "chain", "chord", "errbacks"}:  # in Celery, this changes what follows the job
+            raise refusal(f"request.{name}", name)
+        object.__setattr__(self, name, value)
 
     def __repr__(self) -> str:
         return f"<Context: {vars(self)!r}>"
@@ -170,8 +172,8 @@ def _send_failure(task: Any, job: tuple[Any, Any, Any], error: BaseException) ->
 def _request(task: Any, headers: Any, **values: Any) -> Context:
     """Return a request. A header does not hide an attribute of `Context`."""
     request = Context({name: value for name, value in headers.items() if not hasattr(Context, name)})
-    request.update(values, task=task.name, headers=headers, called_directly=False)
-    request.update(hostname=process.node or socket.gethostname(), root_id=request.root_id or request.id)
+    vars(request).update(values, task=task.name, headers=headers, called_directly=False)
+    vars(request).update(hostname=process.node or socket.gethostname(), root_id=request.root_id or request.id)
     return request
 
 
@@ -223,12 +225,15 @@ def _of_job(task: Any, job: Any, args: Any, kwargs: dict[str, Any]) -> Context:
     headers, kwargs = dict(job.headers), dict(kwargs)
     own = headers.pop(_sending.HEADER, {})
     way = {"exchange": "", "routing_key": job.queue, "priority": own.get("priority")}
-    way["redelivered"] = kwargs.pop(_REDELIVERED, False)
-    hard, soft = (own.get(name) or as_seconds(getattr(task, name)) for name in ("time_limit", "soft_time_limit"))
+    way["redelivered"] = kwargs.pop(REDELIVERED, False)
+    hard = own.get("time_limit") or as_seconds(task.time_limit)
+    soft = own.get("soft_time_limit") or as_seconds(task.soft_time_limit)
     request = _request(task, headers, id=job.id, args=list(args), kwargs=kwargs, root_id=own.get("root_id"))
-    request.update(delivery_info=way, time_limit=hard, soft_time_limit=soft, timelimit=[hard, soft])
-    request.update(parent_id=own.get("parent_id"), group=own.get("group_id"), eta=own.get("eta"))
-    request.ignore_result = own.get("ignore_result", task.ignore_result or not task.app.broker.keeps_results)
+    vars(request).update(delivery_info=way, time_limit=hard, soft_time_limit=soft, timelimit=[hard, soft])
+    vars(request).update(parent_id=own.get("parent_id"), group=own.get("group_id"), eta=own.get("eta"))
+    if (ignored := own.get("ignore_result")) is None:
+        ignored = task.ignore_result or not task.app.broker.keeps_results
+    request.ignore_result = ignored
     return request
 
 
@@ -246,7 +251,7 @@ def _say(job: leveret.CurrentJob, end: End) -> None:
 
 def _storable(task: Any, value: Any) -> Any:
     """Return a result as it is stored. If hooks will hear of it, raise now if it cannot be stored."""
-    value = value.as_tuple() if isinstance(value, ResultBase) else value
+    value = json.loads(json.dumps(value.as_tuple())) if isinstance(value, ResultBase) else value
     hooks = ("after_return", "on_failure", "on_success")
     if signals.task_success.receivers or signals.task_failure.receivers or any(overrides(task, x) for x in hooks):
         try:
@@ -265,18 +270,35 @@ def _count_job(request: Context) -> None:
         process.jobs_left -= 1
 
 
+def _end_after_hard_limit(task: Any, job: leveret.CurrentJob, request: Context) -> None:
+    """Raise TimeLimitExceeded if Leveret has retried the job because of that, and not because of a crash."""
+    if not (job.retry_count and request.time_limit and task.app.broker.tells_crashes_from_limits(task)):
+        return
+    found = task.app.leveret.find_job(job.id)
+    if found is not None and found.attempts and (cause := found.attempts[-1].error).endswith("was killed for it"):
+        error = TimeLimitExceeded(cause)
+        _tell_of_hard_limit(task, request, error)
+        raise error
+
+
+def _tell_of_hard_limit(task: Any, request: Context, error: TimeLimitExceeded) -> None:
+    with setting(requests, ((task, request),)):
+        _Attempt(task, request).tell(End(states.FAILURE, error))
+
+
 def handle(task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     """Run a job in a worker, and end it as Leveret's handlers do."""
     job = leveret.current_job()
     request = _of_job(task, job, args, kwargs)
     request.retries = job.retry_count
     _count_job(request)
+    _end_after_hard_limit(task, job, request)
     own = job.headers.get(_sending.HEADER, {})
     if _is_for_apply_async(task, job.headers):
         task.apply_async(args, kwargs, **{**own.get("due", {}), "queue": job.queue, "headers": request.headers})
         return None
     is_kept = own.get("passes") or not request.ignore_result
-    if task.track_started and not request.ignore_result:
+    if not request.ignore_result and task.track_started:
         _say(job, End(states.STARTED))
     function = limited(task, request.soft_time_limit, SoftTimeLimitExceeded) if request.soft_time_limit else task
 
@@ -295,7 +317,7 @@ def handle(task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     if end.state in {states.IGNORED, states.RETRY}:
         return marker(End(end.state))
     if end.state == states.REJECTED and end.value.requeue and task.acks_late:
-        mark = {} if task.leveret else {_REDELIVERED: True}
+        mark = {} if task.leveret else {REDELIVERED: True}
         raise leveret.RetryAfter(0, task.app.leveret.args(task.name, *args, **kwargs | mark), charged=False)
     note_arguments(end.value)
     raise end.value
@@ -353,12 +375,12 @@ class Ends(leveret.Middleware):
         told = request.id, request.args, request.kwargs
         if job.state != "dead":
             forced = job.state == "cancelled" and job.started is not None
-            signum, expired = (15 if forced else None), job.state == "expired"
+            signum = 15 if forced else None
+            expired = job.state == "expired" and "revoked" not in job.headers.get(_sending.HEADER, ())
             signals.task_revoked.send(task, request=request, terminated=forced, signum=signum, expired=expired)
             return
+        if isinstance(error, TimeLimitExceeded):
+            _tell_of_hard_limit(task, request, error)
+            return
         with setting(requests, ((task, request),)):
-            if isinstance(error, TimeLimitExceeded):
-                attempt = _Attempt(task, request)
-                attempt.tell(End(states.FAILURE, error))
-            else:
-                _send_failure(task, told, error)
+            _send_failure(task, told, error)

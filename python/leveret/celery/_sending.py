@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from leveret._tasks.spec import spec_of
 from leveret.celery import signals
 from leveret.celery._refusals import refusal
 from leveret.celery._routes import routed
@@ -31,6 +32,8 @@ Prepared: TypeAlias = dict[str, Any]
 
 HEADER = "celery"
 """The header with what `self.request` has, and Leveret's job has not."""
+TAKER = "on_prepared"
+"""The option with a function that gets the job instead of the broker, because it is the first of a chain."""
 _OF_REQUEST = ("group_id", "ignore_result", "parent_id", "priority", "root_id", "soft_time_limit", "time_limit")
 _KNOWN = {
     *_OF_REQUEST,
@@ -40,6 +43,8 @@ _KNOWN = {
     *("kwargsrepr", "retry", "retry_policy", "shadow", "throw", "timeout", "trail"),
 }
 _SHORTEST = 0.001
+MOST_RETRIES = 1_000_000
+"""`max_retries` of a task that runs again after a crash. `max_crashes` ends its job long before."""
 _catching: ContextVar[tuple[str, list[Prepared]] | None] = ContextVar("leveret.celery.catching", default=None)
 
 
@@ -66,8 +71,8 @@ def check_options(task: str, options: dict[str, Any]) -> None:
     for name in options.keys() - _KNOWN:
         if (name, options[name]) != ("serializer", "json"):
             raise refusal(f'the option {name} of "{task}"', name)
-    soft, hard = (as_seconds(options.get(name)) for name in ("soft_time_limit", "time_limit"))
-    if soft and hard and soft > hard:
+    soft = as_seconds(options.get("soft_time_limit"))
+    if soft and soft > (as_seconds(options.get("time_limit")) or soft):
         raise ValueError(f'cannot send "{task}": soft_time_limit must be less than or equal to time_limit')
 
 
@@ -91,7 +96,8 @@ def translated(app: Any, task: str, given: dict[str, Any]) -> dict[str, Any]:
     conf, known = app.conf, app.tasks.get(task)
     options = routed(conf, task, given)
     check_options(task, options)
-    ignored = options.get("ignore_result", conf.task_ignore_result if known is None else known.ignore_result)
+    if (ignored := options.get("ignore_result")) is None:
+        ignored = conf.task_ignore_result if known is None else known.ignore_result
     keeps_errors = conf.task_store_errors_even_if_ignored if known is None else known.store_errors_even_if_ignored
     options["ignore_result"] = bool(ignored or not app.broker.keeps_results)
     if options.get("priority") is None:
@@ -108,7 +114,8 @@ def translated(app: Any, task: str, given: dict[str, Any]) -> dict[str, Any]:
         **_times(conf, options),
     }
     if own.get("time_limit"):
-        found |= {"hard_limit": own["time_limit"], "max_retries": 0}
+        found["hard_limit"] = own["time_limit"]
+        found["max_retries"] = None if known is not None and app.broker.tells_crashes_from_limits(known) else 0
     if known is None and not conf.task_acks_late:
         found["max_crashes"] = 1
     return {**{name: value for name, value in found.items() if value is not None}, **options.get("leveret", {})}
@@ -125,8 +132,8 @@ def prepare(app: Any, task: str, args: Any, kwargs: Any, options: dict[str, Any]
         options = inherited | {name: value for name, value in options.items() if value is not None}
     job: Prepared = {"task": task, "id": job_id, "args": list(args or ()), "kwargs": dict(kwargs or {})}
     job |= {"options": translated(app, task, options), "made": time.time()}
-    own = job["options"]["headers"][HEADER]
-    own |= {name: _aware(options[name]).isoformat() for name in ("eta",) if options.get(name)}
+    if options.get("eta"):
+        job["options"]["headers"][HEADER]["eta"] = _aware(options["eta"]).isoformat()
     publishing(job)
     return job
 
@@ -186,23 +193,31 @@ def announce(job: Prepared) -> None:
         _send_signal(signals.after_task_publish, job)
 
 
+def sender_for(native: leveret.App, task: str, options: dict[str, Any]) -> Any:
+    """Return Leveret's sender of a task, with Leveret's options."""
+    declared: Any = native.args(task).sender
+    sender = declared.options(**options)
+    spec = spec_of(sender)
+    if spec.settings.max_retries == MOST_RETRIES:  # the worker decides: only it knows of its --time-limit
+        spec.settings = spec.settings._replace(max_retries=None)
+    return sender
+
+
 def call_of(app: Any, job: Prepared) -> leveret.Args[Any]:
     """Return a prepared job as Leveret's `start` takes it."""
-    options = dict(job["options"], id=job["id"])
+    options = job["options"]
     app.broker.check_queue(options["queue"])
-    waited = max(time.time() - job["made"], 0)
     for name in options.keys() & {"delay", "expires"}:
-        options[name] = max(options[name] - waited, _SHORTEST)
-    call: leveret.Args[Any] = (
-        app.leveret.args(job["task"]).sender.options(**options).args(*job["args"], **job["kwargs"])
-    )
+        options = {**options, name: max(options[name] - max(time.time() - job["made"], 0), _SHORTEST)}
+    sender = app.broker.sender(job["task"], options).options(id=job["id"])
+    call: leveret.Args[Any] = sender.args(*job["args"], **job["kwargs"])
     return call
 
 
 def result_of(app: Any, job: Prepared) -> AsyncResult:
     """Return the result of a job that is sent, or will be."""
     result = AsyncResult(job["id"], app=app)
-    result.ignored = app.broker.keeps_results and job["options"]["headers"][HEADER]["ignore_result"]
+    result.ignored = job["options"]["headers"][HEADER]["ignore_result"] and app.broker.keeps_results
     return result
 
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from leveret.celery._imports import by_name
@@ -12,7 +14,7 @@ from leveret.celery._refusals import REMEDIES, refusal
 from leveret.celery.exceptions import ImproperlyConfigured
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
 __all__ = ["Settings", "as_seconds"]
 
@@ -31,6 +33,7 @@ _FOLLOWED: dict[str, Any] = {
     "leveret_priorities": {},
     "task_default_queue": "celery",
     "task_inherit_parent_priority": False,
+    "task_reject_on_worker_lost": None,
     "worker_log_format": "[%(asctime)s: %(levelname)s/%(processName)s] %(message)s",
     "worker_pool": "prefork",
     "worker_task_log_format": "[%(asctime)s: %(levelname)s/%(processName)s] %(task_name)s[%(task_id)s]: %(message)s",
@@ -44,7 +47,9 @@ _FIXED: dict[str, Any] = {
     **dict.fromkeys(("task_annotations", "task_default_rate_limit", "task_allow_error_cb_on_chord_header")),
     **dict.fromkeys(("task_serializer", "result_serializer"), "json"),
     **dict.fromkeys(("task_acks_on_failure_or_timeout", "task_acks_on_failure", "task_acks_on_timeout"), True),
-    "task_retry_on_worker_lost": None,
+    **dict.fromkeys(("task_retry_on_worker_lost", "worker_agent")),
+    "task_protocol": 2,
+    "worker_autoscaler": "celery.worker.autoscale:Autoscaler",
     "worker_consumer": "celery.worker.consumer:Consumer",
 }
 """The settings that are refused with any other value. For None, any false value will do."""
@@ -52,10 +57,11 @@ _IGNORED: dict[str, Any] = {
     **dict.fromkeys(("result_accept_content", "result_compression", "task_compression", "result_persistent")),
     **dict.fromkeys(("broker_pool_limit", "broker_heartbeat", "broker_connection_timeout", "broker_connection_retry")),
     **dict.fromkeys(("broker_connection_retry_on_startup", "broker_connection_max_retries", "result_extended")),
-    **dict.fromkeys(("task_publish_retry", "task_publish_retry_policy", "task_reject_on_worker_lost")),
+    **dict.fromkeys(("task_publish_retry", "task_publish_retry_policy")),
     **dict.fromkeys(("task_default_exchange", "task_default_routing_key", "task_queue_max_priority")),
     **dict.fromkeys(("task_send_sent_event", "worker_send_task_events", "worker_redirect_stdouts", "worker_state_db")),
     **dict.fromkeys(("beat_max_loop_interval", "beat_schedule_filename", "worker_disable_rate_limits")),
+    **dict.fromkeys(("broker_channel_error_retry", "broker_pool_acquire_timeout", "result_failure_expires")),
     "accept_content": ("json",),
     "broker_transport_options": {},
     "result_backend_transport_options": {},
@@ -77,6 +83,9 @@ _OLD = {
     "worker_direct": "CELERY_WORKER_DIRECT",
 }
 _PREFIXES = ("global_keyprefix", "queue_name_prefix")
+_VARIABLES = {"broker_url": "CELERY_BROKER_URL", "result_backend": "CELERY_RESULT_BACKEND"}
+_OF_CELERY = re.compile(r"(beat|broker|control|database|event|redis|result|task|worker)_|CELERY(D|BEAT)?_|BROKER_")
+"""How the names of Celery's settings begin."""
 _ABSENT: Any = object()
 
 
@@ -104,9 +113,14 @@ def _check_fixed(name: str, value: Any) -> None:
 
 
 def _read(source: Any, key: str) -> Any:
-    if isinstance(source, Mapping):
+    if issubclass(type(source), Mapping):  # `isinstance` would ask Django's lazy settings for their class
         return cast("Mapping[str, Any]", source).get(key, _ABSENT)
     return getattr(source, key, _ABSENT)
+
+
+def _keys(source: Any) -> list[str]:
+    found: Iterable[object] = source if issubclass(type(source), Mapping) else dir(source)
+    return [key for key in found if isinstance(key, str)]
 
 
 class Settings:
@@ -155,25 +169,37 @@ class Settings:
 
     def _given(self, name: str) -> Any:
         """Return what the program has set."""
-        self.load()
-        if name in {"broker_url", "result_backend"} and (value := os.environ.get(f"CELERY_{name.upper()}")):
+        if self._first_use is not None or type(self._source) is str:
+            self.load()
+        if name in _VARIABLES and (value := os.environ.get(_VARIABLES[name])):
             return value
-        prefixed = self._prefix + name
-        keys = (
-            (prefixed.upper() if self._prefix.isupper() else prefixed) if self._prefix else _OLD_NAMES.get(name, name)
-        )
         value = self.changes.get(name, _ABSENT)
-        for place, source in enumerate((self._source, *self._added)):
-            if value is not _ABSENT:
+        if value is not _ABSENT or (self._source is None and not self._added):
+            return value
+        key = self.spelled(name)
+        for source in self._sources():
+            if (value := _read(source, key)) is not _ABSENT or (value := _read(source, name)) is not _ABSENT:
                 break
-            if place and callable(source):
-                self._added[place - 1] = source = source()  # noqa: PLW2901 - it is called once
-            value = _read(source, keys)
-            value = _read(source, name) if value is _ABSENT else value
         return value
 
+    def spelled(self, name: str) -> str:
+        """Return the name that a setting has in the sources, besides its new one."""
+        if not self._prefix:
+            return _OLD_NAMES.get(name, name)
+        return (self._prefix + name).upper() if self._prefix.isupper() else self._prefix + name
+
+    def _sources(self) -> Iterator[Any]:
+        yield self._source
+        for place, source in enumerate(self._added):
+            if callable(source):
+                self._added[place] = source()
+            yield self._added[place]
+
     def __getitem__(self, key: str) -> Any:
-        name = self._name(key)
+        return self.value(self._name(key))
+
+    def value(self, name: str) -> Any:
+        """Return a setting by its new name."""
         value = self._given(name)
         if value is _ABSENT:
             value = _DEFAULTS[name]
@@ -228,7 +254,29 @@ class Settings:
 
     def ignored(self) -> list[str]:
         """Return the settings that the program has set, and that have no effect."""
-        return [name for name in _IGNORED if self._given(name) is not _ABSENT]
+        self.load()
+        keys = {key for source in (self.changes, *self._sources()) for key in _keys(source)}
+        used = {key for name in (*_FOLLOWED, *_FIXED) for key in (name, self.spelled(name))}
+        return sorted(
+            key
+            for key in keys - used
+            if key in _IGNORED or _OF_CELERY.match(key) or key.startswith(self._prefix or " ")
+        )
+
+    def misnamed(self) -> list[str]:
+        """Return a warning for each setting that would apply, but has its old name although there is a namespace."""
+        names = {key: _NEW_NAMES[key] for key in self.ignored() if _NEW_NAMES.get(key, "") in _FOLLOWED | _FIXED}
+        return [
+            f"{key} has no effect with a namespace; if it should apply, write {self.spelled(name)}"
+            for key, name in names.items()
+            if self._given(name) is _ABSENT
+        ]
+
+    def status(self) -> tuple[str, str]:
+        """Return what `leveret doctor` says of the settings."""
+        ignored, misnamed = self.ignored(), self.misnamed()
+        found = f"these have no effect with Leveret: {', '.join(ignored)}" if ignored else "all apply"
+        return "warning" if misnamed else "ok", "; ".join([found, *misnamed])
 
     def check(self) -> None:
         """Raise Unsupported for a setting that would change an outcome, and that leveret.celery does not follow."""
@@ -236,10 +284,15 @@ class Settings:
             _check_fixed(name, self[name])
         if self.task_default_exchange_type == "fanout":
             raise refusal("a fanout exchange", "exchange")
-        if self.result_backend and not 0 < (as_seconds(self.result_expires) or 0) <= _DAY.total_seconds():
-            raise refusal(f"result_expires={self.result_expires!r}", "result_expires")
+        for name in ("result_expires", *["result_failure_expires"] * (self.result_failure_expires is not None)):
+            if self.result_backend and not 0 < (as_seconds(self[name]) or 0) <= _DAY.total_seconds():
+                raise refusal(f"{name}={self[name]!r}", "result_expires")
         for name in ("broker_transport_options", "result_backend_transport_options"):
             if any(self[name] and self[name].get(key) for key in _PREFIXES):
                 raise refusal(f"the prefix in {name}", remedy="give the application a database or a file of its own")
         if not self.enable_utc and not self.timezone:
             raise ImproperlyConfigured("cannot use enable_utc=False without a time zone: set timezone")
+
+
+for _name in _FOLLOWED:  # each send reads several, and `__getattr__` takes three times as long
+    setattr(Settings, _name, property(partial(Settings.value, name=_name)))

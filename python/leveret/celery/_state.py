@@ -5,13 +5,12 @@ from __future__ import annotations
 import threading
 import uuid as uuids
 import weakref
-from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Callable
 
 __all__ = ["Proxy", "apps", "current_app", "joins_denied", "process", "running", "setting", "this_thread", "uuid"]
 
@@ -54,14 +53,20 @@ def current_app() -> Any:
     return getattr(this_thread, "app", None) or process.default_app or process.make_app()
 
 
-@contextmanager
-def setting(variable: ContextVar[T], value: T) -> Generator[None]:
-    """Give a context variable a value inside a `with` block."""
-    token = variable.set(value)
-    try:
-        yield
-    finally:
-        variable.reset(token)
+class setting(Generic[T]):  # noqa: N801 - used like a function
+    """Gives a context variable a value inside a `with` block. Each job has several, and a generator is slower."""
+
+    __slots__ = ("_token", "_value", "_variable")
+
+    def __init__(self, variable: ContextVar[T], value: T) -> None:
+        self._variable = variable
+        self._value = value
+
+    def __enter__(self) -> None:
+        self._token = self._variable.set(self._value)
+
+    def __exit__(self, *_error: object) -> None:
+        self._variable.reset(self._token)
 
 
 class Proxy:

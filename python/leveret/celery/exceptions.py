@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from leveret.celery._refusals import missing_in
 from leveret.errors import BrokerUnavailable, SoftTimeLimit
 
 if TYPE_CHECKING:
@@ -107,3 +108,7 @@ class TimeLimitExceeded(Exception):
 
 class WorkerLostError(Exception):
     """The result of a job whose process or worker has died."""
+
+
+if not TYPE_CHECKING:  # otherwise type checkers would accept every name
+    __getattr__ = missing_in(__name__)

@@ -16,11 +16,14 @@ from leveret.celery._state import current_app, joins_denied, setting
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
     from contextlib import AbstractContextManager
+    from datetime import datetime
 
 __all__ = ["AsyncResult", "EagerResult", "GroupResult", "ResultBase", "ResultSet", "allow_join_result"]
 
 TOLD = "leveret.celery "
 """The start of a progress text with which a job that has not finished says its state."""
+REDELIVERED = "leveret.celery.redelivered"
+"""A keyword argument that only the job has, after `Reject(requeue=True)`."""
 _FINISHED = {"succeeded", "dead", "expired", "cancelled"}
 
 
@@ -61,8 +64,7 @@ class ResultBase:
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> object:
-            of_record = name in {"args", "kwargs", "name", "queue", "retries", "worker"}
-            return missing(self, name, "result_extended" if of_record else "")
+            return missing(self, name)
 
 
 class AsyncResult(ResultBase):
@@ -208,6 +210,52 @@ class AsyncResult(ResultBase):
         """The traceback of a failed job, as text."""
         return self._now().traceback
 
+    def _info(self) -> leveret.JobInfo | None:
+        """Return what the broker knows of the job. None also for one that only stands in for it in a chain."""
+        if self.sent is None and self.app.conf.task_always_eager:
+            return None
+        found: leveret.JobInfo | None = self.app.leveret.find_job(str(self.id))
+        return found if found and found.task and not found.task.startswith("leveret.celery.") else None
+
+    @property
+    def name(self) -> str | None:
+        """The name of the task. This and the next six are None if the broker has no record of the job."""
+        return None if (info := self._info()) is None else info.task
+
+    @property
+    def args(self) -> list[Any] | None:
+        """The positional arguments."""
+        return None if (info := self._info()) is None else list(info.args)
+
+    @property
+    def kwargs(self) -> dict[str, Any] | None:
+        """The keyword arguments."""
+        if (info := self._info()) is None:
+            return None
+        return {name: value for name, value in info.kwargs.items() if name != REDELIVERED}
+
+    @property
+    def retries(self) -> int | None:
+        """How many attempts came before the current or the last one."""
+        return None if (info := self._info()) is None else info.retry_count
+
+    @property
+    def worker(self) -> str | None:
+        """The name of the worker that runs the job, or on which it finished."""
+        if (info := self._info()) is None or info.worker is None:
+            return None
+        return info.worker.rpartition(":")[0] or info.worker
+
+    @property
+    def queue(self) -> str | None:
+        """The name of the queue."""
+        return None if (info := self._info()) is None else info.queue
+
+    @property
+    def date_done(self) -> datetime | None:
+        """When the job finished, in UTC."""
+        return None if (info := self._info()) is None else info.finished
+
     def ready(self) -> bool:
         """Tell whether the job has finished."""
         return self.state in states.READY_STATES
@@ -266,8 +314,16 @@ class EagerResult(AsyncResult):
 
     def __init__(self, id: Any, ret_value: Any, state: str, traceback: str | None = None, name: Any = None) -> None:  # noqa: A002 - as in Celery
         super().__init__(id)
-        self.name = name
+        self._name = name
         self._end = End(state, ret_value, traceback)
+
+    @property
+    def name(self) -> Any:
+        """The name of the task."""
+        return self._name
+
+    def _info(self) -> None:
+        return None
 
     def _job(self) -> None:
         return None

@@ -78,7 +78,7 @@ class Signal:
     def send(self, sender: Any, **named: Any) -> list[tuple[Any, Any]]:
         """Call the functions. Return each with its result or its exception."""
         answers: list[tuple[Any, Any]] = []
-        for function in self._functions(sender):
+        for function in self._functions(sender) if self.receivers else ():
             try:
                 answers.append((function, function(signal=self, sender=sender, **named)))
             except Exception as error:  # noqa: BLE001 - whatever the application raises

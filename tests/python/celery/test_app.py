@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import json
 import re
 import subprocess
 import sys
@@ -148,6 +149,9 @@ def test_celerys_urls_become_leverets(app, broker, backend, url):
         ({"task_routes": [add]}, "a dict of names"),
         ({"task_routes": {"*": {"queue": "a", "routing_key": "b"}}}, "by their names"),
         ({"task_default_priority": 3}, "leveret_priorities"),
+        ({"task_protocol": 1}, "own format"),
+        ({"worker_autoscaler": "shop:Scaler"}, "with -c"),
+        ({"result_failure_expires": 7 * 86_400}, "table of your own"),
     ],
 )
 def test_a_setting_that_would_change_an_outcome_is_refused(app, settings, remedy):
@@ -186,8 +190,11 @@ def test_settings_that_change_no_outcome_are_listed(app):
         (lambda app: app.steps, "worker_process_init"),
         (lambda app: app.control.revoke("a", signal="SIGUSR1"), "cancelled"),
         (lambda app: app.control.inspect().reserved, "leveret jobs list"),
-        (lambda app: app.AsyncResult("a").date_done, "keeps no record"),
-        (lambda app: app.AsyncResult("a").args, "keeps no record"),
+        (lambda _: leveret.celery.exceptions.BackendError, "never raises it"),
+        (lambda _: leveret.celery.states.precedence, "READY_STATES"),
+        (lambda _: leveret.celery.app.default_app, "current_app"),
+        (lambda app: setattr(app.task(add).request, "chain", None), "raise leveret.celery.exceptions.Ignore"),
+        (lambda app: setattr(app.task(add).request, "callbacks", None), "raise leveret.celery.exceptions.Ignore"),
         (lambda _: signals.worker_ready, "worker_process_init"),
         (lambda _: leveret.celery.schedules.solar, "checks first"),
         (lambda _: crontab(nowfun=datetime.now), "checks first"),
@@ -285,3 +292,47 @@ def test_the_job_of_a_schedule_goes_through_the_tasks_own_apply_async(app, start
     app.conf.beat_schedule["a"] = {"task": "note", "schedule": timedelta(hours=1)}
     start().advance(3600)
     assert runs == [1]
+
+
+def test_a_periodic_task_may_have_arguments_that_are_too_long_for_a_name(app, start):
+    seen = []
+    task = app.task(lambda _text, last: seen.append(last))
+    for last in "ab":
+        app.add_periodic_task(60, task.s("é" * 300, last))
+    start().advance(60)
+    assert sorted(seen) == ["a", "b"]
+
+
+def test_the_loader_imports_the_modules_of_tasks(app):
+    app.conf.imports = ["no_such_module"]
+    with pytest.raises(ModuleNotFoundError, match="no_such_module"):
+        app.loader.import_default_modules()
+
+
+def test_a_class_can_be_derived_from_djangos_task(app):
+    base = importlib.import_module("leveret.celery.contrib.django.task").DjangoTask
+    assert callable(app.task(base=base)(add).delay_on_commit)
+
+
+def test_doctor_lists_the_settings_that_have_no_effect(tmp_path):
+    (tmp_path / "shop.py").write_text("""
+from leveret.celery import Celery
+class Settings:
+    CELERY_BROKER_URL = "sqlite:///jobs.db"
+    CELERY_ACCEPT_CONTENT, CELERY_REDIS_MAX_CONNECTIONS, CELERY_DEFAULT_QUEUE = ["json"], 5, "low"
+    CELERY_TASK_ACKS_LATE = CELERY_ACKS_LATE = DEBUG = True
+app = Celery("shop")
+app.config_from_object(Settings, namespace="CELERY")
+""")
+    words = [sys.executable, "-m", "leveret", "celery", "-A", "shop", "doctor", "--json"]
+    said = subprocess.run(words, cwd=tmp_path, capture_output=True, check=True).stdout
+    found = {each["check"]: (each["status"], each["detail"]) for each in json.loads(said)["checks"]}
+    assert found["url"] == ("ok", f"sqlite:///{tmp_path}/jobs.db")
+    assert found["celery settings"] == (
+        "warning",
+        (
+            "these have no effect with Leveret: CELERY_ACCEPT_CONTENT, CELERY_ACKS_LATE, CELERY_DEFAULT_QUEUE, "
+            "CELERY_REDIS_MAX_CONNECTIONS; CELERY_DEFAULT_QUEUE has no effect with a namespace; if it should apply, write "
+            "CELERY_TASK_DEFAULT_QUEUE"
+        ),
+    )

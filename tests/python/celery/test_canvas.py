@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 from contextvars import ContextVar
+from functools import partial
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import leveret
 import pytest
-from leveret.celery import Task, chain, chord, group, signature
+from leveret.celery import Task, chain, chord, group, signals, signature
 from leveret.celery.exceptions import ChordError, Ignore, TaskRevokedError
 from leveret.celery.result import result_from_tuple
 
@@ -197,3 +199,54 @@ def test_mistakes_in_a_flow_are_raised_where_it_is_sent(t, start):
     with pytest.raises(TypeError, match="use a chord"):
         group(t.same.s(1), t.same.s(2)).apply_async(link=t.note.s())
     assert engine.sent() == []
+
+
+def test_a_revocation_that_comes_while_a_chain_sends_the_job_applies(t, start):
+    engine = start()
+    result = (t.same.s(1) | t.note.s().set(countdown=60))()
+    signals.before_task_publish.connect(lambda **_: result.revoke(), sender="note", weak=False)
+    engine.advance(3600)
+    assert (result.state, t.calls) == ("REVOKED", [])
+
+
+def test_a_revoked_job_of_a_chain_has_not_expired(t, start, heard):
+    told = heard("task_revoked")
+    engine = start()
+    result = (t.same.s(1) | t.note.s())()
+    result.revoke()
+    assert result.state == "REVOKED"
+    engine.advance(3600)
+    assert [(each["request"].id, each["expired"]) for _, each in told] == [(result.id, False)]
+
+
+def test_an_error_callback_sees_the_result_that_the_failed_job_was_given(app, t, run):
+    errback = app.task(name="errback")(lambda request, _error, _traceback: t.calls.append(request.args))
+    run((t.same.s("order") | t.fail.s(2)).on_error(errback.s()))
+    assert t.calls == [["order", 2]]
+
+
+def test_a_chain_whose_first_apply_async_is_a_mock_sends_nothing(t, start):
+    engine = start()
+    with patch.object(t.add, "apply_async") as mock:
+        (t.add.s(1, 2) | t.note.s()).delay()
+        assert mock.call_args.args == ((1, 2), {})
+        with pytest.raises(leveret.Unsupported, match='"add" in a chain'):
+            chord([t.same.s(1), t.add.s(1, 2)], t.note.s())()
+    assert engine.sent() == []
+
+
+def test_a_chord_is_sent_when_an_apply_async_that_waits_for_a_commit_goes_on(app, t, start):
+    at_commit = []
+
+    class OnCommit(Task):
+        def apply_async(self, *args, **options):
+            at_commit.append(partial(super().apply_async, *args, **options))
+
+    first = app.task(name="first", base=OnCommit)(lambda x: x)
+    engine = start()
+    result = chord([first.s(1), first.s(2)], t.total.s())()
+    assert engine.sent() == []
+    for send in at_commit:
+        send()
+    engine.advance(60)
+    assert result.get() == 3

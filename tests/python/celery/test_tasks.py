@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import cProfile
+import pstats
 import re
 import uuid
 from datetime import UTC, date, datetime, timedelta
@@ -410,3 +412,44 @@ def test_leverets_own_settings_apply(app, start):
     engine = start()
     first, second = task.delay(1), task.delay(order=1)
     assert (engine.run_until_idle().succeeded, second.id, second.get()) == (1, first.id, 1)
+
+
+def test_a_result_knows_its_job_before_and_after_the_end(app, start):
+    @app.task(name="flaky", bind=True, queue="mail")
+    def flaky(self, day, times):  # noqa: ARG001
+        return self.request.retries or self.retry(countdown=60)
+
+    engine = start()
+    result = app.AsyncResult(flaky.delay(date(2027, 1, 4), times=2).id)
+    sent = "flaky", [date(2027, 1, 4)], {"times": 2}, "mail"
+    assert (result.name, result.args, result.kwargs, result.queue) == sent
+    assert (result.state, result.retries, result.worker, result.date_done) == ("PENDING", 0, None, None)
+    engine.advance(1)
+    assert (result.state, result.retries, result.date_done) == ("RETRY", 1, None)
+
+
+def test_a_result_of_an_unknown_job_or_an_eager_call_has_no_record(app):
+    unknown, eager = app.AsyncResult("unknown"), app.task(name="echo")(echo).apply()
+    assert (unknown.name, unknown.args, unknown.date_done, eager.name, eager.args) == (None, None, None, "echo", None)
+
+
+def test_jobs_of_a_task_follow_each_change_of_settings_options_and_broker(app, start):
+    task = app.task(echo)
+    engine = start()
+    ids = [task.delay().id, task.delay().id]
+    app.conf.task_default_queue = "other"
+    ids += [task.apply_async(headers={"n": number}).id for number in (1, True)]
+    sent = [(job.queue, repr(job.headers.get("n"))) for job in engine.sent()]
+    assert sent == [("celery", "None"), ("celery", "None"), ("other", "1"), ("other", "True")]
+    assert [app.AsyncResult(each).queue for each in ids] == ["celery", "celery", "other", "other"]
+    task.delay()
+    app.conf.broker_url += "-second"
+    assert app.AsyncResult(task.delay().id).name == task.name
+
+
+def test_a_plain_send_makes_few_calls(app):
+    task = app.task(ignore_result=True)(echo)
+    task.delay(1)
+    with cProfile.Profile() as profile:
+        task.delay(2)
+    assert pstats.Stats(profile).total_calls < 300

@@ -54,6 +54,10 @@ def note(self, text):
     write(text)
     return self.request.hostname
 
+@app.task(bind=True)
+def again(self):
+    self.retry(countdown=1000)
+
 @app.task(queue="mail")
 def mail(): pass
 
@@ -136,6 +140,24 @@ assert sorted(line for line in notes() if "failure" in line) == [
 """)
 
 
+@pytest.mark.long("starts a worker's process five times")
+def test_under_the_workers_own_time_limit_only_a_crash_repeats_a_job(shop):
+    with (shop.folder / "shop.py").open("a") as module:
+        module.write("""
+@app.task(base=Told, acks_late=True, reject_on_worker_lost=True)
+def crash_then_hang():
+    write("tried")
+    os._exit(1) if notes().count("tried") == 1 else time.sleep(1000)
+""")
+    with shop.command("worker -c 1 --time-limit 1"):
+        shop.run("""
+assert type(wait.delay("hard").get(propagate=False)) is TimeLimitExceeded
+assert type(crash_then_hang.delay().get(propagate=False)) is TimeLimitExceeded
+until(lambda: notes().count("on_failure TimeLimitExceeded") == 2)
+assert (notes().count("hard"), notes().count("tried")) == (1, 2), notes()
+""")
+
+
 @pytest.mark.long("starts a worker and beat")
 def test_a_worker_has_a_name_logs_warns_and_finishes_its_jobs_and_beat_sends_schedules(shop):
     with shop.command("worker -c 1 -l INFO -n one@here --pidfile pid -E -Ofair --without-gossip") as worker:
@@ -151,7 +173,12 @@ assert app.control.inspect().active().keys() == {"one@here"}
         with shop.command("beat") as beat:
             until(lambda: "beat\n" in shop.text("notes"), "a job of the schedule")
         assert beat.returncode == 0
-        shop.run("wait_for.delay('go')\nuntil(lambda: 'waiting' in notes())")
+        shop.run("""
+wait_for.delay("go")
+until(lambda: "waiting" in notes() and app.control.inspect().active()["one@here"])
+[job] = app.control.inspect().active()["one@here"]
+assert (job["name"], job["args"], job["delivery_info"]) == ("shop.wait_for", ["go"], {"routing_key": "celery"})
+""")
         worker.send_signal(signal.SIGTERM)
         until(lambda: "stopping" in shop.text("log"), "the worker stops")
         with (shop.folder / "notes").open("a") as notes:
@@ -190,14 +217,12 @@ def test_processes_are_replaced_and_an_application_can_set_up_its_own_logging(sh
     assert "worker_process_init" in notes[3 : notes.index("second")]
 
 
+@pytest.mark.long("starts a worker")
 @pytest.mark.parametrize(
     "kind",
-    [
-        pytest.param("postgresql", marks=[pytest.mark.long("starts a worker"), pytest.mark.postgresql_in_ci]),
-        pytest.param("rabbitmq", marks=pytest.mark.nightly("starts a worker and two servers")),
-    ],
+    [pytest.param("postgresql", marks=pytest.mark.postgresql_in_ci), "rabbitmq"],
 )
-def test_a_chord_runs_on_other_brokers(kind, url_on, tmp_path):
+def test_chords_retries_and_revocations_work_on_other_brokers(kind, url_on, tmp_path):
     shop = Shop(tmp_path, url_on(kind), url_on("postgresql"))
     with shop.command("worker -c 1"):
         shop.run("""
@@ -205,6 +230,17 @@ from leveret.celery import chord
 result = chord([note.s("a"), note.s("b") | note.si("c")], note.si("d"))()
 assert result.get() == app.AsyncResult(result.parent[1].id).get()
 assert sorted(notes()[-4:]) == list("abcd") and notes()[-1] == "d"
+
+found = app.AsyncResult(again.delay().id)
+until(lambda: found.state == "RETRY")
+found.revoke()
+
+chains = [(note.si("first") | note.si("revoked").set(countdown=3))() for _ in range(3)]
+for chain in chains:
+    chain.revoke()
+assert [type(chain.get(propagate=False)) for chain in chains] == [TaskRevokedError] * 3
+until(lambda: notes().count("task_revoked False") >= 3)
+assert "revoked" not in notes()
 """)
 
 
@@ -283,6 +319,7 @@ until(lambda: {group.name for group in Group.objects.all()} == {"beat", "committ
 assert [row.name for row in PeriodicTask.objects.all()] == ["often"]
 assert {"shop.tasks.add_group", "shop.tasks.welcome"} <= app.load().keys()
 """)
+    assert "celery settings" in site.python("manage.py", "leveret", "doctor")
 
 
 @pytest.mark.long("starts Django and Celery")
@@ -291,4 +328,6 @@ def test_a_check_names_the_module_whose_import_was_forgotten(site):
     site.write("shop/tasks.py", TASKS.replace("leveret.celery", "celery"))
     site.append("shop/urls.py", "import shop.tasks")
     site.append("shop/urls.py", TASKS.replace("leveret.celery", "celery"))
-    assert ") shop.urls declares tasks on Celery itself" in site.python("manage.py", "check", expect=1)
+    said = site.python("manage.py", "check", expect=1)
+    assert ") shop.urls declares tasks on Celery itself" in said
+    assert 'CELERY_LEVERET_LEFT_ON_CELERY = ["shop.tasks", "shop.urls"]' in said

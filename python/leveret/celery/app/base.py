@@ -9,6 +9,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache, partial
 from importlib import import_module
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
 from leveret.celery import _flows, _sending
@@ -70,7 +71,7 @@ class Celery:
     ) -> None:
         """Create it. Other keywords are settings."""
         for name in settings.keys() & {"amqp", "control", "events", "fixups", "loader", "log", "tasks"}:
-            raise refusal(f"Celery({name}=…)", "loader")
+            raise refusal(f"Celery({name}=…)", "bootsteps")
         self.main = main
         self.autofinalize = autofinalize
         self.strict_typing = strict_typing
@@ -312,6 +313,11 @@ class Celery:
         self.finalize()
         self.conf.beat_schedule = {**self.conf.beat_schedule, **self._periodic}
 
+    @property
+    def loader(self) -> SimpleNamespace:
+        """What programs call on Celery's loader: `import_default_modules`."""
+        return SimpleNamespace(import_default_modules=self.import_default_modules)
+
     def add_periodic_task(
         self, schedule: Any, sig: Any, args: Any = (), kwargs: Any = (), name: str | None = None, **options: Any
     ) -> str:
@@ -335,16 +341,18 @@ class Celery:
 
     def send_task(self, name: str, args: Any = None, kwargs: Any = None, **options: Any) -> AsyncResult:
         """Send a job by the name of its task, which this program need not have. It is never eager."""
-        links = {key: options.pop(key, None) for key in ("link", "link_error")}
+        links = {"link": options.pop("link", None), "link_error": options.pop("link_error", None)}
+        take = options.pop(_sending.TAKER, None)
         job = _sending.prepare(self, name, args, kwargs, options)
-        result = _sending.result_of(self, job)
         if any(links.values()):
-            if _sending.is_catching(job["id"]):
+            if take is not None or _sending.is_catching(job["id"]):
                 raise refusal(f'a link that "{name}" adds in a chain or a retry', remedy="link its signature instead")
             _flows.launch(self, {**tree({"task": name, "options": links}), "id": job["id"], "job": job})
+        elif take is not None:
+            take(job)
         elif not _sending.is_caught(job):
             return _sending.send(self, job)
-        return result
+        return _sending.result_of(self, job)
 
     def signature(self, *args: Any, **kwargs: Any) -> Any:
         """Return a signature of this app."""

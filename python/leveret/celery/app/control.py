@@ -44,24 +44,24 @@ class Inspect:
         self.destination = destination or self.destination
         return self._each(lambda _: {"ok": "pong"})
 
-    def active(self, safe: object = None) -> dict[str, Any] | None:  # noqa: ARG002 - no arguments are shown
-        """Return the running jobs of each worker: their `id`, `name`, `hostname` and `time_start`."""
+    def active(self, safe: object = None) -> dict[str, Any] | None:
+        """Return the running jobs of each worker. Arguments and queue are there if the broker has them."""
 
-        def jobs(worker: leveret.WorkerInfo) -> list[dict[str, Any]]:
-            node = worker.name.rpartition(":")[0]
-            return [
-                {
-                    "id": job.id,
-                    "name": job.task,
-                    "type": job.task,
-                    "hostname": node,
-                    "time_start": job.since.timestamp(),
-                }
+        def one(job: leveret.RunningJob, node: str) -> dict[str, Any]:
+            found: dict[str, Any] = {"id": job.id, "name": job.task, "type": job.task, "hostname": node}
+            info = self.app.leveret.find_job(job.id)
+            found |= {"time_start": job.since.timestamp(), "delivery_info": {"routing_key": info and info.queue}}
+            if info is not None and info.headers and not safe:  # each job with a record has a header
+                found |= {"args": list(info.args), "kwargs": info.kwargs}
+            return found
+
+        return self._each(
+            lambda worker: [
+                one(job, worker.name.rpartition(":")[0])
                 for job in worker.running
                 if not job.task.startswith("leveret.")
             ]
-
-        return self._each(jobs)
+        )
 
     def active_queues(self) -> dict[str, Any] | None:
         """Return the queues of each worker, each as a dict with its `name`."""

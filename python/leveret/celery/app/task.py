@@ -7,7 +7,7 @@ from __future__ import annotations
 import inspect
 import random
 from copy import deepcopy
-from functools import partial, wraps
+from functools import lru_cache, partial, wraps
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -44,7 +44,7 @@ class _Setting:
         self._name = name
 
     def __get__(self, task: Any, owner: Any = None) -> Any:
-        return None if task is None else task.app.conf[self._name]
+        return None if task is None else task.app.conf.value(self._name)
 
 
 class Task:
@@ -65,6 +65,7 @@ class Task:
     """Whether it was declared with `bind=True`."""
     acks_late: Any = _Setting("task_acks_late")
     ignore_result: Any = _Setting("task_ignore_result")
+    reject_on_worker_lost: Any = _Setting("task_reject_on_worker_lost")
     soft_time_limit: Any = _Setting("task_soft_time_limit")
     store_eager_result: Any = _Setting("task_store_eager_result")
     store_errors_even_if_ignored: Any = _Setting("task_store_errors_even_if_ignored")
@@ -73,7 +74,7 @@ class Task:
     MaxRetriesExceededError = MaxRetriesExceededError
     OperationalError = OperationalError
     _app: Any = None
-    _parameters: inspect.Signature | None = None
+    _check: Callable[..., None] | None = None
 
     @property
     def app(self) -> Any:
@@ -143,13 +144,12 @@ class Task:
         app.finalize(auto=True)
         if not isinstance(args or (), (list, tuple)) or not hasattr(kwargs or {}, "keys"):
             raise TypeError(f'cannot send "{self.name}": args must be a list or a tuple, and kwargs a dict')
-        if self.typing and self._parameters is not None:
+        if self.typing and self._check is not None:
             try:
-                self._parameters.bind(*(args or ()), **(kwargs or {}))
+                self._check(len(args or ()), *(kwargs or ()))
             except TypeError as error:
                 raise TypeError(f'cannot send "{self.name}": {error}') from None
-        own = {name: value for name in _SENT_WITH if (value := _own_option(self, name)) is not None}
-        options = {**own, **{name: value for name, value in options.items() if value is not None}}
+        options = _own_options(self) | {name: value for name, value in options.items() if value is not None}
         options |= {"producer": producer} if producer is not None else {}
         if app.conf.task_always_eager and not _sending.is_catching(task_id):
             _sending.check_options(self.name, routed(app.conf, self.name, options))
@@ -277,10 +277,11 @@ class Task:
 BaseTask = Task
 
 
-def _own_option(task: Task, name: str) -> Any:
-    """Return an option that the task itself has. Those of the settings apply in the worker."""
-    is_own = name in vars(task) or getattr(type(task), name, None) is not None
-    return getattr(task, name) if is_own else None
+def _own_options(task: Task) -> dict[str, Any]:
+    """Return the options of a send that the task itself has. Those of the settings apply in the worker."""
+    kind, own = type(task), vars(task)
+    names = [name for name in _SENT_WITH if name in own or getattr(kind, name, None) is not None]
+    return {name: value for name in names if (value := getattr(task, name)) is not None}
 
 
 def check_options(name: str, option: Callable[[str], Any]) -> None:
@@ -299,7 +300,13 @@ def set_up(task: Task, app: Any) -> None:
     if inspect.iscoroutinefunction(task.run):
         raise refusal(f'the async function "{task.name}"', remedy="declare it with @app.leveret.task")
     task.app = app
-    vars(task)["_parameters"] = inspect.signature(task.run, follow_wrapped=False)
+    parameters = inspect.signature(task.run, follow_wrapped=False)
+
+    @lru_cache  # binding is slow, and a task is sent with few shapes of arguments
+    def check(count: int, *names: str) -> None:
+        parameters.bind(*[None] * count, **dict.fromkeys(names))
+
+    vars(task)["_check"] = check
     if getattr(task, "autoretry_for", None) and "_orig_run" not in vars(task):
         vars(task).update(_orig_run=task.run, run=_retrying(task))
     task.on_bound(app)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+from typing import TYPE_CHECKING
 
+from leveret.celery._refusals import missing_in
 from leveret.celery._state import running
 
 __all__ = ["TaskFormatter", "get_logger", "get_task_logger", "task_logger"]
@@ -34,3 +36,7 @@ class TaskFormatter(logging.Formatter):
         vars(record).setdefault("task_name", "???" if task is None else task.name)
         vars(record).setdefault("task_id", "???" if task is None else task.request.id)
         return super().format(record)
+
+
+if not TYPE_CHECKING:  # otherwise type checkers would accept every name
+    __getattr__ = missing_in(__name__)

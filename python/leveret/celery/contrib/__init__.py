@@ -1,0 +1,1 @@
+"""What Celery has for other libraries, under its names."""
