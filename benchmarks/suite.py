@@ -15,6 +15,7 @@ memory      a worker's memory during 100 million jobs
 results     reading results in Python and C++
 around      headers, results and `Middleware.ended`
 postgresql  other task queues on PostgreSQL
+celery      the same Celery program on Celery and on `leveret.celery`
 
 All programs of a comparison run in turn on one machine, with a private server or a new file, and durable settings. A
 result counts only if each job ran once and was acknowledged. Otherwise its row says "not measured", and why.
@@ -45,6 +46,7 @@ sys.path.insert(0, str(ROOT / "tests"))
 
 import around_part  # noqa: E402 - beside this file
 import budget  # noqa: E402 - the same
+import celery_part  # noqa: E402 - the same
 import latency_part  # noqa: E402 - the same
 import limits_part  # noqa: E402 - the same
 import memory_part  # noqa: E402 - the same
@@ -75,6 +77,7 @@ PARTS: dict[str, Callable[[RabbitNode, int, Callable[[str], None]], list[Row]]] 
     "results": results_part.measure,
     "around": around_part.measure,
     "postgresql": postgresql_part.measure,
+    "celery": celery_part.measure,
 }
 
 
@@ -139,7 +142,7 @@ def put(page: Path, mark: str, text: str) -> None:
 
 
 def write_page(page: Path, result: dict[str, Any], rows: list[Row]) -> None:
-    """Put a run's tables between the marks of a page, and the summary of PostgreSQL into performance.md next to it."""
+    """Put a run's tables between the marks of a page, and two summaries into performance.md next to it."""
     parts: list[str] = []
     last = ""
     for part, comparison in dict.fromkeys((row.part, row.comparison) for row in rows):
@@ -157,8 +160,9 @@ def write_page(page: Path, result: dict[str, Any], rows: list[Row]) -> None:
     put(page, MARK, "\n".join(parts))
     if budget.MARK in page.read_text():
         put(page, budget.MARK, budget.table(rows))
-    if (summary := page.with_name("performance.md")).exists() and any(row.part == "postgresql" for row in rows):
-        put(summary, postgresql_part.MARK, postgresql_part.table(rows))
+    for part, module in (("postgresql", postgresql_part), ("celery", celery_part)):
+        if (summary := page.with_name("performance.md")).exists() and any(row.part == part for row in rows):
+            put(summary, module.MARK, module.table(rows))
 
 
 def fallen(rows: list[dict[str, object]], before: list[dict[str, object]]) -> list[str]:
