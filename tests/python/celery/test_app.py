@@ -332,7 +332,7 @@ app.config_from_object(Settings, namespace="CELERY")
         "warning",
         (
             "these have no effect with Leveret: CELERY_ACCEPT_CONTENT, CELERY_ACKS_LATE, CELERY_DEFAULT_QUEUE, "
-            "CELERY_REDIS_MAX_CONNECTIONS; CELERY_DEFAULT_QUEUE has no effect with a namespace; if it should apply, write "
-            "CELERY_TASK_DEFAULT_QUEUE"
+            "CELERY_REDIS_MAX_CONNECTIONS; CELERY_DEFAULT_QUEUE has no effect with a namespace; if it should apply, "
+            "write CELERY_TASK_DEFAULT_QUEUE"
         ),
     )
