@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from support.postgresql_server import PostgresServer
 
 QUEUE = "jobs"
+RESULTS = "result WHERE reply <> 'leveret.records'"
+"""The rows of the table of results that are not records of jobs."""
 TESTS = Path(__file__).resolve().parent.parent
 
 _NOTE_CRASHES = """
@@ -130,7 +132,8 @@ class Site:
         """Wait until no message is left. Each job, sent alone, must have one run and one result, and no crash."""
         until(lambda: self.count("body") == 0, "all jobs have ended")
         assert Counter(self.runs()) == Counter(numbers)
-        assert self.sql("SELECT count(*), count(DISTINCT id) FROM result") == [(len(numbers), len(numbers))]
+        counts = self.sql(f"SELECT count(*), count(DISTINCT id) FROM {RESULTS}")  # noqa: S608 - the tests' own text
+        assert counts == [(len(numbers), len(numbers))]
         assert (self.count("crash"), self.count("dead")) == (0, 0)
 
 

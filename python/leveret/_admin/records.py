@@ -69,7 +69,8 @@ def read_records(id_: str, records: Iterable[tuple[str, int, int, bytes]], since
     for _, first, last, data in records:
         text, _, lines = data.partition(b"\n")
         head = msgspec.json.decode(text, type=_Head)
-        if (first <= number <= last or head.ended) and (found := _job_in(lines, head, id_, number)) is not None:
+        found = _job_in(lines, head, id_, number) if first <= number <= last or head.ended else None
+        if found is not None:
             if found.since < since:
                 continue
             stored = found

@@ -5,7 +5,7 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support.postgresql_site import new_site
+from support.postgresql_site import RESULTS, new_site
 from support.processes import PATIENCE, until
 
 # Less than the minute after which a worker reads its queues from the start anyway.
@@ -78,7 +78,7 @@ def test_a_result_arrives_when_it_commits_after_a_later_one(site):
         until(lambda: site.count("held WHERE is_called") == 1, "the first result waits for its commit")
         with site.new_app().worker():
             assert note.send(site.file, 1).result(PATIENCE) == 1
-            assert site.count("result") == 1
+            assert site.count(RESULTS) == 1
             site.sql("SELECT pg_advisory_unlock_all()")
             assert first.result(PATIENCE) == 0
     site.check_each_ended_once(range(2))

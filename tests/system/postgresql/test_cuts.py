@@ -7,7 +7,7 @@ import random
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support.postgresql_site import new_site
+from support.postgresql_site import RESULTS, new_site
 from support.processes import PATIENCE, until
 from support.proxy import ProxyProcess
 
@@ -97,7 +97,7 @@ def test_a_send_whose_answer_is_lost_is_not_repeated_after_its_job_has_ended(sit
             proxy.tell("refuse")
             proxy.tell("cut-at down 0 1 v1_publish(")
             sending = threads.submit(note.options(**options).send, site.file, 1)
-            until(lambda: site.count("result") == 2, "the job has ended")
+            until(lambda: site.count(RESULTS) == 2, "the job has ended")
         assert not sending.done()
         proxy.tell("accept")
         assert sending.result(PATIENCE).result(PATIENCE) == 1
