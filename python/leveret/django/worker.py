@@ -5,6 +5,7 @@ Importing this module sets Django up, by the environment variable DJANGO_SETTING
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
 
 import django
@@ -26,7 +27,8 @@ def _loaded() -> App:
         django.setup()
     site = site_app()
     site.load()
-    if site.settings.get("checks", True):  # they import the URLs and the views, which may have more tasks
+    # The checks import the URLs and the views, which may have more tasks.
+    if site.settings.get("checks", True) and not os.environ.get("CELERY_SKIP_CHECKS"):
         errors = [each for each in checks.run_checks() if each.is_serious() and not each.is_silenced()]
         if errors:
             raise ImproperlyConfigured(f"Django's system checks failed; `manage.py check` lists all: {errors[0]}")

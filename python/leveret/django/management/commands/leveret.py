@@ -16,6 +16,7 @@ from leveret._tasks.publishing import connection_of
 from leveret.cli import COMMANDS, main
 from leveret.cli._arguments import hide_passwords
 from leveret.django._site import site_app
+from leveret.errors import Error
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -45,11 +46,11 @@ class Command(BaseCommand):
             words.insert(1, _APP)
         if "--reload" in words and not any(word.startswith("--reload-dir") for word in words):
             words.append(f"--reload-dir={getattr(settings, 'BASE_DIR', Path(sys.argv[0]).absolute().parent)}")
-        variables = {
-            "LEVERET_APP": _APP,
-            "LEVERET_URL": connection_of(site_app()).broker_url(),
-            "PYTHONPATH": _python_path(),
-        }
+        try:
+            url = connection_of(site_app()).broker_url()
+        except Error as error:
+            raise CommandError(str(error)) from None
+        variables = {"LEVERET_APP": _APP, "LEVERET_URL": url, "PYTHONPATH": _python_path()}
         before = {name: os.environ[name] for name in variables if name in os.environ}
         os.environ.update(variables)
         try:
