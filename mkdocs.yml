@@ -75,6 +75,7 @@ nav:
   - Frameworks:
       - transactions.md
       - django.md
+      - django-tasks.md
       - fastapi.md
       - asyncio.md
       - notebooks.md

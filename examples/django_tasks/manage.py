@@ -1,6 +1,6 @@
 """Django's command line for the example.
 
-python manage.py leveret_worker     one terminal
+python manage.py leveret worker     one terminal
 python manage.py runserver          another; then: curl -d '[1.5, 2]' localhost:8000/orders
 """
 

@@ -45,18 +45,14 @@ def example(tmp_path: Path) -> Example:
     return Example("django_tasks", tmp_path)
 
 
-@pytest.fixture(params=["threads", "processes"])
-def worker(request: pytest.FixtureRequest, example: Example) -> Iterator[None]:
-    command, ready = {
-        "threads": (("python", "manage.py", "leveret_worker"), "running shop.tasks."),
-        "processes": (("leveret", "worker", "worker:app", "--threads", "2"), "  stop "),
-    }[request.param]
-    with example.running(*command, ready=ready, SHOP_DATA=str(example.folder)):
+@pytest.fixture
+def worker(example: Example) -> Iterator[None]:
+    with example.running("python", "manage.py", "leveret", "worker", "--threads", "2", ready="  stop "):
         yield
 
 
 def use(example: Example, code: str) -> str:
-    return example.run("python", "-W", "error", "-c", USE + code, SHOP_DATA=str(example.folder)).stdout.strip()
+    return example.run("python", "-W", "error", "-c", USE + code).stdout.strip()
 
 
 @pytest.mark.usefixtures("worker")
@@ -103,7 +99,7 @@ def test_what_nobody_ran_waits_and_what_is_wrong_is_refused(example: Example) ->
     code = """
 result = tasks.total.enqueue([1])
 assert tasks.total.get_result(result.id).status == "READY"
-for wrong in ("nonsense", "os.system:" + result.id.partition(":")[2], "shop.tasks.total:x"):
+for wrong in ("nonsense", "os.system:" + result.id, result.id[:-1] + "x"):
     try:
         default_task_backend.get_result(wrong)
     except TaskResultDoesNotExist:
@@ -130,7 +126,7 @@ def test_a_view_enqueues_and_another_tells(example: Example) -> None:
         connection.close()
         return found
 
-    with example.running(*server, ready="Quit the server", SHOP_DATA=str(example.folder)):
+    with example.running(*server, ready="Quit the server"):
         status, sent = ask("POST", "/orders", "[1.25, 1.25]")
         assert status == 202
         deadline = time.monotonic() + 60

@@ -1,4 +1,4 @@
-"""A Django site in a folder, made of the files of docs/django.md."""
+"""A Django site in a folder, made of the files of a page of the manual."""
 
 from __future__ import annotations
 
@@ -51,12 +51,14 @@ def until(true):
 class Site:
     """The site. Its database is a SQLite file without `database`, and its broker then is the default one."""
 
-    def __init__(self, folder, *, database=None, settings=""):
+    def __init__(self, folder, *, database=None, settings="", page="django.md"):
         self.folder = folder
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("LEVERET_")}
         self.environment["XDG_STATE_HOME"] = str(folder)
-        for block in blocks((ROOT / "docs/django.md").read_text()):
+        for block in blocks((ROOT / "docs" / page).read_text()):
             write_file(block, folder)
+        if not (folder / "shop/urls.py").exists():
+            self.write("shop/urls.py", "urlpatterns = []\n")
         of_page = (folder / "shop/settings.py").read_text() + ("" if database else "del LEVERET\n")
         database = database or {"ENGINE": "django.db.backends.sqlite3", "NAME": str(folder / "site.db")}
         self.write("shop/settings.py", f"{_SETTINGS}DATABASES = {{'default': {database!r}}}\n{of_page}{settings}")

@@ -30,4 +30,4 @@ def show(_request: HttpRequest, result_id: str) -> JsonResponse:
     return JsonResponse({"status": result.status, "total": result.return_value if result.is_finished else None})
 
 
-urlpatterns = [path("orders", order), path("orders/<path:result_id>", show)]
+urlpatterns = [path("orders", order), path("orders/<result_id>", show)]

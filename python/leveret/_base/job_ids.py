@@ -14,8 +14,10 @@ __all__ = ["Ids", "in_url", "is_made", "shown_id", "split_id", "uuid_as_text", "
 
 _MOST_LINES = 1_048_576
 """Of a message."""
-_IN_URL = re.compile(r"([0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12})\.([1-9][0-9]*)")
-"""Message ids of other programs may have dots themselves."""
+_IN_URL = re.compile(
+    r"([0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12})\.([1-9][0-9]*)(?:\.[0-9a-f]{16})?"
+)
+"""Message ids of other programs may have dots themselves. The ids of `django.tasks` end with a mark of their task."""
 _MADE = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
 """The start of the message ids that Leveret generates."""
 _CHOSEN = re.compile(r"[^\x00-\x20\x7f/\"\\]{1,250}")

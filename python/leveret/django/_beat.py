@@ -23,6 +23,7 @@ from leveret._tasks.cron import Cron, cron, every
 from leveret._tasks.middleware import Middleware
 from leveret._tasks.registry import sender_of
 from leveret._tasks.task import Args
+from leveret.django._settings import QUEUE_READER
 from leveret.errors import Error
 
 if TYPE_CHECKING:
@@ -207,7 +208,7 @@ def take_over_admin(app: AnyApp) -> None:
     admin: Any = import_module("django_celery_beat.admin")
 
     def choices(_widget: object) -> list[tuple[str, str]]:
-        return [(name, name) for name in ("", *sorted(app.load()))]
+        return [(name, name) for name in ("", *sorted(app.load())) if not name.startswith(QUEUE_READER)]
 
     @wraps(admin.PeriodicTaskAdmin.run_tasks)
     def run_tasks(page: Any, request: Any, rows: Any) -> None:

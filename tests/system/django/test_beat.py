@@ -5,6 +5,13 @@ from __future__ import annotations
 import pytest
 from support.django_site import Site
 
+SETTINGS = """
+INSTALLED_APPS += ["django_celery_beat"]
+TASKS = {"default": {"BACKEND": "leveret.django.backend.LeveretBackend", "QUEUES": ["default", "mail"]}}
+PROCESSORS = ["django.contrib.auth.context_processors.auth", "django.contrib.messages.context_processors.messages"]
+OPTIONS = {"context_processors": ["django.template.context_processors.request", *PROCESSORS]}
+TEMPLATES = [{"BACKEND": "django.template.backends.django.DjangoTemplates", "APP_DIRS": True, "OPTIONS": OPTIONS}]
+"""
 TASKS = """
 from django.conf import settings
 
@@ -12,6 +19,12 @@ from django.conf import settings
 def note(text: str, times: int = 1) -> None:
     with open(settings.BASE_DIR / "notes", "a") as file:
         file.write(f"{text * times} {leveret.current_job().headers['periodic_task_name']}\\n")
+
+from django_tasks import task
+
+@task
+def of_django(text):
+    note(text)
 """
 ROWS = """
 from datetime import UTC, datetime, timedelta
@@ -34,7 +47,7 @@ def notes():
 
 @pytest.fixture
 def site(tmp_path):
-    made = Site(tmp_path, settings='INSTALLED_APPS += ["django_celery_beat"]')
+    made = Site(tmp_path, settings=SETTINGS)
     made.append("shop/tasks.py", TASKS)
     return made
 
@@ -126,4 +139,14 @@ with Engine(app, eager=True):
 assert notes() == ["a disabled"]
 assert sorted(each.level_tag for each in answer.wsgi_request._messages) == ["error", "info"]
 assert PeriodicTask.objects.get(name="due in a test").enabled
+
+page = "/admin/django_celery_beat/periodictask/"
+text = client.get(page + "add/").text
+assert '<option value="shop.tasks.of_django">' in text and "leveret.django.queue" not in text
+form = {{"name": "new", "regtask": "shop.tasks.of_django", "args": '["b"]', "kwargs": "{{}}", "headers": "{{}}"}}
+assert client.post(page + "add/", {{**form, "crontab": tab().pk}}).status_code == 302
+with Engine(app, eager=True):
+    form = {{"action": "run_tasks", "_selected_action": PeriodicTask.objects.get(name="new").pk}}
+    assert "The job of &quot;new&quot; was sent." in client.post(page, form, follow=True).text
+assert notes()[-1] == "b new"
 """)

@@ -140,6 +140,9 @@ def test_a_failed_system_check_stops_the_worker_unless_checks_are_off(tmp_path):
     said = site.python("manage.py", "leveret", "worker", "--burst", expect=2)
     assert "Django's system checks failed" in said
     assert "odd" in said
+    site.environment["CELERY_SKIP_CHECKS"] = "1"
+    assert "shop.tasks.welcome" in site.python("manage.py", "leveret", "worker", "--describe")
+    del site.environment["CELERY_SKIP_CHECKS"]
     site.append("shop/settings.py", "LEVERET = {'checks': False}")
     assert "shop.tasks.welcome" in site.python("manage.py", "leveret", "worker", "--describe")
 
@@ -148,9 +151,11 @@ def test_sends_wait_for_the_commit_take_lazy_texts_and_never_leave_tests(tmp_pat
     site = Site(tmp_path)
     site.run("""
 from django.core.exceptions import ImproperlyConfigured
+from django.core.management import CommandError
 from django.test.utils import setup_test_environment
 from django.utils import translation
 from django.utils.functional import lazy
+from leveret._tasks.publishing import connection_of
 from leveret.django._site import SiteApp
 from leveret.testing import Engine
 
@@ -191,6 +196,15 @@ for wrong, said in [
 ]:
     with pytest.raises(ImproperlyConfigured, match=said):
         SiteApp(wrong).ready()
+
+assert connection_of(SiteApp({"keep_finished": 5})).seconds_to_keep() == 5
+
+def no_url():
+    raise leveret.Unsupported("there is no broker")
+connection_of(app).find_url = no_url  # as leveret.celery does
+with pytest.raises(CommandError, match="there is no broker"):
+    call_command("leveret", "queues")
+connection_of(app).find_url = None
 
 assert app.send_task("shop.tasks.welcome", [1]).queue == "default", "a task whose module was not imported"
 setup_test_environment()
