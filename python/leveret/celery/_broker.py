@@ -261,6 +261,11 @@ class Broker:
                 ) from None
         self._own_queues.add(queue)
 
+    def keeps_records(self) -> bool:
+        """Tell whether `find_job` knows that a job has started or is retried. Otherwise its progress says so."""
+        connection = connection_of(self.native)
+        return bool((connection.of_worker or connection).client().capabilities()["records"])
+
     def check_steps(self) -> None:
         """Raise Unsupported if the broker cannot keep a job that waits."""
         if not connection_of(self.native).client().capabilities()["gates"]:
@@ -276,7 +281,8 @@ class Broker:
         if client.cancel([f"{message}/{line}"], terminate)[0] or is_made(message) or not client.capabilities()["gates"]:
             return
         # A chain may send the job later, and a cancellation does not apply to later jobs. So leave a mark, which the
-        # chain looks for before and after its send. Then cancel again: the send may have come before the mark.
+        # chain looks for before and after its send, and the job before it starts. Then cancel again: the send may have
+        # come before the mark.
         stand_in = native.tasks[_flows.SKIP].options(delay=60, transaction=False)
         stand_in.options(id=_mark_of(job)).send(None).cancel()
         if native.job(job).state() in {"pending", "unknown"}:

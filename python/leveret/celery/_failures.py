@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 import traceback
 from contextlib import suppress
@@ -11,13 +12,14 @@ from typing import Any, NamedTuple, cast
 import leveret
 from leveret.celery import exceptions, states
 
-__all__ = ["End", "ExceptionInfo", "end_of", "end_of_value", "marker", "note_arguments"]
+__all__ = ["Again", "End", "ExceptionInfo", "end_of", "end_of_attempt", "end_of_value", "marker", "note_arguments"]
 
 _MARK = "leveret.celery.end"
 """The key of a result that says how a job has ended in Celery's words, if Leveret's state does not."""
 _NOTE = "Arguments: "
 _LONGEST = 900
 """Characters of an exception's arguments that a failure keeps. It keeps about as many of the message."""
+_AGAIN = re.compile(r"run again after \S+ \((\S+) with (?=\[)")
 _BY_REASON: dict[str, type[Exception]] = {
     "bad_arguments": TypeError,
     "bad_result": exceptions.EncodeError,
@@ -90,12 +92,34 @@ def _exception(name: str, args: Any) -> BaseException:
     return cast("Exception", stand_in(*args))
 
 
+def _name_and_arguments(error: BaseException) -> tuple[str, Any]:
+    name = f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
+    return name, json.loads(_arguments(error) or json.dumps([str(error)[:_LONGEST]]))
+
+
+class Again(leveret.RetryAfter):
+    """Makes a job run again. The broker keeps its text, from which `end_of_attempt` makes the exception again."""
+
+    reason: BaseException
+
+    def __str__(self) -> str:
+        name, args = _name_and_arguments(self.reason)
+        return f"run again after {self.delay:.3f} ({name} with {json.dumps(args)})"
+
+
+def end_of_attempt(error: str) -> End:
+    """Return the state of a job by the text of its last failed attempt, which may be cut or tell of a crash."""
+    if found := _AGAIN.match(error):
+        with suppress(ValueError):
+            return End(states.RETRY, _exception(found[1], json.JSONDecoder().raw_decode(error, found.end())[0]))
+    return End(states.RETRY, exceptions.Retry(error.partition("\n")[0]))
+
+
 def marker(end: End) -> dict[str, Any]:
     """Return a JSON value from which `end_of_value` makes this end again."""
     told: dict[str, Any] = {"state": end.state}
     if isinstance(error := end.value, BaseException):
-        name = f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
-        args = json.loads(_arguments(error) or json.dumps([str(error)[:_LONGEST]]))
+        name, args = _name_and_arguments(error)
         told |= {"type": name, "args": args, "traceback": end.traceback}
     return {_MARK: json.dumps(told)}
 

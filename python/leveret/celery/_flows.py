@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from leveret.celery._trees import Node
 
-__all__ = ["SKIP", "WALK", "call_errbacks", "launch", "run_eagerly", "skip", "walk"]
+__all__ = ["SKIP", "WALK", "call_errbacks", "is_revoked", "launch", "run_eagerly", "skip", "walk"]
 
 WALK = "leveret.celery.walk"
 SKIP = "leveret.celery.skip"
@@ -171,6 +171,14 @@ def call_errbacks(app: Any, errbacks: list[Node], request: Any, end: End) -> Non
 def sent_errbacks(app: Any, errbacks: list[Node]) -> list[Node]:
     """Return the other error callbacks. Their jobs get the id of the failed one."""
     return [each for each in errbacks if not _wants_details(app, each)]
+
+
+def is_revoked(app: Any, job: str) -> bool:
+    """Tell whether a job of a tree was revoked while it was sent. A worker may get it before it is cancelled."""
+    try:
+        return bool(app.broker.cancelled([job]))
+    except _PASSING as error:
+        raise leveret.RetryAfter(1, charged=False) from error
 
 
 def skip(told: Any) -> Any:

@@ -42,6 +42,7 @@ _BY_REMEDY = {
     ),
     "to end a chain early, raise leveret.celery.exceptions.Ignore": "callbacks chain chord errbacks",
     "send a group, or use send_many of app.leveret.tasks[name]": "chunks map starmap xmap xstarmap skew",
+    "pass the position in the group as an argument": "group_index",
     "give a fixed number with -c": "worker_autoscaler",
     "leave it out; jobs have Leveret's own format": "task_protocol",
     "give the options to each task, or to their base class": "task_annotations annotations",

@@ -10,14 +10,23 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 import leveret
+from leveret._admin.records import note_start
 from leveret._handlers.interrupts import limited
 from leveret.celery import _flows, _sending, signals, states
-from leveret.celery._failures import End, ExceptionInfo, end_of, marker, note_arguments
+from leveret.celery._failures import Again, End, ExceptionInfo, end_of, marker, note_arguments
 from leveret.celery._refusals import missing, refusal
 from leveret.celery._settings import as_seconds
 from leveret.celery._state import joins_denied, process, running, setting, uuid
 from leveret.celery._trees import tree
-from leveret.celery.exceptions import EncodeError, Ignore, Reject, Retry, SoftTimeLimitExceeded, TimeLimitExceeded
+from leveret.celery.exceptions import (
+    EncodeError,
+    Ignore,
+    Reject,
+    Retry,
+    SoftTimeLimitExceeded,
+    TaskRevokedError,
+    TimeLimitExceeded,
+)
 from leveret.celery.result import REDELIVERED, TOLD, EagerResult, ResultBase
 
 if TYPE_CHECKING:
@@ -243,10 +252,13 @@ def _is_for_apply_async(task: Any, headers: dict[str, Any]) -> bool:
     return ("periodic_task_name" in headers if own is None else "due" in own) and overrides(task, "apply_async")
 
 
-def _say(job: leveret.CurrentJob, end: End) -> None:
+def _say(app: Any, job: leveret.CurrentJob, end: End) -> None:
     """Say the state of a job that has not finished. A text of progress has at most 1,000 characters."""
-    texts = (TOLD + json.dumps(marker(each)) for each in (end, End(end.state)))
-    job.set_progress(text=next(text for text in texts if len(text) <= 1000))  # noqa: PLR2004 - as said
+    if not app.broker.keeps_records():
+        texts = (TOLD + json.dumps(marker(each)) for each in (end, End(end.state)))
+        job.set_progress(text=next(text for text in texts if len(text) <= 1000))  # noqa: PLR2004 - as said
+    elif end.state == states.STARTED:  # the worker records a retry
+        note_start(app.leveret, job)
 
 
 def _storable(task: Any, value: Any) -> Any:
@@ -275,7 +287,8 @@ def _end_after_hard_limit(task: Any, job: leveret.CurrentJob, request: Context) 
     if not (job.retry_count and request.time_limit and task.app.broker.tells_crashes_from_limits(task)):
         return
     found = task.app.leveret.find_job(job.id)
-    if found is not None and found.attempts and (cause := found.attempts[-1].error).endswith("was killed for it"):
+    cause = found.attempts[-1].error if found is not None and found.attempts else ""
+    if cause.endswith("was killed for it") and not cause.startswith("run again"):
         error = TimeLimitExceeded(cause)
         _tell_of_hard_limit(task, request, error)
         raise error
@@ -294,12 +307,15 @@ def handle(task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     _count_job(request)
     _end_after_hard_limit(task, job, request)
     own = job.headers.get(_sending.HEADER, {})
+    if "passes" in own and _flows.is_revoked(task.app, job.id):  # only the jobs of trees have that key
+        signals.task_revoked.send(task, request=request, terminated=False, signum=None, expired=False)
+        return marker(End(states.REVOKED, TaskRevokedError("revoked")))
     if _is_for_apply_async(task, job.headers):
         task.apply_async(args, kwargs, **{**own.get("due", {}), "queue": job.queue, "headers": request.headers})
         return None
     is_kept = own.get("passes") or not request.ignore_result
     if not request.ignore_result and task.track_started:
-        _say(job, End(states.STARTED))
+        _say(task.app, job, End(states.STARTED))
     function = limited(task, request.soft_time_limit, SoftTimeLimitExceeded) if request.soft_time_limit else task
 
     def call() -> Any:
@@ -328,10 +344,12 @@ def _again(task: Any, job: leveret.CurrentJob, retry: Retry, following: _sending
     options = following["options"]
     due = options["at"].timestamp() if "at" in options else following["made"] + options.get("delay", 0)
     if not following["options"]["headers"][_sending.HEADER]["ignore_result"]:
-        _say(job, End(states.RETRY, retry.exc or retry))
+        _say(task.app, job, End(states.RETRY, retry.exc or retry))
     _sending.announce(following)
     arguments = task.app.leveret.args(task.name, *following["args"], **following["kwargs"])
-    return leveret.RetryAfter(max(due - time.time(), 0), arguments, limited=False)
+    again = Again(max(due - time.time(), 0), arguments, limited=False)
+    again.reason = retry.exc or retry
+    return again
 
 
 class Ids(leveret.Middleware):

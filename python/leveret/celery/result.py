@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 from leveret.celery import exceptions, states
-from leveret.celery._failures import End, end_of, end_of_value
+from leveret.celery._failures import End, end_of, end_of_attempt, end_of_value
 from leveret.celery._refusals import missing, missing_in, refusal
 from leveret.celery._state import current_app, joins_denied, setting
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 __all__ = ["AsyncResult", "EagerResult", "GroupResult", "ResultBase", "ResultSet", "allow_join_result"]
 
 TOLD = "leveret.celery "
-"""The start of a progress text with which a job that has not finished says its state."""
+"""The start of a progress text with which a job that has not finished says its state, if it has no record."""
 REDELIVERED = "leveret.celery.redelivered"
 """A keyword argument that only the job has, after `Reject(requeue=True)`."""
 _FINISHED = {"succeeded", "dead", "expired", "cancelled"}
@@ -122,8 +122,8 @@ class AsyncResult(ResultBase):
             self._end = end
         return end
 
-    def _now(self) -> End:
-        """Return the state, without waiting."""
+    def _now(self, *, exact: bool = True) -> End:
+        """Return the state, without waiting. Unless it must be `exact`, a job that has not finished is PENDING."""
         job = self._job()
         if job is None:
             return self._end or End(states.PENDING)
@@ -131,9 +131,19 @@ class AsyncResult(ResultBase):
         if state in _FINISHED:
             end = _off_the_loop(lambda: self._wait(job, 0))
             return End(states.PENDING) if end.state == states.IGNORED else end
-        progress = None if state == "unknown" else job.progress()
-        if progress is not None and progress.text.startswith(TOLD):
-            return end_of_value(json.loads(progress.text.removeprefix(TOLD)))
+        return self._unfinished(job) if exact and state != "unknown" else End(states.PENDING)
+
+    def _unfinished(self, job: leveret.Job[Any]) -> End:
+        if not self.app.broker.keeps_records():
+            if (progress := job.progress()) is not None and progress.text.startswith(TOLD):
+                return end_of_value(json.loads(progress.text.removeprefix(TOLD)))
+        elif (info := self.app.leveret.find_job(job.id)) is not None:
+            if info.state in _FINISHED:  # meanwhile
+                return self._now(exact=False)
+            if info.state == "running" and info.started is not None:  # only `track_started` records that time
+                return End(states.STARTED)
+            if info.attempts:
+                return end_of_attempt(info.attempts[-1].error)
         return End(states.PENDING)
 
     def get(
@@ -258,15 +268,15 @@ class AsyncResult(ResultBase):
 
     def ready(self) -> bool:
         """Tell whether the job has finished."""
-        return self.state in states.READY_STATES
+        return self._now(exact=False).state in states.READY_STATES
 
     def successful(self) -> bool:
         """Tell whether the job has succeeded."""
-        return self.state == states.SUCCESS
+        return self._now(exact=False).state == states.SUCCESS
 
     def failed(self) -> bool:
         """Tell whether the job has failed."""
-        return self.state == states.FAILURE
+        return self._now(exact=False).state == states.FAILURE
 
     def revoke(self, **options: Any) -> None:
         """Do what `app.control.revoke` does."""

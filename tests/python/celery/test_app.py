@@ -195,6 +195,7 @@ def test_settings_that_change_no_outcome_are_listed(app):
         (lambda _: leveret.celery.app.default_app, "current_app"),
         (lambda app: setattr(app.task(add).request, "chain", None), "raise leveret.celery.exceptions.Ignore"),
         (lambda app: setattr(app.task(add).request, "callbacks", None), "raise leveret.celery.exceptions.Ignore"),
+        (lambda app: app.task(add).request.group_index, "as an argument"),
         (lambda _: signals.worker_ready, "worker_process_init"),
         (lambda _: leveret.celery.schedules.solar, "checks first"),
         (lambda _: crontab(nowfun=datetime.now), "checks first"),

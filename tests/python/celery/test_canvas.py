@@ -209,6 +209,27 @@ def test_a_revocation_that_comes_while_a_chain_sends_the_job_applies(t, start):
     assert (result.state, t.calls) == ("REVOKED", [])
 
 
+@pytest.mark.parametrize("countdown", [None, 60])
+def test_such_a_revocation_also_applies_if_the_chain_fails_before_it_cancels_the_job(app, t, start, heard, countdown):
+    told = heard("task_revoked")
+    engine = start()
+    result = (t.same.s(1) | t.note.s().set(countdown=countdown) | t.note.s())()
+
+    def revoke(**_):
+        result.parent.revoke()
+        failing.start()
+
+    def fail(_jobs):
+        failing.stop()
+        raise leveret.BrokerUnavailable("the connection was lost")
+
+    failing = patch.object(app.broker, "cancelled", fail)
+    signals.before_task_publish.connect(revoke, sender="note", weak=False)
+    engine.advance(3600)
+    assert (result.parent.state, result.state, t.calls) == ("REVOKED", "REVOKED", [])
+    assert [(each["request"].id, each["expired"]) for _, each in told] == [(result.parent.id, False)]
+
+
 def test_a_revoked_job_of_a_chain_has_not_expired(t, start, heard):
     told = heard("task_revoked")
     engine = start()

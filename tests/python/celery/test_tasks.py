@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import copy
 import cProfile
+import os
 import pstats
 import re
+import socket
 import uuid
 from datetime import UTC, date, datetime, timedelta
 from unittest.mock import patch
@@ -426,6 +428,57 @@ def test_a_result_knows_its_job_before_and_after_the_end(app, start):
     assert (result.state, result.retries, result.worker, result.date_done) == ("PENDING", 0, None, None)
     engine.advance(1)
     assert (result.state, result.retries, result.date_done) == ("RETRY", 1, None)
+
+
+def test_a_finished_job_has_its_arguments_its_worker_and_its_time(app, start):
+    task = app.task(name="echo")(echo)
+    engine = start()
+    result = app.AsyncResult(task.delay(1, b=2).id)
+    engine.run_until_idle()
+    assert (result.name, result.args, result.kwargs, result.retries) == ("echo", [1], {"b": 2}, 0)
+    assert (result.worker, result.date_done.tzinfo) == (socket.gethostname(), UTC)
+
+
+@pytest.mark.parametrize(("tracks", "seen"), [(True, ["STARTED", "STARTED"]), (False, ["PENDING", "RETRY"])])
+def test_a_running_job_has_a_state_besides_its_own_progress(app, start, tracks, seen):
+    app.conf.task_track_started = tracks
+    found = []
+
+    @app.task(bind=True)
+    def flaky(self):
+        leveret.current_job().set_progress(0.5, "half")
+        found.append(app.AsyncResult(self.request.id).state)
+        return self.request.retries or self.retry()
+
+    engine = start()
+    result = flaky.delay()
+    engine.advance(3600)
+    assert (result.state, found) == ("SUCCESS", seen)
+
+
+@pytest.fixture(params=["60", "0"], ids=["records", "no records"])
+def keep_finished(request, monkeypatch):
+    monkeypatch.setenv("LEVERET_KEEP_FINISHED", request.param)
+
+
+@pytest.mark.usefixtures("keep_finished")
+@pytest.mark.parametrize(
+    ("exc", "is_cause"),
+    [
+        (None, lambda found: isinstance(found, Retry)),
+        (KeyError(1, "a: b)"), lambda found: (type(found), found.args) == (KeyError, (1, "a: b)"))),
+        (KeyError("é" * 2000), lambda found: found is None or "KeyError" in repr(found)),
+    ],
+    ids=["none", "short", "too long"],
+)
+def test_a_job_that_waits_for_a_retry_has_its_cause(app, start, exc, is_cause):
+    task = app.task(bind=True)(lambda self: self.retry(exc=exc))
+    engine = start()
+    result = app.AsyncResult(task.delay().id)
+    engine.advance(1)
+    assert app.broker.keeps_records() == (os.environ["LEVERET_KEEP_FINISHED"] != "0")
+    assert (result.state, result.ready()) == ("RETRY", False)
+    assert is_cause(result.result)
 
 
 def test_a_result_of_an_unknown_job_or_an_eager_call_has_no_record(app):

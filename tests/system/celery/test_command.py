@@ -233,7 +233,16 @@ assert sorted(notes()[-4:]) == list("abcd") and notes()[-1] == "d"
 
 found = app.AsyncResult(again.delay().id)
 until(lambda: found.state == "RETRY")
+assert (found.name, found.retries, type(found.result).__name__) == ("shop.again", 1, "Retry")
 found.revoke()
+
+found = app.AsyncResult(wait.delay("ended").id)
+until(lambda: "ended" in notes())
+assert (found.state, found.args, found.date_done) == ("STARTED", ["ended"], None)
+found.revoke(terminate=True)
+assert type(found.get(propagate=False)) is TaskRevokedError
+done = app.AsyncResult(result.id)
+assert (done.name, done.args, done.worker, bool(done.date_done)) == ("shop.note", ["d"], done.result, True)
 
 chains = [(note.si("first") | note.si("revoked").set(countdown=3))() for _ in range(3)]
 for chain in chains:
