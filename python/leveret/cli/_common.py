@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -300,22 +299,11 @@ def cell_text(cell: Any) -> str:
 
 def print_table(header: Sequence[str], rows: Sequence[Sequence[Any]], *, title: str | None = None) -> None:
     """Print a table on standard output; numbers to the right, None as a dash. Ids stay whole, to be copied."""
-    from rich import box
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
+    from leveret.cli._tables import print_rows
 
     if title is not None:
         print(title)
-    number = re.compile(r"~?[\d.,]+|-").fullmatch
-    cells = [[cell_text(cell) for cell in row] for row in rows]
-    table = Table(box=box.SIMPLE_HEAD, pad_edge=False)
-    for i, name in enumerate(header):
-        right = bool(cells) and all(number(row[i]) for row in cells)
-        table.add_column(name, justify="right" if right else "left", overflow="fold", no_wrap=name in {"id", "job"})
-    for row in cells:
-        table.add_row(*map(Text, row))
-    Console(width=None if sys.stdout.isatty() else 200, highlight=False).print(table)
+    print_rows(header, [[cell_text(cell) for cell in row] for row in rows])
 
 
 class Progress:
