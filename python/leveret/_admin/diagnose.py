@@ -17,6 +17,7 @@ from leveret._admin.names import is_ordered, is_side_queue, main_queue, priority
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queues import known_queues, stats_of
 from leveret._admin.steps import group_at, name_of_wait, unfinished_child
+from leveret._admin.worker_command import worker_command
 from leveret._admin.workers import workers
 from leveret._base.durations import duration
 from leveret._base.errors import NotFound
@@ -331,7 +332,7 @@ def _of_queued(look: _Look) -> str:
     if is_ordered(look.job.queue) and not look.stats.consumers and look.readers:
         return (
             f'The workers of its queue "{look.name}" do not take jobs with an ordering key. Start one that does: '
-            f"leveret worker tasks:app --queue {look.name} --ordered {look.name}"
+            f"{worker_command('--queue', look.name, '--ordered', look.name)}"
         )
     if not look.stats.consumers and not found_soon:
         return f'No worker takes jobs from its queue "{look.name}"{_others(look.workers)}. {_start(look.name)}'
@@ -410,7 +411,7 @@ def _others(running: list[WorkerReport]) -> str:
 
 def _start(name: str) -> str:
     """Say how to start a worker for a queue."""
-    return f"Start one: leveret worker tasks:app --queue {name}"
+    return f"Start one: {worker_command('--queue', name)}"
 
 
 def _list(names: Sequence[str]) -> str:

@@ -90,6 +90,7 @@ def command(
         app = App(url)
     else:
         app = load_app(target)
+        os.environ["LEVERET_APP"] = target  # for advice that names it
         app.load()  # its tasks know the names of arguments
         if _common.url_given(url):
             connection_of(app).send_to(_common.broker_url(url))

@@ -27,7 +27,7 @@ def reason(app: leveret.App, job: leveret.Job[None] | leveret.Job[int]) -> str:
 def test_nobody_reads_its_queue(app: leveret.App, url: str) -> None:
     job = app.send_task("greet", queue="mail")
     assert 'No worker takes jobs from its queue "mail": no worker is running' in reason(app, job)
-    assert "leveret worker tasks:app --queue mail" in reason(app, job)
+    assert "leveret worker MODULE:APP --queue mail" in reason(app, job)
 
     @app.task
     def other() -> None: ...
@@ -187,4 +187,4 @@ def test_the_workers_of_its_queue_take_no_ordered_jobs(app: leveret.App, url: st
     assert "no worker is running" in reason(app, job)
     with app.worker():
         until(lambda: "do not take jobs with an ordering key" in reason(app, job), "its report")
-        assert reason(app, job).endswith("leveret worker tasks:app --queue default --ordered default")
+        assert reason(app, job).endswith("leveret worker MODULE:APP --queue default --ordered default")

@@ -42,7 +42,7 @@ def why(broker: Broker, job: str, *words: str) -> str:
 def test_a_job_waits_for_a_worker_runs_and_survives_its_worker(broker: Broker) -> None:
     job = send(broker, "until_stopped", str(broker.effects_file), 1)
     named = ("--queue", broker.queue)
-    start = f"no worker is running. Start one: leveret worker tasks:app --queue {broker.queue}"
+    start = f"no worker is running. Start one: leveret worker MODULE:APP --queue {broker.queue}"
     until(lambda: start in why(broker, job, *named), "no worker of an earlier test is shown any more")
     with work(broker) as worker:
         until(lambda: len(broker.effects()) == 1, "it runs")
