@@ -9,6 +9,8 @@ export interface About {
   user: string | null;
   login: boolean;
   read_only: boolean;
+  /** What is wrong with the set-up. */
+  warning: string | null;
   can: { list: boolean };
 }
 

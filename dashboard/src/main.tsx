@@ -145,6 +145,7 @@ function Page() {
               this page tries again every 2 seconds.
             </p>
           )}
+          {known?.warning && <p class="notice bad">{known.warning}</p>}
           {notice.value && (
             <p class={`notice ${notice.value.bad ? "bad" : "ok"}`}>
               {notice.value.text}

@@ -14,7 +14,7 @@ function Last({ schedule }: { schedule: Schedule }) {
   if (!schedule.last) return <span class="none">never</span>;
   const time = <Time at={schedule.last} />;
   return (
-    <>
+    <span>
       {schedule.last_job ? (
         <JobLink id={schedule.last_job} queue={schedule.queue}>
           {time}
@@ -23,7 +23,7 @@ function Last({ schedule }: { schedule: Schedule }) {
         time
       )}{" "}
       {schedule.last_state && <State state={schedule.last_state} />}
-    </>
+    </span>
   );
 }
 
@@ -65,15 +65,17 @@ export function SchedulesView() {
             empty={noneNamed("No schedules: workers store those of their apps when they start.")}
             columns={[
               { head: "Name", cell: (row) => row.name },
-              { head: "Task", cell: (row) => <Link to={{ view: "jobs", task: row.task }}>{row.task}</Link> },
-              { head: "When", cell: (row) => row.when },
+              { head: "Task", row: true, cell: (row) => <Link to={{ view: "jobs", task: row.task }}>{row.task}</Link> },
+              { head: "When", row: true, cell: (row) => row.when },
               {
                 head: "Next",
+                row: true,
                 cell: (row) => (row.paused ? <span class="state paused">paused</span> : <Time at={row.next} />),
               },
-              { head: "Last run", cell: (row) => <Last schedule={row} /> },
+              { head: "Last run", row: true, cell: (row) => <Last schedule={row} /> },
               schedules.some((row) => Object.keys(row.left_out).length) && {
                 head: "Left out",
+                row: true,
                 cell: (row) => (
                   <div>
                     {Object.entries(row.left_out).map(([reason, count]) => (
@@ -85,7 +87,7 @@ export function SchedulesView() {
                   </div>
                 ),
               },
-              writable.value && { head: "Change", cell: change },
+              writable.value && { head: "Change", row: true, cell: change },
             ]}
           />
         </>

@@ -43,7 +43,7 @@ export function WorkersView() {
                       </span>
                     ),
                   },
-                  { head: "Worker", cell: (job) => job.worker },
+                  { head: "Worker", row: true, cell: (job) => job.worker },
                 ]}
               />
             </Section>
@@ -68,15 +68,19 @@ export function WorkersView() {
                   },
                   {
                     head: "Queues",
-                    cell: (worker) =>
-                      worker.queues.map((queue, at) => (
-                        <span key={queue}>
-                          {at > 0 && ", "}
-                          <Link to={{ view: "jobs", queue }}>{queue}</Link>
-                        </span>
-                      )),
+                    row: true,
+                    cell: (worker) => (
+                      <span>
+                        {worker.queues.map((queue, at) => (
+                          <span key={queue}>
+                            {at > 0 && ", "}
+                            <Link to={{ view: "jobs", queue }}>{queue}</Link>
+                          </span>
+                        ))}
+                      </span>
+                    ),
                   },
-                  { head: "Started", cell: (worker) => <Time at={worker.started} /> },
+                  { head: "Started", row: true, cell: (worker) => <Time at={worker.started} /> },
                   {
                     head: "Busy",
                     number: true,

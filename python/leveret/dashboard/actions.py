@@ -29,6 +29,7 @@ _MOST_TIME = 250_000_000_000_000
 _LOGGED = 20
 """Ids of jobs in a line of the log."""
 _log = logging.getLogger("leveret.dashboard")
+"""Changes are warnings, because a site's default logging drops the levels below."""
 
 
 class Actions:
@@ -68,13 +69,13 @@ class Actions:
                 "%s %s a part of the dead jobs at most: %s; then it failed: %s", who, what, _words(meant), error
             )
             raise
-        _log.info("%s %s %s: %s", who, what, f"{done:,} dead job{'s' * (done != 1)}", _words(meant))
+        _log.warning("%s %s %s: %s", who, what, f"{done:,} dead job{'s' * (done != 1)}", _words(meant))
         return {"done": done}
 
     def _cancel(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         id_ = with_slash(_text(body, "id"))
         ended = self._broker.ask(lambda client: cancel(client, [id_])[0])
-        _log.info("%s %s the job %s", who, "cancelled" if ended else "asked workers to stop", id_)
+        _log.warning("%s %s the job %s", who, "cancelled" if ended else "asked workers to stop", id_)
         return {"state": "cancelled" if ended else "asked"}
 
     def _pause(self, body: dict[str, Any], who: str) -> dict[str, Any]:
@@ -83,13 +84,13 @@ class Actions:
             raise ValueError('"until" must be a time in milliseconds since 1970, or null')
         end = None if until is None else datetime.fromtimestamp(until / 1000, UTC)
         self._broker.ask(lambda client: pause(client, queue, end))
-        _log.info("%s paused the queue %s%s", who, queue, f" until {end:%Y-%m-%d %H:%M:%S} UTC" if end else "")
+        _log.warning("%s paused the queue %s%s", who, queue, f" until {end:%Y-%m-%d %H:%M:%S} UTC" if end else "")
         return {}
 
     def _resume(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         queue = _text(body, "queue")
         self._broker.ask(lambda client: resume(client, queue))
-        _log.info("%s resumed the queue %s", who, queue)
+        _log.warning("%s resumed the queue %s", who, queue)
         return {}
 
     def _schedule(self, body: dict[str, Any], who: str) -> dict[str, Any]:
@@ -97,12 +98,12 @@ class Actions:
         schedules = self._broker.app.schedules
         if do == "run":
             job = self._broker.ask(lambda _: schedules.run(name))
-            _log.info("%s ran the schedule %s: job %s", who, name, job.id)
+            _log.warning("%s ran the schedule %s: job %s", who, name, job.id)
             return {"id": job.id}
         if do not in {"pause", "resume"}:
             raise ValueError('"do" must be run, pause or resume')
         self._broker.ask(lambda _: schedules.pause(name) if do == "pause" else schedules.resume(name))
-        _log.info("%s %sd the schedule %s", who, do, name)
+        _log.warning("%s %sd the schedule %s", who, do, name)
         return {}
 
 

@@ -7,7 +7,6 @@ import logging
 import secrets
 import threading
 import time
-from http.cookies import CookieError, SimpleCookie
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret.dashboard.errors import Refused
@@ -71,11 +70,9 @@ class Login:
             return found.user
 
     def _token(self, environ: WSGIEnvironment) -> str:
-        try:
-            found = SimpleCookie(environ.get("HTTP_COOKIE", "")).get(self._cookie)
-        except CookieError:
-            return ""
-        return "" if found is None else found.value
+        # Not by http.cookies, which drops all cookies if one has JSON or a space in it.
+        cookies = (each.strip().partition("=") for each in str(environ.get("HTTP_COOKIE", "")).split(";"))
+        return next((value for name, _, value in cookies if name == self._cookie and value in self._sessions), "")
 
     def begin(self, environ: WSGIEnvironment, user: str, password: str) -> str:
         """Check a password, and return the `Set-Cookie` header of a new session.

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from wsgiref.types import WSGIEnvironment
 
-__all__ = ["HEADERS", "Hosts", "is_local", "is_loopback"]
+__all__ = ["HEADERS", "Hosts", "is_local", "is_loopback", "sign_of_proxy"]
 
 _POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "
@@ -48,6 +48,17 @@ def is_loopback(host: str) -> bool:
 def is_local(environ: WSGIEnvironment) -> bool:
     """Tell whether a request comes from this machine, and not through a proxy."""
     return is_loopback(environ.get("REMOTE_ADDR", "")) and not any(name in environ for name in _PROXIED)
+
+
+def sign_of_proxy(environ: WSGIEnvironment) -> str | None:
+    """Say what suggests that a request of the page came through a proxy that adds no header of its own."""
+    page = str(environ.get("HTTP_ORIGIN") or environ.get("HTTP_REFERER") or "")
+    name = page.partition("://")[2].partition("/")[0].lower()
+    if _host(name) is not None and name != environ["HTTP_HOST"].lower():
+        return f"a browser opened it at {name}"
+    if environ.get("SERVER_PROTOCOL") == "HTTP/1.0":
+        return "a request used HTTP/1.0, as nginx does"
+    return None
 
 
 class Hosts:

@@ -18,10 +18,10 @@ from leveret.dashboard.broker import Broker
 from leveret.dashboard.cache import SharedAnswers
 from leveret.dashboard.data import Data, shorten
 from leveret.dashboard.errors import Refused, status_of
-from leveret.dashboard.login import Login
+from leveret.dashboard.login import Login, local_only
 from leveret.dashboard.poller import Watch
 from leveret.dashboard.redaction import Hiding
-from leveret.dashboard.security import HEADERS, Hosts
+from leveret.dashboard.security import HEADERS, Hosts, sign_of_proxy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -85,6 +85,7 @@ class Site:
         self._starting = threading.Lock()
         self._process = 0
         self._closed = False
+        self._warning: str | None = None
         self._begin()
 
     def _begin(self) -> None:
@@ -172,6 +173,14 @@ class Site:
             if isinstance(self._user, Login):
                 raise Refused(401, "log in first")
             raise Refused(403, "the request names no user: the proxy or the site in front must name the user")
+        if self._user is local_only and self._warning is None and (sign := sign_of_proxy(environ)):
+            # No refusal: the proxy may have a login.
+            self._warning = (
+                f"The dashboard has no login, and seems to be behind a proxy: {sign}. Whoever gets through the proxy "
+                f"can see{'' if self._read_only else ' and change'} all jobs. Start it with --user, or with "
+                "--proxy-user-header if the proxy has a login; in your own site, pass user= to leveret.dashboard.site."
+            )
+            _log.warning("%s", self._warning)
         return user
 
     def _read(self, name: str, query: str, environ: WSGIEnvironment) -> bytes:
@@ -199,6 +208,7 @@ class Site:
             "user": user or None,
             "login": isinstance(self._user, Login),
             "read_only": self._read_only,
+            "warning": self._warning,
             "can": {"list": self._broker.ask(abilities).shows_waiting_jobs},
         }
 

@@ -347,6 +347,10 @@ def test_no_view_scrolls_sideways_on_a_phone(site: Site) -> None:
         page = site.open(address + view, width=390)
         expect(page.locator("table, dl").first).to_be_visible()
         assert page.evaluate("document.documentElement.scrollWidth") == 390, view
+        if view.endswith(("schedules", "workers")):
+            expect(page.get_by_role("rowheader").first).to_be_visible()
+            heights = [cell.bounding_box() for cell in page.get_by_role("cell").all()]
+            assert max(box["height"] for box in heights if box) < 48, f"a cell of {view} takes over two lines"
 
 
 def test_the_keyboard_is_enough_and_a_dialog_gives_the_focus_back(site: Site) -> None:
