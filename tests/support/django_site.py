@@ -30,7 +30,8 @@ _MANAGE = """
 import os, sys
 from django.core.management import execute_from_command_line
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "shop.settings")
-execute_from_command_line(sys.argv)
+if __name__ == "__main__":
+    execute_from_command_line(sys.argv)
 """
 _PROGRAM = f"""
 import os, time, django, leveret, pytest

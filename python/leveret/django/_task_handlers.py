@@ -12,12 +12,15 @@ from typing import TYPE_CHECKING, Any
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
+from leveret import _core
 from leveret._admin.records import note_start
 from leveret._base.errors import Error, Reject, RetryAfter
 from leveret._base.waiting import is_final, is_wait
+from leveret._jobs.step_values import LARGEST_VALUE
 from leveret._tasks.current_job import current_job
 from leveret._tasks.spec import spec_of
 from leveret._types.annotations import signature_of
+from leveret._types.encoding import to_builtins
 from leveret.django._framework import TaskContext, TaskError, TaskResultStatus, signals
 from leveret.django._site import site_app
 from leveret.django._task_results import plain, result_of, waiting_job
@@ -88,7 +91,7 @@ def handler_of(task: Task[..., Any], sender: type) -> Callable[..., Any]:
     def run(*args: Any, **kwargs: Any) -> Any:
         attempt = _Attempt(task, sender, args, kwargs)
         try:
-            value = plain(task.func(*attempt.context, *args, **kwargs))
+            value = _returned(task.func(*attempt.context, *args, **kwargs))
         except BaseException as error:
             attempt.fail(error)
             raise
@@ -99,7 +102,7 @@ def handler_of(task: Task[..., Any], sender: type) -> Callable[..., Any]:
         current_job()  # puts the job into the context, where the other thread finds it
         attempt = await sync_to_async(_Attempt)(task, sender, args, kwargs)
         try:
-            value = plain(await task.func(*attempt.context, *args, **kwargs))
+            value = _returned(await task.func(*attempt.context, *args, **kwargs))
         except BaseException as error:
             await sync_to_async(attempt.fail)(error)
             raise
@@ -109,6 +112,18 @@ def handler_of(task: Task[..., Any], sender: type) -> Callable[..., Any]:
     handler: Any = run_async if inspect.iscoroutinefunction(task.func) else run
     handler.__qualname__, handler.__signature__ = task.func.__qualname__, _names_of(task)
     return handler  # type: ignore[no-any-return]
+
+
+def _returned(value: Any) -> Any:
+    """Return a task's result as JSON has it. Raise here if the worker would refuse it, or `task_finished` would lie."""
+    value = plain(value)
+    size = len(_core.encode_result(value, None, to_builtins)) - len(b'{"result":}')
+    if size > LARGEST_VALUE:
+        raise ValueError(
+            f"cannot store the task's result: it has {size:,} bytes as JSON, and at most {LARGEST_VALUE:,} are kept; "
+            "store it elsewhere, and return where it is"
+        )
+    return value
 
 
 def _names_of(task: Task[..., Any]) -> inspect.Signature:

@@ -112,12 +112,13 @@ def _local(time: datetime | None) -> datetime | None:
 
 
 def _error(text: str) -> TaskError:
-    """Return the error of a failed attempt. As in Python's own tracebacks, the exception is at the end."""
+    """Return the error of a failed attempt. As in Python's own tracebacks, the exception follows its frames."""
     failure = JobDead("", "", "", "", text, 0)
     if failure.type is None:  # a crash or a limit
         return TaskError(exception_class_path="leveret.JobDead", traceback=text)
     last = [f"{failure.type}: {failure.message}".removesuffix(": "), *failure.notes]
+    frames, title, causes = (failure.traceback or "").partition("\n\nCaused by ")
     return TaskError(
         exception_class_path=failure.type if "." in failure.type else f"builtins.{failure.type}",
-        traceback="\n".join([failure.traceback or "", *last, ""]),
+        traceback="\n".join([frames, *last]) + f"{title}{causes}\n",
     )

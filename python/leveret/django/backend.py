@@ -173,8 +173,11 @@ def _job(app: SiteApp, job_id: str) -> JobInfo | None:
         for _, callback, *_ in connections[app.settings["database"]].run_on_commit:
             if isinstance(callback, _Uncommitted) and callback.job.id == job_id:
                 return callback.job
-    may_wait = is_made(job_id) and not abilities(connection_of(app).client()).shows_waiting_jobs
-    return app.find_job(job_id) or (waiting_job(job_id) if may_wait else None)
+    client, job = connection_of(app).client(), app.find_job(job_id)
+    if job is None:
+        return waiting_job(job_id) if is_made(job_id) and not abilities(client).shows_waiting_jobs else None
+    is_only_received = job.state == "running" and job.started is None and client.capabilities()["records"]
+    return job._replace(state="queued") if is_only_received else job
 
 
 @lru_cache(1)

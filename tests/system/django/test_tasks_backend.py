@@ -46,6 +46,12 @@ def broken(how):
         os._exit(3)
     if how == "result":
         return {1, 2}
+    if how == "large":
+        return "x" * (2**20 - 1)
+    if how == "number":
+        return 2**64
+    if how == "caused":
+        raise Odd("outer") from KeyError("inner")
     raise LookupError(how)
 
 @task(backend="other")
@@ -204,6 +210,10 @@ with Engine(app) as engine:
         pytest.raises((TypeError, ValueError), echo.enqueue, wrong)
     for wrong in (broken.enqueue("result"), total.enqueue(), total.enqueue([], 1, 2, more=3)):
         assert [each.exception_class for each in ran(wrong).errors] == [TypeError]
+    for wrong in (broken.enqueue("large"), broken.enqueue("number")):
+        assert [each.exception_class for each in ran(wrong).errors] == [ValueError]
+        assert "task_finished FAILED 1" in signals_of(wrong)
+    assert "\\nshop.tasks.Odd: outer\\n\\nCaused by KeyError" in ran(broken.enqueue("caused")).errors[0].traceback
 
     order = [echo.using(priority=each).enqueue(each) for each in (-100, 0, 1)]
     engine.run_until_idle()
@@ -241,6 +251,36 @@ for options, said in [({{"url": "memory://"}}, "LEVERET"), ({{"retries": 1}}, "m
 without = LeveretBackend("default", {{"OPTIONS": {{"ignore_result": True}}}})
 assert backend.supports_get_result and not without.supports_get_result
 pytest.raises(NotImplementedError, without.get_result, late.id)
+""")
+
+
+@pytest.mark.long("starts a worker in a program with Django")
+@pytest.mark.parametrize(("keep_finished", "status", "args"), [(None, "READY", [[1]]), (0, "RUNNING", [])])
+def test_a_received_job_is_ready_until_its_task_starts_if_records_are_kept(tmp_path, keep_finished, status, args):
+    site = site_of(tmp_path, f"LEVERET = { {'middleware': ['shop.door.wait'], 'keep_finished': keep_finished} }")
+    site.write(
+        "shop/door.py",
+        """
+import contextlib, threading
+reached, opened = threading.Event(), threading.Event()
+
+@contextlib.contextmanager
+def wait(job):
+    reached.set()
+    opened.wait(120)
+    yield
+""",
+    )
+    site.run(f"""{PROGRAM}
+from shop import door
+with app.worker():
+    sent = total.enqueue([1])
+    assert door.reached.wait(120)
+    received = total.get_result(sent.id)
+    door.opened.set()
+    done = total.get_result(ended(sent).id)
+assert (received.status, received.started_at) == ({status!r}, None), received
+assert (done.return_value, done.args, done.attempts) == (1, {args}, 1), done
 """)
 
 
