@@ -9,7 +9,7 @@ import threading
 from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
 from functools import partial
-from os import getpid
+from os import environ, getpid
 from typing import TYPE_CHECKING, Any
 from uuid import NAMESPACE_OID, uuid5
 
@@ -114,7 +114,8 @@ class Broker:
         if not conf.broker_url:
             of_site = ', or LEVERET = {"database": "default"} for the site\'s own PostgreSQL' * bool(self.find_site)
             what = f'the app "{self._app.main or "__main__"}" without a broker'
-            raise refusal(what, remedy=f"set broker_url{of_site}; {_CHOOSE}")
+            where = f" in {environ.get('DJANGO_SETTINGS_MODULE', 'the settings')}" * bool(self.find_site)
+            raise refusal(what, remedy=f"set broker_url{where}{of_site}; {_CHOOSE}")
         scheme, url = _plain(str(conf.broker_url))
         if scheme not in _BROKERS or not isinstance(conf.broker_url, str) or ";amqp" in url:
             kind = "several URLs" if scheme in _BROKERS or not isinstance(conf.broker_url, str) else scheme

@@ -226,7 +226,7 @@ def beat(**options: Any) -> int:
 @click.option("--management", metavar="URL", help="RabbitMQ's management plugin. Default: port 15672 of the broker.")
 @click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
 @click.pass_context
-def doctor(context: click.Context, **options: Any) -> int:
+def doctor(context: click.Context, /, **options: Any) -> int:
     """Run `leveret doctor` for the app's broker and queues, and list the settings that have no effect."""
     from leveret.cli.doctor import command as leverets
 

@@ -52,6 +52,7 @@ class Context:
     root_id: Any = None
     group: Any = None
     eta: Any = None
+    expires: Any = None
     timelimit: Any = None
     time_limit: Any = None
     soft_time_limit: Any = None
@@ -239,7 +240,8 @@ def _of_job(task: Any, job: Any, args: Any, kwargs: dict[str, Any]) -> Context:
     soft = own.get("soft_time_limit") or as_seconds(task.soft_time_limit)
     request = _request(task, headers, id=job.id, args=list(args), kwargs=kwargs, root_id=own.get("root_id"))
     vars(request).update(delivery_info=way, time_limit=hard, soft_time_limit=soft, timelimit=[hard, soft])
-    vars(request).update(parent_id=own.get("parent_id"), group=own.get("group_id"), eta=own.get("eta"))
+    vars(request).update(parent_id=own.get("parent_id"), group=own.get("group_id"))
+    vars(request).update(eta=own.get("eta"), expires=own.get("expires"))
     if (ignored := own.get("ignore_result")) is None:
         ignored = task.ignore_result or not task.app.broker.keeps_results
     request.ignore_result = ignored
@@ -287,7 +289,7 @@ def _end_after_hard_limit(task: Any, job: leveret.CurrentJob, request: Context) 
     if not (job.retry_count and request.time_limit and task.app.broker.tells_crashes_from_limits(task)):
         return
     found = task.app.leveret.find_job(job.id)
-    cause = found.attempts[-1].error if found is not None and found.attempts else ""
+    cause = found.attempts[-1].error.partition("\n")[0] if found is not None and found.attempts else ""
     if cause.endswith("was killed for it") and not cause.startswith("run again"):
         error = TimeLimitExceeded(cause)
         _tell_of_hard_limit(task, request, error)

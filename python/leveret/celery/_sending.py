@@ -132,8 +132,9 @@ def prepare(app: Any, task: str, args: Any, kwargs: Any, options: dict[str, Any]
         options = inherited | {name: value for name, value in options.items() if value is not None}
     job: Prepared = {"task": task, "id": job_id, "args": list(args or ()), "kwargs": dict(kwargs or {})}
     job |= {"options": translated(app, task, options), "made": time.time()}
-    if options.get("eta"):
-        job["options"]["headers"][HEADER]["eta"] = _aware(options["eta"]).isoformat()
+    if job["options"].keys() & {"at", "delay", "expires"}:
+        told = _headers(job)
+        job["options"]["headers"][HEADER] |= {name: told[name] for name in ("eta", "expires") if told[name]}
     publishing(job)
     return job
 

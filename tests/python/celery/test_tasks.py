@@ -481,6 +481,16 @@ def test_a_job_that_waits_for_a_retry_has_its_cause(app, start, exc, is_cause):
     assert is_cause(result.result)
 
 
+def test_a_request_has_the_times_of_its_job(app, start):
+    task = app.task(bind=True)(lambda self: [self.request.eta, self.request.expires])
+    engine = start()
+    now = datetime.now(UTC)
+    plain, timed = task.delay(), task.apply_async(countdown=600, expires=now + timedelta(hours=1))
+    engine.advance(700)
+    assert plain.get() == [None, None]
+    assert [round((datetime.fromisoformat(each) - now) / timedelta(minutes=10)) for each in timed.get()] == [1, 6]
+
+
 def test_a_result_of_an_unknown_job_or_an_eager_call_has_no_record(app):
     unknown, eager = app.AsyncResult("unknown"), app.task(name="echo")(echo).apply()
     assert (unknown.name, unknown.args, unknown.date_done, eager.name, eager.args) == (None, None, None, "echo", None)
