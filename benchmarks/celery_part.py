@@ -7,6 +7,7 @@ RabbitMQ, which both have. The processor time is that of the sender, the worker 
 from __future__ import annotations
 
 import functools
+import statistics
 import tempfile
 from importlib.metadata import version
 from pathlib import Path
@@ -33,14 +34,16 @@ MOST_PROCESSOR_TIME = 0.5
 """The target, as a share of Celery's."""
 
 
-def run(name: str, servers: Servers, folder: Path, jobs: int = JOBS) -> tuple[float, float]:
-    """Return the rate and the processor seconds of one round."""
+def run(name: str, servers: Servers, folder: Path, own: list[float], jobs: int = JOBS) -> tuple[float, float]:
+    """Return the rate and the processor seconds of one round. Add those of sender and worker alone to `own`."""
     package, _, variant = name.partition(", ")
     words = ("-A", "moved_peer", "worker", "-c", PROCESSES, "--loglevel", "ERROR", "--without-gossip")
     peer = Peer("moved", package, module=(*package.split("."), *words))
     one = Round(peer, PYTHON, servers, folder)
     one.environ |= {"BENCH_PACKAGE": package, "BENCH_VARIANT": variant, "C_FORCE_ROOT": "1"}
-    return one.run("one", jobs)
+    rate, used = one.run("one", jobs)
+    own.append(used - one.of_servers)
+    return rate, used
 
 
 def judge(ours: Row, theirs: Row) -> None:
@@ -69,11 +72,15 @@ def measure(node: RabbitNode, rounds: int, say: Callable[[str], None]) -> list[R
     """Run the part."""
     with tempfile.TemporaryDirectory(prefix="leveret-bench-") as temporary:
         contenders = []
+        own: dict[str, list[float]] = {name: [] for name in NOTES}
         for name, note in NOTES.items():
             installed = version("leveret" if name == OURS else "celery")
             row = Row("celery", "the same Celery program, RabbitMQ", name, installed, "suite.py celery", JOBS, note)
             row.reference = REFERENCE
-            contenders.append(Contender(row, functools.partial(run, name, Servers(node), Path(temporary))))
+            contenders.append(Contender(row, functools.partial(run, name, Servers(node), Path(temporary), own[name])))
         rows = compare(contenders, rounds, say)
     judge(*rows[:2])
+    if rows[0].targets:
+        share = statistics.median(own[OURS]) / statistics.median(own[REFERENCE])
+        rows[0].targets.append(f"Sender and worker alone, without RabbitMQ, take {share:.2f} of Celery's time.")
     return rows

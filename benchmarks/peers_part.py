@@ -142,6 +142,8 @@ class Round:
         self._node = node = servers.node
         self._folder = folder
         self._senders = senders
+        self.of_servers = 0.0
+        """The servers' part of the processor seconds, unless results are read."""
         self._queue = f"bench-{peer.name}-{uuid.uuid4().hex[:8]}"
         self._file = folder / f"{self._queue}.db"
         self._log = folder / f"{self._queue}.log"
@@ -216,7 +218,7 @@ class Round:
                 raise NotMeasuredError(f"its producer did not start: {last_lines(self._log)}")
             self._executed(warm_up)
             everybody = [worker.pid, producer.pid, *self._servers.pids]
-            used = processor_seconds(everybody)
+            of_servers, used = processor_seconds(self._servers.pids), processor_seconds(everybody)
             began = time.perf_counter()
             producer.stdin.write("go\n")
             producer.stdin.flush()
@@ -224,6 +226,7 @@ class Round:
             seconds = time.perf_counter() - began
             if not self._servers.results:
                 used = processor_seconds(everybody) - used
+                self.of_servers = processor_seconds(self._servers.pids) - of_servers
             answer = json.loads(producer.stdout.readline() or "{}")
             if self._servers.results:
                 used = processor_seconds(everybody) - used

@@ -43,7 +43,7 @@ def _route(routes: Any, task: str) -> Any:
 
 def routed(conf: Any, task: str, options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options that are not None, over those of the task's route, and always with a queue's name."""
-    route = _route(routes, task) if (routes := conf.task_routes) else {}
+    route: Any = _route(routes, task) if (routes := conf.task_routes) else {}
     merged = {"queue": route} if isinstance(route, str) else dict[str, Any](route)
     merged |= {name: value for name, value in options.items() if value is not None}
     merged["queue"] = queue = _queue_name(merged.get("queue") or conf.task_default_queue)

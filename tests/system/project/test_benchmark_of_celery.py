@@ -15,7 +15,7 @@ import peers_part  # noqa: E402 - beside the suite
 @pytest.mark.nightly("starts a worker and RabbitMQ")
 @pytest.mark.parametrize("name", celery_part.NOTES)
 def test_each_row_counts_its_jobs(name, node, tmp_path):
-    assert celery_part.run(name, peers_part.Servers(node), tmp_path, jobs=20)[0] > 0
+    assert celery_part.run(name, peers_part.Servers(node), tmp_path, [], jobs=20)[0] > 0
 
 
 def test_the_row_says_whether_its_targets_are_met():
