@@ -18,6 +18,7 @@ from leveret._base.job_ids import is_made, split_id
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret.celery import _flows, _periodic, _running, signals
+from leveret.celery._failures import revoked
 from leveret.celery._refusals import refusal
 from leveret.celery._routes import routed
 from leveret.celery._sending import HEADER, MOST_RETRIES, level_of, sender_for
@@ -282,12 +283,11 @@ class Broker:
         if client.cancel([f"{message}/{line}"], terminate)[0] or is_made(message) or not client.capabilities()["gates"]:
             return
         # A chain may send the job later, and a cancellation does not apply to later jobs. So leave a mark, which the
-        # chain looks for before and after its send, and the job before it starts. Then cancel again: the send may have
-        # come before the mark.
+        # chain looks for after its send, and the job before it starts. Then cancel again: the send may have come first.
         stand_in = native.tasks[_flows.SKIP].options(delay=60, transaction=False)
         stand_in.options(id=_mark_of(job)).send(None).cancel()
         if native.job(job).state() in {"pending", "unknown"}:
-            stand_in.options(id=job).send(None)  # so that its state is REVOKED from now on
+            stand_in.options(id=job).send(revoked())  # so that its state is REVOKED from now on
         client.cancel([f"{message}/{line}"], terminate)
 
     def cancelled(self, jobs: list[str]) -> set[str]:

@@ -12,7 +12,17 @@ from typing import Any, NamedTuple, cast
 import leveret
 from leveret.celery import exceptions, states
 
-__all__ = ["Again", "End", "ExceptionInfo", "end_of", "end_of_attempt", "end_of_value", "marker", "note_arguments"]
+__all__ = [
+    "Again",
+    "End",
+    "ExceptionInfo",
+    "end_of",
+    "end_of_attempt",
+    "end_of_value",
+    "marker",
+    "note_arguments",
+    "revoked",
+]
 
 _MARK = "leveret.celery.end"
 """The key of a result that says how a job has ended in Celery's words, if Leveret's state does not."""
@@ -35,6 +45,11 @@ class End(NamedTuple):
     state: str
     value: Any = None
     traceback: str | None = None
+
+
+def revoked() -> dict[str, Any]:
+    """Return the result of a job that a worker got although it was revoked."""
+    return marker(End(states.REVOKED, exceptions.TaskRevokedError("revoked")))
 
 
 class ExceptionInfo:

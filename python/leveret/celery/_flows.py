@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import inspect
 import logging
-import time
+import re
 from datetime import timedelta
 from functools import partial
 from types import SimpleNamespace
@@ -33,6 +33,7 @@ __all__ = ["SKIP", "WALK", "call_errbacks", "is_revoked", "launch", "run_eagerly
 WALK = "leveret.celery.walk"
 SKIP = "leveret.celery.skip"
 _FOREVER = timedelta(days=3650)
+_HELD = re.compile(r'the id "(.+)" belongs to an unfinished job')
 _PASSING = (leveret.BrokerUnavailable, leveret.Closed, leveret.PublishUnknown, leveret.StorageFailed, leveret.TimedOut)
 """Errors of a send after which the walking job is retried."""
 
@@ -174,7 +175,7 @@ def sent_errbacks(app: Any, errbacks: list[Node]) -> list[Node]:
 
 
 def is_revoked(app: Any, job: str) -> bool:
-    """Tell whether a job of a tree was revoked while it was sent. A worker may get it before it is cancelled."""
+    """Tell whether a job of a tree was revoked. A worker may get it before the walking job has cancelled it."""
     try:
         return bool(app.broker.cancelled([job]))
     except _PASSING as error:
@@ -196,32 +197,31 @@ class _Walk:
         self._parent = parent
         self._prepared: dict[str, _sending.Prepared] = {}
         """The jobs that this run has prepared and not yet announced, by id."""
-        self._unrevoked: list[str] = []
-        """The jobs that this run is sending, and that were not revoked before."""
+        self._own: list[str] = []
+        """The ids of the tasks that this run is sending itself."""
 
     def _calls(self, nodes: list[Node], given: tuple[Any, ...], *, alone: bool = False) -> Iterator[Any]:
         """Prepare and yield a job for each branch. This job looks after the callbacks of a task that is `alone`."""
-        own = [node["id"] for node in nodes if alone or _is_plain(node)]
-        revoked = self._app.broker.cancelled(own)
-        self._unrevoked = [each for each in own if each not in revoked]
+        self._own = [node["id"] for node in nodes if alone or _is_plain(node)]
         for node in nodes:
             is_new = any("job" not in task for task in firsts(node))
             jobs = _prepare(self._app, node, given, {"root_id": self._root, "parent_id": self._parent})
             self._prepared |= {job["id"]: job for job in jobs if is_new}
-            if node["id"] in revoked:  # it expires before it is due, so it ends as REVOKED and sends that signal
-                node["job"]["options"] |= {"at": None, "delay": 1, "expires": 0}
-                node["job"]["options"]["headers"][_sending.HEADER]["revoked"] = True
-                node["job"]["made"] = time.time()
             if alone or _is_plain(node):
                 yield _sending.call_of(self._app, node["job"])
             else:
                 yield _walking(self._app, node, self._root, self._parent)
 
     def _start(self, name: str, calls: Iterable[Any]) -> leveret.Children[Any]:
-        self._prepared, self._unrevoked = {}, []
-        children: leveret.Children[Any] = self._job.start(name, calls)
-        for late in self._app.broker.cancelled(self._unrevoked):
-            self._app.leveret.job(late).cancel()
+        self._prepared, self._own = {}, []
+        try:
+            children: leveret.Children[Any] = self._job.start(name, calls)
+        except ValueError as error:  # a revocation holds the id of a job that is not sent yet, for a moment
+            if (held := _HELD.search(str(error))) and is_revoked(self._app, held[1]):
+                raise leveret.RetryAfter(1) from error
+            raise
+        for revoked in self._app.broker.cancelled(self._own):
+            self._app.leveret.job(revoked).cancel()
         for job in self._prepared.values():
             _sending.announce(job)
         return children
@@ -270,7 +270,7 @@ class _Walk:
                 self._call_back("errback", sent_errbacks(self._app, errbacks), failed["id"])
         if left := [task["id"] for step in rest for task in tasks(step)]:
             sender, told = self._app.leveret.tasks[SKIP].options(queue=self._job.queue), marker(end)
-            self._job.start("skipped", (sender.options(id=each).args(told) for each in left))
+            self._start("skipped", (sender.options(id=each).args(told) for each in left))
         return end
 
     def _request(self, failed: Node, given: tuple[Any, ...]) -> SimpleNamespace:

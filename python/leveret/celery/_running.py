@@ -13,7 +13,7 @@ import leveret
 from leveret._admin.records import note_start
 from leveret._handlers.interrupts import limited
 from leveret.celery import _flows, _sending, signals, states
-from leveret.celery._failures import Again, End, ExceptionInfo, end_of, marker, note_arguments
+from leveret.celery._failures import Again, End, ExceptionInfo, end_of, marker, note_arguments, revoked
 from leveret.celery._refusals import missing, refusal
 from leveret.celery._settings import as_seconds
 from leveret.celery._state import joins_denied, process, running, setting, uuid
@@ -24,7 +24,6 @@ from leveret.celery.exceptions import (
     Reject,
     Retry,
     SoftTimeLimitExceeded,
-    TaskRevokedError,
     TimeLimitExceeded,
 )
 from leveret.celery.result import REDELIVERED, TOLD, EagerResult, ResultBase
@@ -311,7 +310,7 @@ def handle(task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     own = job.headers.get(_sending.HEADER, {})
     if "passes" in own and _flows.is_revoked(task.app, job.id):  # only the jobs of trees have that key
         signals.task_revoked.send(task, request=request, terminated=False, signum=None, expired=False)
-        return marker(End(states.REVOKED, TaskRevokedError("revoked")))
+        return revoked()
     if _is_for_apply_async(task, job.headers):
         task.apply_async(args, kwargs, **{**own.get("due", {}), "queue": job.queue, "headers": request.headers})
         return None
@@ -395,8 +394,7 @@ class Ends(leveret.Middleware):
         told = request.id, request.args, request.kwargs
         if job.state != "dead":
             forced = job.state == "cancelled" and job.started is not None
-            signum = 15 if forced else None
-            expired = job.state == "expired" and "revoked" not in job.headers.get(_sending.HEADER, ())
+            signum, expired = (15 if forced else None), job.state == "expired"
             signals.task_revoked.send(task, request=request, terminated=forced, signum=signum, expired=expired)
             return
         if isinstance(error, TimeLimitExceeded):

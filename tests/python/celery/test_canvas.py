@@ -10,6 +10,7 @@ from unittest.mock import patch
 
 import leveret
 import pytest
+from leveret._tasks.publishing import connection_of
 from leveret.celery import Task, chain, chord, group, signals, signature
 from leveret.celery.exceptions import ChordError, Ignore, TaskRevokedError
 from leveret.celery.result import result_from_tuple
@@ -230,6 +231,25 @@ def test_such_a_revocation_also_applies_if_the_chain_fails_before_it_cancels_the
     assert [(each["request"].id, each["expired"]) for _, each in told] == [(result.parent.id, False)]
 
 
+@pytest.mark.parametrize("first", ["same", "fail"])
+def test_a_chain_waits_for_a_revocation_that_holds_the_id_of_its_next_job(app, t, start, first):
+    engine = start()
+    result = (getattr(t, first).s(1) | t.note.s() | t.note.s())()
+    client = connection_of(app.leveret).client()
+    cancel, left = type(client).cancel, [None, None]
+
+    def lost_at_the_third_call(*args):
+        if not left:
+            raise leveret.BrokerUnavailable("the connection was lost")
+        left.pop()
+        return cancel(*args)
+
+    with patch.object(type(client), "cancel", lost_at_the_third_call), pytest.raises(leveret.BrokerUnavailable):
+        result.parent.revoke()
+    engine.advance(3600)
+    assert (result.state, t.calls) == ("REVOKED" if first == "same" else "FAILURE", [])
+
+
 def test_a_revoked_job_of_a_chain_has_not_expired(t, start, heard):
     told = heard("task_revoked")
     engine = start()
@@ -238,6 +258,7 @@ def test_a_revoked_job_of_a_chain_has_not_expired(t, start, heard):
     assert result.state == "REVOKED"
     engine.advance(3600)
     assert [(each["request"].id, each["expired"]) for _, each in told] == [(result.id, False)]
+    assert str(result.app.AsyncResult(result.id).result) == "revoked"
 
 
 def test_an_error_callback_sees_the_result_that_the_failed_job_was_given(app, t, run):

@@ -250,6 +250,7 @@ for chain in chains:
 assert [type(chain.get(propagate=False)) for chain in chains] == [TaskRevokedError] * 3
 until(lambda: notes().count("task_revoked False") >= 3)
 assert "revoked" not in notes()
+assert {str(app.AsyncResult(chain.id).result) for chain in chains} == {"revoked"}
 """)
 
 
