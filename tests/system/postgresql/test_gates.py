@@ -81,8 +81,9 @@ def test_the_views_show_parked_jobs_in_the_queues_of_their_tasks(url):
     go_on = threading.Event()
     with flows(url, go_on) as app, app.worker():
         try:
-            app.tasks["alone"].send_many([(1,), (2,)])
             app.tasks["approve"].send()
+            until(lambda: parked(url) == 1, "the only thread is free again")
+            app.tasks["alone"].send_many([(1,), (2,)])
             counts = "SELECT name, queued, scheduled, parked, running FROM leveret.queues"
             until(lambda: query(url, counts) == [("default", 0, 0, 2, 1)], "two jobs are parked")
             jobs = query(url, "SELECT task, args, queue, state, run_at FROM leveret.jobs ORDER BY task, args")
