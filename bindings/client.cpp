@@ -413,6 +413,13 @@ void init_client(nb::module_& m) {
           nb::sig("def cancel(self, ids: collections.abc.Sequence[str], terminate: bool = False) -> list[bool]"),
           "Cancels jobs. Returns for each whether it ended immediately, or its worker was asked to end it.")
       .def(
+          "end_delay",
+          [](const client_handle& self, const std::string& queue, const std::string& message) {
+            return without_gil(self, [&](core::client& c) { return c.end_delay(queue, message); });
+          },
+          nb::arg("queue"), nb::arg("message"), nb::sig("def end_delay(self, queue: str, message: str) -> bool"),
+          "Makes a delayed message ready now. Returns false if the queue has no such delayed message.")
+      .def(
           "progress",
           [](const client_handle& self, const std::string& id) {
             return without_gil(self, [&](core::client& c) { return c.progress(id); });

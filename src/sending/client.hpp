@@ -139,6 +139,8 @@ class client {
   /// Cancels jobs, their children and theirs. Returns, in the order of `job_ids`, whether each one has ended
   /// immediately. Throws std::invalid_argument for an invalid id, and unsupported.
   [[nodiscard]] std::vector<bool> cancel(const std::vector<std::string>& job_ids, bool terminate = false);
+  /// As `transport::end_delay`.
+  [[nodiscard]] bool end_delay(const std::string& queue, const std::string& message_id);
   /// The latest progress of a job, as a JSON object. Empty if unknown. On brokers that do not store reports, it is
   /// known only for jobs that this client sent, as far as it has arrived.
   [[nodiscard]] std::string progress(const std::string& job_id);

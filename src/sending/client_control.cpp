@@ -185,6 +185,12 @@ std::vector<bool> client::cancel_only(const std::vector<std::string>& job_ids, b
   return ended;
 }
 
+bool client::end_delay(const std::string& queue, const std::string& message_id) {
+  const auto wait = answer<bool>::make();
+  state_->ask([&](transport& t) { t.end_delay(queue, message_id, wait->callback(wait)); });
+  return wait->get();
+}
+
 std::vector<report> client::known(const std::string& kind, const std::string& id) {
   const auto wait = answer<std::vector<report>>::make();
   state_->ask([&](transport& t) { t.known(kind, id, wait->callback(wait)); });

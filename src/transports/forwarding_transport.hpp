@@ -67,6 +67,9 @@ class forwarding_transport : public transport {
   void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
     broker_->cancel(std::move(jobs), std::move(then));
   }
+  void end_delay(const std::string& queue, const std::string& message_id, reply<bool> then) override {
+    broker_->end_delay(queue, message_id, std::move(then));
+  }
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
     broker_->watch_cancelled(std::move(on_cancelled), std::move(then));
   }

@@ -104,6 +104,10 @@ void transport::read_gates(gate_query /*query*/, reply<std::vector<gate_info>> t
 void transport::read_entries(entry_query /*query*/, reply<entry_page> then) {
   then({}, keeps_no_gates(*this, "read steps or children"));
 }
+void transport::end_delay(const std::string& /*queue*/, const std::string& /*message_id*/, reply<bool> then) {
+  then(false, failure{errc::unsupported, "cannot end a delay: " + where() +
+                                             " cannot reach a delayed message; cancel the job, and send it again"});
+}
 // NOLINTEND(performance-unnecessary-value-param)
 
 failure keeps_no_gates(const transport& t, const std::string& doing) {

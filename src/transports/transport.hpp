@@ -398,6 +398,9 @@ class transport {
   /// chosen id is free (claim.hpp). A parked job leaves its gate, and ends like a waiting job that shares its message:
   /// its result is stored, and a worker drops it.
   virtual void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) = 0;
+  /// Makes a delayed message ready now, behind the other ready ones. Returns false if `queue` has no such delayed
+  /// message; a parked one is not delayed. By default errc::unsupported.
+  virtual void end_delay(const std::string& queue, const std::string& message_id, reply<bool> then);
   /// Calls `on_cancelled` on the loop for every cancelled job: first for earlier ones, then for new ones. `then` is
   /// called in between. For a job that was cancelled before its delivery, it is called before on_delivery. It may be
   /// called twice for a job. After `then`, call this function again with the same `on_cancelled` to catch up: `then`

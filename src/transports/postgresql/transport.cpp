@@ -121,6 +121,11 @@ class postgresql_transport final : public transport {
     consumer_.settle(std::move(settlements), std::move(then));
   }
   void release(std::vector<delivery_token> tokens, done then) override { consumer_.release(tokens, std::move(then)); }
+  void end_delay(const std::string& queue, const std::string& message_id, reply<bool> then) override {
+    requests_.ask<bool>("end a delay", std::move(then), [queue, message_id](session& db) {
+      return db.call("v1_end_delay", {word{queue}, message_id}).first().flag(0);
+    });
+  }
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
     consumer_.watch_cancelled(std::move(on_cancelled), then);
   }

@@ -192,6 +192,11 @@ class sqlite_transport final : public transport {
     answer_closed("cancel jobs", [then](const failure& why) { then({}, why); });
   }
 
+  void end_delay(const std::string& queue, const std::string& message_id, reply<bool> then) override {
+    if (writer_.hand_in(write_op(end_delay_op{queue, message_id, then}))) return;
+    answer_closed("end a delay", [then](const failure& why) { then(false, why); });
+  }
+
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
     if (writer_.hand_in(other_op(watch_cancelled_op{std::move(on_cancelled), then}))) return;
     answer_closed("watch for cancelled jobs", then);

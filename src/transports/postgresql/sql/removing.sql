@@ -1,5 +1,5 @@
 R"sql(
--- What people do to jobs: cancel them, purge a queue, replay or remove dead jobs.
+-- What people do to jobs: cancel them, end their delay, purge a queue, replay or remove dead jobs.
 
 -- The place of a ready message in its queue, or null.
 CREATE OR REPLACE FUNCTION place_of(its_queue text, message bigint) RETURNS bigint LANGUAGE plpgsql AS $$
@@ -117,6 +117,23 @@ CREATE OR REPLACE FUNCTION v1_cancelled(after bigint, most bigint)
 RETURNS TABLE (n bigint, id bytea, terminate boolean, cancelled_at bigint) LANGUAGE plpgsql AS $$
 BEGIN
   RETURN QUERY SELECT c.n, c.id, c.terminate, c.time FROM cancelled c WHERE c.n > after ORDER BY c.n LIMIT most;
+END $$;
+
+-- Makes a delayed message ready. Returns whether it was there.
+CREATE OR REPLACE FUNCTION v1_end_delay(wanted text, its_id bytea) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+  m record;
+BEGIN
+  PERFORM commit_durably();
+  SELECT msg, due INTO m FROM body WHERE id = its_id AND queue = wanted;
+  DELETE FROM delayed WHERE due = m.due AND msg = m.msg AND NOT parked RETURNING msg, jobs, bytes INTO m;
+  IF NOT FOUND THEN
+    RETURN false;
+  END IF;
+  UPDATE body SET due = least(due, now_ms()) WHERE msg = m.msg;
+  INSERT INTO ready (queue, seq, msg, jobs, bytes) VALUES (wanted, nextval('numbers'), m.msg, m.jobs, m.bytes);
+  PERFORM wake_workers();
+  RETURN true;
 END $$;
 
 -- All later messages and dead jobs get higher numbers.

@@ -14,7 +14,8 @@ BEGIN
   END IF;
   IF part <> 'reader' THEN
     functions := functions || '{v1_declare, v1_publish, v1_publish_in_transaction, v1_receipt, v1_exchange, v1_results,
-                                v1_keep_results, v1_bodies_by_id, v1_cancel, v1_set_facts, v1_change_gates, send}';
+                                v1_keep_results, v1_bodies_by_id, v1_cancel, v1_end_delay, v1_set_facts,
+                                v1_change_gates, send}';
   END IF;
   IF part = 'worker' THEN
     functions := functions || '{v1_join, v1_consume, v1_leave, v1_look, v1_round, v1_cancelled, v1_clean, v1_lead,

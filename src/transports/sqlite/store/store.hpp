@@ -216,6 +216,8 @@ class store {
   [[nodiscard]] bool revise_step(revise_state& r, const std::string& name, const std::vector<std::string>& ids,
                                  const dead_decision& decide, unix_ms now);
   [[nodiscard]] cancel_outcome cancel(const cancellation& job, unix_ms now);
+  /// As `transport::end_delay`.
+  [[nodiscard]] bool end_delay(queue_key queue, const std::string& message_id, unix_ms now);
   /// Cancelled jobs behind `cursor`, at most `limit`. Moves the cursor.
   [[nodiscard]] std::vector<cancelled_job> cancelled_after(std::int64_t& cursor, std::size_t limit);
   void set_report(const report& r, unix_ms now);

@@ -195,6 +195,26 @@ cancel_outcome store::cancel(const cancellation& job, unix_ms now) {
   return cancel_outcome::ended;
 }
 
+bool store::end_delay(queue_key queue, const std::string& message_id, unix_ms now) {
+  message_key msg = 0;
+  unix_ms due = 0;
+  std::int64_t jobs = 0;
+  std::int64_t bytes = 0;
+  {
+    statement find(db_, "SELECT msg, due, jobs, length(data) FROM body WHERE id = ?1 AND queue = ?2");
+    rows r = find.query(message_id, queue);
+    if (!r.next()) return false;
+    msg = r.integer(0);
+    due = r.integer(1);
+    jobs = r.count(2);
+    bytes = r.count(3);
+  }
+  if (due <= now || gates_.is_parked(msg, now) || !drop_delayed(due, msg, queue)) return false;
+  statement(db_, "UPDATE body SET due = ?2 WHERE msg = ?1").run(msg, now);
+  add_ready(queue, next_seq(), msg, jobs, bytes);
+  return true;
+}
+
 std::vector<cancelled_job> store::cancelled_after(std::int64_t& cursor, std::size_t limit) {
   std::vector<cancelled_job> out;
   rows r = cancelled_after_.query(cursor, static_cast<std::int64_t>(limit));

@@ -37,6 +37,8 @@ void writer::answer(write_op& op) {
     post([then = std::move(cancel->then), outcomes = std::move(cancel->outcomes)]() mutable {
       then(std::move(outcomes), std::nullopt);
     });
+  } else if (auto* delay = std::get_if<end_delay_op>(&op)) {
+    post([then = std::move(delay->then), ended = delay->ended] { then(ended, std::nullopt); });
   } else if (auto* keep = std::get_if<keep_op>(&op)) {
     post([then = std::move(keep->then)] { then(std::nullopt); });
   } else if (auto* made = std::get_if<report_op>(&op)) {
@@ -83,6 +85,8 @@ void writer::refuse(write_op& op, const failure& why, bool unknown) {
     post([then = std::move(revise->then), left = revise->state.left, why] { then(left, why); });
   } else if (auto* cancel = std::get_if<cancel_op>(&op)) {
     post([then = std::move(cancel->then), why] { then({}, why); });
+  } else if (auto* delay = std::get_if<end_delay_op>(&op)) {
+    post([then = std::move(delay->then), why] { then(false, why); });
   } else if (auto* keep = std::get_if<keep_op>(&op)) {
     post([then = std::move(keep->then), why] { then(why); });
   } else if (auto* made = std::get_if<report_op>(&op)) {

@@ -51,6 +51,11 @@ void writer::step(cancel_op& op) {
   for (const cancellation& job : op.jobs) op.outcomes.push_back(store_.cancel(job, loop_.wall()));
 }
 
+void writer::step(end_delay_op& op) {
+  const auto queue = store_.find_queue(op.queue);
+  op.ended = queue && store_.end_delay(*queue, op.message_id, loop_.wall());
+}
+
 void writer::step(keep_op& op) {
   const unix_ms now = loop_.wall();
   for (const result_chunk& r : op.results) store_.add_result(r, now);

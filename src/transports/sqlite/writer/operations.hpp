@@ -59,6 +59,12 @@ struct cancel_op {
   transport::reply<std::vector<cancel_outcome>> then;
   std::vector<cancel_outcome> outcomes;
 };
+struct end_delay_op {
+  std::string queue;
+  std::string message_id;
+  transport::reply<bool> then;
+  bool ended = false;
+};
 struct keep_op {
   std::vector<result_chunk> results;
   transport::done then;
@@ -93,8 +99,9 @@ struct change_gates_op {
   gate_answer answer = {};
   bool refused = false;  // the disk is full
 };
-using write_op = std::variant<publish_op, declare_op, settle_op, release_op, purge_op, revise_op, cancel_op, keep_op,
-                              report_op, exchange_op, set_facts_op, take_lead_op, stop_leading_op, change_gates_op>;
+using write_op =
+    std::variant<publish_op, declare_op, settle_op, release_op, purge_op, revise_op, cancel_op, end_delay_op, keep_op,
+                 report_op, exchange_op, set_facts_op, take_lead_op, stop_leading_op, change_gates_op>;
 
 // These need no transaction. They are done after the writes that came at the same time.
 struct subscribe_op {

@@ -157,6 +157,7 @@ class writer {
   // control.cpp: operations for people and other processes.
   void step(revise_op& op);
   void step(cancel_op& op);
+  void step(end_delay_op& op);
   void step(keep_op& op);
   void step(report_op& op);
   void step(exchange_op& op);
