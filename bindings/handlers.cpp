@@ -80,6 +80,7 @@ class python_context final : public core::handler_context {
     PyGILState_Release(PyGILState_UNLOCKED);
   }
   void interrupt(std::string_view job_id) override { interrupt_job(job_id); }
+  [[nodiscard]] std::optional<std::string> stack_of(std::string_view job_id) override { return stack_of_job(job_id); }
 
  private:
   static thread_local PyThreadState* state_;

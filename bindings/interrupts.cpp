@@ -4,9 +4,14 @@
 #include <pthread.h>
 
 #include <algorithm>
+#include <atomic>
+#include <chrono>
 #include <csignal>
+#include <future>
+#include <memory>
 #include <mutex>
 #include <string>
+#include <system_error>
 #include <thread>
 #include <utility>
 #include <vector>
@@ -52,6 +57,14 @@ struct interrupts {
       thread->raise(error.ptr());
     }
   }
+  /// Makes the thread that takes signals run Python code, which lets other threads have the interpreter's lock. Some C
+  /// code, such as that of regular expressions, keeps the lock but checks for signals. Call it without the lock.
+  static void nudge(int signal) {
+    const std::lock_guard<std::mutex> lock(all().mutex);
+    for (const interruptible_thread* each : all().threads) {
+      if (each->by_signal_) pthread_kill(static_cast<pthread_t>(each->ident_), signal);
+    }
+  }
   static void use_signals() { this_interruptible().by_signal_ = true; }
   static nb::object take_raised() {
     interruptible_thread& thread = this_interruptible();
@@ -63,6 +76,31 @@ namespace {
 
 /// The highest real-time signal, which other programs are not known to use.
 int interrupt_signal() { return SIGRTMAX; }
+
+/// After this time without the interpreter's lock, a handler probably keeps it. Before, no signal disturbs a handler.
+constexpr std::chrono::milliseconds kLockPatience{150};
+constexpr std::chrono::milliseconds kNudgeEvery{10};
+constexpr std::chrono::seconds kStackPatience{2};
+
+/// Shared with a thread that may wait for the interpreter's lock forever.
+struct stack_search {
+  std::promise<std::optional<std::string>> found;
+  std::atomic<bool> begun{false};
+  std::atomic<bool> nudged{false};
+
+  void run(const std::string& job) {
+    const nb::gil_scoped_acquire held;
+    begun = true;
+    try {
+      // Reading source files would give up the lock many times.
+      const nb::object stack = nb::module_::import_("leveret._handlers.stacks").attr("stack_of")(job, !nudged);
+      found.set_value(nb::cast<std::string>(stack));
+    } catch (nb::python_error& error) {
+      error.discard_as_unraisable("leveret._handlers.stacks.stack_of");
+      found.set_value(std::nullopt);
+    }
+  }
+};
 
 }  // namespace
 
@@ -103,6 +141,23 @@ void interrupt_job(std::string_view job_id) {
       }
     });
   }).detach();
+}
+
+std::optional<std::string> stack_of_job(std::string_view job_id) {
+  const auto search = std::make_shared<stack_search>();
+  std::future<std::optional<std::string>> found = search->found.get_future();
+  try {
+    std::thread([search, job = std::string(job_id)] { outlive_python([&] { search->run(job); }); }).detach();
+  } catch (const std::system_error&) {  // no more threads
+    return std::nullopt;
+  }
+  const auto deadline = std::chrono::steady_clock::now() + kStackPatience;
+  for (auto wait = kLockPatience; found.wait_for(wait) != std::future_status::ready; wait = kNudgeEvery) {
+    if (std::chrono::steady_clock::now() >= deadline) return std::nullopt;
+    if (!search->begun) search->nudged = true;
+    if (search->nudged) interrupts::nudge(interrupt_signal());
+  }
+  return found.get();
 }
 
 void init_interrupts(nb::module_& m) {

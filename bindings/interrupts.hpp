@@ -3,6 +3,9 @@
 /// when to raise what. Call all functions with the interpreter's lock.
 #pragma once
 
+#include <atomic>
+#include <optional>
+#include <string>
 #include <string_view>
 #include <utility>
 
@@ -33,7 +36,7 @@ class interruptible_thread {
   std::string_view job_;
   PyObject* raised_ = nullptr;  // for this job; it may not have arrived yet
   unsigned long ident_;
-  bool by_signal_ = false;
+  std::atomic<bool> by_signal_{false};
 };
 
 /// The object for the current thread.
@@ -45,6 +48,9 @@ inline interruptible_thread& this_interruptible() {
 /// Makes `leveret._handlers.interrupts` raise JobCancelled in the job's handler, on a separate thread. Any thread,
 /// without the lock.
 void interrupt_job(std::string_view job_id);
+
+/// Asks `leveret._handlers.stacks`, as `handler_context::stack_of` describes. Any thread, without the lock.
+[[nodiscard]] std::optional<std::string> stack_of_job(std::string_view job_id);
 
 void init_interrupts(nb::module_& m);
 

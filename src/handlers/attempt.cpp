@@ -87,7 +87,8 @@ struct running_attempt {
            std::string_view failure, std::int64_t delay_ms, const std::optional<next_attempt>& next) const {
     if (outcome != LEVERET_SUCCEEDED && settings.control != nullptr &&
         settings.control->is_cancelled(who.id, id_since(line))) {
-      end_otherwise(sink, line_fate::cancelled, {}, retry_count + 1);  // it was asked to end, and did
+      // It was asked to end, and did. Its error tells where it was.
+      end_otherwise(sink, line_fate::cancelled, std::string(failure.substr(0, kMaxErrorBytes)), retry_count + 1);
       return;
     }
     failure = failure.substr(0, kMaxErrorBytes);

@@ -6,6 +6,7 @@
 #include <chrono>
 #include <cstdint>
 #include <memory>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <unordered_map>
@@ -33,6 +34,9 @@ class handler_context {
   /// The job was cancelled by force. If its handler runs in this context, it should end soon. Any thread. Does not
   /// block.
   virtual void interrupt(std::string_view /*job_id*/) {}
+  /// Where the job's handler is now, as text. Empty if it does not run in this context. Nullopt if the context does not
+  /// answer within some seconds. Blocks until then. Any thread outside of the context.
+  [[nodiscard]] virtual std::optional<std::string> stack_of(std::string_view /*job_id*/) { return std::string(); }
 };
 
 /// A task's name as one word, which is the same in all processes of a worker. It makes notes about each message cheap.

@@ -346,7 +346,15 @@ void pool_child::watch_interrupts() {
     next = std::max(next, all > kInterruptedIds ? all - kInterruptedIds : 0);
     for (; next < all; ++next) {
       const auto& entry = h.interrupted_ids[next % kInterruptedIds];
-      for (handler_context* const context : contexts) context->interrupt({entry.text, entry.size});
+      const std::string job(entry.text, entry.size);
+      if (entry.stack_from == kNoChild) {
+        for (handler_context* const context : contexts) context->interrupt(job);
+      } else if (entry.stack_from == index_) {
+        const std::optional<std::string> stack = contexts.empty() ? std::string() : contexts.front()->stack_of(job);
+        const std::lock_guard<std::mutex> lock(parked_mutex_);
+        parked_out_.stack(job, stack);
+        parked_out_.notify();
+      }
     }
     if (!over_.load(std::memory_order_relaxed)) futex_wait(h.interrupts, seen);
   }

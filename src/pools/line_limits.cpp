@@ -20,6 +20,8 @@ constexpr std::chrono::seconds kLookedFor{10};
 constexpr std::chrono::seconds kCleanUp{5};
 // A check looks at all cancelled jobs. So if there are more, they wait for the pool's next tick.
 constexpr std::size_t kCheckedAtOnce = 64;
+// How long the kill of a process waits for stacks. It answers at once, unless C code keeps the interpreter's lock.
+constexpr std::chrono::milliseconds kStackPatience{500};
 
 }  // namespace
 
@@ -180,6 +182,50 @@ void line_limits::retire(std::uint32_t child) {
   pool_.ring(child == pool_.quarantine() ? kQuarantineLane : kQueueLane, INT_MAX);
 }
 
+std::string_view line_limits::job_of(packed_line line) {
+  const process_pool::placed_block& block = pool_.placed_.find(key_of(line))->second;
+  if (!block.owner) return {};
+  const std::uint32_t index = block.view.index(line_of(line));
+  return pool_.returner_.identify(block.owner->what().msg, block.owner->line(index), index).id;
+}
+
+void line_limits::find_stack(const std::string& job_id, const stack_reply& then) {
+  records_.resize(pool_.records_.size());
+  for (std::uint32_t child = 0; child < records_.size(); ++child) {
+    if (!pool_.records_[child].running) continue;
+    for (const packed_line line : pool_.running_of(child)) {
+      if (job_of(line) != job_id) continue;
+      records_[child].waiting.emplace(job_id, then);
+      pool_.state_.interrupt(job_id, child);
+      return;
+    }
+  }
+  then(std::string());
+}
+
+void line_limits::on_stack(std::string_view job_id, const std::optional<std::string>& stack) {
+  for (child_record& record : records_) {
+    const auto [first, last] = record.waiting.equal_range(job_id);
+    for (auto each = first; each != last; ++each) each->second(stack);
+    record.waiting.erase(first, last);
+  }
+}
+
+bool line_limits::waits_for_stacks(std::uint32_t child, child_record& record, const std::vector<packed_line>& running) {
+  for (std::size_t i = 0; i < record.lines.size(); ++i) {
+    killed_line& each = record.lines[i];
+    if (each.stack || std::find(running.begin(), running.end(), each.line) == running.end()) continue;
+    each.stack.emplace();
+    record.stacks_asked = clock::now();
+    const std::string job(job_of(each.line));
+    record.waiting.emplace(job, [this, child, i](const std::optional<std::string>& stack) {
+      records_[child].lines[i].stack = stack.value_or("");
+    });
+    pool_.state_.interrupt(job, child);
+  }
+  return record.stacks_asked && !record.waiting.empty() && clock::now() - *record.stacks_asked < kStackPatience;
+}
+
 void line_limits::end(std::uint32_t child, child_record& record) {
   if (!record.since) {
     // The child's other lines get a moment to finish, and no more lines start.
@@ -191,6 +237,7 @@ void line_limits::end(std::uint32_t child, child_record& record) {
                                    [&record](packed_line line) { return record.find(line) != nullptr; });
   if (meant == 0) return;  // it has ended after all, and the child retires by itself
   const bool others = static_cast<std::size_t>(meant) < running.size();
+  if (waits_for_stacks(child, record, running)) return;
   if (others && clock::now() - *record.since < pool_.settings_.drain_patience) return;
   record.killed = true;
   pool_.children_->kill(child, SIGKILL);

@@ -3,7 +3,8 @@
 ///
 /// The handler of a cancelled job is first interrupted, and gets some seconds to clean up. If programs that it started
 /// are still running, its process is killed together with them. Other jobs in the process get a moment to finish,
-/// because they are killed too, and no more jobs start there.
+/// because they are killed too, and no more jobs start there. Before the kill, the process is asked for the job's
+/// stack.
 #pragma once
 
 #include <chrono>
@@ -16,6 +17,7 @@
 
 #include "base/loop.hpp"
 #include "codec/codec.hpp"
+#include "pools/pool.hpp"
 #include "pools/shared_state.hpp"
 
 namespace leveret::core {
@@ -31,8 +33,9 @@ inline constexpr const char* kReasonIdleLimit = "idle_limit";
 
 struct killed_line {
   packed_line line = 0;
-  const char* reason = nullptr;  ///< of a dead job; null: it was cancelled
-  std::string error;             ///< what it did
+  const char* reason = nullptr;           ///< of a dead job; null: it was cancelled
+  std::string error;                      ///< what it did
+  std::optional<std::string> stack = {};  ///< where its handler was; set when its process has answered
 };
 
 /// Part of process_pool. Used on its loop.
@@ -46,6 +49,10 @@ class line_limits {
   void on_progress(std::string_view job_id);
   /// Ends a job, by force if necessary. Does nothing if it is not running.
   void cancel(std::string_view job_id);
+  /// As `pool::find_stack`.
+  void find_stack(const std::string& job_id, const stack_reply& then);
+  /// A child has answered a request for a stack.
+  void on_stack(std::string_view job_id, const std::optional<std::string>& stack);
   /// Called from time to time. Kills processes that must be killed.
   void check();
   /// The reason if `child` was killed because of this line. Null if it was not.
@@ -67,6 +74,8 @@ class line_limits {
     std::optional<clock::time_point> since;  ///< when the first of them was found
     bool killed = false;
     std::vector<killed_line> lines;
+    std::optional<clock::time_point> stacks_asked;                 ///< for `lines`
+    std::multimap<std::string, stack_reply, std::less<>> waiting;  ///< for stacks, by the job's id
 
     [[nodiscard]] const killed_line* find(packed_line line) const noexcept;
   };
@@ -88,6 +97,11 @@ class line_limits {
   /// Finds jobs that use too much memory or have not reported progress for too long.
   void find_greedy_and_idle(std::uint32_t child, child_record& record);
   [[nodiscard]] watched_line watch(packed_line line);
+  /// The id of a running line's job, valid until the next call. Empty if its message was abandoned.
+  [[nodiscard]] std::string_view job_of(packed_line line);
+  /// Asks for the stacks of the lines for which a child is to be killed. Returns whether to wait for them.
+  [[nodiscard]] bool waits_for_stacks(std::uint32_t child, child_record& record,
+                                      const std::vector<packed_line>& running);
   void end(std::uint32_t child, child_record& record);
   /// Starts no more lines in the child, which ends when no line is running there.
   void retire(std::uint32_t child);

@@ -89,6 +89,14 @@ void outcome_writer::steps(std::string_view message_id, std::string_view job_id,
   send();
 }
 
+void outcome_writer::stack(std::string_view job_id, const std::optional<std::string>& found) {
+  begin(outcome_record::kind::stack);
+  text(job_id);
+  text(found.value_or(""));
+  number(static_cast<std::uint8_t>(found.has_value()));
+  send();
+}
+
 void outcome_writer::task(const described_task& t) {
   begin(outcome_record::kind::task);
   text(t.name);
@@ -211,7 +219,7 @@ bool outcome_reader::parse(std::string_view record, outcome_record& out, child_d
   fields f(record);
   const auto kind = f.number<std::uint8_t>();
   // No child of this pool writes other kinds.
-  if (kind < 1 || kind > static_cast<std::uint8_t>(outcome_record::kind::steps)) return false;
+  if (kind < 1 || kind > static_cast<std::uint8_t>(outcome_record::kind::stack)) return false;
   out.what = static_cast<outcome_record::kind>(kind);
   if (out.what == outcome_record::kind::fact) {
     const std::string_view name = f.text();
@@ -232,6 +240,12 @@ bool outcome_reader::parse(std::string_view record, outcome_record& out, child_d
     out.result_id = f.text();
     out.dead_reason = f.text();
     out.json = f.text();
+    return true;
+  }
+  if (out.what == outcome_record::kind::stack) {
+    out.result_id = f.text();
+    out.json = f.text();
+    out.answered = f.number<std::uint8_t>() != 0;
     return true;
   }
   out.line = f.number<packed_line>();

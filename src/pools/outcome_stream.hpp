@@ -5,6 +5,7 @@
 
 #include <cstdint>
 #include <map>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -15,17 +16,18 @@
 namespace leveret::core {
 
 struct outcome_record {
-  enum class kind : std::uint8_t { result = 1, failure = 2, task = 3, fact = 4, progress = 5, steps = 6 };
+  enum class kind : std::uint8_t { result = 1, failure = 2, task = 3, fact = 4, progress = 5, steps = 6, stack = 7 };
 
   kind what = kind::result;
   packed_line line = 0;        ///< the line to which it belongs
-  std::string_view result_id;  ///< progress, steps: the job's id; result: empty if it belongs to the line's own message
+  std::string_view result_id;  ///< result: empty if it belongs to the line's own message; other news: the job's id
   std::uint32_t result_line = 0;
-  std::string_view json;  ///< a result or progress; steps: the gate
+  std::string_view json;  ///< a result or progress; steps: the gate; stack: its text
   unix_ms started = 0;    ///< of a result's attempt
   failed_line failure;
   std::string_view dead_reason;  ///< progress: the reply address; steps: the message's id
   std::uint32_t attempts = 0;
+  bool answered = false;  ///< stack: whether `handler_context::stack_of` had an answer
 };
 
 /// A task as a child describes it.
@@ -56,6 +58,7 @@ class outcome_writer {
                std::uint32_t attempts);
   void progress(std::string_view job_id, std::string_view reply, std::string_view body);
   void steps(std::string_view message_id, std::string_view job_id, std::string_view gate);
+  void stack(std::string_view job_id, const std::optional<std::string>& found);
   void task(const described_task& t);
   void fact(std::string_view name, std::string_view value);
   /// Wakes the worker process.

@@ -4,6 +4,7 @@
 
 #include <atomic>
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <optional>
 #include <string>
@@ -22,6 +23,9 @@ struct child_deaths {
   std::uint64_t memory = 0;      ///< because of a memory limit
   std::uint64_t time_limit = 0;  ///< because of a time limit, or for a cancelled job
 };
+
+/// Gets the answer of `handler_context::stack_of`.
+using stack_reply = std::function<void(const std::optional<std::string>&)>;
 
 class pool {
  public:
@@ -63,6 +67,9 @@ class pool {
   /// Kills the process of a running job, which ends it as cancelled. Does nothing if it is not running. Returns false
   /// if the pool cannot do that. On the loop.
   [[nodiscard]] virtual bool kill_job(std::string_view) { return false; }
+  /// Finds out where the handler of a job is. `then` is called on the loop, unless the handler's process ends first. On
+  /// the loop. Does not block.
+  virtual void find_stack(const std::string& /*job_id*/, const stack_reply& then) { then(std::string()); }
   /// The measurements of its threads. On the loop.
   [[nodiscard]] virtual std::vector<const times_table*> times() const { return {}; }
   /// On the loop.

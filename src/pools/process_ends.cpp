@@ -19,6 +19,13 @@ bool went_wrong(const child_end& end) noexcept {
   return !end.error.empty() || !WIFEXITED(end.status) || WEXITSTATUS(end.status) != 0;
 }
 
+/// The stack of a killed line, to follow its error. Empty if it is unknown. It is not called a traceback, because
+/// senders would then take the start of the error for the type of an exception.
+std::string stack_text(const killed_line* killed) {
+  if (killed == nullptr || !killed->stack || killed->stack->empty()) return {};
+  return "\n\nStack (most recent call last):\n" + *killed->stack;
+}
+
 }  // namespace
 
 std::vector<packed_line> process_pool::running_of(std::uint32_t child) const {
@@ -127,7 +134,7 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
             (ran && starts_once(block.owner->what().msg))) {
           const killed_line* const killed = limits_.killed_for(child, packed);
           if (killed != nullptr && killed->reason == nullptr) {
-            end_terminated(block, line, end);
+            end_terminated(block, line, end, *killed);
           } else {
             const auto own_end = ends.find(packed);
             charge(block, line, own_end == ends.end() ? end : own_end->second, killed);
@@ -206,15 +213,17 @@ void process_pool::charge(const placed_block& block, std::uint32_t line, const c
   }
   process_work& w = *block.owner;
   line_returner::charged charged =
-      returner_.charge(w.what().msg, w.line(index), index, killed != nullptr ? killed->reason : kReasonCrashed, error,
-                       charging_, max_crashes_of(w.what().msg.headers, settings_.max_crashes), loop_->wall());
+      returner_.charge(w.what().msg, w.line(index), index, killed != nullptr ? killed->reason : kReasonCrashed,
+                       error + stack_text(killed), charging_,
+                       max_crashes_of(w.what().msg.headers, settings_.max_crashes), loop_->wall());
   log_->log(LEVERET_WARNING, killed != nullptr ? "job_over_limit" : "job_crashed", charged.failure.id, error);
   charged.failure.started = add_time(end, pack(block.view.head().key, line), charged.failure.task);
   w.fail(std::move(charged.failure), charged.who.result_id, charged.who.result_line, charged.dead_reason,
          charged.attempts);
 }
 
-void process_pool::end_terminated(const placed_block& block, std::uint32_t line, const child_end& end) {
+void process_pool::end_terminated(const placed_block& block, std::uint32_t line, const child_end& end,
+                                  const killed_line& killed) {
   const std::uint32_t index = block.view.index(line);
   process_work& w = *block.owner;
   const job_identity who = returner_.identify(w.what().msg, w.line(index), index);
@@ -223,6 +232,7 @@ void process_pool::end_terminated(const placed_block& block, std::uint32_t line,
   failed_line gone;
   gone.fate = line_fate::cancelled;
   gone.id = who.id;
+  gone.error = killed.error + ": process " + std::to_string(end.pid) + " was killed for it" + stack_text(&killed);
   if (const decoded_job* const job = returner_.identified())
     gone.task = job->foreign ? settings_.default_task : job->task;
   gone.started = add_time(end, pack(block.view.head().key, line), gone.task);

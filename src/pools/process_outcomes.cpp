@@ -49,6 +49,10 @@ void process_pool::drain() {
             control_->has_steps(r.dead_reason, r.result_id, r.json);
             return;
           }
+          if (r.what == outcome_record::kind::stack) {
+            limits_.on_stack(r.result_id, r.answered ? std::optional(std::string(r.json)) : std::nullopt);
+            return;
+          }
           faults::hit(faults::point::in_io_process);
           const auto found = placed_.find(key_of(r.line));
           if (found == placed_.end()) return;

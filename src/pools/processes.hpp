@@ -114,6 +114,7 @@ class process_pool final : public pool {
     state_.header().cancellations_known_at.store(time, std::memory_order_release);
   }
   [[nodiscard]] bool kill_job(std::string_view job_id) override;
+  void find_stack(const std::string& job_id, const stack_reply& then) override { limits_.find_stack(job_id, then); }
   /// Kills the children. When it returns, nothing is running.
   [[nodiscard]] bool abandon() override;
   void stop() override;
@@ -169,7 +170,7 @@ class process_pool final : public pool {
   [[nodiscard]] std::vector<packed_line> running_of(std::uint32_t child) const;
   void sort_out(const child_end& end, const std::map<block_key, std::uint32_t>& taken);
   void charge(const placed_block& block, std::uint32_t line, const child_end& end, const killed_line* killed);
-  void end_terminated(const placed_block& block, std::uint32_t line, const child_end& end);
+  void end_terminated(const placed_block& block, std::uint32_t line, const child_end& end, const killed_line& killed);
   /// Measures an attempt whose process has ended. Returns when it began, or 0 if that is unknown.
   unix_ms add_time(const child_end& end, packed_line line, std::string_view task);
   void count_death(std::uint32_t child, const std::vector<packed_line>& culprits);

@@ -170,10 +170,11 @@ void shared_header::job_name::set(std::string_view id) noexcept {
   std::memcpy(text, id.data(), size);
 }
 
-void shared_state::interrupt(std::string_view job_id) const noexcept {
+void shared_state::interrupt(std::string_view job_id, std::uint32_t stack_from) const noexcept {
   shared_header& h = header();
   const std::uint64_t number = h.interrupted.load(std::memory_order_relaxed);
   h.interrupted_ids[number % kInterruptedIds].set(job_id);
+  h.interrupted_ids[number % kInterruptedIds].stack_from = stack_from;
   h.interrupted.store(number + 1, std::memory_order_release);
   h.interrupts.fetch_add(1, std::memory_order_seq_cst);
   futex_wake(h.interrupts, INT_MAX);

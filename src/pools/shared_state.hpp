@@ -61,6 +61,7 @@ inline constexpr std::uint32_t kQueueLanes = (kLanes - kQueueLane) / kPriorities
 inline constexpr std::uint64_t kLaneEntries = 1024;
 inline constexpr std::size_t kRingBytes = 256u << 10;
 inline constexpr std::uint64_t kInterruptedIds = 64;
+inline constexpr std::uint32_t kNoChild = UINT32_MAX;
 /// Address space, not memory: pages that were never written cost nothing.
 inline constexpr std::size_t kArenaBytes = 512u << 20;
 
@@ -128,6 +129,7 @@ struct shared_header {
   struct job_name {
     std::uint8_t size;
     char text[255];
+    std::uint32_t stack_from;  ///< the child that is to send its stack instead, or `kNoChild`
 
     void set(std::string_view id) noexcept;
   };
@@ -286,8 +288,9 @@ class shared_state {
     return block_view(reinterpret_cast<shared_block*>(base_ + offset));
   }
   [[nodiscard]] shared_cancellations cancelled() const noexcept { return {header().cancelled, memory_, bytes_}; }
-  /// Asks the child that runs a job to interrupt its handler. Called by the worker process.
-  void interrupt(std::string_view job_id) const noexcept;
+  /// Asks the child that runs a job to interrupt its handler. With `stack_from`, asks that child for the handler's
+  /// stack instead. Called by the worker process.
+  void interrupt(std::string_view job_id, std::uint32_t stack_from = kNoChild) const noexcept;
   /// Returns whole pages to the system. They read as zeros afterwards.
   void discard(std::uint64_t offset, std::uint64_t bytes) const noexcept;
 

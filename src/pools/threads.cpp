@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <csignal>
 #include <set>
+#include <system_error>
 #include <utility>
 
 namespace leveret::core {
@@ -134,6 +135,22 @@ bool thread_pool::kill_job(std::string_view job_id) {
     if (task->context != nullptr && contexts.insert(task->context).second) task->context->interrupt(job_id);
   }
   return !contexts.empty();
+}
+
+void thread_pool::find_stack(const std::string& job_id, const stack_reply& then) {
+  stack_searches_.remove_if([](const std::future<void>& each) {
+    return each.wait_for(std::chrono::seconds(0)) == std::future_status::ready;
+  });
+  const auto& tasks = settings_.tasks->tasks();
+  const auto task = std::find_if(tasks.begin(), tasks.end(), [](const auto& each) { return each->context != nullptr; });
+  if (task == tasks.end()) return then(std::string());
+  try {
+    stack_searches_.push_back(std::async(std::launch::async, [this, context = (*task)->context, job_id, then] {
+      loop_.post([then, stack = context->stack_of(job_id)] { then(stack); });
+    }));
+  } catch (const std::system_error&) {  // no more threads
+    then(std::nullopt);
+  }
 }
 
 std::shared_ptr<work> thread_pool::add(lane& to, std::shared_ptr<thread_work> w, bool first) {

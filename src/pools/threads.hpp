@@ -6,6 +6,7 @@
 #include <chrono>
 #include <condition_variable>
 #include <deque>
+#include <future>
 #include <list>
 #include <mutex>
 #include <string>
@@ -80,6 +81,7 @@ class thread_pool final : public pool {
   [[nodiscard]] std::atomic<bool>& stopping() override { return settings_.stopping; }
   /// Interrupts the job's handler, if its context supports that.
   [[nodiscard]] bool kill_job(std::string_view job_id) override;
+  void find_stack(const std::string& job_id, const stack_reply& then) override;
   [[nodiscard]] bool abandon() override { return false; }  // a thread cannot be ended from outside
   void stop() override;
 
@@ -126,6 +128,7 @@ class thread_pool final : public pool {
   std::vector<own_times> times_;  // one for each thread, and one for attempts without a thread
   shared_times parked_times_;
   std::vector<std::thread> threads_;
+  std::list<std::future<void>> stack_searches_;  // only the loop uses it; the destructor waits for them
 };
 
 }  // namespace leveret::core

@@ -165,7 +165,7 @@ ended_job told_of(const failed_line& failed) {
   job.id = failed.id;
   job.state = state_of(failed.fate);
   job.reason = failed.reason;
-  job.error = failed.error;
+  if (failed.fate != line_fate::cancelled) job.error = failed.error;
   job.attempts = failed.next_retry_count;
   job.started = failed.started;
   return job;

@@ -8,6 +8,7 @@
 
 #include "codec/codec.hpp"
 #include "message/gates.hpp"
+#include "message/ids.hpp"
 
 namespace leveret::core {
 namespace {
@@ -130,6 +131,16 @@ void record_moves(settlement& s, const message& from, bool with_lines, unix_ms n
   }
   if (!s.gates) return;
   for (const parked_message& parked : s.gates->parked) record_move(s, parked.msg, with_lines, now, returner);
+}
+
+void record_interruption(settlement& s, const failed_line& cancelled, std::string_view queue, unix_ms now) {
+  std::string_view first_message;
+  std::uint32_t line = 0;
+  if (cancelled.error.empty() || !split_job_id(cancelled.id, first_message, line)) return;
+  json_writer head = begin_head(now, queue);
+  (void)head.key("interrupted");
+  head.string_lossy(cancelled.error);
+  s.records.push_back(record_chunk(first_message, line, line, record_of(head, {})));
 }
 
 }  // namespace leveret::core

@@ -5,6 +5,7 @@
 
 #include <set>
 #include <string>
+#include <string_view>
 
 #include "handlers/attempt.hpp"
 #include "message/message.hpp"
@@ -19,5 +20,8 @@ void record_ends(settlement& s, const work& w, std::set<std::string>& recorded, 
 
 /// Adds records that name the messages in which jobs of `from` continue. `with_lines`: the broker cannot show them.
 void record_moves(settlement& s, const message& from, bool with_lines, unix_ms now, line_returner& returner);
+
+/// Adds a record of the error with which a cancelled job's handler has ended, if it had begun.
+void record_interruption(settlement& s, const failed_line& cancelled, std::string_view queue, unix_ms now);
 
 }  // namespace leveret::core

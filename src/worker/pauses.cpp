@@ -70,6 +70,9 @@ void pauses::take(const changed_facts& found) {
   for (const fact& f : found.facts) {
     priorities = priorities || f.name.compare(0, kPriorityFact.size(), kPriorityFact) == 0;
     f.value ? (void)names_.insert(f.name) : (void)names_.erase(f.name);
+    if (f.value && tell_request_ && f.name.compare(0, kStackRequestFact.size(), kStackRequestFact) == 0) {
+      tell_request_(f.name.substr(kStackRequestFact.size()), *f.value);
+    }
     if (f.name.compare(0, kPauseFact.size(), kPauseFact) != 0) continue;
     std::string queue = f.name.substr(kPauseFact.size());
     if (f.value) {

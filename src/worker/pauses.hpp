@@ -1,5 +1,6 @@
 /// The paused queues: the facts `pause/QUEUE`, whose JSON has the end of the pause (`until`, in milliseconds since
-/// 1970, or null). Also reads the queues of priorities, which are facts too. Used on the loop only.
+/// 1970, or null). Also reads the queues of priorities and the requests for stacks, which are facts too. Used on the
+/// loop only.
 #pragma once
 
 #include <chrono>
@@ -16,6 +17,10 @@
 namespace leveret::core {
 
 inline constexpr std::string_view kPauseFact = "pause/";
+/// Followed by a name that the asking program has chosen. The value of a request is a job's id. The worker that runs
+/// the job stores an answer with the same name, and the program removes both.
+inline constexpr std::string_view kStackRequestFact = "stack/request/";
+inline constexpr std::string_view kStackAnswerFact = "stack/answer/";
 /// Among the paused queues, this stands for all.
 inline constexpr const char* kEveryQueue = "*";
 
@@ -28,6 +33,10 @@ class pauses {
   /// `tell` gets the queues of high and low priority that senders have stored as facts (kPriorityFact), whenever they
   /// change.
   void on_priorities(std::function<void(std::set<std::string>)> tell) { tell_priorities_ = std::move(tell); }
+  /// `tell` gets the name and the job of each new request for a stack.
+  void on_stack_request(std::function<void(const std::string&, const std::string&)> tell) {
+    tell_request_ = std::move(tell);
+  }
 
   /// Reads the facts once. `then` gets the failure, if any; then the earlier facts stay valid.
   void look(std::function<void(maybe_failure)> then);
@@ -53,6 +62,7 @@ class pauses {
   std::map<std::string, std::optional<unix_ms>> all_;  // by queue: when the pause ends
   std::set<std::string> paused_;
   std::function<void(std::set<std::string>)> tell_priorities_;
+  std::function<void(const std::string&, const std::string&)> tell_request_;
   std::uint64_t timers_ = 0;
   bool held_ = false;
   bool stopped_ = false;

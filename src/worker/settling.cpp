@@ -10,6 +10,7 @@
 #include "message/crashes.hpp"
 #include "message/packer.hpp"
 #include "message/queue_names.hpp"
+#include "worker/job_records.hpp"
 #include "worker/redelivery.hpp"
 #include "worker/waits.hpp"
 
@@ -322,6 +323,7 @@ planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
       case line_fate::cancelled:
         ++plan.counts.cancelled;
         ++plan.of(task).cancelled;
+        if (!m.reply.empty()) record_interruption(plan.what, line, m.queue, now);
         break;
       case line_fate::dead:
         keep_dead(plan, m, line.id, line.task, std::move(line.text), now);

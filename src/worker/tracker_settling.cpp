@@ -83,7 +83,7 @@ void tracker::complete(settlement& s, active& a, const work& w) {
   if (w.what().msg.reply.empty()) return;
   std::move(a.unstored.begin(), a.unstored.end(), std::back_inserter(s.results));
   a.unstored.clear();
-  if (!broker_.records) return;
+  if (!broker_.records) return s.records.clear();
   const unix_ms now = loop_.wall();
   record_ends(s, w, a.recorded, settings_.worker, now, returner_);
   record_moves(s, w.what().msg, !broker_.browse_live, now, returner_);

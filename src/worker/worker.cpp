@@ -195,6 +195,20 @@ struct worker::state {
             "a thread can't be ended from outside: its handler was asked; use --pool processes");
   }
 
+  /// Answers if this worker runs the job. An id that an application has chosen may lack its line.
+  void tell_stack(const std::string& request, const std::string& id) {
+    for (const running_job& job : decisions->running(SIZE_MAX)) {
+      if (job.id != id && job.id != id + "/1") continue;
+      handlers->find_stack(job.id, [this, request, id](const std::optional<std::string>& stack) {
+        broker->set_facts({{std::string(kStackAnswerFact) + request, stack_answer(report_name, stack)}},
+                          [this, id](const maybe_failure& why) {
+                            if (why) log.log(LEVERET_WARNING, "stack_lost", id, why->text);
+                          });
+      });
+      return;
+    }
+  }
+
   [[nodiscard]] worker_facts facts() {
     worker_facts f;
     f.name = report_name;
@@ -336,6 +350,7 @@ void worker::start() {
   s.paused = std::make_unique<pauses>(*s.broker, s.events,
                                       [&s](const std::set<std::string>& queues) { s.decisions->set_paused(queues); });
   s.paused->on_priorities([&s](std::set<std::string> queues) { s.decisions->find_priorities(std::move(queues)); });
+  s.paused->on_stack_request([&s](const std::string& request, const std::string& id) { s.tell_stack(request, id); });
   s.cancellations = std::make_unique<cancellation_watch>(
       s.events, s.log, coarse_wall_now,
       [&s](transport::done then) {

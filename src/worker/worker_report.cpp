@@ -37,6 +37,8 @@ std::string worker_report(const worker_facts& facts) {
   text("version", LEVERET_VERSION);
   (void)out.key("gates");  // older workers apply no limits, and do not count the ends of children
   out.raw_trusted("true");
+  (void)out.key("stacks");  // older workers do not answer requests for stacks
+  out.raw_trusted("true");
   text("state", facts.stopped ? "stopped" : facts.stopping ? "stopping" : "running");
   (void)out.key("queues");
   out.begin_array();
@@ -78,6 +80,19 @@ std::optional<std::string> tasks_of_live_worker(std::string_view report) {
     if (members.key() == "tasks") tasks = std::move(text);
   }
   return tasks;
+}
+
+std::string stack_answer(const std::string& worker, const std::optional<std::string>& stack) {
+  json_writer out;
+  out.begin_object();
+  (void)out.key("worker");
+  out.string_lossy(worker);
+  if (stack) {
+    (void)out.key("stack");
+    out.string_lossy(*stack);
+  }
+  out.end_object();
+  return out.text();
 }
 
 running_job line_reader::read(const std::string& message_id, std::string_view line, std::uint32_t index) {

@@ -45,6 +45,9 @@ struct worker_facts {
 /// The `tasks` of such a report. Nullopt if its worker has stopped, or if it has no such member.
 [[nodiscard]] std::optional<std::string> tasks_of_live_worker(std::string_view report);
 
+/// The value of a `kStackAnswerFact`, a JSON object. `stack` is what `handler_context::stack_of` has returned.
+[[nodiscard]] std::string stack_answer(const std::string& worker, const std::optional<std::string>& stack);
+
 /// Reads a job's id and task from its line, for people, as far as possible.
 class line_reader {
  public:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from leveret._core import PendingJob
 
-__all__ = ["Coroutines", "cancel_coroutines"]
+__all__ = ["Coroutines", "cancel_coroutines", "running_coroutines"]
 
 _PATIENCE = 1.0
 """Seconds that cancelled coroutines get to finish."""
@@ -106,6 +106,10 @@ class Coroutines:
             with suppress(RuntimeError):  # it was closed
                 loop.call_soon_threadsafe(begin)
 
+    def running(self) -> dict[asyncio.Task[None], Context]:
+        """Return the tasks of jobs with their contexts. Other threads may call it, also while the loop is blocked."""
+        return self._running.copy()
+
     def loop(self) -> asyncio.AbstractEventLoop:
         """Return the event loop, and start it first if necessary."""
         loop = self._loop
@@ -162,3 +166,8 @@ def cancel_coroutines(which: Callable[[Context], bool]) -> None:
     """Cancel the coroutines of jobs whose contexts `which` returns True for, in all event loops of this process."""
     for each in list(_loops):
         each.cancel(which)
+
+
+def running_coroutines() -> list[tuple[asyncio.Task[None], Context]]:
+    """Return the tasks of jobs with their contexts, in all event loops of this process."""
+    return [pair for each in list(_loops) for pair in each.running().items()]

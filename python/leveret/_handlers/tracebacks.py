@@ -11,7 +11,7 @@ from leveret._base.errors import NOTES
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["LONGEST_MESSAGE", "LONGEST_TEXT", "because", "cut", "headline", "text_of"]
+__all__ = ["LONGEST_MESSAGE", "LONGEST_TEXT", "because", "cut", "headline", "inner_frames", "text_of"]
 
 LONGEST_TEXT = 4000
 """The most bytes of a failure's text. A record has a little more room, for what the host adds."""
@@ -43,7 +43,7 @@ def text_of(error: BaseException) -> str:
     notes = _notes(error)
     for left, (title, each) in zip(range(len(parts), 0, -1), parts, strict=True):
         text += f"\n\n{title}"
-        text += _frames(each, (LONGEST_TEXT - _size(text + notes)) // left)
+        text += inner_frames(traceback.format_tb(each.__traceback__), (LONGEST_TEXT - _size(text + notes)) // left)
     return text + notes
 
 
@@ -85,9 +85,9 @@ def _behind(error: BaseException) -> Iterator[BaseException]:
             yield from _behind(each)
 
 
-def _frames(error: BaseException, room: int) -> str:
-    """Return an exception's traceback in about `room` bytes. The outer frames are left out first."""
-    frames = [f"\n{frame.rstrip()}" for frame in traceback.format_tb(error.__traceback__)]
+def inner_frames(formatted: list[str], room: int) -> str:
+    """Return the frames of a traceback in about `room` bytes. The outer frames are left out first."""
+    frames = [f"\n{frame.rstrip()}" for frame in formatted]
     kept: list[str] = []
     for frame in reversed(frames):
         room -= _size(frame)

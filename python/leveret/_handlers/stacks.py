@@ -1,0 +1,88 @@
+"""Where the handler of a running job is: files, lines and functions, but never the value of a variable."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import traceback
+from itertools import dropwhile
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from leveret import _core
+from leveret._handlers.coroutines import running_coroutines
+from leveret._handlers.tracebacks import LONGEST_TEXT, inner_frames
+from leveret._tasks.current_job import current
+
+if TYPE_CHECKING:
+    from types import FrameType
+
+__all__ = ["stack_of"]
+
+_OUTSIDE = (f"{Path(__file__).parent.parent}/", "<frozen runpy>")
+"""How the files begin whose frames call a handler."""
+
+
+def stack_of(job: str, with_source: bool) -> str:  # noqa: FBT001 - the extension module calls it
+    """Return the frames of a job's handler as in a traceback. Empty if it does not run in this process."""
+    frames = _of_thread(job) or _of_coroutine(job)
+    own = list(dropwhile(lambda frame: frame.f_code.co_filename.startswith(_OUTSIDE), frames)) or frames
+    summary = traceback.StackSummary.from_list(
+        [
+            (frame.f_code.co_filename, frame.f_lineno or 0, frame.f_code.co_name, None if with_source else "")
+            for frame in own
+            if frame.f_globals.get("__name__") != "leveret._handlers.interrupts"
+        ]
+    )
+    return inner_frames(summary.format(), LONGEST_TEXT).removeprefix("\n")
+
+
+def _threads() -> dict[int, FrameType]:
+    """Return the innermost frame of each thread."""
+    found: dict[int, FrameType] = vars(sys)["_current_frames"]()  # documented, in spite of its name
+    return found
+
+
+def _with_callers(frame: FrameType | None) -> list[FrameType]:
+    """Return a frame and those that have called it, the outermost first."""
+    return [each for each, _ in traceback.walk_stack(frame)][::-1] if frame else []
+
+
+def _of_thread(job: str) -> list[FrameType]:
+    thread = _core.raise_in_job(job, None)
+    frames = [] if thread is None else _with_callers(_threads().get(thread))
+    return frames if _core.raise_in_job(job, None) == thread else []  # the thread may be in its next job
+
+
+def _of_coroutine(job: str) -> list[FrameType]:
+    for task, context in running_coroutines():
+        if (running := context.get(current)) is not None and running.id == job:
+            return _of_task(task, set())
+    return []
+
+
+def _of_task(task: asyncio.Task[Any], seen: set[object]) -> list[FrameType]:
+    """Follow what a task awaits, also into another task."""
+    seen.add(task)
+    frames: list[FrameType] = []
+    awaited: Any = task.get_coro()
+    while frame := getattr(awaited, "cr_frame", None) or getattr(awaited, "gi_frame", None):
+        if getattr(awaited, "cr_running", False):  # it may block the event loop
+            stack = next((each for each in map(_with_callers, _threads().values()) if frame in each), [frame])
+            return frames + stack[stack.index(frame) :]
+        frames.append(frame)
+        awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "gi_yieldfrom", None)
+    for other in _awaited_by(task, frames[-1]) if frames else ():
+        if hasattr(other, "get_coro") and not other.done() and other not in seen:
+            return frames + _of_task(other, seen)
+    return frames
+
+
+def _awaited_by(task: asyncio.Task[Any], innermost: FrameType) -> list[Any]:
+    """Return the futures for which a task waits. asyncio has no public way to ask that before Python 3.14."""
+    if innermost.f_code is asyncio.wait_for.__code__:
+        return [innermost.f_locals.get("fut")]
+    if innermost.f_code is asyncio.TaskGroup.__aexit__.__code__:
+        return list(getattr(innermost.f_locals.get("self"), "_tasks", ()))
+    future = getattr(task, "_fut_waiter", None)
+    return [future, *getattr(future, "_children", ())]  # those of `gather`
