@@ -18,7 +18,7 @@ from leveret._admin.pauses import paused_queues
 from leveret._admin.queues import known_queues, stats_of
 from leveret._admin.steps import group_at, name_of_wait, unfinished_child
 from leveret._admin.worker_command import worker_command
-from leveret._admin.workers import workers
+from leveret._admin.workers import reported_job, workers
 from leveret._base.durations import duration
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, with_slash
@@ -71,6 +71,10 @@ _KNOWN = 15
 """Seconds for which a worker's report is kept."""
 _RETURNED = 30
 """Seconds after which the jobs of a worker that has stopped start elsewhere, at the latest."""
+_LONG = 10
+"""Seconds after which threads that are all busy are named as the cause of a wait."""
+_REPORTED = 100
+"""The most running jobs in a worker's report."""
 _SOON = 120
 """A time up to this many seconds ahead is shown as a duration."""
 _SAMPLE = 20
@@ -133,13 +137,31 @@ def why(
 
 def _running_at(reports: list[WorkerReport], job_id: str) -> str | None:
     """Say where a job runs, if a worker has reported it."""
-    for worker in reports:
-        for running in worker.running:
-            if running.id == shown_id(job_id):
-                if worker.reported_s > _SILENT:
-                    return _silent(f"worker {worker.name}", worker.reported_s)
-                return f"It has been running since {_moment(running.since)} on worker {worker.name}."
-    return None
+    if (found := reported_job(reports, job_id)) is None:
+        return None
+    worker, running = found
+    if worker.reported_s > _SILENT:
+        return _silent(f"worker {worker.name}", worker.reported_s)
+    return f"It has been running since {_moment(running.since)} on worker {worker.name}."
+
+
+def _busy(readers: list[WorkerReport], whose: str = "") -> str:
+    """Say for how long all threads of these workers have been busy, and with what. Empty unless that is long."""
+    jobs = [job for worker in readers for job in worker.running]
+    if not jobs or not all(worker.threads <= len(worker.running) < _REPORTED for worker in readers):
+        return ""
+    seconds = time.time() - max(job.since for job in jobs) / 1000
+    if seconds < _LONG:
+        return ""
+    oldest = min(jobs, key=lambda job: job.since)
+    if len(jobs) == 1:
+        said = f"The only thread{whose} has been busy for {duration(seconds)} with a job of {oldest.task}."
+    else:  # coroutines need no thread, so there may be more jobs than threads
+        said = (
+            f"All {len(jobs):,} running jobs{whose} have run for at least {duration(seconds)}. The oldest is of "
+            f"{oldest.task}."
+        )
+    return f" {said} See where it is: leveret jobs stack {oldest.id}"
 
 
 def _silent(worker: str, seconds: float) -> str:
@@ -206,12 +228,16 @@ def _of_unseen(client: Client, queue: str | None, running: list[WorkerReport]) -
         )
         for name in shown[:_NAMED]
     ]
+    # RabbitMQ does not count the messages that a worker has received in advance.
+    readers = {name: [worker for worker in running if name in worker.main_queues] for name in waiting}
+    busy = next(filter(None, (_busy(each, f' of the queue "{name}"') for name, each in readers.items())), "")
     if not any(waiting.values()):
         there = f" in {_list([*waiting])}" if not said else ""
-        said.append(f"None waits{there}: the job is not due yet, runs, or has finished.")
+        received = "waits in a worker, " * bool(busy)
+        said.append(f"None waits{there}: the job is not due yet, {received}runs, or has finished.")
     if not queue:
-        said.append("If it was sent to another queue, name that: --queue QUEUE")
-    return " ".join([begin, *said])
+        said.append(f"If it was sent to another queue, name that: --queue QUEUE{'.' * bool(busy)}")
+    return " ".join([begin, *said]) + busy
 
 
 def _of_running(look: _Look) -> str:
@@ -232,7 +258,8 @@ def _of_running(look: _Look) -> str:
     holder = f"Worker {holders[0]}" if len(holders) == 1 else "A worker"
     if is_ordered(look.job.queue):
         return f"{holder} has received it, and runs it after the jobs before it: those of an ordering key run in turn."
-    return f"{holder} has received it, and runs it as soon as a thread is free."
+    busy = _busy([worker for worker in look.workers if worker.name in holders], " there")
+    return f"{holder} has received it, and runs it as soon as a thread is free.{busy}"
 
 
 def _of_scheduled(look: _Look) -> str:
@@ -340,7 +367,7 @@ def _of_queued(look: _Look) -> str:
     readers = look.readers
     if readers and task and not any(worker.has_task(task) for worker in readers):
         return f'No worker of its queue "{look.name}" has its task "{task}": start or update one that has it.'
-    return _of_place(look)
+    return _of_place(look) + _busy(readers)
 
 
 def _of_place(look: _Look) -> str:

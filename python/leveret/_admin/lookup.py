@@ -17,7 +17,7 @@ from leveret._admin.queues import family, has_some, known_queues, queues_to_sear
 from leveret._admin.read_ahead import ahead
 from leveret._admin.records import Recorded, read_records, record_id
 from leveret._admin.steps import parent_of, steps_gate
-from leveret._admin.workers import workers
+from leveret._admin.workers import reported_job, workers
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made, shown_id
 from leveret._jobs.result_chunks import ChunkReader, Row
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
-__all__ = ["Details", "cancel", "final_state", "find_job", "follow", "locate"]
+__all__ = ["Details", "cancel", "final_state", "find_job", "follow", "has_place", "locate", "without_result"]
 
 _WAITING = ("scheduled", "queued", "running")
 """In the order in which a message passes through them, so that a message that moves during the search is found."""
@@ -52,10 +52,13 @@ class Details(NamedTuple):
     """Where its steps are, if it has some."""
     parent: str | None = None
     """Known only while it waits or runs."""
+    more: dict[str, Any] | None = None
+    """Further fields: what the worker of a running job has reported, or the error that ended a cancelled handler."""
 
     def as_json(self) -> dict[str, Any]:
         """Return it as `leveret jobs show --json` prints it."""
-        return {**self.job.as_json(), "progress": self.progress, **({"parent": self.parent} if self.parent else {})}
+        parent = {"parent": self.parent} if self.parent else {}
+        return {**self.job.as_json(), **(self.more or {}), "progress": self.progress, **parent}
 
 
 class _Kept(NamedTuple):
@@ -85,13 +88,19 @@ def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
     spelled = found.id if found else id_ if _place(id_)[0] else f"{id_}/1"
     if isinstance(found, Outcome):
         found = _kept(client, spelled).end or found
+    more = _interruption(client, found) if found is not None and found.state == "cancelled" else None
+    is_unseen = not can.shows_waiting_jobs and (found is None or found.state in {"pending", REPLAYED})
+    if is_unseen and (reported := reported_job(workers(client), spelled)):
+        worker, running = reported
+        found = Outcome(spelled, "running", recorded=_kept(client, spelled).recorded.job)
+        more = {"task": running.task, "worker": worker.name, "started": running.since, "finished": None}
     gate = steps_gate(client, spelled)
     if found is None and gate is not None and not gate.returned and not can.shows_waiting_jobs:
         found = Outcome(spelled, "pending")
     if found is None:
         raise NotFound(
-            f"cannot find the job {id_} at {client.where()}: it was never sent there, or it has finished and its "
-            f"result is not kept{_not_searched(client)}"
+            f"cannot find the job {id_} at {client.where()}: it {'waits, or ' * (not can.shows_waiting_jobs)}was never "
+            f"sent there, or it has finished and its result is not kept{_not_searched(client)}"
         )
     # The steps may be those of an earlier job with this id.
     own = gate is not None and (is_made(spelled) or not gate.returned or found.state in {"succeeded", "expired"})
@@ -100,13 +109,25 @@ def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
         ended, children = sum(each.entries for each in groups), sum(each.most for each in groups)
         progress = {"progress": ended / children, "text": f"{ended:,} of {children:,} children have ended"}
     parent = None if message is None else parent_of(client, message.reply)
-    return Details(found._replace(id=id_), progress, gate.name if gate and own else None, parent)
+    return Details(found._replace(id=id_), progress, gate.name if gate and own else None, parent, more)
+
+
+def _interruption(client: Client, job: Job | Outcome) -> dict[str, Any] | None:
+    """Return the error with which the handler of a cancelled job has ended. Its traceback tells where that was."""
+    if not isinstance(job, Outcome) or job.recorded is None:
+        return None
+    message, line = _place(job.id)
+    for _, first, _, data in reversed(client.fetch_results([record_id(message)])):
+        head: dict[str, Any] = json.loads(data.partition(b"\n")[0]) if first == line else {}
+        if "interrupted" in head and head["time"] >= job.recorded.since:  # else it is of an earlier job with this id
+            return {"error": head["interrupted"]}
+    return None
 
 
 def _not_searched(client: Client) -> str:
     """Return where else a job that was not found may be."""
     if not abilities(client).shows_waiting_jobs:
-        return f"; RabbitMQ can show only {'parked and ' * abilities(client).keeps_gates}dead jobs"
+        return f"; RabbitMQ can show only running{', parked' * abilities(client).keeps_gates} and dead jobs"
     if sum(stats.count(state) or 0 for stats in known_queues(client) for state in _WAITING) <= _MOST_SEARCHED:
         return ""
     return (
@@ -298,6 +319,22 @@ def _cancellable(client: Client, id_: str) -> str:
         f"waits alone in its message; see leveret jobs show {id_}. If the application chose the id, "
         f"write {id_}/1"
     )
+
+
+def without_result(client: Client, ids: Iterable[str]) -> list[str]:
+    """Return those of the ids `<message>/<line>` whose jobs have no result yet."""
+    places = {id_: _place(id_) for id_ in ids}
+    outcomes: dict[str, dict[int, Row[Any]]] = {message: {} for message, _ in places.values()}
+    reader = ChunkReader(Any)
+    for message, _, last, chunk in client.fetch_results(list(outcomes)) if abilities(client).keeps_results else ():
+        reader.read(chunk, last, outcomes[message], replays=True)
+    rows = ((id_, outcomes[message].get(line)) for id_, (message, line) in places.items())
+    return [id_ for id_, row in rows if row is None or row.state in {"dead", REPLAYED}]
+
+
+def has_place(id_: str) -> bool:
+    """Tell whether an id names a message and a line, so that the broker can cancel its job."""
+    return bool(_place(id_)[0])
 
 
 def _place(id_: str) -> tuple[str, int]:

@@ -13,7 +13,7 @@ from leveret._base.job_ids import shown_id
 if TYPE_CHECKING:
     from leveret._core import Client
 
-__all__ = ["ReportedJob", "WorkerReport", "reports", "workers"]
+__all__ = ["ReportedJob", "WorkerReport", "reported_job", "reports", "workers"]
 
 
 class ReportedJob(msgspec.Struct, frozen=True):
@@ -49,6 +49,8 @@ class WorkerReport(msgspec.Struct, frozen=True):
     running: tuple[ReportedJob, ...] = ()
     gates: bool = False
     """Whether it applies limits and counts the ends of children. Workers of older versions do not."""
+    stacks: bool = False
+    """Whether it tells where a handler is. Workers of older versions do not."""
     measures: dict[str, Any] = {}
     """What it has measured of tasks and queues. Workers of older versions measure nothing."""
     written: dict[str, Any] = {}
@@ -92,3 +94,8 @@ def reports(client: Client) -> list[WorkerReport]:
 def workers(client: Client) -> list[WorkerReport]:
     """Return the reports of the workers that have not stopped, by name."""
     return [worker for worker in reports(client) if not worker.stopped]
+
+
+def reported_job(running: list[WorkerReport], id_: str) -> tuple[WorkerReport, ReportedJob] | None:
+    """Return the worker that has reported that it runs a job, and what it says of the job."""
+    return next(((worker, job) for worker in running for job in worker.running if job.id == shown_id(id_)), None)

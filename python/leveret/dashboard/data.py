@@ -6,6 +6,7 @@ import json
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from leveret._admin.brokers import abilities
 from leveret._admin.diagnose import why
 from leveret._admin.jobs import Job, sent
 from leveret._admin.limits import find_limits
@@ -13,6 +14,7 @@ from leveret._admin.lookup import find_job
 from leveret._admin.names import main_queue
 from leveret._admin.search import find_jobs
 from leveret._admin.steps import children_of, steps_gate, steps_of
+from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, with_slash
 from leveret.dashboard.errors import status_of
 from leveret.dashboard.filters import STATES, filter_of
@@ -108,7 +110,12 @@ class Data:
         id_, queue = _job_of(query, "job")
 
         def ask(client: Client) -> tuple[Details, str | None]:
-            details = find_job(client, id_, queue)
+            try:
+                details = find_job(client, id_, queue)
+            except NotFound as error:
+                if abilities(client).shows_waiting_jobs:
+                    raise
+                raise NotFound(f"{error}. {why(client, id_, queue, discreet=bool(self._hiding))}") from None
             if details.job.state == "succeeded":
                 return details, None
             return details, why(client, id_, queue, discreet=bool(self._hiding))
