@@ -15,7 +15,7 @@ from leveret._admin.queues import check_name
 from leveret._admin.search import Filter, Search, list_jobs
 from leveret._admin.steps import children_of, steps_of
 from leveret._base.job_ids import shown_id
-from leveret.cli import _common, _search
+from leveret.cli import _acting, _common, _search
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -31,6 +31,10 @@ _SHOWN = 60
 @click.group("jobs", epilog="Example: leveret jobs list --queue native --state queued --json")
 def command() -> None:
     """List, show, cancel, retry and tell jobs."""
+
+
+for _each in _acting.COMMANDS:
+    command.add_command(_each)
 
 
 @command.command("list", epilog="Example: leveret jobs list native --state scheduled --limit 20 --json")

@@ -1,0 +1,123 @@
+"""Changes jobs that have not finished: cancels all that match a filter, or ends a delay."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, NamedTuple
+
+from leveret._admin.brokers import abilities
+from leveret._admin.jobs import Job
+from leveret._admin.lookup import has_place, locate, without_result
+from leveret._admin.search import find_jobs
+from leveret._base.errors import NotFound, Unsupported
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from leveret._admin.jobs import Message
+    from leveret._admin.search import Filter
+    from leveret._core import Client
+
+__all__ = ["UNFINISHED", "Matches", "cancel_matching", "count_matching", "delayed_message", "run_now"]
+
+UNFINISHED = ("parked", "scheduled", "queued", "running")
+"""In the order in which a job passes through them, so that a job that moves during the search is found."""
+_PAGE = 5000
+"""Jobs that are cancelled in one step."""
+
+
+class Matches(NamedTuple):
+    """How many unfinished jobs match a filter."""
+
+    waiting: int = 0
+    running: int = 0
+    """Workers have received them, and are asked to stop them."""
+    left: int = 0
+    """Another program gave them ids of their own, so they can only be cancelled one by one."""
+
+
+def count_matching(client: Client, meant: Filter, until: int) -> Matches:
+    """Count the jobs that `cancel_matching` would cancel."""
+    return _added([found for found, _ in _pages(client, meant, until)])
+
+
+def cancel_matching(client: Client, meant: Filter, until: int) -> Matches:
+    """Cancel the unfinished jobs that match a filter, unless they were sent after a time in milliseconds since 1970.
+
+    Raises:
+        ValueError: For a state of finished jobs.
+        Unsupported: If the broker cannot list jobs in one of the states.
+    """
+    done: list[Matches] = []
+    for found, ids in _pages(client, meant, until):
+        if ids:
+            client.cancel(ids)
+        done.append(found)
+    return _added(done)
+
+
+def _added(parts: list[Matches]) -> Matches:
+    return Matches(*map(sum, zip(*parts, strict=True)))
+
+
+def _pages(client: Client, meant: Filter, until: int) -> Iterator[tuple[Matches, list[str]]]:
+    """Yield the counts and ids of the matching jobs, some thousand at a time."""
+    if wrong := [state for state in meant.states if state not in UNFINISHED]:
+        raise ValueError(f"cannot cancel jobs that are {wrong[0]}: they have finished; choose another state")
+    states = [state for state in UNFINISHED if state in (meant.states or UNFINISHED)]
+    if not abilities(client).shows_waiting_jobs and states != ["parked"]:
+        raise Unsupported(
+            "cannot cancel jobs by a filter: RabbitMQ cannot list jobs, except parked ones; cancel them by their ids, "
+            "or delete all waiting jobs of a queue with leveret purge QUEUE"
+        )
+    for state in states:
+        after: str | None = ""
+        while after is not None:
+            page = find_jobs(client, meant._replace(states=[state]), _PAGE, after, math.inf)
+            after = page.next
+            found = [job.id for job in page.jobs if (job.time or 0) <= until]
+            placed = [id_ for id_ in found if has_place(id_)]
+            # A job that has ended stays in its message until the others there have ended too.
+            ids = without_result(client, placed)
+            running = len(ids) * (state == "running")
+            yield Matches(len(ids) - running, running, len(found) - len(placed)), ids
+
+
+def delayed_message(client: Client, id_: str) -> tuple[Job, Message]:
+    """Return a delayed job with its message. Raises as `run_now` does."""
+    cannot = f"cannot run the job {id_} now"
+    if not abilities(client).shows_waiting_jobs:
+        raise Unsupported(f"{cannot}: RabbitMQ cannot reach a delayed message; cancel the job, and send it again")
+    job, message = locate(client, id_)
+    if job is None:
+        raise NotFound(f"{cannot}: {client.where()} has no trace of it; check its id")
+    if not isinstance(job, Job) or message is None or job.state != "scheduled":
+        raise ValueError(f"{cannot}: its state is {job.state}, and it has no delay; see leveret jobs why {id_}")
+    return job, message
+
+
+def run_now(client: Client, id_: str, *, with_others: bool = False) -> int:
+    """End the delay of a job or of its next attempt. It then waits behind the queued jobs.
+
+    Args:
+        client: The connection.
+        id_: The job's id.
+        with_others: Also end the delay of the jobs that share its message. It cannot end for one of them alone.
+
+    Returns:
+        The number of jobs whose delay has ended.
+
+    Raises:
+        Unsupported: On RabbitMQ.
+        NotFound: If there is no such job.
+        ValueError: If it is not delayed, or shares its message without `with_others`.
+    """
+    job, message = delayed_message(client, id_)
+    if (others := message.jobs - 1) and not with_others:
+        raise ValueError(
+            f"cannot run the job {id_} now: it shares its delay with {others:,} other job{'s' * (others != 1)} in one "
+            "message; add --with-others to run them all now"
+        )
+    if not client.end_delay(job.queue, message.id):
+        raise ValueError(f"cannot run the job {id_} now: its delay has just ended; see leveret jobs why {id_}")
+    return message.jobs

@@ -1,0 +1,113 @@
+"""`leveret jobs stack`, `run-now` and `cancel-all`."""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import TYPE_CHECKING
+
+import click
+
+from leveret._admin import waiting_jobs
+from leveret._admin.stacks import find_stack
+from leveret.cli import _common, _search
+
+if TYPE_CHECKING:
+    from leveret._admin.search import Filter
+
+__all__ = ["COMMANDS"]
+
+
+@click.command("stack", epilog="Example: leveret jobs stack 01936c7a-0000-7000-8000-000000000000/1")
+@click.argument("job", metavar="JOB", callback=_common.job_ids)
+@_common.url_option
+@_common.as_json
+def stack(job: str, url: str | None, as_json: bool) -> None:
+    """Show where the Python handler of the running job with the id JOB is now.
+
+    The job goes on. The values of variables are not shown.
+    """
+    broker = _common.client(url, must_exist=True)
+    found = find_stack(broker, job)
+    broker.close(1.0)
+    if as_json:
+        _common.emit({"url": _common.shown_url(url), "job": job, "worker": found.worker, "stack": found.stack})
+    else:
+        print(_common.plain_lines(f"Stack on worker {found.worker} (most recent call last):\n{found.stack}"))
+
+
+@click.command("run-now", epilog="Example: leveret jobs run-now 01936c7a-0000-7000-8000-000000000000/1")
+@click.argument("job", metavar="JOB", callback=_common.job_ids)
+@click.option("--with-others", is_flag=True, help="Also run the jobs that share the job's message and its delay.")
+@_common.url_option
+@_common.as_json
+def run_now(job: str, with_others: bool, url: str | None, as_json: bool) -> None:
+    """End the delay of the job with the id JOB, or the wait for its next attempt. RabbitMQ cannot do this."""
+    broker = _common.client(url, must_exist=True)
+    queued = waiting_jobs.run_now(broker, job, with_others=with_others)
+    broker.close(5.0)
+    if as_json:
+        _common.emit({"url": _common.shown_url(url), "job": job, "queued": queued})
+    else:
+        print(_common.plain(f"{job}: queued{f', with {_jobs(queued - 1)} more' if queued > 1 else ''}"))
+
+
+@click.command("cancel-all", epilog="Example: leveret jobs cancel-all mails --task newsletter --newer 1h")
+@_common.queue_options
+@_common.url_option
+@click.option(
+    "--state",
+    "states",
+    multiple=True,
+    type=click.Choice(waiting_jobs.UNFINISHED),
+    help="Only jobs in this state; can be repeated.",
+)
+@_search.filter_options
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@_common.as_json
+def cancel_all(
+    names: tuple[str, ...],
+    queues: tuple[str, ...],
+    url: str | None,
+    states: tuple[str, ...],
+    meant: Filter,
+    yes: bool,
+    as_json: bool,
+) -> None:
+    """Cancel all unfinished jobs of QUEUEs that match the filters, as `cancel` does.
+
+    It counts them and asks first. Jobs that are sent after that stay. RabbitMQ can do this only for --state parked.
+    """
+    meant = meant._replace(queues=[*names, *queues], states=states)
+    if meant.all and not meant.queues and not states:
+        raise click.UsageError("Missing QUEUE: name one, or add a filter such as --task or --state.")
+    broker = _common.client(url, must_exist=True)
+    until = round(time.time() * 1000)
+    if not yes:
+        found = waiting_jobs.count_matching(broker, meant, until)
+        count = _jobs(found.waiting + found.running)
+        if found.waiting + found.running and not sys.stdin.isatty():
+            raise click.UsageError(
+                f"Cannot cancel {count} without confirmation, since standard input is not a terminal: add --yes."
+            )
+        if found.waiting + found.running:
+            running = f", of which workers have received {found.running:,}" if found.running else ""
+            click.confirm(f"Cancel {count} at {broker.where()}{running}?", abort=True, err=True)
+    done = waiting_jobs.cancel_matching(broker, meant, until)
+    broker.close(5.0)
+    if as_json:
+        counts = {"cancelled": done.waiting, "asked": done.running, "left": done.left}
+        _common.emit({"url": _common.shown_url(url), **counts})
+        return
+    print(f"cancelled {_jobs(done.waiting)}")
+    if done.running:
+        print(f"workers are asked to stop {_jobs(done.running)} that they have received")
+    if done.left:
+        print(f"left {_jobs(done.left)} with ids of other programs: cancel each with leveret jobs cancel JOB")
+
+
+def _jobs(number: int) -> str:
+    return f"{number:,} job{'s' * (number != 1)}"
+
+
+COMMANDS = (stack, run_now, cancel_all)

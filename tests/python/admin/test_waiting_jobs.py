@@ -1,0 +1,165 @@
+"""Cancelling all jobs that match a filter, and ending a delay."""
+
+import json
+import threading
+import time
+
+import leveret
+import msgspec
+import pytest
+from leveret._admin import diagnose, waiting_jobs
+from leveret._admin.search import Filter
+from leveret._admin.waiting_jobs import Matches, cancel_matching, count_matching, run_now
+from leveret._tasks.publishing import connection_of
+from leveret.errors import NotFound
+from support.processes import PATIENCE, until
+from support.processes import leveret as command
+
+LATER = 1 << 62
+both = pytest.mark.parametrize("app", ["sqlite", "postgresql"], indirect=True)
+
+
+@pytest.fixture(params=["sqlite"])
+def app(request, url_on):
+    with leveret.App(url_on(request.param)) as opened:
+        opened.task(name="mail")(echo)
+        opened.task(name="bill")(echo)
+        yield opened
+
+
+def echo(n: int) -> int:
+    return n
+
+
+def client(app):
+    return connection_of(app).client()
+
+
+@both
+def test_all_that_match_are_cancelled_over_several_pages_and_not_counted_again(app, monkeypatch):
+    monkeypatch.setattr(waiting_jobs, "_PAGE", 7)
+    mail, bill = app.tasks["mail"], app.tasks["bill"]
+    meant = [*mail.send_many((n,) for n in range(20)), *(mail.send(n) for n in range(10))]
+    meant += [mail.options(delay=3600).send(1), mail.options(id="order-17").send(1)]
+    other = bill.send(5)
+    mails = Filter(tasks=["mail"])
+    assert count_matching(client(app), mails, LATER) == Matches(32, 0, 0)
+    assert count_matching(client(app), mails._replace(states=["scheduled"]), LATER) == Matches(1, 0, 0)
+    assert cancel_matching(client(app), mails, LATER) == Matches(32, 0, 0)
+    assert count_matching(client(app), mails, LATER) == Matches(0, 0, 0)
+    with app.worker(threads=1):
+        assert other.result(PATIENCE) == 5
+    assert {job.state() for job in meant} == {"cancelled"}
+
+
+def test_jobs_that_were_sent_after_the_count_stay(app):
+    first = app.tasks["mail"].send(1)
+    counted = time.time_ns() // 1_000_000 + 1
+    until(lambda: time.time() * 1000 > counted + 1, "the next millisecond")
+    later = [app.tasks["mail"].send(2), app.tasks["mail"].options(id="order-17").send(3)]
+    assert cancel_matching(client(app), Filter(), counted) == Matches(1, 0, 0)
+    assert [job.state() for job in (first, *later)] == ["cancelled", "queued", "queued"]
+
+
+def test_finished_jobs_cannot_be_cancelled(app):
+    with pytest.raises(ValueError, match="cannot cancel jobs that are dead"):
+        cancel_matching(client(app), Filter(states=["dead"]), LATER)
+
+
+@pytest.mark.long("runs four commands")
+def test_the_command_tells_the_count_first_and_names_what_it_leaves(app):
+    jobs = [app.tasks["mail"].send(n) for n in range(3)]
+    line = '{"task":"mail","id":"theirs","args":[1],"retry_count":0}\n'
+    command("send", "--from", "-", "--url", app.url, "--queue", "default", stdin=line)
+    words = ("jobs", "cancel-all", "--url", app.url)
+    assert "Missing QUEUE" in command(*words, "--yes", expect=2).stderr
+    assert "Cannot cancel 3 jobs without confirmation" in command(*words, "default", stdin="", expect=2).stderr
+    assert jobs[0].state() == "queued"
+    done = json.loads(command(*words, "--task", "mail", "--yes", "--json").stdout)
+    assert (done["cancelled"], done["asked"], done["left"]) == (3, 0, 1)
+
+
+@both
+def test_a_delayed_job_runs_now_at_an_idle_worker(app):
+    job, other = (app.tasks["mail"].options(delay=3600).send(n) for n in (1, 2))
+    with app.worker(threads=1):
+        assert run_now(client(app), job.id) == 1
+        assert job.result(PATIENCE) == 1
+    assert other.state() == "scheduled"
+    (stats,) = client(app).stats("default")
+    assert (stats["ready"], stats["delayed"]) == (0, 1)
+
+
+@both
+def test_a_job_that_waits_for_its_next_attempt_runs_now(app):
+    @app.task(backoff=lambda _: 3600)
+    def flaky() -> int:
+        return 1 // leveret.current_job().retry_count
+
+    job = flaky.send()
+    with app.worker(threads=1):
+        until(lambda: job.state() == "scheduled", "its first failure")
+        run_now(client(app), job.id)
+        assert job.result(PATIENCE) == 1
+
+
+def test_jobs_that_share_a_delay_run_now_only_together(app):
+    jobs = app.tasks["mail"].options(delay=3600).send_many((n,) for n in range(3))
+    with pytest.raises(ValueError, match="shares its delay with 2 other jobs in one message; add --with-others"):
+        run_now(client(app), jobs[1].id)
+    assert jobs[1].state() == "scheduled"
+    said = command("jobs", "run-now", jobs[1].id, "--with-others", "--url", app.url).stdout
+    assert said == f"{jobs[1].id}: queued, with 2 jobs more\n"
+    assert {job.state() for job in jobs} == {"queued"}
+
+
+@both
+def test_only_a_delay_can_be_ended(app):
+    @app.task
+    def nap() -> None:
+        leveret.current_job().sleep("nap", 3600)
+
+    parked = nap.send()
+    with app.worker(threads=1):
+        until(lambda: parked.state() == "parked", "its sleep")
+    queued = app.tasks["mail"].send(1)
+    for job, state in ((parked, "parked"), (queued, "queued")):
+        with pytest.raises(ValueError, match=f"its state is {state}, and it has no delay"):
+            run_now(client(app), job.id)
+        message = waiting_jobs.locate(client(app), job.id)[1]
+        assert not client(app).end_delay("default", message.id)
+    with pytest.raises(NotFound, match="no trace of it"):
+        run_now(client(app), "order-18")
+
+
+@pytest.mark.parametrize(
+    ("threads", "said"),
+    [(1, "has been busy for 19 min with a job of hang."), (2, "have run for at least 19 min. The oldest is of hang.")],
+)
+def test_the_job_behind_hung_ones_is_told_for_how_long_the_threads_have_been_busy(app, monkeypatch, threads, said):
+    over = threading.Event()
+
+    @app.task(name="hang")
+    def hang() -> None:
+        over.wait()
+
+    hung = hang.send_many([()] * threads)
+    behind = app.tasks["mail"].send(1)
+    with app.worker(threads=threads):
+        try:
+            until(lambda: sum(len(each.running) for each in diagnose.workers(client(app))) == threads, "its report")
+            real = diagnose.workers
+
+            def earlier(asked):
+                def moved(worker):
+                    running = [type(job)(job.id, job.task, round(time.time() - 1140) * 1000) for job in worker.running]
+                    return msgspec.structs.replace(worker, running=tuple(running))
+
+                return [moved(worker) for worker in real(asked)]
+
+            monkeypatch.setattr(diagnose, "workers", earlier)
+            assert diagnose.why(client(app), behind.id).endswith(
+                f"{said} See where it is: leveret jobs stack {hung[0].id}"
+            )
+        finally:
+            over.set()
