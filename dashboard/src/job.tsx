@@ -1,6 +1,7 @@
 /** One job: first why it waits, then what it is and what happened to it. */
 import { useEffect, useState } from "preact/hooks";
 
+import { RunNowDialog, Stack, TerminateDialog } from "./acting";
 import { query, title } from "./address";
 import type { Job } from "./answers";
 import { type Bulk, BulkDialog } from "./bulk";
@@ -18,15 +19,17 @@ function json(value: unknown): string {
   return line.length > SHORT ? text : line;
 }
 
-const COMMAND = /leveret (?:worker|resume|dead replay) \S+(?: --queue \S+)?$/;
+const COMMAND = /leveret (?:worker|resume|dead replay|jobs stack) \S+(?: --queue \S+)?$/;
 
 /** Why a job waits or did not run. Many answers end with a command, whose words are not broken. */
 function Why({ text }: { text: string }) {
   const command = COMMAND.exec(text)?.[0] ?? "";
+  const hung = command.split("leveret jobs stack ")[1];
   return (
     <>
       {text.slice(0, text.length - command.length)}
-      {command && (
+      {hung && <JobLink id={hung} />}
+      {command && !hung && (
         <code>
           {command.split(" ").map((word, at) => (
             <>
@@ -42,13 +45,15 @@ function Why({ text }: { text: string }) {
 
 const WHY: Readonly<Record<string, string>> = {
   dead: "Why it is dead",
-  cancelled: "Why it did not run",
+  cancelled: "Why it did not finish",
   expired: "Why it did not run",
 };
 const LIVE = ["queued", "delayed", "scheduled", "parked", "running"];
 
 function Actions({ job, queue }: { job: Job; queue: string }) {
   const [bulk, setBulk] = useState<Bulk | null>(null);
+  const [asked, setAsked] = useState<"terminate" | "run-now" | null>(null);
+  const [stacks, setStacks] = useState(0);
   if (!writable.value) return null;
   const cancel = async (): Promise<void> => {
     try {
@@ -61,8 +66,18 @@ function Actions({ job, queue }: { job: Job; queue: string }) {
   const start = (action: Bulk["action"]): void => {
     setBulk({ action, filter: { state: "dead", ...(queue && { queue }) }, ids: [job.id] });
   };
-  return (
+  const buttons = (
     <p class="actions">
+      {job.state === "running" && (
+        <button type="button" class="primary" onClick={() => setStacks(stacks + 1)}>
+          Show the stack
+        </button>
+      )}
+      {job.state === "delayed" && (
+        <button type="button" class="primary" onClick={() => setAsked("run-now")}>
+          Run now…
+        </button>
+      )}
       {job.state === "dead" && (
         <>
           <button type="button" class="primary" onClick={() => start("replay")}>
@@ -78,8 +93,21 @@ function Actions({ job, queue }: { job: Job; queue: string }) {
           {job.state === "running" ? "Ask to stop" : "Cancel the job"}
         </button>
       )}
+      {job.state === "running" && (
+        <button type="button" onClick={() => setAsked("terminate")}>
+          Terminate…
+        </button>
+      )}
       {bulk && <BulkDialog bulk={bulk} onClose={() => setBulk(null)} onDone={() => undefined} />}
+      {asked === "terminate" && <TerminateDialog id={job.id} onClose={() => setAsked(null)} />}
+      {asked === "run-now" && <RunNowDialog id={job.id} onClose={() => setAsked(null)} />}
     </p>
+  );
+  return (
+    <>
+      {buttons}
+      {stacks > 0 && <Stack key={stacks} id={job.id} />}
+    </>
   );
 }
 
@@ -210,7 +238,12 @@ export function JobView() {
                 </>
               )}
             </dl>
-            <Actions job={job} queue={job.queue || queue} />
+            <Actions key={job.id} job={job} queue={job.queue || queue} />
+            {job.state === "cancelled" && job.error && (
+              <Section title="Where it was interrupted">
+                <pre tabIndex={0}>{job.error}</pre>
+              </Section>
+            )}
             <Attempts job={job} />
             {job.has_steps && (
               <Section title="Steps and children">

@@ -1,6 +1,7 @@
 /** Lists of jobs. Their filters stand in the address. */
 import { useState } from "preact/hooks";
 
+import { CancelMatching } from "./acting";
 import { filters, go, query } from "./address";
 import type { Jobs, ListedJob, Queue } from "./answers";
 import { type Bulk, BulkDialog } from "./bulk";
@@ -122,6 +123,7 @@ export function JobsView() {
         ))}
       </nav>
       <Filters />
+      <CancelMatching filter={filter} shown={Boolean(answer.data?.jobs.length)} />
       <Loaded answer={answer}>
         {({ jobs, found, searched, next }) => (
           <>

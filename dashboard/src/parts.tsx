@@ -237,6 +237,8 @@ interface DialogProps {
   title: string;
   /** The button that does it, and null while it can't be done. */
   yes: string | null;
+  /** The button that closes it, if "Cancel" would be mistaken for the action. */
+  no?: string;
   danger?: boolean;
   children: ComponentChildren;
   /** Throws an error with a sentence if it failed: then the dialog stays. */
@@ -245,7 +247,7 @@ interface DialogProps {
 }
 
 /** A question before an action. The browser keeps the focus inside, closes it by Escape and gives the focus back. */
-export function Dialog({ title, yes, danger, children, onYes, onClose }: DialogProps) {
+export function Dialog({ title, yes, no = "Cancel", danger, children, onYes, onClose }: DialogProps) {
   const dialog = useRef<HTMLDialogElement>(null);
   const [error, setError] = useState("");
   const [busy, setBusy] = useState(false);
@@ -279,7 +281,7 @@ export function Dialog({ title, yes, danger, children, onYes, onClose }: DialogP
         )}
         <footer>
           <button type="button" onClick={() => dialog.current?.close()}>
-            Cancel
+            {no}
           </button>
           <button type="submit" class={danger ? "danger" : "primary"} disabled={busy || !yes}>
             {busy ? "Working…" : (yes ?? "…")}

@@ -11,6 +11,8 @@ import msgspec
 from leveret._admin.dead_jobs import Selection, count_dead
 from leveret._admin.lookup import cancel
 from leveret._admin.pauses import pause, resume
+from leveret._admin.stacks import PATIENCE, find_stack
+from leveret._admin.waiting_jobs import cancel_matching, count_matching, delayed_message, run_now
 from leveret._base.job_ids import with_slash
 from leveret.dashboard.filters import filter_of
 from leveret.dashboard.history import now_ms
@@ -43,6 +45,9 @@ class Actions:
             "replay": lambda body, who: self._change("replayed", Selection.replay, body, who),
             "drop": lambda body, who: self._change("dropped", Selection.drop, body, who),
             "cancel": self._cancel,
+            "cancel-all": self._cancel_all,
+            "run-now": self._run_now,
+            "stack": self._stack,
             "pause": self._pause,
             "resume": self._resume,
             "schedule": self._schedule,
@@ -51,9 +56,16 @@ class Actions:
 
     def _count(self, body: dict[str, Any], _who: str) -> dict[str, Any]:
         """Count the jobs that a change would affect. The change gets the returned time and skips later jobs."""
-        if body.get("action") not in {"replay", "drop"}:
-            raise ValueError('cannot count: "action" must be replay or drop')
-        until = now_ms()
+        action, until = body.get("action"), now_ms()
+        if action == "run-now":
+            id_ = with_slash(_text(body, "id"))
+            return {"count": self._broker.search(lambda client: delayed_message(client, id_))[1].jobs}
+        if action == "cancel-all":
+            meant = _unfinished(body, until)
+            found = self._broker.ask_apart(lambda client: count_matching(client, meant, until), _LONG)
+            return found._asdict() | {"until": until}
+        if action not in {"replay", "drop"}:
+            raise ValueError('cannot count: "action" must be replay, drop, cancel-all or run-now')
         count, more = self._broker.ask_apart(lambda client: count_dead(client, _dead(body, until)), _LONG)
         return {"found": {"count": count, "more": more}, "until": until}
 
@@ -74,9 +86,37 @@ class Actions:
 
     def _cancel(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         id_ = with_slash(_text(body, "id"))
-        ended = self._broker.ask(lambda client: cancel(client, [id_])[0])
-        _log.warning("%s %s the job %s", who, "cancelled" if ended else "asked workers to stop", id_)
+        terminate = body.get("terminate") is True
+        ended = self._broker.ask(lambda client: cancel(client, [id_], terminate=terminate)[0])
+        asked = f"asked workers to {'terminate' if terminate else 'stop'}"
+        _log.warning("%s %s the job %s", who, "cancelled" if ended else asked, id_)
         return {"state": "cancelled" if ended else "asked"}
+
+    def _cancel_all(self, body: dict[str, Any], who: str) -> dict[str, Any]:
+        until = body.get("until")
+        if type(until) is not int:
+            raise ValueError('"until" must be the time that act/count gave: jobs that were sent later are left out')
+        meant = _unfinished(body, until)
+        which = f"{_words(meant)} ({', '.join(meant.states) or 'unfinished'})"
+        try:
+            done = self._broker.ask_apart(lambda client: cancel_matching(client, meant, until), _LONG)
+        except Exception as error:
+            _log.warning("%s cancelled a part of the jobs at most: %s; then it failed: %s", who, which, error)
+            raise
+        count = done.waiting + done.running
+        _log.warning("%s cancelled %s: %s", who, f"{count:,} job{'s' * (count != 1)}", which)
+        return done._asdict()
+
+    def _run_now(self, body: dict[str, Any], who: str) -> dict[str, Any]:
+        id_, with_others = with_slash(_text(body, "id")), body.get("with_others") is True
+        done = self._broker.search(lambda client: run_now(client, id_, with_others=with_others))
+        _log.warning("%s ended the delay of the job %s%s", who, id_, f" and {done - 1:,} more" if done > 1 else "")
+        return {"done": done}
+
+    def _stack(self, body: dict[str, Any], _who: str) -> dict[str, Any]:
+        id_ = with_slash(_text(body, "id"))
+        found = self._broker.ask(lambda client: find_stack(client, id_), 2 * PATIENCE)
+        return {"worker": found.worker, "stack": found.stack, "time": now_ms()}
 
     def _pause(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         queue, until = _text(body, "queue"), body.get("until")
@@ -124,6 +164,15 @@ def _dead(body: dict[str, Any], until: int) -> Filter:
         raise ValueError('"ids" has no job; null means all that the filter finds')
     meant = filter_of({**(asked.filter or {}), "state": None}, until, asked.ids or ())
     return meant._replace(states=["dead"], older=until if meant.older is None else min(meant.older, until))
+
+
+def _unfinished(body: dict[str, Any], until: int) -> Filter:
+    """Return the filter for the jobs that a request is to cancel."""
+    try:
+        given = msgspec.convert(body.get("filter"), dict[str, str | None])
+    except msgspec.ValidationError as error:
+        raise ValueError(f'cannot tell which jobs: "filter": {error}') from None
+    return filter_of(given, until)
 
 
 def _words(meant: Filter) -> str:

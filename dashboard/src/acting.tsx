@@ -1,0 +1,116 @@
+/** What a reader can do to jobs that have not finished: see a stack, terminate, run now, cancel all that match. */
+import { useEffect, useState } from "preact/hooks";
+
+import { Dialog, Section } from "./parts";
+import { about, act, notice, writable } from "./server";
+import { exact, jobs, number } from "./words";
+
+/** Asks the server once. Returns its answer, and why there is none. */
+function useAnswer<Answer>(name: string, body: object): [Answer | null, string] {
+  const [answer, setAnswer] = useState<Answer | null>(null);
+  const [error, setError] = useState("");
+  useEffect(() => {
+    act<Answer>(name, body).then(setAnswer, (problem: Error) => setError(problem.message));
+  }, []);
+  return [answer, error];
+}
+
+/** Where a handler is at the time when this is shown. */
+export function Stack({ id }: { id: string }) {
+  const [answer, error] = useAnswer<{ worker: string; stack: string; time: number }>("stack", { id });
+  return (
+    <Section title="Stack">
+      <p class={error ? "notice bad" : "muted"} aria-live="polite">
+        {error ||
+          (answer ? `On ${answer.worker}, ${exact(answer.time)}. The most recent call is last.` : "Asking its worker…")}
+      </p>
+      {answer && <pre tabIndex={0}>{answer.stack}</pre>}
+    </Section>
+  );
+}
+
+interface JobDialogProps {
+  id: string;
+  onClose: () => void;
+}
+
+export function TerminateDialog({ id, onClose }: JobDialogProps) {
+  const terminate = async (): Promise<void> => {
+    const { state } = await act<{ state: string }>("cancel", { id, terminate: true });
+    notice.value = { text: state === "asked" ? "Its worker is asked to terminate it." : "The job is cancelled." };
+  };
+  return (
+    <Dialog title="Terminate the job" yes="Terminate" danger onYes={terminate} onClose={onClose}>
+      <p>
+        Its handler is interrupted, and the job is cancelled. If the handler still runs 5 seconds later, its process is
+        killed, and other jobs in that process run again.
+      </p>
+    </Dialog>
+  );
+}
+
+export function RunNowDialog({ id, onClose }: JobDialogProps) {
+  const [counted, error] = useAnswer<{ count: number }>("count", { action: "run-now", id });
+  const others = (counted?.count ?? 1) - 1;
+  const run = async (): Promise<void> => {
+    const { done } = await act<{ done: number }>("run-now", { id, with_others: others > 0 });
+    notice.value = { text: `${jobs(done)} queued.` };
+  };
+  return (
+    <Dialog title="Run the job now" yes={counted && `Run ${jobs(counted.count)} now`} onYes={run} onClose={onClose}>
+      <p aria-live="polite">
+        {error || "Its delay ends, and it waits behind the jobs that are queued."}
+        {others > 0 && <strong> The same happens to {jobs(others)} more in its message.</strong>}
+      </p>
+    </Dialog>
+  );
+}
+
+interface Matches {
+  waiting: number;
+  running: number;
+  left: number;
+}
+
+/** Names the number of jobs first. Jobs that are sent after the count are left out. */
+function CancelDialog({ filter, onClose }: { filter: Record<string, string>; onClose: () => void }) {
+  const [counted, error] = useAnswer<Matches & { until: number }>("count", { action: "cancel-all", filter });
+  const all = counted ? counted.waiting + counted.running : 0;
+  const run = async (): Promise<void> => {
+    const { waiting, running } = await act<Matches>("cancel-all", { filter, until: counted?.until });
+    notice.value = { text: `${jobs(waiting)} cancelled.${running ? ` Workers are asked to stop ${jobs(running)}.` : ""}` };
+  };
+  const by = Object.entries(filter).map(([name, value]) => `${name} ${value}`);
+  return (
+    <Dialog title="Cancel jobs" yes={all ? `Cancel ${jobs(all)}` : null} no="Keep them" danger onYes={run} onClose={onClose}>
+      <p aria-live="polite">
+        {error || (counted ? <strong>{jobs(all)}</strong> : "Counting…")}
+        {counted && (by.length ? ` of ${by.join(", ")}.` : " in all queues.")}
+        {Boolean(counted?.running) && ` Workers have received ${number(counted?.running)}, and are asked to stop them.`}
+        {Boolean(counted?.left) && ` ${number(counted?.left)} more have ids of other programs: cancel them one by one.`}
+      </p>
+      <p class="muted">They do not run any more, nor do their children. Jobs that have finished stay as they are.</p>
+    </Dialog>
+  );
+}
+
+const UNFINISHED = ["", "queued", "delayed", "parked", "running"];
+
+/** The button above a list of jobs. It is there while the list is `shown`, if the broker can find its jobs. */
+export function CancelMatching({ filter, shown }: { filter: Record<string, string>; shown: boolean }) {
+  const [open, setOpen] = useState(false);
+  const state = filter["state"] ?? "";
+  const possible = writable.value && UNFINISHED.includes(state) && (about.value?.can.list || state === "parked");
+  return (
+    <>
+      {shown && possible && (
+        <div class="bulk">
+          <button type="button" onClick={() => setOpen(true)}>
+            Cancel all that match…
+          </button>
+        </div>
+      )}
+      {open && <CancelDialog filter={filter} onClose={() => setOpen(false)} />}
+    </>
+  );
+}
