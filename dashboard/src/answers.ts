@@ -22,6 +22,8 @@ export interface Queue {
   parked: Count | null;
   running: Count | null;
   dead: Count | null;
+  /** `dead` counts messages, of which some may have many jobs. */
+  dead_at_least: boolean;
   consumers: number | null;
   /** Its counts above 10,000 are from an earlier question. */
   approximate: boolean;
@@ -53,7 +55,13 @@ export interface Failure {
   error: string;
   /** What finds all jobs with this error: errors of one kind may have different numbers in them. */
   search?: string;
+  /** The error without its numbers and ids. Null in what an older dashboard has noted. */
+  cause: string | null;
+  /** The failures of the task that are not counted under their cause. */
+  other: boolean;
   count: number;
+  at_least: boolean;
+  first: number | null;
   last: number;
   job: string;
   queue: string;
@@ -69,8 +77,10 @@ export interface History {
 
 export interface Overview {
   time: number;
-  health: { level: "ok" | "warning" | "bad"; text: string };
+  health: { level: "ok" | "warning" | "bad"; text: string; job?: string };
   queues: Queue[];
+  /** While the broker is away: when the queues were last counted. */
+  queues_as_of: number | null;
   tasks: Task[];
   waits: ({ queue: string } & Percentiles)[];
   failures: Failure[];

@@ -1,11 +1,11 @@
 /** The first page: whether all is well, and if not, what is wrong and where. */
 import { query } from "./address";
-import type { History, Overview } from "./answers";
+import type { Failure, History, Overview } from "./answers";
 import { Chart } from "./chart";
 import { Amount, Behind, JobLink, Link, Loaded, Section, Table, Time } from "./parts";
 import { queueColumns } from "./queues";
 import { useData } from "./server";
-import { estimate, exact, number, rate } from "./words";
+import { atLeast, estimate, exact, number, rate } from "./words";
 
 const SPANS = [
   ["hour", "Hour", 3_600_000],
@@ -19,9 +19,15 @@ const most = (values: readonly (number | null)[]): number => Math.max(0, ...valu
 
 const aMinute = (values: readonly (number | null)[]) => values.map((value) => value && value * 60);
 
-function Charts({ chart, span }: { chart: History; span: string }) {
+/** The filter for the jobs that are dead of a failure's cause. */
+function deadOf({ task, cause, search }: Failure) {
+  return { state: "dead", task, ...(cause ? { cause } : { error: search || null }) };
+}
+
+function Charts({ chart, span, messages }: { chart: History; span: string; messages: boolean }) {
   if (chart.times.length < 2) return <p class="empty">The chart begins with the first minutes of history.</p>;
   const told = `last ${span}`;
+  const waiting = messages ? "messages" : "jobs";
   const retried = aMinute(chart.retried);
   const dead = aMinute(chart.dead);
   return (
@@ -48,9 +54,9 @@ function Charts({ chart, span }: { chart: History; span: string }) {
         />
       </figure>
       <figure>
-        <figcaption>Waiting jobs</figcaption>
+        <figcaption>Waiting {waiting}</figcaption>
         <Chart
-          label={`Waiting jobs, ${told}: at most ${number(most(chart.waiting))}`}
+          label={`Waiting ${waiting}, ${told}: at most ${number(most(chart.waiting))}`}
           times={chart.times}
           shown={number}
           lines={[{ label: "waiting", colour: "--accent", values: chart.waiting }]}
@@ -65,13 +71,16 @@ export function OverviewView() {
   const answer = useData<Overview>("overview", { span: span[0] });
   return (
     <Loaded answer={answer}>
-      {({ health, queues, waits, tasks, failures, chart, since, time }) => (
+      {({ health, queues, queues_as_of, waits, tasks, failures, chart, since, time }) => (
         <>
-          <p class={`health ${health.level}`}>
+          <div class={`health ${health.level}`}>
             <span aria-hidden="true">{SIGNS[health.level]}</span>
-            {health.text}
-          </p>
+            <div>
+              {health.text} {health.job && <JobLink id={health.job}>Open the job that runs longest</JobLink>}
+            </div>
+          </div>
           <Section title="Queues">
+            {queues_as_of !== null && <p class="muted">These numbers are old: from {exact(queues_as_of)}.</p>}
             <Table
               caption="Queues"
               rows={queues}
@@ -94,38 +103,45 @@ export function OverviewView() {
             <Table
               caption={`Failures of the last ${span[0]}`}
               rows={failures}
-              id={(row) => `${row.queue} ${row.task} ${row.error}`}
+              id={(row) => `${row.task} ${row.other} ${row.cause} ${row.error}`}
               empty={`No job failed in the last ${span[0]}.`}
               columns={[
                 {
                   head: "Task",
                   cell: (row) => <Link to={{ view: "jobs", state: "dead", task: row.task }}>{row.task}</Link>,
                 },
-                { head: "Error", wide: true, cell: (row) => <span class="error">{row.error}</span> },
+                {
+                  head: "Error",
+                  wide: true,
+                  cell: (row) => (row.other ? "other causes" : <span class="error">{row.error}</span>),
+                },
                 {
                   head: "Failed",
                   number: true,
                   hint: "Attempts that failed. The link leads to the jobs that are dead for it",
                   cell: (row) => (
-                    <Behind
-                      count={row.count}
-                      to={{ state: "dead", task: row.task, error: row.search ?? row.error }}
-                      bad
-                    />
+                    <>
+                      {atLeast(row.at_least, row.count)}
+                      <Behind count={row.count} to={deadOf(row)} bad />
+                    </>
                   ),
                 },
+                { head: "First seen", cell: (row) => (row.first && !row.other ? <Time at={row.first} /> : "–") },
                 {
                   head: "Last",
-                  cell: (row) => (
-                    <JobLink id={row.job} queue={row.queue}>
+                  cell: (row) =>
+                    row.other ? (
                       <Time at={row.last} />
-                    </JobLink>
-                  ),
+                    ) : (
+                      <JobLink id={row.job} queue={row.queue}>
+                        <Time at={row.last} />
+                      </JobLink>
+                    ),
                 },
               ]}
             />
           </Section>
-          <Charts key={span[0]} chart={chart} span={span[0]} />
+          <Charts key={span[0]} chart={chart} span={span[0]} messages={queues.some((row) => row.ready_jobs === null)} />
           <Section title="Tasks">
             <Table
               caption={`Tasks of the last ${span[0]}`}

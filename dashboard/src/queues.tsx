@@ -1,10 +1,10 @@
 /** Queues, on the overview and on a page of their own, where they can be paused. */
 import { useState } from "preact/hooks";
 
-import type { Overview, Queue } from "./answers";
+import type { Count, Overview, Queue } from "./answers";
 import { Behind, type Column, Dialog, Link, Loaded, named, NameFilter, noneNamed, Table, Time } from "./parts";
 import { act, clock, notice, tell, useData, writable } from "./server";
-import { amount, duration, estimate, number, rate } from "./words";
+import { amount, atLeast, duration, estimate, number, rate } from "./words";
 
 const OLD = 300;
 
@@ -15,6 +15,17 @@ function Workers({ queue }: { queue: Queue }) {
     <Link to={{ view: "workers" }} class={nobody ? "bad" : ""}>
       {number(queue.consumers)}
     </Link>
+  );
+}
+
+/** Delayed and running jobs are counted by their messages. */
+function Messages({ count, queue, state }: { count: Count | null; queue: string; state: string }) {
+  const many = amount(count ?? 0);
+  return (
+    <>
+      <Behind count={count} to={{ queue, state }} />
+      {many > 0 && <span class="muted"> {many === 1 ? "message" : "messages"}</span>}
+    </>
   );
 }
 
@@ -61,12 +72,18 @@ export function queueColumns(queues: Queue[], waits?: Overview["waits"]): (Colum
     {
       head: "Waiting",
       number: true,
-      cell: (row) => <Behind count={row.ready_jobs ?? row.ready} to={{ queue: row.queue, state: "queued" }} />,
+      cell: (row) => (
+        <>
+          {atLeast(row.ready_jobs === null, row.ready)}
+          <Behind count={row.ready_jobs ?? row.ready} to={{ queue: row.queue, state: "queued" }} />
+        </>
+      ),
     },
     {
       head: "Delayed",
       number: true,
-      cell: (row) => <Behind count={row.delayed} to={{ queue: row.queue, state: "delayed" }} />,
+      hint: "A message has one job or many",
+      cell: (row) => <Messages count={row.delayed} queue={row.queue} state="delayed" />,
     },
     queues.some((row) => amount(row.parked ?? 0)) && {
       head: "Parked",
@@ -77,12 +94,18 @@ export function queueColumns(queues: Queue[], waits?: Overview["waits"]): (Colum
     {
       head: "Running",
       number: true,
-      cell: (row) => <Behind count={row.running} to={{ queue: row.queue, state: "running" }} />,
+      hint: "Messages that workers have received. A message has one job or many",
+      cell: (row) => <Messages count={row.running} queue={row.queue} state="running" />,
     },
     {
       head: "Dead",
       number: true,
-      cell: (row) => <Behind count={row.dead} to={{ queue: row.queue, state: "dead" }} bad />,
+      cell: (row) => (
+        <>
+          {atLeast(row.dead_at_least, row.dead)}
+          <Behind count={row.dead} to={{ queue: row.queue, state: "dead" }} bad />
+        </>
+      ),
     },
     { head: "In/s", number: true, hint: "Jobs sent a second", cell: (row) => rate(row.in_per_s) },
     { head: "Out/s", number: true, hint: "Jobs finished a second", cell: (row) => rate(row.out_per_s) },

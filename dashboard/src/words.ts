@@ -13,6 +13,9 @@ export function number(count: Count | null | undefined): string {
   return NUMBER.format(amount(count)) + (typeof count === "object" && count.more ? "+" : "");
 }
 
+/** What stands before a count of jobs that may be too low. */
+export const atLeast = (is: boolean, count: Count | null): string => (is && count && amount(count) ? "at least " : "");
+
 /** "1 job", "10,000+ jobs". */
 export const jobs = (count: Count): string => `${number(count)} ${amount(count) === 1 ? "job" : "jobs"}`;
 

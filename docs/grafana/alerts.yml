@@ -20,9 +20,15 @@ groups:
           summary: "{{ $labels.instance }} takes no jobs"
           description: The worker lives, but does not read its queues. Its /readyz says why.
 
+      # RabbitMQ cannot tell the age of its oldest job. There the mean wait of the jobs that start takes its place.
       - alert: LeveretBacklog
         expr: >-
-          max by (queue) (leveret_queue_oldest_seconds) > 300
+          (
+            max by (queue) (leveret_queue_oldest_seconds)
+            or
+            sum by (queue) (rate(leveret_wait_seconds_sum[5m])) / sum by (queue) (rate(leveret_wait_seconds_count[5m]))
+            and max by (queue) (leveret_queue_messages{state="ready"}) > 0
+          ) > 300
           unless max by (queue) (leveret_queue_paused) == 1
         for: 2m
         labels: { severity: warning }
@@ -30,10 +36,27 @@ groups:
           summary: "Jobs of {{ $labels.queue }} wait for {{ $value | humanizeDuration }}"
           description: "`leveret jobs why ID` says why a job waits. Often more workers help."
 
+      - alert: LeveretQueueStuck
+        expr: >-
+          max by (queue) (leveret_queue_stalled_seconds) > 300
+          and max by (queue) (leveret_queue_consumers) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Jobs of {{ $labels.queue }} wait, and none has started for {{ $value | humanizeDuration }}"
+          description: "`leveret top` shows the jobs that keep its workers busy."
+
+      - alert: LeveretJobRunsLong
+        expr: max by (task) (leveret_longest_running_seconds) > 900
+        labels: { severity: warning }
+        annotations:
+          summary: "A job of {{ $labels.task }} has run for {{ $value | humanizeDuration }}"
+          description: "It may hang. `leveret top` shows its id and its worker."
+
       - alert: LeveretNoConsumer
         expr: >-
           max by (queue) (leveret_queue_messages{state="ready"}) > 0
           and max by (queue) (leveret_queue_consumers) == 0
+          unless max by (queue) (leveret_queue_paused) == 1
         for: 5m
         labels: { severity: critical }
         annotations:

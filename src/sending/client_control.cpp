@@ -99,8 +99,9 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
                              const std::vector<std::string>& cursors) {
   state& s = *state_;
   s.prepare({queue, 0, 0, false});
+  const unix_ms asked = s.events.wall();
   wait_for_next_millisecond();
-  const auto decide = [meant = meant_dead(ids, all, cursors), queue, &s](const browse_entry& entry) {
+  const auto decide = [meant = meant_dead(ids, all, cursors), queue, asked, &s](const browse_entry& entry) {
     dead_fate fate;
     if (!meant(entry)) return fate;
     std::optional<replayed_job> job = replay_record(entry.record);
@@ -113,6 +114,7 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
     m.queue = queue;
     m.data = body(job->line + "\n");
     m.jobs = 1;
+    m.due = asked;  // otherwise its wait would be measured from the time in its id
     m.reply = job->reply;
     if (!job->claim.empty()) m.headers.push_back({kHeaderClaim, job->claim});
     if (!job->ended.empty()) m.headers.push_back({kHeaderEnded, job->ended});

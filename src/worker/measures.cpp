@@ -11,13 +11,6 @@
 namespace leveret::core {
 namespace {
 
-/// At most `bytes` of it, and no half character at the end.
-std::string_view cut(std::string_view text, std::size_t bytes) {
-  if (text.size() <= bytes) return text;
-  while (bytes > 0 && (static_cast<unsigned char>(text[bytes]) & 0xC0U) == 0x80U) --bytes;
-  return text.substr(0, bytes);
-}
-
 /// The queue as its users write it: `mail` for `mail.shard.2`, `mail.ordered.0`, `mail.priority.high`.
 std::string name_of(std::string_view queue) {
   const std::string base = base_queue(queue);
@@ -79,7 +72,10 @@ void write_number(json_writer& out, const char* key, std::uint64_t value) {
 }  // namespace
 
 measures::measures(const registry& tasks) {
-  for (const auto& task : tasks.tasks()) tasks_.push_back({task->name, {}});
+  for (const auto& task : tasks.tasks()) {
+    tasks_.push_back({task->name, {}});
+    task_queues_.insert(task->queue.empty() ? std::string(kNativeQueue) : task->queue);
+  }
   std::sort(tasks_.begin(), tasks_.end(), [](const auto& one, const auto& other) { return one.name < other.name; });
   for (std::size_t i = 0; i < tasks_.size(); ++i) places_.emplace(key_of(tasks_[i].name), i);
 }
@@ -95,13 +91,29 @@ void measures::count(const planned& plan, std::string_view queue, unix_ms now) {
     const auto place = places_.find(task);
     if (place != places_.end()) tasks_[place->second].ends += ends;
   }
-  for (const failed_line& line : plan.again) {
-    if (line.fate != line_fate::put_back) note(line, queue, now);
+  if (plan.again.empty() && plan.dead.empty()) return;
+  const std::string name = name_of(queue);
+  for (const std::vector<failed_line>* const lines : {&plan.again, &plan.dead}) {
+    std::size_t left = lines->size();
+    for (const failed_line& line : *lines) {
+      const bool among_last = --left < kFailures;
+      if (line.fate == line_fate::put_back) continue;
+      causes_.count(line, name, now);
+      if (among_last) note(line, name, now);
+    }
   }
-  // Of many, only the last ones stay.
-  for (std::size_t i = plan.dead.size() - std::min(plan.dead.size(), kFailures); i < plan.dead.size(); ++i) {
-    note(plan.dead[i], queue, now);
+}
+
+std::vector<running_job> measures::with_starts(std::vector<running_job> jobs, unix_ms now) {
+  std::unordered_map<std::string, unix_ms> starts;
+  for (running_job& job : jobs) {
+    const auto known = starts_.find(job.id);
+    job.since = std::max(job.since, known != starts_.end() ? known->second : looked_);
+    starts.emplace(job.id, job.since);
   }
+  starts_ = std::move(starts);
+  looked_ = now;
+  return jobs;
 }
 
 void measures::note(const failed_line& line, std::string_view queue, unix_ms now) {
@@ -113,9 +125,8 @@ void measures::note(const failed_line& line, std::string_view queue, unix_ms now
     failures_.erase(many ? own : failures_.begin());
   }
   // Without its traceback: the job's record has it.
-  const std::string_view error = std::string_view(line.error).substr(0, line.error.find('\n'));
-  failures_.push_back(
-      {line.id, line.task, name_of(queue), now, std::string(cut(error, kErrorBytes)), line.fate == line_fate::dead});
+  const std::string error(first_line(line.error, kErrorBytes));
+  failures_.push_back({line.id, line.task, std::string(queue), now, error, line.fate == line_fate::dead});
 }
 
 std::string measures::json(const std::vector<const times_table*>& times, unix_ms since) const {
@@ -180,6 +191,10 @@ void measures::write(json_writer& out, const std::vector<const times_table*>& ti
     out.end_object();
   }
   out.end_object();
+  (void)out.key("task_queues");
+  out.begin_array();
+  for (const std::string& queue : task_queues_) out.string_lossy(queue);
+  out.end_array();
   (void)out.key("failures");
   out.begin_array();
   for (const noted_failure& failed : failures_) {
@@ -195,6 +210,8 @@ void measures::write(json_writer& out, const std::vector<const times_table*>& ti
     out.end_object();
   }
   out.end_array();
+  (void)out.key("causes");
+  causes_.write(out);
   write_samples(out, times, since);
 }
 

@@ -1,10 +1,11 @@
 /// Everything that a worker has measured since it started, for its reports and `/metrics`: how its jobs ended, by task;
-/// how long they ran and waited; and the newest failures. docs/adr/0042.
+/// how long they ran and waited; and why they failed. docs/adr/0042.
 #pragma once
 
 #include <cstddef>
 #include <cstdint>
 #include <deque>
+#include <set>
 #include <string>
 #include <string_view>
 #include <unordered_map>
@@ -14,7 +15,9 @@
 #include "handlers/attempt_times.hpp"
 #include "handlers/registry.hpp"
 #include "pools/pool.hpp"
+#include "worker/causes.hpp"
 #include "worker/settling.hpp"
+#include "worker/worker_report.hpp"
 
 namespace leveret::core {
 
@@ -38,6 +41,9 @@ class measures {
 
   /// Adds a stored settlement. `queue`: the queue of its message.
   void count(const planned& plan, std::string_view queue, unix_ms now);
+  /// Corrects the `since` of the jobs that run now: a job that did not run at the previous call has begun after it,
+  /// however long the worker has had its message.
+  [[nodiscard]] std::vector<running_job> with_starts(std::vector<running_job> jobs, unix_ms now);
   /// A JSON object, whose fields docs/adr/0042 describes. `times`: the measurements of the pool's threads. It contains
   /// some jobs that succeeded after `since`.
   [[nodiscard]] std::string json(const std::vector<const times_table*>& times, unix_ms since) const;
@@ -65,8 +71,12 @@ class measures {
 
   std::vector<measured_task> tasks_;  // by name
   std::unordered_map<task_key, std::size_t> places_;
+  std::set<std::string> task_queues_;                    // whether the worker reads them or not
   std::unordered_map<std::string, std::string> queues_;  // the names for users, by the queues' own names
   std::deque<noted_failure> failures_;                   // newest last
+  causes causes_;
+  std::unordered_map<std::string, unix_ms> starts_;  // of the jobs that ran at `looked_`, by id
+  unix_ms looked_ = 0;
 };
 
 }  // namespace leveret::core

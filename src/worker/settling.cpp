@@ -174,10 +174,8 @@ bool is_charged(const failed_line& line) {
   return !noted.empty() && line.error.compare(0, noted.size(), noted) == 0;
 }
 
-/// For the log. Limits the entries, because a batch may have ten thousand failures.
+/// For the log, and for the counts by cause.
 void note_again(planned& plan, failed_line&& line) {
-  constexpr std::size_t kMaxNoted = 20;
-  if (plan.again.size() >= kMaxNoted) return;
   if (line.fate == line_fate::retry_after && !is_charged(line)) {
     if (line.task == kEndedTask && line.next_retry_count == 0) return;  // a notice was split, which is routine
     line.next_retry_count = 0;

@@ -65,7 +65,7 @@ struct planned {
   /// `counts` by task, including unknown tasks, of which only `returned` is counted.
   std::vector<std::pair<task_key, tally>> tasks;
   std::vector<failed_line> dead;   ///< for the log; `text` was moved away
-  std::vector<failed_line> again;  ///< some of the jobs that will be tried again, with their delays, for the log
+  std::vector<failed_line> again;  ///< the jobs that will be tried again, with their delays; without `text`
   bool unknown_task = false;       ///< this worker does not know the task of some job
   unix_ms last_retry_due = 0;      ///< of this settlement's retries with backoff; 0: none
   bool began = true;               ///< false: the job that has the delivery's permits has not run

@@ -225,7 +225,9 @@ void tracker::settle_again(pending&& p) {
 }
 
 void tracker::log_again(const planned& plan) {
-  for (const failed_line& line : plan.again) {
+  constexpr std::size_t kMaxLogged = 20;  // a batch may have ten thousand failures
+  for (std::size_t i = 0; i < plan.again.size() && i < kMaxLogged; ++i) {
+    const failed_line& line = plan.again[i];
     if (line.fate == line_fate::put_back) {
       log_.log(LEVERET_INFO, "job_returned", line.id,
                line.error + ": it goes back to the queue, for a worker that knows it");

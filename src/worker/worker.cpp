@@ -219,7 +219,7 @@ struct worker::state {
     f.started = started;
     f.stopping = handlers->stopping().load();
     f.counts = decisions->counts();
-    f.running = decisions->running(kReportedJobs);
+    f.running = measured.with_starts(decisions->running(kReportedJobs), events.wall());
     f.measures = measured.json(handlers->times(), std::exchange(last_report, events.wall()));
     return f;
   }

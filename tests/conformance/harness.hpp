@@ -24,8 +24,6 @@ struct traits {
   bool deduplicates = true;
   /// Also when the first one was settled lately.
   bool remembers_settled = true;
-  /// Stats and purge count dead jobs; else the messages that hold them (several records of one settlement in one).
-  bool counts_dead_jobs = true;
   /// Windows of claims go by the loop's wall clock; else by a server's.
   bool windows_by_loop = true;
   /// A job that is replayed claims its key again.

@@ -113,7 +113,6 @@ traits rabbitmq_traits() {
   traits t;
   t.release_is_uncharged = false;
   t.deduplicates = false;
-  t.counts_dead_jobs = false;
   // The unit of the delay levels, and some milliseconds for each of at most a few levels.
   t.due_granularity = std::chrono::milliseconds(400);
   return t;

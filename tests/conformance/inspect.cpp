@@ -99,8 +99,7 @@ TEST_P(conformance, dead_jobs_are_listed_in_pages_oldest_first_and_stay) {
   const std::string queue = declared(s);
   make_dead(s, queue, 0, 3);
   make_dead(s, queue, 3, 2);
-  EXPECT_TRUE(s.stats_become(
-      queue, [this](const queue_stats& q) { return q.dead.value_or(5) == (promises().counts_dead_jobs ? 5u : 2u); }));
+  EXPECT_TRUE(s.stats_become(queue, [](const queue_stats& q) { return q.dead.value_or(5) == 5; }));
   for (int round = 0; round < 2; ++round) {
     std::vector<std::string> records;
     std::string cursor;
@@ -169,10 +168,9 @@ TEST_P(conformance, purging_removes_what_waits_and_leaves_what_runs_and_the_dead
   const auto [removed, why] = s.purge(queue);
   EXPECT_FALSE(why) << why->text;
   EXPECT_EQ(removed, counts_delayed ? 4u : 3u);
-  const std::uint64_t dead = promises().counts_dead_jobs ? 2 : 1;
-  EXPECT_TRUE(s.stats_become(queue, [dead](const queue_stats& q) {
+  EXPECT_TRUE(s.stats_become(queue, [](const queue_stats& q) {
     return q.ready == 0 && q.ready_jobs.value_or(0) == 0 && q.delayed.value_or(0) == 0 && q.running.value_or(1) == 1 &&
-           q.dead.value_or(dead) == dead;
+           q.dead.value_or(2) == 2;
   }));
   other.must_settle(running.token);
 }
@@ -182,12 +180,10 @@ TEST_P(conformance, purging_the_dead_list_removes_the_dead_only) {
   const std::string queue = declared(s);
   make_dead(s, queue, 0, 3);
   s.must_publish(make_messages(queue, 1));
-  const std::uint64_t counted = promises().counts_dead_jobs ? 3 : 1;
-  EXPECT_TRUE(
-      s.stats_become(queue, [&](const queue_stats& q) { return q.dead.value_or(counted) == counted && q.ready == 1; }));
+  EXPECT_TRUE(s.stats_become(queue, [](const queue_stats& q) { return q.dead.value_or(3) == 3 && q.ready == 1; }));
   const auto [removed, why] = s.purge(core::dead_queue(queue));
   EXPECT_FALSE(why) << why->text;
-  EXPECT_EQ(removed, counted);
+  EXPECT_EQ(removed, 3u);
   EXPECT_TRUE(s.browse_dead(queue, "", 10).first.entries.empty());
   EXPECT_EQ(s.must_stats(queue).ready, 1u);
 }

@@ -34,7 +34,7 @@ class QueueInfo(NamedTuple):
     running: int | None
     """How many messages workers have received and not finished."""
     dead: int | None
-    """How many jobs have failed for good. RabbitMQ counts the messages that contain them."""
+    """How many jobs have failed for good. See `dead_at_least`."""
     consumers: int | None
     """How many workers take jobs from the queue."""
     paused: bool
@@ -43,6 +43,8 @@ class QueueInfo(NamedTuple):
     """When the pause ends, in UTC. None if the queue is not paused, or stays paused until it is resumed."""
     parked: int | None = None
     """How many jobs wait for a limit, for their children, for a value or in a sleep. They are in no other count."""
+    dead_at_least: bool = False
+    """Whether there may be more dead jobs than `dead`. RabbitMQ counts messages, and older ones may have many jobs."""
 
 
 class RunningJob(NamedTuple):

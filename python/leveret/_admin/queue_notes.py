@@ -19,6 +19,7 @@ __all__ = ["Notes", "notes_of"]
 
 _KINDS = ("queue/", "priority/")
 _MISSING = b"missing"
+_COUNTS_DEAD = b'{"counts_dead":true}'
 
 
 class Notes:
@@ -28,8 +29,8 @@ class Notes:
         """Begin without notes."""
         self._lock = threading.Lock()
         self._revision = 0
-        self._notes: dict[str, tuple[bool, int]] = {}
-        """By queue: whether it exists, and the note's revision."""
+        self._notes: dict[str, tuple[bytes, int]] = {}
+        """By queue: the note, and its revision."""
 
     def __bool__(self) -> bool:
         """Tell whether programs note their queues at this broker."""
@@ -45,25 +46,35 @@ class Notes:
                     self._take(facts, {} if everything else self._notes)
                     self._revision = revision
 
-    def _take(self, facts: list[tuple[str, bytes | None, int]], notes: dict[str, tuple[bool, int]]) -> None:
+    def _take(self, facts: list[tuple[str, bytes | None, int]], notes: dict[str, tuple[bytes, int]]) -> None:
         for name, value, revision in facts:
             if not name.startswith(_KINDS):
                 continue
             if value is None:
                 notes.pop(name.partition("/")[2], None)
             else:
-                notes[name.partition("/")[2]] = value != _MISSING, revision
+                notes[name.partition("/")[2]] = value, revision
         self._notes = notes
 
     def revision_of(self, queue: str) -> int:
         """Return a number that changes when a queue is created."""
-        return self._notes.get(queue, (False, 0))[1]
+        return self._notes.get(queue, (_MISSING, 0))[1]
+
+    def existing(self) -> list[str]:
+        """Return the queues that programs have created or read, newest note first. Some may be deleted by now."""
+        with self._lock:
+            found = [(revision, queue) for queue, (note, revision) in self._notes.items() if note != _MISSING]
+        return [queue for _, queue in sorted(found, reverse=True)]
+
+    def counts_dead_jobs(self, queue: str) -> bool:
+        """Tell whether each message among a queue's dead jobs is one job."""
+        return self._notes.get(queue, (_MISSING, 0))[0] == _COUNTS_DEAD
 
     def rule_out(self, queue: str) -> bool:
         """Tell whether a queue does not exist. A note on a main queue says that its parts have notes too."""
         main = main_queue(queue)
         note = self._notes.get(queue) or (self._notes.get(ordered_queue(main, 0)) if is_ordered(queue) else None)
-        return main in self._notes if note is None else not note[0]
+        return main in self._notes if note is None else note[0] == _MISSING
 
 
 _of_brokers: dict[str, Notes] = {}

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from leveret._admin.brokers import abilities
 from leveret._admin.names import is_side_queue, is_suspects, main_queue
+from leveret._admin.queue_notes import notes_of
 from leveret._admin.queues import Queue, beside, known_queues, maybe, oldest_wait, side_queues, with_pauses
 from leveret._base.errors import NotFound
 
@@ -38,8 +39,11 @@ class Queues:
 
     def __init__(self) -> None:
         """Start without any known queue."""
-        self._asked: dict[str, tuple[float, float]] = {}
-        """When to ask a broker that cannot list its queues for a queue and its parts, and how long to wait then."""
+        self._asked: dict[str, tuple[float, float, int]] = {}
+        """When to ask a broker that cannot list its queues for a queue and its parts, and how long to wait then.
+
+        It is asked sooner if the queue's note has another revision than the last number.
+        """
         self._parts: dict[str, list[str]] = {}
 
     def rows(self, client: Client, names: Iterable[str]) -> list[QueueTotal]:
@@ -56,13 +60,14 @@ class Queues:
         return [_total(client, name, parts[name]) for name in sorted(parts)]
 
     def _named(self, client: Client, names: Iterable[str]) -> list[QueueStats]:
-        now = time.monotonic()
+        now, notes = time.monotonic(), notes_of(client)
         for name in set(map(main_queue, names)):
-            when, wait = self._asked.get(name, (now, _SOON))
-            if now >= when:
+            when, wait, noted = self._asked.get(name, (now, _SOON, 0))
+            revision = notes.revision_of(name)
+            if now >= when or revision != noted:
                 self._parts[name] = _parts(client, name)
                 wait = _AGAIN if self._parts[name] else wait
-                self._asked[name] = now + wait, min(2 * wait, _AGAIN)
+                self._asked[name] = now + wait, min(2 * wait, _AGAIN), revision
         return [stats for parts in self._parts.values() for part in parts for stats in maybe(client, part, _SOON)]
 
 
@@ -77,6 +82,7 @@ def _parts(client: Client, name: str) -> list[str]:
 
 def _total(client: Client, name: str, parts: list[Queue]) -> QueueTotal:
     waits = (oldest_wait(client, part.name) for part in parts if part.ready)
+    with_dead = [part for part in parts if not is_side_queue(part.name) and not is_suspects(part.name)]
     return QueueTotal(
         name,
         ready=sum(part.ready for part in parts),
@@ -84,7 +90,8 @@ def _total(client: Client, name: str, parts: list[Queue]) -> QueueTotal:
         delayed=_sum(part.delayed for part in parts),
         parked=_sum(part.parked for part in parts),
         running=_sum(part.running for part in parts),
-        dead=_sum(part.dead for part in parts if not is_side_queue(part.name) and not is_suspects(part.name)),
+        dead=_sum(part.dead for part in with_dead),
+        dead_at_least=any(part.dead_at_least for part in with_dead),
         consumers=max((part.consumers for part in parts if part.consumers is not None), default=None),
         approximate=any(part.approximate for part in parts),
         paused=parts[0].paused,

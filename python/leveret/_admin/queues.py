@@ -111,6 +111,8 @@ class Queue(QueueStats):
     paused: bool = False
     paused_until: int | None = None
     """Milliseconds since 1970."""
+    dead_at_least: bool = False
+    """Whether `dead` counts messages, of which some may have many jobs."""
 
     def as_json(self) -> dict[str, Any]:
         """Return it as `leveret queues --json` prints it."""
@@ -209,11 +211,18 @@ def has_some(client: Client, stats: QueueStats, state: str) -> bool:
 
 
 def with_pauses(client: Client, queues: Iterable[QueueStats]) -> list[Queue]:
-    """Add to the statistics of queues whether each is paused."""
+    """Add to the statistics of queues whether each is paused, and whether its dead jobs are counted exactly."""
     paused = paused_queues(client)
     found = [(stats, paused.get(main_queue(stats.name))) for stats in queues]
+    notes = None if abilities(client).has_true_counts else notes_of(client)
     return [
-        Queue(**vars(stats), paused=bool(pause), paused_until=pause.until if pause else None) for stats, pause in found
+        Queue(
+            **vars(stats),
+            paused=bool(pause),
+            paused_until=pause.until if pause else None,
+            dead_at_least=bool(stats.dead) and notes is not None and not notes.counts_dead_jobs(stats.name),
+        )
+        for stats, pause in found
     ]
 
 

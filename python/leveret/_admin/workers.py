@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from leveret._admin.names import main_queue
+from leveret._admin.names import is_notice, main_queue
 from leveret._base.job_ids import shown_id
 
 if TYPE_CHECKING:
@@ -65,6 +65,16 @@ class WorkerReport(msgspec.Struct, frozen=True):
     def main_queues(self) -> list[str]:
         """The queues that it reads, as people name them."""
         return list(dict.fromkeys(map(main_queue, self.queues)))
+
+    @property
+    def task_queues(self) -> list[str]:
+        """The queues of its tasks, whether it reads them or not."""
+        return [queue for queue in self.measures.get("task_queues", ()) if not is_notice(queue)]
+
+    @property
+    def starts(self) -> dict[str, int]:
+        """How many jobs it has started, by queue. A plain handler's job counts when its attempt ends."""
+        return {name: sum(queue["wait"]) for name, queue in self.measures.get("queues", {}).items()}
 
     def has_task(self, task: str) -> bool:
         """Tell whether it can run a task."""

@@ -122,10 +122,12 @@ class Reader:
     def __init__(self, client: Client) -> None:
         """Make it for a connection. Reads nothing yet."""
         from leveret._admin.queue_totals import Queues
+        from leveret._admin.stalls import Stalls
         from leveret.schedules.lateness import LateSchedules
 
         self._client = client
         self._queues = Queues()
+        self._stalls = Stalls()
         self._schedules = LateSchedules(client)
 
     def read(self, names: Iterable[str]) -> Rows:
@@ -137,8 +139,19 @@ class Reader:
         Raises:
             leveret.Error: If the broker does not answer.
         """
+        from leveret._admin.queue_totals import QueueTotal
+
         live = workers(self._client)
-        found = self._queues.rows(self._client, {*names, *(queue for worker in live for queue in worker.queues)})
+        of_tasks = {queue for worker in live for queue in worker.task_queues}
+        read = {queue for worker in live for queue in worker.queues}
+        found = self._queues.rows(self._client, {*names, *of_tasks, *read})
+        unused = sorted(of_tasks.difference(row.name for row in found))  # the first job or worker creates a queue
+        found += [QueueTotal(name, ready_jobs=0, dead=0, consumers=0) for name in unused]
+        stalls = self._stalls.add(found, live, time.monotonic())
+        longest: dict[str, float] = {}
+        for worker in live:
+            for job in worker.running:
+                longest[job.task] = max(longest.get(job.task, 0.0), (worker.reported - job.since) / 1000)
 
         def series(value: Callable[[QueueTotal], float | None], **labels: str) -> list[tuple[Any, ...]]:
             """Return a series for each queue of which the broker can tell this."""
@@ -149,6 +162,9 @@ class Reader:
         jobs = series(lambda row: row.ready_jobs, state="ready") + series(lambda row: row.dead, state="dead")
         jobs += series(lambda row: row.parked, state="parked")
         oldest = series(lambda row: row.oldest_s if row.ready else 0)
+        inexact = series(lambda row: int(row.dead_at_least))
+        stalled = series(lambda row: stalls.get(row.name, 0))
+        running = [("", {"task": task}, seconds) for task, seconds in longest.items()] or [("", {}, 0)]
         paused = series(lambda row: int(row.paused))
         consumers = series(lambda row: row.consumers)
         late = [("", {"schedule": name}, seconds) for name, seconds in self._schedules.seconds().items()]
@@ -156,6 +172,9 @@ class Reader:
         return [
             ("leveret_queue_messages", "gauge", "Messages of a queue. One has one job or many.", messages),
             ("leveret_queue_jobs", "gauge", "Jobs of a queue.", jobs),
+            ("leveret_queue_dead_at_least", "gauge", "1 if a queue may have more dead jobs than counted.", inexact),
+            ("leveret_queue_stalled_seconds", "gauge", "How long jobs have waited while none started.", stalled),
+            ("leveret_longest_running_seconds", "gauge", "How long the oldest running job has run.", running),
             ("leveret_queue_oldest_seconds", "gauge", "How long the oldest job has waited.", oldest),
             ("leveret_queue_paused", "gauge", "1 while a queue is paused.", paused),
             ("leveret_queue_consumers", "gauge", "Workers that take from a queue.", consumers),

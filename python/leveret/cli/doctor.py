@@ -26,6 +26,7 @@ from leveret.cli import (
     _schedules_check,
     _service,
     _streams,
+    _unread_check,
 )
 from leveret.cli.build import compiler
 
@@ -97,7 +98,7 @@ class Checks:
     callback=_common.names,
     envvar="LEVERET_QUEUE",
     metavar="QUEUE",
-    help="The queue whose permissions and policies to check; can be repeated. Default: default and native.",
+    help="The queue to check; can be repeated. Default for permissions and policies: default and native.",
 )
 @click.option(
     "--management", metavar="URL", help="RabbitMQ's management plugin. Default: port 15672 of the URL's host."
@@ -109,7 +110,7 @@ class Checks:
 )
 @_common.as_json
 def command(url: str | None, queues: tuple[str, ...], management: str | None, full: bool, as_json: bool) -> int:
-    """Check the URL, the file system, the broker, permissions, policies and limits.
+    """Check the URL, the file system, the broker, permissions, policies, limits, and that workers read all queues.
 
     On PostgreSQL it also checks the schema, vacuum, old snapshots, connections, TLS and replicas.
     Each problem is shown with the command that helps. The exit code is 1 if a check fails, and 0 with warnings.
@@ -154,6 +155,8 @@ def examine(
         # Opening the store would create its schema.
         broker = _core.split_results(chosen)[0] if database else chosen
         examine_rabbitmq(checks, broker, list(queues) or ["default", "native"], management)
+        if all(entry["status"] != FAILED for entry in checks.found):
+            checks.run("queues", lambda: _unread_check.status(_core.split_results(chosen)[0], queues))
         store = _core.split_results(chosen)[1]
         file = file_of(store) if store.startswith("sqlite:") else None
         has_store = examine_postgresql(checks, database, "results: ") if database else file and file.exists()
@@ -162,6 +165,7 @@ def examine(
         return checks
     can_open = examine_postgresql(checks, database) if database else path and examine_sqlite(checks, path, full=full)
     if can_open and checks.run("broker", lambda: broker_status(chosen)):
+        checks.run("queues", lambda: _unread_check.status(chosen, queues))
         checks.run("schedules", lambda: _schedules_check.status(chosen))
         checks.run("waiting jobs", lambda: _gates_check.status(chosen))
     return checks

@@ -2,12 +2,29 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import click
 
 from leveret._admin.queues import list_queues
 from leveret.cli import _common
 
-__all__ = ["command"]
+if TYPE_CHECKING:
+    from leveret._admin.queues import Queue
+
+__all__ = ["command", "dead_cell", "ready_cells"]
+
+
+def ready_cells(queue: Queue) -> list[int | str | None]:
+    """Return what a table shows of a queue's ready messages, and of the jobs in them."""
+    if queue.ready_jobs is None:
+        return [queue.ready, queue.ready and f"at least {queue.ready:,}"]
+    return _common.counts(queue, queue.ready, queue.ready_jobs)
+
+
+def dead_cell(queue: Queue) -> int | str | None:
+    """Return what a table shows of a queue's dead jobs."""
+    return f"at least {queue.dead:,}" if queue.dead_at_least else _common.counts(queue, queue.dead)[0]
 
 
 @click.command("queues", epilog="Example: leveret queues --url amqp://localhost --queue native --json")
@@ -20,7 +37,7 @@ def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, as
     Without names, it shows all queues. RabbitMQ cannot list its queues: there it shows `default`, `native` and those
     that workers read. A dash means that the broker cannot tell.
 
-    `dead` counts jobs. On RabbitMQ it counts messages, so there may be more dead jobs.
+    `ready`, `delayed` and `running` count messages. Where RabbitMQ knows only messages, a number of jobs is "at least".
 
     `parked` counts jobs that wait for a limit, for children, for a value or in a sleep. It appears if there are some.
     """
@@ -34,13 +51,7 @@ def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, as
         header = ["queue", "ready", "ready jobs", "delayed", "running", "dead", "consumers"]
         shown = list(filter(_common.in_table, found))
         rows = [
-            [
-                q.name,
-                *_common.counts(q, q.ready, q.ready_jobs, q.delayed),
-                q.running,
-                *_common.counts(q, q.dead),
-                q.consumers,
-            ]
+            [q.name, *ready_cells(q), *_common.counts(q, q.delayed), q.running, dead_cell(q), q.consumers]
             for q in shown
         ]
         if any(queue.parked for queue in shown):

@@ -12,6 +12,7 @@ from leveret._admin.queues import list_queues, oldest_wait
 from leveret._admin.workers import workers
 from leveret._base.durations import duration
 from leveret.cli import _common
+from leveret.cli.queues import dead_cell, ready_cells
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -170,11 +171,11 @@ def _tables(facts: _Facts, workers_shown: int) -> list[tuple[list[str], list[lis
     queues = [
         [
             q.name,
-            *_common.counts(q, q.ready, q.ready_jobs),
+            *ready_cells(q),
             "-" if oldest is None else duration(oldest),
             *_common.counts(q, q.delayed),
             q.running,
-            *_common.counts(q, q.dead),
+            dead_cell(q),
             q.consumers,
             "-" if change is None else f"{change:+,.1f}",
         ]

@@ -20,6 +20,7 @@ from leveret.dashboard.errors import status_of
 from leveret.dashboard.filters import STATES, filter_of
 from leveret.dashboard.health import health
 from leveret.dashboard.history import SPANS, now_ms
+from leveret.dashboard.rates import PerSecond
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -78,22 +79,31 @@ class Data:
         if span is None:
             raise ValueError(f"there is no span {query['span']!r}: use {', '.join(SPANS)}")
         history, now = self._history, now_ms()
-        seen = self._watch.latest
+        seen, away = self._watch.latest, False
         try:
             seen = self._watch.now()
-            told = health(queues=seen.queues, workers=seen.workers, recent=history.recent(now), late=seen.late, now=now)
+            told = health(
+                queues=seen.queues,
+                workers=seen.workers,
+                recent=history.recent(now),
+                late=seen.late,
+                now=now,
+                stalls=seen.stalls,
+                awaited=seen.awaited,
+            )
         except Exception as error:
             if status_of(error) is None:
                 raise
             told = {"level": "bad", "text": f"The broker cannot be asked: {error}"}
-        tasks = history.tasks(span, now)
+            seen, away = seen._replace(rates=PerSecond({}, {}, {})), True
         return {
             "time": now,
             "health": told,
             "queues": _queues(seen),
-            "tasks": tasks,
+            "queues_as_of": seen.time if away and seen.time else None,
+            "tasks": history.tasks(span, now),
             "waits": history.waits(span, now),
-            "failures": history.failures(span, now, tasks),
+            "failures": history.failures(span, now),
             "chart": history.chart(span, now),
             "since": history.since(),
         }

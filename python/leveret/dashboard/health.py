@@ -5,15 +5,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterator, Mapping
 
     from leveret._admin.queue_totals import QueueTotal
-    from leveret._admin.workers import WorkerReport
+    from leveret._admin.workers import ReportedJob, WorkerReport
 
 __all__ = ["Late", "Recent", "health"]
 
 _LONG_WAIT = 300.0
-"""It is a problem if a queue's oldest job has waited for this many seconds."""
+"""It is a problem if a queue's oldest job has waited for this many seconds, or none has started for as long."""
+_LONG_RUN = 900.0
+"""Seconds after which a running job may hang. `_LONG_WAIT` is enough if such jobs have all threads of a worker."""
 _LATE = 60_000
 """Milliseconds after which a schedule is late. The next worker takes over within seconds."""
 _MANY = 0.25
@@ -44,10 +46,17 @@ class Late(NamedTuple):
     due: int
 
 
-def health(
-    *, queues: list[QueueTotal], workers: list[WorkerReport], recent: list[Recent], late: list[Late], now: int
+def health(  # noqa: PLR0913 - all that the page knows
+    *,
+    queues: list[QueueTotal],
+    workers: list[WorkerReport],
+    recent: list[Recent],
+    late: list[Late],
+    now: int,
+    stalls: Mapping[str, float],
+    awaited: Collection[str],
 ) -> dict[str, str]:
-    """Return `level`, which is ok, warning or bad, and `text`, some sentences.
+    """Return `level`, which is ok, warning or bad, and `text`, some sentences. `job` is one that may hang.
 
     Args:
         queues: The rows of the page.
@@ -55,16 +64,23 @@ def health(
         recent: What became of attempts lately.
         late: The schedules whose time has come.
         now: The time in milliseconds since 1970.
+        stalls: The seconds for which jobs of a queue have waited while none started.
+        awaited: The queues whose workers are expected back, because the broker was away a moment ago.
     """
     active = [queue for queue in queues if not queue.paused]
-    bad = list(_without_consumers(active, workers))
-    warnings = [*_slow(active), *_failing(recent), *_late(late, now)]
-    if not workers and not bad:
+    bad = list(_without_consumers([queue for queue in active if queue.name not in awaited], workers, awaited))
+    hung = min((job for worker in workers for job in _hung(worker)), key=lambda job: job.since, default=None)
+    warnings = [f"A job of {hung.task} has run for {_duration((now - hung.since) / 1000)}."] if hung else []
+    warnings += [*_slow(active, stalls), *_failing(recent), *_late(late, now)]
+    if awaited and (not workers or any(queue.consumers == 0 and queue.name in awaited for queue in active)):
+        warnings.insert(0, "The broker was away. Workers connect again within a minute.")
+    elif not workers and not bad:
         warnings.append("No worker is running: start one by leveret worker.")
     if bad or warnings:
         texts = [*bad, *warnings]
         more = [f"There are {len(texts) - _SAID} more problems."] if len(texts) > _SAID else []
-        return {"level": "bad" if bad else "warning", "text": " ".join([*texts[:_SAID], *more])}
+        job = {"job": hung.id} if hung else {}
+        return {"level": "bad" if bad else "warning", "text": " ".join([*texts[:_SAID], *more]), **job}
     ran = sum(each.attempts + each.attempts_before - each.failed - each.failed_before for each in recent)
     failed = sum(each.failed + each.failed_before for each in recent)
     failures = f", {_count(failed, 'attempt')} failed" if failed else ""
@@ -73,18 +89,32 @@ def health(
     return {"level": "ok", "text": text + (f" Paused: {', '.join(paused)}." if paused else "")}
 
 
-def _without_consumers(queues: list[QueueTotal], workers: list[WorkerReport]) -> Iterator[str]:
+def _without_consumers(
+    queues: list[QueueTotal], workers: list[WorkerReport], awaited: Collection[str]
+) -> Iterator[str]:
     unread = [queue for queue in queues if queue.waiting and queue.consumers == 0]
-    if unread and not workers:
+    if unread and not workers and not awaited:
         yield f"No worker is running, and {_waiting(unread)}: start one by leveret worker."
         return
     for queue in unread:
         yield f"No worker takes jobs of the queue {queue.name}, where {_waiting([queue])}."
 
 
-def _slow(queues: list[QueueTotal]) -> Iterator[str]:
+def _hung(worker: WorkerReport) -> list[ReportedJob]:
+    """Return the jobs of a worker that run suspiciously long."""
+    slow = [job for job in worker.running if worker.reported - job.since > _LONG_WAIT * 1000]
+    if len(slow) >= worker.threads:
+        return slow
+    return [job for job in slow if worker.reported - job.since > _LONG_RUN * 1000]
+
+
+def _slow(queues: list[QueueTotal], stalls: Mapping[str, float]) -> Iterator[str]:
     for queue in queues:
-        if queue.consumers != 0 and (queue.oldest_s or 0) > _LONG_WAIT:
+        if queue.consumers == 0:
+            continue
+        if (stall := stalls.get(queue.name, 0.0)) > _LONG_WAIT:
+            yield f"No job has started for {_duration(stall)} in the queue {queue.name}, where {_waiting([queue])}."
+        elif (queue.oldest_s or 0) > _LONG_WAIT:
             yield f"Jobs are late in the queue {queue.name}, where {_waiting([queue])}."
 
 
@@ -115,7 +145,8 @@ def _waiting(queues: list[QueueTotal]) -> str:
     number = sum(queue.waiting for queue in queues)
     oldest = max((queue.oldest_s or 0.0 for queue in queues), default=0.0)
     since = f", the oldest for {_duration(oldest)}" if number and oldest >= 1 else ""
-    return f"{_count(number, 'job')} wait{'s' * (number == 1)}{since}"
+    least = "at least " if any(queue.ready and queue.ready_jobs is None for queue in queues) else ""
+    return f"{least}{_count(number, 'job')} wait{'s' * (number == 1)}{since}"
 
 
 def _list(parts: list[str]) -> str:

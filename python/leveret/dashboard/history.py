@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 import sqlite3
 import threading
 import time
 import zlib
 from contextlib import contextmanager, suppress
 from hashlib import blake2b
+from operator import itemgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -23,6 +23,7 @@ import msgspec
 
 from leveret import _core
 from leveret._admin.brokers import is_in_process
+from leveret._admin.causes import VARIES, cause_of
 from leveret._admin.names import is_notice
 from leveret.dashboard.health import Recent
 
@@ -49,12 +50,13 @@ _LONGEST_GAP = _HOUR
 _MOST_WORKERS = 1000
 """Workers whose last report is kept for longer than a day."""
 _MOST_ERRORS = 50
-"""Kinds of failures noted for each time, plus one for each further task. Texts with ids would fill the disk."""
-_MOST_TEXT = 300
+"""Causes noted for each hour. Texts with names in them would fill the disk."""
+_OF_EACH_TASK = 5
+"""Causes of a task that are noted even beyond those."""
 _PATIENCE = 5.0
 _VERSION = 1
-_VARIES = re.compile(r"0x[0-9a-f]+|[0-9a-f]{8}-[0-9a-f-]{27}|\d+", re.IGNORECASE)
-"""Parts of errors that differ between failures of one kind."""
+_OTHER = "\n"
+"""Stands for the failures of a task that are not counted under their cause. No cause has a line end."""
 
 _CLASSES = tuple(f"c{number}" for number in range(len(BOUNDS) + 1))
 _TASK_SUMS = (*ENDS, "seconds", *_CLASSES)
@@ -103,6 +105,11 @@ CREATE TABLE worker(id TEXT PRIMARY KEY, reported INTEGER NOT NULL, measures BLO
 CREATE INDEX worker_by_report ON worker(reported);
 PRAGMA user_version = {_VERSION};
 """
+_CAUSES = """
+CREATE TABLE IF NOT EXISTS cause(
+  task INTEGER NOT NULL, kind TEXT NOT NULL, first INTEGER NOT NULL, PRIMARY KEY(task, kind)) WITHOUT ROWID
+"""
+"""Files of older dashboards lack this table. Their failures are samples, and their kinds are not causes."""
 
 
 def percentile(classes: Sequence[int], share: float) -> float | None:
@@ -191,6 +198,7 @@ class History:
                         self._db.execute(statement)
                 elif version != _VERSION:
                     raise ValueError(f"cannot keep the history in {path}: it is a file of another program or version")
+                self._db.execute(_CAUSES)
         except (OSError, sqlite3.Error) as error:
             raise ValueError(f"cannot keep the history in {path}: {error}; name another file by --history") from None
 
@@ -256,18 +264,23 @@ class History:
             return
         if worker.reported - since <= _LONGEST_GAP:
             times = _times(since, min(worker.reported, now))  # its clock may be ahead
+            other: dict[str, int] = {}
             for name, task in _of_users(measures["tasks"]):
                 old = before["tasks"].get(name)
                 changes = _difference(_task_sums(task), _task_sums(old) if old else None)
                 self._add_sums("task", name, _TASK_SUMS, changes, times)
+                other[name] = int(changes[ENDS.index("dead")] + changes[ENDS.index("retried")])
             for name, queue in _of_users(measures["queues"]):
                 old = before["queues"].get(name)
                 changes = _difference(_queue_sums(queue), _queue_sums(old) if old else None)
                 self._add_sums("queue", name, _QUEUE_SUMS, changes, times)
-            seen = {(each["job"], each["time"]) for each in before["failures"]}
-            for failure in measures["failures"]:
-                if (failure["job"], failure["time"]) not in seen:
-                    self._add_failure(failure)
+            for failed in _new_failures(measures, before):
+                counted = self._add_failures(failed, _times(max(since, failed["first"]), min(failed["time"], now)))
+                other[failed["task"]] = other.get(failed["task"], 0) - counted
+            rest = {"cause": _OTHER, "first": since, "time": worker.reported, "error": "other", "job": "", "queue": ""}
+            for name, count in other.items():
+                if count > 0:
+                    self._add_failures({"task": name, "count": count, **rest}, times)
         kept = zlib.compress(msgspec.json.encode(measures), 1)
         self._db.execute("INSERT OR REPLACE INTO worker VALUES(?, ?, ?)", (worker.key, worker.reported, kept))
 
@@ -290,32 +303,41 @@ class History:
                     (width, time_, number, *part),
                 )
 
-    def _add_failure(self, failure: dict[str, Any]) -> None:
-        error = failure["error"].partition("\n")[0][:_MOST_TEXT]
-        kind = _VARIES.sub("0", error)
-        task = self._name(failure["task"])
-        for width in _KEPT:
-            slot = _slot(failure["time"], width)
-            here = "FROM failure WHERE width = ? AND time = ?"
-            kinds = self._db.execute(f"SELECT kind {here} AND task = ?", (width, slot, task)).fetchall()
-            if (
-                kinds
-                and (kind,) not in kinds
-                and self._db.execute(f"SELECT count(*) {here}", (width, slot)).fetchone()[0] >= _MOST_ERRORS
-            ):
-                continue
-            self._db.execute(
-                "INSERT INTO failure VALUES(?, ?, ?, ?, 1, ?, ?, ?, ?) ON CONFLICT(width, time, task, kind)"
-                " DO UPDATE SET count = count + 1, last = max(last, excluded.last), error = excluded.error,"
-                " job = excluded.job, queue = excluded.queue",
-                (width, slot, task, kind, failure["time"], error, failure["job"], failure["queue"]),
-            )
+    def _add_failures(self, failed: dict[str, Any], times: list[int]) -> int:
+        """Note failures of one cause. Return their number, or 0 if the last hour has no room for the cause."""
+        task, kind = self._name(failed["task"]), failed["cause"]
+        # An hour has all causes of its minutes.
+        here, hour = "FROM failure WHERE width = 60 AND time = ?", _slot(times[-1], 60)
+        kinds = self._db.execute(f"SELECT kind {here} AND task = ?", (hour, task)).fetchall()
+        is_further = len(kinds) >= _OF_EACH_TASK and kind != _OTHER and (kind,) not in kinds
+        if is_further and self._db.execute(f"SELECT count(*) {here}", (hour,)).fetchone()[0] >= _MOST_ERRORS:
+            return 0
+        self._db.execute(
+            "INSERT INTO cause VALUES(?, ?, ?) ON CONFLICT(task, kind)"
+            " DO UPDATE SET first = min(first, excluded.first)",
+            (task, kind, failed["first"]),
+        )
+        self._db.executemany(
+            "INSERT INTO failure VALUES(?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT(width, time, task, kind)"
+            " DO UPDATE SET count = count + excluded.count, last = max(last, excluded.last), error = excluded.error,"
+            " job = excluded.job, queue = excluded.queue",
+            [
+                (width, slot, task, kind, count, failed["time"], failed["error"], failed["job"], failed["queue"])
+                for width in _KEPT
+                for slot, (count,) in _spread([failed["count"]], times, width)
+                if count
+            ],
+        )
+        return int(failed["count"])
 
     def _trim(self, now: int) -> None:
         """Delete what is too old."""
         for table in ("task", "queue", "look", "failure"):
             for width, kept in _KEPT.items():
                 self._db.execute(f"DELETE FROM {table} WHERE width = ? AND time < ?", (width, now - kept))  # noqa: S608
+        self._db.execute(
+            "DELETE FROM cause WHERE (task, kind) NOT IN (SELECT task, kind FROM failure WHERE width = 60)"
+        )
         self._db.execute(
             "DELETE FROM worker WHERE reported < ?"
             " AND id NOT IN (SELECT id FROM worker ORDER BY reported DESC LIMIT ?)",
@@ -363,33 +385,35 @@ class History:
         )
         return [{"queue": row[0], **_percentiles(row[1:])} for row in rows]
 
-    def failures(self, span: Span, now: int, tasks: list[dict[str, Any]], most: int = 20) -> list[dict[str, Any]]:
-        """Return the most frequent failures by task and kind of error. `tasks` is what `tasks` returned.
+    def failures(self, span: Span, now: int, most: int = 20) -> list[dict[str, Any]]:
+        """Return the most frequent failures by task and cause.
 
-        Workers report ten failures at a time. So the attempts of a task that failed are divided among its errors as
-        often as each was seen.
+        A task's failures that were not counted under their cause are one row, which is `other`. The counts of its
+        causes are then `at_least`. `first` is the first failure in the whole history.
         """
         rows = self._read(
-            "SELECT name.name, sum(count), max(last), error, job, queue FROM failure"
-            " JOIN name ON name.id = failure.task WHERE width = ? AND time > ? GROUP BY failure.task, kind",
+            "SELECT name.name, kind, sum(count), first, max(last), error, job, queue FROM failure"
+            " JOIN name ON name.id = failure.task LEFT JOIN cause USING(task, kind)"
+            " WHERE width = ? AND time > ? GROUP BY failure.task, kind",
             span.width,
             now - span.length,
         )
-        failed = {each["task"]: each["dead"] + each["retried"] for each in tasks}
-        seen: dict[str, int] = {}
-        for row in rows:
-            seen[row[0]] = seen.get(row[0], 0) + row[1]
+        with_others = {task for task, kind, *_ in rows if kind == _OTHER}
         found: list[dict[str, Any]] = [
             {
                 "task": task,
                 "error": error,
-                "search": _VARIES.split(error, maxsplit=1)[0],
-                "count": max(count, round(count * failed.get(task, 0) / seen[task])),
+                "cause": None if kind == _OTHER or first is None else kind,
+                "other": kind == _OTHER,
+                "search": "" if kind == _OTHER else cause_of(error).partition(VARIES)[0],
+                "count": count,
+                "at_least": kind != _OTHER and (first is None or task in with_others),
+                "first": first,
                 "last": last,
                 "job": job,
                 "queue": queue,
             }
-            for task, count, last, error, job, queue in rows
+            for task, kind, count, first, last, error, job, queue in rows
         ]
         return sorted(found, key=lambda each: (-each["count"], -each["last"]))[:most]
 
@@ -439,6 +463,19 @@ class History:
 
 
 _NOTHING: dict[str, Any] = {"tasks": {}, "queues": {}, "failures": []}
+
+
+def _new_failures(measures: dict[str, Any], before: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the causes of a worker's failures since its last report, with their counts, most frequent first."""
+    if "causes" not in measures:  # an older worker reports only its last ten failures
+        seen = {(each["job"], each["time"]) for each in before["failures"]}
+        new = [each for each in measures["failures"] if (each["job"], each["time"]) not in seen]
+        return [each | {"cause": cause_of(each["error"]), "count": 1, "first": each["time"]} for each in new]
+    # A cause that has made room for another one begins at 0 if it comes again, with a new `first`.
+    key = itemgetter("task", "cause", "first")
+    old = {key(each): each["count"] for each in before.get("causes", ())}
+    found = [each | {"count": each["count"] - old.get(key(each), 0)} for each in measures["causes"]]
+    return sorted((each for each in found if each["count"] > 0), key=itemgetter("count"), reverse=True)
 
 
 def _of_users(sums: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.brokers import abilities
 from leveret._admin.queue_totals import Queues
+from leveret._admin.stalls import Stalls
 from leveret._admin.workers import reports
 from leveret.dashboard.cache import Shared
 from leveret.dashboard.errors import status_of
@@ -28,6 +29,8 @@ __all__ = ["Seen", "Watch"]
 
 _EVERY = 5.0
 """Seconds: as often as workers report."""
+_RETURN = 60_000
+"""Milliseconds in which workers connect again to a broker that was away."""
 _log = logging.getLogger("leveret.dashboard")
 
 
@@ -39,6 +42,10 @@ class Seen(NamedTuple):
     workers: list[WorkerReport]
     rates: PerSecond
     late: list[Late]
+    stalls: dict[str, float]
+    """The seconds for which jobs of a queue have waited while none started."""
+    awaited: frozenset[str]
+    """The queues that workers read before the broker was away, if it has just come back."""
 
 
 class Watch:
@@ -53,8 +60,12 @@ class Watch:
         self._schedules: LateSchedules | None = None
         self.asked: set[str] = set()
         """Queues that a viewer has searched by name."""
-        self._shared = Shared(lambda: broker.ask(self._look))
-        self.latest = Seen(0, [], [], PerSecond({}, {}, {}), [])
+        self._stalls = Stalls()
+        self._missed = -_RETURN
+        """When the broker last failed to answer."""
+        self._awaited: frozenset[str] = frozenset()
+        self._shared = Shared(self._ask)
+        self.latest = Seen(0, [], [], PerSecond({}, {}, {}), [], {}, frozenset())
         """The last snapshot that was read successfully."""
         self._ended = threading.Event()
         self._thread: threading.Thread | None = None
@@ -67,6 +78,14 @@ class Watch:
         """Discard the cached snapshot."""
         self._shared.forget()
 
+    def _ask(self) -> Seen:
+        try:
+            return self._broker.ask(self._look)
+        except Exception:
+            self._missed = now_ms()
+            self._awaited = self.latest.awaited.union(*(worker.main_queues for worker in self.latest.workers))
+            raise
+
     def _look(self, client: Client) -> Seen:
         found = reports(client)
         rows = self._queues.rows(client, self._names(found))
@@ -74,7 +93,9 @@ class Watch:
         rates = self._rates.add(found, rows, now)
         self._history.add(found, sum(row.waiting for row in rows), now)
         workers = [worker for worker in found if not worker.stopped]
-        self.latest = Seen(now, rows, workers, rates, self._late(client, now))
+        stalls = self._stalls.add(rows, found, now / 1000)
+        awaited = self._awaited if now - self._missed < _RETURN else frozenset[str]()
+        self.latest = Seen(now, rows, workers, rates, self._late(client, now), stalls, awaited)
         return self.latest
 
     def _names(self, found: list[WorkerReport]) -> set[str]:
@@ -87,7 +108,7 @@ class Watch:
             | self.asked
             | tasks
             | schedules
-            | {queue for worker in found for queue in worker.queues}
+            | {queue for worker in found for queue in (*worker.queues, *worker.task_queues)}
         )
 
     def _late(self, client: Client, now: int) -> list[Late]:

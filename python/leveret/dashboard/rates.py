@@ -50,7 +50,7 @@ class Rates:
         look = _Look(
             now,
             {each.key: each.succeeded + each.dead + each.cancelled for each in workers},
-            {each.key: _started(each) for each in workers},
+            {each.key: each.starts for each in workers},
             {each.name: each.waiting + (each.delayed or 0) + (each.parked or 0) for each in queues},
         )
         while self._looks and now - self._looks[0].time > _LONGEST:
@@ -67,6 +67,7 @@ class Rates:
         if workers and not any(worker.measures for worker in workers):
             return rates  # workers of older versions do not report these counts
         began = {worker.key: worker.started for worker in workers}
+        counts_jobs = {each.name for each in queues if each.ready_jobs is not None}
         for name in look.waiting:
             first = next((each for each in old if name in each.waiting), None)
             if first is None:
@@ -77,14 +78,11 @@ class Rates:
                 if key in first.started or began[key] >= first.time
             )
             rates.started[name] = _rate(out, now - first.time)
-            rates.came[name] = _rate(out + look.waiting[name] - first.waiting[name], now - first.time)
+            growth = look.waiting[name] - first.waiting[name]
+            if name in counts_jobs or not growth:  # a message may have thousands of jobs
+                rates.came[name] = _rate(out + growth, now - first.time)
         return rates
 
 
 def _rate(count: int, milliseconds: int) -> float:
     return round(max(0, count) * 1000 / milliseconds, 2)
-
-
-def _started(worker: WorkerReport) -> dict[str, int]:
-    """Return how many jobs a worker has started, by queue."""
-    return {name: sum(queue["wait"]) for name, queue in worker.measures.get("queues", {}).items()}

@@ -76,7 +76,7 @@ class rabbitmq_transport final : public transport {
         reports_(control_, sender_, l),
         facts_(reactor_, control_, l, random_),
         leaders_(reactor_, consuming_, control_, l),
-        notes_(reactor_, operations_, facts_),
+        notes_(reactor_, operations_, sender_, facts_),
         dead_losses_(reactor_, operations_, sender_, control_, facts_, l) {
     publisher_->start();
     publishing_.on_change([this] {
@@ -143,7 +143,7 @@ class rabbitmq_transport final : public transport {
           if (why) return answer(then, declared{found.ours}, std::move(why));
           consumers_.note(queue, found);
           const auto tell = [this, then, found] { answer(then, declared{found.ours}, {}); };
-          if (cancellations_.watched()) notes_.note_read(queue);
+          if (cancellations_.watched()) notes_.note_read(queue, found);
           found.created && !cancellations_.watched() ? notes_.note_created(queue, tell) : tell();
         });
       });

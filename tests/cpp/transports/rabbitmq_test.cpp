@@ -346,7 +346,7 @@ TEST(rabbitmq_consume, makes_a_deleted_queue_of_ours_again_and_ends_for_others) 
 
 // ---- dead jobs ----
 
-TEST(rabbitmq_dead, are_packed_listed_and_survive_a_missing_dead_queue) {
+TEST(rabbitmq_dead, are_packed_if_very_many_listed_and_survive_a_missing_dead_queue) {
   stranger other;
   peer p;
   const std::string queue = unique("dead");
@@ -356,28 +356,28 @@ TEST(rabbitmq_dead, are_packed_listed_and_survive_a_missing_dead_queue) {
   consumer c(p, queue);
   settlement s;
   s.token = c.next().token;
-  for (int i = 0; i < 3000; ++i) {
+  for (int i = 0; i < 10'001; ++i) {
     const std::string id = "job/" + std::to_string(i);
     s.dead.push_back(
         {queue, id, R"({"id":")" + id + R"(","task":"t","queue":")" + queue + R"(","reason":"rejected"})"});
   }
   EXPECT_EQ(p.settle(std::move(s)).status, settle_status::settled);
-  // 3,000 records of some 80 bytes in messages of up to 64 KiB.
-  const browse_page page = p.dead(queue, "", 5000);
-  ASSERT_EQ(page.entries.size(), 3000u);
+  // 10,001 records of some 80 bytes in messages of up to 64 KiB.
+  const browse_page page = p.dead(queue, "", 20'000);
+  ASSERT_EQ(page.entries.size(), 10'001u);
   EXPECT_FALSE(page.more);
-  for (std::size_t i = 0; i < 3000; ++i) {
+  for (std::size_t i = 0; i < page.entries.size(); ++i) {
     ASSERT_EQ(page.entries[i].id, "job/" + std::to_string(i));
     ASSERT_EQ(page.entries[i].queue, queue);
   }
   // The broker counts late; the loop ends when it has.
   std::uint64_t messages = 0;
   const auto until = std::chrono::steady_clock::now() + kPatience;
-  while (messages < 4 && std::chrono::steady_clock::now() < until) {
+  while (messages < 12 && std::chrono::steady_clock::now() < until) {
     messages = p.stats(queue).first.at(0).dead.value_or(0);
   }
-  EXPECT_GE(messages, 4u);
-  EXPECT_LE(messages, 6u);
+  EXPECT_GE(messages, 12u);
+  EXPECT_LE(messages, 20u);
 }
 
 TEST(rabbitmq_notices, of_one_round_share_a_message_and_a_refusal_fails_only_those_for_its_queue) {

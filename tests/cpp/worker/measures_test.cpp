@@ -86,6 +86,7 @@ TEST_F(measured, keeps_the_newest_ten_failures_with_the_first_line_of_their_erro
   all.count(plan, "photos.priority.high", 12);
   const std::string json = all.json(std::vector<const times_table*>(), 0);
   EXPECT_FALSE(has(json, R"("error":"no 2")"));
+  EXPECT_TRUE(has(json, R"("causes":[{"task":"mail","cause":"no #","count":12,"first":0,"time":11,"error":"no 11",)"));
   EXPECT_TRUE(
       has(json, R"("failures":[{"job":"0/1","task":"mail","queue":"photos","time":3,"error":"no 3","last":false})"));
   EXPECT_TRUE(has(json, R"("queue":"photos","time":12,"error":")" + std::string(499, 'x') + R"(","last":true}])"));
@@ -104,6 +105,35 @@ TEST_F(measured, keeps_the_failure_of_a_task_that_fails_rarely) {
   fail("pay", 1);
   fail("mail", 100);
   EXPECT_TRUE(has(all.json(std::vector<const times_table*>(), 0), R"("task":"pay")"));
+}
+
+TEST_F(measured, a_task_has_a_share_of_the_causes_and_an_idle_cause_makes_room) {
+  measures all(tasks_);
+  const auto fail = [&all](const std::string& task, const std::string& error, unix_ms now) {
+    planned plan;
+    plan.dead.push_back(failed(line_fate::dead, error, task));
+    all.count(plan, "native", now);
+    return has(all.json(std::vector<const times_table*>(), 0), task + R"(","cause":")" + error + R"(","count":1,)");
+  };
+  for (std::size_t i = 1; i <= causes::kMostOfTask; ++i) EXPECT_TRUE(fail("mail", std::string(i, 'x'), 1));
+  EXPECT_FALSE(fail("mail", "new", 1));
+  for (std::size_t i = causes::kMostOfTask; i < causes::kMost; ++i) EXPECT_TRUE(fail(std::to_string(i), "no", 2));
+  EXPECT_FALSE(fail("resize", "no", causes::kIdle));
+  EXPECT_TRUE(fail("mail", "new", 1 + causes::kIdle));
+  EXPECT_TRUE(fail("resize", "no", 1 + causes::kIdle));
+}
+
+TEST_F(measured, a_job_of_an_old_message_runs_since_the_look_before_its_first) {
+  measures all(tasks_);
+  const auto since = [&all](const std::string& id, unix_ms now) {
+    running_job job;
+    job.id = id;
+    job.since = 100;
+    return all.with_starts({job}, now).at(0).since;
+  };
+  EXPECT_EQ(since("0/1", 5'000), 100);
+  EXPECT_EQ(since("0/2", 10'000), 5'000);
+  EXPECT_EQ(since("0/2", 15'000), 5'000);
 }
 
 }  // namespace measures_test

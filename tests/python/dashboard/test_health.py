@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from leveret._admin.queue_totals import QueueTotal
-from leveret._admin.workers import WorkerReport
+from leveret._admin.workers import ReportedJob, WorkerReport
 from leveret.dashboard.health import Late, Recent, health
 
 NOW = 1_797_854_400_000
@@ -19,7 +19,7 @@ def queue(name: str, ready: int = 0, **more: Any) -> QueueTotal:
 
 
 def told(*queues: QueueTotal, workers: bool = True, **more: Any) -> tuple[str, str]:
-    given: dict[str, Any] = {"recent": [], "late": [], **more}
+    given: dict[str, Any] = {"recent": [], "late": [], "stalls": {}, "awaited": (), **more}
     found = health(queues=list(queues), workers=[WORKER] * workers, now=NOW, **given)
     return found["level"], found["text"]
 
@@ -43,6 +43,38 @@ def test_jobs_without_a_worker() -> None:
         "No worker is running, and 1,201 jobs wait, the oldest for 10 min: start one by leveret worker.",
     )
     assert told(workers=False) == ("warning", "No worker is running: start one by leveret worker.")
+
+
+def test_messages_are_at_least_as_many_jobs() -> None:
+    assert told(queue("mail", 3, ready_jobs=None, consumers=0))[1].endswith("where at least 3 jobs wait.")
+
+
+def test_a_queue_in_which_no_job_starts() -> None:
+    stuck = queue("mail", 3, ready_jobs=None)
+    assert told(stuck, stalls={"mail": 299.0})[0] == "ok"
+    assert told(stuck, stalls={"mail": 1260.0}) == (
+        "warning",
+        "No job has started for 21 min in the queue mail, where at least 3 jobs wait.",
+    )
+
+
+@pytest.mark.parametrize(("threads", "minutes", "hangs"), [(1, 4, False), (1, 6, True), (2, 6, False), (2, 16, True)])
+def test_a_job_may_hang_sooner_if_it_has_the_only_thread(threads, minutes, hangs) -> None:
+    worker = WorkerReport("one", NOW, threads=threads, running=(ReportedJob("a/1", "export", NOW - minutes * 60_000),))
+    found = health(queues=[], workers=[worker], recent=[], late=[], now=NOW, stalls={}, awaited=())
+    warning = {"level": "warning", "text": f"A job of export has run for {minutes} min.", "job": "a/1"}
+    assert found == warning if hangs else found["level"] == "ok"
+
+
+def test_workers_are_expected_back_after_the_broker_was_away() -> None:
+    away = "The broker was away. Workers connect again within a minute."
+    mail = queue("mail", 5, consumers=0)
+    assert told(mail, workers=False, awaited={"mail"}) == ("warning", away)
+    assert told(queue("mail"), awaited={"mail"})[0] == "ok"
+    assert told(mail, queue("exports", 1, consumers=0), workers=False, awaited={"mail"}) == (
+        "bad",
+        f"No worker takes jobs of the queue exports, where 1 job waits. {away}",
+    )
 
 
 def test_what_is_late() -> None:

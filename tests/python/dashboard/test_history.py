@@ -103,7 +103,33 @@ def test_percentile(counts: dict[str, int], share: float, seconds: float | None)
     assert percentile(classes(**counts), share) == seconds
 
 
-def test_failures_are_grouped_by_what_they_have_in_common(opened) -> None:
+def test_failures_are_counted_by_cause_and_the_rest_is_other(opened) -> None:
+    history = opened(None)
+
+    def add(now, dead, *causes):
+        told = report("a", NOON, now, 0, dead=dead)
+        same = {"task": "resize", "time": now, "job": "a/1", "queue": "images"}
+        told.measures["causes"] = [{"cause": c, "error": c, "count": n, "first": at, **same} for c, n, at in causes]
+        history.add([told], 0, now)
+        return [(row["error"], row["count"], row["at_least"], row["first"]) for row in history.failures(hour, now)]
+
+    hour, later = SPANS["hour"], NOON + 5 * MINUTE
+    add(NOON + 5000, 90, ("HTTP 503", 90, NOON + 7))
+    assert add(later, 1000, ("HTTP 503", 900, NOON + 7), ("HTTP 410", 100, later - 9)) == [
+        ("HTTP 503", 900, False, NOON + 7),
+        ("HTTP 410", 100, False, later - 9),
+    ]
+    # The worker has forgotten HTTP 410 and counted it again, and has had no room for 7 failures.
+    assert add(later + 5000, 1010, ("HTTP 503", 900, NOON + 7), ("HTTP 410", 3, later + 1)) == [
+        ("HTTP 503", 900, True, NOON + 7),
+        ("HTTP 410", 103, True, later - 9),
+        ("other", 7, False, later),
+    ]
+    add(NOON + 50 * MINUTE, 1010, ("HTTP 503", 900, NOON + 7))
+    assert add(NOON + 100 * MINUTE, 1011, ("HTTP 503", 901, NOON + 7)) == [("HTTP 503", 1, False, NOON + 7)]
+
+
+def test_the_samples_of_an_older_worker_are_not_scaled_up(opened) -> None:
     history = opened(None)
 
     def failure(number: int, text: str) -> dict[str, Any]:
@@ -112,7 +138,7 @@ def test_failures_are_grouped_by_what_they_have_in_common(opened) -> None:
             "task": "resize",
             "queue": "images",
             "time": NOON + number,
-            "error": f"{text}\n\nTraceback: …",
+            "error": text,
             "last": True,
         }
 
@@ -121,11 +147,11 @@ def test_failures_are_grouped_by_what_they_have_in_common(opened) -> None:
     # The newest ten: two are known. Of 20 failures four were seen.
     later = [*first, failure(3, "ValueError: order 9 is missing"), failure(4, "KeyError: 'size'")]
     history.add([report("a", NOON, NOON + 9000, 0, dead=20, failures=later)], 0, NOON + 9000)
-    hour = SPANS["hour"]
-    found = history.failures(hour, NOON + 9000, history.tasks(hour, NOON + 9000))
+    found = history.failures(SPANS["hour"], NOON + 9000)
     assert [(each["error"], each["search"], each["count"], each["job"]) for each in found] == [
-        ("ValueError: order 9 is missing", "ValueError: order ", 15, "job-3"),
-        ("KeyError: 'size'", "KeyError: 'size'", 5, "job-4"),
+        ("other", "", 16, ""),
+        ("ValueError: order 9 is missing", "ValueError: order ", 3, "job-3"),
+        ("KeyError: 'size'", "KeyError: 'size'", 1, "job-4"),
     ]
 
 
@@ -193,5 +219,5 @@ def test_a_task_with_many_kinds_of_errors_does_not_hide_the_failure_of_another(o
         for number, (task, error) in enumerate(errors)
     ]
     history.add([report("a", NOON, NOON + 5000, 0, failures=failures)], 0, NOON + 5000)
-    found = history.failures(SPANS["hour"], NOON + 5000, [], most=100)
+    found = history.failures(SPANS["hour"], NOON + 5000, most=100)
     assert (found[0]["task"], found[0]["count"], len(found)) == ("quiet", 2, 51)

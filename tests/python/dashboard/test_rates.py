@@ -38,3 +38,10 @@ def test_old_looks_do_not_count() -> None:
     look(rates, 0, 0, worker("a", START, 0))
     look(rates, 30_000, 0, worker("a", START, 6000))
     assert look(rates, 80_000, 0, worker("a", START, 6000)) == (0.0, 0.0, [0.0])
+
+
+def test_messages_that_pile_up_give_no_rate_of_jobs() -> None:
+    rates = Rates()
+    for now, ready in ((0, 1), (10_000, 3)):
+        found = rates.add([worker("a", START, now)], [QueueStats("mail", ready=ready)], START + now)
+    assert (found.came, found.started) == ({}, {"mail": 1000.0})

@@ -234,7 +234,7 @@ void sender::publish(std::vector<message> messages, reactor::clock::time_point d
 
 // ---- settling ----
 
-void sender::add_dead(std::vector<outgoing>& out, std::vector<dead_job>& jobs) {
+void sender::add_dead(std::vector<outgoing>& out, std::vector<dead_job>& jobs, std::size_t bytes) {
   std::map<std::string, std::string> packs;  // by dead queue
   const auto close_pack = [&](const std::string& queue, std::string& text) {
     outgoing o;
@@ -251,7 +251,7 @@ void sender::add_dead(std::vector<outgoing>& out, std::vector<dead_job>& jobs) {
   for (const dead_job& job : jobs) {
     const std::string queue = dead_queue(job.queue);
     std::string& text = packs[queue];
-    if (!text.empty() && text.size() + job.record.size() + 1 > kDeadPack) close_pack(queue, text);
+    if (!text.empty() && text.size() + job.record.size() + 1 > bytes) close_pack(queue, text);
     text += job.record;
     text += '\n';
   }
@@ -279,7 +279,7 @@ void sender::add_results(std::vector<outgoing>& out, std::vector<result_chunk>& 
 void sender::replace_dead(std::vector<message> messages, std::vector<dead_job> stay,
                           std::function<void(maybe_failure)> then) {
   std::vector<outgoing> records;
-  add_dead(records, stay);
+  add_dead(records, stay, kDeadPack);
   const std::size_t total = messages.size() + records.size();
   ++settling_;
   const auto group =
@@ -352,7 +352,11 @@ void sender::settle_one(const std::shared_ptr<settle_call>& call, std::size_t in
     one->rest = std::move(s.publish.front());
     s.publish.erase(s.publish.begin());
   }
-  add_dead(one->others, s.dead);
+  const bool packs = s.dead.size() > 1 && single_dead_ + s.dead.size() > kSingleDead;
+  if (packs && on_packed_) on_packed_(s.dead.front().queue);
+  const std::size_t singles = packs ? 0 : s.dead.size();
+  single_dead_ += singles;
+  add_dead(one->others, s.dead, packs ? kDeadPack : 0);
   add_results(one->others, s.results);
   one->messages = s.publish.size();
   one->deadline = reactor::clock::now() + kSettleTimeout;
@@ -361,8 +365,11 @@ void sender::settle_one(const std::shared_ptr<settle_call>& call, std::size_t in
     published(one, {});
     return;
   }
-  const auto group = std::make_shared<publish_group>(
-      reactor_, total, [this, one](std::vector<publish_end> ends) { published(one, std::move(ends)); });
+  const auto group =
+      std::make_shared<publish_group>(reactor_, total, [this, one, singles](std::vector<publish_end> ends) {
+        single_dead_ -= singles;
+        published(one, std::move(ends));
+      });
   publisher_.set_deadline(group, one->deadline);
   send(s.publish, group, 0, true);
   std::vector<outgoing> now = one->others;

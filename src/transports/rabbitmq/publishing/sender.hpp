@@ -18,7 +18,10 @@ namespace leveret::core::rabbitmq {
 
 /// How long to try to publish a settlement.
 inline constexpr std::chrono::seconds kSettleTimeout{30};
-/// Dead records of a settlement are packed into messages of up to this size.
+/// Each dead record gets a message of its own, so that the broker counts dead jobs. Up to this number of them wait for
+/// their confirmation: even a slow broker stores them within `kSettleTimeout`.
+inline constexpr std::size_t kSingleDead = 10'000;
+/// Further dead records of a settlement are packed into messages of up to this size.
 inline constexpr std::size_t kDeadPack = 64u << 10;
 
 class sender {
@@ -32,6 +35,8 @@ class sender {
   /// Publishes messages, and dead records to their dead queues. Calls `then` when everything is confirmed, or with the
   /// first failure.
   void replace_dead(std::vector<message> messages, std::vector<dead_job> stay, std::function<void(maybe_failure)> then);
+  /// `then` gets the queue of a settlement whose dead records are packed.
+  void on_packed(std::function<void(const std::string&)> then) { on_packed_ = std::move(then); }
   [[nodiscard]] bool idle() const noexcept { return settling_ == 0; }
 
  private:
@@ -47,7 +52,8 @@ class sender {
             bool settling);
   void send_delayed(outgoing item, unix_ms due, const std::string& queue, bool rough);
   void when_delays_ready(const std::string& queue, std::uint32_t level, std::function<void(maybe_failure)> then);
-  void add_dead(std::vector<outgoing>& out, std::vector<dead_job>& jobs);
+  /// Records share messages of up to `bytes`.
+  void add_dead(std::vector<outgoing>& out, std::vector<dead_job>& jobs, std::size_t bytes);
   void add_results(std::vector<outgoing>& out, std::vector<result_chunk>& chunks);
 
   void settle_one(const std::shared_ptr<settle_call>& call, std::size_t index, settlement s);
@@ -80,6 +86,8 @@ class sender {
   std::map<std::string, delays_of_queue> delays_;
   /// Settlements whose notices are published at the end of this round, by the queue of their first notice.
   std::map<std::string, std::vector<std::shared_ptr<one_settlement>>> telling_;
+  std::function<void(const std::string&)> on_packed_;
+  std::size_t single_dead_ = 0;  // not confirmed yet
   std::size_t settling_ = 0;
   std::size_t late_bytes_ = 0;  // of results that wait for their queue
   std::set<std::string> gone_;  // reply queues that were missing at the last attempt

@@ -1,0 +1,69 @@
+"""The check of `leveret doctor` for queues whose jobs no worker reads."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from leveret._admin.brokers import abilities
+from leveret._admin.names import is_notice, main_queue
+from leveret._admin.queue_notes import notes_of
+from leveret._admin.queues import known_queues, maybe, with_pauses
+from leveret._admin.worker_command import worker_command
+from leveret._admin.workers import workers
+from leveret._base.errors import Error
+from leveret.cli import _common
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from leveret._admin.queues import QueueStats
+    from leveret._core import Client
+
+__all__ = ["status"]
+
+_PATIENCE = 1.0
+"""Seconds for asking for queues one by one. A startup probe that runs the command has 5."""
+_NAMED = 10
+
+
+def status(url: str, named: Sequence[str]) -> tuple[str, str]:
+    """Return the status and what was found, for the named queues or for all."""
+    client = _common.client(url)
+    try:
+        found, left_out = _queues(client, named)
+        idle = [queue for queue in with_pauses(client, found) if queue.waiting and queue.consumers == 0]
+        unread = {main_queue(queue.name) for queue in idle if not queue.paused}
+        if unread:  # a busy worker may have stopped consuming for a moment
+            unread.difference_update(*(worker.main_queues for worker in workers(client)))
+    except Error as error:  # a role that only sends needs no right to count
+        return "ok", f"not checked: {error}"
+    finally:
+        client.close(0)
+    rest = f"; {left_out:,} older queues were not checked: name them by --queue" if left_out else ""
+    if not unread:
+        return "ok", f"no jobs wait without a worker{rest}"
+    names = sorted(unread)
+    more = f" and {len(names) - _NAMED:,} more" if len(names) > _NAMED else ""
+    return "warning", (
+        f"jobs wait in {', '.join(names[:_NAMED])}{more}, which no worker reads; start one by "
+        f"{worker_command('--queue', names[0])}, and see that the app imports the module of their tasks{rest}"
+    )
+
+
+def _queues(client: Client, named: Sequence[str]) -> tuple[list[QueueStats], int]:
+    """Return the statistics of the queues to check, and how many were left out for lack of time."""
+
+    def is_meant(name: str) -> bool:
+        return not is_notice(name) and (not named or main_queue(name) in named)
+
+    if abilities(client).lists_queues:
+        return [stats for stats in known_queues(client) if is_meant(stats.name)], 0
+    names = list(filter(is_meant, dict.fromkeys([*(named or ["default", "native"]), *notes_of(client).existing()])))
+    deadline = time.monotonic() + _PATIENCE
+    found: list[QueueStats] = []
+    for number, name in enumerate(names):
+        if number >= _NAMED and time.monotonic() > deadline:
+            return found, len(names) - number
+        found += maybe(client, name)
+    return found, 0
