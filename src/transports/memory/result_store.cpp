@@ -1,7 +1,10 @@
 #include "transports/memory/result_store.hpp"
 
 #include <algorithm>
+#include <charconv>
 #include <utility>
+
+#include "transports/record_pages.hpp"
 
 namespace leveret::core::memory {
 namespace {
@@ -21,6 +24,11 @@ void forget(std::unordered_map<std::string, std::deque<std::uint64_t>>& index, c
   const auto place = std::lower_bound(numbers.begin(), numbers.end(), number);
   if (place != numbers.end() && *place == number) numbers.erase(place);
   if (numbers.empty()) index.erase(found);
+}
+
+bool has_part(const std::string& data, const std::string& part) {
+  const auto is_same = [](char any, char lower) { return (any >= 'A' && any <= 'Z' ? any - 'A' + 'a' : any) == lower; };
+  return std::search(data.begin(), data.end(), part.begin(), part.end(), is_same) != data.end();
 }
 
 }  // namespace
@@ -53,6 +61,19 @@ std::vector<result_chunk> result_store::take(const std::string& reply) {
 
 std::vector<result_chunk> result_store::find(const std::string& id) const {
   std::vector<result_chunk> chunks;
+  if (const std::optional<record_page> page = record_page_of(id)) {
+    const auto records = waiting_.find(std::string(kRecordAddress));
+    if (records == waiting_.end()) return chunks;
+    sequence before = UINT64_MAX;
+    std::from_chars(page->cursor.data(), page->cursor.data() + page->cursor.size(), before);
+    auto at = std::lower_bound(records->second.begin(), records->second.end(), before);
+    for (std::size_t read = 0; read < kRecordPageRows && at != records->second.begin(); ++read) {
+      const result_chunk& record = all_.at(*--at).chunk;
+      if (has_part(record.data, page->part)) chunks.emplace_back(record).id += '\t' + std::to_string(*at + 1);
+    }
+    if (at != records->second.begin()) chunks.push_back(next_record_page(std::to_string(*at)));
+    return chunks;
+  }
   const auto found = by_id_.find(id);
   if (found == by_id_.end()) return chunks;
   for (const sequence number : found->second) chunks.push_back(all_.at(number).chunk);

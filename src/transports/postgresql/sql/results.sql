@@ -21,6 +21,36 @@ BEGIN
   ORDER BY wanted.nth, r.n;
 END $$;
 
+-- A page of the records of finished jobs: see record_pages.hpp. A cursor is `xid.n`.
+CREATE OR REPLACE FUNCTION v1_records(part text, after text, most_rows bigint, most_bytes bigint)
+RETURNS TABLE (id bytea, reply bytea, first_line bigint, last_line bigint, data bytea) LANGUAGE plpgsql AS $$
+DECLARE
+  before_xid xid8 := coalesce(nullif(split_part(after, '.', 1), ''), '9223372036854775807');
+  before_n bigint := coalesce(nullif(split_part(after, '.', 2), ''), '0');
+  pattern text := '%' || part || '%';
+  r record;
+BEGIN
+  FOR r IN SELECT x.xid, x.n, x.id, x.first_line, x.last_line, x.data, octet_length(x.data) AS bytes,
+                  lower(encode(x.data, 'escape') COLLATE "C") LIKE pattern AS fits
+           FROM result x WHERE x.reply = 'leveret.records' AND (x.xid, x.n) < (before_xid, before_n)
+           ORDER BY x.xid DESC, x.n DESC LOOP
+    IF r.fits THEN
+      id := r.id || convert_to(chr(9) || r.xid::text || '.' || (r.n + 1), 'UTF8');
+      reply := '';
+      first_line := r.first_line;
+      last_line := r.last_line;
+      data := r.data;
+      RETURN NEXT;
+    END IF;
+    most_rows := most_rows - 1;
+    most_bytes := most_bytes - r.bytes;
+    IF most_rows = 0 OR most_bytes <= 0 THEN
+      RETURN QUERY SELECT ''::bytea, ''::bytea, 0::bigint, 0::bigint, convert_to(r.xid::text || '.' || r.n, 'UTF8');
+      RETURN;
+    END IF;
+  END LOOP;
+END $$;
+
 -- A page of the results for an address that were committed between the snapshots `seen` and `up_to` (empty: now),
 -- behind the result with `after_xid` and `after_n`. A last row has `up_to` as `snapshot`, and says whether there is more.
 CREATE OR REPLACE FUNCTION v1_results(

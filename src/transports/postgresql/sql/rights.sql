@@ -5,7 +5,7 @@ R"sql(
 CREATE OR REPLACE FUNCTION allow(role name, part text) RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
   functions text[] := '{v1_hello, v1_has_queue, v1_glance, v1_stats, v1_browse, v1_find, v1_bodies, v1_dead,
-                        v1_dead_by_id, v1_fetch, v1_facts, v1_reports, v1_gates, v1_entries, v1_parked,
+                        v1_dead_by_id, v1_fetch, v1_records, v1_facts, v1_reports, v1_gates, v1_entries, v1_parked,
                         as_text, as_json, as_number, as_time, lines_of, shown_id, main_queue, never_due}';
   each text;
 BEGIN

@@ -3,7 +3,9 @@
 
 #include <algorithm>
 #include <array>
+#include <charconv>
 
+#include "transports/record_pages.hpp"
 #include "transports/sqlite/store/store.hpp"
 
 namespace leveret::core::sqlite {
@@ -15,6 +17,30 @@ constexpr std::size_t kLeaseRows = 1000;
 
 std::uint32_t line_number(const rows& r, int column) {
   return static_cast<std::uint32_t>(std::min<std::int64_t>(r.count(column), UINT32_MAX));
+}
+
+std::vector<result_chunk> read_records(connection& db, const record_page& page) {
+  std::int64_t before = INT64_MAX;
+  std::from_chars(page.cursor.data(), page.cursor.data() + page.cursor.size(), before);
+  statement newest(db,
+                   "SELECT n, length(data), CAST(data AS TEXT) LIKE ?2, id, first_line, last_line, data FROM result "
+                   "WHERE reply = 'leveret.records' AND n < ?1 ORDER BY n DESC");
+  const std::string pattern = '%' + page.part + '%';
+  rows r = newest.query(before, pattern);
+  std::vector<result_chunk> found;
+  std::size_t bytes = 0;
+  for (std::size_t read = 1; r.next(); ++read) {
+    if (r.integer(2) != 0) {
+      const std::string id = std::string(r.text(3)) + '\t' + std::to_string(r.integer(0) + 1);
+      found.push_back({id, {}, line_number(r, 4), line_number(r, 5), std::string(r.blob(6))});
+    }
+    bytes += static_cast<std::size_t>(r.count(1));
+    if (read == kRecordPageRows || bytes >= kRecordPageBytes) {
+      found.push_back(next_record_page(std::to_string(r.integer(0))));
+      break;
+    }
+  }
+  return found;
 }
 
 }  // namespace
@@ -85,6 +111,7 @@ std::vector<result_chunk> store::results_for(const std::string& reply, std::int6
 }
 
 std::vector<result_chunk> store::results_of(const std::string& message_id) {
+  if (const std::optional<record_page> page = record_page_of(message_id)) return read_records(db_, *page);
   std::vector<result_chunk> out;
   rows r = results_of_.query(message_id);
   while (r.next()) {

@@ -47,6 +47,18 @@ std::optional<std::vector<result_chunk>> chunks_of(const std::string& id, const 
   return out;
 }
 
+// The page of one SCAN, whose reply has the next cursor and the keys.
+std::optional<std::vector<result_chunk>> record_ids_of(const reply& got) {
+  if (got.items.size() != 2) return std::nullopt;
+  const std::size_t prefix = std::string_view(kKeyPrefix).size();
+  std::vector<result_chunk> out;
+  for (const reply& key : got.items[1].items) {
+    if (key.text.size() > prefix) out.emplace_back().id = key.text.substr(prefix);
+  }
+  if (got.items[0].text != "0") out.push_back(next_record_page(got.items[0].text));
+  return out;
+}
+
 }  // namespace
 
 std::size_t operation::take_next() {
@@ -70,7 +82,10 @@ void operation::answer(std::size_t index, const reply& got, const std::string& w
   } else if (exchanges()) {
     value_ = got.text;
   } else if (!keeps()) {
-    auto chunks = got.what == reply::kind::list ? chunks_of(ids_[index], got) : std::nullopt;
+    std::optional<std::vector<result_chunk>> chunks;
+    if (got.what == reply::kind::list) {
+      chunks = record_page_of(ids_[index]) ? record_ids_of(got) : chunks_of(ids_[index], got);
+    }
     if (chunks) {
       std::move(chunks->begin(), chunks->end(), std::back_inserter(found_));
     } else {

@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "net/reactor.hpp"
+#include "transports/record_pages.hpp"
 #include "transports/replayed.hpp"
 #include "transports/results_store.hpp"
 #include "transports/stores/redis/resp.hpp"
@@ -111,6 +112,11 @@ void operation::encode(std::size_t index, const limits& lim, Send&& send) const 
     const std::string key = kClaimPrefix + exchanged_.key;
     const std::string ttl = std::to_string(exchanged_.ttl.count());
     send(command{"EVAL", kExchangeScript, "1", key, exchanged_.expected, exchanged_.value, ttl});
+  } else if (const std::optional<record_page> page = record_page_of(ids_[index])) {
+    const std::string cursor = page->cursor.empty() ? "0" : page->cursor;
+    const std::string keys = kKeyPrefix + record_id("*");
+    const std::string count = std::to_string(kRecordPageRows);
+    send(command{"SCAN", cursor, "MATCH", keys, "COUNT", count});
   } else {
     const std::string key = kKeyPrefix + ids_[index];
     send(command{"HGETALL", key});
