@@ -94,7 +94,7 @@ function CancelDialog({ filter, onClose }: { filter: Record<string, string>; onC
   );
 }
 
-const UNFINISHED = ["", "queued", "delayed", "parked", "running"];
+export const UNFINISHED = ["", "queued", "delayed", "parked", "running"];
 
 /** The button above a list of jobs. It is there while the list is `shown`, if the broker can find its jobs. */
 export function CancelMatching({ filter, shown }: { filter: Record<string, string>; shown: boolean }) {

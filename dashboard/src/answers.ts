@@ -100,12 +100,16 @@ export interface ListedJob {
   error: string | null;
   /** JSON, shortened. */
   arguments?: string | null;
+  /** The same with the names of their parameters. */
+  call: string;
 }
 
 export interface Jobs {
   jobs: ListedJob[];
   found: Count | null;
   searched: string;
+  /** The text that was searched for is the id of a job. */
+  named: boolean;
   next: string | null;
 }
 
@@ -122,8 +126,10 @@ export interface Job {
   task?: string;
   queue?: string;
   retry_count?: number;
-  arguments?: unknown;
-  headers?: Record<string, unknown> | null;
+  /** The server writes them, because JavaScript rounds integers above 2 ** 53. */
+  texts: { arguments?: string; result?: string; headers?: string };
+  trace?: string;
+  trace_url?: string | null;
   /** Null if neither the id nor the job says it. */
   sent: number | null;
   /** These three are in the record of a finished job. */
@@ -133,7 +139,6 @@ export interface Job {
   due?: number | null;
   reason?: string | null;
   error?: string | null;
-  result?: unknown;
   progress?: { progress: number | null; text: string | null } | null;
   why: string | null;
   attempts?: Attempt[] | null;

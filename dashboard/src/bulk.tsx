@@ -20,7 +20,7 @@ interface Counted {
 /** "queue mails, task resize". */
 function words(filter: Record<string, string>): string {
   const shown = Object.entries(filter).filter(([name]) => name !== "state");
-  return shown.map(([name, value]) => `${name} ${value}`).join(", ");
+  return shown.map(([name, value]) => `${name === "contains" ? "arguments with" : name} ${value}`).join(", ");
 }
 
 /** Names the number of jobs first. Jobs that die after the count are left out. */

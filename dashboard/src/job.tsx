@@ -10,15 +10,6 @@ import { act, notice, useData, writable } from "./server";
 import { StepList } from "./steps";
 import { exact } from "./words";
 
-const SHORT = 100;
-
-/** JSON, on one line if it is short. The line breaks are those between values: in texts they are escaped. */
-function json(value: unknown): string {
-  const text = JSON.stringify(value, null, 2);
-  const line = text.replace(/(?<=[[{])\n *|\n *(?=[\]}])/g, "").replace(/\n */g, " ");
-  return line.length > SHORT ? text : line;
-}
-
 const COMMAND = /leveret (?:worker|resume|dead replay|jobs stack) \S+(?: --queue \S+)?$/;
 
 /** Why a job waits or did not run. Many answers end with a command, whose words are not broken. */
@@ -136,6 +127,15 @@ function Moment({ name, at }: { name: string; at: number | null | undefined }) {
   );
 }
 
+function Text({ title, text }: { title: string; text: string | undefined }) {
+  if (!text) return null;
+  return (
+    <Section title={title}>
+      <pre tabIndex={0}>{text}</pre>
+    </Section>
+  );
+}
+
 function Attempts({ job }: { job: Job }) {
   const attempts = job.attempts ?? [];
   if (!attempts.length) return null;
@@ -225,6 +225,20 @@ export function JobView() {
                   <dd>{job.worker}</dd>
                 </>
               )}
+              {job.trace && (
+                <>
+                  <dt>Trace</dt>
+                  <dd>
+                    {job.trace_url ? (
+                      <a href={job.trace_url} rel="noreferrer">
+                        <code>{job.trace}</code>
+                      </a>
+                    ) : (
+                      <code>{job.trace}</code>
+                    )}
+                  </dd>
+                </>
+              )}
               {job.reason && (
                 <>
                   <dt>Dead because</dt>
@@ -250,21 +264,9 @@ export function JobView() {
                 <StepList id={job.id} queue={job.queue || queue} />
               </Section>
             )}
-            {"result" in job && (
-              <Section title="Result">
-                <pre tabIndex={0}>{json(job.result)}</pre>
-              </Section>
-            )}
-            {job.arguments !== undefined && (
-              <Section title="Arguments">
-                <pre tabIndex={0}>{json(job.arguments)}</pre>
-              </Section>
-            )}
-            {job.headers && Object.keys(job.headers).length > 0 && (
-              <Section title="Headers">
-                <pre tabIndex={0}>{json(job.headers)}</pre>
-              </Section>
-            )}
+            <Text title="Result" text={job.texts.result} />
+            <Text title="Arguments" text={job.texts.arguments} />
+            <Text title="Headers" text={job.texts.headers} />
           </>
         )}
       </Loaded>

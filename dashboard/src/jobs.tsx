@@ -1,13 +1,17 @@
 /** Lists of jobs. Their filters stand in the address. */
 import { useState } from "preact/hooks";
 
-import { CancelMatching } from "./acting";
+import { CancelMatching, UNFINISHED } from "./acting";
 import { filters, go, query } from "./address";
-import type { Jobs, ListedJob, Queue } from "./answers";
+import type { ListedJob, Queue } from "./answers";
 import { type Bulk, BulkDialog } from "./bulk";
+import { Causes } from "./causes";
+import { FULL, Polled, Searched } from "./finding";
 import { type Column, JobLink, Link, Loaded, State, Table, TextFilter, Time } from "./parts";
 import { useData, writable } from "./server";
 import { jobs as jobsOf, number } from "./words";
+
+const FINISHED = "succeeded,cancelled,expired";
 
 const TABS = [
   ["", "All"],
@@ -16,10 +20,8 @@ const TABS = [
   ["parked", "Parked"],
   ["running", "Running"],
   ["dead", "Dead"],
+  [FINISHED, "Finished"],
 ] as const;
-
-/** Jobs of a page. One with fewer ended because the search took too long. */
-const FULL = 50;
 
 const AGES = [
   ["", "any time"],
@@ -40,7 +42,8 @@ function Filters() {
     const form = (event.currentTarget as HTMLElement).closest("form");
     if (!form) return;
     const entries = [...new FormData(form)].map(([name, value]) => [name, String(value).trim()] as const);
-    go({ ...now, ...Object.fromEntries(entries), after: null });
+    const { arguments: contains, ...others } = Object.fromEntries(entries);
+    go({ ...now, ...others, contains, after: null });
   };
   const age = AGES.some(([value]) => value === (now["newer"] ?? ""))
     ? AGES
@@ -59,7 +62,9 @@ function Filters() {
         </select>
       </label>
       <TextFilter name="task" label="Task" onChange={apply} />
+      <TextFilter name="contains" fieldName="arguments" label="Arguments" onChange={apply} />
       <TextFilter name="error" label="Error" onChange={apply} />
+      {now["cause"] && <TextFilter name="cause" label="Cause" onChange={apply} />}
       <label>
         Time
         <select name="newer" onChange={apply}>
@@ -80,7 +85,7 @@ function Filters() {
   );
 }
 
-/** When a job died, is due, or was sent. */
+/** When a job died or finished, is due, or was sent. */
 function When({ job }: { job: ListedJob }) {
   return job.state === "delayed" ? <Time at={job.due} /> : <Time at={job.time ?? job.due} />;
 }
@@ -89,7 +94,7 @@ export function JobsView() {
   const now = query.value;
   const filter = filters(now);
   const state = now["state"] ?? "";
-  const answer = useData<Jobs>("jobs", { ...filter, ...(now["after"] && { after: now["after"] }) });
+  const Source = filter["contains"] ? Searched : Polled;
   const [chosen, setChosen] = useState<{ of: string; ids: ReadonlySet<string> }>({ of: "", ids: new Set() });
   const [bulk, setBulk] = useState<Bulk | null>(null);
   const of = JSON.stringify(filter);
@@ -123,83 +128,90 @@ export function JobsView() {
         ))}
       </nav>
       <Filters />
-      <CancelMatching filter={filter} shown={Boolean(answer.data?.jobs.length)} />
-      <Loaded answer={answer}>
-        {({ jobs, found, searched, next }) => (
-          <>
-            <p class="searched">
-              <strong>
-                {next || now["after"] || found === null
-                  ? `${jobsOf(jobs.length)} on this page.`
-                  : `${jobsOf(found)} found.`}
-              </strong>{" "}
-              {searched}
-            </p>
-            {acts && (jobs.length > 0 || ids.size > 0) && (
-              <div class="bulk" role="group" aria-label="Dead jobs">
-                <label>
-                  <input
-                    type="checkbox"
-                    checked={jobs.length > 0 && jobs.every((job) => ids.has(job.id))}
-                    onChange={(event) =>
-                      choose(
-                        jobs.map((job) => job.id),
-                        event.currentTarget.checked,
-                      )
-                    }
-                  />
-                  {ids.size ? `${number(ids.size)} chosen` : `Choose these ${number(jobs.length)}`}
-                </label>
-                <button type="button" onClick={() => start("replay")}>
-                  {ids.size ? "Replay chosen…" : "Replay all that match…"}
-                </button>
-                <button type="button" onClick={() => start("drop")}>
-                  {ids.size ? "Drop chosen…" : "Drop all that match…"}
-                </button>
-              </div>
+      {state === "dead" && !now["after"] && <Causes filter={filter} onStart={setBulk} />}
+      <Source parameters={{ ...filter, ...(now["after"] && { after: now["after"] }) }}>
+        {(answer, searching) => (
+          <Loaded answer={answer}>
+            {({ jobs, found, searched, next }) => (
+              <>
+                <p class="searched">
+                  <strong>
+                    {searching
+                      ? `${jobsOf(jobs.length)} so far.`
+                      : next || now["after"] || found === null
+                        ? `${jobsOf(jobs.length)} on this page.`
+                        : `${jobsOf(found)} found.`}
+                  </strong>{" "}
+                  {searching ? "Searching…" : searched}
+                </p>
+                <CancelMatching filter={filter} shown={jobs.some((job) => UNFINISHED.includes(job.state))} />
+                {acts && (jobs.length > 0 || ids.size > 0) && (
+                  <div class="bulk" role="group" aria-label="Dead jobs">
+                    <label>
+                      <input
+                        type="checkbox"
+                        checked={jobs.length > 0 && jobs.every((job) => ids.has(job.id))}
+                        onChange={(event) =>
+                          choose(
+                            jobs.map((job) => job.id),
+                            event.currentTarget.checked,
+                          )
+                        }
+                      />
+                      {ids.size ? `${number(ids.size)} chosen` : `Choose these ${number(jobs.length)}`}
+                    </label>
+                    <button type="button" onClick={() => start("replay")}>
+                      {ids.size ? "Replay chosen…" : "Replay all that match…"}
+                    </button>
+                    <button type="button" onClick={() => start("drop")}>
+                      {ids.size ? "Drop chosen…" : "Drop all that match…"}
+                    </button>
+                  </div>
+                )}
+                <Table
+                  caption="Jobs"
+                  ticks={acts}
+                  rows={jobs}
+                  id={(job) => `${job.queue} ${job.id}`}
+                  empty={searching ? "None so far." : "No such jobs."}
+                  columns={[
+                    acts && tick,
+                    {
+                      head: "Job",
+                      cell: (job) => (
+                        <>
+                          <JobLink id={job.id} queue={job.queue}>
+                            {job.task ?? "unknown task"}
+                          </JobLink>{" "}
+                          <code class="muted">{job.call}</code>
+                          <code class="id">{job.id}</code>
+                        </>
+                      ),
+                    },
+                    { head: "Queue", cell: (job) => job.queue },
+                    (!state || state === FINISHED) && { head: "State", cell: (job) => <State state={job.state} /> },
+                    {
+                      head: { queued: "Sent", parked: "Sent", running: "Sent", delayed: "Due", dead: "Died", [FINISHED]: "Finished" }[state] ?? "Time",
+                      cell: (job) => <When job={job} />,
+                    },
+                    { head: "Failed attempts", number: true, cell: (job) => number(job.attempts) },
+                    state !== "queued" &&
+                      state !== "running" && {
+                        head: "Error",
+                        wide: true,
+                        cell: (job) => <span class="error">{job.error || job.reason || "–"}</span>,
+                      },
+                  ]}
+                />
+                <nav class="pages" aria-label="More jobs">
+                  {now["after"] && <Link to={{ ...now, after: null }}>First page</Link>}
+                  {next && !searching && <Link to={{ ...now, after: next }}>{jobs.length < FULL ? "Search on" : "Next page"}</Link>}
+                </nav>
+              </>
             )}
-            <Table
-              caption="Jobs"
-              ticks={acts}
-              rows={jobs}
-              id={(job) => `${job.queue} ${job.id}`}
-              empty="No such jobs."
-              columns={[
-                acts && tick,
-                {
-                  head: "Job",
-                  cell: (job) => (
-                    <>
-                      <JobLink id={job.id} queue={job.queue}>
-                        {job.task ?? "unknown task"}
-                      </JobLink>{" "}
-                      <code class="muted">{job.arguments}</code>
-                      <code class="id">{job.id}</code>
-                    </>
-                  ),
-                },
-                { head: "Queue", cell: (job) => job.queue },
-                !state && { head: "State", cell: (job) => <State state={job.state} /> },
-                {
-                  head: { queued: "Sent", parked: "Sent", running: "Sent", delayed: "Due", dead: "Died" }[state] ?? "Time",
-                  cell: (job) => <When job={job} />,
-                },
-                { head: "Attempts", number: true, cell: (job) => number(job.attempts) },
-                state !== "queued" &&
-                  state !== "running" && {
-                    head: "Error",
-                    wide: true,
-                    cell: (job) => <span class="error">{job.error || job.reason || "–"}</span>,
-                  },
-              ]}
-            />
-            <nav class="pages" aria-label="More jobs">
-              {now["after"] && <Link to={{ ...now, after: null }}>First page</Link>}
-              {next && <Link to={{ ...now, after: next }}>{jobs.length < FULL ? "Search on" : "Next page"}</Link>}
-            </nav>
-          </>
+          </Loaded>
         )}
-      </Loaded>
+      </Source>
       {bulk && (
         <BulkDialog bulk={bulk} onClose={() => setBulk(null)} onDone={() => setChosen({ of: "", ids: new Set() })} />
       )}

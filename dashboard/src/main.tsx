@@ -37,21 +37,24 @@ const MENU: readonly (readonly [string, Query])[] = [
   ["Workers", { view: "workers" }],
 ];
 
+/** The ids that Leveret makes. A UUID alone may be an argument. */
+const JOB_ID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}[/.][0-9]+$/;
+
 function Search() {
   const submit = (event: SubmitEvent): void => {
     event.preventDefault();
     const form = event.currentTarget as HTMLFormElement;
-    const id = String(new FormData(form).get("id")).trim();
-    if (id) go({ view: "job", id });
+    const text = String(new FormData(form).get("text")).trim();
+    if (text) go(JOB_ID.test(text) ? { view: "job", id: text } : { view: "jobs", contains: text });
     form.reset();
   };
   return (
     <form role="search" onSubmit={submit}>
       <input
-        name="id"
+        name="text"
         type="search"
-        placeholder="Find a job by its id  /"
-        aria-label="Find a job by its id"
+        placeholder="Argument or id of a job  /"
+        aria-label="Find a job by an argument or its id"
         autocomplete="off"
         spellcheck={false}
       />

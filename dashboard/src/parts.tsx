@@ -186,10 +186,13 @@ export function Section({
 /** A text that counts when the reader has finished it: with Enter, or by leaving the field. */
 export function TextFilter({
   name,
+  fieldName = name,
   label,
   onChange,
 }: {
   name: string;
+  /** A field hides the method of its form that has the same name, such as `contains`. */
+  fieldName?: string;
   label: string;
   onChange: (event: Event) => void;
 }) {
@@ -201,7 +204,7 @@ export function TextFilter({
   return (
     <label>
       {label}
-      <input ref={field} name={name} onChange={onChange} autocomplete="off" spellcheck={false} />
+      <input ref={field} name={fieldName} onChange={onChange} autocomplete="off" spellcheck={false} />
     </label>
   );
 }

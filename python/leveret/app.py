@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from leveret._admin.info import LimitInfo, QueueInfo, WorkerInfo
     from leveret._admin.job_info import JobInfo
+    from leveret._jobs.job import JobState
     from leveret._options.options import DefaultSettings, SendOptions
     from leveret._tasks.cron import When
     from leveret._tasks.current_job import CurrentJob
@@ -406,6 +407,33 @@ class App:
 
         message, line = split_id(id)
         return job_info(self._connection.client(), f"{message}/{line}", self.tasks)
+
+    def jobs(
+        self,
+        *,
+        task: str | None = None,
+        state: JobState | None = None,
+        queue: str | None = None,
+        contains: str | None = None,
+    ) -> Iterator[JobInfo]:
+        """Yield the jobs that match all given arguments. The broker is read in pages while you iterate.
+
+        Unfinished jobs come first, in the order in which they run. Dead jobs follow, then finished ones, both newest
+        first. RabbitMQ has only dead jobs, oldest first, and with a store parked and finished ones.
+
+        Args:
+            task: The name of their task.
+            state: Any but `pending` and `unknown`.
+            queue: The name of their queue.
+            contains: A part of their arguments as JSON, in upper or lower case.
+
+        Raises:
+            NotFound: While you iterate, if there is no such queue.
+            Unsupported: While you iterate, if the broker cannot show jobs in this state.
+        """
+        from leveret._admin.job_info import job_infos
+
+        return job_infos(self._connection.client(), self.tasks, task=task, state=state, queue=queue, contains=contains)
 
     def results(self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None) -> Iterator[Ended[R]]:
         """Wait for many jobs and yield them in the given order. The broker is asked for all of them together.

@@ -1,10 +1,11 @@
-"""Lists, counts, replays and drops dead jobs."""
+"""Lists, counts, groups, replays and drops dead jobs."""
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.brokers import abilities
 from leveret._admin.jobs import NEWEST, page_for_all, records
@@ -22,9 +23,18 @@ if TYPE_CHECKING:
     from leveret._admin.search import Search
     from leveret._core import Client
 
-__all__ = ["Selection", "count_dead", "dead_with_id", "list_dead", "replay_by_id"]
+__all__ = ["Group", "Selection", "count_dead", "dead_with_id", "group_dead", "list_dead", "replay_by_id"]
 
-_MOST = 10_000
+
+class Group(NamedTuple):
+    """The dead jobs of one task with one cause."""
+
+    task: str
+    cause: str
+    jobs: int
+    first: int | None
+    """When the first of them died, in milliseconds since 1970."""
+    last: int | None
 
 
 class Selection:
@@ -120,7 +130,7 @@ def dead_with_id(client: Client, id_: str, queue: str | None = None) -> Iterator
             yield from (job for _, job in _with_ids(client, name, Filter(ids=[id_])))
 
 
-def count_dead(client: Client, meant: Filter, most: int = _MOST) -> tuple[int, bool]:
+def count_dead(client: Client, meant: Filter, most: int = sys.maxsize - 1) -> tuple[int, bool]:
     """Count dead jobs. The second value tells whether there are more than `most`, at which counting stops."""
     queues = _queues(client, meant)
     if meant.all and abilities(client).has_true_counts:
@@ -128,6 +138,18 @@ def count_dead(client: Client, meant: Filter, most: int = _MOST) -> tuple[int, b
     else:
         count = sum(1 for _ in islice(_matching(client, queues, meant), most + 1))
     return min(count, most), count > most
+
+
+def group_dead(client: Client, meant: Filter) -> list[Group]:
+    """Read all matching dead jobs, and count them by task and cause. The largest group is first."""
+    times: dict[tuple[str, str], list[int | None]] = {}
+    for _, _, job in _matching(client, _queues(client, meant), meant):
+        times.setdefault((job.task, meant.cause_in(job)), []).append(job.time)
+    groups = [
+        Group(*key, len(each), min(filter(None, each), default=None), max(filter(None, each), default=None))
+        for key, each in times.items()
+    ]
+    return sorted(groups, key=lambda group: (-group.jobs, group.task, group.cause))
 
 
 def _queues(client: Client, meant: Filter) -> list[QueueStats]:

@@ -1,4 +1,4 @@
-"""What `App.find_job` returns: a job with the arguments that were sent."""
+"""What `App.find_job` and `App.jobs` return: a job with the arguments that were sent."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 
-from leveret._admin.jobs import Attempt, Outcome, sent
+from leveret._admin.finished import FINISHED
+from leveret._admin.jobs import STATES, Attempt, Outcome, sent
 from leveret._admin.lookup import follow
 from leveret._admin.names import main_queue
+from leveret._admin.search import Filter, all_jobs
 from leveret._base.job_ids import shown_id
 from leveret._jobs.job import JobState  # noqa: TC001 - pydantic reads the annotations
 from leveret._tasks.spec import spec_of
@@ -19,12 +21,13 @@ from leveret._types.arguments import JobLine, arguments, parameters_of
 from leveret._types.objects import MOST_CLASSES
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
 
+    from leveret._admin.jobs import Job
     from leveret._core import Client
     from leveret._types.arguments import Parameter
 
-__all__ = ["FailedAttempt", "JobInfo", "job_info"]
+__all__ = ["FailedAttempt", "JobInfo", "job_info", "job_infos"]
 
 
 class FailedAttempt(NamedTuple):
@@ -39,7 +42,7 @@ class FailedAttempt(NamedTuple):
 
 
 class JobInfo(NamedTuple):
-    """A job, as `App.find_job` returns it. What the broker does not know is None or empty."""
+    """A job, as `App.find_job` and `App.jobs` return it. What the broker does not know is None or empty."""
 
     id: str
     """The id of the job."""
@@ -72,8 +75,22 @@ class JobInfo(NamedTuple):
 def job_info(client: Client, id_: str, tasks: Mapping[str, Any]) -> JobInfo | None:
     """Return the job with the id `<message>/<line>`. The annotations of its task count if that is among `tasks`."""
     found = follow(client, id_)
-    if found is None:
-        return None
+    return None if found is None else _info(found, id_, tasks)
+
+
+def job_infos(client: Client, tasks: Mapping[str, Any], **given: str | None) -> Iterator[JobInfo]:
+    """Return what `App.jobs` yields. `given` has its `task`, `state`, `queue` and `contains`."""
+    for name, value in given.items():
+        if not isinstance(cast("object", value), str | None):
+            raise TypeError(f"cannot list jobs: {name} must be a str, not {type(value).__name__}")
+    task, state, queue = ([] if (value := given[name]) is None else [value] for name in ("task", "state", "queue"))
+    if not {*state} <= {*STATES, *FINISHED}:
+        raise ValueError(f"cannot list jobs that are {state[0]!r}: use {', '.join([*STATES, *FINISHED])}")
+    meant = Filter(queues=queue, states=state, tasks=task, contains=given["contains"] or "")
+    return (_info(job, job.id, tasks) for job in all_jobs(client, meant))
+
+
+def _info(found: Job | Outcome, id_: str, tasks: Mapping[str, Any]) -> JobInfo:
     state = cast("JobState", found.state)
     job = found.recorded if isinstance(found, Outcome) else found
     if job is None:

@@ -58,21 +58,21 @@ class Attempt(NamedTuple):
 
 
 class Job(NamedTuple):
-    """A job that waits, runs or is dead."""
+    """A job that waits, runs, is dead or has a record."""
 
     id: str
     task: str | None
     queue: str
     """The broker's queue, which may be a part of a main queue."""
     state: str
-    """One of `STATES`."""
+    """One of `STATES`, or the outcome of a job that a search has found by its record."""
     retry_count: int | None
     arguments: Any
     """An array, an object, or both in an array."""
     headers: dict[str, Any]
     due: int | None
     time: int | None
-    """When it died or, if it is not dead, when it was sent."""
+    """When it died or finished. Otherwise when it was sent."""
     errors: list[dict[str, Any]]
     """Its failed attempts as they are stored."""
     reason: str | None = None
@@ -105,7 +105,9 @@ class Job(NamedTuple):
     def as_json(self) -> dict[str, Any]:
         """Return it as `leveret jobs list --json` prints it."""
         fields = self._asdict()
-        del fields["line"], fields["worker"], fields["started"], fields["finished"]
+        del fields["line"]
+        if self.state in STATES:
+            del fields["worker"], fields["started"], fields["finished"]
         if self.state != "dead":
             del fields["reason"], fields["error"]
         return fields

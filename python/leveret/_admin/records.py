@@ -3,25 +3,31 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, NamedTuple
+import re
+import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from leveret._admin.jobs import job_of
+from leveret._admin.jobs import job_of, sent
 from leveret._base.clock import now
 from leveret._base.job_ids import split_id
+from leveret._jobs.result_chunks import ChunkReader
 from leveret._tasks.publishing import connection_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Container, Iterable
 
     from leveret._admin.jobs import Job
+    from leveret._jobs.result_chunks import Row
     from leveret._tasks.current_job import CurrentJob
     from leveret._tasks.publishing import Connected
 
-__all__ = ["Recorded", "note_start", "read_records", "record_id"]
+__all__ = ["EndedJob", "Recorded", "ended_jobs", "last_sent_in", "note_start", "read_records", "record_id"]
 
 _log = logging.getLogger("leveret.worker")
+_READER = ChunkReader(Any)
 
 
 class _Head(msgspec.Struct, omit_defaults=True):
@@ -47,6 +53,35 @@ class Recorded(NamedTuple):
     """Of that record."""
     messages: list[tuple[str, str]]
     """The queues and ids of the messages to which it may have moved, the newest first."""
+
+
+class EndedJob(NamedTuple):
+    """A finished job whose line is not parsed yet."""
+
+    number: int
+    """Of its line in its first message."""
+    state: str
+    line: bytes
+    record: bytes
+    """The one that has its line."""
+    head: _Head
+    """Of the record that has its end."""
+    started: int
+
+    def job(self, message: str) -> Job:
+        """Parse it. `message` is its first one."""
+        head = self.head
+        job = job_of(self.line, f"{message}/{self.number}", head.queue, self.state)
+        return job._replace(time=head.time, worker=head.worker, started=self.started or None, finished=head.time)
+
+
+class _Line(msgspec.Struct):
+    id: str = ""
+    id_since: int = 0
+
+
+_HEAD = msgspec.json.Decoder(_Head)
+_LINE = msgspec.json.Decoder(_Line)
 
 
 def record_id(message: str) -> str:
@@ -81,6 +116,51 @@ def read_records(id_: str, records: Iterable[tuple[str, int, int, bytes]], since
         if stored is not None and (later := _after(head, stored, number, has_line=found is not None)) is not None:
             job, time = later, head.time
     return Recorded(job, time, messages[::-1])
+
+
+def last_sent_in(results: list[bytes], number: int) -> str:
+    """Return the message in which a job was last sent with a chosen id, or replayed. Empty if there is none."""
+    note = re.compile(rb'\{"line":%d,"count":0,"state":"replayed","message":"([^"]*)"' % number)
+    return next((found[1].decode() for chunk in reversed(results) if (found := note.match(chunk))), "")
+
+
+def ended_jobs(message: str, records: list[bytes], results: list[bytes], states: Container[str]) -> list[EndedJob]:
+    """Return all jobs of a first message that have ended in one of the states. This reads each record once.
+
+    Args:
+        message: Its id.
+        records: Its records, oldest first.
+        results: Its results, oldest first.
+        states: The outcomes.
+    """
+    outcomes: dict[int, Row[Any]] = {}
+    for chunk in results:
+        _READER.read(chunk, sys.maxsize, outcomes, replays=True)
+    since = sent(last_sent_in(results, 1)) or 0  # a job with a chosen id is alone in its message
+    lines: dict[int, tuple[bytes, bytes]] = {}
+    ended: dict[int, EndedJob] = {}
+    for data in records:
+        text, _, rest = data.partition(b"\n")
+        head = _HEAD.decode(text)
+        for place, line in enumerate(rest.split(b"\n") if head.ended else (), 1):
+            number, its_since = _identify(line, message, place)
+            if line and (number != 1 or its_since >= since):
+                lines[number] = line, data
+        for first, count, started in head.ended:
+            for number in range(first, first + count):
+                if number in lines and number in outcomes and (state := outcomes[number].state) in states:
+                    ended[number] = EndedJob(number, state, *lines[number], head, started)
+    return list(ended.values())
+
+
+def _identify(line: bytes, message: str, place: int) -> tuple[int, int]:
+    """Return the number of a job's line in its first message, and its `id_since`."""
+    if b'"id' in line:
+        with suppress(ValueError, msgspec.DecodeError):  # another program may have sent anything
+            fields = _LINE.decode(line)
+            first, _, number = fields.id.rpartition("/")
+            return int(number) if first == message else place, fields.id_since
+    return place, 0
 
 
 def _job_in(lines: bytes, head: _Head, id_: str, number: int) -> Job | None:

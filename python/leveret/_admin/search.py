@@ -1,4 +1,4 @@
-"""Finds waiting, running and dead jobs at a broker by a filter.
+"""Finds waiting, running, dead and finished jobs at a broker by a filter.
 
 A search among many jobs ends soon and says what it left out. The command line and the dashboard share it.
 """
@@ -7,23 +7,43 @@ from __future__ import annotations
 
 import heapq
 import json
+import math
 import re
+import sys
 import time
+from functools import lru_cache
+from itertools import dropwhile, islice
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from leveret._admin.brokers import abilities
-from leveret._admin.jobs import NEWEST, STATES, DeadJob, messages, page_for_all, records, sent
+from leveret._admin.causes import cause_of
+from leveret._admin.finished import FINISHED, jobs_of, record_pages
+from leveret._admin.jobs import NEWEST, STATES, DeadJob, job_of, messages, page_for_all, records, sent
+from leveret._admin.names import main_queue
 from leveret._admin.queues import has_some, known_queues
 from leveret._admin.read_ahead import ahead
+from leveret._base.errors import Unsupported
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
+    from leveret._admin.finished import Record
     from leveret._admin.jobs import Job, Message
     from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
-__all__ = ["Filter", "LeftOut", "Page", "Search", "dead_records", "find_jobs", "list_jobs"]
+__all__ = [
+    "Filter",
+    "LeftOut",
+    "Page",
+    "Search",
+    "all_jobs",
+    "dead_records",
+    "find_jobs",
+    "finished_jobs",
+    "list_jobs",
+    "unseen",
+]
 
 T = TypeVar("T")
 
@@ -32,6 +52,13 @@ _MANY = 1000
 """Messages of a page that is only searched."""
 _AT_LEAST = 20_000
 """The fewest jobs to examine before giving up, so that a small broker is searched fully even on a busy machine."""
+_RECORDS = "finished"
+"""The state of a place among the records of finished jobs."""
+_RECORDS_OF_PAGE = 5000
+"""About so many jobs count as examined for a page of records."""
+_NO_STORE = (
+    "RabbitMQ keeps finished jobs only in a store: add ?results=sqlite:///path or ?results=postgresql://… to its URL"
+)
 _FRAME = re.compile(r'^(  File ".*)(?:\n    .*)+', re.MULTILINE)
 """A frame of a Python traceback, and the source lines below it."""
 
@@ -41,7 +68,7 @@ class Filter(NamedTuple):
 
     queues: Sequence[str] = ()
     states: Sequence[str] = ()
-    """Keys of `STATES`."""
+    """Keys of `STATES`, and those of `FINISHED`. None at all means the former, and with `contains` both."""
     tasks: Sequence[str] = ()
     reasons: Sequence[str] = ()
     """Why they are dead."""
@@ -49,14 +76,26 @@ class Filter(NamedTuple):
     """A part of their last error, in upper or lower case. The source lines of a traceback do not count."""
     ids: Sequence[str] = ()
     newer: int | None = None
-    """Milliseconds since 1970. Dead jobs count from when they died, others from when they were sent."""
+    """Milliseconds since 1970. Dead and finished jobs count from their end, others from when they were sent."""
     older: int | None = None
     """Like `newer`, but later jobs do not match."""
+    contains: str = ""
+    """A part of their arguments as JSON, in upper or lower case."""
+    cause: str = ""
+    """What `cause_in` returns for them."""
+    hide: Callable[[Job], Job] | None = None
+    """Removes hidden values. Texts are compared with what it returns, so that a search confirms no guess."""
 
     @property
     def all(self) -> bool:
         """Whether every job in the selected queues and states matches."""
-        return not (self.tasks or self.reasons or self.error or self.ids or self.newer or self.older is not None)
+        texts = self.error or self.contains or self.cause
+        return not (self.tasks or self.reasons or texts or self.ids or self.newer or self.older is not None)
+
+    @property
+    def finished_states(self) -> list[str]:
+        """The states that are found by records."""
+        return [state for state in FINISHED if state in self.states or (self.contains and not self.states)]
 
     @property
     def spelled(self) -> frozenset[str]:
@@ -69,12 +108,26 @@ class Filter(NamedTuple):
             return False
         if self.reasons and job.reason not in self.reasons:
             return False
-        if self.error and self.error.lower() not in _last_error(job).lower():
+        if (self.error or self.contains or self.cause) and not self._has_texts(job):
             return False
         if self.newer is None and self.older is None:
             return True
         at = job.time
         return at is not None and (self.newer or 0) <= at and (self.older is None or at <= self.older)
+
+    def _has_texts(self, job: Job | DeadJob) -> bool:
+        if self.hide is not None or self.contains:
+            job = job.job() if isinstance(job, DeadJob) else job
+            job = job if self.hide is None else self.hide(job)
+            if self.contains and not _contains(job.arguments, self.contains):
+                return False
+        return (not self.error or self.error.lower() in _last_error(job).lower()) and (
+            not self.cause or self.cause == _cause(job)
+        )
+
+    def cause_in(self, job: DeadJob) -> str:
+        """Return why a job died, without what differs from job to job, and without hidden values."""
+        return _cause(job if self.hide is None else self.hide(job.job()))
 
     def match_record(self, text: str) -> DeadJob | None:
         """Return the job of a dead record if it matches."""
@@ -82,6 +135,8 @@ class Filter(NamedTuple):
 
     def _may_fit_record(self, text: str) -> bool:
         """Tell from its text alone whether a dead record may match. Parsing it costs much more."""
+        if self.contains and _part(self.contains) not in text.lower():
+            return False
         return all(
             any(_member(name, value) in text for value in values)
             for name, values in (("id", self.spelled), ("task", self.tasks), ("reason", self.reasons))
@@ -90,12 +145,17 @@ class Filter(NamedTuple):
 
     def may_fit_message(self, message: Message) -> bool:
         """Tell whether a message may contain a matching job. Its sender may have escaped any character."""
-        data = message.data
-        if self.reasons or (self.error and b'"errors"' not in data):
-            return False
         at = sent(message.id)
         if self.newer is not None and at is not None and at < self.newer:
             return False  # its jobs are as old, or older
+        return self.may_fit_lines(message.data)
+
+    def may_fit_lines(self, data: bytes) -> bool:
+        """Tell whether the lines of jobs that are not dead may contain a matching one."""
+        if self.reasons or self.cause or (self.error and b'"errors"' not in data):
+            return False
+        if self.contains and _part(self.contains).encode() not in data.lower():
+            return False
         return not self.tasks or b"\\" in data or any(task.encode() in data for task in self.tasks)
 
 
@@ -122,6 +182,8 @@ class LeftOut(NamedTuple):
     @property
     def searched(self) -> str:
         """How far the search got, for people: 20,000 of 50,000 dead jobs."""
+        if self.state == _RECORDS:
+            return "the newest finished jobs"
         of = "" if self.of is None else f" of {self.of:,}"
         return f"{self.looked_at:,}{of} {'dead jobs' if self.state == 'dead' else f'{self.state} messages'}"
 
@@ -129,8 +191,9 @@ class LeftOut(NamedTuple):
 class Search:
     """Ends a search that finds nothing for a while, and notes what was left out."""
 
-    def __init__(self, patience: float) -> None:
-        """Start the search."""
+    def __init__(self, patience: float, *, renews: bool = True) -> None:
+        """Start the search. Unless it `renews`, its patience ends also while it finds jobs."""
+        self._renews = renews
         self.left_out: list[LeftOut] = []
         self.place: _Place | None = None
         """Where a later search can go on."""
@@ -165,8 +228,9 @@ class Search:
 
     def found(self) -> None:
         """Note that something was found, so that the search continues."""
-        self._found = time.monotonic()
-        self._looked_at = 0
+        if self._renews:
+            self._found = time.monotonic()
+            self._looked_at = 0
 
     def full(self, queue: str, state: str) -> None:
         """Note that a queue has more jobs than were asked for."""
@@ -185,7 +249,7 @@ class _Place(NamedTuple):
 
 
 def list_jobs(client: Client, meant: Filter, limit: int, search: Search) -> list[Job]:
-    """Return the matching jobs queue by queue, at most `limit` of each.
+    """Return the matching jobs queue by queue, at most `limit` of each. `finished_jobs` has those with records.
 
     Raises:
         NotFound: For a named queue that is not there.
@@ -210,6 +274,66 @@ def list_jobs(client: Client, meant: Filter, limit: int, search: Search) -> list
     return found
 
 
+def all_jobs(client: Client, meant: Filter) -> Iterator[Job]:
+    """Yield every matching job in the order of `find_jobs`, while the search goes on. Raises as `list_jobs` does."""
+    states = [state for state in STATES if state in (meant.states or _shown_states(client))]
+    search = Search(math.inf)
+    stats = known_queues(client, meant.queues)
+    reader = ahead(client, stats)
+    for state, queues in _sources(client, stats, states, None):
+        yield from _search(reader, state, queues, meant, search, sys.maxsize - 1)
+    finished = finished_jobs(client, meant if meant.states else meant._replace(states=[*STATES, *FINISHED]), search)
+    yield from (job for job in finished if job is not None)
+
+
+def finished_jobs(client: Client, meant: Filter, search: Search) -> Iterator[Job | None]:
+    """Yield the matching jobs that have records, newest first, from `search.place` until the search is over.
+
+    It yields None after each page of records, so that the caller can show what it has.
+
+    Raises:
+        Unsupported: If only such jobs are meant, and the broker keeps none.
+    """
+    states = meant.finished_states
+    if not states or not abilities(client).keeps_results:
+        if states and set(meant.states) == set(states):
+            raise Unsupported(f"cannot list {' or '.join(states)} jobs: {_NO_STORE}")
+        return
+    at = search.place if search.place is not None and search.place.state == _RECORDS else _Place(_RECORDS, "")
+    queues = {main_queue(name) for name in meant.queues}
+    part = _part(meant.contains) or (_part(meant.tasks[0]) if len(meant.tasks) == 1 else "")
+    for page, after in record_pages(client, part, at.cursor):
+        for record, ended in jobs_of(client, [each for each in page if _may_have(each, meant)], states):
+            is_begun = (record.cursor, record.message) == (at.cursor, at.message)
+            for each in islice(dropwhile(lambda job: job.number != at.line, ended), 1, None) if is_begun else ended:
+                if (not queues or main_queue(each.head.queue) in queues) and meant.may_fit_lines(each.line):
+                    job = each.job(record.message)
+                    search.place = _Place(_RECORDS, "", record.cursor, record.message, each.number)
+                    if meant.fits(job):
+                        yield job
+        if after is None:
+            return
+        search.place = _Place(_RECORDS, "", after)
+        search.count(_RECORDS_OF_PAGE)
+        yield None
+        if search.over:
+            search.left_out.append(LeftOut("", _RECORDS, "time"))
+            return
+
+
+def _may_have(record: Record, meant: Filter) -> bool:
+    """Tell from a record alone whether it may have a matching job. Its results take a question to the store."""
+    if record.data is None:
+        return True
+    lines = record.data.partition(b"\n")[2]
+    if not lines or not meant.may_fit_lines(lines):
+        return False
+    return not meant.contains or any(
+        meant.may_fit_lines(line) and _contains(job_of(line, "", "", "").arguments, meant.contains)
+        for line in lines.split(b"\n")
+    )
+
+
 def _shown_states(client: Client) -> list[str]:
     can = abilities(client)
     shown = {"dead": True, "parked": can.keeps_gates}
@@ -217,28 +341,38 @@ def _shown_states(client: Client) -> list[str]:
 
 
 def find_jobs(client: Client, meant: Filter, limit: int = 100, after: str = "", patience: float = 1.0) -> Page:
-    """Return the matching jobs: waiting and running ones in the order they run, then dead ones, newest first.
+    """Return the matching jobs: waiting and running ones in the order they run, then dead, then finished ones.
+
+    Dead and finished jobs come newest first.
 
     Args:
         client: The connection.
         meant: Which jobs.
         limit: How many, at most.
         after: `next` of an earlier page.
-        patience: The search ends when it has found nothing for so many seconds.
+        patience: The search ends when it has found nothing for so many seconds. With `contains` it ends after that time
+            in any case, so that the first matches can be shown.
 
     Raises:
         NotFound: For a named queue that is not there.
         ValueError: If `after` is not what an earlier page gave.
     """
     states = [state for state in _shown_states(client) if state in (meant.states or STATES)]
-    search = Search(patience)
+    search = Search(patience, renews=not meant.contains)
     search.place = _read_place(after) if after else None
     jobs: list[Job] = []
     place = search.place
-    stats = known_queues(client, meant.queues)
+    if place is not None and place.state == _RECORDS:
+        states = []
+    stats = known_queues(client, meant.queues) if states or meant.queues else []
     reader = ahead(client, stats)
-    for state, queues in _sources(client, stats, states, place):
-        for job in _search(reader, state, queues, meant, search, limit):
+    sources: list[Iterator[Job | None]] = [
+        _search(reader, *each, meant, search, limit) for each in _sources(client, stats, states, place)
+    ]
+    if abilities(client).keeps_results:
+        sources.append(finished_jobs(client, meant, search))
+    for source in sources:
+        for job in filter(None, source):
             if len(jobs) == limit:
                 return _page(client, jobs, place, meant, search)
             jobs.append(job)
@@ -255,7 +389,7 @@ def _read_place(text: str) -> _Place:
         place = _Place(str(state), str(queue), str(cursor), str(message), int(line))
     except (ValueError, TypeError) as error:
         raise ValueError(f'cannot go on after "{text}": pass what an earlier page gave as `next`') from error
-    if place.state not in STATES:
+    if place.state not in {*STATES, _RECORDS}:
         raise ValueError(f'cannot go on after "{text}": there are no jobs that are "{place.state}"')
     return place
 
@@ -336,13 +470,26 @@ def _meant_in(found: Iterator[Message], meant: Filter, search: Search, at: _Plac
         search.place = at
 
 
-def _page(client: Client, jobs: list[Job], place: _Place | None, meant: Filter, search: Search) -> Page:
+def unseen(client: Client, meant: Filter) -> list[str]:
+    """Return sentences about the jobs that a search cannot find at this broker."""
     can = abilities(client)
     said: list[str] = []
-    if not can.shows_waiting_jobs:
-        said.append(f"RabbitMQ can show only {' and '.join(_shown_states(client))} jobs.")
-    if not can.lists_queues and not meant.queues:
+    finished = meant.finished_states
+    in_queues = not meant.states or set(meant.states) != set(finished)
+    if not can.shows_waiting_jobs and in_queues:
+        shown = _shown_states(client) + ["finished"] * bool(finished and can.keeps_results)
+        said.append(f"RabbitMQ can show only {' and '.join(shown)} jobs.".replace(" and ", ", ", len(shown) - 2))
+    if finished and not can.keeps_results:
+        said.append(f"{_NO_STORE}.")
+    elif finished and not client.capabilities()["records"]:
+        said.append("Workers keep finished jobs here only if their app sets keep_finished above 0.")
+    if not can.lists_queues and not meant.queues and in_queues:
         said.append("Searched default, native and the queues that workers read.")
+    return said
+
+
+def _page(client: Client, jobs: list[Job], place: _Place | None, meant: Filter, search: Search) -> Page:
+    said = unseen(client, meant)
     for left in search.left_out:
         where = f" in {left.queue}" if left.queue else ""
         said.append(f"Looked at {left.searched}{where}, and stopped there to answer soon.")
@@ -357,6 +504,22 @@ def _member(name: str, value: str) -> str:
     Return "", which every text contains, for a value that may be written in several ways.
     """
     return f'"{name}":{json.dumps(value, ensure_ascii=False)}' if value.isprintable() else ""
+
+
+@lru_cache(64)
+def _part(text: str) -> str:
+    """Return the longest part of a text that all programs write alike in JSON, in lower case."""
+    return max(re.split(r"[^a-z0-9.@-]", text.lower()), key=len)[:100]
+
+
+def _contains(arguments: object, text: str) -> bool:
+    """Tell whether arguments contain a text, in a value or as JSON writes them."""
+    written, text = json.dumps(arguments, ensure_ascii=False).lower(), text.lower()
+    return text in written or json.dumps(text, ensure_ascii=False)[1:-1] in written
+
+
+def _cause(job: Job | DeadJob) -> str:
+    return cause_of(job.error) or job.reason or ""
 
 
 def _last_error(job: Job | DeadJob) -> str:

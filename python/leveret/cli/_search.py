@@ -60,7 +60,7 @@ def filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
             "--newer",
             metavar="DURATION",
             callback=_ago,
-            help="Only jobs that died, or if they are not dead were sent, more recently.",
+            help="Only jobs that died or finished, or otherwise were sent, more recently.",
         ),
         click.option(
             "--older",
@@ -83,10 +83,12 @@ def left_out(search: Search) -> list[dict[str, Any]]:
 def say(search: Search, limit: int) -> None:
     """Print what a search left out."""
     for left in search.left_out:
-        if left.reason == "limit":
+        if left.reason == "limit" and not left.queue:
+            print(f"there are more than these {limit:,} finished jobs: --limit shows more")
+        elif left.reason == "limit":
             print(f"{left.queue} has more than these {limit:,} jobs: --limit shows more")
         else:
             print(
-                f"{left.queue}: stopped after {left.searched}, because nothing was found for "
+                f"{left.queue and f'{left.queue}: '}stopped after {left.searched}, because nothing was found for "
                 f"{search.patience:g} s: --patience searches longer"
             )

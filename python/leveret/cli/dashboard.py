@@ -38,6 +38,7 @@ _PASSWORD = "LEVERET_DASHBOARD_PASSWORD"  # noqa: S105 - the name of a variable
     metavar="NAME[,NAME]...",
     help="Hide arguments, fields in them and headers of these names.",
 )
+@click.option("--trace-url", metavar="URL", help="Link jobs to their traces: https://jaeger/trace/{trace_id}.")
 @click.option("--user", metavar="NAME", help=f"Ask for a login. The password is in ${_PASSWORD} or --password-file.")
 @click.option("--password-file", type=click.Path(path_type=Path), help="The file whose first line is the password.")
 @click.option("--proxy-user-header", metavar="HEADER", help="Trust a proxy that names the user: X-Forwarded-User.")
@@ -69,6 +70,7 @@ def command(
     open_page: bool,
     read_only: bool,
     hide: tuple[str, ...],
+    trace_url: str | None,
     user: str | None,
     password_file: Path | None,
     proxy_user_header: str | None,
@@ -107,6 +109,7 @@ def command(
             user=who,
             read_only=read_only,
             hide=hide,
+            trace_url=trace_url,
             allow_hosts=hosts,
             history=history,
         ) as page:

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import json
+import math
+import time
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from leveret._admin import lookup
 from leveret._admin.dead_jobs import replay_by_id
+from leveret._admin.finished import FINISHED
 from leveret._admin.jobs import STATES
 from leveret._admin.queues import check_name
-from leveret._admin.search import Filter, Search, list_jobs
+from leveret._admin.search import Filter, Search, finished_jobs, list_jobs, unseen
 from leveret._admin.steps import children_of, steps_of
 from leveret._base.job_ids import shown_id
 from leveret.cli import _acting, _common, _search
@@ -20,12 +24,15 @@ from leveret.cli import _acting, _common, _search
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from leveret._admin.jobs import Job
     from leveret._core import Client
 
 __all__ = ["command"]
 
 _SHOWN = 60
 """Characters of arguments in a table."""
+_PAUSE = 0.5
+"""Seconds between the tables of a search."""
 
 
 @click.group("jobs", epilog="Example: leveret jobs list --queue native --state queued --json")
@@ -44,9 +51,10 @@ for _each in _acting.COMMANDS:
     "--state",
     "states",
     multiple=True,
-    type=click.Choice(list(STATES)),
+    type=click.Choice([*STATES, *FINISHED]),
     help="Only jobs in this state; can be repeated.",
 )
+@click.option("--contains", default="", metavar="TEXT", help="Only jobs with this text in their arguments.")
 @_search.filter_options
 @click.option(
     "--limit", type=click.IntRange(1, 1_000_000), default=100, show_default=True, help="Jobs of each queue to list."
@@ -58,6 +66,7 @@ def show_jobs(
     queues: tuple[str, ...],
     url: str | None,
     states: tuple[str, ...],
+    contains: str,
     meant: Filter,
     limit: int,
     patience: float,
@@ -65,23 +74,52 @@ def show_jobs(
 ) -> None:
     """List the jobs of QUEUEs that wait, run or are dead.
 
-    RabbitMQ can list only dead jobs, and parked ones if it has a store. Jobs that share a message with a running one
-    are listed as running.
+    With --state or --contains it also lists finished jobs, newest first. --contains searches to the end, unless
+    --patience is given.
+
+    RabbitMQ can list only dead jobs, and parked and finished ones if it has a store. Jobs that share a message with a
+    running one are listed as running.
     """
     broker = _common.client(url, must_exist=True)
-    search = Search(patience)
-    found = list_jobs(broker, meant._replace(queues=[*names, *queues], states=states), limit, search)
+    is_default = click.get_current_context().get_parameter_source("patience") is ParameterSource.DEFAULT
+    search = Search(math.inf if contains and is_default else patience)
+    meant = meant._replace(queues=[*names, *queues], states=states, contains=contains)
+    batches = _batches(broker, meant, limit, search)
     if as_json:
-        jobs = [job.as_json() for job in found]
+        jobs = [job.as_json() for found in batches for job in found]
         _common.emit({"url": _common.shown_url(url), "jobs": jobs, "left_out": _search.left_out(search)})
-    elif not found:
-        print(f"no {'' if meant.all else 'such '}jobs at {broker.where()}")
     else:
-        rows = [[j.queue, j.state, j.id, j.task, j.retry_count, _short(j.arguments)] for j in found]
-        _common.print_table(["queue", "state", "id", "task", "retries", "arguments"], rows, title=broker.where())
-    if not as_json:
+        title: str | None = broker.where()
+        for found in filter(None, batches):
+            rows = [[j.queue, j.state, j.id, j.task, j.retry_count, _short(j.arguments)] for j in found]
+            _common.print_table(["queue", "state", "id", "task", "retries", "arguments"], rows, title=title)
+            title = None
+        if title is not None:
+            print(f"no {'' if meant.all else 'such '}jobs at {title}")
         _search.say(search, limit)
+        for note in unseen(broker, meant) if contains else ():
+            print(note)
     broker.close(1.0)
+
+
+def _batches(broker: Client, meant: Filter, limit: int, search: Search) -> Iterator[list[Job]]:
+    """Yield the matching jobs in lists, so that a long search shows what it has found so far."""
+    shown = time.monotonic()
+    found = list_jobs(broker, meant, limit, search)
+    room = limit
+    for job in finished_jobs(broker, meant, search):
+        if job is None:
+            if time.monotonic() - shown > _PAUSE:
+                yield found
+                found, shown = [], time.monotonic()
+        elif room == 0:
+            search.full("", "finished")
+            break
+        else:
+            room -= 1
+            found.append(job)
+            search.found()
+    yield found
 
 
 @command.command("show", epilog="Example: leveret jobs show 01936c7a-0000-7000-8000-000000000000/1 --json")

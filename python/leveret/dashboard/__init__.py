@@ -48,6 +48,7 @@ def site(  # noqa: PLR0913 - each is named at the call
     hide: Iterable[str] = (),
     allow_hosts: Iterable[str] = (),
     history: str | PathLike[str] | None = None,
+    trace_url: str | None = None,
 ) -> Site:
     """Return the dashboard of an app as a WSGI application, to mount it in a site. It works under any path.
 
@@ -60,9 +61,10 @@ def site(  # noqa: PLR0913 - each is named at the call
         allow_hosts: The names under which your site is reached, such as `jobs.example.com`. It always answers to
             addresses and `localhost`.
         history: The file for the history. By default one for each broker in the user's state directory.
+        trace_url: Where a job's page links to its trace: `https://jaeger.example.com/trace/{trace_id}`.
 
     Raises:
-        ValueError: If the history cannot be opened, or a name is invalid.
+        ValueError: If the history cannot be opened, or a name or `trace_url` is invalid.
     """
     from leveret.dashboard.history import open_history
     from leveret.dashboard.login import local_only
@@ -71,6 +73,8 @@ def site(  # noqa: PLR0913 - each is named at the call
 
     if isinstance(hide, str) or isinstance(allow_hosts, str):
         raise TypeError("hide and allow_hosts must be lists of names, not a str")
+    if trace_url is not None and not (trace_url.startswith(("http://", "https://")) and "{trace_id}" in trace_url):
+        raise ValueError("cannot link to traces: their URL must start with http:// or https://, and contain {trace_id}")
     return Site(
         app,
         open_history(history, app.url),
@@ -78,6 +82,7 @@ def site(  # noqa: PLR0913 - each is named at the call
         hosts=Hosts(allow_hosts),
         read_only=read_only,
         hide=hide,
+        trace_url=trace_url,
     )
 
 

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
     from leveret._admin.search import Filter
     from leveret.dashboard.broker import Broker
+    from leveret.dashboard.redaction import Hiding
 
 __all__ = ["Actions"]
 
@@ -37,9 +38,10 @@ _log = logging.getLogger("leveret.dashboard")
 class Actions:
     """Makes changes. Any thread may use it."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: Broker, hiding: Hiding) -> None:
         """Make it."""
         self._broker = broker
+        self._hiding = hiding
         self.names: dict[str, Callable[[dict[str, Any], str], dict[str, Any]]] = {
             "count": self._count,
             "replay": lambda body, who: self._change("replayed", Selection.replay, body, who),
@@ -61,19 +63,20 @@ class Actions:
             id_ = with_slash(_text(body, "id"))
             return {"count": self._broker.search(lambda client: delayed_message(client, id_))[1].jobs}
         if action == "cancel-all":
-            meant = _unfinished(body, until)
+            meant = _unfinished(body, until, self._hiding)
             found = self._broker.ask_apart(lambda client: count_matching(client, meant, until), _LONG)
             return found._asdict() | {"until": until}
         if action not in {"replay", "drop"}:
             raise ValueError('cannot count: "action" must be replay, drop, cancel-all or run-now')
-        count, more = self._broker.ask_apart(lambda client: count_dead(client, _dead(body, until)), _LONG)
+        dead = _dead(body, until, self._hiding)
+        count, more = self._broker.ask_apart(lambda client: count_dead(client, dead), _LONG)
         return {"found": {"count": count, "more": more}, "until": until}
 
     def _change(self, what: str, do: Callable[[Selection], int], body: dict[str, Any], who: str) -> dict[str, Any]:
         until = body.get("until")
         if type(until) is not int:
             raise ValueError('"until" must be the time that act/count gave: jobs that died later are left out')
-        meant = _dead(body, until)
+        meant = _dead(body, until, self._hiding)
         try:
             done = self._broker.ask_apart(lambda client: do(Selection(client, meant)), _LONG)
         except Exception as error:
@@ -96,7 +99,7 @@ class Actions:
         until = body.get("until")
         if type(until) is not int:
             raise ValueError('"until" must be the time that act/count gave: jobs that were sent later are left out')
-        meant = _unfinished(body, until)
+        meant = _unfinished(body, until, self._hiding)
         which = f"{_words(meant)} ({', '.join(meant.states) or 'unfinished'})"
         try:
             done = self._broker.ask_apart(lambda client: cancel_matching(client, meant, until), _LONG)
@@ -154,7 +157,7 @@ class _Dead(msgspec.Struct):
     ids: list[str] | None = None
 
 
-def _dead(body: dict[str, Any], until: int) -> Filter:
+def _dead(body: dict[str, Any], until: int, hiding: Hiding) -> Filter:
     """Return the filter for a request's dead jobs, limited to those that were dead at the given time."""
     try:
         asked = msgspec.convert(body, _Dead)
@@ -162,17 +165,17 @@ def _dead(body: dict[str, Any], until: int) -> Filter:
         raise ValueError(f"cannot tell which jobs: {error}") from None
     if asked.ids == []:
         raise ValueError('"ids" has no job; null means all that the filter finds')
-    meant = filter_of({**(asked.filter or {}), "state": None}, until, asked.ids or ())
+    meant = filter_of({**(asked.filter or {}), "state": None}, until, hiding, asked.ids or ())
     return meant._replace(states=["dead"], older=until if meant.older is None else min(meant.older, until))
 
 
-def _unfinished(body: dict[str, Any], until: int) -> Filter:
+def _unfinished(body: dict[str, Any], until: int, hiding: Hiding) -> Filter:
     """Return the filter for the jobs that a request is to cancel."""
     try:
         given = msgspec.convert(body.get("filter"), dict[str, str | None])
     except msgspec.ValidationError as error:
         raise ValueError(f'cannot tell which jobs: "filter": {error}') from None
-    return filter_of(given, until)
+    return filter_of(given, until, hiding)
 
 
 def _words(meant: Filter) -> str:
@@ -184,6 +187,8 @@ def _words(meant: Filter) -> str:
         "task": ", ".join(meant.tasks),
         "reason": ", ".join(meant.reasons),
         "error": meant.error,
+        "cause": meant.cause,
+        "arguments with": meant.contains,
         "newer than": meant.newer and f"{datetime.fromtimestamp(meant.newer / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC",
         "id": chosen,
     }

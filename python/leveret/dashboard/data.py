@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
@@ -12,12 +11,13 @@ from leveret._admin.jobs import Job, sent
 from leveret._admin.limits import find_limits
 from leveret._admin.lookup import find_job
 from leveret._admin.names import main_queue
-from leveret._admin.search import find_jobs
 from leveret._admin.steps import children_of, steps_gate, steps_of
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, with_slash
+from leveret.dashboard import job_lists
+from leveret.dashboard.calls import parameters_of
 from leveret.dashboard.errors import status_of
-from leveret.dashboard.filters import STATES, filter_of
+from leveret.dashboard.filters import STATES
 from leveret.dashboard.health import health
 from leveret.dashboard.history import SPANS, now_ms
 from leveret.dashboard.rates import PerSecond
@@ -35,14 +35,12 @@ if TYPE_CHECKING:
     from leveret.dashboard.redaction import Hiding
     from leveret.schedules.control import Schedule
 
-__all__ = ["Data", "shorten"]
+__all__ = ["Data"]
 
 _PAGE = 50
-"""Jobs of a page."""
+"""Steps of a page."""
 _PATIENCE = 1.0
 """Seconds after which a search that finds nothing ends."""
-_SHORT = 120
-"""Characters of arguments in a list."""
 _CHILDREN = 25
 """Children of a page. Each unfinished one takes several questions."""
 _LONG_RESULT = 16 << 10
@@ -66,6 +64,7 @@ class Data:
             "queues": lambda _: {"queues": _queues(self._watch.now())},
             "workers": lambda _: {"workers": _workers(self._watch.now())},
             "jobs": self._jobs,
+            "causes": lambda query: job_lists.causes(broker, hiding, query),
             "job": self._job,
             "steps": self._steps,
             "children": self._children,
@@ -109,12 +108,9 @@ class Data:
         }
 
     def _jobs(self, query: dict[str, str]) -> dict[str, Any]:
-        after = query.pop("after", "")
-        meant = filter_of(query, now_ms())
-        page = self._broker.search(lambda client: find_jobs(client, meant, _PAGE, after, _PATIENCE))
-        self._watch.asked.update(meant.queues)  # the search has shown that they exist
-        count = {"count": len(page.jobs), "more": page.next is not None}
-        return {"jobs": [_row(job) for job in page.jobs], "found": count, "searched": page.searched, "next": page.next}
+        answer = job_lists.jobs(self._broker, self._hiding, query)
+        self._watch.asked.update(filter(None, [query.get("queue")]))  # the search has shown that it exists
+        return answer
 
     def _job(self, query: dict[str, str]) -> dict[str, Any]:
         id_, queue = _job_of(query, "job")
@@ -132,7 +128,7 @@ class Data:
 
         details, reason = self._broker.search(ask)
         job = details.job
-        shown: dict[str, Any] = details.as_json() | {
+        shown = self._with_parameters(details) | {
             "id": shown_id(job.id),
             "state": _SHOWN.get(job.state, job.state),
             "why": reason,
@@ -146,6 +142,10 @@ class Data:
             shown |= {"queue": main_queue(whole.queue), "sent": whole.sent, "attempts": attempts}
         return shown
 
+    def _with_parameters(self, details: Details) -> dict[str, Any]:
+        job = details.job if isinstance(details.job, Job) else details.job.recorded
+        return details.as_json() | {"parameters": job and parameters_of(self._broker.app, job)}
+
     def _steps(self, query: dict[str, str]) -> dict[str, Any]:
         id_, queue = _job_of(query, "steps")
         before = query.get("before")
@@ -157,7 +157,7 @@ class Data:
             if details.gate is None:
                 return {"steps": [], "before": 0, "total": 0}
             page = steps_of(client, details.gate, _PAGE, None if before is None else int(before))
-            job = details.job.as_json()
+            job = self._with_parameters(details)
             return page._asdict() | {"steps": [self._hiding.step(_step(step), job) for step in page.steps]}
 
         return self._broker.search(ask)
@@ -187,8 +187,9 @@ class Data:
         found, left_out = self._broker.search(
             lambda client: find_limits(client, names=names, key=key, waiting=waiting, most=_KEYS, patience=_PATIENCE)
         )
+        limits = [each.as_json() | {"key": self._hiding.key(each.info.by, each.info.key)} for each in found]
         return {
-            "limits": [each.as_json() | {"key": self._hiding.key(each.info.by, each.info.key)} for each in found],
+            "limits": [each for each in limits if key in {None, each["key"]}],  # a hidden key confirms no guess
             "left_out": [left._asdict() for left in left_out],
         }
 
@@ -227,24 +228,6 @@ def _workers(seen: Seen) -> list[dict[str, Any]]:
     ]
 
 
-def _row(job: Job) -> dict[str, Any]:
-    """Return a job for a list. Its arguments are shortened later, after hidden values were found in them."""
-    attempts = job.attempts
-    error = job.error or (attempts[-1].error if attempts else None)
-    return {
-        "id": shown_id(job.id),
-        "task": job.task,
-        "queue": main_queue(job.queue),
-        "state": _SHOWN[job.state],
-        "due": job.due,
-        "time": job.time,
-        "attempts": len(attempts),
-        "reason": job.reason,
-        "error": error and error.partition("\n")[0],
-        "arguments": job.arguments,
-    }
-
-
 def _attempt(failed: Attempt) -> dict[str, Any]:
     error, _, traceback = failed.error.partition("\n")
     time = failed.time
@@ -262,11 +245,3 @@ def _schedule(schedule: Schedule) -> dict[str, Any]:
     }
     when = schedule.when
     return fields | {"when": str(when), "missed": when.missed and when.missed / 1000, "overlap": when.overlap}
-
-
-def shorten(answer: dict[str, Any]) -> dict[str, Any]:
-    """Shorten the arguments in a list of jobs to what a line can show."""
-    for job in answer.get("jobs", ()):
-        text = json.dumps(job["arguments"], ensure_ascii=False)
-        job["arguments"] = text if len(text) <= _SHORT else text[: _SHORT - 1] + "…"
-    return answer

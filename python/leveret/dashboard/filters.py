@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from leveret._admin.finished import FINISHED
 from leveret._admin.search import Filter
 from leveret._base.durations import seconds_of
 from leveret._base.job_ids import with_slash
@@ -11,11 +12,14 @@ from leveret._base.job_ids import with_slash
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from leveret.dashboard.redaction import Hiding
+
 __all__ = ["STATES", "filter_of", "time_of"]
 
 STATES = {"queued": "queued", "delayed": "scheduled", "parked": "parked", "running": "running", "dead": "dead"}
 """The states on the page, and what they are called elsewhere."""
-_FIELDS = ("state", "queue", "task", "reason", "error", "newer", "older", "id")
+STATES |= {state: state for state in FINISHED}
+_FIELDS = ("state", "queue", "task", "reason", "error", "newer", "older", "id", "contains", "cause")
 
 
 def time_of(text: str, now: int) -> int:
@@ -30,12 +34,13 @@ def time_of(text: str, now: int) -> int:
     return now - round(min(seconds * 1000, now))
 
 
-def filter_of(given: Mapping[str, Any], now: int, ids: Sequence[str] = ()) -> Filter:
+def filter_of(given: Mapping[str, Any], now: int, hiding: Hiding, ids: Sequence[str] = ()) -> Filter:
     """Return the filter of a request. Empty fields do not count.
 
     Args:
         given: Its fields.
         now: The time from which durations are counted, in milliseconds since 1970.
+        hiding: The filter matches no value that it hides.
         ids: The jobs that were chosen, if not all.
 
     Raises:
@@ -61,4 +66,7 @@ def filter_of(given: Mapping[str, Any], now: int, ids: Sequence[str] = ()) -> Fi
         ids=[with_slash(each) for each in chosen],
         newer=time_of(fields["newer"], now) if "newer" in fields else None,
         older=time_of(fields["older"], now) if "older" in fields else None,
+        contains=fields.get("contains", ""),
+        cause=fields.get("cause", ""),
+        hide=hiding.job if hiding else None,
     )

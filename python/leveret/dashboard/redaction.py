@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import re
+from contextlib import suppress
 from os.path import commonprefix
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, quote_plus
 
 from leveret._base.job_ids import is_made
-from leveret._tasks.spec import spec_of
+from leveret.dashboard.calls import parameters_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from leveret._admin.jobs import Job
     from leveret._tasks.registry import AnyApp
 
 __all__ = ["HIDDEN", "Hiding"]
@@ -21,6 +24,10 @@ __all__ = ["HIDDEN", "Hiding"]
 HIDDEN = "(hidden)"
 _CONTENT = ("headers", "result", "progress")
 """Fields of a job in which the user's names may be, in addition to its arguments."""
+_VALUES = ("arguments", "headers", "result")
+"""Fields of a job whose names and numbers are the user's too."""
+_OWN = frozenset({"state", "worker", "task", "queue", "parameters", "reason"})
+"""Fields of a job that no argument gets into. To hide a value in them would tell what it is."""
 _TEXTS = ("error", "traceback", "why")
 """Fields of a job and its attempts whose text may have an argument."""
 _SHORT = 4
@@ -54,14 +61,14 @@ class Hiding:
         own = {name: step[name] for name in ("name", "result") if name in step}
         secrets: set[str] = set()
         if self._names:
-            if "arguments" not in job:
+            if not _has_arguments(job):
                 return step | dict.fromkeys(own, HIDDEN)
             self._arguments(job, secrets)
             self._fields(job.get("headers"), secrets)
         if "result" in own:
             shown = self._fields({step["name"]: own["result"]}, secrets)[step["name"]]  # its name may be hidden too
             own["result"] = json.dumps(shown, ensure_ascii=False)
-        return step | (_without(own, secrets) if secrets else own)
+        return step | _cleaner(secrets)(own, False)  # noqa: FBT003 - as its type says
 
     def key(self, by: str | None, key: str | None) -> str | None:
         """Return the key of a limit, unless it may be a hidden value or contain one."""
@@ -73,15 +80,28 @@ class Hiding:
         """Return an answer without hidden arguments, wherever jobs and errors are in it."""
         return self._any(value) if self._names else value
 
+    def job(self, job: Job) -> Job:
+        """Return a job with its arguments and errors as the page shows them."""
+        fields = {name: getattr(job, name) for name in ("task", "arguments", "headers", "error", "errors")}
+        shown = self._any(fields | {"parameters": parameters_of(self._app, job)})
+        return job._replace(arguments=shown["arguments"], error=shown["error"], errors=shown["errors"])
+
     def _any(self, value: Any) -> Any:
         if not _is(value, dict):
             return _inside(value, lambda _, inner: self._any(inner))
-        if "arguments" in value:
+        if _has_arguments(value):
             return self._job(value)
-        # The arguments are not at hand, and the text of an error may have any of them.
-        texts = _TEXTS if "attempts" in value else ("error",)
+        # The arguments are not at hand, and any text that a handler made may have them.
+        texts = _TEXTS if "attempts" in value and value.get("state") != "running" else _TEXTS[:-1]
         shown = _inside(value, lambda name, inner: _type_of(inner) if name in texts else self._any(inner))
-        return {**shown, "search": shown["error"].removesuffix(HIDDEN)} if "search" in shown else shown
+        if "attempts" in value:
+            shown |= {name: HIDDEN for name in ("arguments", "result") if value.get(name)}
+            shown |= {"headers": self._fields(value["headers"], set())} if "headers" in value else {}
+            if progress := value.get("progress"):
+                shown["progress"] = progress | {"text": progress.get("text") and HIDDEN}
+        if "error" in value and "cause" in value:
+            shown["cause"] = None
+        return shown | {"search": shown["error"].removesuffix(HIDDEN)} if shown.get("search") else shown
 
     def _job(self, job: dict[str, Any]) -> dict[str, Any]:
         secrets: set[str] = set()
@@ -91,41 +111,22 @@ class Hiding:
                 shown[name] = self._fields(job[name], secrets)
         if not secrets:
             return shown
-        # Leveret has made these, and a hidden 1 is a part of many ids.
-        own = ("state", "worker", "id") if is_made(str(job.get("id"))) else ("state", "worker")
-        cleaned: dict[str, Any] = _without(shown, secrets)
-        return cleaned | {name: job[name] for name in own if name in job}
+        own = {*_OWN, "id"} if is_made(str(job.get("id"))) else _OWN  # a hidden 1 is a part of many ids
+        clean = _cleaner(secrets)
+        return {name: value if name in own else clean(value, name in _VALUES) for name, value in shown.items()}
 
     def _arguments(self, job: dict[str, Any], secrets: set[str]) -> Any:
         """Return a job's arguments: an array (positional), an object (named), or an array ending in one (both)."""
         values = job["arguments"]
         if not _is(values, list):
             return self._fields(values, secrets)
-        names = self._parameters(str(job.get("task")), len(values))
+        names = job["parameters"]
         return [
             self._hide(value, secrets)
-            if name is None or name.casefold() in self._names
+            if name is None or name.lstrip("*").casefold() in self._names
             else self._fields(value, secrets)
-            for name, value in zip(names, values, strict=True)
+            for name, value in zip([*names, ""], values, strict=False)
         ]
-
-    def _parameters(self, task: str, count: int) -> list[str | None]:
-        """Return the names of a task's first parameters; None for unknown ones, whose values are hidden."""
-        known = self._app.tasks.get(task)
-        if known is None:
-            return [None] * count
-        from inspect import Parameter
-
-        from leveret._types.annotations import signature_of
-
-        names: list[str | None] = []
-        for name, parameter in signature_of(spec_of(known).function).parameters.items():
-            if parameter.kind is Parameter.VAR_POSITIONAL:
-                names += [name] * count
-            elif parameter.kind not in {Parameter.KEYWORD_ONLY, Parameter.VAR_KEYWORD}:
-                names.append(name)
-        # The last value may be the object with the keyword arguments.
-        return [*names[:count], *[""] * (count - len(names))]
 
     def _fields(self, value: Any, secrets: set[str]) -> Any:
         """Return a value without the fields whose names are hidden, at any depth."""
@@ -142,6 +143,11 @@ class Hiding:
         elif value is not None and not isinstance(value, bool) and str(value).strip():
             secrets.add(str(value))
         return HIDDEN
+
+
+def _has_arguments(value: dict[str, Any]) -> bool:
+    """Tell whether an object is a job whose arguments are known. `parameters_of` gives its `parameters`."""
+    return value.get("parameters") is not None
 
 
 def _inside(value: Any, change: Callable[[str, Any], Any]) -> Any:
@@ -163,41 +169,55 @@ def _is(value: Any, kind: type) -> bool:
 
 def _type_of(error: Any) -> Any:
     """Return the type that the text of an error begins with."""
-    if not isinstance(error, str):
+    if not isinstance(error, str) or not error:
         return error
     found = re.match(r"[\w.]+(?=:|$)", error)
     return f"{found[0]}: {HIDDEN}" if found else HIDDEN
 
 
 def _spellings(secret: str) -> set[str]:
-    """Return a value as it is, as Python, JSON and URLs write it, and each of its lines."""
-    quoted = (repr(secret), json.dumps(secret), json.dumps(secret, ensure_ascii=False))
+    """Return a value as it is, as Python, JSON and URLs write it, and each of its lines. Bytes travel as base64."""
+    quoted = [repr(secret), json.dumps(secret), json.dumps(secret, ensure_ascii=False)]
+    with suppress(ValueError):
+        if len(decoded := base64.b64decode(secret, validate=True)) > _SHORT:
+            quoted.append(repr(decoded)[1:])
     data = secret.encode(errors="replace")
     lines = filter(None, map(str.strip, secret.splitlines()))
     return {secret, *(each[1:-1] for each in quoted), quote(data), quote(data, safe=""), quote_plus(data), *lines}
 
 
-def _without(value: Any, secrets: set[str]) -> Any:
-    """Return a value whose texts do not contain the secrets in any spelling, nor the start of a long one."""
+def _cleaner(secrets: set[str]) -> Callable[[Any, bool], Any]:
+    """Return a function that removes the secrets from the texts in a value, in any spelling.
+
+    If its second argument is true, the user has made the whole value: then it also cleans names and numbers.
+    """
     by_start: dict[str, list[str]] = {}
     for each in {text for secret in secrets for text in _spellings(secret)}:
         by_start.setdefault(each[:_START], []).append(each)
-    parts = [
-        re.escape(each) if len(each) > _SHORT else rf"(?<!\w){re.escape(each)}(?!\w)"
-        for each in sorted(by_start, key=len, reverse=True)
-    ]
-    pattern = re.compile("|".join(parts))
 
-    def clean(_: str, value: Any) -> Any:
-        if not isinstance(value, str):
-            return _inside(value, clean)
-        kept: list[str] = []
-        end = 0
-        while found := pattern.search(value, end):
-            start = found.start()
-            kept.append(value[end:start])
-            pairs = ([each, value[start : start + len(each)]] for each in by_start[found[0]])
-            end = start + max(len(commonprefix(pair)) for pair in pairs)  # noqa: RUF071 - they are not paths
-        return HIDDEN.join([*kept, value[end:]])
+    def clean(value: Any, is_users: bool) -> Any:  # noqa: FBT001 - the type of a function cannot name it
+        if isinstance(value, str):
+            return _without(value, by_start)
+        if not is_users:
+            return _inside(value, lambda _, inner: clean(inner, is_users))
+        if _is(value, dict):
+            return {_without(name, by_start): clean(inner, is_users) for name, inner in value.items()}
+        if type(value) in {int, float} and str(value) in secrets:
+            return HIDDEN
+        return _inside(value, lambda _, inner: clean(inner, is_users))
 
-    return clean("", value)
+    return clean
+
+
+def _without(text: str, by_start: dict[str, list[str]]) -> str:
+    """Return a text without the spellings of secrets, nor the start of a long one."""
+    starts = sorted((each for each in by_start if each in text), key=len, reverse=True)
+    parts = [re.escape(each) if len(each) > _SHORT else rf"(?<!\w){re.escape(each)}(?!\w)" for each in starts]
+    kept: list[str] = []
+    end = 0
+    while parts and (found := re.compile("|".join(parts)).search(text, end)):
+        start = found.start()
+        kept.append(text[end:start])
+        pairs = ([each, text[start : start + len(each)]] for each in by_start[found[0]])
+        end = start + max(len(commonprefix(pair)) for pair in pairs)  # noqa: RUF071 - they are not paths
+    return HIDDEN.join([*kept, text[end:]])

@@ -16,7 +16,8 @@ from leveret._admin.brokers import abilities
 from leveret.dashboard.actions import Actions
 from leveret.dashboard.broker import Broker
 from leveret.dashboard.cache import SharedAnswers
-from leveret.dashboard.data import Data, shorten
+from leveret.dashboard.calls import with_texts
+from leveret.dashboard.data import Data
 from leveret.dashboard.errors import Refused, status_of
 from leveret.dashboard.login import Login, local_only
 from leveret.dashboard.poller import Watch
@@ -65,6 +66,7 @@ class Site:
         hosts: Hosts,
         read_only: bool = False,
         hide: Iterable[str] = (),
+        trace_url: str | None = None,
     ) -> None:
         """Make it.
 
@@ -75,6 +77,7 @@ class Site:
             hosts: The names under which it answers.
             read_only: Refuse all changes.
             hide: The names of arguments to hide.
+            trace_url: The address of a trace, with `{trace_id}` for its id.
         """
         self._app = app
         self._history = history
@@ -82,6 +85,7 @@ class Site:
         self._hosts = hosts
         self._read_only = read_only
         self._hiding = Hiding(hide, app)
+        self._trace_url = trace_url
         self._starting = threading.Lock()
         self._process = 0
         self._closed = False
@@ -93,7 +97,7 @@ class Site:
         self._broker = Broker(self._app)
         self._watch = Watch(self._broker, self._history)
         self._data = Data(self._broker, self._watch, self._history, self._hiding)
-        self._actions = Actions(self._broker)
+        self._actions = Actions(self._broker, self._hiding)
         self._shared: SharedAnswers[bytes] = SharedAnswers()
 
     def start(self) -> None:
@@ -195,9 +199,8 @@ class Site:
 
     def _encode(self, answer: dict[str, Any]) -> bytes:
         """Return an answer as JSON, with arguments hidden and shortened."""
-        return json.dumps(shorten(self._hiding.answer(answer)), ensure_ascii=False, separators=(",", ":")).encode(
-            errors="replace"
-        )
+        shown = with_texts(self._hiding.answer(answer), self._trace_url)
+        return json.dumps(shown, ensure_ascii=False, separators=(",", ":")).encode(errors="replace")
 
     def _about(self, user: str) -> dict[str, Any]:
         from leveret import _core

@@ -212,7 +212,7 @@ def test_filters_stay_in_the_address_after_a_reload_and_an_action(site: Site) ->
     site.send("<script>alert(1)</script>", "a.png")
     site.worker()
     page = site.open(site.serve() + "?view=jobs&state=dead")
-    rows = page.get_by_role("rowheader")
+    rows = page.get_by_role("table", name="Jobs").get_by_role("rowheader")
     expect(rows).to_have_count(3)
     page.get_by_label("Task").fill("welcome")
     page.keyboard.press("Enter")
@@ -254,7 +254,7 @@ def test_chosen_jobs_alone_are_dropped(site: Site) -> None:
         site.send("welcome", name)
     site.worker()
     page = site.open(site.serve() + "?view=jobs&state=dead")
-    rows = page.get_by_role("row")
+    rows = page.get_by_role("table", name="Jobs").get_by_role("row")
     expect(rows).to_have_count(4)
     for name in ("Ann", "Eve"):
         rows.filter(has_text=f"{name} must wait").get_by_role("checkbox").check()

@@ -1,0 +1,104 @@
+"""Reads the records of finished jobs, newest first. `src/transports/record_pages.hpp` describes their pages."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, NamedTuple
+
+from leveret._admin.jobs import sent
+from leveret._admin.records import ended_jobs, record_id
+
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterator
+
+    from leveret._admin.records import EndedJob
+    from leveret._core import Client
+
+__all__ = ["FINISHED", "Record", "jobs_of", "record_pages"]
+
+FINISHED = ("succeeded", "cancelled", "expired")
+"""The states of the jobs that only their records have. Dead jobs are kept whole."""
+
+_AT_ONCE = 100
+"""Messages whose results are fetched together."""
+_NUMBERED = re.compile(r"(?:[0-9]{1,18}(?:\.[0-9]{1,18})?)?")
+_START = len(record_id(""))
+
+
+class Record(NamedTuple):
+    """A record with the lines of jobs."""
+
+    message: str
+    """The first message of these jobs."""
+    cursor: str
+    """With this one, `record_pages` starts here."""
+    data: bytes | None
+    """None stands for all records of the message."""
+
+
+def record_pages(client: Client, part: str, cursor: str) -> Iterator[tuple[list[Record], str | None]]:
+    """Yield pages of records, each with the cursor of the next one, or None.
+
+    Args:
+        client: The connection.
+        part: Records without this text may be left out. It has lower-case ASCII letters, digits and `.@-`.
+        cursor: Where to start; empty for the newest record.
+
+    Raises:
+        ValueError: If no page can have given the cursor.
+    """
+    if ", results in redis" in client.where():
+        yield from _sorted_pages(client, cursor)
+        return
+    if not _NUMBERED.fullmatch(cursor):
+        raise ValueError(f'cannot go on after "{cursor}": pass what an earlier page gave as `next`')
+    after: str | None = cursor
+    while after is not None:
+        chunks, after = _page(client, part, after)
+        places = ((id_[_START:].rpartition("\t"), data) for id_, _, _, data in chunks)
+        yield [Record(message, at, data) for (message, _, at), data in places], after
+
+
+def _page(client: Client, part: str, cursor: str) -> tuple[list[tuple[str, int, int, bytes]], str | None]:
+    chunks = client.fetch_results([f"records\t{part}\t{cursor}"])
+    return (chunks[:-1], chunks[-1][3].decode()) if chunks and not chunks[-1][0] else (chunks, None)
+
+
+def _sorted_pages(client: Client, cursor: str) -> Iterator[tuple[list[Record], str | None]]:
+    """Yield the pages of Redis, which has no order: by when the messages were sent, and chosen ids last."""
+    found: set[str] = set()
+    after: str | None = ""
+    while after is not None:
+        chunks, after = _page(client, "", after)
+        found.update(id_[_START:] for id_, _, _, _ in chunks)
+    first = _order(cursor)
+    messages = sorted((each for each in found if not cursor or _order(each) <= first), key=_order, reverse=True)
+    for start in range(0, len(messages), _AT_ONCE):
+        end = start + _AT_ONCE
+        yield [Record(each, each, None) for each in messages[start:end]], messages[end] if end < len(messages) else None
+
+
+def _order(message: str) -> tuple[int, str]:
+    return sent(message) or 0, message
+
+
+def jobs_of(client: Client, records: list[Record], states: Container[str]) -> Iterator[tuple[Record, list[EndedJob]]]:
+    """Yield each record with the finished jobs whose last lines it has, the last to finish first.
+
+    Args:
+        client: The connection.
+        records: Of one page.
+        states: Only the jobs with one of these outcomes.
+    """
+    for start in range(0, len(records), _AT_ONCE):
+        some = records[start : start + _AT_ONCE]
+        stored: dict[str, list[bytes]] = {id_: [] for each in some for id_ in (each.message, record_id(each.message))}
+        for id_, _, _, data in client.fetch_results(list(stored)):
+            stored.setdefault(id_, []).append(data)
+        ended: dict[tuple[str, bytes | None], list[EndedJob]] = {}
+        for message, whole in {each.message: each.data is None for each in some}.items():
+            for job in ended_jobs(message, stored[record_id(message)], stored[message], states):
+                ended.setdefault((message, None if whole else job.record), []).append(job)
+        for record in some:
+            own = ended.pop((record.message, record.data), [])
+            yield record, sorted(own, key=lambda job: (job.head.time, job.number), reverse=True)
