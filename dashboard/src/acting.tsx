@@ -89,7 +89,10 @@ function CancelDialog({ filter, onClose }: { filter: Record<string, string>; onC
         {Boolean(counted?.running) && ` Workers have received ${number(counted?.running)}, and are asked to stop them.`}
         {Boolean(counted?.left) && ` ${number(counted?.left)} more have ids of other programs: cancel them one by one.`}
       </p>
-      <p class="muted">They do not run any more, nor do their children. Jobs that have finished stay as they are.</p>
+      <p class="muted">
+        They do not run any more, nor do their children. Jobs that have finished stay as they are. Those that were sent
+        together count in their queue until a worker drops their message.
+      </p>
     </Dialog>
   );
 }

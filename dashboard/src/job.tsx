@@ -172,7 +172,7 @@ function Attempts({ job }: { job: Job }) {
 export function JobView() {
   const { id = "", queue = "" } = query.value as Record<string, string>;
   const answer = useData<Job>("job", { id, ...(queue && { queue }) });
-  const missing = answer.error && !answer.data;
+  const missing = answer.gone && !answer.data;
   const task = answer.data?.task;
   useEffect(() => {
     title.value = task ?? "";

@@ -411,7 +411,7 @@ class App:
     def jobs(
         self,
         *,
-        task: str | None = None,
+        task: str | Sender[..., Any] | None = None,
         state: JobState | None = None,
         queue: str | None = None,
         contains: str | None = None,
@@ -422,10 +422,10 @@ class App:
         first. RabbitMQ has only dead jobs, oldest first, and with a store parked and finished ones.
 
         Args:
-            task: The name of their task.
+            task: Their task, or its name.
             state: Any but `pending` and `unknown`.
             queue: The name of their queue.
-            contains: A part of their arguments as JSON, in upper or lower case.
+            contains: A part of their arguments as JSON, or `name=value`, in upper or lower case.
 
         Raises:
             NotFound: While you iterate, if there is no such queue.
@@ -433,7 +433,8 @@ class App:
         """
         from leveret._admin.job_info import job_infos
 
-        return job_infos(self._connection.client(), self.tasks, task=task, state=state, queue=queue, contains=contains)
+        name: Any = getattr(task, "name", task)
+        return job_infos(self._connection.client(), self.tasks, task=name, state=state, queue=queue, contains=contains)
 
     def results(self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None) -> Iterator[Ended[R]]:
         """Wait for many jobs and yield them in the given order. The broker is asked for all of them together.

@@ -44,4 +44,17 @@ std::optional<message> notice_of_cancelled(const message& waiting, const cancell
   return notice;
 }
 
+result_chunk record_of_cancelled(const cancellation& job, std::string_view queue, std::string_view line, unix_ms now) {
+  json_writer head;
+  head.begin_object();
+  (void)head.key("time");
+  head.integer(now);
+  (void)head.key("queue");
+  head.string_lossy(queue);
+  (void)head.key("ended");
+  head.raw_trusted("[[" + std::to_string(job.line) + ",1,0]]");
+  head.end_object();
+  return record_chunk(job.message_id, job.line, job.line, std::string(head.text()).append("\n").append(line));
+}
+
 }  // namespace leveret::core

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <optional>
+#include <string_view>
 
 #include "transports/transport.hpp"
 
@@ -12,5 +13,9 @@ namespace leveret::core {
 
 /// The notice for the single job of `waiting`, which ends as cancelled. Returns nullopt if no application wants one.
 [[nodiscard]] std::optional<message> notice_of_cancelled(const message& waiting, const cancellation& job, unix_ms now);
+
+/// The record of a job whose message was removed from `queue`, so that no worker can write one. `line`: the job's.
+[[nodiscard]] result_chunk record_of_cancelled(const cancellation& job, std::string_view queue, std::string_view line,
+                                               unix_ms now);
 
 }  // namespace leveret::core

@@ -153,7 +153,7 @@ def group_dead(client: Client, meant: Filter) -> list[Group]:
 
 
 def _queues(client: Client, meant: Filter) -> list[QueueStats]:
-    found = known_queues(client, map(without_suspects, meant.queues))
+    found = known_queues(client, map(without_suspects, meant.queues), likely=meant.likely_queues)
     return [stats for stats in found if has_some(client, stats, "dead")]
 
 

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, NamedTuple
 from leveret._admin.brokers import abilities
 from leveret._admin.jobs import NEVER, Job, browse
 from leveret._admin.limits import LIMIT, key_at, span
-from leveret._admin.lookup import locate
+from leveret._admin.lookup import as_recorded, locate
 from leveret._admin.names import is_ordered, is_side_queue, main_queue, priority_queue
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queues import known_queues, stats_of
 from leveret._admin.steps import group_at, name_of_wait, unfinished_child
 from leveret._admin.worker_command import worker_command
-from leveret._admin.workers import reported_job, workers
+from leveret._admin.workers import busy_readers, reported_job, workers
 from leveret._base.durations import duration
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, with_slash
@@ -129,7 +129,10 @@ def why(
     if not isinstance(job, Job) or message is None:
         if abilities(client).shows_waiting_jobs:
             return _of_missing(client)
-        return _running_at(running, job_id) or _of_unseen(client, queue, running)
+        noted = as_recorded(client, job_id)
+        due = _of_delayed(noted, noted.due) if noted and noted.due else None
+        its_queue = main_queue(noted.queue) if noted else queue
+        return _running_at(running, job_id) or due or _of_unseen(client, its_queue, running)
     (stats,) = stats_of(client, job.queue)
     look = _Look(client, job, message, main_queue(job.queue), stats, running)
     return {"running": _of_running, "scheduled": _of_scheduled, "queued": _of_queued}[job.state](look)
@@ -210,7 +213,7 @@ def _of_unseen(client: Client, queue: str | None, running: list[WorkerReport]) -
         for stats in known_queues(client, [queue] if queue else []):
             name = main_queue(stats.name)
             waiting[name] += stats.ready
-            consumers[name] = max(consumers[name], stats.consumers or 0)
+            consumers[name] = max(consumers[name], stats.consumers or busy_readers(running, name))
     if queue and not waiting:
         return f'{begin} There is no queue "{queue}": no job was sent there.'
     paused = paused_queues(client)
@@ -263,14 +266,17 @@ def _of_running(look: _Look) -> str:
 
 
 def _of_scheduled(look: _Look) -> str:
-    job, task = look.job, look.job.task
-    due = _moment(look.message.due)
     since = look.message.headers.get(_UNKNOWN_SINCE, "")
     if since.isdigit():
         return (
             f'Workers of the queue "{look.name}" have returned it since {_moment(int(since))}, because they do not '
-            f'know its task "{task}": start or update a worker that has it. After 10 minutes the job is dead.'
+            f'know its task "{look.job.task}": start or update a worker that has it. After 10 minutes the job is dead.'
         )
+    return _of_delayed(look.job, look.message.due)
+
+
+def _of_delayed(job: Job, until: int) -> str:
+    due = _moment(until)
     if job.errors:
         error = job.attempts[-1].error.partition("\n")[0]
         return f"It waits for its next attempt, {due}, since {_many(len(job.errors), 'attempt')} failed: {error}"

@@ -86,7 +86,7 @@ def job_infos(client: Client, tasks: Mapping[str, Any], **given: str | None) -> 
     task, state, queue = ([] if (value := given[name]) is None else [value] for name in ("task", "state", "queue"))
     if not {*state} <= {*STATES, *FINISHED}:
         raise ValueError(f"cannot list jobs that are {state[0]!r}: use {', '.join([*STATES, *FINISHED])}")
-    meant = Filter(queues=queue, states=state, tasks=task, contains=given["contains"] or "")
+    meant = Filter(queues=queue, states=state, tasks=task, contains=given["contains"] or "", known=tasks)
     return (_info(job, job.id, tasks) for job in all_jobs(client, meant))
 
 

@@ -31,7 +31,17 @@ if TYPE_CHECKING:
     from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
-__all__ = ["Details", "cancel", "final_state", "find_job", "follow", "has_place", "locate", "without_result"]
+__all__ = [
+    "Details",
+    "as_recorded",
+    "cancel",
+    "ended_states",
+    "final_state",
+    "find_job",
+    "follow",
+    "has_place",
+    "locate",
+]
 
 _WAITING = ("scheduled", "queued", "running")
 """In the order in which a message passes through them, so that a message that moves during the search is found."""
@@ -87,13 +97,15 @@ def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
     found, message = locate(client, id_, queue)
     spelled = found.id if found else id_ if _place(id_)[0] else f"{id_}/1"
     if isinstance(found, Outcome):
-        found = _kept(client, spelled).end or found
+        found = _with_line(client, _kept(client, spelled).end or found)
     more = _interruption(client, found) if found is not None and found.state == "cancelled" else None
     is_unseen = not can.shows_waiting_jobs and (found is None or found.state in {"pending", REPLAYED})
     if is_unseen and (reported := reported_job(workers(client), spelled)):
         worker, running = reported
         found = Outcome(spelled, "running", recorded=_kept(client, spelled).recorded.job)
         more = {"task": running.task, "worker": worker.name, "started": running.since, "finished": None}
+    elif is_unseen:
+        found = as_recorded(client, spelled) or found
     gate = steps_gate(client, spelled)
     if found is None and gate is not None and not gate.returned and not can.shows_waiting_jobs:
         found = Outcome(spelled, "pending")
@@ -110,6 +122,12 @@ def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
         progress = {"progress": ended / children, "text": f"{ended:,} of {children:,} children have ended"}
     parent = None if message is None else parent_of(client, message.reply)
     return Details(found._replace(id=id_), progress, gate.name if gate and own else None, parent, more)
+
+
+def as_recorded(client: Client, id_: str) -> Job | None:
+    """Return an unfinished job as its last record has it. On RabbitMQ that is all there is of a job after a retry."""
+    job = _kept(client, id_ if has_place(id_) else f"{id_}/1").recorded.job
+    return None if job is None or job.finished else job
 
 
 def _interruption(client: Client, job: Job | Outcome) -> dict[str, Any] | None:
@@ -179,8 +197,9 @@ def follow(client: Client, id_: str) -> Job | Outcome | None:
     kept = _kept(client, id_)
     for _ in range(SEARCHES):
         if kept.end is not None:
-            is_bare = kept.end.state == "dead" and kept.end.recorded is None
-            return next(_dead(client, _queues(client, None), id_), kept.end) if is_bare else kept.end
+            if kept.end.state == "dead" and kept.end.recorded is None:
+                return next(_dead(client, _queues(client, None), id_), kept.end)
+            return _with_line(client, kept.end)
         if parked := find_parked(client, id_):
             return parked[0]
         if found := _in_queues(client, id_, kept) if can.shows_waiting_jobs else _unseen(client, id_, kept):
@@ -207,13 +226,23 @@ def _kept(client: Client, id_: str) -> _Kept:
     return _Kept(end._replace(recorded=job), sent_in, recorded)
 
 
+def _with_line(client: Client, end: Outcome) -> Outcome:
+    """Add the line of a cancelled job that has no record yet, because it shares a message that still waits."""
+    if end.state != "cancelled" or end.recorded is not None or not abilities(client).shows_waiting_jobs:
+        return end
+    job, _ = _ask_for(client, end.id, [(name, _place(end.id)[0]) for name in _with_jobs(client, _queues(client, None))])
+    return end._replace(recorded=job and job._replace(worker=None))
+
+
+def _with_jobs(client: Client, queues: list[QueueStats]) -> list[str]:
+    return [each.name for each in queues if each.parked or any(has_some(client, each, state) for state in _WAITING)]
+
+
 def _in_queues(client: Client, id_: str, kept: _Kept) -> Job | Outcome | None:
     """Look for a job that has no result, at a broker that shows its queues."""
     message, line = _place(id_)
     queues = _queues(client, None)
-    names = [
-        stats.name for stats in queues if stats.parked or any(has_some(client, stats, state) for state in _WAITING)
-    ]
+    names = _with_jobs(client, queues)
     likely = [(name, kept.sent_in or message) for name in names]
     moves = kept.recorded.messages[:_MOST_MOVES]
     # An earlier job with the same chosen id may still be in one of the moves.
@@ -321,15 +350,18 @@ def _cancellable(client: Client, id_: str) -> str:
     )
 
 
-def without_result(client: Client, ids: Iterable[str]) -> list[str]:
-    """Return those of the ids `<message>/<line>` whose jobs have no result yet."""
-    places = {id_: _place(id_) for id_ in ids}
+def ended_states(client: Client, ids: Iterable[str]) -> dict[str, str]:
+    """Return the states of those jobs that have a result and cannot be replayed, by their ids `<message>/<line>`.
+
+    Such a job stays in its message until the others there have ended too.
+    """
+    places = {id_: _place(id_) for id_ in ids if has_place(id_)}
     outcomes: dict[str, dict[int, Row[Any]]] = {message: {} for message, _ in places.values()}
     reader = ChunkReader(Any)
     for message, _, last, chunk in client.fetch_results(list(outcomes)) if abilities(client).keeps_results else ():
         reader.read(chunk, last, outcomes[message], replays=True)
     rows = ((id_, outcomes[message].get(line)) for id_, (message, line) in places.items())
-    return [id_ for id_, row in rows if row is None or row.state in {"dead", REPLAYED}]
+    return {id_: row.state for id_, row in rows if row is not None and row.state not in {"dead", REPLAYED}}
 
 
 def has_place(id_: str) -> bool:

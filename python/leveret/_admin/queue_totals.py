@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from leveret._admin.brokers import abilities
 from leveret._admin.names import is_side_queue, is_suspects, main_queue
 from leveret._admin.queue_notes import notes_of
 from leveret._admin.queues import Queue, beside, known_queues, maybe, oldest_wait, side_queues, with_pauses
+from leveret._admin.workers import busy_readers
 from leveret._base.errors import NotFound
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from leveret._admin.queues import QueueStats
+    from leveret._admin.workers import WorkerReport
     from leveret._core import Client
 
-__all__ = ["QueueTotal", "Queues"]
+__all__ = ["QueueTotal", "Queues", "with_busy_readers"]
 
 _SOON, _AGAIN = 2.0, 60.0
 """Seconds after which RabbitMQ is asked again for a queue that was not there: first soon, since a new user sends the
@@ -104,3 +106,13 @@ def _sum(counts: Iterable[int | None]) -> int | None:
     """Add the counts that are known; None if none is."""
     known = [count for count in counts if count is not None]
     return sum(known) if known else None
+
+
+def with_busy_readers(client: Client, rows: list[QueueTotal], live: list[WorkerReport]) -> list[QueueTotal]:
+    """Count a worker as a consumer also while it is too busy to be one, as SQLite and PostgreSQL do."""
+    if abilities(client).shows_waiting_jobs:
+        return rows
+    return [
+        replace(row, consumers=busy_readers(live, row.name)) if row.consumers == 0 and not row.paused else row
+        for row in rows
+    ]

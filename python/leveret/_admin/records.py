@@ -184,7 +184,7 @@ def _after(head: _Head, job: Job, number: int, *, has_line: bool) -> Job | None:
     if head.running:
         return job._replace(worker=head.worker, started=head.time)
     if head.message and has_line:
-        return job._replace(state="scheduled" if head.due > now() else "queued")
+        return job._replace(state="scheduled", due=head.due) if head.due > now() else job._replace(state="queued")
     return None
 
 

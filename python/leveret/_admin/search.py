@@ -11,21 +11,23 @@ import math
 import re
 import sys
 import time
-from functools import lru_cache
 from itertools import dropwhile, islice
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from leveret._admin.brokers import abilities
+from leveret._admin.calls import contains, part_of
 from leveret._admin.causes import cause_of
 from leveret._admin.finished import FINISHED, jobs_of, record_pages
 from leveret._admin.jobs import NEWEST, STATES, DeadJob, job_of, messages, page_for_all, records, sent
+from leveret._admin.lookup import ended_states
 from leveret._admin.names import main_queue
 from leveret._admin.queues import has_some, known_queues
 from leveret._admin.read_ahead import ahead
 from leveret._base.errors import Unsupported
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from leveret._admin.finished import Record
     from leveret._admin.jobs import Job, Message
@@ -80,11 +82,13 @@ class Filter(NamedTuple):
     older: int | None = None
     """Like `newer`, but later jobs do not match."""
     contains: str = ""
-    """A part of their arguments as JSON, in upper or lower case."""
+    """A part of their arguments as JSON, or `name=value`, in upper or lower case."""
     cause: str = ""
     """What `cause_in` returns for them."""
     hide: Callable[[Job], Job] | None = None
     """Removes hidden values. Texts are compared with what it returns, so that a search confirms no guess."""
+    known: Mapping[str, Any] = MappingProxyType({})
+    """The app's tasks, which know the names of positional arguments."""
 
     @property
     def all(self) -> bool:
@@ -96,6 +100,11 @@ class Filter(NamedTuple):
     def finished_states(self) -> list[str]:
         """The states that are found by records."""
         return [state for state in FINISHED if state in self.states or (self.contains and not self.states)]
+
+    @property
+    def likely_queues(self) -> list[str]:
+        """Those of the app's tasks, for a broker that cannot list its queues."""
+        return sorted({task.queue for task in self.known.values()})
 
     @property
     def spelled(self) -> frozenset[str]:
@@ -119,7 +128,7 @@ class Filter(NamedTuple):
         if self.hide is not None or self.contains:
             job = job.job() if isinstance(job, DeadJob) else job
             job = job if self.hide is None else self.hide(job)
-            if self.contains and not _contains(job.arguments, self.contains):
+            if self.contains and not contains(job, self.contains, self.known):
                 return False
         return (not self.error or self.error.lower() in _last_error(job).lower()) and (
             not self.cause or self.cause == _cause(job)
@@ -135,7 +144,7 @@ class Filter(NamedTuple):
 
     def _may_fit_record(self, text: str) -> bool:
         """Tell from its text alone whether a dead record may match. Parsing it costs much more."""
-        if self.contains and _part(self.contains) not in text.lower():
+        if self.contains and part_of(self.contains) not in text.lower():
             return False
         return all(
             any(_member(name, value) in text for value in values)
@@ -154,7 +163,7 @@ class Filter(NamedTuple):
         """Tell whether the lines of jobs that are not dead may contain a matching one."""
         if self.reasons or self.cause or (self.error and b'"errors"' not in data):
             return False
-        if self.contains and _part(self.contains).encode() not in data.lower():
+        if self.contains and part_of(self.contains).encode() not in data.lower():
             return False
         return not self.tasks or b"\\" in data or any(task.encode() in data for task in self.tasks)
 
@@ -256,7 +265,7 @@ def list_jobs(client: Client, meant: Filter, limit: int, search: Search) -> list
         Unsupported: For a named state that the broker cannot show.
     """
     states = [state for state in STATES if state in (meant.states or _shown_states(client))]
-    queues = known_queues(client, meant.queues)
+    queues = known_queues(client, meant.queues, likely=meant.likely_queues)
     reader = ahead(client, queues)
     found: list[Job] = []
     for stats in queues:
@@ -278,7 +287,7 @@ def all_jobs(client: Client, meant: Filter) -> Iterator[Job]:
     """Yield every matching job in the order of `find_jobs`, while the search goes on. Raises as `list_jobs` does."""
     states = [state for state in STATES if state in (meant.states or _shown_states(client))]
     search = Search(math.inf)
-    stats = known_queues(client, meant.queues)
+    stats = known_queues(client, meant.queues, likely=meant.likely_queues)
     reader = ahead(client, stats)
     for state, queues in _sources(client, stats, states, None):
         yield from _search(reader, state, queues, meant, search, sys.maxsize - 1)
@@ -301,7 +310,7 @@ def finished_jobs(client: Client, meant: Filter, search: Search) -> Iterator[Job
         return
     at = search.place if search.place is not None and search.place.state == _RECORDS else _Place(_RECORDS, "")
     queues = {main_queue(name) for name in meant.queues}
-    part = _part(meant.contains) or (_part(meant.tasks[0]) if len(meant.tasks) == 1 else "")
+    part = part_of(meant.contains) or (part_of(meant.tasks[0]) if len(meant.tasks) == 1 else "")
     for page, after in record_pages(client, part, at.cursor):
         for record, ended in jobs_of(client, [each for each in page if _may_have(each, meant)], states):
             is_begun = (record.cursor, record.message) == (at.cursor, at.message)
@@ -329,7 +338,7 @@ def _may_have(record: Record, meant: Filter) -> bool:
     if not lines or not meant.may_fit_lines(lines):
         return False
     return not meant.contains or any(
-        meant.may_fit_lines(line) and _contains(job_of(line, "", "", "").arguments, meant.contains)
+        meant.may_fit_lines(line) and contains(job_of(line, "", "", ""), meant.contains, meant.known)
         for line in lines.split(b"\n")
     )
 
@@ -364,7 +373,7 @@ def find_jobs(client: Client, meant: Filter, limit: int = 100, after: str = "", 
     place = search.place
     if place is not None and place.state == _RECORDS:
         states = []
-    stats = known_queues(client, meant.queues) if states or meant.queues else []
+    stats = known_queues(client, meant.queues, likely=meant.likely_queues) if states or meant.queues else []
     reader = ahead(client, stats)
     sources: list[Iterator[Job | None]] = [
         _search(reader, *each, meant, search, limit) for each in _sources(client, stats, states, place)
@@ -435,7 +444,7 @@ def _search(  # noqa: PLR0913, PLR0917 - two callers
     if state != "dead":
         page = _PAGE if meant.all else _MANY
         found = search.through(name, state, of, messages(client, name, state, cursor, page))
-        yield from _meant_in(found, meant, search, search.place)
+        yield from _meant_in(client, found, meant, search, search.place)
         return
     first = cursor or (NEWEST if can.numbers_dead_jobs else "")
     streams = [dead_records(client, stats.name, first, meant, limit) for stats in queues]
@@ -456,16 +465,20 @@ def _number(record: tuple[str, str]) -> int:
     return int(record[0])
 
 
-def _meant_in(found: Iterator[Message], meant: Filter, search: Search, at: _Place) -> Iterator[Job]:
-    """Yield the matching jobs of the messages after a place."""
+def _meant_in(client: Client, found: Iterator[Message], meant: Filter, search: Search, at: _Place) -> Iterator[Job]:
+    """Yield the matching jobs of the messages after a place. A cancelled job may still be in its message."""
     for message in found:
         search.count(message.jobs - 1)
         done = at.line if message.id == at.message else 0
         if meant.may_fit_message(message):
-            for number, job in message.read(at.queue, at.state):
+            jobs = [(n, job) for n, job in message.read(at.queue, at.state) if n > done and meant.fits(job)]
+            ended = ended_states(client, [job.id for _, job in jobs]) if jobs and message.jobs > 1 else {}
+            for number, job in jobs:
                 search.place = at._replace(message=message.id, line=number)
-                if number > done and meant.fits(job):
+                if job.id not in ended:
                     yield job
+                elif at.state != "running" and ended[job.id] in meant.finished_states:  # else it has a record
+                    yield job._replace(state=ended[job.id], due=None)
         at = _Place(at.state, at.queue, message.cursor)
         search.place = at
 
@@ -484,7 +497,7 @@ def unseen(client: Client, meant: Filter) -> list[str]:
     elif finished and not client.capabilities()["records"]:
         said.append("Workers keep finished jobs here only if their app sets keep_finished above 0.")
     if not can.lists_queues and not meant.queues and in_queues:
-        said.append("Searched default, native and the queues that workers read.")
+        said.append(f"Searched default, native and the queues that workers read{' or tasks use' * bool(meant.known)}.")
     return said
 
 
@@ -504,18 +517,6 @@ def _member(name: str, value: str) -> str:
     Return "", which every text contains, for a value that may be written in several ways.
     """
     return f'"{name}":{json.dumps(value, ensure_ascii=False)}' if value.isprintable() else ""
-
-
-@lru_cache(64)
-def _part(text: str) -> str:
-    """Return the longest part of a text that all programs write alike in JSON, in lower case."""
-    return max(re.split(r"[^a-z0-9.@-]", text.lower()), key=len)[:100]
-
-
-def _contains(arguments: object, text: str) -> bool:
-    """Tell whether arguments contain a text, in a value or as JSON writes them."""
-    written, text = json.dumps(arguments, ensure_ascii=False).lower(), text.lower()
-    return text in written or json.dumps(text, ensure_ascii=False)[1:-1] in written
 
 
 def _cause(job: Job | DeadJob) -> str:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.brokers import abilities
 from leveret._admin.jobs import Job
-from leveret._admin.lookup import has_place, locate, without_result
+from leveret._admin.lookup import ended_states, has_place, locate
 from leveret._admin.search import find_jobs
 from leveret._base.errors import NotFound, Unsupported
 
@@ -77,8 +77,8 @@ def _pages(client: Client, meant: Filter, until: int) -> Iterator[tuple[Matches,
             after = page.next
             found = [job.id for job in page.jobs if (job.time or 0) <= until]
             placed = [id_ for id_ in found if has_place(id_)]
-            # A job that has ended stays in its message until the others there have ended too.
-            ids = without_result(client, placed)
+            ended = ended_states(client, placed)
+            ids = [id_ for id_ in placed if id_ not in ended]
             running = len(ids) * (state == "running")
             yield Matches(len(ids) - running, running, len(found) - len(placed)), ids
 

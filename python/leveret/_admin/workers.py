@@ -11,9 +11,11 @@ from leveret._admin.names import is_notice, main_queue
 from leveret._base.job_ids import shown_id
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from leveret._core import Client
 
-__all__ = ["ReportedJob", "WorkerReport", "reported_job", "reports", "workers"]
+__all__ = ["ReportedJob", "WorkerReport", "busy_readers", "reported_job", "reports", "workers"]
 
 
 class ReportedJob(msgspec.Struct, frozen=True):
@@ -104,6 +106,11 @@ def reports(client: Client) -> list[WorkerReport]:
 def workers(client: Client) -> list[WorkerReport]:
     """Return the reports of the workers that have not stopped, by name."""
     return [worker for worker in reports(client) if not worker.stopped]
+
+
+def busy_readers(live: Iterable[WorkerReport], queue: str) -> int:
+    """Count the workers of a queue that run jobs. RabbitMQ does not count them as consumers while they have no room."""
+    return sum(1 for each in live if each.running and each.state == "running" and queue in each.main_queues)
 
 
 def reported_job(running: list[WorkerReport], id_: str) -> tuple[WorkerReport, ReportedJob] | None:

@@ -25,7 +25,20 @@ _OUTSIDE = (f"{Path(__file__).parent.parent}/", "<frozen runpy>")
 
 def stack_of(job: str, with_source: bool) -> str:  # noqa: FBT001 - the extension module calls it
     """Return the frames of a job's handler as in a traceback. Empty if it does not run in this process."""
-    frames = _of_thread(job) or _of_coroutine(job)
+    if frames := _of_thread(job):
+        return inner_frames(_formatted(frames, with_source=with_source), LONGEST_TEXT).removeprefix("\n")
+    tasks = {found.id: task for task, context in running_coroutines() if (found := context.get(current)) is not None}
+    if job not in tasks:
+        return ""
+    lines = _formatted(_of_task(tasks[job], set()), with_source=with_source)
+    for other, task in tasks.items():
+        if other != job and task.get_loop() is tasks[job].get_loop() and getattr(task.get_coro(), "cr_running", False):
+            lines.append(f"  It waits for its event loop, in which the job {other} runs now:")
+            lines += _formatted(_of_task(task, set()), with_source=with_source)
+    return inner_frames(lines, LONGEST_TEXT).removeprefix("\n")
+
+
+def _formatted(frames: list[FrameType], *, with_source: bool) -> list[str]:
     own = list(dropwhile(lambda frame: frame.f_code.co_filename.startswith(_OUTSIDE), frames)) or frames
     summary = traceback.StackSummary.from_list(
         [
@@ -34,7 +47,7 @@ def stack_of(job: str, with_source: bool) -> str:  # noqa: FBT001 - the extensio
             if frame.f_globals.get("__name__") != "leveret._handlers.interrupts"
         ]
     )
-    return inner_frames(summary.format(), LONGEST_TEXT).removeprefix("\n")
+    return summary.format()
 
 
 def _threads() -> dict[int, FrameType]:
@@ -52,13 +65,6 @@ def _of_thread(job: str) -> list[FrameType]:
     thread = _core.raise_in_job(job, None)
     frames = [] if thread is None else _with_callers(_threads().get(thread))
     return frames if _core.raise_in_job(job, None) == thread else []  # the thread may be in its next job
-
-
-def _of_coroutine(job: str) -> list[FrameType]:
-    for task, context in running_coroutines():
-        if (running := context.get(current)) is not None and running.id == job:
-            return _of_task(task, set())
-    return []
 
 
 def _of_task(task: asyncio.Task[Any], seen: set[object]) -> list[FrameType]:

@@ -139,12 +139,12 @@ class Reader:
         Raises:
             leveret.Error: If the broker does not answer.
         """
-        from leveret._admin.queue_totals import QueueTotal
+        from leveret._admin.queue_totals import QueueTotal, with_busy_readers
 
         live = workers(self._client)
         of_tasks = {queue for worker in live for queue in worker.task_queues}
         read = {queue for worker in live for queue in worker.queues}
-        found = self._queues.rows(self._client, {*names, *of_tasks, *read})
+        found = with_busy_readers(self._client, self._queues.rows(self._client, {*names, *of_tasks, *read}), live)
         unused = sorted(of_tasks.difference(row.name for row in found))  # the first job or worker creates a queue
         found += [QueueTotal(name, ready_jobs=0, dead=0, consumers=0) for name in unused]
         stalls = self._stalls.add(found, live, time.monotonic())

@@ -50,10 +50,9 @@ def filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options that say which jobs are meant. The command gets them as `meant`."""
 
     @wraps(function)
-    def command(
-        *args: Any, tasks: tuple[str, ...], error: str, older: int | None, newer: int | None, **rest: Any
-    ) -> Any:
-        return function(*args, meant=Filter(tasks=tasks, error=error, older=older, newer=newer), **rest)
+    def command(*args: Any, **given: Any) -> Any:
+        meant = Filter(**{name: given.pop(name) for name in ("tasks", "contains", "error", "older", "newer")})
+        return function(*args, meant=meant, **given)
 
     for option in (
         click.option(
@@ -69,6 +68,9 @@ def filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
             help="Only jobs for which that is longer ago: 90s, 15m, 2h, 3d.",
         ),
         click.option("--error", default="", metavar="TEXT", help="Only jobs whose last error has this text."),
+        click.option(
+            "--contains", default="", metavar="TEXT", help="Only jobs whose arguments have this text, or NAME=VALUE."
+        ),
         click.option("--task", "tasks", multiple=True, metavar="TASK", help="Only jobs of this task; can be repeated."),
     ):
         command = option(command)

@@ -54,7 +54,6 @@ for _each in _acting.COMMANDS:
     type=click.Choice([*STATES, *FINISHED]),
     help="Only jobs in this state; can be repeated.",
 )
-@click.option("--contains", default="", metavar="TEXT", help="Only jobs with this text in their arguments.")
 @_search.filter_options
 @click.option(
     "--limit", type=click.IntRange(1, 1_000_000), default=100, show_default=True, help="Jobs of each queue to list."
@@ -66,7 +65,6 @@ def show_jobs(
     queues: tuple[str, ...],
     url: str | None,
     states: tuple[str, ...],
-    contains: str,
     meant: Filter,
     limit: int,
     patience: float,
@@ -82,8 +80,8 @@ def show_jobs(
     """
     broker = _common.client(url, must_exist=True)
     is_default = click.get_current_context().get_parameter_source("patience") is ParameterSource.DEFAULT
-    search = Search(math.inf if contains and is_default else patience)
-    meant = meant._replace(queues=[*names, *queues], states=states, contains=contains)
+    search = Search(math.inf if meant.contains and is_default else patience)
+    meant = meant._replace(queues=[*names, *queues], states=states)
     batches = _batches(broker, meant, limit, search)
     if as_json:
         jobs = [job.as_json() for found in batches for job in found]
@@ -91,15 +89,23 @@ def show_jobs(
     else:
         title: str | None = broker.where()
         for found in filter(None, batches):
-            rows = [[j.queue, j.state, j.id, j.task, j.retry_count, _short(j.arguments)] for j in found]
-            _common.print_table(["queue", "state", "id", "task", "retries", "arguments"], rows, title=title)
+            _print_jobs(found, title, with_time=bool(meant.finished_states))
             title = None
         if title is not None:
             print(f"no {'' if meant.all else 'such '}jobs at {title}")
         _search.say(search, limit)
-        for note in unseen(broker, meant) if contains else ():
+        for note in unseen(broker, meant) if meant.contains else ():
             print(note)
     broker.close(1.0)
+
+
+def _print_jobs(jobs: list[Job], title: str | None, *, with_time: bool) -> None:
+    names = ["queue", "state", "id", "task", "retries", "arguments"]
+    rows = [[job.queue, job.state, job.id, job.task, job.retry_count, _short(job.arguments)] for job in jobs]
+    if with_time:
+        names.append("sent or ended")
+        rows = [[*row, job.time and _time(job.time)] for row, job in zip(rows, jobs, strict=True)]
+    _common.print_table(names, rows, title=title)
 
 
 def _batches(broker: Client, meant: Filter, limit: int, search: Search) -> Iterator[list[Job]]:
@@ -318,6 +324,8 @@ def retry(jobs: tuple[str, ...], queue: str, every: bool, url: str | None, as_js
 def _fate(broker: Client, id_: str) -> str:
     """Describe what happens to a job that could not be cancelled immediately."""
     state = lookup.final_state(broker, id_)
+    if state == "cancelled":  # its worker may have been quicker than this question
+        return state
     return "workers are asked to stop it" if state is None else f"not cancelled, it has finished: {state}"
 
 

@@ -6,6 +6,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from leveret._admin.brokers import abilities
+from leveret._admin.calls import parameters_of
 from leveret._admin.diagnose import why
 from leveret._admin.jobs import Job, sent
 from leveret._admin.limits import find_limits
@@ -15,7 +16,6 @@ from leveret._admin.steps import children_of, steps_gate, steps_of
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, with_slash
 from leveret.dashboard import job_lists
-from leveret.dashboard.calls import parameters_of
 from leveret.dashboard.errors import status_of
 from leveret.dashboard.filters import STATES
 from leveret.dashboard.health import health
@@ -48,6 +48,8 @@ _LONG_RESULT = 16 << 10
 _KEYS = 100
 """Keys of each limit."""
 _SHOWN = {name: state for state, name in STATES.items()}
+_FAILURES = 20
+"""Rows of the overview's table of failures."""
 
 
 class Data:
@@ -102,7 +104,7 @@ class Data:
             "queues_as_of": seen.time if away and seen.time else None,
             "tasks": history.tasks(span, now),
             "waits": history.waits(span, now),
-            "failures": history.failures(span, now),
+            "failures": self._hiding.failures(history.failures(span, now))[:_FAILURES],
             "chart": history.chart(span, now),
             "since": history.since(),
         }
@@ -144,7 +146,7 @@ class Data:
 
     def _with_parameters(self, details: Details) -> dict[str, Any]:
         job = details.job if isinstance(details.job, Job) else details.job.recorded
-        return details.as_json() | {"parameters": job and parameters_of(self._broker.app, job)}
+        return details.as_json() | {"parameters": job and parameters_of(self._broker.app.tasks, job)}
 
     def _steps(self, query: dict[str, str]) -> dict[str, Any]:
         id_, queue = _job_of(query, "steps")

@@ -69,4 +69,5 @@ def filter_of(given: Mapping[str, Any], now: int, hiding: Hiding, ids: Sequence[
         contains=fields.get("contains", ""),
         cause=fields.get("cause", ""),
         hide=hiding.job if hiding else None,
+        known=hiding.app.tasks,
     )

@@ -385,8 +385,8 @@ class History:
         )
         return [{"queue": row[0], **_percentiles(row[1:])} for row in rows]
 
-    def failures(self, span: Span, now: int, most: int = 20) -> list[dict[str, Any]]:
-        """Return the most frequent failures by task and cause.
+    def failures(self, span: Span, now: int) -> list[dict[str, Any]]:
+        """Return the failures by task and cause, the most frequent first.
 
         A task's failures that were not counted under their cause are one row, which is `other`. The counts of its
         causes are then `at_least`. `first` is the first failure in the whole history.
@@ -415,7 +415,7 @@ class History:
             }
             for task, kind, count, first, last, error, job, queue in rows
         ]
-        return sorted(found, key=lambda each: (-each["count"], -each["last"]))[:most]
+        return sorted(found, key=lambda each: (-each["count"], -each["last"]))
 
     def recent(self, now: int) -> list[Recent]:
         """Return how many attempts of each task failed lately."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from leveret._admin.calls import parameters_of
 from leveret._admin.dead_jobs import group_dead
 from leveret._admin.lookup import follow
 from leveret._admin.names import main_queue
 from leveret._admin.search import find_jobs
 from leveret._base.job_ids import shown_id, split_id
-from leveret.dashboard.calls import parameters_of
 from leveret.dashboard.filters import STATES, filter_of
 from leveret.dashboard.history import now_ms
 
@@ -39,7 +39,7 @@ def jobs(broker: Broker, hiding: Hiding, query: dict[str, str]) -> dict[str, Any
     meant = filter_of(query, now_ms(), hiding)
     page = broker.search(lambda client: find_jobs(client, meant, _PAGE, after, _SLICE if meant.contains else _PATIENCE))
     return {
-        "jobs": [_row(job) | {"parameters": parameters_of(broker.app, job)} for job in page.jobs],
+        "jobs": [_row(job) | {"parameters": parameters_of(broker.app.tasks, job)} for job in page.jobs],
         "found": {"count": len(page.jobs), "more": page.next is not None},
         "searched": page.searched,
         "next": page.next,

@@ -8,7 +8,7 @@ import threading
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.brokers import abilities
-from leveret._admin.queue_totals import Queues
+from leveret._admin.queue_totals import Queues, with_busy_readers
 from leveret._admin.stalls import Stalls
 from leveret._admin.workers import reports
 from leveret.dashboard.cache import Shared
@@ -89,10 +89,10 @@ class Watch:
     def _look(self, client: Client) -> Seen:
         found = reports(client)
         rows = self._queues.rows(client, self._names(found))
-        now = now_ms()
+        workers = [worker for worker in found if not worker.stopped]
+        rows, now = with_busy_readers(client, rows, workers), now_ms()
         rates = self._rates.add(found, rows, now)
         self._history.add(found, sum(row.waiting for row in rows), now)
-        workers = [worker for worker in found if not worker.stopped]
         stalls = self._stalls.add(rows, found, now / 1000)
         awaited = self._awaited if now - self._missed < _RETURN else frozenset[str]()
         self.latest = Seen(now, rows, workers, rates, self._late(client, now), stalls, awaited)

@@ -10,8 +10,8 @@ from os.path import commonprefix
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, quote_plus
 
+from leveret._admin.calls import parameters_of
 from leveret._base.job_ids import is_made
-from leveret.dashboard.calls import parameters_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -47,7 +47,7 @@ class Hiding:
             app: Knows the names of the arguments that jobs have by position.
         """
         self._names = frozenset(name.strip().casefold() for name in names if name.strip())
-        self._app = app
+        self.app = app
 
     def __bool__(self) -> bool:
         """Tell whether anything is hidden."""
@@ -76,6 +76,19 @@ class Hiding:
             return key
         return HIDDEN if by == "*" or by.casefold() in self._names or key.startswith(("{", "[")) else key
 
+    def failures(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Join the rows of `History.failures` that differ only in hidden texts. The most frequent come first."""
+        if not self._names:
+            return rows
+        joined: dict[object, dict[str, Any]] = {}
+        for row in sorted(rows, key=lambda each: each["last"]):
+            key = (row["task"], row["other"] or _type_of(row["error"]))
+            earlier = joined.get(key, row | {"count": 0})
+            first = None if None in (firsts := (earlier["first"], row["first"])) else min(firsts)
+            at_least = earlier["at_least"] or row["at_least"]
+            joined[key] = row | {"count": earlier["count"] + row["count"], "first": first, "at_least": at_least}
+        return sorted(joined.values(), key=lambda each: (-each["count"], -each["last"]))
+
     def answer(self, value: Any) -> Any:
         """Return an answer without hidden arguments, wherever jobs and errors are in it."""
         return self._any(value) if self._names else value
@@ -83,7 +96,7 @@ class Hiding:
     def job(self, job: Job) -> Job:
         """Return a job with its arguments and errors as the page shows them."""
         fields = {name: getattr(job, name) for name in ("task", "arguments", "headers", "error", "errors")}
-        shown = self._any(fields | {"parameters": parameters_of(self._app, job)})
+        shown = self._any(fields | {"parameters": parameters_of(self.app.tasks, job)})
         return job._replace(arguments=shown["arguments"], error=shown["error"], errors=shown["errors"])
 
     def _any(self, value: Any) -> Any:

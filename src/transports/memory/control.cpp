@@ -157,6 +157,9 @@ cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touch
     if (waiting->jobs != 1 || needs_worker_to_end(*waiting)) break;
     removed = true;
     notice = notice_of_cancelled(*waiting, job, now);
+    if (!reply.empty() && c.lim.keep_records().count() > 0) {
+      store_result(c, record_of_cancelled(job, name, waiting->data.view(), now), now);
+    }
     const std::optional<permits> held = permits_of(*waiting);
     if (ready != q.ready.end()) {
       take_away(b, q, ready);

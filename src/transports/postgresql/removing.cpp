@@ -70,6 +70,7 @@ void cancel_step(requests& server, session& db, const std::vector<cancellation>&
   array cancellations;
   array results;
   array ends;
+  array records;
   array notices;
   std::set<std::int64_t> noticed;
   for (std::size_t i = 0; i < jobs.size(); ++i) {
@@ -84,13 +85,16 @@ void cancel_step(requests& server, session& db, const std::vector<cancellation>&
     add_result(results, as_bigint(i), result, server.lim());
     for (const gate_entry& end : ends_of_children(result)) add_entry(ends, as_bigint(i), end);
     if (!removable || !noticed.insert(m->msg).second) continue;
+    if (!m->content.reply.empty() && server.lim().keep_records().count() > 0) {
+      add_result(records, m->msg, record_of_cancelled(job, m->content.queue, {}, now), server.lim());
+    }
     if (const std::optional<message> notice = notice_of_cancelled(m->content, job, now)) {
       db.declare(notice->queue);
       add_message(notices, m->msg, *notice, now);
     }
   }
   const std::int64_t note_ms = kNotedFor / std::chrono::milliseconds(1);
-  const rows ended = db.call("v1_cancel", {cancellations, results, ends, notices, note_ms});
+  const rows ended = db.call("v1_cancel", {cancellations, results, ends, records, notices, note_ms});
   const std::size_t first = outcomes.size();
   outcomes.resize(first + jobs.size(), cancel_outcome::asked);
   for (const row& each : ended) outcomes.at(first + each.count(0)) = cancel_outcome::ended;

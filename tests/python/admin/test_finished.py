@@ -132,7 +132,50 @@ def test_a_job_that_was_replayed_or_whose_id_was_used_again_is_found_once(app):
     assert sorted(orders(app)) == [1, 2, 3, 5]
     assert [job.id for job in app.jobs(contains="5")] == ["order"]
     assert ship.options(id="order").send(6).cancel()
-    assert orders(app, state="cancelled") == [], "the record is that of an earlier job"
+    assert orders(app, state="cancelled") == [6]
+    assert sorted(orders(app)) == [1, 2, 3, 6]
+
+
+@BROKERS
+def test_jobs_that_are_cancelled_while_they_wait_are_found_as_cancelled(app):
+    ship = app.tasks["ship"]
+    alone, unrecorded = ship.options(delay=3600).send(4711, "Ann"), ship.options(ignore_result=True).send(4712)
+    shared = ship.send_many([(4713,), (4714,)])
+    assert [job.cancel() for job in (alone, unrecorded, shared[0])] == [True] * 3
+    assert orders(app, state="queued") == [4714]
+    for last in ("queued", "succeeded"):
+        found = sorted((job.args[0], job.state) for job in app.jobs(contains="471"))
+        assert found == [(4711, "cancelled"), (4713, "cancelled"), (4714, last)]
+        assert app.find_job(alone.id)[1:5] == ("ship", "default", "cancelled", (4711, "Ann"))
+        assert app.find_job(shared[0].id)[1:5] == ("ship", "default", "cancelled", (4713,))
+        run(app)
+
+
+@pytest.mark.parametrize("broker", ["sqlite", "postgresql", "memory"])
+def test_a_cancellation_keeps_no_arguments_if_the_app_keeps_none(url_on, broker):
+    with leveret.App(url_on(broker), keep_finished=0) as app:
+        job = app.send_task("ship", (4711,), queue="default")
+        assert job.cancel()
+        assert app.find_job(job.id)[3:5] == ("cancelled", ())
+
+
+def test_a_name_and_a_value_find_only_that_argument(app, capsys):
+    ship = app.tasks["ship"]
+    ship.send_many([(4711, "ΚΩΝΣΤΑΝΤΙΝΟΣ"), (14711, "a=b"), (1, "4711")])
+    ship.send(order=4711, to="Ann")
+    app.send_task("unknown", (2, {"lines": [{"order": 4711}]}), queue="other")
+    for _ in ("waiting", "finished"):
+        assert len(list(app.jobs(contains="order=4711"))) == 3
+        assert [len(list(app.jobs(task=ship, contains=text))) for text in ('to = "ann"', "to=ANN", "to=An")] == [
+            1,
+            1,
+            0,
+        ]
+        assert orders(app, contains="a=b") == [14711]
+        assert orders(app, contains="ΚΩΝΣ") == [4711]
+        without_app = json.loads(listed(app, capsys, "--contains", "order=4711", "--json"))["jobs"]
+        assert len(without_app) == 4
+        run(app)
 
 
 def test_the_command_lists_finished_jobs_only_if_asked(app, capsys):
@@ -142,9 +185,22 @@ def test_the_command_lists_finished_jobs_only_if_asked(app, capsys):
     (job,) = json.loads(listed(app, capsys, "--state", "succeeded", "--contains", "4711", "--json"))["jobs"]
     assert (job["id"], job["state"], job["task"], job["arguments"]) == (jobs[1].id, "succeeded", "ship", [4711])
     assert job["started"] <= job["finished"] == job["time"]
-    assert jobs[1].id in listed(app, capsys, "--contains", "4711")
+    table = listed(app, capsys, "--contains", "4711")
+    assert jobs[1].id in table
+    assert time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(job["time"] // 1000)) in table
     assert listed(app, capsys, "--contains", "4711", "--older", "1h").startswith("no such jobs")
     assert "more than these 2 finished jobs" in listed(app, capsys, "--state", "succeeded", "--limit", "2")
+
+
+def test_the_commands_that_change_jobs_choose_them_by_an_argument(app):
+    ship = app.tasks["ship"]
+    ship.send_many([(1, "nowhere"), (2, "nowhere")])
+    run(app)
+    ship.send_many([(2, "Ann"), (3, "Ann")])
+    for words in (["dead", "drop"], ["jobs", "cancel-all"]):
+        with pytest.raises(SystemExit, match="0"):
+            main([*words, "--queue", "default", "--contains", "order=2", "--yes", "--url", app.url])
+    assert (orders(app, state="dead"), orders(app, state="queued")) == ([1], [3])
 
 
 def test_wrong_arguments_are_refused_at_the_call(app):

@@ -169,7 +169,7 @@ def test_a_chosen_id_leads_to_its_latest_job(site):
     assert (found.state, found.args, found.finished) == ("queued", (2,), None)
     second.cancel()
     found = site.find_job("order")
-    assert (found.state, found.task, found.args) == ("cancelled", None, ())
+    assert (found.state, found.task, found.args) == ("cancelled", "echo", (2,))
     task.options(id="order").send(3)
     site.worker().run_until_idle(60)
     assert site.find_job("order")[3:5] == ("succeeded", (3,))

@@ -111,6 +111,25 @@ def test_a_coroutine_that_blocks_its_event_loop_shows_the_call(app):
         assert functions(app, job)[:3] == ["fetch", "block", "wait"]
 
 
+def test_a_coroutine_names_the_job_that_blocks_its_event_loop(app):
+    @app.task
+    async def wait() -> None:
+        await hang.sleep()
+
+    @app.task
+    async def block() -> None:
+        hang.block()
+
+    with app.worker(threads=1), Hang() as hang:
+        waiting = wait.send()
+        hang.wait()
+        blocking = block.send()
+        hang.wait()
+        own, _, other = stacks.find_stack(client(app), waiting.id, PATIENCE).stack.partition(blocking.id)
+    assert "await hang.sleep()" in own
+    assert "hang.block()" in other
+
+
 def test_a_deep_stack_keeps_its_inner_frames(app):
     def even(depth):
         return odd(depth - 1) if depth else hang.block()

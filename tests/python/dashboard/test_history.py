@@ -219,5 +219,5 @@ def test_a_task_with_many_kinds_of_errors_does_not_hide_the_failure_of_another(o
         for number, (task, error) in enumerate(errors)
     ]
     history.add([report("a", NOON, NOON + 5000, 0, failures=failures)], 0, NOON + 5000)
-    found = history.failures(SPANS["hour"], NOON + 5000, most=100)
+    found = history.failures(SPANS["hour"], NOON + 5000)
     assert (found[0]["task"], found[0]["count"], len(found)) == ("quiet", 2, 51)

@@ -6,6 +6,7 @@ from urllib.parse import urlencode
 import leveret
 import leveret.dashboard
 import pytest
+from leveret.dashboard.redaction import Hiding
 from support.dashboard_requests import ask
 
 TRACE = "0af7651916cd43dd8448eb211c80319c"
@@ -122,3 +123,24 @@ def test_results_and_progress_have_no_hidden_value(app, site, token):
     job = app.tasks["echo"].send("ann", token)
     assert str(token) in json.dumps(get(site(), "job", id=job.id))
     assert str(token) not in json.dumps(get(site(hide=["token"]), "job", id=job.id))
+
+
+def test_arguments_for_an_older_signature_are_all_hidden(app, site):
+    with leveret.App(app.url) as older:
+        job = older.send_task("fail", ("s3cret", "text", "more"), queue="default")
+    page = site(hide=["token"])
+    shown = get(page, "job", id=job.id)
+    assert shown["reason"] == "bad_arguments"
+    assert "s3cret" not in json.dumps([shown, get(page, "jobs")])
+    assert get(page, "jobs", contains="s3cret")["jobs"] == []
+
+
+def test_failures_that_differ_only_in_hidden_texts_are_one_row(app):
+    row = {"task": "fail", "other": False, "at_least": False}
+    rows = [
+        row | {"error": "KeyError: 'a'", "count": 4, "first": 1, "last": 9, "job": "a"},
+        row | {"error": "ValueError: b", "count": 3, "first": 3, "last": 8, "job": "b"},
+        row | {"error": "ValueError: c", "count": 2, "first": 2, "last": 7, "job": "c"},
+    ]
+    assert Hiding([], app).failures(rows) == rows
+    assert Hiding(["token"], app).failures(rows) == [rows[1] | {"count": 5, "first": 2}, rows[0]]

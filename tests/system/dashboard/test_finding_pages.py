@@ -7,7 +7,10 @@ from playwright.sync_api import expect
 from support.processes import PATIENCE
 from system.dashboard.test_pages import browser, patient, site  # noqa: F401 - fixtures
 
-pytestmark = pytest.mark.long("opens a browser for each test, and needs Chromium")
+pytestmark = [
+    pytest.mark.long("opens a browser for each test, and needs Chromium"),
+    pytest.mark.filterwarnings("ignore:sending waits for the broker"),  # Playwright has an event loop in this thread
+]
 
 BROKERS = pytest.mark.parametrize("broker", ["sqlite", "postgresql", "rabbitmq"])
 TASKS = """

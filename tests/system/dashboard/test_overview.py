@@ -23,7 +23,11 @@ from tests.system.dashboard.test_pages import browser, patient, site  # noqa: F4
 if TYPE_CHECKING:
     from playwright.sync_api import Locator, Page
 
-pytestmark = [pytest.mark.long("opens a browser, and waits for workers' reports"), pytest.mark.postgresql_in_ci]
+pytestmark = [
+    pytest.mark.long("opens a browser, and waits for workers' reports"),
+    pytest.mark.postgresql_in_ci,
+    pytest.mark.filterwarnings("ignore:sending waits for the broker"),  # Playwright has an event loop in this thread
+]
 
 TASKS = """
 import leveret

@@ -1,12 +1,15 @@
 """Finding finished jobs on RabbitMQ, with each kind of store and without one."""
 
 import contextlib
+import json
 import uuid
 
 import leveret
 import pytest
 from leveret._admin.search import Filter, find_jobs
 from leveret._tasks.publishing import connection_of
+from support.processes import leveret as command
+from support.processes import until
 from support.redis_server import RedisServer
 
 
@@ -26,7 +29,7 @@ def test_finished_and_dead_jobs_are_found_in_each_store(node, url_on, store):
         ship.send(4720)
         app.worker().run_until_idle(60)
         assert [job[3:5] for job in app.jobs(queue=queue, contains="4711")] == [("succeeded", (4711,))]
-        assert [job[3:5] for job in app.jobs(queue=queue, contains="4700")] == [("dead", (4700,))]
+        assert [job[3:5] for job in app.jobs(task=ship, contains="4700")] == [("dead", (4700,))]
         found, after = [], ""
         while after is not None:
             page = find_jobs(connection_of(app).client(), Filter(states=["succeeded"]), 7, after)
@@ -34,6 +37,22 @@ def test_finished_and_dead_jobs_are_found_in_each_store(node, url_on, store):
             after = page.next
         assert found == list(range(4720, 4700, -1))
         assert page.searched == "Searched everything."
+
+
+def test_the_commands_know_a_job_that_waits_for_its_next_attempt(node, url_on):
+    url = f"{node.url}?results={url_on('sqlite')}"
+    with leveret.App(url) as app:
+
+        @app.task(queue=f"finding-{uuid.uuid4().hex[:12]}", backoff=(3600, 3600))
+        def ship(order: int) -> None:
+            raise ConnectionError(order)
+
+        job = ship.send(4711)
+        with app.worker():
+            until(lambda: getattr(app.find_job(job.id), "state", None) == "scheduled", "it waits for its retry")
+    shown = json.loads(command("jobs", "show", job.id, "--url", url, "--json").stdout)["job"]
+    assert (shown["state"], shown["task"], shown["arguments"]) == ("scheduled", "ship", [4711])
+    assert "1 attempt failed: ConnectionError: 4711" in command("jobs", "why", job.id, "--url", url).stdout
 
 
 def test_without_a_store_a_search_says_what_to_add(node):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 import time
 import uuid
 from typing import TYPE_CHECKING
@@ -11,7 +12,9 @@ import leveret as package
 import pika
 import pytest
 from leveret._admin.causes import cause_of
-from leveret._admin.workers import reports
+from leveret._admin.diagnose import why
+from leveret._admin.workers import reports, workers
+from leveret._monitoring.broker_metrics import Reader
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _unread_check
 from support.processes import PATIENCE, leveret, until
@@ -25,7 +28,7 @@ CAUSES = {
     "503 Server Error, status_code=410, [Errno 111]": "503 Server Error, status_code=410, [Errno 111]",
     "job 0198c2ab-abcd-7abc-8def-0123456789ab/1 at 0x7f3a, code 4711": "job #/# at #, code #",
     "größe -12 in 'A7'\nline 2": "größe # in '#'",
-    "123456789 " * 50 + "€" * 99: "# " * 50 + "€" * 29,
+    "123456789 " * 50 + "€" * 99: "# " * 50 + "€" * 28,  # as many as fit into 200 bytes with the type
 }
 
 
@@ -123,3 +126,27 @@ def test_doctor_names_a_queue_that_nobody_reads_unless_it_is_paused(url: str) ->
         status, text = _unread_check.status(url, [])
         assert (status, text.partition(";")[0]) == ("warning", "jobs wait in email, which no worker reads")
         assert _unread_check.status(url, ["held"]) == ("ok", "no jobs wait without a worker")
+
+
+@pytest.mark.long("waits until a busy worker stops consuming, and for its report")
+def test_a_worker_that_is_too_busy_to_consume_still_reads_its_queue(node: RabbitNode) -> None:
+    release = threading.Event()
+    with package.App(node.add_vhost(uuid.uuid4().hex)) as app:
+        hang = app.task(name="hang", queue="slow")(lambda: release.wait(PATIENCE))
+        other = app.task(name="other", queue="other")(lambda: None)
+        client = connection_of(app).client()
+        with app.worker(threads=1):
+            try:
+                hang.send()
+                until(lambda: any(worker.running for worker in workers(client)), "the job is reported")
+                hang.send()
+                job = other.send()
+                until(
+                    lambda: any(row.name == "other" and row.consumers == 0 for row in app.queues()),
+                    "the worker has no room",
+                )
+                (samples,) = (row[3] for row in Reader(client).read([]) if row[0] == "leveret_queue_consumers")
+                assert ("", {"queue": "other"}, 1) in samples
+                assert "and 1 worker reads it" in why(client, job.id, "other")
+            finally:
+                release.set()

@@ -38,9 +38,11 @@ RETURN CASE WHEN substr(reply, 1, 5) = 'gate:' THEN 'ends '::bytea || substr(rep
 
 -- Returns the indexes, from 0, of the jobs that were waiting or parked. Their results are stored, and their `ends` if
 -- they are children. Both have that index as `ref`, and get their address and gate here. A removable message is removed,
--- and its notice is published. Workers learn of all other jobs from the table `cancelled`.
+-- its notice is published, and its record is stored with its line. Workers learn of all other jobs from the table
+-- `cancelled`.
 CREATE OR REPLACE FUNCTION v1_cancel(
-  cancellations v1_cancellation[], results v1_result[], ends v1_entry[], notices v1_message[], note_ms bigint)
+  cancellations v1_cancellation[], results v1_result[], ends v1_entry[], records v1_result[], notices v1_message[],
+  note_ms bigint)
 RETURNS SETOF bigint LANGUAGE plpgsql AS $$
 DECLARE
   m record;
@@ -86,6 +88,9 @@ BEGIN
     replies[m.nth] := m.reply;
   END LOOP;
   PERFORM let_out(change_limits(permits_of(removed)));
+  PERFORM store_results(ARRAY(
+    SELECT (ref, id, reply, first_line, last_line, keep_ms, r.data || (SELECT data FROM body WHERE msg = r.ref))::v1_result
+    FROM unnest(records) r WHERE ref = ANY (removed)));
   PERFORM drop_bodies(removed),
           store_results(ARRAY(SELECT (ref, id, replies[ref], first_line, last_line, keep_ms, data)::v1_result
                               FROM unnest(results) WHERE replies[ref] IS NOT NULL)),

@@ -179,6 +179,9 @@ cancel_outcome store::cancel(const cancellation& job, unix_ms now) {
     if (const auto notice = removed ? notice_of_cancelled(waiting, job, now) : std::nullopt) {
       publish(*notice, declare(notice->queue), now);
     }
+    if (removed && !found->reply.empty() && options_.record_ttl.count() > 0) {
+      add_result(record_of_cancelled(job, waiting.queue, waiting.data.view(), now), now);
+    }
   }
   if (!removed) {
     if (!job.is_copy && !is_unique_id(job.message_id)) release_id(job, now);

@@ -1,0 +1,97 @@
+"""A job's arguments with the names of their parameters, and the search in them."""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import suppress
+from functools import lru_cache
+from inspect import Parameter
+from typing import TYPE_CHECKING, Any, cast
+
+import msgspec
+
+from leveret._tasks.spec import spec_of
+from leveret._types.annotations import signature_of
+from leveret._types.arguments import JobLine
+from leveret._types.objects import MOST_CLASSES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from leveret._admin.jobs import Job
+
+__all__ = ["contains", "named", "parameters_of", "part_of"]
+
+_NAMED = re.compile(r"\s*(\w+)\s*=\s*(\S.*?)\s*")
+_signature = lru_cache(MOST_CLASSES)(signature_of)
+
+
+def parameters_of(tasks: Mapping[str, Any], job: Job) -> list[str | None] | None:
+    """Return the parameter of each positional argument of a job. It is None unless the job's task is among `tasks`.
+
+    Returns:
+        None if its line is not at hand, or is malformed.
+    """
+    with suppress(msgspec.DecodeError, UnicodeError, RecursionError):
+        count = len(msgspec.json.decode(job.line, type=JobLine).args or ())
+        # Arguments that the task has refused may have been sent for an older signature.
+        is_known = isinstance(job.task, str) and job.task in tasks and job.reason != "bad_arguments"
+        names = _positional_names(tasks[str(job.task)], count) if is_known else []
+        return [*names[:count], *[None] * (count - len(names))]
+    return None
+
+
+def _positional_names(task: Any, count: int) -> list[str]:
+    names: list[str] = []
+    for name, parameter in _signature(spec_of(task).function).parameters.items():
+        if parameter.kind is Parameter.VAR_POSITIONAL:
+            names += [f"*{name}"] * count
+        elif parameter.kind not in {Parameter.KEYWORD_ONLY, Parameter.VAR_KEYWORD}:
+            names.append(name)
+    return names
+
+
+def named(arguments: Any, parameters: list[str | None] | None) -> list[tuple[str | None, Any]]:
+    """Return a job's arguments with their names. Its keyword arguments follow the positional ones, in an object."""
+    if parameters is None:
+        return [(None, arguments)] if arguments else []
+    keywords: dict[str, Any] = {}
+    if len(arguments or ()) > len(parameters):
+        keywords = arguments[-1] if parameters else arguments
+    shown = [None if name is None or name.startswith("*") else name for name in parameters]
+    return [*zip(shown, arguments or (), strict=False), *keywords.items()]
+
+
+def contains(job: Job, text: str, tasks: Mapping[str, Any]) -> bool:
+    """Tell whether a job's arguments contain a text, in a value or as JSON writes them, or match `name=value`."""
+    written, text = _written(job.arguments), text.casefold()
+    if text in written or _written(text)[1:-1] in written:
+        return True
+    found = _NAMED.fullmatch(text)
+    return found is not None and _has_field(named(job.arguments, parameters_of(tasks, job)), found[1], found[2])
+
+
+@lru_cache(64)
+def part_of(text: str) -> str:
+    """Return a text in lower case that is in the line of each job that `contains` finds, whichever program wrote it."""
+    found = _NAMED.fullmatch(text)
+    return max(re.split(r"[^a-z0-9.@-]", (found[2] if found else text).lower()), key=len)[:100]
+
+
+def _has_field(fields: Iterable[tuple[str | None, Any]], name: str, value: str) -> bool:
+    """Tell whether a field at any depth has this name and value. An unknown name may be any."""
+    for its_name, its_value in fields:
+        if isinstance(its_value, dict):
+            if _has_field(cast("dict[str, Any]", its_value).items(), name, value):
+                return True
+        elif isinstance(its_value, list):
+            if _has_field(((its_name, each) for each in cast("list[Any]", its_value)), name, value):
+                return True
+        elif (its_name or name).casefold() == name and value in {_written(its_value), str(its_value).casefold()}:
+            return True
+    return False
+
+
+def _written(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False).casefold()
