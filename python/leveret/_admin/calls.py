@@ -86,7 +86,7 @@ def _has_field(fields: Iterable[tuple[str | None, Any]], name: str, value: str) 
             if _has_field(cast("dict[str, Any]", its_value).items(), name, value):
                 return True
         elif isinstance(its_value, list):
-            if _has_field(((its_name, each) for each in cast("list[Any]", its_value)), name, value):
+            if _has_field(((its_name, each) for each in cast("Iterable[Any]", its_value)), name, value):
                 return True
         elif (its_name or name).casefold() == name and value in {_written(its_value), str(its_value).casefold()}:
             return True

@@ -130,7 +130,7 @@ class Data:
 
         details, reason = self._broker.search(ask)
         job = details.job
-        shown = self._with_parameters(details) | {
+        shown: dict[str, Any] = self._with_parameters(details) | {
             "id": shown_id(job.id),
             "state": _SHOWN.get(job.state, job.state),
             "why": reason,

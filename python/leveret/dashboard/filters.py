@@ -16,9 +16,10 @@ if TYPE_CHECKING:
 
 __all__ = ["STATES", "filter_of", "time_of"]
 
-STATES = {"queued": "queued", "delayed": "scheduled", "parked": "parked", "running": "running", "dead": "dead"}
+STATES = {"queued": "queued", "delayed": "scheduled"} | {
+    each: each for each in ("parked", "running", "dead", *FINISHED)
+}
 """The states on the page, and what they are called elsewhere."""
-STATES |= {state: state for state in FINISHED}
 _FIELDS = ("state", "queue", "task", "reason", "error", "newer", "older", "id", "contains", "cause")
 
 

@@ -68,7 +68,8 @@ class Hiding:
         if "result" in own:
             shown = self._fields({step["name"]: own["result"]}, secrets)[step["name"]]  # its name may be hidden too
             own["result"] = json.dumps(shown, ensure_ascii=False)
-        return step | _cleaner(secrets)(own, False)  # noqa: FBT003 - as its type says
+        cleaned: dict[str, Any] = _cleaner(secrets)(own, False)  # noqa: FBT003 - as its type says
+        return step | cleaned
 
     def key(self, by: str | None, key: str | None) -> str | None:
         """Return the key of a limit, unless it may be a hidden value or contain one."""
