@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from leveret._admin.brokers import abilities
 from leveret._admin.jobs import NEVER, Job, browse
 from leveret._admin.limits import LIMIT, key_at, span
-from leveret._admin.lookup import as_recorded, locate
+from leveret._admin.lookup import as_recorded, follow, locate
 from leveret._admin.names import is_ordered, is_side_queue, main_queue, priority_queue
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queues import known_queues, stats_of
@@ -120,7 +120,8 @@ def why(
     job_id = with_slash(job_id)
     job, message = locate(client, job_id, queue, sure=False)
     if job is not None and message is None and job.state != "pending":
-        return _of_ended(job)
+        is_bare = not isinstance(job, Job) and job.state == "dead"  # only its record knows its queue
+        return _of_ended((is_bare and follow(client, job.id)) or job)
     if isinstance(job, Job) and message is not None and job.state == "parked":
         if message.gate.startswith(LIMIT):
             return _of_limit(client, message, discreet=discreet)
@@ -186,7 +187,7 @@ def _of_ended(job: Job | Outcome) -> str | None:
     error = job.error.partition("\n")[0]
     reason = _REASONS.get(job.reason or "", f"of the reason {job.reason}")
     because = error if error and job.reason in _LIMITS else f"{reason}{f': {error}' if error else ''}"
-    died, queue = (job.time, job.queue) if isinstance(job, Job) else (None, "")
+    died, queue = (job.time, job.queue) if isinstance(job, Job) else (None, job.recorded and job.recorded.queue)
     dead = f"It has been dead since {_moment(died)}" if died else "It is dead"
     option = f" --queue {main_queue(queue)}" if queue else ""
     raised = error.partition(":")[0].rpartition(".")[2]

@@ -55,6 +55,15 @@ def test_the_commands_know_a_job_that_waits_for_its_next_attempt(node, url_on):
     assert "1 attempt failed: ConnectionError: 4711" in command("jobs", "why", job.id, "--url", url).stdout
 
 
+def test_the_commands_lead_to_a_dead_job_whose_queue_has_no_worker(node, url_on):
+    url, queue = f"{node.add_vhost(uuid.uuid4().hex)}?results={url_on('sqlite')}", "pay"
+    with leveret.App(url) as app:
+        job = app.task(name="charge", queue=queue, max_retries=0)(lambda: 1 / 0).send()
+        app.worker().run_until_idle(60)
+    assert "name others" in command("dead", "list", "--url", url).stdout
+    assert f"leveret dead replay {job.id} --queue pay" in command("jobs", "why", job.id, "--url", url).stdout
+
+
 def test_without_a_store_a_search_says_what_to_add(node):
     with leveret.App(node.url) as app:
         with pytest.raises(leveret.errors.Unsupported, match=r"cannot list succeeded jobs: .* add \?results="):
