@@ -7,9 +7,11 @@
 #include <atomic>
 #include <chrono>
 #include <csignal>
+#include <ctime>
 #include <future>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <string>
 #include <system_error>
 #include <thread>
@@ -59,10 +61,18 @@ struct interrupts {
   }
   /// Makes the thread that takes signals run Python code, which lets other threads have the interpreter's lock. Some C
   /// code, such as that of regular expressions, keeps the lock but checks for signals. Call it without the lock.
-  static void nudge(int signal) {
+  ///
+  /// It does so only if the thread has computed since `used`, its processor time at the last call: a signal would end a
+  /// system call in which it waits.
+  static void nudge(int signal, std::optional<timespec>& used) {
     const std::lock_guard<std::mutex> lock(all().mutex);
     for (const interruptible_thread* each : all().threads) {
-      if (each->by_signal_) pthread_kill(static_cast<pthread_t>(each->ident_), signal);
+      const auto thread = static_cast<pthread_t>(each->ident_);
+      clockid_t clock{};
+      timespec now{};
+      if (!each->by_signal_ || pthread_getcpuclockid(thread, &clock) != 0 || clock_gettime(clock, &now) != 0) continue;
+      const std::optional<timespec> before = std::exchange(used, now);
+      if (before && (before->tv_sec != now.tv_sec || before->tv_nsec != now.tv_nsec)) pthread_kill(thread, signal);
     }
   }
   static void use_signals() { this_interruptible().by_signal_ = true; }
@@ -152,10 +162,11 @@ std::optional<std::string> stack_of_job(std::string_view job_id) {
     return std::nullopt;
   }
   const auto deadline = std::chrono::steady_clock::now() + kStackPatience;
+  std::optional<timespec> used;
   for (auto wait = kLockPatience; found.wait_for(wait) != std::future_status::ready; wait = kNudgeEvery) {
     if (std::chrono::steady_clock::now() >= deadline) return std::nullopt;
     if (!search->begun) search->nudged = true;
-    if (search->nudged) interrupts::nudge(interrupt_signal());
+    if (search->nudged) interrupts::nudge(interrupt_signal(), used);
   }
   return found.get();
 }

@@ -43,10 +43,9 @@ def matches() -> None:
 
 @app.task(name="locks")
 def locks() -> None:
-    library, mutex = ctypes.PyDLL(None), ctypes.create_string_buffer(128)
-    library.pthread_mutex_lock(mutex)
+    library = ctypes.PyDLL(None)
     begin()
-    library.pthread_mutex_lock(mutex)
+    library.sleep(1000)  # any signal ends it
 
 @app.task(name="insists")
 def insists() -> None:
