@@ -140,3 +140,18 @@ def test_the_workers_logger_works_after_dict_config_has_disabled_it(app, caplog,
     work.send()
     app.worker().run_until_idle(timeout=60)
     assert [each.event for each in caplog.records] == ["job_dead"]
+
+
+def test_of_many_retries_in_one_message_twenty_are_logged_and_all_are_counted(caplog) -> None:
+    with leveret.App("memory://") as app:
+
+        @app.task(max_retries=1, backoff=0.001, ignore_result=True)
+        def flaky(_number: int) -> None:
+            if leveret.current_job().retry_count == 0:
+                raise ValueError("no")
+
+        flaky.send_many((n,) for n in range(200))
+        with caplog.at_level("INFO", logger="leveret.worker"):
+            counts = app.worker(threads=1, log_level="info").run_until_idle(60)
+    assert (counts.retried, counts.succeeded) == (200, 200)
+    assert 20 <= sum("attempt 1 failed" in record.getMessage() for record in caplog.records) < 200
