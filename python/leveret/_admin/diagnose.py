@@ -157,7 +157,7 @@ def _busy(readers: list[WorkerReport], whose: str = "") -> str:
     seconds = time.time() - max(job.since for job in jobs) / 1000
     if seconds < _LONG:
         return ""
-    oldest = min(jobs, key=lambda job: job.since)
+    oldest = min(jobs, key=lambda job: (job.since, job.id))
     if len(jobs) == 1:
         said = f"The only thread{whose} has been busy for {duration(seconds)} with a job of {oldest.task}."
     else:  # coroutines need no thread, so there may be more jobs than threads
