@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from measure import ROOT, NotMeasuredError
+from measure import PYTHON, ROOT, NotMeasuredError
 
 FOLDER = ROOT / "build/bench"
 
@@ -37,3 +37,12 @@ def version_in(python: str, package: str) -> str:
     """Return the version of a package that is installed in an environment."""
     code = f"import importlib.metadata as m; print(m.version({package!r}))"
     return subprocess.run([python, "-c", code], capture_output=True, text=True, check=True).stdout.strip()
+
+
+def python_and_version(name: str, packages: list[str]) -> tuple[str, str, str]:
+    """Return a task queue's Python, its version, and why it can't be installed. Leveret needs no packages."""
+    try:
+        python = environment(name, packages) if packages else PYTHON
+    except NotMeasuredError as why:
+        return "", "", str(why)
+    return python, version_in(python, name), ""

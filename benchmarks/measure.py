@@ -102,6 +102,21 @@ class Contender:
     once: Callable[[], tuple[float, float | None]]
 
 
+def sharing(rows: dict[str, Row], run: Callable[[], dict[str, tuple[float, float]]]) -> list[Contender]:
+    """Return contenders that share a measurement. In each round, the first calls `run` for the figures of all."""
+    first = next(iter(rows.values()))
+    figures: dict[str, tuple[float, float]] = {}
+
+    def once(key: str) -> tuple[float, float]:
+        if first.not_measured:
+            raise NotMeasuredError(first.not_measured)
+        if not figures:
+            figures.update(run())
+        return figures.pop(key)
+
+    return [Contender(row, functools.partial(once, key)) for key, row in rows.items()]
+
+
 def compare(
     contenders: list[Contender], rounds: int, say: Callable[[str], None], servers: Sequence[int] = ()
 ) -> list[Row]:
@@ -168,12 +183,14 @@ def tree(process: int) -> list[int]:
 
 def processor_seconds(processes: list[int]) -> float:
     """Return what processes and their descendants have used so far, ended children included."""
-    ticks = 0
+    seconds = 0.0
     for process in {each for top in processes for each in tree(top)}:
         with contextlib.suppress(OSError):
             numbers = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
-            ticks += sum(int(number) for number in numbers[11:15])
-    return ticks / os.sysconf("SC_CLK_TCK")
+            seconds += sum(int(ticks) for ticks in numbers[13:15]) / os.sysconf("SC_CLK_TCK")
+            # The clock of clock_getcpuclockid(3), which Python lacks. It counts nanoseconds, and a tick is 10 ms.
+            seconds += time.clock_gettime(~process << 3 | 2)
+    return seconds
 
 
 def used_so_far(servers: Sequence[int]) -> float:
@@ -183,8 +200,10 @@ def used_so_far(servers: Sequence[int]) -> float:
 
 
 @contextlib.contextmanager
-def running(command: list[str], log: Path, environ: dict[str, str], cwd: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a program with its output in a file; end it, and all that it started, by SIGTERM, after 30 s by SIGKILL."""
+def running(
+    command: list[str], log: Path, environ: dict[str, str], cwd: Path, grace: float = 30
+) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a program with its output in a file; end it by SIGTERM, and `grace` seconds later kill all that is left."""
     with log.open("ab") as out:
         process = subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, env=environ, cwd=cwd, start_new_session=True
@@ -195,7 +214,7 @@ def running(command: list[str], log: Path, environ: dict[str, str], cwd: Path) -
         if process.poll() is None:
             process.terminate()
         with contextlib.suppress(subprocess.TimeoutExpired):
-            process.wait(30)
+            process.wait(grace)
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()

@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import signal
 import sqlite3
 import subprocess
 import sys
@@ -25,11 +26,10 @@ from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 import leveret
-from environments import environment, version_in
+from environments import python_and_version
 from leveret._tasks.publishing import connection_of
 from measure import (
     LEVERET,
-    PYTHON,
     Contender,
     NotMeasuredError,
     Row,
@@ -69,6 +69,11 @@ class Peer:
     program: tuple[str, ...] = ()
     left: str = ""
     note: str = ""
+
+    @property
+    def packages(self) -> list[str]:
+        """What its environment needs."""
+        return [] if self is OURS else [self.package, *self.extras]
 
 
 CELERY = Peer(
@@ -173,8 +178,8 @@ class Round:
         return [str(Path(self._python).parent / program), *arguments]
 
     @contextlib.contextmanager
-    def _producer(self, how: str, jobs: int) -> Iterator[subprocess.Popen[str]]:
-        command = [self._python, str(FOLDER / "drive.py"), f"{self._peer.name}_peer", how, str(jobs)]
+    def _producer(self, program: str, *words: str) -> Iterator[subprocess.Popen[str]]:
+        command = [self._python, str(FOLDER / program), f"{self._peer.name}_peer", *words]
         with (
             self._log.open("ab") as log,
             subprocess.Popen(
@@ -185,12 +190,13 @@ class Round:
                 env=self.environ,
                 cwd=self._folder,
                 text=True,
+                start_new_session=True,
             ) as process,
         ):
             try:
                 yield process
             except BaseException:
-                process.kill()
+                os.killpg(process.pid, signal.SIGKILL)
                 raise
 
     def _executed(self, count: int) -> None:
@@ -209,8 +215,8 @@ class Round:
             self._servers.redis.start()
             self._servers.redis.cli("FLUSHALL")
         with (
-            running(self._worker(), self._log, self.environ, self._folder) as worker,
-            self._producer(how, jobs) as producer,
+            running(self._worker(), self._log, self.environ, self._folder, grace=3) as worker,
+            self._producer("drive.py", how, str(jobs)) as producer,
         ):
             assert producer.stdin is not None  # noqa: S101 - for the type checker
             assert producer.stdout is not None  # noqa: S101 - the same
@@ -287,23 +293,18 @@ def contender(entry: Entry, comparison: str, servers: Servers, folder: Path) -> 
     peer = entry.peer
     if entry.name == BY_BROKER:
         servers = replace(servers, redis=None)
+    python, version, failure = python_and_version(peer.name, peer.packages)
     row = Row(
         part="peers",
         comparison=comparison,
         name=entry.name or peer.name,
-        version=leveret.__version__ if peer is OURS else "",
+        version=version,
+        not_measured=failure,
         command="python benchmarks/suite.py peers",
         jobs=entry.jobs,
         note=entry.note or peer.note,
         reference="celery" if servers.node is not None else "huey",
     )
-    python = PYTHON
-    if peer is not OURS:
-        try:
-            python = environment(peer.name, [peer.package, *peer.extras])
-            row.version = version_in(python, peer.package)
-        except NotMeasuredError as why:
-            row.not_measured = str(why)
     return Contender(
         row, lambda: Round(peer, python, servers, folder, senders=entry.senders).run(entry.how, entry.jobs)
     )

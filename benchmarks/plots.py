@@ -170,6 +170,7 @@ def main() -> None:
     folder.mkdir(parents=True, exist_ok=True)
     for row in rows:
         row.setdefault("unit", "jobs/s")  # older runs have no unit
+    rows = [row for row in rows if row["part"] != "usual" or row["comparison"] == "4 sending processes"]
     for part in dict.fromkeys(row["part"] for row in rows):
         draw(part, [row for row in rows if row["part"] == part], folder)
 

@@ -7,7 +7,6 @@ entry's figures are valid only if each job ran once and none is left. docs/bench
 
 from __future__ import annotations
 
-import functools
 import os
 import tempfile
 import time
@@ -16,12 +15,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import leveret
-from environments import environment, version_in
+from environments import python_and_version
 from latency_part import percentile
 from measure import (
     LEVERET,
-    PYTHON,
     Contender,
     NotMeasuredError,
     Row,
@@ -29,6 +26,7 @@ from measure import (
     compare,
     last_lines,
     running,
+    sharing,
     wait_until,
 )
 from peers_part import FOLDER, Effects
@@ -201,31 +199,20 @@ class Round:
 
 
 def contenders(entry: Entry, server: PostgresServer, folder: Path) -> list[Contender]:
-    """Return an entry's rows. In each round, the first row measures for all of them."""
+    """Return an entry's rows."""
     address = (server.pooler() if entry.variant == POOLED else server.url).removesuffix("/app")
-    python, version, failure = PYTHON, leveret.__version__, ""
-    if packages := PEERS[entry.peer][0]:
-        try:
-            python = environment(entry.peer, packages)
-            version = version_in(python, entry.peer)
-        except NotMeasuredError as why:
-            version, failure = "", str(why)
-    figures: dict[str, float] = {}
-
-    def once(comparison: str) -> tuple[float, float]:
-        if rows[0].not_measured:
-            raise NotMeasuredError(rows[0].not_measured)
-        if not figures:
-            figures.update(Round(entry, python, server, address, folder).run())
-        return figures.pop(comparison), 0.0
-
-    rows = [
-        Row("postgresql", title(comparison), entry.name, version, "suite.py postgresql", jobs, not_measured=failure)
-        for comparison, jobs in entry.jobs.items()
-    ]
-    for row, comparison in zip(rows, entry.jobs, strict=True):
+    python, version, failure = python_and_version(entry.peer, PEERS[entry.peer][0])
+    rows = {
+        name: Row("postgresql", title(name), entry.name, version, "suite.py postgresql", jobs, not_measured=failure)
+        for name, jobs in entry.jobs.items()
+    }
+    for comparison, row in rows.items():
         row.reference, row.unit = "procrastinate", "µs" if comparison in TIMES else "jobs/s"
-    return [Contender(row, functools.partial(once, name)) for row, name in zip(rows, entry.jobs, strict=True)]
+
+    def run() -> dict[str, tuple[float, float]]:
+        return {name: (figure, 0.0) for name, figure in Round(entry, python, server, address, folder).run().items()}
+
+    return sharing(rows, run)
 
 
 def measured(rows: list[Row], comparison: str) -> dict[str, Row]:

@@ -2,6 +2,7 @@
 
     python benchmarks/suite.py [PART…] [--rounds 5] [--json] [--output FILE]     (make bench ARGS="…")
 
+usual       single-threaded processes that send one job at a time, on each broker and with other task queues
 peers       other task queues
 publish     sending, compared with a pika loop
 plain       RabbitMQ, compared with plain rabbitmq-c
@@ -59,11 +60,13 @@ import results_part  # noqa: E402 - the same
 import scaling_part  # noqa: E402 - the same
 import sends_part  # noqa: E402 - the same
 import shards_part  # noqa: E402 - the same
+import usual_part  # noqa: E402 - the same
 from environments import environment  # noqa: E402 - the same
 from measure import Row, machine  # noqa: E402 - the same
 from support.rabbitmq_node import RabbitNode  # noqa: E402 - the tests' own node
 
 PARTS: dict[str, Callable[[RabbitNode, int, Callable[[str], None]], list[Row]]] = {
+    "usual": usual_part.measure,
     "peers": peers_part.measure,
     "publish": publish_part.measure,
     "plain": plain_part.measure,
@@ -142,7 +145,7 @@ def put(page: Path, mark: str, text: str) -> None:
 
 
 def write_page(page: Path, result: dict[str, Any], rows: list[Row]) -> None:
-    """Put a run's tables between the marks of a page, and two summaries into performance.md next to it."""
+    """Put a run's tables between the marks of a page, and summaries into performance.md next to it."""
     parts: list[str] = []
     last = ""
     for part, comparison in dict.fromkeys((row.part, row.comparison) for row in rows):
@@ -160,7 +163,7 @@ def write_page(page: Path, result: dict[str, Any], rows: list[Row]) -> None:
     put(page, MARK, "\n".join(parts))
     if budget.MARK in page.read_text():
         put(page, budget.MARK, budget.table(rows))
-    for part, module in (("postgresql", postgresql_part), ("celery", celery_part)):
+    for part, module in (("usual", usual_part), ("postgresql", postgresql_part), ("celery", celery_part)):
         if (summary := page.with_name("performance.md")).exists() and any(row.part == part for row in rows):
             put(summary, module.MARK, module.table(rows))
 

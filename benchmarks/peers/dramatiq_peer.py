@@ -1,15 +1,23 @@
-"""Dramatiq: durable queue, publisher confirms, its processes and threads."""
+"""Dramatiq: Redis, or a durable queue with publisher confirms; its processes and threads."""
 
 from collections.abc import Iterator
 
 import dramatiq
-from dramatiq.brokers.rabbitmq import RabbitmqBroker
-from dramatiq.results import Results
-from dramatiq.results.backends import RedisBackend
 from effects import QUEUE, RESULTS, URL, ran
 
-broker = RabbitmqBroker(url=URL, confirm_delivery=True)
+# A program imports only the broker that it uses. The other would add to the worker's start and memory.
+if URL.startswith("redis"):
+    from dramatiq.brokers.redis import RedisBroker
+
+    broker = RedisBroker(url=URL)
+else:
+    from dramatiq.brokers.rabbitmq import RabbitmqBroker
+
+    broker = RabbitmqBroker(url=URL, confirm_delivery=True)
 if RESULTS:
+    from dramatiq.results import Results
+    from dramatiq.results.backends import RedisBackend
+
     broker.add_middleware(Results(backend=RedisBackend(url=RESULTS), store_results=True))
 dramatiq.set_broker(broker)
 

@@ -1,6 +1,6 @@
 """The producer of every peer: `drive.py MODULE one|many|threads|coroutines JOBS`.
 
-The module defines `send(number)`. It may also define `send_many(numbers)`, `send_async(number)` with a `runner`,
+The module defines `send(number)`. It may also define `send_many(numbers)`, `send_async(number)`, a `runner` for it,
 `open()`, `close()`, and `results(sent, seconds)`, which waits for the results of the sent jobs. The producer first
 sends warm-up jobs, which have the number 0. Then it prints "ready", waits for a line, and sends the jobs. With
 BENCH_RESULTS it also reads every result. Finally it prints the time taken, how many sends returned, and the sum of the
@@ -66,7 +66,8 @@ def in_coroutines(peer: Any) -> Callable[[list[Iterable[int]]], int]:
     async def together(shares: list[Iterable[int]]) -> int:
         return sum(await asyncio.gather(*map(each, shares)))
 
-    return lambda shares: int(peer.runner.run(together(shares)))
+    runner = getattr(peer, "runner", None) or asyncio.Runner()
+    return lambda shares: int(runner.run(together(shares)))
 
 
 def leave_out(peer: Any) -> None:

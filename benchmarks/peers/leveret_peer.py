@@ -1,13 +1,11 @@
-"""Leveret with worker processes, on either broker. The URL sets where results are stored."""
+"""Leveret with worker processes, on any broker. The URL sets where results are stored."""
 
-import asyncio
 from collections.abc import Iterable
 
 import leveret
 from effects import QUEUE, RESULTS, URL, ran
 
 app = leveret.App(URL)
-runner = asyncio.Runner()
 
 
 @app.task(name="work", queue=QUEUE, ignore_result=not RESULTS)
@@ -40,5 +38,4 @@ def results(sent: leveret.Jobs[int] | list[leveret.Job[int]], seconds: float) ->
 
 def close() -> None:
     """Disconnect."""
-    runner.close()
     app.close()

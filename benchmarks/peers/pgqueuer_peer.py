@@ -12,8 +12,8 @@ import uvloop
 from effects import SENDERS, TUNED, URL, ran
 
 runner = asyncio.Runner(loop_factory=uvloop.new_event_loop)
-pool = asyncpg.create_pool(URL, loop=runner.get_loop(), **({"min_size": SENDERS, "max_size": SENDERS} if TUNED else {}))
-queries = pgqueuer.Queries.from_asyncpg_pool(pool)
+pool: asyncpg.Pool
+queries: pgqueuer.Queries
 
 
 @contextlib.asynccontextmanager
@@ -35,7 +35,12 @@ def payload(number: int) -> bytes:
 
 def open() -> None:  # noqa: A001 - what steps.py calls
     """Connect, and create the tables if they are missing."""
-    runner.get_loop().run_until_complete(pool)
+    global pool, queries  # noqa: PLW0603 - made here, because a loop does not survive a fork
+    sizes = {"min_size": SENDERS, "max_size": SENDERS} if TUNED else {}
+    pool = runner.get_loop().run_until_complete(asyncpg.create_pool(URL, loop=runner.get_loop(), **sizes))
+    queries = pgqueuer.Queries.from_asyncpg_pool(pool)
+    if SENDERS == 1:  # a pool costs a statement for each send
+        queries = pgqueuer.Queries.from_asyncpg_connection(runner.run(asyncpg.connect(URL)))
     if not runner.run(queries.schema_is_installed()):
         runner.run(queries.install())
 

@@ -14,10 +14,13 @@ import json
 import sys
 import time
 from types import SimpleNamespace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from drive import PATIENCE, in_coroutines, in_threads
 from effects import SENDERS, effects
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 LONGEST_PAUSE = 0.4
 """Seconds. Pauses between jobs are spread evenly up to this, so that jobs do not keep step with polls.
@@ -48,11 +51,11 @@ def rate(peer: Any, how: str, jobs: int) -> float:
     return jobs / (time.perf_counter() - began)
 
 
-def start(peer: Any, number: int, pause: float) -> float:
-    """Send a job after a pause; return the microseconds from its commit until its handler has counted it."""
+def start(send: Callable[[int], float], number: int, pause: float) -> float:
+    """Send a job after a pause; return the microseconds from the time that `send` gives to its start."""
     time.sleep(pause)
     before = effects.read()
-    began = peer.send_in_transaction(number)
+    began = send(number)
     while effects.read()[0] == before[0]:
         if time.perf_counter() - began > PATIENCE:
             sys.exit(f"job {number} did not start within {PATIENCE:.0f} s")
@@ -69,8 +72,8 @@ def main() -> None:
         jobs = int(count)
         if how == "starts":
             for _ in range(WARM_UP):
-                start(peer, 0, 0)
-            answer[how] = [start(peer, number, LONGEST_PAUSE * number / jobs) for number in range(1, jobs + 1)]
+                start(peer.send_in_transaction, 0, 0)
+            answer[how] = [start(peer.send_in_transaction, n, LONGEST_PAUSE * n / jobs) for n in range(1, jobs + 1)]
         else:
             answer[how] = rate(peer, how, jobs)
         answer["sent"] += jobs + (WARM_UP if how == "starts" else SENDERS)

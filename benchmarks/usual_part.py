@@ -1,0 +1,243 @@
+"""Part `usual`: single-threaded processes send one job at a time, while a worker with two processes runs the jobs.
+
+In a round, each entry gets a new queue and one worker, which serves all its figures. They are valid only if each job
+ran once. docs/benchmarks.md has the method.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+import re
+import statistics
+import tempfile
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import peers_part
+import postgresql_part
+import publish
+from environments import python_and_version
+from latency_part import percentile
+from measure import Contender, NotMeasuredError, Row, compare, last_lines, processor_seconds, running, sharing, tree
+from peers_part import CELERY, DRAMATIQ, HUEY, OURS, PROCESSES, TASKIQ, Peer
+from support.postgresql_server import PostgresServer
+from support.rabbitmq_node import RabbitNode
+from support.redis_server import RedisServer
+
+if TYPE_CHECKING:
+    import subprocess
+    from collections.abc import Callable, Iterator, Mapping
+
+    Server = RabbitNode | PostgresServer | RedisServer
+
+MARK = "<!-- usual day by benchmarks/suite.py -->"
+RATES = {1: "1 sending process", 4: "4 sending processes", 16: "16 sending processes"}
+USUAL = 4
+"""The number of senders for the targets, and for the time of a send."""
+SEND, SLOW_SEND = f"a send of {RATES[USUAL]}, median", f"a send of {RATES[USUAL]}, 99th percentile"
+CALM, START, MEMORY = "send to start when calm, median", "a worker's start", "an idle worker's memory"
+UNITS = dict.fromkeys(RATES.values(), "jobs/s") | dict.fromkeys((SEND, SLOW_SEND, CALM, START), "µs") | {MEMORY: "MB"}
+CALM_JOBS = 11
+WARM_UP = 3
+"""Jobs of each sender before a rate is measured."""
+
+SQLITE, POSTGRESQL, RABBITMQ, REDIS, SYNCED_REDIS = "SQLite", "PostgreSQL", "RabbitMQ", "Redis", "Redis synced"
+PROCRASTINATE = Peer("procrastinate", "procrastinate", module=("procrastinate_peer",))
+PGQUEUER = Peer("pgqueuer", "pgqueuer", module=("pgqueuer_peer",))
+
+
+@dataclass(frozen=True)
+class Entry:
+    """A task queue on a broker. `jobs` is the number for each rate: about a second of work."""
+
+    peer: Peer
+    broker: str
+    jobs: int
+    note: str = ""
+    results: bool = False
+
+    @property
+    def name(self) -> str:
+        """The name of its rows."""
+        return f"{self.peer.name}, {self.broker}" + (", results kept" if self.results else "")
+
+
+NOT_DURABLE = "Redis as it comes, which is less durable: a crash takes accepted jobs"
+ENTRIES = (
+    Entry(OURS, SQLITE, 3_200),
+    Entry(OURS, SQLITE, 2_000, "its defaults; no other row stores results", results=True),
+    Entry(HUEY, SQLITE, 1_600, "fsync=True; it deletes a job before it runs it, so a worker's crash loses the job"),
+    Entry(DRAMATIQ, REDIS, 2_000, NOT_DURABLE),
+    Entry(DRAMATIQ, SYNCED_REDIS, 1_280, "appendfsync always"),
+    Entry(CELERY, REDIS, 640, NOT_DURABLE),
+    Entry(CELERY, SYNCED_REDIS, 480, "appendfsync always"),
+    Entry(OURS, POSTGRESQL, 1_600),
+    Entry(PGQUEUER, POSTGRESQL, 640, "two workers with batch_size=200, and one connection for each sender"),
+    Entry(PROCRASTINATE, POSTGRESQL, 192, "two workers"),
+    Entry(OURS, RABBITMQ, 1_600, "quorum queue, confirms"),
+    Entry(DRAMATIQ, RABBITMQ, 800, f"{DRAMATIQ.note}; such a queue has no copies on other servers"),
+    Entry(TASKIQ, RABBITMQ, 560, TASKIQ.note),
+    Entry(CELERY, RABBITMQ, 560, CELERY.note),
+)
+REFERENCE = f"dramatiq, {REDIS}"
+AS_DURABLE = {SQLITE: (SQLITE, SYNCED_REDIS), POSTGRESQL: (POSTGRESQL,), RABBITMQ: (RABBITMQ,)}
+"""For each of Leveret's brokers: the brokers of the task queues that it is compared with."""
+TIMES_AS_FAST = {SQLITE: 2, POSTGRESQL: 1.25, RABBITMQ: 1.25}
+MOST_PROCESSOR_TIME = 0.6
+AGAINST_REFERENCE = {RATES[USUAL]: 1.5, START: 1, MEMORY: 0.9}
+"""Leveret's targets on SQLite. All targets are ratios of medians."""
+
+
+def megabytes(processes: list[int]) -> float:
+    """Return the proportional set size of processes and their descendants."""
+    texts = (Path(f"/proc/{each}/smaps_rollup").read_text() for top in processes for each in tree(top))
+    return sum(int(size) for text in texts for size in re.findall(r"^Pss: +(\d+)", text, re.MULTILINE)) * 1024 / 1e6
+
+
+class Round(peers_part.Round):
+    """One measurement of an entry, with its own queue, file or database."""
+
+    def __init__(self, entry: Entry, python: str, server: Server | None, folder: Path) -> None:
+        super().__init__(entry.peer, python, peers_part.Servers(results=entry.results), folder)
+        self._jobs, self._server = entry.jobs, server
+        self._sent = self._sum = 0
+        self._database = self._queue.replace("-", "_")
+        if server is not None:
+            self._url = server.url_of("app", self._database) if isinstance(server, PostgresServer) else server.url
+        self.environ |= {"BENCH_URL": self._url, "BENCH_VARIANT": "tuned" if entry.peer is PGQUEUER else ""}
+
+    @contextlib.contextmanager
+    def _own_queue(self) -> Iterator[None]:
+        with contextlib.ExitStack() as cleanups:
+            if isinstance(self._server, PostgresServer):
+                self._server.add_database(self._database)
+                cleanups.callback(self._server.sql, f"DROP DATABASE {self._database} WITH (FORCE)")
+            yield
+            if isinstance(self._server, RabbitNode):
+                publish.drop(self._url, self._queue, 0)
+
+    def _step(self, senders: subprocess.Popen[str], step: str, count: int, each: int) -> list[float]:
+        """Have `count` senders take a step of site_senders.py, and return their times."""
+        assert senders.stdin is not None  # noqa: S101 - for the type checker
+        assert senders.stdout is not None  # noqa: S101 - the same
+        print(step, count, each, file=senders.stdin, flush=True)
+        if not (answer := senders.stdout.readline()):
+            raise NotMeasuredError(f"its senders failed: {last_lines(self._log)}")
+        self._sent += count * each
+        self._sum += count * each * (each + 1) // 2
+        times: list[float] = json.loads(answer)
+        return times
+
+    def figures(self) -> dict[str, tuple[float, float]]:
+        """Return the figure and the processor seconds for each comparison."""
+        found = {}
+        # These two have no option for processes.
+        copies = int(PROCESSES) if self._peer in {PROCRASTINATE, PGQUEUER} else 1
+        with self._own_queue(), self._producer("site_senders.py") as senders, contextlib.ExitStack() as stack:
+            self._step(senders, "send", 1, 1)
+            began = time.perf_counter()
+            command = self._worker(), self._log, self.environ, self._folder
+            workers = [stack.enter_context(running(*command, grace=0.5)).pid for _ in range(copies)]
+            self._executed(self._sent)
+            found[START] = (time.perf_counter() - began) * 1e6, 0.0
+            found[CALM] = statistics.median(self._step(senders, "calm", 1, CALM_JOBS)), 0.0
+            found[MEMORY] = megabytes(workers), 0.0
+            everybody = [*workers, senders.pid, *([self._server.pid] if self._server else [])]
+            for count, comparison in RATES.items():
+                self._step(senders, "send", count, WARM_UP)
+                self._executed(self._sent)
+                used, began = processor_seconds(everybody), time.perf_counter()
+                sends = self._step(senders, "send", count, self._jobs // count)
+                self._executed(self._sent)
+                found[comparison] = len(sends) / (time.perf_counter() - began), processor_seconds(everybody) - used
+                if count == USUAL:
+                    found |= {SEND: (percentile(sends, 50), 0.0), SLOW_SEND: (percentile(sends, 99), 0.0)}
+        count, total = self._effects.read()
+        if (count, total) != (self._sent, self._sum):
+            raise NotMeasuredError(f"of {self._sent:,} jobs {count:,} were executed, not all of them once")
+        return found
+
+
+def contenders(entry: Entry, servers: Mapping[str, Server], folder: Path) -> list[Contender]:
+    """Return an entry's rows."""
+    peer = entry.peer
+    packages = postgresql_part.PEERS[peer.name][0] if entry.broker == POSTGRESQL else peer.packages
+    python, version, failure = python_and_version(peer.name, packages)
+    row = functools.partial(Row, "usual", name=entry.name, version=version, command="suite.py usual", jobs=entry.jobs)
+    rows = {name: row(name, unit=unit, reference=REFERENCE, not_measured=failure) for name, unit in UNITS.items()}
+    rows[RATES[1]].note = entry.note
+    return sharing(rows, lambda: Round(entry, python, servers.get(entry.broker), folder).figures())
+
+
+def measured(rows: list[Row], comparison: str) -> dict[str, Row]:
+    """Return the rows of a comparison that have figures, by name."""
+    return {row.name: row for row in rows if (row.part, row.comparison) == ("usual", comparison) and row.rates}
+
+
+def rivals(rows: list[Row], broker: str) -> Iterator[tuple[Row, list[Row]]]:
+    """Yield Leveret's usual rate on a broker with those of the others that are as durable, if all were measured."""
+    found = measured(rows, RATES[USUAL])
+    others = [entry.name for entry in ENTRIES if entry.peer is not OURS and entry.broker in AS_DURABLE[broker]]
+    if found.keys() >= {f"leveret, {broker}", *others}:
+        yield found[f"leveret, {broker}"], [found[name] for name in others]
+
+
+def judge(rows: list[Row]) -> None:
+    """Note in Leveret's rows whether they meet their targets."""
+
+    def note(ours: Row, ratio: float, target: float, what: str, *, at_most: bool) -> None:
+        verdict = "met" if (ratio <= target if at_most else ratio >= target) else "missed"
+        bound = f"{'at most' if at_most else 'at least'} {target} times {what}"
+        ours.targets.append(f"Target {verdict}: {ours.name} has {bound}; measured {ratio:.2f}.")
+
+    for broker, least in TIMES_AS_FAST.items():
+        for ours, others in rivals(rows, broker):
+            fastest = max(others, key=lambda row: row.median)
+            note(ours, ours.median / fastest.median, least, f"the rate of {fastest.name}", at_most=False)
+            thriftiest = min(others, key=lambda row: row.cpu_s_per_million or 0)
+            share = (ours.cpu_s_per_million or 0) / (thriftiest.cpu_s_per_million or 1)
+            note(ours, share, MOST_PROCESSOR_TIME, f"the processor time of {thriftiest.name}", at_most=True)
+    for (comparison, target), what in zip(AGAINST_REFERENCE.items(), ("rate", "start time", "memory"), strict=True):
+        found = measured(rows, comparison)
+        if (mine := found.get(f"leveret, {SQLITE}")) and (theirs := found.get(REFERENCE)):
+            note(mine, mine.median / theirs.median, target, f"the {what} of {REFERENCE}", at_most=mine.less_is_better)
+
+
+def table(rows: list[Row]) -> str:
+    """Return the summary for the manual: Leveret beside the fastest other task queue, and then all medians."""
+    lines = [f"| jobs a second, {RATES[USUAL]} | Leveret | the fastest other that is as durable | ratio |"]
+    lines.append("| --- | ---: | ---: | ---: |")
+    for broker in AS_DURABLE:
+        for ours, others in rivals(rows, broker):
+            best = max(others, key=lambda row: row.median)
+            other = f"{best.median:,.0f} ({best.name})"
+            lines.append(f"| {broker} | {ours.median:,.0f} | {other} | {ours.median / best.median:.1f} |")
+    headings = ["jobs/s, 1 sender", "4 senders", "16 senders", "processor µs a job", "send, median ms", "send, p99 ms"]
+    headings += ["send to start, ms", "worker's start, ms", "idle MB"]
+    lines += ["", f"| | {' | '.join(headings)} |", "| --- |" + " ---: |" * len(headings)]
+    found = {comparison: measured(rows, comparison) for comparison in UNITS}
+    for name, usual in found[RATES[USUAL]].items():
+        cells = [f"{found[comparison][name].median:,.0f}" for comparison in RATES.values()]
+        cells.append(f"{usual.cpu_s_per_million or 0:,.0f}")
+        cells += [f"{found[comparison][name].median / 1000:,.1f}" for comparison in (SEND, SLOW_SEND, CALM)]
+        cells += [f"{found[START][name].median / 1000:,.0f}", f"{found[MEMORY][name].median:,.0f}"]
+        lines.append(f"| {name} | {' | '.join(cells)} |")
+    return "\n".join(lines) + "\n"
+
+
+def measure(node: RabbitNode, rounds: int, say: Callable[[str], None]) -> list[Row]:
+    """Run the part."""
+    with (
+        PostgresServer(fsync=True) as postgresql,
+        RedisServer("appendonly no") as redis,
+        RedisServer() as synced,
+        tempfile.TemporaryDirectory(prefix="leveret-bench-") as temporary,
+    ):
+        servers: dict[str, Server] = {RABBITMQ: node, POSTGRESQL: postgresql, REDIS: redis, SYNCED_REDIS: synced}
+        rows = compare([each for entry in ENTRIES for each in contenders(entry, servers, Path(temporary))], rounds, say)
+    judge(rows)
+    return [row for comparison in UNITS for row in rows if row.comparison == comparison]

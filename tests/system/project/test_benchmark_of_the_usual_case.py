@@ -1,0 +1,70 @@
+"""The part of the benchmarks in which single-threaded processes send one job at a time."""
+
+import sys
+
+import pytest
+from support.paths import ROOT
+
+sys.path.insert(0, str(ROOT / "benchmarks"))
+
+import measure
+import peers_part
+import suite
+import usual_part as part
+
+SMALL = part.Entry(part.OURS, part.SQLITE, 32)
+USUAL = part.RATES[part.USUAL]
+
+
+@pytest.mark.long("measures")
+def test_a_round_gives_a_figure_for_each_comparison(tmp_path):
+    rows = measure.compare(part.contenders(SMALL, {}, tmp_path), 1, lambda _: None)
+    assert {row.comparison: (row.not_measured, len(row.rates)) for row in rows} == dict.fromkeys(part.UNITS, ("", 1))
+    assert all(row.median > 0 for row in rows)
+    assert [row.comparison for row in rows if row.cpu_s_per_million] == [*part.RATES.values()]
+
+
+@pytest.mark.long("measures")
+def test_a_round_in_which_a_job_ran_twice_is_not_measured(tmp_path):
+    twice = part.Round(SMALL, measure.PYTHON, None, tmp_path)
+    peers_part.Effects(twice.environ["BENCH_EFFECTS"]).ran(1_000)
+    with pytest.raises(measure.NotMeasuredError, match="not all of them once"):
+        twice.figures()
+
+
+def rows_with(rates):
+    """Returns the rows of all entries. Each figure is 1,000 unless `rates` has the entry's usual rate."""
+    rows = []
+    for entry in part.ENTRIES:
+        for comparison, unit in part.UNITS.items():
+            figure = rates.get(entry.name, 1_000) if comparison == USUAL else 1_000
+            row = measure.Row("usual", comparison, entry.name, "1", "x", 1, unit=unit, not_measured="it failed")
+            if rates.get(entry.name, 1):
+                row.rates, row.cpu_s_per_million, row.not_measured = [figure], 1e6 / figure, ""
+            rows.append(row)
+    return rows
+
+
+def test_targets_are_judged_against_the_best_that_is_as_durable_and_written_into_the_manual(tmp_path):
+    rates = {"leveret, SQLite": 3_000, "dramatiq, Redis": 2_500, "celery, Redis synced": 1_500}
+    rows = rows_with(rates | {"taskiq, RabbitMQ": 1_250, "pgqueuer, PostgreSQL": None})
+    part.judge(rows)
+    assert [target.removeprefix("Target ") for row in rows for target in row.targets] == [
+        "met: leveret, SQLite has at least 2 times the rate of celery, Redis synced; measured 2.00.",
+        "met: leveret, SQLite has at most 0.6 times the processor time of celery, Redis synced; measured 0.50.",
+        "missed: leveret, SQLite has at least 1.5 times the rate of dramatiq, Redis; measured 1.20.",
+        "met: leveret, SQLite has at most 1 times the start time of dramatiq, Redis; measured 1.00.",
+        "missed: leveret, SQLite has at most 0.9 times the memory of dramatiq, Redis; measured 1.00.",
+        "missed: leveret, RabbitMQ has at least 1.25 times the rate of taskiq, RabbitMQ; measured 0.80.",
+        "missed: leveret, RabbitMQ has at most 0.6 times the processor time of taskiq, RabbitMQ; measured 1.25.",
+    ]
+    page, summary = tmp_path / "benchmarks.md", tmp_path / "performance.md"
+    page.write_text(suite.MARK * 2)
+    summary.write_text(part.MARK * 2)
+    where = {"processor": "p", "cores": 2, "system": "s", "python": "3"}
+    read_again = [measure.Row.from_json(row.as_json()) for row in rows]
+    suite.write_page(page, {"machine": where, "date": "d", "rounds": 3}, read_again)
+    lines = summary.read_text().splitlines()
+    assert "| SQLite | 3,000 | 1,500 (celery, Redis synced) | 2.0 |" in lines
+    assert "| leveret, SQLite | 1,000 | 3,000 | 1,000 | 333 | 1.0 | 1.0 | 1.0 | 1 | 1,000 |" in lines
+    assert not [line for line in lines if line.startswith(("| PostgreSQL", "| pgqueuer"))]
