@@ -14,6 +14,7 @@
 ///   after_result     the outcome is computed (a result, a retry's line or a dead record) and not passed on
 ///   in_io_process    a process pool has read a result or a failure that a child wrote, and has not used it
 ///   before_settle    a delivery's settlement is made, and the transport does not have it
+///   after_offer      SQLite: a sender has offered its message to another process, and has not looked for the answer
 ///   before_commit    SQLite: a transaction is complete except for its commit. PostgreSQL: it is about to be sent
 ///   after_commit     SQLite, PostgreSQL: the transaction is committed, and no caller knows
 ///   after_reserve    a key is reserved in the store next to a broker, and its message is not published
@@ -59,6 +60,7 @@ enum class point : std::uint8_t {
   after_result,
   in_io_process,
   before_settle,
+  after_offer,
   before_commit,
   after_commit,
   after_reserve,
@@ -71,10 +73,10 @@ enum class point : std::uint8_t {
 
 #ifdef LEVERET_FAULT_POINTS
 
-inline constexpr std::string_view kNames[] = {"after_delivery", "in_block",     "in_take",       "in_child",
-                                              "after_effect",   "after_result", "in_io_process", "before_settle",
-                                              "before_commit",  "after_commit", "after_reserve", "before_mark",
-                                              "before_ack",     "after_settle", "round",         "checkpoint_lock"};
+inline constexpr std::string_view kNames[] = {
+    "after_delivery", "in_block",      "in_take",      "in_child",      "after_effect",   "after_result",
+    "in_io_process",  "before_settle", "after_offer",  "before_commit", "after_commit",   "after_reserve",
+    "before_mark",    "before_ack",    "after_settle", "round",         "checkpoint_lock"};
 inline constexpr std::size_t kPoints = sizeof kNames / sizeof kNames[0];
 static_assert(kPoints == static_cast<std::size_t>(point::checkpoint_lock) + 1);
 

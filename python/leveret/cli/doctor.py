@@ -274,7 +274,7 @@ def owned_by_others(path: Path) -> list[str]:
     """Return the files that belong to a SQLite file and have another owner, as after a command that root ran."""
     if not path.exists():
         return []
-    beside = [path.with_name(path.name + ending) for ending in ("-wal", "-shm", "-bell")]
+    beside = [path.with_name(path.name + ending) for ending in ("-wal", "-shm", "-bell", "-bell-offers")]
     return [str(file) for file in beside if file.exists() and file.stat().st_uid != path.stat().st_uid]
 
 

@@ -102,7 +102,8 @@ class stage {
     return out;
   }
   std::string publish_id(const words_t& w) {
-    const core::publish_outcome o = session_->publish(make_message(w.at(1), "x\n", w.at(2)));
+    const std::chrono::milliseconds deadline = w.size() > 3 ? std::chrono::milliseconds(std::stol(w[3])) : kPatience;
+    const core::publish_outcome o = session_->publish(make_message(w.at(1), "x\n", w.at(2)), deadline);
     return std::string(name_of(o.status)) + (o.why.text.empty() ? "" : ": " + o.why.text);
   }
   std::string publish_claim(const words_t& w) {

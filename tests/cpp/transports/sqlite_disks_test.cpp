@@ -7,7 +7,6 @@
 #include <cstdlib>
 #include <filesystem>
 #include <fstream>
-#include <random>
 #include <set>
 #include <string>
 #include <vector>
@@ -15,6 +14,7 @@
 #include "base/wall_clock.hpp"
 #include "cpp/support/disk_tap.hpp"
 #include "cpp/support/folder.hpp"
+#include "cpp/support/power_cut.hpp"
 #include "cpp/support/puppet.hpp"
 #include "cpp/support/session.hpp"
 #include "transports/sqlite/file/database.hpp"
@@ -23,9 +23,9 @@
 namespace leveret::core::sqlite_disks_test {
 namespace {
 
-using test::disk_after;
 using test::disk_tap;
 using test::folder;
+using test::left_by_power_cut;
 using test::make_message;
 using test::puppet;
 using test::session;
@@ -34,22 +34,6 @@ using test::subscription;
 constexpr std::chrono::hours kStep{1};
 
 bool has(const std::string& text, const std::string& part) { return text.find(part) != std::string::npos; }
-
-/// The ids of a file as a power cut would leave it now.
-std::set<std::string> left_by_power_cut(const disk_tap& tap, const std::string& path) {
-  disk_after disk;
-  for (std::size_t i = 0; i < tap.events().size(); ++i) disk.add(tap.events()[i], i);
-  std::mt19937_64 random(1);
-  test::put_files(path, disk.files(disk_after::unsynced::dropped, random));
-  sqlite::location at;
-  at.path = path;
-  sqlite::connection db = sqlite::open_database(at, 1000);
-  EXPECT_EQ(db.text("PRAGMA integrity_check"), "ok");
-  std::set<std::string> out;
-  sqlite::statement ids(db, "SELECT id FROM body");
-  for (auto r = ids.query(); r.next();) out.insert(std::string(r.text(0)));
-  return out;
-}
 
 /// Publishes one by one until `want` were accepted; notes those whose outcome is said to be unknown or refused.
 struct sending {

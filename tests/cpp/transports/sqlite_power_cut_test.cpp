@@ -3,11 +3,15 @@
 #include <gtest/gtest.h>
 
 #include <cstdlib>
+#include <deque>
 #include <filesystem>
+#include <future>
 #include <map>
+#include <memory>
 #include <random>
 #include <set>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "cpp/support/disk_tap.hpp"
@@ -32,6 +36,7 @@ constexpr std::size_t kCuts = 150;
 constexpr std::size_t kSteps = 170;
 constexpr std::size_t kCuts = 2200;
 #endif
+constexpr std::size_t kSenders = 4;
 constexpr std::size_t kNever = SIZE_MAX;
 constexpr std::uint64_t kSeed = 20261126;
 
@@ -54,7 +59,7 @@ struct found_message {
   std::string body;
 };
 
-/// A run of a producer and a worker whose settles end jobs in every way, with many checkpoints in between.
+/// A run of producers and a worker whose settles end jobs in every way, with many checkpoints in between.
 class recorded_run {
  public:
   explicit recorded_run(const std::string& parameters = {}, bool lie = false) : tap_(folder_.file()), random_(kSeed) {
@@ -67,6 +72,17 @@ class recorded_run {
   [[nodiscard]] std::string sidecar() const { return folder_.file() + "-bell"; }
   [[nodiscard]] const disk_tap& tap() const { return tap_; }
   [[nodiscard]] const std::map<std::string, promised>& promises() const { return promises_; }
+  /// How often the senders needed fewer syncs than one each.
+  [[nodiscard]] std::size_t shared_commits() const {
+    std::size_t shared = 0;
+    for (const auto& [began, ended] : sends_at_once_) {
+      std::size_t syncs = 0;
+      for (std::size_t i = began; i < ended; ++i)
+        syncs += tap_.events()[i].what == test::disk_event::kind::sync ? 1u : 0u;
+      shared += syncs < kSenders ? 1u : 0u;
+    }
+    return shared;
+  }
 
  private:
   message fresh() {
@@ -91,6 +107,24 @@ class recorded_run {
     }
     s.must_publish(std::move(batch));
     for (const std::string& id : ids) promises_[id].accepted = tap_.position();
+  }
+
+  /// Each sender sends one message at the same time, so that they share commits.
+  void publish_at_once(std::deque<session>& senders) {
+    std::map<std::string, std::future<std::size_t>> accepted;
+    const std::size_t began = tap_.position();
+    for (session& s : senders) {
+      const message m = fresh();
+      const auto at = std::make_shared<std::promise<std::size_t>>();
+      accepted[m.id] = at->get_future();
+      s.transport().publish({m}, s.loop().now() + test::kPatience, [this, at](const std::vector<publish_outcome>& o) {
+        EXPECT_EQ(o.at(0).status, publish_status::accepted) << o.at(0).why.text;
+        at->set_value(tap_.position());
+      });
+      ++waiting_;
+    }
+    for (auto& [id, at] : accepted) promises_[id].accepted = at.get();
+    sends_at_once_.emplace_back(began, tap_.position());
   }
 
   void settle(session& s, const delivery& d) {
@@ -123,12 +157,14 @@ class recorded_run {
     session producer(url);
     session worker(url);
     producer.declare("q");
+    std::deque<session> senders;
+    for (std::size_t i = 0; i < kSenders; ++i) senders.emplace_back(url);
     window w;
     w.messages = 8;
     subscription c(worker, "q", w);
     std::vector<delivery> held;
     for (std::size_t step = 0; step < kSteps; ++step) {
-      publish(producer);
+      step % 2 == 0 ? publish(producer) : publish_at_once(senders);
       while (waiting_ > 0 && held.size() < 8) {
         held.push_back(c.next());
         --waiting_;
@@ -150,6 +186,7 @@ class recorded_run {
   disk_tap tap_;
   std::mt19937_64 random_;
   std::map<std::string, promised> promises_;
+  std::vector<std::pair<std::size_t, std::size_t>> sends_at_once_;  // positions in the recording
   std::size_t waiting_ = 0;
 };
 
@@ -320,6 +357,7 @@ TEST(sqlite_power_cut, at_any_point_loses_nothing_that_was_accepted_or_settled) 
     ++(e.file == test::tapped::log ? log_syncs : database_syncs);
   }
   EXPECT_GT(database_syncs, kSteps / 20) << "checkpoints were to be among it";
+  EXPECT_GT(run.shared_commits(), 0u) << "shared commits were to be among it";
   const verdict v = cut_everywhere(run, kCuts);
   std::printf("%zu events (%zu syncs of the log, %zu of the file), %zu files looked at\n", v.events, log_syncs,
               database_syncs, v.looked_at);

@@ -1,21 +1,17 @@
 #include "transports/sqlite/file/bell.hpp"
 
 #include <fcntl.h>
-#include <linux/futex.h>
 #include <sys/mman.h>
 #include <sys/random.h>
 #include <sys/stat.h>
-#include <sys/syscall.h>
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
 #include <algorithm>
 #include <bitset>
 #include <cerrno>
-#include <climits>
 #include <cstdio>
 #include <cstring>
-#include <ctime>
 #include <fstream>
 #include <functional>
 #include <leveret/error.hpp>
@@ -27,23 +23,11 @@
 #include <thread>
 #include <utility>
 
+#include "transports/sqlite/file/bell_layout.hpp"
 #include "transports/sqlite/file/database.hpp"
 #include "transports/sqlite/file/location.hpp"
 
 namespace leveret::core::sqlite {
-
-struct bell_slot {
-  std::atomic<std::uint32_t> word;
-  std::atomic<std::uint32_t> sleeping;
-  std::atomic<std::uint32_t> beats;
-  std::atomic<std::uint32_t> pid;
-  std::atomic<std::uint64_t> nonce;
-  std::atomic<std::uint64_t> interest;
-  std::atomic<std::uint64_t> rung;
-  char unused[24];
-};
-static_assert(sizeof(bell_slot) == 64);
-static_assert(std::atomic<std::uint64_t>::is_always_lock_free && std::atomic<std::uint32_t>::is_always_lock_free);
 
 namespace {
 
@@ -61,41 +45,9 @@ constexpr std::string_view kSuffix = "-bell";
 constexpr std::uint32_t kVersion = 1;
 constexpr off_t kInitLock = 1 << 20;  // both are beyond the file's end: only the numbers matter
 constexpr off_t kLockBase = 1 << 21;
-constexpr auto kSkipAfter = std::chrono::milliseconds(50);
 constexpr auto kInitPatience = std::chrono::seconds(5);
 
-struct bell_header {
-  char magic[8];
-  std::uint32_t version;
-  std::uint32_t slots;
-  std::uint64_t id;
-  alignas(64) std::atomic<std::uint32_t> next;
-  alignas(64) std::atomic<std::uint32_t> serving;
-  std::atomic<std::uint32_t> holder;
-  std::atomic<std::uint32_t> top;  // slots from here on were never used
-};
-static_assert(sizeof(bell_header) <= 4096);
 constexpr std::size_t kBytes = 4096 + seat::kSlots * sizeof(bell_slot);
-
-int futex(std::atomic<std::uint32_t>* word, int operation, std::uint32_t value, const timespec* time,
-          std::uint32_t bits) {
-  return static_cast<int>(::syscall(SYS_futex, word, operation, value, time, nullptr, bits));
-}
-
-void futex_wait(std::atomic<std::uint32_t>* word, std::uint32_t seen, std::chrono::nanoseconds time,
-                std::uint32_t bits) {
-  // WAIT_BITSET takes an absolute time of CLOCK_MONOTONIC.
-  timespec until{};
-  ::clock_gettime(CLOCK_MONOTONIC, &until);
-  const std::int64_t total = until.tv_nsec + std::max<std::int64_t>(0, time.count());
-  until.tv_sec += static_cast<time_t>(total / 1'000'000'000);
-  until.tv_nsec = static_cast<long>(total % 1'000'000'000);
-  futex(word, FUTEX_WAIT_BITSET, seen, &until, bits);
-}
-
-void futex_wake(std::atomic<std::uint32_t>* word, std::uint32_t bits) {
-  futex(word, FUTEX_WAKE_BITSET, static_cast<std::uint32_t>(INT_MAX), nullptr, bits);
-}
 
 std::uint32_t ticket_bit(std::uint32_t ticket) { return 1u << (ticket & 31u); }
 
@@ -209,28 +161,6 @@ sidecar* map(int fd, const file_identity& file, const std::string& path) {
   return made;
 }
 
-/// Opens the sidecar, or creates it with the owner and mode of its database, as SQLite does for the log. So everyone
-/// who can use the database can use the sidecar, even if root opened it first. Returns -1 if the file was just created
-/// or removed; then try again.
-int open_file(const std::string& path) {
-  const int found = ::open(path.c_str(), O_RDWR | O_CLOEXEC | O_NOFOLLOW);
-  if (found >= 0) return found;
-  // The file belongs to a user who can use the database, but this process cannot open it. It makes a new one, and the
-  // processes that use the old one switch soon.
-  const int why = errno;
-  if (why == EACCES && ::unlink(path.c_str()) != 0) fail(path, "it belongs to another user; remove it");
-  if (why != EACCES && why != ENOENT) fail(path, std::strerror(why));
-  const int made = ::open(path.c_str(), O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-  if (made < 0 && errno != EEXIST) fail(path, std::strerror(errno));
-  struct stat database{};
-  if (made < 0 || ::stat(path.substr(0, path.size() - kSuffix.size()).c_str(), &database) != 0) return made;
-  if ((::geteuid() == 0 && ::fchown(made, database.st_uid, database.st_gid) != 0) ||
-      ::fchmod(made, database.st_mode & 0777) != 0) {
-    errno = 0;  // a file system without owners, or a user namespace without this user
-  }
-  return made;
-}
-
 sidecar* registry::join(const std::string& path) {
   for (int attempt = 0; attempt < 100; ++attempt) {
     file_identity file;
@@ -240,7 +170,7 @@ sidecar* registry::join(const std::string& path) {
         return found->second;
       }
     }
-    const int fd = open_file(path);
+    const int fd = open_sidecar(path.substr(0, path.size() - kSuffix.size()), kSuffix);
     if (fd < 0) continue;
     note_locks(fd);
     struct stat about{};
@@ -287,6 +217,26 @@ void registry::leave(sidecar* at) {
 
 }  // namespace
 
+int open_sidecar(const std::string& database, std::string_view suffix) {
+  const std::string path = database + std::string(suffix);
+  const int found = ::open(path.c_str(), O_RDWR | O_CLOEXEC | O_NOFOLLOW);
+  if (found >= 0) return found;
+  // The file belongs to a user who can use the database, but this process cannot open it. It makes a new one, and the
+  // processes that use the old one switch soon.
+  const int why = errno;
+  if (why == EACCES && ::unlink(path.c_str()) != 0) fail(path, "it belongs to another user; remove it");
+  if (why != EACCES && why != ENOENT) fail(path, std::strerror(why));
+  const int made = ::open(path.c_str(), O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+  if (made < 0 && errno != EEXIST) fail(path, std::strerror(errno));
+  struct stat about{};
+  if (made < 0 || ::stat(database.c_str(), &about) != 0) return made;
+  if ((::geteuid() == 0 && ::fchown(made, about.st_uid, about.st_gid) != 0) ||
+      ::fchmod(made, about.st_mode & 0777) != 0) {
+    errno = 0;  // a file system without owners, or a user namespace without this user
+  }
+  return made;
+}
+
 std::uint64_t queue_interest(std::int64_t queue) noexcept { return 1ull << (static_cast<std::uint64_t>(queue) & 31u); }
 std::uint64_t reply_interest(const std::string& reply) noexcept {
   std::uint32_t hash = 2166136261u;  // FNV-1a, which is the same in every process
@@ -326,6 +276,7 @@ void seat::sit(sidecar* at) {
     slot.rung.store(0);
     slot.sleeping.store(0);
     slot.beats.store(0);
+    slot.offer.store(0);
     slot.pid.store(static_cast<std::uint32_t>(::getpid()));
     nonce_ = random_bits() >> 1;
     slot.nonce.store(nonce_);
@@ -393,7 +344,7 @@ void seat::wait(std::uint32_t seen, std::chrono::nanoseconds time) {
   // Set before the kernel compares the word. A process that rings afterwards sees it, and one that rang before has
   // changed the word.
   slot->sleeping.store(1);
-  futex_wait(&slot->word, seen, time, FUTEX_BITSET_MATCH_ANY);
+  futex_wait(&slot->word, seen, time, kAllWaiters);
   slot->sleeping.store(0);
 }
 
@@ -412,47 +363,43 @@ bool seat::linger(std::uint32_t seen, std::chrono::nanoseconds time) const {
 void seat::ring_self() {
   bell_slot* slot = slot_.load();
   slot->word.fetch_add(1);
-  if (slot->sleeping.load() != 0) futex_wake(&slot->word, FUTEX_BITSET_MATCH_ANY);
+  if (slot->sleeping.load() != 0) futex_wake(&slot->word, kAllWaiters);
 }
 
 void seat::ring(std::uint64_t mask) {
   if (mask == 0) return;
-  const std::uint32_t top = std::min(at_->header->top.load(), kSlots);
+  const std::uint32_t top = slots_in_use();
   for (std::uint32_t i = 0; i < top; ++i) {
     bell_slot& slot = at_->slots[i];
     if (i == index_ || (slot.interest.load(std::memory_order_relaxed) & mask) == 0) continue;
     slot.rung.fetch_or(mask);
     slot.word.fetch_add(1);
-    if (slot.sleeping.load() != 0) futex_wake(&slot.word, FUTEX_BITSET_MATCH_ANY);
+    if (slot.sleeping.load() != 0) futex_wake(&slot.word, kAllWaiters);
   }
 }
 
 void seat::take_turn(std::chrono::milliseconds patience) {
-  using clock = std::chrono::steady_clock;
-  bell_header& h = *at_->header;
-  const std::uint32_t mine = h.next.fetch_add(1);
-  ticket_ = mine;
+  turn_watch watch(header());
+  take_ticket();
+  wait_for_turn(watch, patience);
+}
+
+std::uint32_t seat::take_ticket() {
+  ticket_ = at_->header->next.fetch_add(1);
   has_ticket_ = true;
   ticket_of_ = at_;
-  const clock::time_point start = clock::now();
-  clock::time_point moved = start;
-  std::uint32_t seen = h.serving.load();
-  while (static_cast<std::int32_t>(seen - mine) < 0) {
-    const clock::time_point now = clock::now();
-    if (now - start > patience) break;  // a sidecar with damaged content must not stop a writer
-    if (now - moved >= kSkipAfter) {
-      if (h.serving.compare_exchange_strong(seen, seen + 1)) {
-        futex_wake(&h.serving, ticket_bit(seen + 1));
-        ++seen;
-      }
-      moved = now;
-      continue;
-    }
-    futex_wait(&h.serving, seen, kSkipAfter - (now - moved), ticket_bit(mine));
-    const std::uint32_t current = h.serving.load();
-    if (current != seen) {
-      seen = current;
-      moved = clock::now();
+  return ticket_;
+}
+
+void seat::wait_for_turn(turn_watch& watch, std::chrono::milliseconds patience) {
+  bell_header& h = *ticket_of_->header;
+  // With patience, because a sidecar with damaged content must not stop a writer.
+  while (is_before(watch.look(), ticket_) && watch.waited() <= patience) {
+    std::uint32_t serving = watch.serving();
+    if (watch.until_skip().count() > 0) {
+      futex_wait(&h.serving, serving, watch.until_skip(), ticket_bit(ticket_));
+    } else if (h.serving.compare_exchange_strong(serving, serving + 1)) {
+      futex_wake(&h.serving, ticket_bit(serving + 1));
     }
   }
 }
@@ -462,7 +409,7 @@ void seat::end_turn() {
   bell_header& h = *ticket_of_->header;
   const std::uint32_t after = ticket_ + 1;
   std::uint32_t seen = h.serving.load();
-  while (static_cast<std::int32_t>(seen - after) < 0) {
+  while (is_before(seen, after)) {
     if (h.serving.compare_exchange_weak(seen, after)) {
       if (h.next.load() != after) futex_wake(&h.serving, ticket_bit(after));
       return;
@@ -475,6 +422,12 @@ void seat::note_writer() {
 }
 
 std::uint32_t seat::last_writer() const { return at_->header->holder.load(); }
+
+bell_header& seat::header() const { return *at_->header; }
+
+bell_slot& seat::slot_at(std::uint32_t index) const { return at_->slots[index]; }
+
+std::uint32_t seat::slots_in_use() const { return std::min(at_->header->top.load(), kSlots); }
 
 void seat::beat() { slot_.load()->beats.fetch_add(1); }
 

@@ -1,14 +1,7 @@
 /// The sidecar `<file>-bell`: a mapped file. The processes of a database use it to take turns at writing, to wake each
 /// other, and to see which processes are alive. Correctness does not depend on it: SQLite's own lock decides about
 /// writes, and the fencing token about deliveries. If the file is lost, it is created again.
-///
-/// Layout (native byte order, because the file is used on a single machine):
-///
-///     0     magic "lvrtbell", version u32, slots u32, id u64 (random, identifies this sidecar)
-///     64    next u32: the next free ticket
-///     128   serving u32: the ticket whose turn it is (futex); holder u32: the last process that got the write lock;
-///           top u32: slots from here on were never used
-///     4096  slots of 64 bytes: word u32 (futex), sleeping u32, beats u32, pid u32, nonce u64, interest u64, rung u64
+/// bell_layout.hpp has its content.
 ///
 /// - **Turns.** SQLite's lock can starve writers, so a writer takes a ticket and waits until `serving` reaches it. If a
 ///   turn takes longer than 50 ms, the next writer skips it: its owner has died, was stopped, or is slow.
@@ -25,6 +18,7 @@
 #include <chrono>
 #include <cstdint>
 #include <string>
+#include <string_view>
 
 namespace leveret::core::sqlite {
 
@@ -49,8 +43,15 @@ enum class life {
 [[nodiscard]] std::uint64_t queue_interest(std::int64_t queue) noexcept;
 [[nodiscard]] std::uint64_t reply_interest(const std::string& reply) noexcept;
 
+/// Opens the file `database` + `suffix`, or creates it with the owner and mode of the database, as SQLite does for the
+/// log. So everyone who can use the database can use that file, even if root opened it first. Returns -1 if the file
+/// was just created or removed; then try again. Throws storage_failed.
+[[nodiscard]] int open_sidecar(const std::string& database, std::string_view suffix);
+
 struct sidecar;
+struct bell_header;
 struct bell_slot;
+class turn_watch;
 
 /// A transport's slot in the sidecar. Only the transport's thread may call its functions, except for `ring_self`.
 class seat {
@@ -88,12 +89,21 @@ class seat {
   // Turns.
   /// Waits for this writer's turn, for about `patience` at most.
   void take_turn(std::chrono::milliseconds patience);
+  /// The two halves of `take_turn`. The time that `watch` has waited before counts too.
+  std::uint32_t take_ticket();
+  void wait_for_turn(turn_watch& watch, std::chrono::milliseconds patience);
   /// Ends the turn, so that the next writer can go on. Does nothing without a turn.
   void end_turn();
   /// Call this while holding SQLite's write lock.
   void note_writer();
   /// The last process that got the write lock. 0: unknown.
   [[nodiscard]] std::uint32_t last_writer() const;
+
+  // For offers.hpp. Valid until `rebind`.
+  [[nodiscard]] bell_header& header() const;
+  [[nodiscard]] bell_slot& slot_at(std::uint32_t index) const;
+  [[nodiscard]] std::uint32_t slots_in_use() const;
+  [[nodiscard]] std::uint32_t index() const noexcept { return index_; }
 
   // Liveness.
   void beat();

@@ -21,7 +21,7 @@
 ///     owner      a transport with leases: how other transports see whether it is alive (bell.hpp)
 ///     consumer   the subscriptions of an owner
 ///     cancelled  n; ids of jobs that end as cancelled when a worker or a command finds them
-///     report     kind and id: the latest report of each worker and job
+///     report     kind and id: the latest report of each worker and job, and receipts (offers.hpp)
 ///     once       n; by key: the job that has it (claim.hpp). If this file is the store next to a broker, the values
 ///                that the broker's clients keep there
 ///     fact       revision; by name: the fact (transport.hpp), or that it was removed (1). The row without a name (2)

@@ -61,7 +61,6 @@ store::store(const location& at, store_options options)
       second_(open_second(at)),
       options_(std::move(options)),
       boot_(boot_id()),
-      durability_(at.how),
       random_(options_.seed != 0 ? options_.seed : std::random_device()()) {
   db_.busy_timeout(kReadPatienceMs);
   db_.count_wal_pages();
@@ -167,8 +166,7 @@ void store::close() noexcept {
   db_.close();
 }
 
-bool store::begin(bool full) {
-  const bool sync = full && durability_ == durability::full;
+bool store::begin(bool sync) {
   if (sync != synced_) {
     db_.execute(sync ? "PRAGMA synchronous = FULL" : "PRAGMA synchronous = NORMAL");
     synced_ = sync;

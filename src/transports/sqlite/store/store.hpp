@@ -98,8 +98,8 @@ class store {
   void close() noexcept;
 
   // Transactions.
-  /// BEGIN IMMEDIATE. `full`: the commit survives a power cut. Returns false if another connection has the lock.
-  [[nodiscard]] bool begin(bool full);
+  /// BEGIN IMMEDIATE. `sync`: the commit survives a power cut. Returns false if another connection has the lock.
+  [[nodiscard]] bool begin(bool sync);
   void commit();
   void rollback() noexcept;
   /// Whether the commit of the running transaction will survive a power cut, or that of the last one did.
@@ -275,7 +275,6 @@ class store {
   connection second_;
   store_options options_;
   std::string boot_;
-  durability durability_;
   std::mt19937_64 random_;
   bool synced_ = true;  // the current value of PRAGMA synchronous
   bool committing_ = false;

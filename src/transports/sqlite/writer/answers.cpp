@@ -18,13 +18,16 @@ failure no_room(const std::string& path) {
 void writer::answer(write_op& op) {
   if (auto* publish = std::get_if<publish_op>(&op)) {
     published_ = true;
+    for (publish_outcome& one : publish->outcomes) {
+      if (publish->may_be_stored && one.status == publish_status::refused) one.status = publish_status::unknown;
+    }
     post_short([then = std::move(publish->then), outcomes = std::move(publish->outcomes)]() mutable {
       then(std::move(outcomes));
     });
   } else if (auto* declare = std::get_if<declare_op>(&op)) {
     post([then = std::move(declare->then)] { then({true}, std::nullopt); });
   } else if (auto* settle = std::get_if<settle_op>(&op)) {
-    post([then = std::move(settle->then), outcomes = std::move(settle->outcomes)]() mutable {
+    post_short([then = std::move(settle->then), outcomes = std::move(settle->outcomes)]() mutable {
       then(std::move(outcomes));
     });
   } else if (auto* release = std::get_if<release_op>(&op)) {
@@ -69,6 +72,7 @@ void writer::answer(write_op& op) {
 
 void writer::refuse(write_op& op, const failure& why, bool unknown) {
   if (auto* publish = std::get_if<publish_op>(&op)) {
+    unknown = unknown || publish->may_be_stored;
     std::vector<publish_outcome> outcomes(publish->messages.size(),
                                           {unknown ? publish_status::unknown : publish_status::refused, why, {}});
     post([then = std::move(publish->then), outcomes = std::move(outcomes)]() mutable { then(std::move(outcomes)); });

@@ -22,6 +22,7 @@ struct publish_op {
   std::function<void(std::vector<publish_outcome>)> then;
   std::size_t bytes = 0;
   std::vector<publish_outcome> outcomes;
+  bool may_be_stored = false;  ///< another process took it as an offer, and has not said what became of it
 };
 struct declare_op {
   std::string queue;

@@ -14,6 +14,8 @@ namespace {
 // The bodies of one batch of deliveries. The pool starts with the first batch while the next one is read, which runs a
 // tenth more jobs a second than with 4 MiB, because the pool has nothing to do right after a commit.
 constexpr std::size_t kReadBytes = 512u << 10;
+// Handing over less takes less time than waking the loop for it.
+constexpr std::size_t kShortBytes = 4u << 10;
 constexpr std::size_t kResultRows = 256;        // read at one time for an address
 constexpr std::size_t kResultBytes = 1u << 20;  // as above
 
@@ -226,7 +228,8 @@ void writer::deliver() {
       d.msg.queue = s.queue;
       d.returns = static_cast<std::int32_t>(batch[i].l.returns);
       d.redelivered = batch[i].l.returns > 0;
-      post([events = s.events, d = std::move(d)]() mutable { events->on_delivery(std::move(d)); });
+      auto task = [events = s.events, d = std::move(d)]() mutable { events->on_delivery(std::move(d)); };
+      bytes < kShortBytes ? post_short(std::move(task)) : post(std::move(task));
     }
     flush();
   }

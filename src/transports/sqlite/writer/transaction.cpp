@@ -7,6 +7,7 @@
 #include "message/queue_names.hpp"
 #include "transports/join_notices.hpp"
 #include "transports/replayed.hpp"
+#include "transports/sqlite/file/bell_layout.hpp"
 #include "transports/sqlite/file/fork.hpp"
 #include "transports/sqlite/writer/writer.hpp"
 
@@ -20,9 +21,6 @@ constexpr std::chrono::milliseconds kTurnPatience{1000};
 constexpr std::chrono::milliseconds kSayLocked{50};
 constexpr std::chrono::milliseconds kSayAgain{200};
 constexpr std::size_t kDueAtOnce = 1000;
-constexpr std::uint64_t kLeaseAtOnce = 1024;
-/// With more subscriptions, it costs less to ask for the next queue with ready messages than to try each.
-constexpr std::size_t kFewSubscriptions = 32;
 
 std::size_t bytes_of(const write_op& op) {
   if (const auto* gates = std::get_if<change_gates_op>(&op)) return gates->bytes;
@@ -37,37 +35,6 @@ bool may_be_lost(const write_op& op) {
 }
 
 }  // namespace
-
-bool writer::has_room(const subscription& s) const {
-  const std::uint64_t out = s.messages - s.freed_messages;
-  return s.active && out < s.w.messages && (out == 0 || s.bytes - s.freed_bytes < s.w.bytes) && !has_its_share(s);
-}
-
-bool writer::has_its_share(const subscription& s) const {
-  if (s.base.empty() || s.overdue) return false;
-  const auto holds = std::count_if(subs_.begin(), subs_.end(), [&](const auto& each) {
-    return each.second.base == s.base && each.second.messages > each.second.freed_messages;
-  });
-  const auto taken =
-      std::count_if(leased_.begin(), leased_.end(), [&](const leased& c) { return subs_.at(c.sub).base == s.base; });
-  return static_cast<std::uint64_t>(holds + taken) >= s.share;
-}
-
-// A process that settles a message of an ordered queue could always take the next one immediately, and consumers in
-// other processes would get none. So no process takes more than its share, unless a message still waits at the next
-// tick, because the other consumers are busy or stopped.
-void writer::share_out() {
-  const auto ordered = [](const auto& each) { return each.second.active && !each.second.base.empty(); };
-  if (std::none_of(subs_.begin(), subs_.end(), ordered)) return;
-  const std::map<queue_key, std::uint64_t> consumers = store_.live_consumers(seat_);
-  for (auto& [id, s] : subs_) {
-    if (s.base.empty()) continue;
-    const auto found = consumers.find(s.key);
-    const std::uint64_t all = found == consumers.end() ? 1 : std::max<std::uint64_t>(found->second, 1);
-    s.share = (kOrderedShards + all - 1) / all;
-    s.overdue = true;
-  }
-}
 
 bool writer::may_wait(const write_op& op) const {
   const auto* settle = std::get_if<settle_op>(&op);
@@ -142,16 +109,26 @@ bool writer::needs_transaction() {
 
 void writer::transact() {
   refuse_expired("its deadline had passed before it was begun");
-  const auto attempt = [this]() -> std::optional<database_error> {
+  turn_watch watch(seat_.header());
+  if (!has_only_a_send()) return transact_itself(watch);
+  offers_.begin_send();
+  if (!store_through_another(watch, kTurnPatience)) transact_itself(watch);
+  offers_.end_send();
+}
+
+void writer::transact_itself(turn_watch& watch) {
+  const auto attempt = [this, &watch]() -> std::optional<database_error> {
     try {
       {
         const outside_sqlite outside;
-        seat_.take_turn(kTurnPatience);
+        offers_.take_turn(watch, kTurnPatience);
       }
       if (!wait_for_lock()) {
+        withdraw_offer();
         seat_.end_turn();
         return std::nullopt;
       }
+      end_offer();
       run_steps();
       faults::hit(faults::point::before_commit);
       const steady::time_point began = steady::now();
@@ -182,16 +159,18 @@ void writer::transact() {
   in_transaction_ = 0;
 }
 
+// Decided at every attempt, because operations that come in meanwhile join this transaction.
+bool writer::needs_sync() const {
+  if (offers_.any()) return true;
+  return at_.how == durability::full && (trim_ || !std::all_of(writes_.begin(), writes_.end(), may_be_lost));
+}
+
 bool writer::wait_for_lock() {
-  const auto full = [this] {
-    // Evaluated at every attempt, because operations that come in meanwhile join this transaction.
-    return trim_ || std::any_of(writes_.begin(), writes_.end(), [](const write_op& op) { return !may_be_lost(op); });
-  };
   const steady::time_point start = steady::now();
   steady::time_point say_at = start + kSayLocked;
   std::chrono::microseconds pause(200);
   std::string text;
-  while (!store_.begin(full())) {
+  while (!store_.begin(needs_sync())) {
     const steady::time_point now = steady::now();
     if (now >= say_at) {
       say_at = now + kSayAgain;
@@ -205,6 +184,7 @@ bool writer::wait_for_lock() {
     if (!text.empty()) {
       // While it waits, it does everything that needs no lock.
       seat_.beat();
+      if (is_offered_ && offers_.is_stored()) withdraw_offer();
       take_inbox();
       serve_others();
       serve_watchers();
@@ -222,6 +202,7 @@ bool writer::wait_for_lock() {
 
 void writer::refuse_expired(const std::string& why) {
   const loop::clock::time_point now = loop_.now();
+  if (is_offered_ && std::get<publish_op>(writes_.front()).deadline <= now) withdraw_offer();
   for (auto i = writes_.begin(); i != writes_.end();) {
     auto* publish = std::get_if<publish_op>(&*i);
     if (publish == nullptr || publish->deadline > now) {
@@ -247,6 +228,7 @@ void writer::run_steps() {
   in_transaction_ = 0;
   published_bytes_ = 0;
   if (file_replaced()) throw moved_error();
+  step_offers();
   std::size_t bytes = 0;
   for (write_op& op : writes_) {
     bytes += bytes_of(op);
@@ -400,68 +382,8 @@ void writer::free_room(const held& h) {
   found->second.maybe_ready = true;
 }
 
-void writer::step_owners() {
-  if (!gone_.empty()) {
-    for (const owner_row& row : store_.owners()) {
-      if (std::find(gone_.begin(), gone_.end(), row.owner) == gone_.end() || row.owner == owner_) continue;
-      if (observer_.still_gone(row, store_, seat_)) store_.remove_owner(row.owner, true);
-    }
-    gone_done_ = true;
-  }
-  // If the row is missing, this process was considered dead, because it was stopped for longer than its lease. Other
-  // consumers now have its messages.
-  const bool had = owner_ != 0 && store_.has_owner(owner_);
-  if (!had && !consumers_.empty()) {
-    new_owner_ = store_.add_owner(seat_.identity());
-    for (const auto& [queue, count] : consumers_) store_.set_consumers(new_owner_, queue, count);
-    return;
-  }
-  if (!had) return;
-  if (owner_moved_) store_.move_owner(owner_, seat_.identity());
-  for (const queue_key queue : recounted_) store_.set_consumers(owner_, queue, consumers_[queue]);
-}
-
-void writer::step_leases() {
-  const owner_key owner = new_owner_ != 0 ? new_owner_ : owner_;
-  bool closing = false;
-  {
-    const std::lock_guard lock(inbox_mutex_);
-    closing = closing_;
-  }
-  if (closing || owner == 0) return;
-  queue_key from = INT64_MAX;
-  queue_key ready = 0;
-  for (auto& [id, s] : subs_) {
-    if (!s.maybe_ready) continue;
-    if (new_owner_ != 0) {  // it has lost all its messages
-      s.freed_messages = s.messages;
-      s.freed_bytes = s.bytes;
-    }
-    if (!has_room(s)) continue;
-    if (subs_.size() > kFewSubscriptions) {
-      if (s.key < from || s.key > ready) {
-        from = s.key;
-        ready = store_.next_ready(from);
-      }
-      if (s.key != ready) {
-        exhausted_.push_back(id);
-        continue;
-      }
-    }
-    const std::uint64_t out = s.messages - s.freed_messages;
-    const std::uint64_t out_bytes = s.bytes - s.freed_bytes;
-    bool more = false;
-    const std::vector<lease> leases =
-        store_.lease_messages(owner, s.key, static_cast<std::size_t>(std::min(s.w.messages - out, kLeaseAtOnce)),
-                              s.w.bytes > out_bytes ? s.w.bytes - out_bytes : 0, out == 0, more);
-    // There are no more messages, or the next one does not fit until the consumer settles others.
-    if (!more || leases.empty()) exhausted_.push_back(id);
-    for (const lease& l : leases) leased_.push_back({l, id, 0});
-  }
-  for (auto& [id, s] : subs_) s.overdue = false;
-}
-
 void writer::committed() {
+  offers_.answer(std::exchange(collected_, {}), offer_fate::stored, commit_took_);
   retry_at_ = {};
   if (blocked_) {
     blocked_ = false;
@@ -546,6 +468,8 @@ void writer::give_back_later(delivery_token token) {
 void writer::rolled_back(const database_error& e) {
   const bool unknown = store_.failed_in_commit() && !e.disk_full();
   store_.rollback();
+  withdraw_offer();
+  offers_.answer(std::exchange(collected_, {}), unknown ? offer_fate::unknown : offer_fate::not_stored);
   seat_.end_turn();
   on_database_error(e);
   leased_.clear();

@@ -35,6 +35,12 @@ store_options options_of(const limits& lim) {
   return o;
 }
 
+file_identity identity_of(const std::string& path) {
+  file_identity found;
+  if (!identify(path, found)) throw storage_failed("cannot open the SQLite file " + path + ": it was removed");
+  return found;
+}
+
 }  // namespace
 
 writer::writer(const location& at, loop& l, const limits& lim)
@@ -42,10 +48,11 @@ writer::writer(const location& at, loop& l, const limits& lim)
       limits_(lim),
       at_(at),
       store_(at, options_of(lim)),
+      file_(identity_of(at.path)),
       seat_(at.path),
+      offers_(seat_, at.path, file_),
       random_(lim.seed != 0 ? lim.seed : std::random_device()()),
       kick_(std::make_shared<kick>()) {
-  if (!identify(at_.path, file_)) throw storage_failed("cannot open the SQLite file " + at_.path + ": it was removed");
   kick_->at = &seat_;
   const signals_blocked blocked;
   thread_ = std::thread([this] { run(); });
@@ -230,6 +237,7 @@ void writer::tick() {
   // With jitter, so that the processes of a file do not look at the same time.
   next_tick_ = now + kTick - std::chrono::milliseconds(random_() % 51);
   seat_.beat();
+  offers_.close_file();
   if (file_replaced()) throw moved_error();
   if (seat_.lost() && seat_.rebind()) {
     owner_moved_ = owner_ != 0;
@@ -351,7 +359,9 @@ void writer::finish() {
 
 // People copy only the database file when no program runs. So the last transport that closes moves everything into it.
 void writer::complete_file() {
-  if (!seat_.retire() || (ending() && store_.has_long_log())) return;
+  if (!seat_.retire()) return;
+  offers_.remove_file();
+  if (ending() && store_.has_long_log()) return;
   const steady::time_point give_up = steady::now() + kLastTry;
   while (!store_.empty_log()) {
     if (steady::now() >= give_up) {

@@ -8,7 +8,8 @@
 ///   2. About every 250 ms: renew the own slot, and check other owners, the sidecar and the file.
 ///   3. Run a transaction if anything needs one: write operations, due messages, leases to return, new leases for free
 ///      windows. Settlements that store nothing wait for others, as limits.ack_flush says, because their commit must be
-///      synced, and no other process can write during that time.
+///      synced, and no other process can write during that time. If there is only one message to store, another process
+///      may do that.
 ///   4. Serve reads and subscriptions.
 ///   5. Report cancelled jobs, before the deliveries, so that a consumer knows of them in time.
 ///   6. Read the bodies of leased messages without the write lock, and deliver them.
@@ -40,6 +41,7 @@
 #include "message/queue_names.hpp"
 #include "transports/sqlite/file/bell.hpp"
 #include "transports/sqlite/file/location.hpp"
+#include "transports/sqlite/file/offers.hpp"
 #include "transports/sqlite/store/store.hpp"
 #include "transports/sqlite/writer/observer.hpp"
 #include "transports/sqlite/writer/operations.hpp"
@@ -145,6 +147,8 @@ class writer {
   void join_acks();
   [[nodiscard]] bool needs_transaction();
   void transact();
+  void transact_itself(turn_watch& watch);
+  [[nodiscard]] bool needs_sync() const;
   [[nodiscard]] bool wait_for_lock();
   void refuse_expired(const std::string& why);
   void run_steps();
@@ -177,16 +181,28 @@ class writer {
   void serve(read_gates_op& op);
   void serve(read_entries_op& op);
   [[nodiscard]] settle_outcome settle_one(settlement& s);
-  void step_owners();
-  void step_leases();
   void committed();
   void rolled_back(const database_error& e);
   void free_room(const held& h);
   void forget(delivery_token token);
   void give_back_later(delivery_token token);
+
+  // leases.cpp.
+  void step_owners();
+  void step_leases();
   [[nodiscard]] bool has_room(const subscription& s) const;
   [[nodiscard]] bool has_its_share(const subscription& s) const;
   void share_out();
+
+  // shared_commits.cpp. An offer is that of the first operation in `writes_`, and ends within `transact`.
+  [[nodiscard]] bool has_only_a_send() const;
+  /// These two return true if another process has stored the message. Its operation is then answered.
+  [[nodiscard]] bool store_through_another(turn_watch& watch, std::chrono::milliseconds patience);
+  bool withdraw_offer();
+  /// As `withdraw_offer`, with the write lock. Then the receipt shows what a silent writer has done.
+  void end_offer();
+  void accept_offered();
+  void step_offers();
 
   // answers.cpp.
   void answer(write_op& op);
@@ -212,7 +228,7 @@ class writer {
     out_.push_back(std::move(task));
     out_is_short_ = false;
   }
-  /// As `post`, for an answer that a caller waits for and that takes very little time.
+  /// As `post`, for a task that takes very little time. This thread may run it in the place of a sleeping loop.
   void post_short(std::function<void()> task) {
     if (out_.empty()) out_is_short_ = true;
     out_.push_back(std::move(task));
@@ -221,9 +237,10 @@ class writer {
   loop& loop_;
   const limits limits_;
   const location at_;
-  file_identity file_;
   store store_;
+  const file_identity file_;
   seat seat_;
+  offers offers_;
   observer observer_;
   std::mt19937_64 random_;
   std::shared_ptr<kick> kick_;
@@ -243,6 +260,7 @@ class writer {
 
   // Used only by the thread that does the round.
   std::deque<write_op> writes_;
+  bool is_offered_ = false;
   std::vector<write_op> acks_;  // settlements that wait for others, up to limits.ack_flush
   std::size_t acked_ = 0;       // the deliveries in them
   steady::time_point acks_since_ = steady::now();
@@ -286,6 +304,7 @@ class writer {
   std::size_t in_transaction_ = 0;     // the number of operations from writes_ in it
   std::uint64_t published_bytes_ = 0;  // of new messages
   owner_key new_owner_ = 0;
+  std::vector<collected_offer> collected_;
   std::unordered_set<delivery_token> ended_;
   std::vector<std::pair<delivery_token, lease>> replaced_;  // deliveries that became smaller
   std::vector<leased> leased_;
