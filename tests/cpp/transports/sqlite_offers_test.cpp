@@ -219,6 +219,41 @@ TEST_F(sqlite_offers, the_message_of_a_killed_sender_is_stored_at_most_once) {
   EXPECT_EQ(unfinished(), 0u);
 }
 
+TEST_F(sqlite_offers, each_message_of_busy_senders_ends_once_while_others_are_stopped_and_killed) {
+  constexpr std::size_t kEach = 40;
+  std::mt19937_64 random(20261227);
+  subscription consumer(session_, "q");
+  std::set<std::string> ended;
+  const auto end_one = [&] {
+    const delivery d = consumer.next();
+    EXPECT_TRUE(ended.insert(d.msg.id).second) << d.msg.id << " came again";
+    EXPECT_EQ(session_.settle(d).status, settle_status::settled);
+  };
+  for (int round = 0; round < 5; ++round) {
+    std::deque<puppet> senders(5);
+    const auto id = [round](std::size_t sender, std::size_t number) {
+      return std::to_string(round) + "-" + std::to_string(sender) + "-" + std::to_string(number);
+    };
+    for (puppet& sender : senders) sender.ask("open", folder_.url(), kLongLease);
+    for (std::size_t i = 0; i < kEach * senders.size(); ++i) {
+      senders[i % senders.size()].tell("publish_id", "q", id(i % senders.size(), i / senders.size()));
+    }
+    for (std::size_t i = random() % 4; i > 0; --i) end_one();
+    senders.back().signal(SIGKILL);
+    senders.front().signal(SIGSTOP);
+    senders.front().wait_stopped();
+    senders.front().signal(SIGCONT);
+    for (std::size_t sender = 0; sender + 1 < senders.size(); ++sender) {
+      for (std::size_t number = 0; number < kEach; ++number) {
+        ASSERT_EQ(senders[sender].answer(), "accepted");
+        while (ended.count(id(sender, number)) == 0) end_one();
+      }
+    }
+  }
+  transact();
+  while (unfinished() > 0) end_one();
+}
+
 TEST_F(sqlite_offers, a_sender_learns_itself_why_its_message_is_not_stored) {
   puppet& lost = stopped_sender("publish_id", "nowhere", "a");
   stopped_sender("publish_claim", "q", "first", "key");
