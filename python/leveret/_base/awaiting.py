@@ -12,13 +12,14 @@ from contextvars import Context, ContextVar, Token, copy_context
 from typing import TYPE_CHECKING, Any
 
 from leveret._base.blocking import new_lock, start_thread
+from leveret._base.worker_loops import worker_loops
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from contextlib import AbstractAsyncContextManager
     from typing import TypeAlias
 
-__all__ = ["Entered", "GetLoop", "awaited", "callers_loop", "loop_for_sending", "worker_loops"]
+__all__ = ["Entered", "GetLoop", "awaited", "callers_loop", "loop_for_sending"]
 
 GetLoop: TypeAlias = "Callable[[], asyncio.AbstractEventLoop]"
 """Returns an event loop, and starts it first if necessary."""
@@ -188,11 +189,8 @@ class Entered:
 
 callers_loop: ContextVar[asyncio.AbstractEventLoop] = ContextVar("leveret.callers_loop")
 """In a thread that sends for a coroutine: the loop of that coroutine."""
-worker_loops: list[tuple[object, GetLoop]] = []
-"""The apps that workers of this process run, with the loops of their coroutines."""
 _spare: dict[int, asyncio.AbstractEventLoop] = {}
 """By process id: the loop for programs that have no other. It stays open, so connections made on it stay usable."""
-os.register_at_fork(after_in_child=worker_loops.clear)
 
 
 def loop_for_sending(app: object) -> asyncio.AbstractEventLoop | None:

@@ -1,8 +1,10 @@
-"""The event loop on which a worker process runs its coroutines."""
+"""The event loop on which a worker process runs its coroutines.
+
+asyncio is imported at its first use. With ssl it takes a quarter of the memory of a process that runs no coroutines.
+"""
 
 from __future__ import annotations
 
-import asyncio
 from _queue import SimpleQueue  # the one in `queue` may be for green threads
 from collections import deque
 from contextlib import suppress
@@ -13,7 +15,8 @@ from weakref import WeakSet
 from leveret._base.blocking import new_lock, start_thread
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    import asyncio
+    from collections.abc import Callable, Coroutine, Iterable
     from contextvars import Context
 
     from leveret._core import PendingJob
@@ -38,7 +41,7 @@ class Coroutines:
         self._thread: Any = None
         self._waiting: deque[tuple[Coroutine[Any, Any, Any], Context, PendingJob]] = deque()
         self._woken = False
-        self._running: dict[asyncio.Task[None], Context] = {}
+        self._running: dict[Coroutine[Any, Any, Any], tuple[asyncio.Task[None], Context]] = {}
         self._stopped = False
         self._ended = False
         _loops.add(self)
@@ -59,23 +62,24 @@ class Coroutines:
         with self._lock:
             wake, self._woken = not self._woken, True
         if wake:
-            loop.call_soon_threadsafe(self._begin)
+            loop.call_soon_threadsafe(self._begin, loop)
 
-    def _begin(self) -> None:
+    def _begin(self, loop: asyncio.AbstractEventLoop) -> None:
         """Start the waiting coroutines. Called in the event loop."""
         with self._lock:
             self._woken = False
         while self._waiting:
             coroutine, context, pending = self._waiting.popleft()
-            task = asyncio.get_running_loop().create_task(self._finish(coroutine, pending), context=context)
-            self._running[task] = context
+            self._running[coroutine] = loop.create_task(self._finish(coroutine, pending), context=context), context
 
     async def _finish(self, coroutine: Coroutine[Any, Any, Any], pending: PendingJob) -> None:
         """Run a coroutine, and report its result or its exception."""
         try:
             try:
                 # It may have waited long for room, or for a handler that blocks the loop.
-                while pending.must_wait():  # noqa: ASYNC110 - the news is in memory that another process writes
+                while pending.must_wait():  # the news is in memory that another process writes
+                    import asyncio
+
                     await asyncio.sleep(0.01)
                 if pending.end_if_cancelled():
                     coroutine.close()
@@ -88,16 +92,14 @@ class Coroutines:
                 pending.succeeded(result)
         finally:
             # A callback of the task would need one more turn of the loop for each job.
-            task = asyncio.current_task()
-            if task is not None:
-                self._running.pop(task, None)
+            self._running.pop(coroutine, None)
             self._room.put(None)
 
     def cancel(self, which: Callable[[Context], bool]) -> None:
         """Cancel the coroutines whose contexts `which` returns True for, once each. Called by other threads."""
 
         def begin() -> None:
-            for task, context in self._running.items():
+            for task, context in self._running.values():
                 if not task.cancelling() and which(context):
                     task.get_loop().call_soon(task.cancel)  # after its first step, so that it can clean up
 
@@ -106,15 +108,17 @@ class Coroutines:
             with suppress(RuntimeError):  # it was closed
                 loop.call_soon_threadsafe(begin)
 
-    def running(self) -> dict[asyncio.Task[None], Context]:
+    def running(self) -> Iterable[tuple[asyncio.Task[None], Context]]:
         """Return the tasks of jobs with their contexts. Other threads may call it, also while the loop is blocked."""
-        return self._running.copy()
+        return self._running.copy().values()
 
     def loop(self) -> asyncio.AbstractEventLoop:
         """Return the event loop, and start it first if necessary."""
         loop = self._loop
         if loop is not None:
             return loop
+        import asyncio
+
         with self._lock:
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
@@ -122,6 +126,8 @@ class Coroutines:
             return self._loop
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        import asyncio
+
         asyncio.set_event_loop(loop)
         while not self._ended:
             # SystemExit and KeyboardInterrupt in a task also arrive here, after the code that awaits the task has got
@@ -142,14 +148,18 @@ class Coroutines:
             thread, self._thread = self._thread, None
         if loop is None or thread is None:
             return
+        import asyncio
+
         asyncio.run_coroutine_threadsafe(self._cancel(), loop)
         thread.join(_PATIENCE)
 
     async def _cancel(self) -> None:
         """Cancel the coroutines, wait until they have finished, and stop the loop."""
+        import asyncio
+
         while self._waiting:
             self._waiting.popleft()[0].close()  # deleting its PendingJob reports the failure
-        tasks = list(self._running)
+        tasks = [task for task, _ in self._running.values()]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -170,4 +180,4 @@ def cancel_coroutines(which: Callable[[Context], bool]) -> None:
 
 def running_coroutines() -> list[tuple[asyncio.Task[None], Context]]:
     """Return the tasks of jobs with their contexts, in all event loops of this process."""
-    return [pair for each in list(_loops) for pair in each.running().items()]
+    return [pair for each in list(_loops) for pair in each.running()]

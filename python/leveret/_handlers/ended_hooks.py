@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from leveret import _core
-from leveret._base.awaiting import awaited
 from leveret._base.errors import Reject, RetryAfter
 from leveret._base.job_ids import shown_id
 from leveret._handlers.tracebacks import headline
@@ -359,6 +358,8 @@ def _plain(method: Callable[[EndedJob], Any], loop: GetLoop) -> Callable[[EndedJ
 
     def call(job: EndedJob) -> None:
         if (pending := method(job)) is not None and inspect.isawaitable(pending):
+            from leveret._base.awaiting import awaited
+
             awaited(pending, loop())
 
     return call

@@ -10,24 +10,23 @@ import inspect
 import json
 import logging
 import os
-import random
 import sys
 import traceback
 import typing
 from contextlib import ExitStack, suppress
 from contextvars import Context, copy_context
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgspec
 
-from leveret._base.awaiting import Entered, worker_loops
 from leveret._base.django_care import cared_for
 from leveret._base.durations import milliseconds
 from leveret._base.errors import Reject, RetryAfter
 from leveret._base.waiting import is_final, is_wait, leaves
+from leveret._base.worker_loops import worker_loops
 from leveret._handlers.coroutines import Coroutines
-from leveret._handlers.ended_hooks import ended_task
 from leveret._handlers.middleware_chain import surrounded
 from leveret._handlers.observers import native_watchers, watchers
 from leveret._handlers.tracebacks import LONGEST_MESSAGE, LONGEST_TEXT, because, cut, headline, text_of
@@ -119,6 +118,8 @@ class Handler:
         self.hard_limit_ms = spec.policy.hard_limit_ms or 0
         self.context = context
         self.spawn = coroutines.spawn if inspect.iscoroutinefunction(spec.function) else None
+        if self.spawn is not None:
+            import_module("asyncio")  # now, so that it does not count as the time of the first job
         self._loop = coroutines.loop
         self.function = self._around(spec.function, spec.policy.soft_limit_ms)
         self._policy = spec.policy
@@ -266,6 +267,8 @@ def _not_counted(verdict: Verdict, retry_count: int) -> Verdict:
 
 def delay_of(policy: Policy, failures: int) -> int:
     """Return the delay in milliseconds that a task's own backoff gives after this many failures."""
+    import random
+
     backoff = policy.backoff
     if callable(backoff):
         return milliseconds(backoff(failures), "what backoff returned")
@@ -352,6 +355,8 @@ class Handlers:
             found += [ended_queue(spec_of(task).all_middleware(), app) for task in list(app.tasks.values())]
         queues = dict.fromkeys(filter(None, found))
         if queues:
+            from leveret._handlers.ended_hooks import ended_task
+
             self.ended_queues = list(queues)
             parameters = {handler.name: handler.parameters for handler in self._handlers}
             self._add(ended_task(self._apps, parameters, self.ended_queues[0], self._coroutines.loop))
@@ -363,6 +368,8 @@ class Handlers:
             return
         made: Any = context.run(function, app)
         if hasattr(made, "__aenter__"):
+            from leveret._base.awaiting import Entered
+
             made = context.run(Entered, made, self._coroutines.loop(), partial(_end_early, app, self.stop_worker))
         elif not hasattr(made, "__enter__"):
             raise TypeError(

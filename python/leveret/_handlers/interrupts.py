@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import inspect
 import math
@@ -167,6 +166,7 @@ def limited(
     if options["interrupts"] == "off":
         return function
     if inspect.iscoroutinefunction(function):
+        import asyncio
 
         async def call_async(*args: Any, **kwargs: Any) -> Any:
             timeout = asyncio.timeout(seconds)

@@ -6,7 +6,6 @@ import inspect
 from contextlib import AsyncExitStack, ExitStack
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from leveret._base.awaiting import Entered
 from leveret._base.errors import Reject, RetryAfter, make_ordinary
 from leveret._base.waiting import is_wait
 from leveret._tasks.current_job import current_job
@@ -83,6 +82,8 @@ def surrounded(
                     if hasattr(manager, "__exit__"):
                         stack.enter_context(manager)
                     elif hasattr(manager, "__aexit__"):
+                        from leveret._base.awaiting import Entered
+
                         stack.enter_context(Entered(manager, loop()))
                     else:
                         _refuse_manager(manager, each, job)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
 import traceback
 from itertools import dropwhile
@@ -15,6 +14,7 @@ from leveret._handlers.tracebacks import LONGEST_TEXT, inner_frames
 from leveret._tasks.current_job import current
 
 if TYPE_CHECKING:
+    import asyncio
     from types import FrameType
 
 __all__ = ["stack_of"]
@@ -86,6 +86,8 @@ def _of_task(task: asyncio.Task[Any], seen: set[object]) -> list[FrameType]:
 
 def _awaited_by(task: asyncio.Task[Any], innermost: FrameType) -> list[Any]:
     """Return the futures for which a task waits. asyncio has no public way to ask that before Python 3.14."""
+    import asyncio
+
     if innermost.f_code is asyncio.wait_for.__code__:
         return [innermost.f_locals.get("fut")]
     if innermost.f_code is asyncio.TaskGroup.__aexit__.__code__:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import importlib
 import sys
-import traceback
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -139,6 +138,8 @@ def _missing(target: str, module: str, here: str) -> ValueError:
 
 def _failed(target: str, here: str, error: BaseException) -> str:
     """Return the message for a module that raised an exception, with the end of its traceback."""
+    import traceback
+
     shown = traceback.TracebackException.from_exception(error)
     shown.stack = traceback.StackSummary.from_list(
         [frame for frame in shown.stack if "importlib" not in frame.filename and frame.filename != __file__]

@@ -6,11 +6,9 @@ schedules. So no process is started for a worker without schedules.
 
 from __future__ import annotations
 
-import logging
 import os
 import signal
 import socket
-import subprocess
 import sys
 import threading
 import time
@@ -18,6 +16,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Self
 
 if TYPE_CHECKING:
+    import subprocess
     from collections.abc import Sequence
     from types import TracebackType
 
@@ -126,6 +125,8 @@ class KeepingSchedules:
             if self._burst:
                 self._warn_of_burst()
                 return
+            import subprocess
+
             with self._lock:
                 if self._stopping.is_set():
                     return
@@ -143,6 +144,8 @@ class KeepingSchedules:
             self._stopping.wait(wait)
 
     def _warn_of_burst(self) -> None:
+        import logging
+
         from leveret.logs import configure
 
         configure(*self._log)
