@@ -237,7 +237,7 @@ attempt_runner::~attempt_runner() {
   for (handler_context* context : entered_) context->end_thread();
 }
 
-void attempt_runner::enter(handler_context* context) {
+[[gnu::noinline]] void attempt_runner::enter(handler_context* context) {
   rest();
   if (context != nullptr) {
     if (std::find(entered_.begin(), entered_.end(), context) == entered_.end()) entered_.push_back(context);
@@ -301,38 +301,21 @@ std::string_view attempt_runner::id_of(std::uint32_t number) {
   return {id_.data(), id_size_};
 }
 
-void attempt_runner::run(std::string_view line, std::uint32_t index, outcome_sink& sink) {
-  const message_view& m = message_;
-  started_ = 0;
-  // The fields are set one by one. A whole object would be built elsewhere and copied in pairs of words (see
-  // plain_reader::task).
-  who_.id = id_of(index + 1);
-  who_.result_id = m.id;
-  who_.result_line = index + 1;
-  line_ = line;
-  frame_.id_since = 0;
-  const auto take_id = [&](std::string_view own) {
-    frame_.id_since = id_since(line);
-    own_id_ = own;
-    who_.id = own_id_;
-    if (!split_job_id(own_id_, who_.result_id, who_.result_line)) who_ = {own_id_, m.id, index + 1};
-    times_.sent_with(who_.result_id);
-  };
+[[gnu::noinline]] void attempt_runner::take_id(std::string_view own, std::uint32_t index) {
+  frame_.id_since = id_since(frame_.line);
+  own_id_ = own;
+  who_.id = own_id_;
+  if (!split_job_id(own_id_, who_.result_id, who_.result_line)) who_ = {own_id_, message_.id, index + 1};
+  times_.sent_with(who_.result_id);
+}
 
-  if (!codec_.decode(line, job_, refused_)) {
-    const char* reason = kReasonMalformed;
-    if (refused_.code == refusal::unsupported_field) reason = kReasonUnsupported;
-    if (refused_.code == refusal::too_long) reason = kReasonTooLong;
-    if (!refused_.id.empty()) take_id(refused_.id);
-    const running_attempt none{settings_, loop_, who_, m.queue, refused_.task, line};
-    none.end_dead(sink, reason, refused_.text, false);
-    return;
-  }
-  if (job_.says_more) {
-    if (!job_.foreign && !job_.id.empty()) take_id(job_.id);
-    if (!may_start(sink)) return;
-  }
-  run_task(sink);
+[[gnu::noinline]] void attempt_runner::end_refused(std::uint32_t index, outcome_sink& sink) {
+  const char* reason = kReasonMalformed;
+  if (refused_.code == refusal::unsupported_field) reason = kReasonUnsupported;
+  if (refused_.code == refusal::too_long) reason = kReasonTooLong;
+  if (!refused_.id.empty()) take_id(refused_.id, index);
+  const running_attempt none{settings_, loop_, who_, message_.queue, refused_.task, frame_.line};
+  none.end_dead(sink, reason, refused_.text, false);
 }
 
 /// For failures, and for handlers that continue without their thread. Most lines do not need it.
@@ -342,7 +325,7 @@ running_attempt attempt_runner::current() const {
           who_,
           message_.queue,
           task_name(),
-          line_,
+          frame_.line,
           job_.retry_count,
           job_.max_retries.value_or(-1),
           task_ != nullptr ? task_->max_retries : -1,
@@ -352,7 +335,7 @@ running_attempt attempt_runner::current() const {
 
 std::string_view attempt_runner::task_name() const { return job_.foreign ? settings_.default_task : job_.task; }
 
-bool attempt_runner::may_start(outcome_sink& sink) {
+[[gnu::noinline]] bool attempt_runner::may_start(outcome_sink& sink) {
   if (job_.foreign && settings_.default_task.empty()) {
     current().end_dead(
         sink, kReasonMalformed,
@@ -360,65 +343,73 @@ bool attempt_runner::may_start(outcome_sink& sink) {
     return false;
   }
   if (job_.expires_at && loop_.wall() >= *job_.expires_at) {
-    current().end_otherwise(sink, line_fate::expired, job_.retry_count > 0 ? last_error(line_) : std::string(),
+    current().end_otherwise(sink, line_fate::expired, job_.retry_count > 0 ? last_error(frame_.line) : std::string(),
                             job_.retry_count);
     return false;
   }
   return true;
 }
 
-inline bool attempt_runner::end_if_cancelled(outcome_sink& sink) {
-  if (settings_.control == nullptr || !settings_.control->is_cancelled(who_.id, frame_.id_since)) return false;
+inline bool attempt_runner::is_cancelled() const {
+  return settings_.control != nullptr && settings_.control->is_cancelled(who_.id, frame_.id_since);
+}
+
+[[gnu::noinline]] void attempt_runner::end_cancelled(outcome_sink& sink) const {
   current().end_otherwise(sink, line_fate::cancelled, {}, job_.retry_count);
+}
+
+[[gnu::noinline]] bool attempt_runner::find_task(outcome_sink& sink) {
+  const std::string_view name = task_name();
+  if (task_ == nullptr || task_->name != name) task_ = settings_.tasks->find(name);
+  task_number_ = task_ != nullptr ? job_.task_number : 0;
+  if (task_ == nullptr) return false;
+  frame_.task_retries = task_->max_retries;
+  sink.of_task(*task_);
+  times_.of_task(*task_);
   return true;
 }
 
-void attempt_runner::run_task(outcome_sink& sink) {
-  const message_view& m = message_;
-  const job_identity& who = who_;
-  if (end_if_cancelled(sink)) return;
-  // Lines of a message usually have the same task. It is reported again for each message.
-  if (job_.task_number == 0 || job_.task_number != task_number_) {
-    const std::string_view name = task_name();
-    if (task_ == nullptr || task_->name != name) task_ = settings_.tasks->find(name);
-    task_number_ = job_.task_number;
-    if (task_ != nullptr) {
-      sink.of_task(*task_);
-      times_.of_task(*task_);
-    }
-  }
-  const registered_task* const task = task_;
-  if (task == nullptr) {
-    const std::string_view name = task_name();
-    const unix_ms since = m.unknown_since != 0 ? m.unknown_since : loop_.wall();
-    if (loop_.wall() - since >= settings_.unknown_task_patience.count()) {
-      current().end_dead(sink, kReasonUnknownTask,
-                         "no worker knew the task \"" + std::string(name) + "\" for " +
-                             std::to_string(settings_.unknown_task_patience.count() / 60'000) +
-                             " minutes; known here: " + settings_.tasks->names(),
-                         false);
-      return;
-    }
-    failed_line put_back;
-    put_back.fate = line_fate::put_back;
-    put_back.id = who.id;
-    put_back.next_retry_count = job_.retry_count;
-    put_back.task = name;
-    put_back.error = "unknown task \"" + std::string(name) + "\"";
-    put_back.text = rewrite_line(line_, who.id, job_.retry_count, nullptr);
-    sink.failed(who, std::move(put_back), {}, 0);
+[[gnu::noinline]] void attempt_runner::end_unknown(outcome_sink& sink) const {
+  const std::string_view name = task_name();
+  const unix_ms since = message_.unknown_since != 0 ? message_.unknown_since : loop_.wall();
+  if (loop_.wall() - since >= settings_.unknown_task_patience.count()) {
+    current().end_dead(sink, kReasonUnknownTask,
+                       "no worker knew the task \"" + std::string(name) + "\" for " +
+                           std::to_string(settings_.unknown_task_patience.count() / 60'000) +
+                           " minutes; known here: " + settings_.tasks->names(),
+                       false);
     return;
   }
+  failed_line put_back;
+  put_back.fate = line_fate::put_back;
+  put_back.id = who_.id;
+  put_back.next_retry_count = job_.retry_count;
+  put_back.task = name;
+  put_back.error = "unknown task \"" + std::string(name) + "\"";
+  put_back.text = rewrite_line(frame_.line, who_.id, job_.retry_count, nullptr);
+  sink.failed(who_, std::move(put_back), {}, 0);
+}
+
+[[gnu::noinline]] void attempt_runner::end_failed(outcome_sink& sink, leveret_outcome outcome) const {
+  const std::string& result = frame_.result.text();
+  const bool complete = result.empty() || frame_.result.complete();
+  current().end(sink, outcome, result, complete, frame_.failure, frame_.delay_ms, frame_.next);
+}
+
+// What few lines need is in functions that are not inlined, so that this one keeps its values in registers.
+[[gnu::always_inline]] inline void attempt_runner::run_task(outcome_sink& sink) {
+  if (is_cancelled()) return end_cancelled(sink);
+  // Lines of a message usually have the same task. It is reported again for each message.
+  if ((job_.task_number == 0 || job_.task_number != task_number_) && !find_task(sink)) return end_unknown(sink);
+  const registered_task* const task = task_;
 
   frame_.reset();
-  frame_.job_id = who.id;
-  frame_.line = line_;
-  frame_.task_retries = task->max_retries;
+  frame_.job_id = who_.id;
   frame_.deadline = job_.deadline_ms ? loop_.wall() + *job_.deadline_ms : 0;
 
   if (task->context != inside_) {
     enter(task->context);
-    if (end_if_cancelled(sink)) return;  // another handler may have kept Python's lock for long
+    if (is_cancelled()) return end_cancelled(sink);  // another handler may have kept Python's lock for long
   }
   void* self = handler_of(*task);
   leveret_outcome outcome = LEVERET_FAILED;
@@ -427,8 +418,8 @@ void attempt_runner::run_task(outcome_sink& sink) {
   } else {
     const auto limit = job_.hard_limit_ms ? limit_of(*job_.hard_limit_ms) : task->hard_limit;
     if (limit.count() > 0) sink.limit(limit);
-    if (m.wants_results) {
-      if (m.tells_start || !times_.in_lap()) wall_ = loop_.wall();  // very short jobs share a reading
+    if (message_.wants_results) {
+      if (message_.tells_start || !times_.in_lap()) wall_ = loop_.wall();  // very short jobs share a reading
       started_ = wall_;
     }
     sink_ = &sink;
@@ -436,15 +427,29 @@ void attempt_runner::run_task(outcome_sink& sink) {
     if (std::exchange(sink_, nullptr) == nullptr) return;  // deferred
     faults::hit(faults::point::after_effect);
   }
-  if (times_.ended()) times_.look(outcome == LEVERET_SUCCEEDED ? who.id : std::string_view());
+  if (times_.ended()) times_.look(outcome == LEVERET_SUCCEEDED ? who_.id : std::string_view());
   const std::string& result = frame_.result.text();
-  const bool complete = result.empty() || frame_.result.complete();
-  if (outcome == LEVERET_SUCCEEDED && complete && result.size() <= kMaxResultBytes) {
-    faults::hit(faults::point::after_result);
-    sink.succeeded(who, result, started_);
-  } else {
-    current().end(sink, outcome, result, complete, frame_.failure, frame_.delay_ms, frame_.next);
+  const bool usable = result.empty() || (frame_.result.complete() && result.size() <= kMaxResultBytes);
+  if (outcome != LEVERET_SUCCEEDED || !usable) return end_failed(sink, outcome);
+  faults::hit(faults::point::after_result);
+  sink.succeeded(who_, result, started_);
+}
+
+void attempt_runner::run(std::string_view line, std::uint32_t index, outcome_sink& sink) {
+  started_ = 0;
+  // The fields are set one by one. A whole object would be built elsewhere and copied in pairs of words (see
+  // plain_reader::task).
+  who_.id = id_of(index + 1);
+  who_.result_id = message_.id;
+  who_.result_line = index + 1;
+  frame_.line = line;
+  frame_.id_since = 0;
+  if (!codec_.decode(line, job_, refused_)) return end_refused(index, sink);
+  if (job_.says_more) {
+    if (!job_.foreign && !job_.id.empty()) take_id(job_.id, index);
+    if (!may_start(sink)) return;
   }
+  run_task(sink);
 }
 
 std::unique_ptr<pending_attempt> attempt_runner::defer() {

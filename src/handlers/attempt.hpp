@@ -136,9 +136,16 @@ class attempt_runner final : deferring {
   /// Returns false if the job has ended without running, because there is no such task, or because its time is over.
   [[nodiscard]] bool may_start(outcome_sink& sink);
   [[nodiscard]] bool is_behind();
-  /// Returns true if the job has ended without running.
-  [[nodiscard]] bool end_if_cancelled(outcome_sink& sink);
+  [[nodiscard]] bool is_cancelled() const;
+  /// For a line with an id of its own.
+  void take_id(std::string_view own, std::uint32_t index);
+  /// Returns false if this worker has no such task.
+  [[nodiscard]] bool find_task(outcome_sink& sink);
   void run_task(outcome_sink& sink);
+  void end_refused(std::uint32_t index, outcome_sink& sink);
+  void end_cancelled(outcome_sink& sink) const;
+  void end_unknown(outcome_sink& sink) const;
+  void end_failed(outcome_sink& sink, leveret_outcome outcome) const;
   void* handler_of(const registered_task& task);
   void enter(handler_context* context);
   std::unique_ptr<pending_attempt> defer() override;
@@ -149,9 +156,8 @@ class attempt_runner final : deferring {
   decoded_job job_;
   refused_line refused_;
   leveret_call frame_;
-  message_view message_;  // the current one
-  job_identity who_;      // the current or last line, like the next three
-  std::string_view line_;
+  message_view message_;                   // the current one
+  job_identity who_;                       // the current or last line, like the next two
   const registered_task* task_ = nullptr;  // null: unknown
   unix_ms started_ = 0;                    // 0: not started, or not needed
   unix_ms wall_ = 0;                       // when the clock was last read for it

@@ -98,7 +98,10 @@ struct leveret_call {
     result.clear();
     failure.clear();
     delay_ms = 0;
-    if (next) next.reset();
-    if (!raws.empty()) raws.clear();  // iterating over an empty deque is not free
+    if (next || !raws.empty()) reset_rare();
+  }
+  [[gnu::noinline]] void reset_rare() {
+    next.reset();
+    raws.clear();
   }
 };
