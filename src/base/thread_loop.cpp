@@ -54,6 +54,10 @@ void thread_loop::post_or_run(task t) {
   {
     std::unique_lock lock(mutex_);
     if (ended_) return;
+    if (lent_ && on_loop() && posted_.empty()) {
+      borrowed_.push_back(std::move(t));
+      return;
+    }
     if (!sleeping_ || lent_ || stopping_ || !posted_.empty()) {
       posted_.push_back(std::move(t));
       wake(lock);
@@ -62,8 +66,12 @@ void thread_loop::post_or_run(task t) {
     lent_ = true;
   }
   const thread_loop* const own = std::exchange(current_loop, this);
-  t();
-  t = nullptr;
+  for (std::size_t next = 0;; t = std::move(borrowed_[next++])) {
+    t();
+    t = nullptr;
+    if (next == borrowed_.size()) break;
+  }
+  borrowed_.clear();
   current_loop = own;
   std::unique_lock lock(mutex_);
   lent_ = false;

@@ -33,6 +33,7 @@ class thread_loop final : public loop {
   ~thread_loop() override;
 
   void post(task t) override;
+  /// If a task that runs in the loop's place calls this, its thread runs `t` next, and the loop continues to sleep.
   void post_or_run(task t) override;
   timer_id at(clock::time_point when, task t) override;
   void cancel(timer_id id) override;
@@ -66,6 +67,7 @@ class thread_loop final : public loop {
   std::mutex mutex_;
   std::condition_variable wake_;
   std::vector<task> posted_;
+  std::vector<task> borrowed_;  // for the thread that runs in the loop's place, and used only by it
   std::map<timer_key, task> timers_;
   std::unordered_map<timer_id, clock::time_point> timer_times_;
   timer_id last_timer_ = 0;

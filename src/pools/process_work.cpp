@@ -159,7 +159,7 @@ void process_work::close_block() {
 void process_work::finish() {
   if (std::exchange(finished_, true)) return;
   pool_.lanes_.leave(lane_);
-  pool_.loop_->post([self = shared_from_this()] { self->on_ended_(self); });
+  pool_.loop_->post_or_run([self = shared_from_this()] { self->on_ended_(self); });
 }
 
 }  // namespace leveret::core

@@ -115,8 +115,8 @@ void tracker::settle(pending&& p) {
   ready_to_settle_.push_back(std::move(p));
   if (flush_posted_) return;
   flush_posted_ = true;
-  // Posted, so that everything that has ended by then shares one transaction.
-  loop_.post([this] { flush_settlements(); });
+  // After the current task, so that everything that has ended by then shares one transaction.
+  loop_.post_or_run([this] { flush_settlements(); });
 }
 
 void tracker::flush_settlements() {

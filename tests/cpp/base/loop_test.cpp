@@ -305,6 +305,39 @@ TEST(thread_loop, what_a_lent_task_leaves_to_do_does_not_wait_for_the_loop_to_wa
   }
 }
 
+TEST(thread_loop, a_lent_task_keeps_the_loop_for_what_it_may_run_itself_but_overtakes_no_post) {
+  thread_loop l;
+  std::string order;
+  std::promise<void> done;
+  bool lent = false;
+  while (!lent) {
+    drain(l);
+    std::this_thread::sleep_for(50us);  // so that it falls asleep
+    l.post_or_run([&, me = std::this_thread::get_id()] {
+      if (std::this_thread::get_id() != me) return;
+      lent = true;
+      const auto note = [&order, me](char here, char elsewhere) {
+        order += std::this_thread::get_id() == me ? here : elsewhere;
+      };
+      l.post_or_run([&, note] {
+        l.post_or_run([&, note] {
+          note('D', 'd');
+          l.post([note] { note('E', 'e'); });
+          l.post_or_run([&, note] {
+            note('F', 'f');
+            done.set_value();
+          });
+        });
+        note('B', 'b');
+      });
+      l.post_or_run([note] { note('C', 'c'); });
+      note('A', 'a');
+    });
+  }
+  get(done.get_future());
+  EXPECT_EQ(order, "ABCDef");
+}
+
 TEST(thread_loop, may_be_destroyed_for_what_a_task_did_before_its_post_has_returned) {
   // Each round waits for three threads to have their turn: on a busy machine, fewer rounds are enough.
   const auto enough = std::chrono::steady_clock::now() + 20s;
