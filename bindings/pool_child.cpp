@@ -2,6 +2,7 @@
 #include <nanobind/stl/pair.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/vector.h>
+#include <sys/mman.h>
 #include <unistd.h>
 
 #include <csignal>
@@ -76,6 +77,17 @@ void init_pool_child(nb::module_& m) {
   init_interrupts(m);
   m.def("follow_parent", &core::follow_parent, nb::arg("memory"), nb::sig("def follow_parent(memory: int) -> None"),
         "Makes the system kill this process when its parent exits. Leaves signals that reach both to the parent.");
+  m.def("wait_to_load", &core::wait_to_load, nb::arg("memory"), nb::arg("child"), nb::call_guard<gil_released>(),
+        "Waits until the worker's first process has loaded its tasks. Returns False if the worker ends instead.");
+  m.def(
+      "memory_file",
+      [](const std::string& name) {
+        const int file = memfd_create(name.c_str(), 0);
+        if (file >= 0) return file;
+        PyErr_SetFromErrno(PyExc_OSError);
+        throw nb::python_error();
+      },
+      nb::arg("name"), "As `os.memfd_create(name, 0)`, which builds of Python for old systems lack, such as conda's.");
   m.def(
       "keep_plugin", &core::keep_plugin, nb::arg("path"), nb::sig("def keep_plugin(path: str) -> str"),
       "Keeps the current build of a plugin for child processes. Returns the value that PoolChild takes with its path.");

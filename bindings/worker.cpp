@@ -201,6 +201,7 @@ void init_worker(nb::module_& m) {
         options.name = name;
         options.interrupts = interrupts;
         options.child_command = child_command;
+        options.children_wait = true;
         options.url = url;
         options.queues = queues;
         options.ordered = ordered;

@@ -110,6 +110,14 @@ void follow_parent(int memory) {
   pthread_sigmask(SIG_UNBLOCK, &both, nullptr);
 }
 
+bool wait_to_load(int memory, std::uint32_t index) {
+  if (index == 0) return true;
+  const shared_state state(dup(memory));
+  const shared_header& h = state.header();
+  while (h.may_load.load(std::memory_order_seq_cst) == 0) futex_wait(h.may_load, 0);
+  return h.closed.load(std::memory_order_seq_cst) == 0;
+}
+
 // ---- outcomes ----
 
 class pool_child::parked_sink final : public outcome_sink {

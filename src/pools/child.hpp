@@ -24,6 +24,10 @@ namespace leveret::core {
 /// usual. `memory` is the pool's memory. Throws std::runtime_error if the parent has already ended.
 void follow_parent(int memory);
 
+/// Waits until the first child has loaded its tasks, unless `index` is that child. Returns false if the pool has been
+/// closed, because it could not. Throws std::runtime_error.
+[[nodiscard]] bool wait_to_load(int memory, std::uint32_t index);
+
 /// Runs until the worker process tells it to stop.
 class pool_child {
  public:

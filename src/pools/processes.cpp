@@ -50,9 +50,11 @@ process_pool::process_pool(process_settings settings)
   charging_.default_task = settings_.default_task;
   children::events on;
   on.news = [this] {
-    const std::lock_guard<std::mutex> lock(mutex_);
+    const std::lock_guard<std::mutex> with_loop(news_mutex_);
+    std::unique_lock<std::mutex> lock(mutex_);
     if (attached_) {
-      loop_->post([this] { look(); });
+      lock.unlock();
+      loop_->post_or_run([this] { look(); });
     } else {
       changed_.notify_all();
     }
@@ -76,8 +78,8 @@ process_pool::~process_pool() { stop(); }
 // ---- starting ----
 
 child_description process_pool::start() {
-  std::uint32_t started = 1;
-  start_child(0);
+  std::uint32_t started = 0;
+  while (started < std::min(1 + settings_.start_early, settings_.processes)) start_child(started++);
   const auto deadline = clock::now() + settings_.start_patience;
   child_description first;
   std::unique_lock<std::mutex> lock(mutex_);
@@ -103,8 +105,9 @@ child_description process_pool::start() {
       readers_[writer].read(state_, writer, [](const outcome_record&) {}, i == 0 ? first : others);
     }
     if (ready == settings_.processes) break;
-    if (ready == started) {
+    if (ready > 0 && state_.header().may_load.load(std::memory_order_relaxed) == 0) {
       lock.unlock();
+      let_load();
       for (; started < settings_.processes; ++started) start_child(started);
       lock.lock();
       continue;
@@ -123,9 +126,15 @@ child_description process_pool::start() {
     }
   }
   lock.unlock();
+  let_load();
   defers_ = first.facts.count(kFactDefers) != 0;
   limits_.learn(first.facts[kFactLimits]);
   return first;
+}
+
+void process_pool::let_load() noexcept {
+  state_.header().may_load.store(1, std::memory_order_seq_cst);
+  futex_wake(state_.header().may_load, INT_MAX);
 }
 
 void process_pool::attach(loop& l, const registry& tasks, log_sink& log, job_control& control) {
@@ -377,12 +386,13 @@ void process_pool::stop() {
     done.wait(lock, [&] { return quiet; });
     lock.unlock();
     {
-      const std::lock_guard<std::mutex> events(mutex_);
+      const std::scoped_lock events(news_mutex_, mutex_);
       attached_ = false;
     }
     loop_ = nullptr;
   }
   state_.header().closed.store(1, std::memory_order_seq_cst);
+  let_load();  // children that still wait then end
   for (const std::uint32_t lane : {kQuarantineLane, kQueueLane}) ring(lane, INT_MAX);
   {
     std::unique_lock<std::mutex> lock(mutex_);

@@ -61,6 +61,7 @@ struct process_settings {
   std::int32_t max_crashes = 3;
   std::uint64_t max_jobs_per_child = 0;   ///< replace a child after this many jobs; 0: never
   std::uint64_t max_bytes_per_child = 0;  ///< replace a child with more resident memory; 0: never
+  std::uint32_t start_early = 0;          ///< children that start with the first one; they must call `wait_to_load`
   std::chrono::milliseconds start_patience{60'000};
   std::function<bool()> stopped;  ///< called while children start: returns whether they are no longer needed
   std::chrono::milliseconds drain_patience{1'000};  ///< how long the other lines of a killed child may take to finish
@@ -88,8 +89,8 @@ class process_pool final : public pool {
   ~process_pool() override;
 
   /// Starts the children and waits until all are ready. Returns what the first one reports about itself. Throws
-  /// std::runtime_error if one ends before that; the child has printed the cause. The first child starts alone, so that
-  /// an error is printed only once. Throws start_stopped.
+  /// std::runtime_error if one ends before that; the child has printed the cause. The first child loads its tasks
+  /// alone, so that an error is printed only once. Throws start_stopped.
   [[nodiscard]] child_description start();
   /// From now on the pool works on `l`. All arguments must outlive it. `tasks` are those that `start` returned.
   void attach(loop& l, const registry& tasks, log_sink& log, job_control& control);
@@ -176,6 +177,7 @@ class process_pool final : public pool {
   void count_death(std::uint32_t child, const std::vector<packed_line>& culprits);
   void respawn(std::uint32_t child);
   void start_child(std::uint32_t child);
+  void let_load() noexcept;
   void check_recycling();
   /// The memory that belongs only to this process.
   [[nodiscard]] static std::uint64_t resident_bytes(pid_t pid);
@@ -208,7 +210,8 @@ class process_pool final : public pool {
   bool defers_ = false;
 
   // ---- shared with the thread that watches the children ----
-  std::mutex mutex_;  // a leaf
+  std::mutex news_mutex_;  // keeps the loop attached while that thread works in its place; taken before mutex_
+  std::mutex mutex_;       // a leaf
   std::condition_variable changed_;
   bool attached_ = false;
   std::vector<child_end> early_ends_;

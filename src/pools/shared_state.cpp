@@ -22,7 +22,7 @@ namespace leveret::core {
 namespace {
 
 // The version of the layout. Both sides use the same library, but a child may have another version by mistake.
-constexpr std::uint64_t kMagic = 0x4c6576726574000bULL;
+constexpr std::uint64_t kMagic = 0x4c6576726574000cULL;
 
 constexpr std::size_t round_up(std::size_t n, std::size_t to) noexcept { return (n + to - 1) / to * to; }
 
@@ -111,7 +111,8 @@ shared_state::shared_state(shape s) {
 }
 
 shared_state::shared_state(int memory) : memory_(memory) {
-  const auto start = std::make_unique<shared_header>();  // too large for a stack
+  // NOLINTNEXTLINE(modernize-make-unique): that would write megabytes of zeros
+  const std::unique_ptr<shared_header> start(new shared_header);  // too large for a stack
   shared_header& head = *start;
   if (pread(memory_, static_cast<void*>(&head), offsetof(shared_header, max_retries), 0) <
           static_cast<ssize_t>(offsetof(shared_header, max_retries)) ||

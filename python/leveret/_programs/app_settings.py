@@ -8,7 +8,6 @@ The same file tells the worker that a child has stopped it, because a lifespan h
 
 from __future__ import annotations
 
-import ctypes
 import json
 import os
 import signal
@@ -57,10 +56,12 @@ class Report:
 
     def __enter__(self) -> Self:
         """Create the file."""
-        # Not os.memfd_create: builds of Python for old systems, such as conda's, lack it.
-        self.descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"leveret-settings", 0)
-        if self.descriptor < 0:
-            raise OSError(f"cannot start a worker: memfd_create: {os.strerror(ctypes.get_errno())}")
+        from leveret import _core
+
+        try:
+            self.descriptor = _core.memory_file("leveret-settings")
+        except OSError as error:
+            raise OSError(f"cannot start a worker: memfd_create: {error.strerror}") from None
         return self
 
     def __exit__(self, *_error: object) -> None:

@@ -6,10 +6,10 @@ one paragraph to standard error.
 
 from __future__ import annotations
 
-import argparse
 import os
 import signal
 import sys
+from collections import defaultdict
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -58,8 +58,8 @@ def command(  # noqa: PLR0913 - each is named at the call
     """
     from leveret import _core
 
-    words = [sys.executable, "-m", "leveret._programs.child", "--concurrency", str(concurrency)]
-    words += ["--log-level", log_level, "--log-format", log_format, "--interrupts", interrupts]
+    words = [sys.executable, "-m", "leveret._programs.child", f"--concurrency={concurrency}"]
+    words += [f"--log-level={log_level}", f"--log-format={log_format}", f"--interrupts={interrupts}"]
     words += ["--one-url"] * one_url + [f"--settings-to={settings_to}", f"--schedules-to={schedules_to}"]
     # This process loads no app, so only `opentelemetry-instrument` can have imported the module.
     words += ["--instrumented"] * ("leveret.otel" in sys.modules)
@@ -67,6 +67,31 @@ def command(  # noqa: PLR0913 - each is named at the call
         # Processes that start later have the same plugins, also if their files are built again.
         words += [f"--app={each}"] if is_app(each) else [f"--plugin={each}", f"--kept={_core.keep_plugin(each)}"]
     return words
+
+
+class _Arguments:
+    """The words of `command`, and the pairs of words that src/pools/children.cpp adds.
+
+    Not read with argparse, which imports shutil and three libraries for compression.
+    """
+
+    def __init__(self, words: Sequence[str]) -> None:
+        given: defaultdict[str, list[str]] = defaultdict(list)
+        for word in words:
+            name, _, value = word.partition("=")
+            given[name].append(value)
+        self.memory, self.news, self.child = (
+            int(words[words.index(name) + 1]) for name in ("--memory", "--news", "--child")
+        )
+        self.concurrency = int(given["--concurrency"][0])
+        self.settings_to = int(given["--settings-to"][0])
+        self.schedules_to = given["--schedules-to"][0]
+        self.interrupts = given["--interrupts"][0]
+        self.log_level = given["--log-level"][0]
+        self.log_format = given["--log-format"][0]
+        self.one_url = "--one-url" in given
+        self.instrumented = "--instrumented" in given
+        self.app, self.plugin, self.kept = given["--app"], given["--plugin"], given["--kept"]
 
 
 def _limits_of(app: AnyApp) -> str:
@@ -91,7 +116,7 @@ def _instrument() -> None:
         import_module("opentelemetry.instrumentation.auto_instrumentation.sitecustomize")
 
 
-def _tell_of_schedules(arguments: argparse.Namespace, apps: Sequence[AnyApp]) -> None:
+def _tell_of_schedules(arguments: _Arguments, apps: Sequence[AnyApp]) -> None:
     """Tell the worker that it has schedules to keep. A mistake in one ends the worker, like others in an app."""
     from leveret.schedules.supervisor import say_so
 
@@ -130,17 +155,11 @@ def _agree_on_records(child: PoolChild, apps: Sequence[AnyApp]) -> None:
         os.environ["LEVERET_KEEP_FINISHED"] = str(given[0])  # for the other apps
 
 
-def _serve(arguments: argparse.Namespace) -> None:
-    """Load everything, and run handlers until the worker ends."""
-    from leveret import _core
-    from leveret._handlers.handler import Handlers
+def _apply_options(arguments: _Arguments) -> None:
+    """Set up output, logs, traces and interrupts."""
     from leveret._handlers.worker_logs import give_way
-    from leveret._tasks.registry import has_schedules, ordered_queues
     from leveret.logs import configure
 
-    _core.follow_parent(arguments.memory)  # also while an app's import takes long
-    # Otherwise asyncio.run would handle SIGINT, which is meant for the worker.
-    signal.signal(signal.SIGINT, lambda _number, _frame: None)
     output: Any = sys.stdout
     output.reconfigure(line_buffering=True)  # through a pipe too, as a container's output is
     give_way(configure(arguments.log_level, arguments.log_format))
@@ -150,6 +169,20 @@ def _serve(arguments: argparse.Namespace) -> None:
         from leveret._handlers.interrupts import options
 
         options["interrupts"] = arguments.interrupts
+
+
+def _serve(arguments: _Arguments) -> None:
+    """Load everything, and run handlers until the worker ends."""
+    from leveret import _core
+    from leveret._handlers.handler import Handlers
+    from leveret._tasks.registry import has_schedules, ordered_queues
+
+    _core.follow_parent(arguments.memory)  # also while an app's import takes long
+    # Otherwise asyncio.run would handle SIGINT, which is meant for the worker.
+    signal.signal(signal.SIGINT, lambda _number, _frame: None)
+    if not _core.wait_to_load(arguments.memory, arguments.child):
+        return
+    _apply_options(arguments)
     settings = Reporter(arguments.settings_to)
     apps = load_apps(arguments.app, one_url=arguments.one_url)
     tasks = sum(len(app.load()) for app in apps)
@@ -198,19 +231,7 @@ def _serve(arguments: argparse.Namespace) -> None:
 
 def main() -> NoReturn:
     """Run the process."""
-    parser = argparse.ArgumentParser(prog="leveret worker")
-    for name in ("memory", "news", "child", "concurrency", "settings-to"):
-        parser.add_argument(f"--{name}", type=int, required=True)
-    parser.add_argument("--one-url", action="store_true")
-    parser.add_argument("--instrumented", action="store_true")
-    parser.add_argument("--schedules-to", default="")
-    parser.add_argument("--interrupts", default="catchable")
-    parser.add_argument("--log-level", required=True)
-    parser.add_argument("--log-format", required=True)
-    parser.add_argument("--app", action="append", default=[])
-    parser.add_argument("--plugin", action="append", default=[])
-    parser.add_argument("--kept", action="append", default=[])
-    arguments = parser.parse_args()
+    arguments = _Arguments(sys.argv[1:])
     try:
         _serve(arguments)
     except SettingsChanged:

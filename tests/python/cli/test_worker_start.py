@@ -106,6 +106,42 @@ def test_a_worker_runs_the_app_of_the_project_also_from_a_directory_below(tmp_pa
     assert (tmp_path / "below/ran").read_text() == "hello\n"
 
 
+def test_a_worker_of_plain_functions_loads_only_what_it_needs(tmp_path, url) -> None:
+    (tmp_path / "shop.py").write_text(
+        "import sys, leveret\napp = leveret.App()\n@app.task\ndef note(text: str) -> None:\n"
+        "    print(*sys.modules, file=open('modules', 'w'), flush=True)\n"
+    )
+    send(url, "hello")
+    script = "import sys; from leveret.cli import main\ntry: main()\nfinally: print(*sys.modules)"
+    words = [sys.executable, "-c", script, "worker", "shop:app", "--burst", "--json", "--url", url]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=240, check=True)
+    worker, child = set(done.stdout.splitlines()[-1].split()), set((tmp_path / "modules").read_text().split())
+    heavy = {"argparse", "asyncio", "ctypes", "hashlib", "random", "rich", "shutil", "ssl", "subprocess"}
+    assert worker & {*heavy, "logging", "msgspec", "traceback"} == set()
+    assert child & {*heavy, "click", "leveret._jobs.outcomes"} == set()
+    assert sum(name.startswith("leveret.") for name in worker) <= 45
+    assert sum(name.startswith("leveret.") for name in child) <= 65
+
+
+def test_the_first_process_imports_the_app_alone(tmp_path, url) -> None:
+    (tmp_path / "shop.py").write_text(
+        "import os, sys\nprint('begins', sys.argv[-1], file=open('steps', 'a'), flush=True)\n"
+        f"import asyncio, leveret\napp = leveret.App()\n{NOTE}"
+        "print('ends', sys.argv[-1], file=open('steps', 'a'), flush=True)\n"
+    )
+    cli("worker", "shop:app", "--burst", "--processes", "3", "--url", url)
+    steps = (tmp_path / "steps").read_text().splitlines()
+    assert steps[:2] == ["begins 0", "ends 0"]
+    assert sorted(steps[2:]) == ["begins 1", "begins 2", "ends 1", "ends 2"]
+
+
+def test_no_other_process_imports_an_app_that_the_first_could_not(tmp_path) -> None:
+    (tmp_path / "shop.py").write_text("print('begins', file=open('steps', 'a'), flush=True)\nraise OSError\n")
+    said = cli("worker", "shop:app", "--processes", "3", expect=2).stderr
+    assert said.count("leveret worker:") == 1
+    assert (tmp_path / "steps").read_text() == "begins\n"
+
+
 def test_an_app_without_tasks_is_told_to_include_them(tmp_path) -> None:
     (tmp_path / "shop.py").write_text("import leveret\napp = leveret.App()\n")
     said = cli("worker", "shop", "--burst", expect=2).stderr
