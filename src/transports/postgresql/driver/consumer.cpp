@@ -22,6 +22,9 @@ constexpr milliseconds kLookEveryWithPooler{100};
 constexpr milliseconds kLookOften{20};
 constexpr milliseconds kLookOftenFor{200};
 constexpr milliseconds kLookSoonest{2};
+/// A round costs the server as much as several sends. So while jobs without results pour in, the next look waits a
+/// millisecond for each message that the last round took, up to this.
+constexpr milliseconds kGatherAtMost{10};
 constexpr milliseconds kBeatEvery{1000};
 /// A longer pause between looks means that the server, the network or this process was away.
 constexpr milliseconds kAway{2500};
@@ -195,7 +198,8 @@ time_point consumer::next_look() const {
   if (looked_ < notified_ + kLookOftenFor) pause = kLookOften;
   // The next message often follows soon, and within 20 ms its sender would not notify.
   if (looked_ < emptied_ + kLookOftenFor) {
-    pause = std::clamp<loop::clock::duration>((looked_ - emptied_) / 2, kLookSoonest, kLookOften);
+    const milliseconds soonest = std::clamp(milliseconds(last_taken_), kLookSoonest, kGatherAtMost);
+    pause = std::clamp<loop::clock::duration>((looked_ - emptied_) / 2, soonest, kLookOften);
   }
   return std::min({looked_ + pause, std::max(due_at_, looked_ + kLookSoonest), is_owner_ ? beat_at_ : kNever});
 }

@@ -126,7 +126,8 @@ class consumer final : public activity {
   bool must_look_ = true;
   time_point looked_;
   time_point notified_;
-  time_point emptied_;  // when it took the last message of a queue
+  time_point emptied_;           // when it took the last message of a queue
+  std::int64_t last_taken_ = 0;  // how many it took from that queue then
   time_point due_at_ = kNever;
   time_point beat_at_;
   time_point judge_from_;

@@ -268,7 +268,7 @@ void consumer::on_round(const rows& answer, const std::vector<ending_at>& chosen
     return;
   }
   for (const ending_at& e : chosen) on_stored(e);
-  bool took = false;
+  std::int64_t taken = 0;
   for (const row& each : answer) {
     if (each.view(0) == "cancelled") {
       last_cancelled_ = each.number(1);
@@ -281,19 +281,23 @@ void consumer::on_round(const rows& answer, const std::vector<ending_at>& chosen
       unread_.push_back(last_token_);
       ++s.messages;
       s.bytes += each.number(4);
-      took = true;
+      ++taken;
       continue;
     }
     const std::int64_t place = each.is_null(3) ? kNoPlace : each.number(3);
     if (std::exchange(s.place, place) != place) s.waits_since = now;
-    if (took && place == kNoPlace) emptied_ = now;
-    s.may_take = std::exchange(took, false) && s.family.empty();
+    if (taken > 0 && place == kNoPlace) {
+      emptied_ = now;
+      last_taken_ = taken;
+    }
+    s.may_take = std::exchange(taken, 0) > 0 && s.family.empty();
   }
 }
 
 void consumer::on_stored(ending_at e) {
   const settlement& what = e->what;
   must_look_ = must_look_ || !what.publish.empty() || !what.notices.empty() || what.gates != nullptr;
+  if (!what.results.empty()) last_taken_ = 0;  // its sender may wait for them before it sends the next job
   if (e->frees_room()) {
     forget(what.token);
   } else {
