@@ -38,20 +38,11 @@ SIMDJSON, SQLITE = "simdjson", "SQLite alone"
 
 
 @functools.cache
-@functools.cache
 def codec() -> str:
     """Build the program that reads lines as a worker does, once a run; return its path."""
     program = ROOT / "build/bench/codec"
     program.parent.mkdir(parents=True, exist_ok=True)
-    sources = [
-        str(path)
-        for path in (
-            ROOT / "benchmarks/codec.cpp",
-            ROOT / "src/message/body.cpp",
-            ROOT / "src/message/ids.cpp",
-            *sorted(ROOT.glob("src/codec/*.cpp")),
-        )
-    ]
+    sources = ["benchmarks/codec.cpp", *map(str, [*ROOT.glob("src/message/*.cpp"), *ROOT.glob("src/codec/*.cpp")])]
     command = ["g++", "-std=c++17", "-O3", "-DNDEBUG", "-Isrc", "-Iinclude", *sources, "-lsimdjson", "-o", str(program)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
     if done.returncode != 0:
