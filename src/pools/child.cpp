@@ -450,7 +450,7 @@ bool pool_child::run_lane(std::uint32_t number, thread_state& thread) {
     if (key != 0 && entry.key.load(std::memory_order_seq_cst) == key) {
       enter_block();
       const block_view block = state_.block(at);
-      if (thread.woken) wake_next(lane, next, block, thread.woken);
+      if (thread.woken) wake_next(block, thread.woken);
       if (block.head().reserves.load(std::memory_order_relaxed) == static_cast<std::uint32_t>(reservation::none)) {
         all = run_block(thread.writer, thread.runner, block, key);
       } else {
@@ -486,12 +486,10 @@ void pool_child::hold_thread(thread_state& thread, block_view block, block_key k
 // Wakes one thread at a time, as thread_pool does, because threads that are woken for a group of quick lines usually
 // find nothing to do. This thread must wake the next one, until it has done so or sleeps again: its own line may be the
 // last one of a block while another block waits in another lane. If it dies or is stopped before that, the others sleep
-// until the pool's next tick.
-void pool_child::wake_next(const shared_lane& lane, std::uint64_t number, block_view block, bool& woken) noexcept {
+// until the pool's next tick. Further blocks are no reason, because the worker process wakes a thread for each.
+void pool_child::wake_next(block_view block, bool& woken) noexcept {
   const shared_block& head = block.head();
-  const bool more = head.cursor.load(std::memory_order_relaxed) + 1 < head.lines ||
-                    lane.tail.load(std::memory_order_relaxed) > number + 1;
-  if (!more) return;
+  if (head.cursor.load(std::memory_order_relaxed) + 1 >= head.lines) return;
   woken = false;
   futex_wake(state_.lane(lane_).bell, 1);
 }

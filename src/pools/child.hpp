@@ -76,7 +76,7 @@ class pool_child {
   bool run_lane(std::uint32_t number, thread_state& thread);
   /// Runs lines of the next queue that has any.
   bool run_queues(thread_state& thread);
-  void wake_next(const shared_lane& lane, std::uint64_t number, block_view block, bool& woken) noexcept;
+  void wake_next(block_view block, bool& woken) noexcept;
   [[nodiscard]] bool has_blocks(std::uint32_t lane) const noexcept;
   /// Whether a thread must choose again after each line, because there are priorities and other queues have blocks.
   [[nodiscard]] bool chooses_again(std::uint32_t lane) const noexcept;
