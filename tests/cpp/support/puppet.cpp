@@ -1,6 +1,7 @@
 #include "cpp/support/puppet.hpp"
 
 #include <fcntl.h>
+#include <grp.h>
 #include <poll.h>
 #include <sched.h>
 #include <signal.h>
@@ -210,6 +211,8 @@ class stage {
   std::string drop_to(const words_t& w) {
     if (::geteuid() != 0) return "ok";
     const auto id = static_cast<uid_t>(std::stoul(w.at(1)));
+    const auto group = static_cast<gid_t>(std::stoul(w.back()));
+    if (w.size() > 2 && ::setgroups(1, &group) != 0) system_error("setgroups");
     if (::setresgid(id, id, id) != 0 || ::setresuid(id, id, id) != 0) system_error("setresuid");
     return "ok";
   }

@@ -36,7 +36,7 @@ class puppet {
   ///   lost COUNT                   waits; "ok"
   ///   commit_for QUEUE MS          publishes one by one; how many
   ///   fork                         goes on as its own child; the parent ends
-  ///   drop_to USER_ID              becomes another user
+  ///   drop_to USER_ID [GROUP_ID]   becomes another user, who is also in that group
   ///   own_mounts                   mounts of its own from here on
   ///   tmpfs FOLDER BYTES           bind FILE: mounts
   ///   remount FOLDER read-only|writable    a tmpfs

@@ -389,6 +389,22 @@ TEST(sqlite_files, the_sidecar_may_be_used_by_all_who_may_use_the_database) {
   }
 }
 
+TEST(sqlite_files, the_sidecar_gets_the_group_through_which_users_share_the_database) {
+  const folder f;
+  const gid_t shared = ::geteuid() == 0 ? 4711 : ::getegid();
+  write(f.file(), "");
+  for (const std::string& path : {f.path(), f.file()}) {
+    ASSERT_EQ(::chown(path.c_str(), ::geteuid(), shared), 0);
+    std::filesystem::permissions(path, static_cast<std::filesystem::perms>(0770));
+  }
+  puppet p;
+  p.ask("drop_to", "65534", std::to_string(shared));
+  p.ask("open", f.url(), "30000");
+  struct stat about{};
+  ASSERT_EQ(::stat((f.file() + "-bell").c_str(), &about), 0);
+  EXPECT_EQ(about.st_gid, shared);
+}
+
 TEST(sqlite_files, a_damaged_file_is_named_and_the_transport_lives_on) {
   const folder f;
   {

@@ -6,6 +6,7 @@
 #include <deque>
 #include <filesystem>
 #include <fstream>
+#include <future>
 #include <optional>
 #include <random>
 #include <set>
@@ -208,6 +209,19 @@ TEST_F(sqlite_offers, a_message_in_the_transaction_of_a_stopped_writer_is_not_ca
   EXPECT_NE(said.find("process " + std::to_string(writer.pid())), std::string::npos) << said;
   go_on(writer);
   EXPECT_EQ(unfinished(), 1u);
+}
+
+TEST_F(sqlite_offers, a_taken_message_without_an_answer_gives_the_error_for_an_unknown_outcome) {
+  sqlite::connection other(folder_.file());
+  other.execute("BEGIN IMMEDIATE");
+  party writer(folder_.file());
+  writer.promise_to_collect();
+  auto sending = std::async(std::launch::async,
+                            [this] { return session_.publish(make_message("q", "x\n"), std::chrono::seconds(3)); });
+  while (writer->collect().empty())
+    ASSERT_EQ(sending.wait_for(std::chrono::milliseconds(1)), std::future_status::timeout);
+  EXPECT_EQ(sending.get().why.code, errc::unknown_outcome);
+  other.execute("COMMIT");
 }
 
 TEST_F(sqlite_offers, the_message_of_a_killed_sender_is_stored_at_most_once) {

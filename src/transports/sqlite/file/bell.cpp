@@ -230,10 +230,10 @@ int open_sidecar(const std::string& database, std::string_view suffix) {
   if (made < 0 && errno != EEXIST) fail(path, std::strerror(errno));
   struct stat about{};
   if (made < 0 || ::stat(database.c_str(), &about) != 0) return made;
-  if ((::geteuid() == 0 && ::fchown(made, about.st_uid, about.st_gid) != 0) ||
-      ::fchmod(made, about.st_mode & 0777) != 0) {
-    errno = 0;  // a file system without owners, or a user namespace without this user
-  }
+  // Only root can set the owner, and a member can set the group. Both calls may fail: a file system may have no owners,
+  // and a user namespace may not have this user.
+  if (::fchown(made, ::geteuid() == 0 ? about.st_uid : static_cast<uid_t>(-1), about.st_gid) != 0) errno = 0;
+  ::fchmod(made, about.st_mode & 0777);
   return made;
 }
 

@@ -43,9 +43,9 @@ enum class life {
 [[nodiscard]] std::uint64_t queue_interest(std::int64_t queue) noexcept;
 [[nodiscard]] std::uint64_t reply_interest(const std::string& reply) noexcept;
 
-/// Opens the file `database` + `suffix`, or creates it with the owner and mode of the database, as SQLite does for the
-/// log. So everyone who can use the database can use that file, even if root opened it first. Returns -1 if the file
-/// was just created or removed; then try again. Throws storage_failed.
+/// Opens the file `database` + `suffix`, or creates it with the owner, group and mode of the database, as SQLite does
+/// for the log. So everyone who can use the database can use that file, even if root opened it first. Returns -1 if the
+/// file was just created or removed; then try again. Throws storage_failed.
 [[nodiscard]] int open_sidecar(const std::string& database, std::string_view suffix);
 
 struct sidecar;

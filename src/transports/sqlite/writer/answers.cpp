@@ -18,8 +18,8 @@ failure no_room(const std::string& path) {
 void writer::answer(write_op& op) {
   if (auto* publish = std::get_if<publish_op>(&op)) {
     published_ = true;
-    for (publish_outcome& one : publish->outcomes) {
-      if (publish->may_be_stored && one.status == publish_status::refused) one.status = publish_status::unknown;
+    if (publish->may_be_stored && publish->outcomes.front().status == publish_status::refused) {
+      return refuse(op, publish->outcomes.front().why, true);
     }
     post_short([then = std::move(publish->then), outcomes = std::move(publish->outcomes)]() mutable {
       then(std::move(outcomes));
@@ -72,9 +72,12 @@ void writer::answer(write_op& op) {
 
 void writer::refuse(write_op& op, const failure& why, bool unknown) {
   if (auto* publish = std::get_if<publish_op>(&op)) {
-    unknown = unknown || publish->may_be_stored;
     std::vector<publish_outcome> outcomes(publish->messages.size(),
                                           {unknown ? publish_status::unknown : publish_status::refused, why, {}});
+    if (publish->may_be_stored) {
+      const std::string text = why.text + ". Another process has taken the message, so it may be stored";
+      outcomes.front() = {publish_status::unknown, {errc::unknown_outcome, text}, {}};
+    }
     post([then = std::move(publish->then), outcomes = std::move(outcomes)]() mutable { then(std::move(outcomes)); });
   } else if (auto* declare = std::get_if<declare_op>(&op)) {
     post([then = std::move(declare->then), why] { then({}, why); });
