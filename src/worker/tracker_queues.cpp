@@ -303,6 +303,7 @@ tracker::consumed_queue* tracker::subscribe_declared(consumed_queue& queue, cons
 }
 
 void tracker::consume(consumed_queue& queue) {
+  if (stopping_) return;
   transport_.declare(queue.name, [this, &queue](transport::declared is, maybe_failure failed) {
     if (stopping_) return;
     if (failed) {

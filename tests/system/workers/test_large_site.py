@@ -235,7 +235,7 @@ def test_a_worker_stops_while_it_declares_its_queues(node: RabbitNode, tmp_path:
     with contextlib.closing(Relay(node, prefix)) as relay:
         environment = site(tmp_path, relay.url, tasks=500, queues=500, prefix=prefix)
         with Worker("large:app", banner=False, environment=environment, cwd=tmp_path) as worker:
-            until(lambda: relay.declares > 0, "it declares the first queue")
+            until(lambda: relay.declares > 10, "it consumes the first queue")
             worker.signal(signal.SIGTERM)
             until(lambda: worker.process.poll() is not None or relay.declares > 500, "it exits")
             assert relay.declares <= 500
