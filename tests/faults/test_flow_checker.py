@@ -123,4 +123,5 @@ def test_a_line_that_was_cut_short_is_left_out(tmp_path):
 def test_workers_are_killed_at_each_fault_point_that_allows_it():
     names = re.search(r"kNames\[\] = \{(.*?)\}", (ROOT / "src/base/faults.hpp").read_text(), re.DOTALL)[1]
     used = {*COMMIT_POINTS, *(point for points in POINTS.values() for point in points)}
-    assert set(re.findall(r"\w+", names)) - used == {"checkpoint_lock"}
+    # A worker comes to an offer only by chance. tests/cpp/transports/sqlite_offers_test.cpp kills a sender there.
+    assert set(re.findall(r"\w+", names)) - used == {"checkpoint_lock", "after_offer"}
