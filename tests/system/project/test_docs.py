@@ -17,7 +17,7 @@ PAGES = sorted(DOCS.glob("*.md"))
 SEQUELS = {"cpp-tasks.md": [DOCS / "cpp-building.md", DOCS / "cpp-sending.md"]}
 """Pages that use the files and the worker of another page."""
 FIRST_PAGES = [page for page in PAGES if not any(page in sequels for sequels in SEQUELS.values())]
-NOT_RUN = {"not run: it sets up the tests themselves", "not run: it measures for half an hour"}
+NOT_RUN = {"not run: it sets up the tests themselves", "not run: it measures for 50 minutes"}
 """The only reasons not to run code of our own."""
 
 
