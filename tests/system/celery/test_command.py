@@ -175,7 +175,8 @@ assert app.control.inspect().active().keys() == {"one@here"}
         assert beat.returncode == 0
         shop.run("""
 wait_for.delay("go")
-until(lambda: "waiting" in notes() and app.control.inspect().active()["one@here"])
+# Until its next report, the worker may still show an earlier job.
+until(lambda: "waiting" in notes() and "shop.wait_for" in str(app.control.inspect().active()))
 [job] = app.control.inspect().active()["one@here"]
 assert (job["name"], job["args"], job["delivery_info"]) == ("shop.wait_for", ["go"], {"routing_key": "celery"})
 """)
