@@ -93,7 +93,6 @@ nav:
       - security.md
       - upgrade.md
       - performance.md
-      - benchmarks.md
   - C++:
       - cpp-tasks.md
       - cpp-types.md

@@ -65,7 +65,7 @@ def table(rows: list[Row]) -> str:
     for row in measured:
         spread = (max(row.rates) - min(row.rates)) / row.median
         lines.append(f"| {row.name} | {row.median:,.0f} | {spread:.0%} | {row.cpu_s_per_million or 0:,.0f} µs |")
-    return "\n".join([*lines, "", " ".join(target for row in measured for target in row.targets), ""])
+    return "\n".join([*lines, ""])
 
 
 def measure(node: RabbitNode, rounds: int, say: Callable[[str], None]) -> list[Row]:

@@ -1,4 +1,4 @@
-"""Part `limits`: the cost of a job's steps compared with their bounds, for the budget in docs/benchmarks.md.
+"""Part `limits`: the cost of a job's steps compared with their bounds, for the budget in README.md.
 
 Reading and checking lines is compared with simdjson alone. Sending messages of 64 KiB to RabbitMQ is compared with
 plain rabbitmq-c, and writing and reading them in a SQLite file with plain SQLite. Part `plain` covers reading from

@@ -2,7 +2,7 @@
 
 In a round, each entry gets a new database. A producer sends a backlog while no worker runs. Then a worker drains it,
 timed from the first job that it has run to the last. The last worker stays, for the time from commit to start. An
-entry's figures are valid only if each job ran once and none is left. docs/benchmarks.md has the reasons.
+entry's figures are valid only if each job ran once and none is left. README.md has the reasons.
 """
 
 from __future__ import annotations

@@ -144,8 +144,8 @@ def put(page: Path, mark: str, text: str) -> None:
     page.write_text(f"{before}{mark}\n\n{text}\n{mark}{rest.partition(mark)[2]}")
 
 
-def write_page(page: Path, result: dict[str, Any], rows: list[Row]) -> None:
-    """Put a run's tables between the marks of a page, and summaries into performance.md next to it."""
+def write_page(page: Path, result: dict[str, Any], rows: list[Row], summary: Path | None = None) -> None:
+    """Put a run's tables between the marks of a page, and their summaries between the marks of `summary`."""
     parts: list[str] = []
     last = ""
     for part, comparison in dict.fromkeys((row.part, row.comparison) for row in rows):
@@ -164,7 +164,7 @@ def write_page(page: Path, result: dict[str, Any], rows: list[Row]) -> None:
     if budget.MARK in page.read_text():
         put(page, budget.MARK, budget.table(rows))
     for part, module in (("usual", usual_part), ("postgresql", postgresql_part), ("celery", celery_part)):
-        if (summary := page.with_name("performance.md")).exists() and any(row.part == part for row in rows):
+        if summary and any(row.part == part for row in rows):
             put(summary, module.MARK, module.table(rows))
 
 
@@ -197,6 +197,7 @@ def main() -> int:
     parser.add_argument("--output", type=Path, help="write the JSON object to a file too; its other parts stay")
     parser.add_argument("--plots", type=Path, metavar="FOLDER", help="with --output: draw it as SVG")
     parser.add_argument("--page", type=Path, metavar="FILE", help="with --output: put its tables into a page")
+    parser.add_argument("--summary", type=Path, metavar="FILE", help="with --page: put summaries into a second page")
     parser.add_argument("--compare", type=Path, metavar="FILE", help="exit code 1 if a ratio is below 0.8 of its")
     chosen = parser.parse_args()
     if unknown := [part for part in chosen.parts if part not in PARTS]:
@@ -220,7 +221,7 @@ def main() -> int:
         whole = with_earlier(result, earlier) if earlier else result
         chosen.output.write_text(json.dumps(whole, indent=1) + "\n")
         if chosen.page:
-            write_page(chosen.page, whole, [Row.from_json(row) for row in whole["rows"]])
+            write_page(chosen.page, whole, [Row.from_json(row) for row in whole["rows"]], chosen.summary)
         if chosen.plots:
             draw(chosen.output, chosen.plots)
     if chosen.json:

@@ -1,7 +1,7 @@
 """Part `usual`: single-threaded processes send one job at a time, while a worker with two processes runs the jobs.
 
 In a round, each entry gets a new queue and one worker, which serves all its figures. They are valid only if each job
-ran once. docs/benchmarks.md has the method.
+ran once. README.md has the method.
 """
 
 from __future__ import annotations

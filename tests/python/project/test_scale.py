@@ -99,7 +99,7 @@ def test_the_committed_costs_are_close_to_the_model(model: Any, committed: dict[
 
 
 def test_the_guide_has_the_tables_of_the_committed_costs(model: Any, committed: dict[str, Any], tmp_path: Path) -> None:
-    guide = ROOT / "docs/benchmarks.md"
+    guide = ROOT / "benchmarks/README.md"
     page = tmp_path / "page.md"
     page.write_text(guide.read_text())
     sys.argv, kept = ["model.py", "--page", str(page), "--json"], sys.argv

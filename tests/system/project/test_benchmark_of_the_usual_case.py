@@ -63,7 +63,7 @@ def test_targets_are_judged_against_the_best_that_is_as_durable_and_written_into
     summary.write_text(part.MARK * 2)
     where = {"processor": "p", "cores": 2, "system": "s", "python": "3"}
     read_again = [measure.Row.from_json(row.as_json()) for row in rows]
-    suite.write_page(page, {"machine": where, "date": "d", "rounds": 3}, read_again)
+    suite.write_page(page, {"machine": where, "date": "d", "rounds": 3}, read_again, summary)
     lines = summary.read_text().splitlines()
     assert "| SQLite | 3,000 | 1,500 (celery, Redis synced) | 2.0 |" in lines
     assert "| leveret, SQLite | 1,000 | 3,000 | 1,000 | 333 | 1.0 | 1.0 | 1.0 | 1 | 1,000 |" in lines

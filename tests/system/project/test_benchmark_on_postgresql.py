@@ -58,7 +58,7 @@ def test_targets_are_judged_by_medians_and_written_into_the_manual(tmp_path):
     summary.write_text(f"before\n{part.MARK}old{part.MARK}\nafter\n")
     where = {"processor": "p", "cores": 2, "system": "s", "python": "3"}
     read_again = [measure.Row.from_json(each.as_json()) for each in rows]
-    suite.write_page(page, {"machine": where, "date": "d", "rounds": 3}, read_again)
+    suite.write_page(page, {"machine": where, "date": "d", "rounds": 3}, read_again, summary)
     assert [line for line in page.read_text().splitlines() if line.startswith("Target")] == [
         "Target missed: at least 5 times the best other task queue; measured 4.0.",
         "Target met: at least 50 times procrastinate; measured 50.0.",

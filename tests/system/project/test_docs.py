@@ -17,8 +17,8 @@ PAGES = sorted(DOCS.glob("*.md"))
 SEQUELS = {"cpp-tasks.md": [DOCS / "cpp-building.md", DOCS / "cpp-sending.md"]}
 """Pages that use the files and the worker of another page."""
 FIRST_PAGES = [page for page in PAGES if not any(page in sequels for sequels in SEQUELS.values())]
-NOT_RUN = {"not run: it sets up the tests themselves", "not run: it measures for 50 minutes"}
-"""The only reasons not to run code of our own."""
+NOT_RUN = {"not run: it sets up the tests themselves"}
+"""The only reason not to run code of our own."""
 
 
 @pytest.mark.timeout(3600)  # a page has dozens of programs
@@ -51,12 +51,12 @@ def test_the_site_has_every_page_once() -> None:
     assert sorted(listed) == [page.name for page in PAGES]
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda path: path.stem)
+@pytest.mark.parametrize("page", [*PAGES, ROOT / "benchmarks/README.md"], ids=lambda path: path.stem)
 def test_links_to_other_pages_lead_somewhere(page: Path) -> None:
     for target, anchor in re.findall(r"\]\(([\w./-]*)(?:#([\w-]+))?\)", page.read_text()):
         other = (page.parent / target) if target else page
         assert other.is_file(), f"{page.name}: {target}"
-        assert other.is_relative_to(DOCS), f"{page.name}: {target} is no part of the site"
+        assert other.resolve().is_relative_to(DOCS), f"{page.name}: {target} is no part of the site"
         if not anchor:
             continue  # perhaps a picture
         headings = re.findall(r"^#+ (.+)$", other.read_text(), re.MULTILINE)

@@ -110,7 +110,7 @@ def test_the_commands_of_the_examples_run(tmp_path):
 
 
 def test_the_command_of_the_model_runs():
-    (command,) = commands("benchmarks.md")
+    (command,) = commands(ROOT / "benchmarks/README.md")
     subprocess.run(shlex.split(command), cwd=ROOT, env=ENVIRONMENT, check=True, capture_output=True)
 
 
