@@ -50,6 +50,7 @@ validation:
 nav:
   - index.md
   - tutorial.md
+  - brokers.md
   - Tasks:
       - Writing tasks: tasks.md
       - states.md
@@ -88,6 +89,7 @@ nav:
       - sqlite.md
       - postgresql.md
       - rabbitmq.md
+      - rabbitmq-differences.md
       - rabbitmq-clusters.md
       - redis.md
       - security.md
