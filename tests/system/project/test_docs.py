@@ -29,7 +29,7 @@ def test_every_block_of_the_page_does_what_it_says(page: Path, tmp_path: Path) -
         reader.run(*SEQUELS.get(page.name, []))
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda path: path.stem)
+@pytest.mark.parametrize("page", [ROOT / "README.md", *PAGES], ids=lambda path: path.stem)
 def test_code_that_the_page_does_not_run_has_a_test_or_belongs_to_another_system(page: Path) -> None:
     for block in blocks(page.read_text()):
         where = f"{page.name}:{block.line}"

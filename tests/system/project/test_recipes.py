@@ -22,6 +22,20 @@ def printed(tmp_path):
     return run
 
 
+def test_the_workflow_of_the_readme_charges_once_and_waits_a_week(printed):
+    program = """
+from shop import app, order
+
+with Engine(app) as engine:
+    job = order.send(17)
+    engine.advance(7 * 86_400 - 1)
+    print(job.state())
+    engine.advance(1)
+    print(job.state())
+"""
+    assert printed(ROOT / "README.md", program) == ["charging order 17", "parked", "how was order 17", "succeeded"]
+
+
 def test_a_job_waits_for_the_lock_without_using_up_retries(printed):
     program = """
 import fcntl
