@@ -105,6 +105,7 @@ nav:
       - python-api.md
       - cpp-api.md
       - cli.md
+      - json-output.md
       - configuration.md
       - errors.md
       - limits.md
