@@ -14,11 +14,11 @@ Example:
 from __future__ import annotations
 
 import logging
-import re
 import sys
 import time
 from typing import TYPE_CHECKING, Any
 
+from leveret._base.controls import escaped, plain
 from leveret._base.former_names import add_former_names
 from leveret._base.job_ids import shown_id
 from leveret._tasks.current_job import current
@@ -37,8 +37,6 @@ LEVELS = {
 """Levels by their names in `--log-level`."""
 FORMATS = ("text", "json")
 """The formats of `--log-format`."""
-_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
-"""Characters that a terminal would obey, except for tabs and line feeds."""
 
 
 class JobFilter(logging.Filter):
@@ -89,7 +87,7 @@ class LineFormatter(logging.Formatter):
         line = " ".join(f"{line} {record.getMessage()}".splitlines()).rstrip()
         if record.exc_info:
             line += "\n" + self.formatException(record.exc_info)
-        return _CONTROL.sub("?", line)
+        return plain(line, lines=True)
 
 
 class JsonFormatter(logging.Formatter):
@@ -105,7 +103,7 @@ class JsonFormatter(logging.Formatter):
         told["text"] = record.getMessage()
         if record.exc_info:
             told["traceback"] = self.formatException(record.exc_info)
-        return _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", json.dumps(told, ensure_ascii=False))
+        return escaped(json.dumps(told, ensure_ascii=False))
 
 
 def configure(level: str = "info", format: str = "text", stream: TextIO | None = None) -> logging.Handler:  # noqa: A002 - the flag's word

@@ -21,9 +21,13 @@ if TYPE_CHECKING:
 
     from leveret._admin.jobs import Job
 
-__all__ = ["contains", "named", "parameters_of", "part_of"]
+__all__ = ["contains", "may_contain", "named", "parameters_of", "part_of"]
 
 _NAMED = re.compile(r"\s*(\w+)\s*=\s*(\S.*?)\s*")
+_BREAK = r"[^a-z0-9.@-]"
+"""What JSON may write in several ways, or a store may take for a pattern."""
+_FOLDED = r"st?|k|f[il]?|[ahijtwy](?![\x00-\x7f])|(?<![\x00-\x7f])[ilnt]"
+"""Letters that case folding may have made of a character beyond ASCII: `ss` of `ß`, `fi` of a ligature."""
 _signature = lru_cache(MOST_CLASSES)(signature_of)
 
 
@@ -72,11 +76,21 @@ def contains(job: Job, text: str, tasks: Mapping[str, Any]) -> bool:
     return found is not None and _has_field(named(job.arguments, parameters_of(tasks, job)), found[1], found[2])
 
 
-@lru_cache(64)
 def part_of(text: str) -> str:
     """Return a text in lower case that is in the line of each job that `contains` finds, whichever program wrote it."""
+    return _longest_piece(text, f"{_FOLDED}|{_BREAK}")
+
+
+def may_contain(lines: bytes, text: str) -> bool:
+    """Tell from the lines of jobs whether `contains` may find one of them. Parsing them costs much more."""
+    part = _longest_piece(text, _BREAK) if lines.isascii() and b"\\u" not in lines else part_of(text)
+    return part.encode() in lines.lower()
+
+
+@lru_cache(64)
+def _longest_piece(text: str, between: str) -> str:
     found = _NAMED.fullmatch(text)
-    return max(re.split(r"[^a-z0-9.@-]", (found[2] if found else text).lower()), key=len)[:100]
+    return max(re.split(between, (found[2] if found else text).casefold()), key=len)[:100]
 
 
 def _has_field(fields: Iterable[tuple[str | None, Any]], name: str, value: str) -> bool:

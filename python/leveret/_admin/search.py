@@ -16,7 +16,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from leveret._admin.brokers import abilities
-from leveret._admin.calls import contains, part_of
+from leveret._admin.calls import contains, may_contain, part_of
 from leveret._admin.causes import cause_of
 from leveret._admin.finished import FINISHED, jobs_of, record_pages
 from leveret._admin.jobs import NEWEST, STATES, DeadJob, job_of, messages, page_for_all, records, sent
@@ -130,7 +130,7 @@ class Filter(NamedTuple):
             job = job if self.hide is None else self.hide(job)
             if self.contains and not contains(job, self.contains, self.known):
                 return False
-        return (not self.error or self.error.lower() in _last_error(job).lower()) and (
+        return (not self.error or self.error.casefold() in _last_error(job).casefold()) and (
             not self.cause or self.cause == _cause(job)
         )
 
@@ -144,13 +144,13 @@ class Filter(NamedTuple):
 
     def _may_fit_record(self, text: str) -> bool:
         """Tell from its text alone whether a dead record may match. Parsing it costs much more."""
-        if self.contains and part_of(self.contains) not in text.lower():
+        if self.contains and not may_contain(text.encode(errors="replace"), self.contains):
             return False
         return all(
             any(_member(name, value) in text for value in values)
             for name, values in (("id", self.spelled), ("task", self.tasks), ("reason", self.reasons))
             if values
-        ) and (_member("", self.error)[4:-1].lower() in text.lower() if self.error else True)
+        ) and (_member("", self.error)[4:-1].casefold() in text.casefold() if self.error else True)
 
     def may_fit_message(self, message: Message) -> bool:
         """Tell whether a message may contain a matching job. Its sender may have escaped any character."""
@@ -163,7 +163,7 @@ class Filter(NamedTuple):
         """Tell whether the lines of jobs that are not dead may contain a matching one."""
         if self.reasons or self.cause or (self.error and b'"errors"' not in data):
             return False
-        if self.contains and part_of(self.contains).encode() not in data.lower():
+        if self.contains and not may_contain(data, self.contains):
             return False
         return not self.tasks or b"\\" in data or any(task.encode() in data for task in self.tasks)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from typing import TYPE_CHECKING
 
@@ -78,6 +77,7 @@ def cancel_all(
 
     It counts them and asks first. Jobs that are sent after that stay. RabbitMQ can do this only for --state parked.
     """
+    _search.refuse_blanks()
     meant = meant._replace(queues=[*names, *queues], states=states)
     if meant.all and not meant.queues and not states:
         raise click.UsageError("Missing QUEUE: name one, or add a filter such as --task or --state.")
@@ -86,13 +86,9 @@ def cancel_all(
     if not yes:
         found = waiting_jobs.count_matching(broker, meant, until)
         count = _jobs(found.waiting + found.running)
-        if found.waiting + found.running and not sys.stdin.isatty():
-            raise click.UsageError(
-                f"Cannot cancel {count} without confirmation, since standard input is not a terminal: add --yes."
-            )
         if found.waiting + found.running:
             running = f", of which workers have received {found.running:,}" if found.running else ""
-            click.confirm(f"Cancel {count} at {broker.where()}{running}?", abort=True, err=True)
+            _common.confirm("cancel", count, f"Cancel {count} at {broker.where()}{running}?")
     done = waiting_jobs.cancel_matching(broker, meant, until)
     broker.close(5.0)
     if as_json:

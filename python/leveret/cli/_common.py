@@ -11,6 +11,7 @@ import click
 
 from leveret._admin.brokers import file_of, is_in_process
 from leveret._base import config
+from leveret._base.controls import escaped, plain
 from leveret._base.durations import seconds_of
 
 if TYPE_CHECKING:
@@ -32,6 +33,7 @@ __all__ = [
     "Word",
     "as_json",
     "client",
+    "confirm",
     "count",
     "counts",
     "emit",
@@ -48,6 +50,7 @@ __all__ = [
     "print_table",
     "progress",
     "queue_options",
+    "refuse_blanks",
     "short_name",
     "size",
     "url_given",
@@ -67,10 +70,6 @@ _COUNTED_EXACTLY = 10_000
 
 _LONG_NAME, _BEGINNING = 36, 10
 """Characters of a worker's name in a table, and how many of them are its first ones."""
-
-_CONTROLS = (*range(0x20), *range(0x7F, 0xA0))
-_SHOWN_CONTROLS = {**dict.fromkeys(_CONTROLS, "?"), ord("\n"): "\\n"}
-_ESCAPED_CONTROLS = {control: f"\\u{control:04x}" for control in _CONTROLS}
 
 url_option = click.option(
     "--url",
@@ -253,9 +252,28 @@ def job_ids(_context: click.Context, _parameter: click.Parameter, value: Any) ->
     return with_slash(value) if isinstance(value, str) else tuple(map(with_slash, value))
 
 
-def plain(text: str) -> str:
-    """Return foreign text for a terminal: one line, without control characters, as in workers' logs."""
-    return text.translate(_SHOWN_CONTROLS)
+def refuse_blanks(*parameters: str) -> None:
+    """Refuse empty values of the parameters that choose what a command changes. An unset variable gives one.
+
+    Args:
+        parameters: The names of the command's parameters. Those that it lacks are passed over.
+    """
+    context = click.get_current_context()
+    for parameter in context.command.params:
+        name = parameter.name or ""
+        if name in parameters and context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
+            given: str | tuple[str, ...] = context.params[name]
+            if not all(value.strip() for value in ([given] if isinstance(given, str) else given)):
+                raise click.BadParameter("it is empty, so nothing was changed: check your variables.", param=parameter)
+
+
+def confirm(verb: str, what: str, question: str) -> None:
+    """Ask a question before a change. Without a terminal, refuse to `verb` `what`."""
+    if not sys.stdin.isatty():
+        raise click.UsageError(
+            f"Cannot {verb} {what} without confirmation, since standard input is not a terminal: add --yes."
+        )
+    click.confirm(plain(question), abort=True, err=True)
 
 
 def plain_lines(text: str, indent: int = 0) -> str:
@@ -270,7 +288,7 @@ def first_line(text: str) -> str:
 
 def json_text(value: Any) -> str:
     """Return a value as one line of JSON. Control characters are escaped, so that a terminal ignores them."""
-    return json.dumps(value, ensure_ascii=False).translate(_ESCAPED_CONTROLS)
+    return escaped(json.dumps(value, ensure_ascii=False))
 
 
 def emit(value: dict[str, Any]) -> None:

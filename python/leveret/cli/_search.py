@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from leveret._admin.search import Search
 
-__all__ = ["filter_options", "left_out", "patience_option", "say"]
+__all__ = ["filter_options", "left_out", "patience_option", "refuse_blanks", "say"]
 
 F = TypeVar("F", bound="Callable[..., Any]")
 
@@ -75,6 +75,11 @@ def filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
     ):
         command = option(command)
     return command
+
+
+def refuse_blanks() -> None:
+    """Refuse an empty id, queue or filter, in a command that changes jobs."""
+    _common.refuse_blanks("jobs", "names", "queue", "queues", "tasks", "reasons", "contains", "error")
 
 
 def left_out(search: Search) -> list[dict[str, Any]]:

@@ -120,6 +120,7 @@ def _change(
     """Count the selected dead jobs, ask, and change them. Return how many were selected and how many changed."""
     from leveret.errors import NotFound
 
+    _search.refuse_blanks()
     check_name(queue)
     meant = meant._replace(ids=jobs, queues=[queue])
     if every and not meant.all:
@@ -147,12 +148,7 @@ def _change(
         )
     count = f"{found.count:,} dead job{'s' * (found.count != 1)}"
     if found.count and not yes:
-        if not sys.stdin.isatty():
-            raise click.UsageError(
-                f"Cannot {verb} {count} of {queue} without confirmation, since standard input is not a "
-                "terminal: add --yes."
-            )
-        click.confirm(f"{verb.capitalize()} {count} of {queue} at {broker.where()}?", abort=True, err=True)
+        _common.confirm(verb, f"{count} of {queue}", f"{verb.capitalize()} {count} of {queue} at {broker.where()}?")
     done = do(found)
     broker.close(5.0)
     return found.count, done

@@ -246,6 +246,7 @@ def cancel(jobs: tuple[str, ...], terminate: bool, url: str | None, as_json: boo
 
     On RabbitMQ without a results store, add /1 to an id that your application chose: order-17/1.
     """
+    _search.refuse_blanks()
     broker = _common.client(url, must_exist=True)
     ended = lookup.cancel(broker, jobs, terminate=terminate)
     outcomes = {job: "cancelled" if now else "asked" for job, now in zip(jobs, ended, strict=True)}
@@ -253,7 +254,7 @@ def cancel(jobs: tuple[str, ...], terminate: bool, url: str | None, as_json: boo
         _common.emit({"url": _common.shown_url(url), "jobs": outcomes})
     else:
         for job, outcome in outcomes.items():
-            print(f"{job}: {'cancelled' if outcome == 'cancelled' else _fate(broker, job)}")
+            print(_common.plain(f"{job}: {'cancelled' if outcome == 'cancelled' else _fate(broker, job)}"))
     broker.close(5.0)
 
 
@@ -300,6 +301,7 @@ def retry(jobs: tuple[str, ...], queue: str, every: bool, url: str | None, as_js
     """
     from leveret.errors import NotFound
 
+    _search.refuse_blanks()
     check_name(queue)
     if jobs and every:
         raise click.UsageError("--all cannot be combined with JOBs.")

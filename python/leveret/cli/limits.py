@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from typing import TYPE_CHECKING, Any
 
@@ -105,6 +104,7 @@ def release(
     This is for permits whose jobs are lost, for example with a RabbitMQ queue that was deleted. A job that still exists
     runs without its permit, so more jobs may run than the limit allows.
     """
+    _common.refuse_blanks("name", "jobs")
     if not (lost or name or jobs):
         raise click.UsageError("Missing --lost, --name or --job: say which permits.")
     broker = _common.client(url, must_exist=True)
@@ -116,13 +116,8 @@ def release(
     ]
     what = f"{len(found):,} permit{'s' * (len(found) != 1)}"
     if found and not yes:
-        if not sys.stdin.isatty():
-            raise click.UsageError(
-                f"Cannot free {what} without confirmation, since standard input is not a terminal: add --yes."
-            )
-        click.confirm(
-            f"Free {what} at {broker.where()}? Jobs that still exist then run beyond their limit.", abort=True, err=True
-        )
+        question = f"Free {what} at {broker.where()}? Jobs that still exist then run beyond their limit."
+        _common.confirm("free", what, question)
     permits.release(broker, found)
     broker.close(5.0)
     if as_json:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-
 import click
 
 from leveret._admin.purge import purge, purge_dead
@@ -28,20 +26,16 @@ def command(
     as_json: bool,
 ) -> None:
     """Delete all jobs that wait in QUEUEs, including parked ones. This cannot be undone."""
+    _common.refuse_blanks("names", "queues")
     wanted = list(dict.fromkeys([*names, *queues]))
     if not wanted:
         raise click.UsageError("Missing QUEUE: name at least one.")
     broker = _common.client(url, must_exist=True)
     for name in wanted:
         check_exists(broker, name)
-    what = "the dead jobs" if dead else "all waiting jobs"
+    what = f"{'the dead jobs' if dead else 'all waiting jobs'} of {', '.join(wanted)}"
     if not yes:
-        if not sys.stdin.isatty():
-            raise click.UsageError(
-                f"Cannot delete {what} of {', '.join(wanted)} without confirmation, since standard input is not a "
-                "terminal: add --yes."
-            )
-        click.confirm(f"Delete {what} of {', '.join(wanted)} at {broker.where()}?", abort=True, err=True)
+        _common.confirm("delete", what, f"Delete {what} at {broker.where()}?")
     removed = {name: (purge_dead if dead else purge)(broker, name) for name in wanted}
     if as_json:
         _common.emit({"url": _common.shown_url(url), "dead": dead, "removed": removed})

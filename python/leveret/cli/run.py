@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
+from leveret._base.controls import escaped, plain
 from leveret.cli import _common
 
 if TYPE_CHECKING:
@@ -157,9 +158,9 @@ def _report(end: dict[str, Any], *, as_json: bool) -> int:
             end["result"] if "result" in end else msgspec.json.decode(end["results"], type=list[msgspec.Raw])[0]
         )
     if as_json:
-        print(msgspec.json.encode(shown).decode())
+        print(escaped(msgspec.json.encode(shown).decode()))
     elif state == "succeeded":
-        print(bytes(shown["result"]).decode())
+        print(escaped(bytes(shown["result"]).decode()))
     else:
-        print(f"{words.get('reason', state)}: {words.get('error', '')}", file=sys.stderr)
+        print(plain(f"{words.get('reason', state)}: {words.get('error', '')}", lines=True), file=sys.stderr)
     return 0 if state == "succeeded" else 1

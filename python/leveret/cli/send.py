@@ -265,7 +265,7 @@ def _tell(app: App, job: Job[Any], jobs: int | None, queue: str, wait: float | N
     if as_json:
         _common.emit(said)
     elif wait is None:
-        print(job.id)
+        print(_common.plain(job.id))
     else:
         print(_common.json_text(said["result"]))
 

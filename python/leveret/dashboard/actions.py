@@ -13,12 +13,13 @@ from leveret._admin.lookup import cancel
 from leveret._admin.pauses import pause, resume
 from leveret._admin.stacks import PATIENCE, find_stack
 from leveret._admin.waiting_jobs import cancel_matching, count_matching, delayed_message, run_now
+from leveret._base.controls import plain
 from leveret._base.job_ids import with_slash
 from leveret.dashboard.filters import filter_of
 from leveret.dashboard.history import now_ms
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from leveret._admin.search import Filter
     from leveret.dashboard.broker import Broker
@@ -80,11 +81,9 @@ class Actions:
         try:
             done = self._broker.ask_apart(lambda client: do(Selection(client, meant)), _LONG)
         except Exception as error:
-            _log.warning(
-                "%s %s a part of the dead jobs at most: %s; then it failed: %s", who, what, _words(meant), error
-            )
+            _note("%s %s a part of the dead jobs at most: %s; then it failed: %s", who, what, _words(meant), error)
             raise
-        _log.warning("%s %s %s: %s", who, what, f"{done:,} dead job{'s' * (done != 1)}", _words(meant))
+        _note("%s %s %s: %s", who, what, f"{done:,} dead job{'s' * (done != 1)}", _words(meant))
         return {"done": done}
 
     def _cancel(self, body: dict[str, Any], who: str) -> dict[str, Any]:
@@ -92,7 +91,7 @@ class Actions:
         terminate = body.get("terminate") is True
         ended = self._broker.ask(lambda client: cancel(client, [id_], terminate=terminate)[0])
         asked = f"asked workers to {'terminate' if terminate else 'stop'}"
-        _log.warning("%s %s the job %s", who, "cancelled" if ended else asked, id_)
+        _note("%s %s the job %s", who, "cancelled" if ended else asked, id_)
         return {"state": "cancelled" if ended else "asked"}
 
     def _cancel_all(self, body: dict[str, Any], who: str) -> dict[str, Any]:
@@ -104,16 +103,16 @@ class Actions:
         try:
             done = self._broker.ask_apart(lambda client: cancel_matching(client, meant, until), _LONG)
         except Exception as error:
-            _log.warning("%s cancelled a part of the jobs at most: %s; then it failed: %s", who, which, error)
+            _note("%s cancelled a part of the jobs at most: %s; then it failed: %s", who, which, error)
             raise
         count = done.waiting + done.running
-        _log.warning("%s cancelled %s: %s", who, f"{count:,} job{'s' * (count != 1)}", which)
+        _note("%s cancelled %s: %s", who, f"{count:,} job{'s' * (count != 1)}", which)
         return done._asdict()
 
     def _run_now(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         id_, with_others = with_slash(_text(body, "id")), body.get("with_others") is True
         done = self._broker.search(lambda client: run_now(client, id_, with_others=with_others))
-        _log.warning("%s ended the delay of the job %s%s", who, id_, f" and {done - 1:,} more" if done > 1 else "")
+        _note("%s ended the delay of the job %s%s", who, id_, f" and {done - 1:,} more" if done > 1 else "")
         return {"done": done}
 
     def _stack(self, body: dict[str, Any], _who: str) -> dict[str, Any]:
@@ -127,13 +126,13 @@ class Actions:
             raise ValueError('"until" must be a time in milliseconds since 1970, or null')
         end = None if until is None else datetime.fromtimestamp(until / 1000, UTC)
         self._broker.ask(lambda client: pause(client, queue, end))
-        _log.warning("%s paused the queue %s%s", who, queue, f" until {end:%Y-%m-%d %H:%M:%S} UTC" if end else "")
+        _note("%s paused the queue %s%s", who, queue, f" until {end:%Y-%m-%d %H:%M:%S} UTC" if end else "")
         return {}
 
     def _resume(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         queue = _text(body, "queue")
         self._broker.ask(lambda client: resume(client, queue))
-        _log.warning("%s resumed the queue %s", who, queue)
+        _note("%s resumed the queue %s", who, queue)
         return {}
 
     def _schedule(self, body: dict[str, Any], who: str) -> dict[str, Any]:
@@ -141,12 +140,12 @@ class Actions:
         schedules = self._broker.app.schedules
         if do == "run":
             job = self._broker.ask(lambda _: schedules.run(name))
-            _log.warning("%s ran the schedule %s: job %s", who, name, job.id)
+            _note("%s ran the schedule %s: job %s", who, name, job.id)
             return {"id": job.id}
         if do not in {"pause", "resume"}:
             raise ValueError('"do" must be run, pause or resume')
         self._broker.ask(lambda _: schedules.pause(name) if do == "pause" else schedules.resume(name))
-        _log.warning("%s %sd the schedule %s", who, do, name)
+        _note("%s %sd the schedule %s", who, do, name)
         return {}
 
 
@@ -165,6 +164,7 @@ def _dead(body: dict[str, Any], until: int, hiding: Hiding) -> Filter:
         raise ValueError(f"cannot tell which jobs: {error}") from None
     if asked.ids == []:
         raise ValueError('"ids" has no job; null means all that the filter finds')
+    _refuse_blanks(asked.filter or {}, asked.ids or ())
     meant = filter_of({**(asked.filter or {}), "state": None}, until, hiding, asked.ids or ())
     return meant._replace(states=["dead"], older=until if meant.older is None else min(meant.older, until))
 
@@ -175,7 +175,20 @@ def _unfinished(body: dict[str, Any], until: int, hiding: Hiding) -> Filter:
         given = msgspec.convert(body.get("filter"), dict[str, str | None])
     except msgspec.ValidationError as error:
         raise ValueError(f'cannot tell which jobs: "filter": {error}') from None
+    _refuse_blanks(given)
     return filter_of(given, until, hiding)
+
+
+def _refuse_blanks(fields: dict[str, str | None], ids: Iterable[str] = ()) -> None:
+    """Refuse an empty field of a filter. A list takes it for no filter, and a change would then concern all jobs."""
+    for name, value in (*fields.items(), *(("ids", each) for each in ids)):
+        if value is not None and not value.strip():
+            raise ValueError(f'cannot tell which jobs: "{name}" is empty; give it a value, or leave it out')
+
+
+def _note(text: str, *values: object) -> None:
+    """Log a change. The site's own handlers may write users' text to a terminal."""
+    _log.warning(text, *(plain(str(value)) for value in values))
 
 
 def _words(meant: Filter) -> str:
@@ -197,6 +210,6 @@ def _words(meant: Filter) -> str:
 
 def _text(body: dict[str, Any], name: str) -> str:
     value = body.get(name)
-    if not isinstance(value, str) or not value:
+    if not isinstance(value, str) or not value.strip():
         raise ValueError(f'"{name}" must be a text')
     return value

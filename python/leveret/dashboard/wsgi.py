@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import parse_qsl
 
 from leveret._admin.brokers import abilities
+from leveret._base.controls import plain
 from leveret.dashboard.actions import Actions
 from leveret.dashboard.broker import Broker
 from leveret.dashboard.cache import SharedAnswers
@@ -137,7 +138,7 @@ class Site:
         except Exception as error:  # noqa: BLE001 - logged, and answered
             status = status_of(error)
             if status is None:
-                _log.exception("cannot answer %s", environ.get("PATH_INFO"))
+                _log.exception("cannot answer %s", plain(str(environ.get("PATH_INFO"))))
             text = str(error) if status else f"{type(error).__name__}; the log of the dashboard has the details"
             answer = Answer(status or 500, "application/json", json.dumps({"error": text}).encode())
         tag = f'"{blake2b(answer.body, digest_size=12).hexdigest()}"'

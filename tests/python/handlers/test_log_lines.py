@@ -35,7 +35,7 @@ def test_a_job_of_the_programs_own_may_have_any_type(job):
 
 @pytest.mark.parametrize("formatter", [LineFormatter(), JsonFormatter()])
 def test_no_part_of_a_record_has_terminal_escapes(formatter):
-    text = "\x1b[31mAnn\x9b2J\x07\x7f"
+    text = "\x1b[31mAnn\x9b2J\x07\x7f\u202e\u2066\u200f"
     line = written(formatter, text, extra={"job": text, "event": text}, exc_info=ValueError(text))
     assert line.count("Ann") == 4
     assert line.replace("\n", "").isprintable()
