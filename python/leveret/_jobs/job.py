@@ -7,13 +7,14 @@ from collections import Counter
 from collections.abc import Sequence
 from itertools import accumulate
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeAlias, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, cast, overload
 
 from leveret._base.blocking import refuse_in_loop
 from leveret._base.durations import seconds
 from leveret._base.errors import JobFailed, ResultMismatch
 from leveret._base.former_names import with_former_names
 from leveret._base.job_ids import Ids, in_url, shown_id
+from leveret._jobs.states import JobState
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Generator, Iterator
@@ -31,11 +32,6 @@ __all__ = ["Ended", "Job", "JobState", "Jobs", "Progress", "outcomes_of", "place
 
 R = TypeVar("R")
 C = TypeVar("C", covariant=True)  # noqa: PLC0105 - the name says what it is elsewhere
-
-JobState: TypeAlias = Literal[
-    "scheduled", "queued", "running", "parked", "succeeded", "dead", "expired", "cancelled", "pending", "unknown"
-]
-"""The state of a job. `Job.state` explains each."""
 
 _CANCELLED_AT_ONCE = 1000
 

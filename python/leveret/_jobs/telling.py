@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made
+from leveret._jobs.states import FINAL
 from leveret._jobs.step_values import codec_of
 from leveret._jobs.steps_format import check_name, last_gates
 
@@ -40,7 +41,7 @@ def tell(outcomes: Outcomes, message: int, line: int, name: str, value: object) 
                 )
             if steps is None or steps.sealed:
                 return False
-        if state in {"succeeded", "expired", "cancelled"}:
+        if state in FINAL:
             return False
     client.tell(job, name, data)
     return True

@@ -18,6 +18,7 @@ from leveret._base.waiting import final
 from leveret._jobs.job import Ended, Job
 from leveret._jobs.outcomes import Outcomes
 from leveret._jobs.result_chunks import ChunkReader, Row
+from leveret._jobs.states import UNFINISHED
 from leveret._jobs.steps_format import ENDED, STEP, Gate, Step, read_step, sent_children
 from leveret._tasks.publishing import connection_of, including
 
@@ -175,7 +176,7 @@ class Group:
             failure = outcomes.failure(0, line, row)
             if isinstance(failure, JobDead) and not gate.sealed:
                 # `dead replay --all` returns the parent together with the child. No gate opens for a second end.
-                if outcomes.state(0, line) in {"scheduled", "queued", "running", "parked"}:
+                if outcomes.state(0, line) in UNFINISHED:
                     raise self.steps.waiting(f'for a replayed child of "{self.name}"', now() + _AFTER_REPLAY)
                 if not self.steps.client.read_entries(self._gate, [outcomes.job_id(0, line)])[0][0][2]:
                     continue  # it has succeeded just now

@@ -15,6 +15,7 @@ from uuid import NAMESPACE_OID, uuid5
 
 import leveret
 from leveret._base.job_ids import is_made, split_id
+from leveret._jobs.states import UNSEEN
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret.celery import _flows, _periodic, _running, signals
@@ -286,7 +287,7 @@ class Broker:
         # chain looks for after its send, and the job before it starts. Then cancel again: the send may have come first.
         stand_in = native.tasks[_flows.SKIP].options(delay=60, transaction=False)
         stand_in.options(id=_mark_of(job)).send(None).cancel()
-        if native.job(job).state() in {"pending", "unknown"}:
+        if native.job(job).state() in UNSEEN:
             stand_in.options(id=job).send(revoked())  # so that its state is REVOKED from now on
         client.cancel([f"{message}/{line}"], terminate)
 

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import leveret
+from leveret._jobs.states import FINISHED
 from leveret.celery import exceptions, states
 from leveret.celery._failures import End, end_of, end_of_attempt, end_of_value
 from leveret.celery._refusals import missing, missing_in, refusal
@@ -24,7 +25,6 @@ TOLD = "leveret.celery "
 """The start of a progress text with which a job that has not finished says its state, if it has no record."""
 REDELIVERED = "leveret.celery.redelivered"
 """A keyword argument that only the job has, after `Reject(requeue=True)`."""
-_FINISHED = {"succeeded", "dead", "expired", "cancelled"}
 
 
 def allow_join_result() -> AbstractContextManager[None]:
@@ -128,7 +128,7 @@ class AsyncResult(ResultBase):
         if job is None:
             return self._end or End(states.PENDING)
         state = job.state()
-        if state in _FINISHED:
+        if state in FINISHED:
             end = _off_the_loop(lambda: self._wait(job, 0))
             return End(states.PENDING) if end.state == states.IGNORED else end
         return self._unfinished(job) if exact and state != "unknown" else End(states.PENDING)
@@ -138,7 +138,7 @@ class AsyncResult(ResultBase):
             if (progress := job.progress()) is not None and progress.text.startswith(TOLD):
                 return end_of_value(json.loads(progress.text.removeprefix(TOLD)))
         elif (info := self.app.leveret.find_job(job.id)) is not None:
-            if info.state in _FINISHED:  # meanwhile
+            if info.state in FINISHED:  # meanwhile
                 return self._now(exact=False)
             if info.state == "running" and info.started is not None:  # only `track_started` records that time
                 return End(states.STARTED)

@@ -15,6 +15,7 @@ from leveret._admin.job_info import JobInfo
 from leveret._admin.jobs import sent
 from leveret._base.errors import JobDead
 from leveret._base.job_ids import in_url
+from leveret._jobs.states import FINISHED
 from leveret.django._framework import TaskError, TaskResult, TaskResultStatus, normalize_json
 
 if TYPE_CHECKING:
@@ -24,10 +25,10 @@ __all__ = ["header_of", "mark_of", "plain", "result_of", "waiting_job"]
 
 _HEADER = "django.tasks"
 _OPTIONS = ("backend", "priority", "queue_name")
-_STATUSES = {
+_STATUSES: dict[str, TaskResultStatus] = {
+    **dict.fromkeys(FINISHED, TaskResultStatus.FAILED),
     "running": TaskResultStatus.RUNNING,
     "succeeded": TaskResultStatus.SUCCESSFUL,
-    **dict.fromkeys(("dead", "expired", "cancelled"), TaskResultStatus.FAILED),
 }
 _NEVER_FINISHED = {
     "dead": TaskError(exception_class_path="leveret.JobDead", traceback="the job is dead; see: leveret dead list"),

@@ -16,6 +16,7 @@ import msgspec
 from leveret._admin.queues import stats_of
 from leveret._admin.workers import reports
 from leveret._base.job_ids import shown_id
+from leveret._jobs.states import UNSEEN
 from leveret.errors import NotFound
 from leveret.schedules.outcomes import ends_of, places_of
 from leveret.schedules.state import WITNESS, Witness
@@ -105,7 +106,7 @@ class LastJobs:
                     del found[entry.definition.name]
             places = _places(doubtful, _MOST_NEEDED_ASKS, client)
             for entry, place in places:
-                if place not in {"unknown", "pending"}:
+                if place not in UNSEEN:
                     found[entry.definition.name] = "running" if place else UNDECIDED
             doubtful = [entry for entry, place in places if place == "pending"]
         return by_hand | found | self._by_reports(doubtful, now, client)
