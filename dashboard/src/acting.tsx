@@ -3,7 +3,7 @@ import { useEffect, useState } from "preact/hooks";
 
 import { Dialog, Section } from "./parts";
 import { about, act, notice, writable } from "./server";
-import { exact, jobs, number } from "./words";
+import { exact, jobs, number, stateName } from "./words";
 
 /** Asks the server once. Returns its answer, and why there is none. */
 function useAnswer<Answer>(name: string, body: object): [Answer | null, string] {
@@ -80,7 +80,7 @@ function CancelDialog({ filter, onClose }: { filter: Record<string, string>; onC
     const { waiting, running } = await act<Matches>("cancel-all", { filter, until: counted?.until });
     notice.value = { text: `${jobs(waiting)} cancelled.${running ? ` Workers are asked to stop ${jobs(running)}.` : ""}` };
   };
-  const by = Object.entries(filter).map(([name, value]) => `${name} ${value}`);
+  const by = Object.entries(filter).map(([name, value]) => `${name} ${name === "state" ? stateName(value) : value}`);
   return (
     <Dialog title="Cancel jobs" yes={all ? `Cancel ${jobs(all)}` : null} no="Keep them" danger onYes={run} onClose={onClose}>
       <p aria-live="polite">
@@ -90,8 +90,7 @@ function CancelDialog({ filter, onClose }: { filter: Record<string, string>; onC
         {Boolean(counted?.left) && ` ${number(counted?.left)} more have ids of other programs: cancel them one by one.`}
       </p>
       <p class="muted">
-        They do not run any more, nor do their children. Jobs that have finished stay as they are. Those that were sent
-        together count in their queue until a worker drops their message.
+        They do not run any more, nor do their children. Jobs that have finished stay as they are.
       </p>
     </Dialog>
   );

@@ -19,6 +19,10 @@ export interface Queue {
   ready: Count | null;
   ready_jobs: Count | null;
   delayed: Count | null;
+  delayed_jobs: Count | null;
+  running_jobs: Count | null;
+  /** Received by workers, and not started. They are among `ready_jobs`. */
+  prefetched_jobs: number;
   parked: Count | null;
   running: Count | null;
   dead: Count | null;

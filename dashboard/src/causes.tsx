@@ -33,7 +33,7 @@ export function Causes({ filter, onStart }: { filter: Record<string, string>; on
     setAnswer({});
     return follow(path, (each) => setAnswer(each as Answer<Counted>), once ? NEVER : undefined);
   }, [path, once, round]);
-  const only = ({ task, cause }: Group): Record<string, string> => ({ ...filter, task, cause });
+  const only = ({ task, cause }: Group): Record<string, string> => ({ ...filter, ...(task && { task }), cause });
   const button = (group: Group, action: Bulk["action"], text: string) => (
     <button
       type="button"

@@ -15,8 +15,8 @@ const FINISHED = "succeeded,cancelled,expired";
 
 const TABS = [
   ["", "All"],
-  ["queued", "Waiting"],
-  ["delayed", "Delayed"],
+  ["queued", "Queued"],
+  ["delayed", "Scheduled"],
   ["parked", "Parked"],
   ["running", "Running"],
   ["dead", "Dead"],

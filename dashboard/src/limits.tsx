@@ -24,7 +24,7 @@ function Filters() {
         <select name="waiting" onChange={apply}>
           <option value="">all</option>
           <option value="1" selected={Boolean(query.value["waiting"])}>
-            with waiting jobs
+            with parked jobs
           </option>
         </select>
       </label>
@@ -79,7 +79,7 @@ export function LimitsView() {
                   hint: "Jobs that have a permit",
                   cell: (row) => <Amount of={row.running} />,
                 },
-                { head: "Waiting", number: true, cell: (row) => <Amount of={row.waiting} /> },
+                { head: "Parked", number: true, cell: (row) => <Amount of={row.waiting} /> },
                 {
                   head: "Oldest permit",
                   cell: ({ oldest: [first] }) =>

@@ -27,7 +27,7 @@ function deadOf({ task, cause, search }: Failure) {
 function Charts({ chart, span, messages }: { chart: History; span: string; messages: boolean }) {
   if (chart.times.length < 2) return <p class="empty">The chart begins with the first minutes of history.</p>;
   const told = `last ${span}`;
-  const waiting = messages ? "messages" : "jobs";
+  const queued = messages ? "Queued jobs, at least" : "Queued jobs";
   const retried = aMinute(chart.retried);
   const dead = aMinute(chart.dead);
   return (
@@ -54,12 +54,12 @@ function Charts({ chart, span, messages }: { chart: History; span: string; messa
         />
       </figure>
       <figure>
-        <figcaption>Waiting {waiting}</figcaption>
+        <figcaption>{queued}</figcaption>
         <Chart
-          label={`Waiting ${waiting}, ${told}: at most ${number(most(chart.waiting))}`}
+          label={`${queued}, ${told}: at most ${number(most(chart.waiting))}`}
           times={chart.times}
           shown={number}
-          lines={[{ label: "waiting", colour: "--accent", values: chart.waiting }]}
+          lines={[{ label: "queued", colour: "--accent", values: chart.waiting }]}
         />
       </figure>
     </div>

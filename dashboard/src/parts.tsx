@@ -5,7 +5,7 @@ import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { address, go, type Query, query } from "./address";
 import type { Count } from "./answers";
 import { about, type Answer, clock } from "./server";
-import { amount, exact, number, relative, STATES } from "./words";
+import { amount, exact, number, relative, stateName } from "./words";
 
 /** Rows of a table. A browser is slow with thousands, and nobody reads them. */
 const MOST = 500;
@@ -73,7 +73,7 @@ export function JobLink({
 }
 
 export function State({ state }: { state: string }) {
-  return <span class={`state ${state}`}>{STATES[state] ?? state}</span>;
+  return <span class={`state ${state}`}>{stateName(state)}</span>;
 }
 
 export interface Column<Row> {

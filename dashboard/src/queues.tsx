@@ -10,7 +10,7 @@ const OLD = 300;
 
 /** Jobs that wait where nobody works are the first thing to see. */
 function Workers({ queue }: { queue: Queue }) {
-  const nobody = queue.consumers === 0 && Boolean(amount(queue.ready ?? 0));
+  const nobody = queue.consumers === 0 && Boolean(amount(queue.ready_jobs ?? queue.ready ?? 0));
   return (
     <Link to={{ view: "workers" }} class={nobody ? "bad" : ""}>
       {number(queue.consumers)}
@@ -18,13 +18,12 @@ function Workers({ queue }: { queue: Queue }) {
   );
 }
 
-/** Delayed and running jobs are counted by their messages. */
-function Messages({ count, queue, state }: { count: Count | null; queue: string; state: string }) {
-  const many = amount(count ?? 0);
+/** A count of jobs. Where the broker counts only messages, there are at least as many jobs. */
+function Jobs({ count, least, to }: { count: Count | null; least: Count | null; to: Record<string, string> }) {
   return (
     <>
-      <Behind count={count} to={{ queue, state }} />
-      {many > 0 && <span class="muted"> {many === 1 ? "message" : "messages"}</span>}
+      {atLeast(count === null, least)}
+      <Behind count={count ?? least} to={to} />
     </>
   );
 }
@@ -70,20 +69,22 @@ export function queueColumns(queues: Queue[], waits?: Overview["waits"]): (Colum
       cell: (row) => <span class={(row.oldest_s ?? 0) > OLD ? "bad" : ""}>{duration(row.oldest_s || null)}</span>,
     },
     {
-      head: "Waiting",
+      head: "Queued",
       number: true,
+      hint: "Jobs that are due and have not started, including those that workers have received",
       cell: (row) => (
-        <>
-          {atLeast(row.ready_jobs === null, row.ready)}
-          <Behind count={row.ready_jobs ?? row.ready} to={{ queue: row.queue, state: "queued" }} />
-        </>
+        <Jobs
+          count={row.ready_jobs ?? (row.ready === 0 ? row.prefetched_jobs : null)}
+          least={amount(row.ready ?? 0) + row.prefetched_jobs}
+          to={{ queue: row.queue, state: "queued" }}
+        />
       ),
     },
     {
-      head: "Delayed",
+      head: "Scheduled",
       number: true,
-      hint: "A message has one job or many",
-      cell: (row) => <Messages count={row.delayed} queue={row.queue} state="delayed" />,
+      hint: "Jobs that are not due yet",
+      cell: (row) => <Jobs count={row.delayed_jobs} least={row.delayed} to={{ queue: row.queue, state: "delayed" }} />,
     },
     queues.some((row) => amount(row.parked ?? 0)) && {
       head: "Parked",
@@ -94,8 +95,8 @@ export function queueColumns(queues: Queue[], waits?: Overview["waits"]): (Colum
     {
       head: "Running",
       number: true,
-      hint: "Messages that workers have received. A message has one job or many",
-      cell: (row) => <Messages count={row.running} queue={row.queue} state="running" />,
+      hint: "Workers report every 5 seconds which jobs have started",
+      cell: (row) => <Jobs count={row.running_jobs} least={row.running} to={{ queue: row.queue, state: "running" }} />,
     },
     {
       head: "Dead",

@@ -64,13 +64,5 @@ export function exact(time: number): string {
   return `${EXACT.format(time)} ${zone}`;
 }
 
-export const STATES: Readonly<Record<string, string>> = {
-  queued: "waiting",
-  delayed: "delayed",
-  scheduled: "delayed",
-  running: "running",
-  dead: "dead",
-  succeeded: "succeeded",
-  cancelled: "cancelled",
-  expired: "expired",
-};
+/** The server's answers and the page's addresses say "delayed". */
+export const stateName = (state: string): string => (state === "delayed" ? "scheduled" : state);

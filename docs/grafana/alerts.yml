@@ -27,7 +27,10 @@ groups:
             max by (queue) (leveret_queue_oldest_seconds)
             or
             sum by (queue) (rate(leveret_wait_seconds_sum[5m])) / sum by (queue) (rate(leveret_wait_seconds_count[5m]))
-            and max by (queue) (leveret_queue_messages{state="ready"}) > 0
+            and (
+              max by (queue) (leveret_queue_messages{state="ready"}) > 0
+              or max by (queue) (leveret_queue_prefetched_jobs) > 0
+            )
           ) > 300
           unless max by (queue) (leveret_queue_paused) == 1
         for: 2m
@@ -52,9 +55,13 @@ groups:
           summary: "A job of {{ $labels.task }} has run for {{ $value | humanizeDuration }}"
           description: "It may hang. `leveret top` shows its id and its worker."
 
+      # RabbitMQ counts only messages.
       - alert: LeveretNoConsumer
         expr: >-
-          max by (queue) (leveret_queue_messages{state="ready"}) > 0
+          (
+            max by (queue) (leveret_queue_jobs{state="ready"})
+            or max by (queue) (leveret_queue_messages{state="ready"})
+          ) > 0
           and max by (queue) (leveret_queue_consumers) == 0
           unless max by (queue) (leveret_queue_paused) == 1
         for: 5m

@@ -28,7 +28,7 @@ class QueueInfo(NamedTuple):
     ready: int | None
     """How many messages wait for a worker. A message has one job or many."""
     ready_jobs: int | None
-    """How many jobs are in those messages."""
+    """How many jobs are queued: those in these messages, and `prefetched_jobs`. Cancelled jobs do not count."""
     delayed: int | None
     """How many messages are not due yet."""
     running: int | None
@@ -45,6 +45,12 @@ class QueueInfo(NamedTuple):
     """How many jobs wait for a limit, for their children, for a value or in a sleep. They are in no other count."""
     dead_at_least: bool = False
     """Whether there may be more dead jobs than `dead`. RabbitMQ counts messages, and older ones may have many jobs."""
+    delayed_jobs: int | None = None
+    """How many jobs are scheduled: their delay, or the wait for their next attempt, is not over."""
+    running_jobs: int | None = None
+    """How many jobs run. Workers report every 5 seconds which of their jobs have started."""
+    prefetched_jobs: int = 0
+    """How many jobs workers have received and not started. RabbitMQ, which has no `ready_jobs`, has this count too."""
 
 
 class RunningJob(NamedTuple):

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from leveret._admin.brokers import abilities
 from leveret._admin.names import is_side_queue, is_suspects, main_queue
 from leveret._admin.queue_notes import notes_of
+from leveret._admin.queue_stats import with_held_jobs
 from leveret._admin.queues import Queue, beside, known_queues, maybe, oldest_wait, side_queues, with_pauses
 from leveret._admin.workers import busy_readers
 from leveret._base.errors import NotFound
@@ -33,7 +34,7 @@ class QueueTotal(Queue):
     """A main queue whose counts include those of its parts."""
 
     oldest_s: float | None = None
-    """Seconds for which its oldest message has been due; None if none is, or the broker cannot tell."""
+    """Seconds for which its oldest queued job has been due; None if none is, or the broker cannot tell."""
 
 
 class Queues:
@@ -48,16 +49,17 @@ class Queues:
         """
         self._parts: dict[str, list[str]] = {}
 
-    def rows(self, client: Client, names: Iterable[str]) -> list[QueueTotal]:
+    def rows(self, client: Client, names: Iterable[str], live: Iterable[WorkerReport] = ()) -> list[QueueTotal]:
         """Return a row for each queue, by name.
 
         Args:
             client: The connection.
             names: The queues to look for where the broker cannot list its own.
+            live: The reports of the workers that have not stopped.
         """
         found = known_queues(client) if abilities(client).lists_queues else self._named(client, names)
         parts: dict[str, list[Queue]] = {}
-        for queue in with_pauses(client, found):
+        for queue in with_pauses(client, with_held_jobs(found, live)):
             parts.setdefault(main_queue(queue.name), []).append(queue)
         return [_total(client, name, parts[name]) for name in sorted(parts)]
 
@@ -83,13 +85,16 @@ def _parts(client: Client, name: str) -> list[str]:
 
 
 def _total(client: Client, name: str, parts: list[Queue]) -> QueueTotal:
-    waits = (oldest_wait(client, part.name) for part in parts if part.ready)
+    waits = (oldest_wait(client, part) for part in parts)
     with_dead = [part for part in parts if not is_side_queue(part.name) and not is_suspects(part.name)]
     return QueueTotal(
         name,
         ready=sum(part.ready for part in parts),
         ready_jobs=_sum(part.ready_jobs for part in parts),
         delayed=_sum(part.delayed for part in parts),
+        delayed_jobs=_sum(part.delayed_jobs for part in parts),
+        running_jobs=_sum(part.running_jobs for part in parts),
+        prefetched_jobs=sum(part.prefetched_jobs for part in parts),
         parked=_sum(part.parked for part in parts),
         running=_sum(part.running for part in parts),
         dead=_sum(part.dead for part in with_dead),

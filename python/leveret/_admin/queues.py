@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from leveret import _core
 from leveret._admin.brokers import abilities
-from leveret._admin.jobs import STATES, browse, sent
+from leveret._admin.jobs import browse, sent
 from leveret._admin.names import (
     is_notice,
     is_side_queue,
@@ -23,6 +23,7 @@ from leveret._admin.names import (
 )
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queue_notes import notes_of
+from leveret._admin.queue_stats import QueueStats, with_held_jobs
 from leveret._admin.workers import workers
 from leveret._base.errors import NotFound
 from leveret._jobs.state import glance
@@ -55,6 +56,9 @@ __all__ = [
 _NAMED = 10
 """Queues named in an error."""
 
+_HELD = 100
+"""Messages of workers that are read to tell how long their jobs have waited."""
+
 _SOON, _AGAIN = 5.0, 60.0
 """Seconds after which a broker that cannot list its queues is asked again for a missing queue, and a missing part."""
 _UNLESS_NOTED = 600.0
@@ -63,45 +67,8 @@ _missing: dict[tuple[str, str], tuple[float, int]] = {}
 """By broker and queue: when the queue was last found missing, and the revision of its note at that time."""
 
 
-@dataclass(frozen=True)
-class QueueStats:
-    """What a broker counts of one of its queues. A count is None if the broker cannot tell."""
-
-    name: str
-    ready: int = 0
-    """Messages, like `delayed` and `running`."""
-    ready_jobs: int | None = None
-    delayed: int | None = None
-    running: int | None = None
-    dead: int | None = None
-    consumers: int | None = None
-    approximate: bool = False
-    """Whether its counts above 10,000 are from an earlier question."""
-    parked: int | None = None
-    """Jobs that wait for a limit, for children, for a value or in a sleep. They are in no other count."""
-
-    @property
-    def is_part(self) -> bool:
-        """Whether it belongs to another queue."""
-        return main_queue(self.name) != self.name
-
-    @property
-    def is_empty(self) -> bool:
-        """Whether the broker counts no job in any state."""
-        return not any(map(self.count, STATES))
-
-    @property
-    def waiting(self) -> int:
-        """How many jobs are ready; how many messages if the broker does not count jobs."""
-        return self.ready if self.ready_jobs is None else self.ready_jobs
-
-    def count(self, state: str) -> int | None:
-        """Return the count for one of the states of jobs."""
-        found: int | None = getattr(self, STATES[state])
-        return found
-
-
-_COUNTS = [field.name for field in fields(QueueStats)[1:]]
+_COUNTS = {field.name: field.name for field in fields(QueueStats)[1:-1]} | {"running_jobs": "held_jobs"}
+"""The fields that the broker gives, with its names for them."""
 
 
 @dataclass(frozen=True)
@@ -126,7 +93,7 @@ def stats_of(client: Client, name: str) -> list[QueueStats]:
 
 
 def _read(found: list[dict[str, Any]]) -> list[QueueStats]:
-    return [QueueStats(each["queue"], **{key: each[key] for key in _COUNTS}) for each in found]
+    return [QueueStats(each["queue"], **{name: each.get(key) for name, key in _COUNTS.items()}) for each in found]
 
 
 def queues_to_search(client: Client) -> list[QueueStats]:
@@ -137,8 +104,8 @@ def queues_to_search(client: Client) -> list[QueueStats]:
 
 
 def list_queues(client: Client, named: Iterable[str] = (), *, likely: Iterable[str] = ()) -> list[Queue]:
-    """Return what `known_queues` finds, with the pauses."""
-    return with_pauses(client, known_queues(client, named, likely=likely))
+    """Return what `known_queues` finds, with the pauses and with what workers report of their jobs."""
+    return with_pauses(client, with_held_jobs(known_queues(client, named, likely=likely), workers(client)))
 
 
 def known_queues(client: Client, named: Iterable[str] = (), *, likely: Iterable[str] = ()) -> list[QueueStats]:
@@ -226,13 +193,14 @@ def with_pauses(client: Client, queues: Iterable[QueueStats]) -> list[Queue]:
     ]
 
 
-def oldest_wait(client: Client, name: str) -> float | None:
-    """Return the seconds for which a queue's first message has been due; None if there is none, or that is unknown."""
-    if not abilities(client).shows_waiting_jobs:
+def oldest_wait(client: Client, stats: QueueStats) -> float | None:
+    """Return the seconds for which a queue's first job has been due; None if none is queued, or that is unknown."""
+    if not stats.waiting or not abilities(client).shows_waiting_jobs:
         return None
-    first = browse(client, name, "queued", 1)
-    at = sent(first[0].id) if first else None
-    return None if at is None else max(0.0, time.time() - max(at, first[0].due) / 1000)
+    # If workers have all queued jobs, the newest message counts: the jobs of an older one may all be running.
+    first = browse(client, stats.name, "queued", 1) if stats.ready else browse(client, stats.name, "running", _HELD)
+    due = max((max(at, each.due) for each in first if (at := sent(each.id)) is not None), default=None)
+    return None if due is None else max(0.0, time.time() - due / 1000)
 
 
 def check_name(name: str) -> None:

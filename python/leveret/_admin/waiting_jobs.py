@@ -68,7 +68,7 @@ def _pages(client: Client, meant: Filter, until: int) -> Iterator[tuple[Matches,
     if not abilities(client).shows_waiting_jobs and states != ["parked"]:
         raise Unsupported(
             "cannot cancel jobs by a filter: RabbitMQ cannot list jobs, except parked ones; cancel them by their ids, "
-            "or delete all waiting jobs of a queue with leveret purge QUEUE"
+            "or delete all queued jobs of a queue with leveret purge QUEUE"
         )
     for state in states:
         after: str | None = ""
@@ -87,7 +87,7 @@ def delayed_message(client: Client, id_: str) -> tuple[Job, Message]:
     """Return a delayed job with its message. Raises as `run_now` does."""
     cannot = f"cannot run the job {id_} now"
     if not abilities(client).shows_waiting_jobs:
-        raise Unsupported(f"{cannot}: RabbitMQ cannot reach a delayed message; cancel the job, and send it again")
+        raise Unsupported(f"{cannot}: RabbitMQ cannot reach a scheduled job; cancel the job, and send it again")
     job, message = locate(client, id_)
     if job is None:
         raise NotFound(f"{cannot}: {client.where()} has no trace of it; check its id")

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from leveret._core import Client
 
-__all__ = ["ReportedJob", "WorkerReport", "busy_readers", "reported_job", "reports", "workers"]
+__all__ = ["HeldJobs", "ReportedJob", "WorkerReport", "busy_readers", "reported_job", "reports", "workers"]
 
 
 class ReportedJob(msgspec.Struct, frozen=True):
@@ -24,6 +24,14 @@ class ReportedJob(msgspec.Struct, frozen=True):
     id: str
     task: str
     since: int
+
+
+class HeldJobs(msgspec.Struct, frozen=True):
+    """The unfinished jobs that a worker has received from one of the broker's queues."""
+
+    queue: str
+    waiting: int
+    running: int
 
 
 class WorkerReport(msgspec.Struct, frozen=True):
@@ -49,6 +57,8 @@ class WorkerReport(msgspec.Struct, frozen=True):
     dead: int = 0
     cancelled: int = 0
     running: tuple[ReportedJob, ...] = ()
+    held: tuple[HeldJobs, ...] | None = None
+    """Workers of older versions do not tell."""
     gates: bool = False
     """Whether it applies limits and counts the ends of children. Workers of older versions do not."""
     stacks: bool = False

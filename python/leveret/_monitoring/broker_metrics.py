@@ -144,9 +144,10 @@ class Reader:
         live = workers(self._client)
         of_tasks = {queue for worker in live for queue in worker.task_queues}
         read = {queue for worker in live for queue in worker.queues}
-        found = with_busy_readers(self._client, self._queues.rows(self._client, {*names, *of_tasks, *read}), live)
+        rows = self._queues.rows(self._client, {*names, *of_tasks, *read}, live)
+        found = with_busy_readers(self._client, rows, live)
         unused = sorted(of_tasks.difference(row.name for row in found))  # the first job or worker creates a queue
-        found += [QueueTotal(name, ready_jobs=0, dead=0, consumers=0) for name in unused]
+        found += [QueueTotal(name, ready_jobs=0, running_jobs=0, dead=0, consumers=0) for name in unused]
         stalls = self._stalls.add(found, live, time.monotonic())
         longest: dict[str, float] = {}
         for worker in live:
@@ -159,9 +160,10 @@ class Reader:
 
         states = ("ready", "delayed", "parked", "running", "dead")
         messages = [sample for state in states for sample in series(attrgetter(state), state=state)]
-        jobs = series(lambda row: row.ready_jobs, state="ready") + series(lambda row: row.dead, state="dead")
-        jobs += series(lambda row: row.parked, state="parked")
-        oldest = series(lambda row: row.oldest_s if row.ready else 0)
+        of_jobs = zip(states, ("ready_jobs", "delayed_jobs", "parked", "running_jobs", "dead"), strict=True)
+        jobs = [sample for state, count in of_jobs for sample in series(attrgetter(count), state=state)]
+        prefetched = series(lambda row: row.prefetched_jobs)
+        oldest = series(lambda row: row.oldest_s if row.waiting else 0)
         inexact = series(lambda row: int(row.dead_at_least))
         stalled = series(lambda row: stalls.get(row.name, 0))
         running = [("", {"task": task}, seconds) for task, seconds in longest.items()] or [("", {}, 0)]
@@ -172,6 +174,7 @@ class Reader:
         return [
             ("leveret_queue_messages", "gauge", "Messages of a queue. One has one job or many.", messages),
             ("leveret_queue_jobs", "gauge", "Jobs of a queue.", jobs),
+            ("leveret_queue_prefetched_jobs", "gauge", "Jobs that workers have received and not started.", prefetched),
             ("leveret_queue_dead_at_least", "gauge", "1 if a queue may have more dead jobs than counted.", inexact),
             ("leveret_queue_stalled_seconds", "gauge", "How long jobs have waited while none started.", stalled),
             ("leveret_longest_running_seconds", "gauge", "How long the oldest running job has run.", running),

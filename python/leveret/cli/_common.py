@@ -35,7 +35,6 @@ __all__ = [
     "client",
     "confirm",
     "count",
-    "counts",
     "emit",
     "first_line",
     "in_table",
@@ -65,8 +64,6 @@ MOST_JOBS = 1_000_000_000
 MOST_THREADS = 4096
 MOST_PROCESSES = 256
 MOST_CONCURRENCY = 100_000
-
-_COUNTED_EXACTLY = 10_000
 
 _LONG_NAME, _BEGINNING = 36, 10
 """Characters of a worker's name in a table, and how many of them are its first ones."""
@@ -238,11 +235,6 @@ def pause_text(queue: Queue) -> str:
         return "-"
     until = queue.paused_until
     return "yes" if until is None else f"until {datetime.fromtimestamp(until / 1000).astimezone():%Y-%m-%d %H:%M}"
-
-
-def counts(queue: Queue, *values: int | None) -> list[int | str | None]:
-    """Return what a table shows of a queue's counts: ~ marks those that the broker has not counted again."""
-    return [f"~{each:,}" if queue.approximate and (each or 0) > _COUNTED_EXACTLY else each for each in values]
 
 
 def job_ids(_context: click.Context, _parameter: click.Parameter, value: Any) -> Any:

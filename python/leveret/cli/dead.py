@@ -14,6 +14,7 @@ from leveret._admin.losses import lost_dead_jobs
 from leveret._admin.queues import check_name
 from leveret._admin.search import Filter, Search
 from leveret._base.config import KEYS
+from leveret._base.job_ids import shown_id
 from leveret.cli import _common, _search
 
 if TYPE_CHECKING:
@@ -70,7 +71,7 @@ def show_all(
         if not meant.queues and not abilities(broker).lists_queues:
             print("searched default, native and the queues that workers read: name others, which RabbitMQ cannot list")
     else:
-        rows = [[r.queue, r.id, r.task, r.reason, len(r.attempts), _common.first_line(r.error)] for r in jobs]
+        rows = [[r.queue, shown_id(r.id), r.task, r.reason, len(r.attempts), _common.first_line(r.error)] for r in jobs]
         _common.print_table(["queue", "id", "task", "reason", "attempts", "error"], rows, title=broker.where())
     if not as_json:
         _search.say(search, limit)
@@ -99,7 +100,8 @@ def show(job: str, queue: str, url: str | None, as_json: bool) -> None:
     if as_json:
         _common.emit({"url": _common.shown_url(url), "job": found.as_json()})
         return
-    for name in ("id", "task", "queue", "reason", "error"):
+    print(f"{'id':<9} {_common.plain(shown_id(found.id))}")
+    for name in ("task", "queue", "reason", "error"):
         print(f"{name:<9} {_common.plain_lines(getattr(found, name), _INDENT)}")
     for number, attempt in enumerate(found.attempts, 1):
         head = _common.plain(f"attempt {number:<2}{attempt.time}  {attempt.worker}")

@@ -37,7 +37,7 @@ _PAUSE = 0.5
 
 @click.group("jobs", epilog="Example: leveret jobs list --queue native --state queued --json")
 def command() -> None:
-    """List, show, cancel, retry and tell jobs."""
+    """List, show, cancel and tell jobs."""
 
 
 for _each in _acting.COMMANDS:
@@ -70,13 +70,12 @@ def show_jobs(
     patience: float,
     as_json: bool,
 ) -> None:
-    """List the jobs of QUEUEs that wait, run or are dead.
+    """List the jobs of QUEUEs that are queued, scheduled, parked, running or dead.
 
     With --state or --contains it also lists finished jobs, newest first. --contains searches to the end, unless
     --patience is given.
 
-    RabbitMQ can list only dead jobs, and parked and finished ones if it has a store. Jobs that share a message with a
-    running one are listed as running.
+    RabbitMQ can list only dead jobs, and parked and finished ones if it has a store.
     """
     broker = _common.client(url, must_exist=True)
     is_default = click.get_current_context().get_parameter_source("patience") is ParameterSource.DEFAULT
@@ -101,7 +100,7 @@ def show_jobs(
 
 def _print_jobs(jobs: list[Job], title: str | None, *, with_time: bool) -> None:
     names = ["queue", "state", "id", "task", "retries", "arguments"]
-    rows = [[job.queue, job.state, job.id, job.task, job.retry_count, _short(job.arguments)] for job in jobs]
+    rows = [[job.queue, job.state, shown_id(job.id), job.task, job.retry_count, _short(job.arguments)] for job in jobs]
     if with_time:
         names.append("sent or ended")
         rows = [[*row, job.time and _time(job.time)] for row, job in zip(rows, jobs, strict=True)]
@@ -202,6 +201,8 @@ def _readable(job: dict[str, Any], name: str, value: Any) -> Iterator[tuple[str,
     """Give a field of a job for people: lines with names."""
     if name in {"time", "due", "sent", "started", "finished"}:
         yield {"time": "died" if job["state"] == "dead" else "sent"}.get(name, name), _time(value)
+    elif name == "id":
+        yield name, shown_id(value)
     elif name == "progress":
         share = "" if value.get("progress") is None else f"{value['progress']:.0%}"
         yield name, ", ".join(filter(None, [share, value.get("text")]))
@@ -241,8 +242,8 @@ def tell_why(job: str, queue: str | None, url: str | None, as_json: bool) -> Non
 def cancel(jobs: tuple[str, ...], terminate: bool, url: str | None, as_json: bool) -> None:
     """Cancel the jobs with the ids JOB.
 
-    Waiting jobs do not run any more. Running jobs are asked to stop: their handlers see `current_job().cancelled`.
-    The unfinished children of a job are cancelled with it.
+    Jobs that have not started do not run any more. Running jobs are asked to stop: their handlers see
+    `current_job().cancelled`. The unfinished children of a job are cancelled with it.
 
     On RabbitMQ without a results store, add /1 to an id that your application chose: order-17/1.
     """
@@ -288,17 +289,14 @@ def tell(job: str, name: str, value: str, url: str | None, as_json: bool) -> Non
         print(_common.plain(f"{job}: told {name}"))
 
 
-@command.command("retry", epilog="Example: leveret jobs retry --queue native --all")
+@command.command("retry", hidden=True, epilog="Example: leveret jobs retry --queue native --all")
 @click.argument("jobs", nargs=-1, metavar="[JOB]...", callback=_common.job_ids)
 @click.option("--queue", required=True, metavar="QUEUE", help="The queue of the jobs.")
 @click.option("--all", "every", is_flag=True, help="All dead jobs of the queue.")
 @_common.url_option
 @_common.as_json
 def retry(jobs: tuple[str, ...], queue: str, every: bool, url: str | None, as_json: bool) -> None:
-    """Run the dead jobs with the ids JOB again, with all their retries. Their expiry does not count.
-
-    `leveret dead replay` can choose them by task, reason and age.
-    """
+    """Replay the dead jobs with the ids JOB, as `leveret dead replay --yes` does."""
     from leveret.errors import NotFound
 
     _search.refuse_blanks()

@@ -21,13 +21,13 @@ __all__ = ["command"]
 _key_option = click.option("--key", metavar="KEY", help="Only this key, as the table shows it.")
 
 
-@click.group("limits", invoke_without_command=True, epilog="Example: leveret limits --name export --waiting --json")
+@click.group("limits", invoke_without_command=True, epilog="Example: leveret limits --name export --parked --json")
 @_common.url_option
 @click.option(
     "--name", "names", multiple=True, metavar="NAME", help="Only the limits of this name or task; can be repeated."
 )
 @_key_option
-@click.option("--waiting", is_flag=True, help="Only keys for which jobs wait.")
+@click.option("--parked", "--waiting", "waiting", is_flag=True, help="Only keys for which jobs are parked.")
 @click.option(
     "--limit", type=click.IntRange(1, 1_000_000), default=100, show_default=True, help="Keys of each limit to list."
 )
@@ -44,9 +44,9 @@ def command(
     patience: float,
     as_json: bool,
 ) -> None:
-    """Show how many jobs run and wait under each limit, for each of its keys.
+    """Show how many jobs run and are parked under each limit, for each of its keys.
 
-    `running` counts the jobs that have a permit. A key appears only while it has running or waiting jobs.
+    `running` counts the jobs that have a permit. A key appears only while it has running or parked jobs.
     """
     if ctx.invoked_subcommand is not None:
         # Otherwise a filter or a URL in front of `release` would be ignored.
@@ -62,13 +62,13 @@ def command(
         _common.emit({"url": _common.shown_url(url), "limits": limits, "left_out": cut})
         return
     if found:
-        header = ["limit", "at most", "by", "key", "running", "waiting", "job", "its permit begins"]
+        header = ["limit", "at most", "by", "key", "running", "parked", "job", "its permit begins"]
         _common.print_table(header, [_row(each) for each in found], title=where)
     else:
-        print(f"no jobs {'wait' if waiting else 'run or wait'} under {'such ' * bool(names or key)}a limit at {where}")
+        print(f"no jobs {'run or ' * (not waiting)}are parked under {'such ' * bool(names or key)}a limit at {where}")
     for name, reason, looked_at in left_out:
         print(
-            f"{_common.plain(name)} has more than these {limit:,} keys: --limit shows more, --key and --waiting choose"
+            f"{_common.plain(name)} has more than these {limit:,} keys: --limit shows more, --key and --parked choose"
             if reason == "limit"
             else f"{_common.plain(name)}: stopped after {looked_at:,} keys, because nothing was found for "
             f"{patience:g} s: --patience searches longer"
@@ -99,7 +99,7 @@ def _row(key: Key) -> list[Any]:
 def release(
     url: str | None, lost: bool, name: str | None, key: str | None, jobs: tuple[str, ...], yes: bool, as_json: bool
 ) -> None:
-    """Free permits, so that waiting jobs get them.
+    """Free permits, so that parked jobs get them.
 
     This is for permits whose jobs are lost, for example with a RabbitMQ queue that was deleted. A job that still exists
     runs without its permit, so more jobs may run than the limit allows.

@@ -25,7 +25,7 @@ def command(
     yes: bool,
     as_json: bool,
 ) -> None:
-    """Delete all jobs that wait in QUEUEs, including parked ones. This cannot be undone."""
+    """Delete the queued, scheduled and parked jobs of QUEUEs. This cannot be undone."""
     _common.refuse_blanks("names", "queues")
     wanted = list(dict.fromkeys([*names, *queues]))
     if not wanted:
@@ -33,7 +33,7 @@ def command(
     broker = _common.client(url, must_exist=True)
     for name in wanted:
         check_exists(broker, name)
-    what = f"{'the dead jobs' if dead else 'all waiting jobs'} of {', '.join(wanted)}"
+    what = f"{'the dead jobs' if dead else 'all queued, scheduled and parked jobs'} of {', '.join(wanted)}"
     if not yes:
         _common.confirm("delete", what, f"Delete {what} at {broker.where()}?")
     removed = {name: (purge_dead if dead else purge)(broker, name) for name in wanted}

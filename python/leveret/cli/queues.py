@@ -10,21 +10,41 @@ from leveret._admin.queues import list_queues
 from leveret.cli import _common
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from leveret._admin.queues import Queue
 
-__all__ = ["command", "dead_cell", "ready_cells"]
+__all__ = ["command", "queue_columns"]
+
+_COUNTED_EXACTLY = 10_000
 
 
-def ready_cells(queue: Queue) -> list[int | str | None]:
-    """Return what a table shows of a queue's ready messages, and of the jobs in them."""
-    if queue.ready_jobs is None:
-        return [queue.ready, queue.ready and f"at least {queue.ready:,}"]
-    return _common.counts(queue, queue.ready, queue.ready_jobs)
+def queue_columns(queues: Sequence[Queue]) -> dict[str, list[int | str | None]]:
+    """Return the columns of a table of queues, by their headings. All counts are of jobs."""
+    columns: dict[str, list[int | str | None]] = {
+        "queue": [each.name for each in queues],
+        "queued": [_queued(each) for each in queues],
+        "scheduled": [_jobs(each, each.delayed_jobs, each.delayed) for each in queues],
+        "running": [_jobs(each, each.running_jobs, each.running) for each in queues],
+        "dead": [_jobs(each, None if each.dead_at_least else each.dead, each.dead) for each in queues],
+        "workers": [each.consumers for each in queues],
+    }
+    if any(each.parked for each in queues):
+        columns["parked"] = [_jobs(each, each.parked, None) for each in queues]
+    if any(each.paused for each in queues):
+        columns["paused"] = [_common.pause_text(each) for each in queues]
+    return columns
 
 
-def dead_cell(queue: Queue) -> int | str | None:
-    """Return what a table shows of a queue's dead jobs."""
-    return f"at least {queue.dead:,}" if queue.dead_at_least else _common.counts(queue, queue.dead)[0]
+def _queued(queue: Queue) -> int | str | None:
+    return _jobs(queue, queue.ready_jobs if queue.ready else queue.waiting, queue.waiting)
+
+
+def _jobs(queue: Queue, count: int | None, least: int | None) -> int | str | None:
+    """Return a count of jobs, or else the least that it can be. ~ marks one that the broker has not counted again."""
+    if count is None:
+        return least and f"at least {least:,}"
+    return f"~{count:,}" if queue.approximate and count > _COUNTED_EXACTLY else count
 
 
 @click.command("queues", epilog="Example: leveret queues --url amqp://localhost --queue native --json")
@@ -32,12 +52,13 @@ def dead_cell(queue: Queue) -> int | str | None:
 @_common.url_option
 @_common.as_json
 def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, as_json: bool) -> None:
-    """Show how many messages and jobs wait in QUEUEs. A message has one job or many.
+    """Show how many jobs of QUEUEs are queued, scheduled, running or dead.
 
     Without names, it shows all queues. RabbitMQ cannot list its queues: there it shows `default`, `native` and those
     that workers read. A dash means that the broker cannot tell.
 
-    `ready`, `delayed` and `running` count messages. Where RabbitMQ knows only messages, a number of jobs is "at least".
+    `queued` includes the jobs that workers have received and not started; workers report these every 5 seconds.
+    RabbitMQ counts messages, which have one job or many, so there a number may be "at least".
 
     `parked` counts jobs that wait for a limit, for children, for a value or in a sleep. It appears if there are some.
     """
@@ -48,17 +69,6 @@ def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, as
     elif not found:
         print(f"no queues at {broker.where()}")
     else:
-        header = ["queue", "ready", "ready jobs", "delayed", "running", "dead", "consumers"]
-        shown = list(filter(_common.in_table, found))
-        rows = [
-            [q.name, *ready_cells(q), *_common.counts(q, q.delayed), q.running, dead_cell(q), q.consumers]
-            for q in shown
-        ]
-        if any(queue.parked for queue in shown):
-            header.append("parked")
-            rows = [[*row, *_common.counts(queue, queue.parked)] for row, queue in zip(rows, shown, strict=True)]
-        if any(queue.paused for queue in shown):
-            header.append("paused")
-            rows = [[*row, _common.pause_text(queue)] for row, queue in zip(rows, shown, strict=True)]
-        _common.print_table(header, rows, title=broker.where())
+        columns = queue_columns(list(filter(_common.in_table, found)))
+        _common.print_table(list(columns), list(zip(*columns.values(), strict=True)), title=broker.where())
     broker.close(1.0)

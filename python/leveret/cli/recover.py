@@ -40,10 +40,10 @@ def command(file: Path, new: Path | None, as_json: bool) -> int:
 def show(new: Path, saved: dict[str, Any]) -> None:
     """Print what was saved and what was not."""
     rows = [
-        ["messages that wait", saved["waiting"]],
+        ["messages that are queued", saved["waiting"]],
         ["  that were running", saved["running"]],
         ["  whose place in the queue is lost", saved["unplaced"]],
-        ["messages that are delayed", saved["delayed"]],
+        ["messages that are scheduled", saved["delayed"]],
         ["jobs in all these messages", saved["jobs"]],
         ["dead jobs", saved["dead"]],
         ["stored results", saved["results"]],

@@ -94,7 +94,7 @@ def _header(text: str) -> tuple[str, str]:
 @click.option(
     "--priority",
     type=_common.Word(["high", "normal", "low"]),
-    help="Which of the waiting jobs workers take first. Default: that of the task, or normal.",
+    help="Which of the queued jobs workers take first. Default: that of the task, or normal.",
 )
 @click.option(
     "--header",

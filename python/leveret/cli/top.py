@@ -12,7 +12,7 @@ from leveret._admin.queues import list_queues, oldest_wait
 from leveret._admin.workers import workers
 from leveret._base.durations import duration
 from leveret.cli import _common
-from leveret.cli.queues import dead_cell, ready_cells
+from leveret.cli.queues import queue_columns
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -93,7 +93,8 @@ class _Report(NamedTuple):
 class _QueueRow(NamedTuple):
     queue: Queue
     oldest_s: float | None
-    messages_change_per_s: float | None
+    messages_change_per_s: float | None = None
+    jobs_change_per_s: float | None = None
 
 
 class _WorkerRow(NamedTuple):
@@ -115,8 +116,8 @@ class _Facts(NamedTuple):
             "url": self.url,
             "time": self.time,
             "queues": [
-                {**queue.as_json(), "oldest_s": oldest, "messages_change_per_s": change}
-                for queue, oldest, change in self.queues
+                {**queue.as_json(), "oldest_s": oldest, "messages_change_per_s": messages, "jobs_change_per_s": jobs}
+                for queue, oldest, messages, jobs in self.queues
             ],
             "workers": [
                 {**worker.as_json(), "jobs_per_s": jobs, "failures_per_s": failures}
@@ -132,8 +133,8 @@ class _View:
         self._broker = broker
         self._names = names
         self._url = url
-        self._last: dict[str, tuple[float, int]] = {}
-        """When a queue was looked at, and how many messages were there."""
+        self._last: dict[str, tuple[float, int, int]] = {}
+        """When a queue was looked at, and how many messages and jobs were there."""
         self._reports: dict[str, _Report] = {}
         """The last ones, by the worker's key."""
 
@@ -144,14 +145,20 @@ class _View:
         return _Facts(self._url, round(now, 3), queues, [self._worker(worker) for worker in workers(self._broker)])
 
     def _queue(self, queue: Queue, now: float) -> _QueueRow:
-        waiting = queue.ready + (queue.delayed or 0) + (queue.parked or 0) + (queue.running or 0)
-        # An approximate count stands still, and then jumps.
-        before = None if queue.approximate else self._last.get(queue.name)
-        if not queue.approximate:
-            self._last[queue.name] = (now, waiting)
-        change = None if before is None or now <= before[0] else round((waiting - before[1]) / (now - before[0]), 1)
-        oldest = oldest_wait(self._broker, queue.name)
-        return _QueueRow(queue, None if oldest is None else round(oldest, 3), change)
+        messages = queue.ready + (queue.delayed or 0) + (queue.parked or 0) + (queue.running or 0)
+        jobs = queue.waiting + queue.scheduled + (queue.parked or 0) + (queue.running_jobs or 0)
+        oldest = oldest_wait(self._broker, queue)
+        row = _QueueRow(queue, None if oldest is None else round(oldest, 3))
+        if queue.approximate:  # such a count stands still, and then jumps
+            return row
+        then, old_messages, old_jobs = self._last.get(queue.name, (now, 0, 0))
+        self._last[queue.name] = now, messages, jobs
+        if now <= then:
+            return row
+        return row._replace(
+            messages_change_per_s=round((messages - old_messages) / (now - then), 1),
+            jobs_change_per_s=round((jobs - old_jobs) / (now - then), 1),
+        )
 
     def _worker(self, worker: WorkerReport) -> _WorkerRow:
         reported = worker.reported / 1000
@@ -168,19 +175,9 @@ class _View:
 def _tables(facts: _Facts, workers_shown: int) -> list[tuple[list[str], list[list[Any]]]]:
     """Return what is shown: headers and rows of each table."""
     shown = [row for row in facts.queues if _common.in_table(row.queue)]
-    queues = [
-        [
-            q.name,
-            *ready_cells(q),
-            "-" if oldest is None else duration(oldest),
-            *_common.counts(q, q.delayed),
-            q.running,
-            dead_cell(q),
-            q.consumers,
-            "-" if change is None else f"{change:+,.1f}",
-        ]
-        for q, oldest, change in shown
-    ]
+    queues = queue_columns([row.queue for row in shown])
+    queues["oldest"] = [None if row.oldest_s is None else duration(row.oldest_s) for row in shown]
+    queues["change/s"] = [None if row.jobs_change_per_s is None else f"{row.jobs_change_per_s:+,.1f}" for row in shown]
     found = [
         [
             _common.short_name(w.name),
@@ -199,15 +196,8 @@ def _tables(facts: _Facts, workers_shown: int) -> list[tuple[list[str], list[lis
             ((w, job) for w, _, _ in facts.workers for job in w.running), key=lambda each: each[1].since
         )
     ]
-    header = ["queue", "ready", "ready jobs", "oldest", "delayed", "running", "dead", "consumers", "messages/s"]
-    if any(row.queue.parked for row in shown):
-        header.append("parked")
-        queues = [[*cells, *_common.counts(q, q.parked)] for cells, (q, _, _) in zip(queues, shown, strict=True)]
-    if any(row.queue.paused for row in shown):
-        header.append("paused")
-        queues = [[*cells, _common.pause_text(row.queue)] for cells, row in zip(queues, shown, strict=True)]
     return [
-        (header, queues),
+        (list(queues), [list(row) for row in zip(*queues.values(), strict=True)]),
         (["worker", "state", "threads", "running", "jobs/s", "failures/s", "queues"], found[:workers_shown]),
         (["worker", "runs", "job", "for"], running[:_SHOWN_JOBS]),
     ]

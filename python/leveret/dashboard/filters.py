@@ -56,7 +56,7 @@ def filter_of(given: Mapping[str, Any], now: int, hiding: Hiding, ids: Sequence[
     states = fields.get("state", "").split(",") if "state" in fields else []
     for state in states:
         if state not in STATES and state not in STATES.values():
-            raise ValueError(f"there are no jobs that are {state!r}; a job is {', '.join(STATES)}")
+            raise ValueError(f"there are no jobs that are {state!r}; a job is {', '.join(STATES.values())}")
     chosen = [*ids, *([fields["id"]] if "id" in fields else [])]
     return Filter(
         queues=[fields["queue"]] if "queue" in fields else [],

@@ -146,7 +146,7 @@ def _waiting(queues: list[QueueTotal]) -> str:
     oldest = max((queue.oldest_s or 0.0 for queue in queues), default=0.0)
     since = f", the oldest for {_duration(oldest)}" if number and oldest >= 1 else ""
     least = "at least " if any(queue.ready and queue.ready_jobs is None for queue in queues) else ""
-    return f"{least}{_count(number, 'job')} wait{'s' * (number == 1)}{since}"
+    return f"{least}{_count(number, 'job')} {'is' if number == 1 else 'are'} queued{since}"
 
 
 def _list(parts: list[str]) -> str:

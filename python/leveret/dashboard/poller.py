@@ -88,8 +88,8 @@ class Watch:
 
     def _look(self, client: Client) -> Seen:
         found = reports(client)
-        rows = self._queues.rows(client, self._names(found))
         workers = [worker for worker in found if not worker.stopped]
+        rows = self._queues.rows(client, self._names(found), workers)
         rows, now = with_busy_readers(client, rows, workers), now_ms()
         rates = self._rates.add(found, rows, now)
         self._history.add(found, sum(row.waiting for row in rows), now)

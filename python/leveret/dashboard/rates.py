@@ -51,7 +51,7 @@ class Rates:
             now,
             {each.key: each.succeeded + each.dead + each.cancelled for each in workers},
             {each.key: each.starts for each in workers},
-            {each.name: each.waiting + (each.delayed or 0) + (each.parked or 0) for each in queues},
+            {each.name: each.waiting + each.scheduled + (each.parked or 0) for each in queues},
         )
         while self._looks and now - self._looks[0].time > _LONGEST:
             self._looks.popleft()

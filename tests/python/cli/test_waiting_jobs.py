@@ -134,7 +134,7 @@ def test_parked_jobs_have_a_count_of_their_own_in_their_queue(app, exports, cli,
     counts = {queue.name: (queue.ready, queue.delayed, queue.parked) for queue in app.queues()}
     assert counts["default.with-permit"] == (0, 0, 3)
     assert sum(queue["parked"] for queue in cli("queues", "default", "--json")["queues"]) == 3
-    assert re.search(r"consumers +parked *\n.*default\.with-permit .* 3 *\n", cli("queues"), re.DOTALL)
+    assert re.search(r"workers +parked *\n.*default\.with-permit .* 3 *\n", cli("queues"), re.DOTALL)
     assert "parked" in cli("top", "--once", "--interval", "0.2")
     metrics = {name: samples for name, _, _, samples in Reader(connection_of(app).client()).read([])}
     messages = {(labels["queue"], labels["state"]): value for _, labels, value in metrics["leveret_queue_messages"]}
@@ -191,8 +191,8 @@ def test_limits_are_listed_with_their_running_and_waiting_jobs(app, exports, cli
     found = cli("limits", "--json")
     assert {permit["job"] for permit in found["limits"][0]["oldest"]} == set(exports.ids[:2])
     assert page("limits") == {"limits": found["limits"], "left_out": []}
-    assert re.search(r"export +2 +customer +17 +2 +3 ", cli("limits", "--name", "export", "--key", "17", "--waiting"))
-    assert "no jobs run or wait under such a limit" in cli("limits", "--key", "1")
+    assert re.search(r"export +2 +customer +17 +2 +3 ", cli("limits", "--name", "export", "--key", "17", "--parked"))
+    assert "no jobs run or are parked under such a limit" in cli("limits", "--key", "1")
 
 
 @pytest.mark.long("parks 2,400 jobs")

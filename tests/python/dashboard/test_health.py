@@ -28,7 +28,7 @@ def test_all_is_well() -> None:
     recent = [Recent("resize", 1000, 2, 5000, 11)]
     assert told(queue("images", 3), queue("mail", 9, consumers=0, paused=True), recent=recent) == (
         "ok",
-        "All is well: 5,987 jobs succeeded in the last hour, 13 attempts failed, and 3 jobs wait. Paused: mail.",
+        "All is well: 5,987 jobs succeeded in the last hour, 13 attempts failed, and 3 jobs are queued. Paused: mail.",
     )
 
 
@@ -36,17 +36,17 @@ def test_jobs_without_a_worker() -> None:
     waiting = queue("mail", 1200, consumers=0, oldest_s=600.0)
     assert told(waiting) == (
         "bad",
-        "No worker takes jobs of the queue mail, where 1,200 jobs wait, the oldest for 10 min.",
+        "No worker takes jobs of the queue mail, where 1,200 jobs are queued, the oldest for 10 min.",
     )
     assert told(waiting, queue("images", 1, consumers=0), workers=False) == (
         "bad",
-        "No worker is running, and 1,201 jobs wait, the oldest for 10 min: start one by leveret worker.",
+        "No worker is running, and 1,201 jobs are queued, the oldest for 10 min: start one by leveret worker.",
     )
     assert told(workers=False) == ("warning", "No worker is running: start one by leveret worker.")
 
 
 def test_messages_are_at_least_as_many_jobs() -> None:
-    assert told(queue("mail", 3, ready_jobs=None, consumers=0))[1].endswith("where at least 3 jobs wait.")
+    assert told(queue("mail", 3, ready_jobs=None, consumers=0))[1].endswith("where at least 3 jobs are queued.")
 
 
 def test_a_queue_in_which_no_job_starts() -> None:
@@ -54,7 +54,7 @@ def test_a_queue_in_which_no_job_starts() -> None:
     assert told(stuck, stalls={"mail": 299.0})[0] == "ok"
     assert told(stuck, stalls={"mail": 1260.0}) == (
         "warning",
-        "No job has started for 21 min in the queue mail, where at least 3 jobs wait.",
+        "No job has started for 21 min in the queue mail, where at least 3 jobs are queued.",
     )
 
 
@@ -73,13 +73,13 @@ def test_workers_are_expected_back_after_the_broker_was_away() -> None:
     assert told(queue("mail"), awaited={"mail"})[0] == "ok"
     assert told(mail, queue("exports", 1, consumers=0), workers=False, awaited={"mail"}) == (
         "bad",
-        f"No worker takes jobs of the queue exports, where 1 job waits. {away}",
+        f"No worker takes jobs of the queue exports, where 1 job is queued. {away}",
     )
 
 
 def test_what_is_late() -> None:
     assert told(queue("mail", 1, oldest_s=7200.0))[1] == (
-        "Jobs are late in the queue mail, where 1 job waits, the oldest for 2 h."
+        "Jobs are late in the queue mail, where 1 job is queued, the oldest for 2 h."
     )
     late = [Late("nightly", NOW - 600_000), Late("soon", NOW - 1000)]
     assert told(late=late) == ("warning", "The schedule nightly was due 10 min ago and has not run.")

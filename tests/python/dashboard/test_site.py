@@ -89,7 +89,7 @@ def test_a_waiting_job_says_why_and_can_be_cancelled(app: leveret.App, site: Sit
     assert "quiet" in ask(site, f"/data/job?id={quote(job.id)}&queue=quiet").json["why"]
     overview = ask(site, "/data/overview").json
     assert overview["health"]["level"] == "bad"
-    assert "1 job waits" in overview["health"]["text"]
+    assert "1 job is queued" in overview["health"]["text"]
     assert ask(site, "/act/cancel", {"id": job.id, "queue": "quiet"}).json == {"state": "cancelled"}
     assert ask(site, f"/data/job?id={quote(job.id)}").json["state"] == "cancelled"
 

@@ -18,7 +18,7 @@ from leveret._admin.queues import list_queues
 from leveret._admin.workers import workers
 from leveret._jobs.state import whereabouts
 from leveret._tasks.publishing import connection_of
-from leveret.cli import _common
+from leveret.cli.queues import queue_columns
 from support.postgresql_server import new_schema
 from support.processes import LEVERET, leveret, until
 
@@ -120,9 +120,10 @@ def test_counts_from_an_earlier_question_are_marked(postgres):
         )
         [queue] = list_queues(client)
         assert (queue.dead, queue.as_json()["approximate"]) == (12_000, False)
-        assert _common.counts(queue, queue.ready, queue.dead) == [1, 12_000]
+        assert queue_columns([queue])["dead"] == [12_000]
         until(lambda: Queues().rows(client, [])[0].approximate, "the dashboard's row is marked")
-        until(lambda: _common.counts(list_queues(client)[0], 1, 12_000, None) == [1, "~12,000", None], "it is marked")
+        until(lambda: queue_columns(list_queues(client))["dead"] == ["~12,000"], "it is marked")
+        assert queue_columns(list_queues(client))["queued"] == [1]
 
 
 def test_a_job_is_found_without_counting_unless_there_are_many_queues(postgres):

@@ -77,8 +77,8 @@ def test_a_task_fails_of_two_causes_and_a_queue_has_no_worker(shop, kind, url_on
         )
         (exports,) = json.loads(leveret("queues", "exports", "--url", shop.url, "--json").stdout)["queues"]
         waiting = f"at least {exports['ready']}" if kind == "rabbitmq" else "2,001"
-        expect(page.locator(".health")).to_contain_text(f"of the queue exports, where {waiting} jobs wait")
-        expect(cell(page, "Queues", "exports", "Waiting")).to_have_text(waiting)
+        expect(page.locator(".health")).to_contain_text(f"of the queue exports, where {waiting} jobs are queued")
+        expect(cell(page, "Queues", "exports", "Queued")).to_have_text(waiting)
         expect(cell(page, "Queues", "hooks", "Dead")).to_have_text("200")
         expect(cell(page, "Failures", "HTTP 503", "Failed")).to_have_text("180")
         expect(cell(page, "Failures", "HTTP 410", "Failed")).to_have_text("20")
