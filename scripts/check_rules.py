@@ -24,6 +24,7 @@ ROOT = Path(__file__).resolve().parent.parent
 CPP = (".cpp", ".hpp", ".h")
 TEXT_LIMIT = 1_000_000
 LINES = 600
+METHODS = 30
 INCLUDE = re.compile(r'^\s*#\s*include\s*[<"]([^>"]+)[>"]')
 
 # Each third-party library, and the one place that includes it: a source file, or one folder.
@@ -97,6 +98,18 @@ LOUD = re.compile(
     r"(?<![\w.>:])(?<!void )(?:std::|::)?(?:cout|cerr|clog|printf|puts|putchar|fprintf|fputs|perror"
     r"|exit|_exit|_Exit|quick_exit|abort|terminate)"
     r"(?=\s*(?:\(|<<))"
+)
+
+# The first line of a method's definition, with its class.
+METHOD = re.compile(r"\w[\w:<>,*& ]* [*&]?((?:\w+::)*\w+)::\w+\(")
+# Classes that are still to be split, with their rooms. Add none.
+LARGE_CLASSES = (
+    "pools process_pool",
+    "sending client",
+    "transports connection",
+    "transports consumers",
+    "transports store",
+    "transports writer",
 )
 
 # Written in pieces, so that this file does not break its own rules.
@@ -262,6 +275,18 @@ def short_files(sources: list[str]) -> Iterator[Breach]:
             )
 
 
+def small_classes(sources: list[str]) -> Iterator[Breach]:
+    """Check that no class defines more than METHODS methods outside of its body, in all files of its room together."""
+    methods: dict[tuple[str, str], list[tuple[str, int]]] = defaultdict(list)
+    for name in sources:
+        for number, line in enumerate(lines(name) if name.startswith("src/") else (), 1):
+            if found := METHOD.match(line):
+                methods[name.split("/")[1], found[1]].append((name, number))
+    for (room, owner), places in methods.items():
+        if len(places) > METHODS and f"{room} {owner}" not in LARGE_CLASSES:
+            yield Breach(*places[0], "class-size", f"{owner} has {len(places)} methods, {METHODS} at most: split it")
+
+
 def machine_paths(files: list[str]) -> Iterator[Breach]:
     """Check that no file contains a path from the machine it was written on."""
     for name in files:
@@ -308,7 +333,15 @@ def main() -> int:
     files = tree()
     sources = [name for name in files if name.endswith(CPP) and name.startswith(("include/", "src/", "bindings/"))]
     breaches: list[Breach] = []
-    for of_sources in (third_parties, rooms, core_without_python, public_headers, quiet_core, short_files):
+    for of_sources in (
+        third_parties,
+        rooms,
+        core_without_python,
+        public_headers,
+        quiet_core,
+        short_files,
+        small_classes,
+    ):
         breaches += of_sources(sources)
     for of_files in (layers, machine_paths, no_skips, document_paths):
         breaches += of_files(files)

@@ -29,25 +29,25 @@ MUTANTS = (
         "src/worker/tracker.cpp",
         "  const delivery_token token = d.token;\n  std::shared_ptr<work> w = start(",
         "  const delivery_token token = d.token;\n"
-        "  pending early;\n"
+        "  pending_settlement early;\n"
         "  early.queue = &queue;\n"
         "  early.plan.what.token = token;\n"
-        "  settle(std::move(early));\n"
+        "  settler_.settle(std::move(early));\n"
         "  std::shared_ptr<work> w = start(",
         "simulation_test",
     ),
     Mutant(
         "dropped when it crashed",
         "src/worker/tracker.cpp",
-        "p.plan = plan_move(d, suspects_queue(base), false, loop_.wall(), random_, returner_);",
+        "p.plan = plan_move(d, suspects_queue(base), false, c_.events.wall(), c_.random, c_.returner);",
         "p.plan.what.token = d.token;",
         "simulation_test",
     ),
     Mutant(
         "duplicates told by ids merely seen",
         "src/worker/tracker.cpp",
-        "  if (d.returns > 0 || (d.returns < 0 && d.redelivered)) unclean(queue);\n",
-        "  remember(d.msg.id);\n  if (d.returns > 0 || (d.returns < 0 && d.redelivered)) unclean(queue);\n",
+        "  if (!starts_once(d.msg)) forgive(d);\n",
+        "  settled_ids_.add(d.msg.id, same);\n",
         "simulation_test",
     ),
     Mutant(
@@ -303,7 +303,7 @@ MUTANTS = (
     ),
     Mutant(
         "the rest of an ordered message put behind others",
-        "src/worker/tracker_settling.cpp",
+        "src/worker/tracker.cpp",
         " || (a.queue->ordered && !w->unstarted().empty())",
         "",
         "simulation_test",
@@ -372,15 +372,15 @@ MUTANTS = (
     ),
     Mutant(
         "shards that were there before a worker are not looked for",
-        "src/worker/tracker_queues.cpp",
-        "may_have_shards(queue) ? find_shards(queue, 1, go_on) : std::function<void()>(go_on)();",
+        "src/worker/consumed_queues.cpp",
+        "queue.may_have_shards() ? find_shards(queue, 1, go_on) : std::function<void()>(go_on)();",
         "const std::function<void()> at_once = go_on;\n    at_once();",
         "shards_test",
     ),
     Mutant(
         "shards that messages speak of are not heard of",
         "src/worker/tracker.cpp",
-        "    hear_of_shards(queue, d.msg);\n",
+        "    queues_.hear_of_shards(queue, d.msg);\n",
         "",
         "shards_test",
     ),

@@ -166,6 +166,9 @@ PLANTS = {
     "core exits": Plant("rules", "src/planted.cpp", "void f() { std::exit(1); }\n", ("quiet-core", "exit")),
     "core aborts": Plant("rules", "bindings/planted.cpp", "void f() { abort(); }\n", ("quiet-core", "abort")),
     "long file": Plant("rules", "src/planted.cpp", "\n" * 601, ("file-length", "601 lines")),
+    "large class": Plant(
+        "rules", "src/base/planted.cpp", "void large::method() {}\n" * 31, ("class-size", "large has 31 methods")
+    ),
     "machine path": Plant("rules", "docs/planted.md", "see /wo" + "rk/main\n", ("machine-path",)),
     "a home": Plant("rules", "scripts/planted.sh", "cd /ho" + "me/me/src\n", ("machine-path",)),
     "skipped Python test": Plant("rules", "tests/python/test_x.py", "@pytest.mark.sk" + "ip\n", ("no-skip",)),

@@ -251,7 +251,7 @@ void consumers::arrived(const std::shared_ptr<stream>& st, incoming&& message) {
   s->mean_size = s->sizes == 0 ? size : s->mean_size * 0.875 + size * 0.125;
   ++s->sizes;
   if (message.props.returns >= 0) s->counts = true;
-  // The worker must know of each job that would be dead if the worker were killed (worker/start_once.cpp).
+  // The worker must know of each job that would be dead if the worker were killed (worker/sharing.cpp).
   const bool at_risk = st->prefetch > 1 && starts_once(message.props.headers);
   if (at_risk || (s->waiting.empty() && has_room(*s, message.data.size()))) {
     hand_out(*s, st, std::move(message));

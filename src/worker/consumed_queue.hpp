@@ -1,0 +1,85 @@
+/// A queue that a worker consumes, and the deliveries that the worker holds. Used on the loop only.
+#pragma once
+
+#include <cstdint>
+#include <deque>
+#include <memory>
+#include <set>
+#include <string>
+#include <unordered_map>
+#include <vector>
+
+#include "message/queue_names.hpp"
+#include "pools/work.hpp"
+#include "transports/transport.hpp"
+#include "worker/start_window.hpp"
+
+namespace leveret::core {
+
+struct consumed_queue {
+  std::string name;
+  bool suspects = false;
+  bool isolate = false;  ///< has a suspects queue
+  bool ordered = false;  ///< one message at a time, and its lines one after another (ordered.hpp)
+  job_priority priority = job_priority::normal;
+  /// For a queue that is spread over shards (shards.hpp): their number, including the queue itself; and for the other
+  /// shards, the queue to which they belong. The queues for its priorities belong to it too, and are not counted.
+  std::uint32_t shards = 1;
+  consumed_queue* shard_of = nullptr;
+  std::uint32_t family = 1;  ///< the number of queues that belong to this one, and itself
+  bool rivals = false;       ///< another queue has a different priority, so that threads choose between their jobs
+  bool looking = false;      ///< searches for its shards, or did so recently
+  bool heard = false;        ///< a message has reported more of them since
+  std::uint32_t most = 1;    ///< see window
+  std::uint32_t held = 0;    ///< messages that run, wait for a thread or are being settled
+  std::uint32_t peak = 0;    ///< the highest number of them since the last check of the threads
+  bool throttled = false;    ///< takes no more messages, because all threads are busy with slow jobs
+  bool parks = false;        ///< its last message was parked, which needs no thread
+  bool start_once = false;   ///< a job that may start only once has come
+  bool offering = false;     ///< is asking whether other workers have room
+  loop::clock::time_point offered{};
+  loop::clock::time_point turn_until{};  ///< a message that comes before this time is here for the queue's turn
+  /// For an ordered queue: messages that came while lines of a lost delivery are still running here.
+  std::deque<delivery> behind;
+  subscription_id subscription = 0;
+  start_window size{1};
+  loop::clock::time_point last_settled{};
+  std::uint32_t together = 0;  ///< its messages in the settlements that are being answered
+
+  /// The queue to which it belongs, or itself.
+  [[nodiscard]] const consumed_queue& head() const noexcept { return shard_of == nullptr ? *this : *shard_of; }
+  /// One name for a queue and all its shards, priorities and suspects.
+  [[nodiscard]] std::string base_name() const { return base_queue(head().name); }
+  [[nodiscard]] bool may_have_shards() const noexcept { return !suspects && !ordered && shard_of == nullptr; }
+  /// The number of queues that share what is taken in advance.
+  [[nodiscard]] std::uint32_t window_shares() const noexcept {
+    return priority == job_priority::normal ? head().shards : 1;
+  }
+  /// Whether jobs of `other` wait for those of this queue.
+  [[nodiscard]] bool goes_before(const consumed_queue& other) const noexcept {
+    if (priority >= other.priority || other.ordered || other.suspects) return false;
+    // Workers with one queue of a family have all of them, but may not have this worker's other queues.
+    const bool first = priority == job_priority::high && shard_of == nullptr;
+    return first || &other == &head() || other.shard_of == &head();
+  }
+};
+
+/// A delivery whose jobs run, or wait for a thread.
+struct held_delivery {
+  std::shared_ptr<work> running;
+  consumed_queue* queue = nullptr;
+  loop::clock::time_point since;
+  bool lost = false;
+  bool shared = false;     ///< the jobs that had not started go to other workers
+  bool for_turn = false;   ///< no other worker had room for it, so it waits here for its queue's turn
+  bool republish = false;  ///< published again instead, if none of its jobs had started
+  /// Unanswered settlements: the end waits for them, because it could otherwise fence them.
+  std::uint32_t flushing = 0;
+  bool doubtful = false;  ///< it is unknown whether the message was replaced, so it is returned when it has ended
+  bool ended = false;
+  std::vector<result_chunk> unstored;  ///< from a flush that failed
+  std::set<std::string> recorded;      ///< see record_ends
+};
+using held_deliveries = std::unordered_map<delivery_token, held_delivery>;
+
+}  // namespace leveret::core

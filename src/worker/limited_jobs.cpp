@@ -1,0 +1,186 @@
+#include "worker/limited_jobs.hpp"
+
+#include <algorithm>
+#include <iterator>
+#include <memory>
+#include <string>
+#include <utility>
+
+namespace leveret::core {
+namespace {
+
+/// A rate's permit rests from the moment that the store hears of its job's start, so this lowers the rate a little.
+constexpr std::chrono::milliseconds kReportStartsEvery{10};
+/// While settlements park this many jobs, further deliveries wait. A job takes twenty times the memory as a message of
+/// its own, and the settlements of running jobs wait behind these.
+constexpr std::size_t kMaxParking = 2'000;
+
+bool has_ticket(const message& m, const std::string& ticket) {
+  const std::optional<permits> held = permits_of(m);
+  return held && held->ticket == ticket;
+}
+
+bool rests(const returned_permit& permit) { return permit.rest.count() > 0; }
+
+}  // namespace
+
+maybe_failure limited_jobs::unsupported() const {
+  const registered_task* const task = limits_.any();
+  if (task == nullptr || c_.can.gates) return std::nullopt;
+  return keeps_no_gates(c_.broker, "apply the limit of \"" + task->name + "\"");
+}
+
+void limited_jobs::note_permits(const delivery& d) {
+  const std::optional<permits> held = permits_of(d.msg);
+  if (!held) return;
+  std::vector<returned_permit>& returns = permits_[d.token] = limits_.returns_of(d, *held, c_.returner);
+  if (std::none_of(returns.begin(), returns.end(), rests)) return;
+  for (returned_permit& permit : returns) {
+    if (rests(permit)) permit.rest += c_.settings.longer_rest;
+  }
+  if (unreported_.empty()) c_.events.after(kReportStartsEvery, [this] { report_starts(); });
+  unreported_.emplace_back(d.token, false);
+}
+
+// Does not wait for the answer, because the job's settlement gives the permits back in any case. A job is reported
+// one check after a thread has taken it, because its handler may begin a moment later, when it has Python's lock.
+void limited_jobs::report_starts() {
+  gate_changes started;
+  std::vector<std::pair<delivery_token, bool>> waiting;
+  for (const auto& [token, taken] : unreported_) {
+    const auto running = held_.find(token);
+    const auto held = permits_.find(token);
+    if (running == held_.end() || held == permits_.end() || running->second.lost) continue;
+    if (!taken) {
+      waiting.emplace_back(token, !running->second.running->running_lines(1).empty());
+    } else {
+      std::copy_if(held->second.begin(), held->second.end(), std::back_inserter(started.returned), rests);
+    }
+  }
+  unreported_ = std::move(waiting);
+  if (!unreported_.empty()) c_.events.after(kReportStartsEvery, [this] { report_starts(); });
+  if (!started.returned.empty()) {
+    c_.broker.change_gates(std::move(started), [](const gate_answer&, const maybe_failure&) {});
+  }
+}
+
+void limited_jobs::return_permits(planned& plan) {
+  if (permits_.empty()) return;
+  const auto held = permits_.find(plan.what.token);
+  if (held == permits_.end()) return;
+  const std::string& ticket = held->second.front().ticket;
+  const auto goes_on = [&ticket](const message& m) { return has_ticket(m, ticket); };
+  const auto waits_on = [&ticket](const parked_message& p) { return p.ticket == ticket; };
+  if (std::any_of(plan.what.publish.begin(), plan.what.publish.end(), goes_on)) return;
+  gate_changes& gates = plan.what.changed_gates();
+  if (std::any_of(gates.parked.begin(), gates.parked.end(), waits_on)) return;
+  gates.returned = held->second;
+  for (returned_permit& permit : gates.returned) {
+    if (!plan.began) permit.rest = {};
+    note_rest(permit.rest - c_.settings.longer_rest);
+  }
+}
+
+bool limited_jobs::park(consumed_queue& queue, delivery& d) {
+  if (limits_.any() == nullptr) return false;
+  queue.parks = limits_.must_wait(d.msg, c_.returner);
+  if (queue.parks && queue.ordered) {
+    queue.parks = false;
+    if (!std::exchange(order_wins_logged_, true)) {
+      c_.log.log(
+          LEVERET_WARNING, "limit_not_applied", d.msg.id,
+          "a job of a task with a limit has an ordering key, so it runs in its order and without the limit; send "
+          "it without the key, or remove the limit");
+    }
+  }
+  if (!queue.parks) return false;
+  queue.peak = std::max(queue.peak, ++queue.held);
+  to_park_.push_back({&queue, std::move(d), c_.events.now()});
+  sharing_.unthrottle(queue);
+  park_next();
+  return true;
+}
+
+void limited_jobs::park_next() {
+  while (!to_park_.empty() && (c_.stopping || (parking_ < kMaxParking && !announcing_))) {
+    consumed_queue& queue = *to_park_.front().queue;
+    const std::string name = permit_queue(queue.base_name());
+    if (!c_.stopping && !queues_.is_announced(name)) return announce(name);
+    const limited_delivery next = std::move(to_park_.front());
+    to_park_.pop_front();
+    --queue.held;
+    if (c_.stopping) {
+      settler_.give_back(queue, next.what);
+      continue;
+    }
+    queues_.consume_too(name);
+    pending_settlement p;
+    p.plan = limits_.plan_parking(next.what, name, c_.events.wall(), c_.random, c_.returner);
+    for (const std::chrono::milliseconds span : p.plan.spans) note_rest(span);
+    p.queue = &queue;
+    p.message_id = next.what.msg.id;
+    p.same = same_as(queue, next.what.msg);
+    p.lines = 1;  // so that the window grows as for quick jobs
+    p.since = next.since;
+    p.parks = p.plan.what.gates->parked.size();
+    parking_ += p.parks;
+    settler_.settle(std::move(p));
+  }
+}
+
+// A store next to the broker cannot fence it, so its jobs would be parked twice.
+bool limited_jobs::on_lost(delivery_token token) {
+  permits_.erase(token);
+  const auto is_it = [token](const limited_delivery& each) { return each.what.token == token; };
+  const auto found = std::find_if(to_park_.begin(), to_park_.end(), is_it);
+  if (found == to_park_.end()) return false;
+  --found->queue->held;
+  to_park_.erase(found);
+  return true;
+}
+
+// A burst waits for a rate as long as it waits for a retry.
+void limited_jobs::note_rest(std::chrono::milliseconds rest) {
+  if (rest.count() <= 0 || rest > c_.settings.settling.retries.backoff_cap) return;
+  rests_until_ = std::max(rests_until_, c_.events.wall() + rest.count());
+}
+
+void limited_jobs::find_rated(std::function<void(bool)> then) {
+  struct search {
+    std::function<void(bool)> then;
+    std::size_t open = 1;
+    bool found = false;
+  };
+  const auto all = std::make_shared<search>(search{std::move(then)});
+  const auto answered = [all](const std::vector<queue_stats>& found, const maybe_failure&) {
+    all->found = all->found || (!found.empty() && found.front().parked.value_or(0) > 0);
+    if (--all->open == 0) all->then(all->found);
+  };
+  for (const auto& queue : queues_.all()) {
+    if (c_.events.wall() >= rests_until_ + 1'000 || !is_permit_queue(queue->name) || queues_.is_paused(*queue))
+      continue;
+    ++all->open;
+    c_.broker.stats(queue->name, answered);
+  }
+  answered({}, {});
+}
+
+void limited_jobs::forget(delivery_token token, std::size_t parks) {
+  parking_ -= parks;
+  if (!permits_.empty()) permits_.erase(token);
+}
+
+void limited_jobs::announce(const std::string& name) {
+  announcing_ = true;
+  const auto go_on = [this] {
+    announcing_ = false;
+    park_next();
+  };
+  queues_.announce(name, [this, go_on](const maybe_failure& why) {
+    if (!why) return go_on();
+    c_.log.log(LEVERET_ERROR, "settle_failed", {}, why->text + "; tried again");
+    c_.events.after(c_.settings.settle_retry, go_on);
+  });
+}
+
+}  // namespace leveret::core

@@ -1,0 +1,163 @@
+#include "worker/settler.hpp"
+
+#include <algorithm>
+#include <iterator>
+#include <memory>
+#include <string>
+#include <utility>
+
+#include "base/faults.hpp"
+#include "message/crashes.hpp"
+#include "worker/ended_jobs.hpp"
+#include "worker/measures.hpp"
+
+namespace leveret::core {
+
+// Combines the queue without its shard, because a foreign exchange may send one message to several queues, and the
+// text. The text does not count if the id was made for a single publication. Other programs may use the id for what the
+// message is about.
+std::size_t same_as(const consumed_queue& queue, const message& m) {
+  const std::size_t where = std::hash<const void*>()(&queue.head());
+  return is_unique_id(m.id) ? where : where ^ std::hash<std::string_view>()(m.data.view());
+}
+
+void settler::settle(pending_settlement&& p) {
+  ++settling_;
+  ++p.queue->held;
+  if (p.plan.what.final) tell_.before_last(p.plan);
+  if (!p.plan.ended.empty()) {
+    const unix_ms now = c_.events.wall();
+    std::vector<message> notices = p.plan.ended.take(now, c_.random);
+    tell_own(notices, c_.settings.first, now, c_.random);
+    std::move(notices.begin(), notices.end(), std::back_inserter(p.plan.what.notices));
+  }
+  ready_to_settle_.push_back(std::move(p));
+  if (flush_posted_) return;
+  flush_posted_ = true;
+  // After the current task, so that everything that has ended by then shares one transaction.
+  c_.events.post_or_run([this] { flush(); });
+}
+
+void settler::flush() {
+  flush_posted_ = false;
+  auto batch = std::make_shared<std::vector<pending_settlement>>(std::exchange(ready_to_settle_, {}));
+  ready_to_settle_.reserve(batch->size());
+  std::vector<settlement> what;
+  what.reserve(batch->size());
+  for (pending_settlement& p : *batch) {
+    if (p.plan.what.final) faults::hit(faults::point::before_settle);
+    what.push_back(p.plan.what);
+  }
+  c_.broker.settle(std::move(what), [this, batch](const std::vector<settle_outcome>& outcomes) {
+    const loop::clock::time_point now = c_.events.now();
+    for (const pending_settlement& p : *batch) ++p.queue->together;
+    for (std::size_t i = 0; i < batch->size(); ++i) on_settled(std::move((*batch)[i]), outcomes[i], now);
+    for (const pending_settlement& p : *batch) {
+      p.queue->together = 0;
+      p.queue->last_settled = now;
+    }
+    tell_.on_answered();
+  });
+}
+
+void settler::on_settled(pending_settlement&& p, const settle_outcome& outcome, loop::clock::time_point now) {
+  const delivery_token token = p.plan.what.token;
+  --settling_;
+  const std::uint32_t held = p.queue->held--;
+  if (!p.plan.what.final) return tell_.on_part(std::move(p), outcome);
+  if (outcome.refused && lost_.count(token) == 0) {
+    give_up_publish(p.plan, *outcome.refused, outcome.why, c_.returner);
+    return settle(std::move(p));
+  }
+  if (outcome.status == settle_status::failed && lost_.count(token) == 0) {
+    // The effects are done and only their record is missing, so trying again is better than running the jobs again.
+    c_.log.log(LEVERET_ERROR, "settle_failed", p.message_id, outcome.why + "; tried again");
+    return settle_again(std::move(p));
+  }
+  lost_.erase(token);
+  const bool stored = outcome.status == settle_status::settled;
+  if (stored) {
+    faults::hit(faults::point::after_settle);
+    last_settled_ = now;
+    count(p);
+  } else {
+    c_.log.log(LEVERET_WARNING, "settle_fenced", p.message_id,
+               outcome.why.empty() ? "this worker no longer holds the message; its jobs may run again" : outcome.why);
+  }
+  tell_.on_last(p, stored, held, now);
+}
+
+void settler::on_lost(delivery_token token) {
+  if (settling_ > 0) lost_.insert(token);
+}
+
+void settler::count(const pending_settlement& p) {
+  if (!is_notice_queue(p.queue->name)) counts_ += p.plan.counts;
+  if (measures* const m = c_.settings.settling.measured) m->count(p.plan, p.queue->name, c_.events.wall());
+  last_retry_due_ = std::max(last_retry_due_, p.plan.last_retry_due);
+  log_dead(p.plan);
+  log_again(p.plan);
+}
+
+void settler::settle_again(pending_settlement&& p) {
+  ++settling_;
+  auto again = std::make_shared<pending_settlement>(std::move(p));
+  c_.events.after(c_.settings.settle_retry, [this, again] {
+    --settling_;
+    settle(std::move(*again));
+  });
+}
+
+void settler::log_again(const planned& plan) {
+  constexpr std::size_t kMaxLogged = 20;  // a batch may have ten thousand failures
+  for (std::size_t i = 0; i < plan.again.size() && i < kMaxLogged; ++i) {
+    const failed_line& line = plan.again[i];
+    if (line.fate == line_fate::put_back) {
+      c_.log.log(LEVERET_INFO, "job_returned", line.id,
+                 line.error + ": it goes back to the queue, for a worker that knows it");
+      continue;
+    }
+    const std::int64_t tenths = (line.delay.count() + 50) / 100;
+    const std::string next = line.next_retry_count == 0  // the attempt does not count as a failure
+                                 ? "the next attempt"
+                                 : "attempt " + std::to_string(line.next_retry_count) + " failed, the next one";
+    c_.log.log(
+        LEVERET_INFO, "job_retried", line.id,
+        next + " begins in " + std::to_string(tenths / 10) + "." + std::to_string(tenths % 10) + " s: " + line.error);
+  }
+}
+
+void settler::log_dead(const planned& plan) {
+  constexpr std::size_t kMaxLines = 20;  // a batch of ten thousand invalid lines is one event
+  for (std::size_t i = 0; i < plan.dead.size() && i < kMaxLines; ++i) {
+    const failed_line& line = plan.dead[i];
+    c_.log.log(LEVERET_WARNING, "job_dead", line.id,
+               line.reason.empty() ? line.error : line.reason + ": " + line.error);
+  }
+  if (plan.dead.size() > kMaxLines) {
+    c_.log.log(LEVERET_WARNING, "job_dead", {},
+               "and " + std::to_string(plan.dead.size() - kMaxLines) + " more of the same message");
+  }
+}
+
+void settler::release(delivery_token token) {
+  ++releasing_;
+  tell_.on_release(token);
+  c_.broker.release({token}, [this](const maybe_failure& why) {
+    --releasing_;
+    if (why) c_.log.log(LEVERET_WARNING, "release_failed", {}, why->text);
+    tell_.on_answered();
+  });
+}
+
+// If a release counts as a return and the message already has one, it is published again instead, because the next
+// return would look like a crash.
+void settler::give_back(consumed_queue& queue, const delivery& d) {
+  if (!c_.can.release_counts_as_return || queue.ordered || (d.returns <= 0 && !starts_once(d.msg))) {
+    release(d.token);
+  } else {
+    settle({plan_pass_on(d), &queue});
+  }
+}
+
+}  // namespace leveret::core

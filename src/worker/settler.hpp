@@ -1,0 +1,84 @@
+/// Hands settlements to the broker, tries again if that fails, and counts and logs what was settled. Used on the loop
+/// only.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <string>
+#include <unordered_set>
+#include <utility>
+#include <vector>
+
+#include "worker/consumed_queue.hpp"
+#include "worker/tracker_context.hpp"
+
+namespace leveret::core {
+
+struct pending_settlement {
+  planned plan;
+  consumed_queue* queue = nullptr;
+  std::string message_id{};  ///< set if a later message with this id is a copy
+  std::size_t same = 0;      ///< see same_as
+  std::uint32_t lines = 0;   ///< 0: did not run here, and says nothing about the speed
+  loop::clock::time_point since{};
+  std::size_t parks = 0;  ///< jobs that wait for a permit afterwards
+};
+
+/// What a message must have in common with an earlier one, in addition to its id, to count as its copy.
+[[nodiscard]] std::size_t same_as(const consumed_queue& queue, const message& m);
+
+class settler {
+ public:
+  struct listener {
+    /// Before each try of a delivery's last settlement.
+    std::function<void(planned&)> before_last;
+    /// The answer to a settlement that is not final. The listener decides whether to try again.
+    std::function<void(pending_settlement&&, const settle_outcome&)> on_part;
+    /// A delivery's last settlement is stored, or the delivery was lost. `held` of its queue were here.
+    std::function<void(const pending_settlement&, bool stored, std::uint32_t held, loop::clock::time_point now)>
+        on_last;
+    std::function<void(delivery_token)> on_release;
+    /// After the answers of one transaction, or of a release.
+    std::function<void()> on_answered;
+  };
+  settler(tracker_context& context, listener tell) : c_(context), tell_(std::move(tell)) {}
+
+  /// Everything that is settled in one task of the loop shares a transaction.
+  void settle(pending_settlement&& p);
+  /// As `settle`, after a pause.
+  void settle_again(pending_settlement&& p);
+  /// Returns a delivery to its place in the queue.
+  void release(delivery_token token);
+  /// Returns a delivery that was not given to the pool, so that this does not look like a crash.
+  void give_back(consumed_queue& queue, const delivery& d);
+  /// The delivery is lost, so its settlement is not tried again.
+  void on_lost(delivery_token token);
+  /// Counts and logs a stored settlement.
+  void count(const pending_settlement& p);
+
+  [[nodiscard]] bool idle() const noexcept { return settling_ == 0 && releasing_ == 0; }
+  /// Everything that was settled so far.
+  [[nodiscard]] const tally& counts() const noexcept { return counts_; }
+  [[nodiscard]] loop::clock::time_point last_settled() const noexcept { return last_settled_; }
+  /// When the last of this worker's retries is due. 0: it has made none.
+  [[nodiscard]] unix_ms last_retry_due() const noexcept { return last_retry_due_; }
+
+ private:
+  void flush();
+  void on_settled(pending_settlement&& p, const settle_outcome& outcome, loop::clock::time_point now);
+  void log_dead(const planned& plan);
+  void log_again(const planned& plan);
+
+  tracker_context& c_;
+  const listener tell_;
+  std::vector<pending_settlement> ready_to_settle_;
+  bool flush_posted_ = false;
+  std::size_t settling_ = 0;  ///< settlements without an answer
+  std::size_t releasing_ = 0;
+  std::unordered_set<delivery_token> lost_;  ///< lost while their settlement is waiting
+  tally counts_;
+  unix_ms last_retry_due_ = 0;
+  loop::clock::time_point last_settled_{};
+};
+
+}  // namespace leveret::core

@@ -1,0 +1,74 @@
+/// Decides how many messages a worker takes in advance, and which go to other workers that may have a free thread
+/// (docs/adr/0033). Used on the loop only.
+///
+/// While the worker has messages, the loop checks the threads every `patience`. If all of them still run the same jobs,
+/// the worker takes no more messages until one is free. For messages that have waited for that long, it asks the broker
+/// whether another worker has room, and returns them if there is one.
+///
+/// A thread that goes on with the next job of a batch is never free. So whenever threads have gone on, the queues that
+/// take no messages get one for their turn, if no other worker has taken it.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <unordered_map>
+#include <unordered_set>
+#include <utility>
+
+#include "worker/consumed_queues.hpp"
+
+namespace leveret::core {
+
+class sharing {
+ public:
+  /// Returns the jobs of a delivery that have not started. `republish`: behind the others of their queue.
+  using giving_back = std::function<void(delivery_token, bool republish)>;
+  sharing(tracker_context& context, consumed_queues& queues, const held_deliveries& held, giving_back give_back)
+      : c_(context), queues_(queues), held_(held), give_back_unstarted_(std::move(give_back)) {}
+
+  /// Call it when the pool has got a delivery.
+  void watch_threads();
+  /// Call it when a work has ended, and is not held any more.
+  void on_ended(const consumed_queue& queue, const work& w);
+  /// A delivery that came at `since` was settled, while `held` of its queue were here.
+  void on_settled(consumed_queue& queue, std::uint32_t held, loop::clock::time_point since,
+                  loop::clock::time_point now);
+  /// A delivery was lost, or has come back.
+  void on_unclean_end(consumed_queue& queue);
+  /// A job that may start only once has come.
+  void hear_of_start_once(consumed_queue& queue);
+  /// Lets a throttled queue take messages again.
+  void unthrottle(consumed_queue& queue);
+
+ private:
+  /// Since when the messages of each queue have waited for a thread, for those that could go to other workers.
+  using waiting_queues = std::unordered_map<consumed_queue*, loop::clock::time_point>;
+
+  void tick_threads();
+  /// Changes when any thread continues with another job.
+  [[nodiscard]] std::uint64_t running_now() const;
+  /// Returns true if its window has changed.
+  bool adapt(consumed_queue& queue, bool free);
+  void throttle(consumed_queue& queue);
+  void unthrottle_all();
+  /// Lets throttled queues take a message if they have ready ones. `served`: those with jobs that wait here.
+  void give_turns(const std::unordered_set<const consumed_queue*>& served);
+  void offer_some(const waiting_queues& waiting);
+  void offer(consumed_queue& queue, loop::clock::duration waited);
+  /// Returns its messages, unless lower-priority ones are waiting in one of the queues, starting at `next`.
+  void share_if_none_waits(consumed_queue& queue, std::size_t next);
+  void share(consumed_queue& queue, bool republish);
+  /// `stuck`: no job has finished for a while.
+  void limit_start_once(consumed_queue& queue, bool stuck);
+
+  tracker_context& c_;
+  consumed_queues& queues_;
+  const held_deliveries& held_;
+  const giving_back give_back_unstarted_;
+  bool threads_timer_ = false;
+  std::uint64_t ran_ = 0;      ///< `running_now` at the last check
+  std::size_t throttled_ = 0;  ///< queues
+  bool giving_turns_ = false;
+};
+
+}  // namespace leveret::core
