@@ -14,7 +14,10 @@ import json
 import click
 from leveret.cli import root
 
-MODULES = ("leveret", "leveret.testing", "leveret.logs", "leveret.errors", "leveret.dashboard", "leveret.otel")
+MODULES = (
+    *(f"leveret{part}" for part in ("", ".testing", ".logs", ".errors", ".dashboard", ".otel", ".celery")),
+    *(f"leveret.celery.{part}" for part in ("canvas", "exceptions", "result", "schedules", "signals", "states")),
+)
 POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 

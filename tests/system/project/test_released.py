@@ -1,5 +1,6 @@
 """Programs and data of earlier releases go on working: tests/released has a folder for each, named by its commit."""
 
+import gzip
 import json
 import os
 import shlex
@@ -24,13 +25,27 @@ from support.processes import LEVERET, PATIENCE, until
 RELEASED = ROOT / "tests/released"
 RELEASES = sorted(folder.name for folder in RELEASED.iterdir() if (folder / "api.json").exists())
 FIRST = "e3af0a2"
-"""The first release has no dashboard history, no recording of RabbitMQ, and fewer C++ tasks."""
+"""The first release has no recording of RabbitMQ, and fewer C++ tasks."""
 CENTURY_MS = 36500 * 86_400_000
 FACTS = "leveret.facts"
 
 every_release = pytest.mark.parametrize("release", RELEASES)
 later_releases = pytest.mark.parametrize("release", [name for name in RELEASES if name != FIRST])
 plugin_and_program = pytest.mark.parametrize("how", ["plugin", "program"])
+
+
+def releases_with(file):
+    return pytest.mark.parametrize("release", [name for name in RELEASES if (RELEASED / name / file).exists()])
+
+
+def copy_sqlite(kept, to):
+    """Copy a file, in which nothing expires: a result is kept for only a day, and a chosen id for 30."""
+    shutil.copy(kept, to)
+    with closing(sqlite3.connect(to)) as db, db:
+        for (table,) in db.execute(
+            "SELECT name FROM sqlite_master WHERE name IN ('once', 'result', 'gate')"
+        ).fetchall():
+            db.execute(f"UPDATE {table} SET expires = expires + ? WHERE expires BETWEEN 1 AND 1e15", [CENTURY_MS])  # noqa: S608
 
 
 def run_program(folder, url, *words):
@@ -77,7 +92,7 @@ def vhost(node):
 
 
 def test_the_releases_are_kept() -> None:
-    assert {"e3af0a2", "9ff0434"} <= set(RELEASES)
+    assert {"e3af0a2", "9ff0434", "eaf83f5"} <= set(RELEASES)
 
 
 @every_release
@@ -109,14 +124,37 @@ def test_stored_jobs_run_and_records_are_read(release, tmp_path) -> None:
     for name in ("tasks.py", "read.py", "jobs.json"):
         shutil.copy(RELEASED / release / name, tmp_path)
     for file in (RELEASED / release).glob("*.sqlite"):
-        shutil.copy(file, tmp_path / f"{file.stem}.db")
-    with closing(sqlite3.connect(tmp_path / "jobs.db")) as db, db:
-        db.execute("UPDATE once SET expires = expires + ?", [CENTURY_MS])  # a chosen id is reserved for only 30 days
+        copy_sqlite(file, tmp_path / f"{file.stem}.db")
     words = ["jobs.json"] if release == FIRST else ["jobs.db", "jobs.json"]
     run_program(tmp_path, f"sqlite:///{tmp_path}/jobs.db", *words)
 
 
-@later_releases
+@releases_with("jobs.sql.gz")
+def test_the_parked_jobs_of_a_postgresql_dump_finish(release, postgres) -> None:
+    database = f"released_{release}"
+    url = postgres.add_database(database)
+    postgres.sql(
+        gzip.decompress((RELEASED / release / "jobs.sql.gz").read_bytes()).decode(), role="app", database=database
+    )
+    for table in ("once", "result", "gate"):
+        later = f"UPDATE leveret.{table} SET expires = expires + {CENTURY_MS} WHERE expires BETWEEN 1 AND 1e15"  # noqa: S608
+        postgres.sql(later, database=database)
+    parked = "SELECT count(*) FROM leveret.jobs WHERE state = 'parked'"
+    assert postgres.sql(parked, database=database) == "2"
+    run_program(RELEASED / release, url, url, "jobs-postgresql.json")
+    assert postgres.sql(parked, database=database) == "0"
+
+
+@releases_with("rabbitmq-store")
+def test_jobs_that_were_parked_in_the_store_of_rabbitmq_finish(release, vhost, tmp_path) -> None:
+    folder = RELEASED / release / "rabbitmq-store"
+    recording.restore(recording.load(folder), vhost)
+    copy_sqlite(folder / "store.sqlite", tmp_path / "store.db")
+    url = f"{vhost}?results=sqlite:///{tmp_path}/store.db"
+    run_program(RELEASED / release, url, url, folder / "jobs.json")
+
+
+@releases_with("history.sqlite")
 @pytest.mark.parametrize("span", ["hour", "day", "week"])
 def test_the_dashboard_shows_the_stored_history(release, span, tmp_path, monkeypatch) -> None:
     history = shutil.copy(RELEASED / release / "history.sqlite", tmp_path / "history.db")
@@ -209,3 +247,18 @@ def test_the_hard_limit_of_a_cpp_task_is_enforced(release, cpp_worker, tmp_path)
         with pytest.raises(package.JobDead) as dead:
             hung.result(timeout=PATIENCE)
         assert dead.value.reason == "time_limit"
+
+
+@releases_with("include/leveret/limit.hpp")
+@plugin_and_program
+def test_cpp_has_limits_and_tells_a_parked_job(release, how, cpp_worker, tmp_path) -> None:
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    with package.App(url) as app:
+        order = app.task(name="order")(lambda: package.current_job().receive("approval")).send()
+        app.worker(queues=["default"]).run_until_idle(timeout=PATIENCE)
+        approved = app.send_task("approve", [url, order.id])
+        limited = [app.send_task("one_at_a_time", ["ann"]) for _ in range(6)]
+        run_burst(cpp_worker(release, how), url)
+        app.worker(queues=["default"]).run_until_idle(timeout=PATIENCE)
+        assert (approved.result(timeout=PATIENCE), order.result(timeout=PATIENCE)) == ("parked", [1, 2])
+        assert [job.result(timeout=PATIENCE) for job in limited] == [1] * 6
