@@ -38,6 +38,12 @@ TEST(child_ends, another_address_and_the_note_of_a_replay_give_no_entries) {
   EXPECT_EQ(ends_in({note}), ends{});
 }
 
+TEST(child_ends, a_run_of_cancelled_jobs_gives_each_a_failed_end) {
+  const ends expected{{"m/2", {"{\"line\":2,\"state\":\"cancelled\"}\n", true}},
+                      {"m/3", {"{\"line\":3,\"state\":\"cancelled\"}\n", true}}};
+  EXPECT_EQ(ends_in({{"m", reply_of_group("g"), 2, 3, R"({"line":2,"count":2,"state":"cancelled"})"}}), expected);
+}
+
 TEST(child_ends, each_job_gets_its_own_end_however_a_worker_has_joined_the_results) {
   const std::string reply = reply_of_group("g");
   const std::string values[] = {"",
