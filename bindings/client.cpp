@@ -141,6 +141,8 @@ nb::dict stats_to_python(const core::queue_stats& stats) {
   out["dead"] = stats.dead;
   out["consumers"] = stats.consumers;
   out["approximate"] = stats.approximate;
+  out["delayed_jobs"] = stats.delayed_jobs;
+  out["held_jobs"] = stats.held_jobs;
   return out;
 }
 
@@ -169,6 +171,7 @@ void init_client(nb::module_& m) {
                                    "A connection to a broker. Thread-safe; no call holds the GIL while it waits.");
   init_transaction(m, client);
   init_gates(m, client);
+  init_ending(client);
   client
       .def(nb::init<const std::string&, double, std::size_t, double, bool, std::optional<std::int64_t>>(),
            nb::arg("url"), nb::arg("publish_deadline"), nb::arg("batch_bytes"), nb::arg("linger") = 0.0,
@@ -384,34 +387,6 @@ void init_client(nb::module_& m) {
                   "tuple[list[dict[str, typing.Any]], bool]"),
           "Messages that are `ready`, `delayed`, `running` or `parked`, and whether there are more. Without `counts`, "
           "`jobs_before` may be missing.")
-      .def(
-          "replay",
-          [](const client_handle& self, const std::string& queue, const std::vector<std::string>& ids, bool all,
-             const std::vector<std::string>& cursors) {
-            return without_gil(self, [&](core::client& c) { return c.replay(queue, ids, all, cursors); });
-          },
-          nb::arg("queue"), nb::arg("ids"), nb::arg("all"), nb::arg("cursors") = std::vector<std::string>(),
-          nb::sig("def replay(self, queue: str, ids: collections.abc.Sequence[str], all: bool, "
-                  "cursors: collections.abc.Sequence[str] = ()) -> int"),
-          "Puts dead jobs back into their queue. Returns their number.")
-      .def(
-          "drop_dead",
-          [](const client_handle& self, const std::string& queue, const std::vector<std::string>& ids, bool all,
-             const std::vector<std::string>& cursors) {
-            return without_gil(self, [&](core::client& c) { return c.drop_dead(queue, ids, all, cursors); });
-          },
-          nb::arg("queue"), nb::arg("ids"), nb::arg("all"), nb::arg("cursors") = std::vector<std::string>(),
-          nb::sig("def drop_dead(self, queue: str, ids: collections.abc.Sequence[str], all: bool, "
-                  "cursors: collections.abc.Sequence[str] = ()) -> int"),
-          "Removes dead jobs for good. Returns their number.")
-      .def(
-          "cancel",
-          [](const client_handle& self, const std::vector<std::string>& ids, bool terminate) {
-            return without_gil(self, [&](core::client& c) { return c.cancel(ids, terminate); });
-          },
-          nb::arg("ids"), nb::arg("terminate") = false,
-          nb::sig("def cancel(self, ids: collections.abc.Sequence[str], terminate: bool = False) -> list[bool]"),
-          "Cancels jobs. Returns for each whether it ended immediately, or its worker was asked to end it.")
       .def(
           "end_delay",
           [](const client_handle& self, const std::string& queue, const std::string& message) {

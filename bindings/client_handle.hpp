@@ -125,5 +125,7 @@ inline core::envelope make_envelope(std::string queue, std::int64_t delay_ms, bo
 void init_transaction(nb::module_& m, nb::class_<client_handle>& client);
 /// The same for gates.
 void init_gates(nb::module_& m, nb::class_<client_handle>& client);
+/// The same for ending jobs by hand.
+void init_ending(nb::class_<client_handle>& client);
 
 }  // namespace leveret::bindings

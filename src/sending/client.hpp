@@ -57,6 +57,12 @@ struct sending_query {
   std::vector<std::uint32_t> places;
 };
 
+enum class erase_outcome {
+  erased,
+  unfinished,  ///< nothing was changed
+  unknown      ///< nothing is stored. On a broker without `browse_live` the job may wait
+};
+
 class batch_publisher;
 class child_sender;
 class ordered_batch;
@@ -121,24 +127,43 @@ class client {
   /// As transport::find_dead.
   [[nodiscard]] browse_page find_dead(const std::string& queue, const std::vector<std::string>& ids,
                                       std::size_t enough);
+  /// Removes the waiting messages of a queue, and returns their number. Their jobs end as cancelled, without a record.
+  /// On RabbitMQ not those of an ordered queue that a worker consumes: they only vanish. `queue`.dead: as `drop_dead`.
   [[nodiscard]] std::uint64_t purge(const std::string& queue);
   /// Throws refused, with the reason, if the URL's user may not use a queue with this name.
   void check_access(const std::string& queue);
   /// Waiting and running messages. Throws unsupported, not_found.
   [[nodiscard]] message_page browse(const browse_query& query);
+  /// As in `transport`, like the next one.
+  [[nodiscard]] found_messages find_message(const message_search& search);
+  [[nodiscard]] record_page read_records(const std::string& part, const std::string& cursor);
   /// Returns dead jobs to `queue`: all of them, or those in `ids`. Each keeps its id, starts again with all its
   /// retries, does not expire, and sends its result to the same address. A job that no worker would accept (malformed)
   /// stays. Returns how many were replayed. Throws not_found.
   ///
+  /// A job whose success is stored does not run. Its dead record is removed, and its id is added to `had_succeeded`.
+  ///
   /// Several dead jobs may have the same id. With `cursors`, only the jobs that were listed with them are meant.
   [[nodiscard]] std::uint64_t replay(const std::string& queue, const std::vector<std::string>& ids, bool all,
-                                     const std::vector<std::string>& cursors = {});
-  /// Deletes dead jobs, chosen as for `replay`. Returns how many. Throws not_found.
+                                     const std::vector<std::string>& cursors = {},
+                                     std::vector<std::string>* had_succeeded = nullptr);
+  /// Deletes dead jobs, chosen as for `replay`, with their lines in records, their steps and their progress. Their
+  /// results stay. Returns how many. Throws not_found.
   [[nodiscard]] std::uint64_t drop_dead(const std::string& queue, const std::vector<std::string>& ids, bool all,
                                         const std::vector<std::string>& cursors = {});
+  /// Lets dead jobs, chosen as for `replay`, succeed without running. `result` is as for `append_result`. Returns how
+  /// many. Throws not_found, and std::invalid_argument if the result is not JSON.
+  [[nodiscard]] std::uint64_t mark_done(const std::string& queue, const std::vector<std::string>& ids,
+                                        const std::string& result, const std::vector<std::string>& cursors = {});
+  /// Erases the results, lines in records, dead records, steps and progress of those jobs that have finished. Answers
+  /// in the order of `job_ids`. Without `browse_live` it looks for dead records only in `queues`.
+  [[nodiscard]] std::vector<erase_outcome> erase(const std::vector<std::string>& job_ids,
+                                                 const std::vector<std::string>& queues = {});
   /// Cancels jobs, their children and theirs. Returns, in the order of `job_ids`, whether each one has ended
-  /// immediately. Throws std::invalid_argument for an invalid id, and unsupported.
-  [[nodiscard]] std::vector<bool> cancel(const std::vector<std::string>& job_ids, bool terminate = false);
+  /// immediately. With `browse_live`, a waiting job leaves its message. If no record says where a job has moved,
+  /// `message_ids` must name that message. Throws std::invalid_argument for an invalid id, and unsupported.
+  [[nodiscard]] std::vector<bool> cancel(const std::vector<std::string>& job_ids, bool terminate = false,
+                                         const std::vector<std::string>& message_ids = {});
   /// As `transport::end_delay`.
   [[nodiscard]] bool end_delay(const std::string& queue, const std::string& message_id);
   /// The latest progress of a job, as a JSON object. Empty if unknown. On brokers that do not store reports, it is
@@ -168,7 +193,10 @@ class client {
  private:
   friend class batch_publisher;
   friend class child_sender;
-  std::vector<bool> cancel_only(const std::vector<std::string>& job_ids, bool terminate);
+  friend class early_ender;
+  friend class job_eraser;
+  std::vector<bool> cancel_only(const std::vector<std::string>& job_ids, bool terminate,
+                                const std::vector<std::string>& message_ids = {});
   void cancel_children(const std::vector<std::string>& parents, bool terminate);
 
   struct state;

@@ -11,16 +11,18 @@
 #include <string>
 #include <string_view>
 #include <thread>
-#include <unordered_set>
 #include <utility>
 #include <vector>
 
 #include "codec/codec.hpp"
 #include "codec/id_since.hpp"
 #include "message/ids.hpp"
+#include "message/queue_names.hpp"
 #include "sending/answer.hpp"
 #include "sending/client.hpp"
 #include "sending/client_state.hpp"
+#include "sending/early_ender.hpp"
+#include "sending/job_eraser.hpp"
 
 namespace leveret::core {
 
@@ -35,14 +37,6 @@ void wait_done(const std::function<void(const transport::done&)>& ask) {
 
 /// Cancellations and `id_since` have times in milliseconds. After this call, times are later than all before it.
 void wait_for_next_millisecond() { std::this_thread::sleep_for(std::chrono::milliseconds(1)); }
-
-/// Tells which of the dead jobs that a transport offers are meant. It offers all if it gets no ids.
-auto meant_dead(const std::vector<std::string>& ids, bool all, const std::vector<std::string>& cursors) {
-  const auto listed = std::make_shared<const std::unordered_set<std::string>>(cursors.begin(), cursors.end());
-  return [listed, all, none = ids.empty()](const browse_entry& entry) {
-    return all || (!none && (listed->empty() || listed->count(entry.cursor) != 0));
-  };
-}
 
 }  // namespace
 
@@ -80,9 +74,10 @@ browse_page client::find_dead(const std::string& queue, const std::vector<std::s
 }
 
 std::uint64_t client::purge(const std::string& queue) {
-  const auto wait = answer<std::uint64_t>::make();
-  state_->ask([&](transport& t) { t.purge(queue, wait->callback(wait)); });
-  return wait->get();
+  const capabilities can = get_capabilities();
+  if (!is_dead_queue(queue)) return early_ender(*this).purge(queue);
+  if (can.records || can.gates) return drop_dead(std::string(without_dead(queue)), {}, true);
+  return state_->wait_for<std::uint64_t>([&](transport& t, auto then) { t.purge(queue, then); });
 }
 
 void client::check_access(const std::string& queue) {
@@ -95,72 +90,47 @@ message_page client::browse(const browse_query& query) {
   return wait->get();
 }
 
-std::uint64_t client::replay(const std::string& queue, const std::vector<std::string>& ids, bool all,
-                             const std::vector<std::string>& cursors) {
-  state& s = *state_;
-  s.prepare({queue, 0, 0, false});
-  const unix_ms asked = s.events.wall();
-  wait_for_next_millisecond();
-  const auto decide = [meant = meant_dead(ids, all, cursors), queue, asked, &s](const browse_entry& entry) {
-    dead_fate fate;
-    if (!meant(entry)) return fate;
-    std::optional<replayed_job> job = replay_record(entry.record);
-    if (!job) return fate;
-    const unix_ms now = s.events.wall();
-    renew_id_since(job->id, job->line, s.ids.for_job(now));
-    fate.stays = false;
-    message m;
-    m.id = make_message_id(now, s.random);  // not after its id_since, as that of a send
-    m.queue = queue;
-    m.data = body(job->line + "\n");
-    m.jobs = 1;
-    m.due = asked;  // otherwise its wait would be measured from the time in its id
-    m.reply = job->reply;
-    if (!job->claim.empty()) m.headers.push_back({kHeaderClaim, job->claim});
-    if (!job->ended.empty()) m.headers.push_back({kHeaderEnded, job->ended});
-    if (!job->max_crashes.empty()) m.headers.push_back({kHeaderMaxCrashes, job->max_crashes});
-    fate.publish = std::move(m);
-    return fate;
-  };
-  const auto wait = answer<std::uint64_t>::make();
-  s.ask([&](transport& t) {
-    t.revise_dead(queue, all ? std::vector<std::string>() : ids, decide, wait->callback(wait));
-  });
-  return wait->get();
+found_messages client::find_message(const message_search& search) {
+  return state_->wait_for<found_messages>([&](transport& t, auto then) { t.find_message(search, then); });
 }
 
-std::uint64_t client::drop_dead(const std::string& queue, const std::vector<std::string>& ids, bool all,
-                                const std::vector<std::string>& cursors) {
-  const auto decide = [meant = meant_dead(ids, all, cursors)](const browse_entry& entry) {
-    dead_fate fate;
-    fate.stays = !meant(entry);
-    return fate;
-  };
-  const auto wait = answer<std::uint64_t>::make();
-  state_->ask([&](transport& t) {
-    t.revise_dead(queue, all ? std::vector<std::string>() : ids, decide, wait->callback(wait));
-  });
-  return wait->get();
+record_page client::read_records(const std::string& part, const std::string& cursor) {
+  return state_->wait_for<record_page>([&](transport& t, auto then) { t.read_records(part, cursor, then); });
+}
+
+std::vector<erase_outcome> client::erase(const std::vector<std::string>& job_ids,
+                                         const std::vector<std::string>& queues) {
+  return job_eraser(*this).erase(job_ids, queues);
+}
+
+std::vector<result_chunk> client::state::stored_chunks(const std::vector<std::string>& ids) {
+  if (!keeps_results || ids.empty()) return {};
+  return wait_for<std::vector<result_chunk>>([&](transport& t, auto then) { t.fetch(ids, then); });
+}
+
+void client::state::push_results(std::vector<result_chunk> results) {
+  if (!makes_queue || results.empty()) return;
+  std::promise<void> pushed;
+  ask([&](transport& t) { t.push_results(std::move(results), [&pushed] { pushed.set_value(); }); });
+  pushed.get_future().wait();
 }
 
 // The sender's clock may be ahead of this one. The store has its time in the note of the send.
 unix_ms client::state::time_for_chosen(const std::vector<std::string>& chosen) {
   unix_ms now = events.wall();
-  if (!chosen.empty() && keeps_results) {
-    const auto noted = answer<std::vector<result_chunk>>::make();
-    ask([&](transport& t) { t.fetch(chosen, noted->callback(noted)); });
-    for (result_chunk& note : noted->get()) now = std::max(now, take_mark(note));
-  }
+  for (result_chunk& note : stored_chunks(chosen)) now = std::max(now, take_mark(note));
   return ids.for_cancellation(now);
 }
 
-std::vector<bool> client::cancel(const std::vector<std::string>& job_ids, bool terminate) {
-  std::vector<bool> ended = cancel_only(job_ids, terminate);
+std::vector<bool> client::cancel(const std::vector<std::string>& job_ids, bool terminate,
+                                 const std::vector<std::string>& message_ids) {
+  std::vector<bool> ended = cancel_only(job_ids, terminate, message_ids);
   if (get_capabilities().gates && !job_ids.empty()) cancel_children(job_ids, terminate);
   return ended;
 }
 
-std::vector<bool> client::cancel_only(const std::vector<std::string>& job_ids, bool terminate) {
+std::vector<bool> client::cancel_only(const std::vector<std::string>& job_ids, bool terminate,
+                                      const std::vector<std::string>& message_ids) {
   std::vector<cancellation> jobs;
   jobs.reserve(job_ids.size());
   std::vector<std::string> chosen;
@@ -179,10 +149,7 @@ std::vector<bool> client::cancel_only(const std::vector<std::string>& job_ids, b
   }
   const unix_ms now = state_->time_for_chosen(chosen);
   for (cancellation& job : jobs) job.not_before = now;
-  const auto wait = answer<std::vector<cancel_outcome>>::make();
-  state_->ask([&](transport& t) { t.cancel(std::move(jobs), wait->callback(wait)); });
-  std::vector<bool> ended;
-  for (const cancel_outcome outcome : wait->get()) ended.push_back(outcome == cancel_outcome::ended);
+  std::vector<bool> ended = early_ender(*this).cancel(jobs, message_ids);
   if (!chosen.empty()) wait_for_next_millisecond();
   return ended;
 }

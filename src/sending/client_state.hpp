@@ -22,6 +22,7 @@
 #include "base/thread_loop.hpp"
 #include "message/ids.hpp"
 #include "message/shards.hpp"
+#include "sending/answer.hpp"
 #include "sending/chosen_id.hpp"
 #include "sending/client.hpp"
 #include "sending/staggered_wakeup.hpp"
@@ -97,6 +98,18 @@ struct client::state final : message_publisher {
     check_open();
     call(*broker);
   }
+
+  /// As `ask`, and waits for the answer. `call` gets the transport and the callback. Throws the answer's failure.
+  template <class T, class Call>
+  T wait_for(const Call& call) {
+    const auto wait = answer<T>::make();
+    ask([&](transport& t) { call(t, wait->callback(wait)); });
+    return wait->get();
+  }
+  /// Results and records as they are stored, with their marks (id_since.hpp). Blocks, like the next one.
+  [[nodiscard]] std::vector<result_chunk> stored_chunks(const std::vector<std::string>& ids);
+  /// As transport::push_results.
+  void push_results(std::vector<result_chunk> results);
 
   /// As `ask`, but after `close` it calls `failed`. If called on the loop, it does so later, because the caller may
   /// have the coalescer's lock. Otherwise it does so immediately, because a loop that has ended runs nothing.

@@ -60,6 +60,16 @@ class forwarding_transport : public transport {
   void browse(browse_query query, reply<message_page> then) override {
     broker_->browse(std::move(query), std::move(then));
   }
+  void find_message(message_search search, reply<found_messages> then) override {
+    broker_->find_message(std::move(search), std::move(then));
+  }
+  void end_waiting(std::vector<waiting_change> changes, reply<std::vector<bool>> then) override {
+    broker_->end_waiting(std::move(changes), std::move(then));
+  }
+  void read_records(const std::string& part, const std::string& cursor, reply<record_page> then) override {
+    broker_->read_records(part, cursor, std::move(then));
+  }
+  void erase(erasure what, done then) override { broker_->erase(std::move(what), std::move(then)); }
   void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
                    reply<std::uint64_t> then) override {
     broker_->revise_dead(queue, std::move(ids), std::move(decide), std::move(then));
@@ -91,6 +101,9 @@ class forwarding_transport : public transport {
   }
   void keep_results(std::vector<result_chunk> results, done then) override {
     broker_->keep_results(std::move(results), std::move(then));
+  }
+  void push_results(std::vector<result_chunk> results, std::function<void()> then) override {
+    broker_->push_results(std::move(results), std::move(then));
   }
   void exchange(exchanged_value what, reply<std::string> then) override {
     broker_->exchange(std::move(what), std::move(then));

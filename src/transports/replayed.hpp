@@ -12,10 +12,15 @@
 
 namespace leveret::core {
 
-/// Calls `decide` for a dead job. If the record has no address for results, the address comes from the job's earlier
-/// end: `ends_of` returns what is stored about a message, and is called only if the job is replayed.
+/// Calls `decide` for a dead job, and drops the replay if the job's success is stored. If the record has no address for
+/// results, the address comes from the job's earlier end. `ends_of` returns what is stored about a message, and is
+/// called only if the job is to be replayed.
 [[nodiscard]] dead_fate decide_with_reply(const dead_decision& decide, browse_entry entry,
                                           const std::function<std::vector<result_chunk>(const std::string&)>& ends_of);
+
+/// For a broker that has no results itself: lets each fate of `decide` look at `store` and change it, as a broker with
+/// results does in its transaction. `store` must outlive the decision.
+[[nodiscard]] dead_decision noting_in(transport& store, dead_decision decide);
 
 /// What to store when `dead` runs again in the message `again`, so that its earlier end is no longer valid. Returns
 /// nullopt for a job with a chosen id, whose results are not kept.

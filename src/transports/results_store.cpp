@@ -132,6 +132,14 @@ class storing_transport final : public forwarding_transport {
       then(failed == kept.end() ? maybe_failure() : *failed);
     });
   }
+  void read_records(const std::string& part, const std::string& cursor, reply<record_page> then) override {
+    store_->read_records(part, cursor, std::move(then));
+  }
+  void erase(erasure what, done then) override { store_->erase(std::move(what), std::move(then)); }
+  void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
+                   reply<std::uint64_t> then) override {
+    broker_->revise_dead(queue, std::move(ids), noting_in(*this, std::move(decide)), std::move(then));
+  }
   void exchange(exchanged_value what, reply<std::string> then) override {
     store_->exchange(std::move(what), std::move(then));
   }
@@ -370,6 +378,10 @@ class results_in_transport final : public results_store {
   void fetch(std::vector<std::string> message_ids, transport::reply<std::vector<result_chunk>> then) override {
     store_->fetch(std::move(message_ids), std::move(then));
   }
+  void read_records(const std::string& part, const std::string& cursor, transport::reply<record_page> then) override {
+    store_->read_records(part, cursor, std::move(then));
+  }
+  void erase(erasure what, transport::done then) override { store_->erase(std::move(what), std::move(then)); }
   void exchange(exchanged_value what, transport::reply<std::string> then) override {
     store_->exchange(std::move(what), std::move(then));
   }

@@ -29,7 +29,9 @@ class results_store {
   /// All chunks of these messages. Those of one message come in the order in which they were first stored.
   virtual void fetch(std::vector<std::string> message_ids, transport::reply<std::vector<result_chunk>> then) = 0;
 
-  /// As transport::exchange.
+  /// As in `transport`, like the next two.
+  virtual void read_records(const std::string& part, const std::string& cursor, transport::reply<record_page> then) = 0;
+  virtual void erase(erasure what, transport::done then) = 0;
   virtual void exchange(exchanged_value what, transport::reply<std::string> then) = 0;
 
   /// As capabilities::records.

@@ -56,6 +56,11 @@ class signed_transport final : public forwarding_transport {
   signed_transport(std::unique_ptr<transport> broker, std::shared_ptr<const signing_keys> keys)
       : forwarding_transport(std::move(broker)), keys_(std::move(keys)) {}
 
+  [[nodiscard]] capabilities get_capabilities() const override {
+    capabilities can = broker_->get_capabilities();
+    can.signs = true;
+    return can;
+  }
   void publish(std::vector<message> messages, loop::clock::time_point deadline,
                std::function<void(std::vector<publish_outcome>)> then) override {
     for (message& m : messages) keys_->sign(m);
@@ -85,9 +90,23 @@ class signed_transport final : public forwarding_transport {
         [keys = keys_, decide = std::move(decide)](const browse_entry& e) {
           dead_fate fate = decide(e);
           if (fate.publish) keys->sign(*fate.publish);
+          if (fate.notice) keys->sign(*fate.notice);
           return fate;
         },
         std::move(then));
+  }
+  // Nothing from a message without a valid signature gets one: its rest keeps the old one, and workers refuse it.
+  void end_waiting(std::vector<waiting_change> changes, reply<std::vector<bool>> then) override {
+    for (waiting_change& change : changes) {
+      if (!change.rest && change.notices.empty()) continue;
+      if (keys_->verify(change.seen).reason != nullptr) {
+        change.notices.clear();
+        continue;
+      }
+      if (change.rest) keys_->sign(*change.rest);
+      for (message& m : change.notices) keys_->sign(m);
+    }
+    forwarding_transport::end_waiting(std::move(changes), std::move(then));
   }
   subscription_id subscribe(const std::string& queue, window w, subscriber events) override {
     events.on_delivery = [keys = keys_, next = std::move(events.on_delivery)](delivery d) {

@@ -13,9 +13,9 @@
 
 #include "codec/child_ends.hpp"
 #include "message/queue_names.hpp"
+#include "transports/consuming_purge.hpp"
 #include "transports/forwarding_transport.hpp"
 #include "transports/gate_leavers.hpp"
-#include "transports/permit_purge.hpp"
 #include "transports/results_store.hpp"
 #include "transports/store_claims.hpp"
 #include "transports/store_relay.hpp"
@@ -151,10 +151,17 @@ class gated_transport final : public forwarding_transport {
     broker_->glance(queue, adding_stored(queue, true, std::move(then)));
   }
   void browse(browse_query query, reply<message_page> then) override {
-    if (query.state != message_state::parked) return broker_->browse(std::move(query), std::move(then));
+    const bool is_stored = query.in_store || query.state == message_state::parked;
+    if (!is_stored) return broker_->browse(std::move(query), std::move(then));
     store_.browse(std::move(query), [then = std::move(then)](message_page page, const maybe_failure& why) {
       then(std::move(page), is_missing(why) ? std::nullopt : why);
     });
+  }
+  void find_message(message_search search, reply<found_messages> then) override {
+    store_.find_message(std::move(search), std::move(then));
+  }
+  void end_waiting(std::vector<waiting_change> changes, reply<std::vector<bool>> then) override {
+    store_.end_waiting(std::move(changes), std::move(then));
   }
   // The store comes first. Otherwise the permits of the broker's messages would let its parked jobs out.
   void purge(const std::string& queue, reply<std::uint64_t> then) override {
@@ -165,7 +172,7 @@ class gated_transport final : public forwarding_transport {
         then(stored + removed, stored > 0 && is_missing(failed) ? std::nullopt : failed);
       };
       const bool has_permits = retry_queue(queue) != queue;
-      has_permits ? purge_with_permits(*broker_, store_, loop_, queue, add) : broker_->purge(queue, add);
+      has_permits ? purge_by_consuming(*this, loop_, queue, add) : broker_->purge(queue, add);
     });
   }
 

@@ -104,11 +104,27 @@ void transport::read_gates(gate_query /*query*/, reply<std::vector<gate_info>> t
 void transport::read_entries(entry_query /*query*/, reply<entry_page> then) {
   then({}, keeps_no_gates(*this, "read steps or children"));
 }
+void transport::push_results(std::vector<result_chunk> /*results*/, std::function<void()> then) { then(); }
+void transport::find_message(message_search /*search*/, reply<found_messages> then) { then({}, std::nullopt); }
+void transport::end_waiting(std::vector<waiting_change> /*changes*/, reply<std::vector<bool>> then) {
+  then({}, failure{errc::unsupported, "cannot end waiting jobs: " + where() + " cannot reach them; cancel them"});
+}
+void transport::read_records(const std::string& /*part*/, const std::string& /*cursor*/, reply<record_page> then) {
+  then({}, keeps_no_results(*this, "read the records of jobs"));
+}
+void transport::erase(erasure /*what*/, done then) { then(keeps_no_results(*this, "erase results")); }
 void transport::end_delay(const std::string& /*queue*/, const std::string& /*message_id*/, reply<bool> then) {
   then(false, failure{errc::unsupported, "cannot end a delay: " + where() +
                                              " cannot reach a delayed message; cancel the job, and send it again"});
 }
 // NOLINTEND(performance-unnecessary-value-param)
+
+failure keeps_no_results(const transport& t, const std::string& doing) {
+  return {errc::unsupported,
+          "cannot " + doing + " on " + t.where() +
+              ": RabbitMQ keeps no results that can be looked up by job id; results reach the process that sent the "
+              "job, or name a store with results=\"redis://…\" or results=\"sqlite:///…\""};
+}
 
 failure keeps_no_gates(const transport& t, const std::string& doing) {
   return {errc::unsupported, "cannot " + doing + ": " + t.where() +

@@ -46,6 +46,7 @@ struct capabilities {
   bool transactions = false;  ///< messages can be stored in a transaction of the caller: see `query_to_publish`
   bool gates = false;         ///< jobs can be parked, and can keep steps (message/gates.hpp)
   bool records = false;       ///< records of finished jobs are wanted: see `limits::keep_finished`
+  bool signs = false;         ///< it signs messages: see signing.hpp
 
   // How the broker behaves. Each is independent of the others.
 
@@ -119,7 +120,9 @@ struct queue_stats {
   std::optional<std::uint64_t> running;     ///< messages that workers have
   std::optional<std::uint64_t> dead;        ///< dead jobs (RabbitMQ: messages in the dead queue)
   std::optional<std::uint64_t> consumers;
-  bool approximate = false;  ///< counts above 10,000 are from an earlier call
+  bool approximate = false;                        ///< counts above 10,000 are from an earlier call
+  std::optional<std::uint64_t> delayed_jobs = {};  ///< the jobs in the `delayed` messages, if the broker knows
+  std::optional<std::uint64_t> held_jobs = {};     ///< the jobs in the `running` messages, started or not
 };
 
 /// The answer of `publish` for one message.
@@ -199,18 +202,20 @@ struct browse_query {
   std::string id;      ///< only this message, or this job if it is parked; empty: all
   std::string cursor;  ///< of an earlier page's last entry; empty: start at the beginning
   std::size_t limit = 100;
-  bool counts = true;  ///< false: `browsed_message::jobs_before` is not needed, which saves reading the queue
+  bool counts = true;     ///< false: `browsed_message::jobs_before` is not needed, which saves reading the queue
+  bool in_store = false;  ///< next to a broker: the store's messages, which have left a gate and wait for a worker
 };
 struct browsed_message {
   std::string cursor;
   message msg;
   gate_condition until = {};  ///< parked: its gate, and what it waits for
   // Set if the query named the message by its id:
-  std::optional<std::uint64_t> jobs_before;  ///< how many are in front of it: in its queue, or waiting for a permit
-  bool more_before = false;                  ///< counting stopped there, and there are more
-  std::int64_t holder = 0;                   ///< running: the process that has it; 0 if unknown
-  std::string holder_name = {};              ///< its `limits::client_name`, if the broker serves several machines
-  bool holder_gone = false;                  ///< that process has ended, and the next consumer gets the message
+  std::optional<std::uint64_t> jobs_before;    ///< how many are in front of it: in its queue, or waiting for a permit
+  bool more_before = false;                    ///< counting stopped there, and there are more
+  std::int64_t holder = 0;                     ///< running: the process that has it; 0 if unknown
+  std::string holder_name = {};                ///< its `limits::client_name`, if the broker serves several machines
+  bool holder_gone = false;                    ///< that process has ended, and the next consumer gets the message
+  message_state state = message_state::ready;  ///< set by `find_message`
 };
 /// A page may have fewer entries than `limit` if bodies are large. `more` says whether other entries follow.
 struct message_page {
@@ -221,7 +226,15 @@ struct message_page {
 /// What to do with a dead job.
 struct dead_fate {
   bool stays = true;
-  std::optional<message> publish;  ///< published in its place if it does not stay
+  /// Its replay, if it does not stay. Not published if the job's success is stored; then `if_succeeded` is called,
+  /// under the rules of `dead_decision`.
+  std::optional<message> publish;
+  std::function<void()> if_succeeded = {};
+  std::optional<result_chunk> result = {};  ///< in place of a replay: its new end
+  std::optional<message> notice = {};       ///< of that end
+  /// For a store next to the broker, which calls it before it changes anything for this job. The answer may come on any
+  /// thread, and says whether to publish the replay.
+  std::function<void(std::function<void(bool, maybe_failure)>)> prepare = {};
 };
 /// Called on a thread of the transport, and again for the same entry if a transaction is repeated. So it must not block
 /// or count.
@@ -248,6 +261,61 @@ struct cancelled_job {
 enum class cancel_outcome {
   ended,  ///< it was waiting: it is removed or will be skipped, and its result is stored
   asked   ///< workers are informed: one that has not started the job ends it as cancelled
+};
+
+/// What `find_message` looks for, in all queues.
+struct message_search {
+  std::vector<std::string> jobs = {};  ///< their parked messages, dead records and cancellations
+  std::vector<std::string> message_ids = {};
+  /// Also the messages whose bodies have one of `jobs` as a JSON string. This reads the running messages, the delayed
+  /// ones and the newest ones, each up to kSoughtMessages and kSoughtBytes.
+  bool seek = false;
+  bool counts = false;  ///< as in `browse_query`
+};
+inline constexpr std::int64_t kSoughtMessages = 10'000;
+inline constexpr std::int64_t kSoughtBytes = 64 << 20;
+
+struct found_messages {
+  std::vector<browsed_message> messages;  ///< each once, without a cursor. One whose time has come is ready
+  std::vector<browse_entry> dead;         ///< oldest first
+  std::vector<cancelled_job> cancelled;   ///< the latest of each job, if `watch_cancelled` has it
+  bool more = false;                      ///< `seek` has not read all messages
+};
+
+/// Ends jobs of a message that no worker has: see `end_waiting`.
+struct waiting_change {
+  message seen;
+  std::optional<message> rest = {};        ///< its other jobs, under the same id. Without any, the message is removed
+  std::vector<result_chunk> results = {};  ///< and records
+  std::vector<message> notices = {};
+};
+
+/// A page of the records of finished jobs, newest first. A store reads up to kRecordPageRows and kRecordPageBytes for
+/// each page, so a page may be empty although more follow. Redis has no order and does not search: it gives only the
+/// `message_id` of all records.
+struct record_page {
+  struct entry {
+    std::string message_id;  ///< the first message of its jobs
+    std::string cursor;      ///< of the page that starts with it
+    std::string data;
+  };
+  std::vector<entry> entries;
+  std::optional<std::string> next;  ///< the cursor of the next page
+};
+inline constexpr std::size_t kRecordPageRows = 5000;
+inline constexpr std::size_t kRecordPageBytes = 2u << 20;
+
+/// What `erase` takes out of a store.
+struct erasure {
+  /// Each result or record with this id and data gets other data. It keeps its place and its lifetime.
+  struct chunk {
+    std::string id;
+    std::string data;
+    std::string instead;
+  };
+  std::vector<chunk> chunks;
+  std::vector<std::string> gates;     ///< of jobs; removed with their entries
+  std::vector<std::string> progress;  ///< the ids of jobs
 };
 
 /// News for any process of the broker. Only the latest report of a kind and id is kept.
@@ -323,7 +391,7 @@ class transport {
   virtual void find_dead(const std::string& queue, std::vector<std::string> ids, std::size_t enough,
                          reply<browse_page> then) = 0;
   /// Removes all waiting messages of `queue`: ready ones and, if the broker can, delayed ones. `queue`.dead means the
-  /// dead jobs. Returns the number of removed messages or dead records.
+  /// dead jobs. Returns the number of removed messages or dead records. The jobs get no results: see `client::purge`.
   virtual void purge(const std::string& queue, reply<std::uint64_t> then) = 0;
   /// Checks whether this user may declare, publish to and consume a queue with this name, by a trial that leaves
   /// nothing behind. errc::refused names what is not allowed. Brokers without users always succeed.
@@ -380,6 +448,9 @@ class transport {
   /// Stores results that no program watches, for `fetch`. They are durable when `then` is called. Without the
   /// capability: errc::unsupported.
   virtual void keep_results(std::vector<result_chunk> results, done then) = 0;
+  /// With `reply_queues`: sends results that no settlement has to the programs that watch their addresses. A failure is
+  /// not reported, because such a program may be gone.
+  virtual void push_results(std::vector<result_chunk> results, std::function<void()> then);
   /// For a transport that is, or has, the store next to a broker. If the key's value is `expected`, it becomes `value`;
   /// if it was empty before, it expires after `ttl`. An empty string means no value. Returns the value after this step.
   /// By default errc::unsupported.
@@ -389,6 +460,17 @@ class transport {
 
   /// Waiting and running messages, in order. Without `browse_live`: errc::unsupported.
   virtual void browse(browse_query query, reply<message_page> then) = 0;
+  /// Answers from one snapshot, and by index unless it must `seek`. Without `browse_live` it finds only what the store
+  /// next to the broker has.
+  virtual void find_message(message_search search, reply<found_messages> then);
+  /// Makes each change whose message is still ready, delayed or parked, with as many jobs as were seen: all of the
+  /// change or nothing. Answers which ones it made. A message that stays keeps its place, and one that is removed gives
+  /// up its key and its permits. Finds the messages that `find_message` does. errc::unsupported if the broker cannot.
+  virtual void end_waiting(std::vector<waiting_change> changes, reply<std::vector<bool>> then);
+  /// The records that contain `part`, which is lower-case ASCII without `%`, `_` and `\`, and matches upper case too.
+  /// An empty cursor starts with the newest one. Without `fetch`: errc::unsupported, like the next function.
+  virtual void read_records(const std::string& part, const std::string& cursor, reply<record_page> then);
+  virtual void erase(erasure what, done then);
   /// Calls `decide` for each dead job of `queue`, oldest first. A job is removed in the transaction that publishes its
   /// replacement (RabbitMQ: after that is confirmed). Returns the number of removed jobs. With `ids`, only for
   /// the jobs that have one of them; a broker that must read them one by one stops when it has removed a job for each.
@@ -441,6 +523,8 @@ class transport {
 
 /// Why a transport without the capability `gates` cannot do something, with the remedy.
 [[nodiscard]] failure keeps_no_gates(const transport& t, const std::string& doing);
+/// The same for `fetch`.
+[[nodiscard]] failure keeps_no_results(const transport& t, const std::string& doing);
 
 /// Opens `url`: `memory://[name]`, `sqlite:///path`, `postgresql://`, `amqp://` or `amqps://`. The last two may have
 /// `?results=` with the URL of a store (results_store.hpp). Blocks until connected (RabbitMQ: at most

@@ -1,4 +1,4 @@
-"""Reads the records of finished jobs, newest first. `src/transports/record_pages.hpp` describes their pages."""
+"""Reads the records of finished jobs, newest first. `record_page` in `src/transports/transport.hpp` describes their pages."""
 
 from __future__ import annotations
 
@@ -22,7 +22,6 @@ FINISHED = ("succeeded", "cancelled", "expired")
 _AT_ONCE = 100
 """Messages whose results are fetched together."""
 _NUMBERED = re.compile(r"(?:[0-9]{1,18}(?:\.[0-9]{1,18})?)?")
-_START = len(record_id(""))
 
 
 class Record(NamedTuple):
@@ -54,14 +53,8 @@ def record_pages(client: Client, part: str, cursor: str) -> Iterator[tuple[list[
         raise ValueError(f'cannot go on after "{cursor}": pass what an earlier page gave as `next`')
     after: str | None = cursor
     while after is not None:
-        chunks, after = _page(client, part, after)
-        places = ((id_[_START:].rpartition("\t"), data) for id_, _, _, data in chunks)
-        yield [Record(message, at, data) for (message, _, at), data in places], after
-
-
-def _page(client: Client, part: str, cursor: str) -> tuple[list[tuple[str, int, int, bytes]], str | None]:
-    chunks = client.fetch_results([f"records\t{part}\t{cursor}"])
-    return (chunks[:-1], chunks[-1][3].decode()) if chunks and not chunks[-1][0] else (chunks, None)
+        records, after = client.read_records(part, after)
+        yield [Record(*each) for each in records], after
 
 
 def _sorted_pages(client: Client, cursor: str) -> Iterator[tuple[list[Record], str | None]]:
@@ -69,8 +62,8 @@ def _sorted_pages(client: Client, cursor: str) -> Iterator[tuple[list[Record], s
     found: set[str] = set()
     after: str | None = ""
     while after is not None:
-        chunks, after = _page(client, "", after)
-        found.update(id_[_START:] for id_, _, _, _ in chunks)
+        records, after = client.read_records("", after)
+        found.update(message for message, _, _ in records)
     first = _order(cursor)
     messages = sorted((each for each in found if not cursor or _order(each) <= first), key=_order, reverse=True)
     for start in range(0, len(messages), _AT_ONCE):

@@ -346,6 +346,21 @@ void take_away(broker& b, queue& q, std::multimap<unix_ms, stored_ptr>::iterator
   q.delayed.erase(which);
 }
 
+void make_due_ready(broker& b, queue& q, unix_ms now) { promote(b, q, now); }
+
+std::vector<const message*> held_of(const broker& b, const queue& q) {
+  std::map<std::uint64_t, const message*> by_place;
+  for (auto each = b.holders.begin(); each != b.holders.end() && q.running > 0; ++each) {
+    for (const auto& [token, held] : (*each)->leases) {
+      if (held.by->from == &q) by_place[held.what->place] = &held.what->msg;
+    }
+  }
+  std::vector<const message*> all;
+  all.reserve(by_place.size());
+  for (const auto& each : by_place) all.push_back(each.second);
+  return all;
+}
+
 queue_stats stats_of(broker& b, queue& q, unix_ms now) {
   promote(b, q, now);
   queue_stats s;
@@ -355,6 +370,10 @@ queue_stats stats_of(broker& b, queue& q, unix_ms now) {
   s.delayed = q.delayed.size() - q.parked;
   s.parked = q.parked;
   s.running = q.running;
+  s.delayed_jobs = 0;
+  for (const auto& each : q.delayed) *s.delayed_jobs += each.second->parked == 0 ? each.second->msg.jobs : 0;
+  s.held_jobs = 0;
+  for (const message* m : held_of(b, q)) *s.held_jobs += m->jobs;
   const auto dead = b.dead.find(q.name);
   s.dead = dead == b.dead.end() ? 0 : dead->second.size();
   s.consumers = q.consumers.size();

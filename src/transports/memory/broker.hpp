@@ -122,7 +122,8 @@ struct broker {
   std::vector<listener> listeners;                                     // for cancelled jobs
   std::map<std::pair<std::string, std::string>, kept_report> reports;  // by kind and id
   fact_map facts;
-  std::map<std::string, leader> leaders;  // by role
+  std::map<std::string, leader> leaders;          // by role
+  std::unordered_set<const connection*> holders;  // the open connections that have subscribed
   result_store results;
   claims claimed;
   gates gated;
@@ -204,8 +205,14 @@ void take_away(broker& b, queue& q, std::multimap<unix_ms, stored_ptr>::iterator
 void store_result(connection& c, result_chunk chunk, unix_ms now, bool at_any_rate = false);
 
 void remove_consumer(queue& q, const subscription& s);
+void make_due_ready(broker& b, queue& q, unix_ms now);
+// The messages of a queue that consumers have, in its order.
+[[nodiscard]] std::vector<const message*> held_of(const broker& b, const queue& q);
 [[nodiscard]] queue_stats stats_of(broker& b, queue& q, unix_ms now);
 [[nodiscard]] message_page browse(broker& b, queue& q, const browse_query& query, std::uint64_t after, unix_ms now);
+[[nodiscard]] found_messages find_message(broker& b, const message_search& search, unix_ms now);
+[[nodiscard]] std::vector<bool> end_waiting(connection& c, std::vector<waiting_change> changes, unix_ms now,
+                                            touched_queues& touched);
 [[nodiscard]] browse_page dead_page(const std::deque<dead_entry>& list, bool newest, std::uint64_t after,
                                     std::size_t limit);
 [[nodiscard]] browse_page dead_with_ids(const broker& b, const std::string& name, const std::vector<std::string>& ids);

@@ -38,7 +38,7 @@ bool add(message_page& page, const browse_query& query, const message& m, std::u
 }  // namespace
 
 message_page browse(broker& b, queue& q, const browse_query& query, std::uint64_t after, unix_ms now) {
-  (void)stats_of(b, q, now);  // moves due messages to the ready ones
+  make_due_ready(b, q, now);
   message_page page;
   if (query.state == message_state::ready) {
     std::uint64_t jobs = 0;
@@ -124,6 +124,9 @@ std::uint64_t revise_dead(connection& c, const std::string& name, const std::vec
     } else {
       ++left;
       if (again) store_result(c, std::move(*again), now, true);
+      if (fate.result) note_ends(c, *fate.result, now, touched);
+      if (fate.result) store_result(c, std::move(*fate.result), now, true);
+      if (fate.notice) tell(b, std::move(*fate.notice), now, touched);
     }
   }
   found->second = std::move(stay);
@@ -148,7 +151,7 @@ cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touch
   };
   for (auto& [name, q] : b.queues) {
     if (waiting != nullptr) break;
-    (void)stats_of(b, q, now);
+    make_due_ready(b, q, now);
     const auto ready = std::find_if(q.ready.begin(), q.ready.end(), is_it);
     const auto delayed = std::find_if(q.delayed.begin(), q.delayed.end(), is_it);
     if (ready == q.ready.end() && delayed == q.delayed.end()) continue;

@@ -356,6 +356,13 @@ message_page browse_parked(broker& b, const queue* in, const browse_query& query
   return page;
 }
 
+void erase_gates(broker& b, const std::vector<std::string>& names) {
+  for (const std::string& name : names) {
+    const gate* const g = find_gate(b.gated, name);
+    if (g != nullptr && !g->job.empty()) remove_gate(b.gated, name);
+  }
+}
+
 void forget_parking(broker& b, stored& s) {
   if (s.parked == 0) return;
   gates& all = b.gated;
@@ -382,8 +389,10 @@ const message* unpark(broker& b, const std::string& job, unix_ms time, unix_ms n
   return left;
 }
 
-void return_permits(broker& b, const std::vector<permits>& removed, unix_ms now, touched_queues& touched) {
+void return_permits(broker& b, const std::vector<permits>& removed, unix_ms now, touched_queues& touched,
+                    const std::vector<std::string>& left) {
   gate_change change(b, now, touched);
+  for (const std::string& name : left) change.check_limit(name);
   for (const permits& each : removed) {
     for (const std::string& name : each.gates) change.give_back({name, each.ticket});
   }

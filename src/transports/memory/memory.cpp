@@ -178,6 +178,7 @@ class memory_transport final : public transport {
     } else {
       queue& q = *s->from;
       c_->subscriptions.emplace(id, s);
+      broker_->holders.insert(c_.get());
       q.consumers.push_back(std::move(s));
       hand_out(*broker_, q, c_->l.wall());
     }
@@ -279,18 +280,14 @@ class memory_transport final : public transport {
   }
 
   void fetch(std::vector<std::string> message_ids, reply<std::vector<result_chunk>> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    std::vector<result_chunk> chunks;
-    maybe_failure why;
-    if (!c_->open) {
-      why = is_closed(*broker_, "look up results");
-    } else {
-      broker_->results.expire(c_->l.wall());
+    ask("look up results", std::move(then), [&](unix_ms now, auto&) {
+      std::vector<result_chunk> chunks;
+      broker_->results.expire(now);
       for (const std::string& id : message_ids) {
         for (result_chunk& chunk : broker_->results.find(id)) chunks.push_back(std::move(chunk));
       }
-    }
-    answer(std::move(then), std::move(chunks), std::move(why));
+      return chunks;
+    });
   }
 
   void keep_results(std::vector<result_chunk> results, done then) override {
@@ -335,6 +332,33 @@ class memory_transport final : public transport {
     answer(std::move(then), std::move(page), std::move(why));
   }
 
+  void find_message(message_search search, reply<found_messages> then) override {
+    ask("find jobs", std::move(then), [&](unix_ms now, auto&) { return memory::find_message(*broker_, search, now); });
+  }
+
+  void end_waiting(std::vector<waiting_change> changes, reply<std::vector<bool>> then) override {
+    ask("end waiting jobs", std::move(then),
+        [&](unix_ms now, auto& touched) { return memory::end_waiting(*c_, std::move(changes), now, touched); });
+  }
+
+  void read_records(const std::string& part, const std::string& cursor, reply<record_page> then) override {
+    ask("read records", std::move(then), [&](unix_ms now, auto&) {
+      broker_->results.expire(now);
+      return broker_->results.records(part, cursor);
+    });
+  }
+
+  void erase(erasure what, done then) override {
+    ask<bool>(
+        "erase jobs", [then](bool, const maybe_failure& why) { then(why); },
+        [&](unix_ms, auto&) {
+          for (const erasure::chunk& chunk : what.chunks) broker_->results.erase(chunk);
+          for (const std::string& job : what.progress) broker_->reports.erase({kReportProgress, job});
+          erase_gates(*broker_, what.gates);
+          return true;
+        });
+  }
+
   void revise_dead(const std::string& name, std::vector<std::string> ids, dead_decision decide,
                    reply<std::uint64_t> then) override {
     const std::lock_guard lock(broker_->mutex);
@@ -354,18 +378,12 @@ class memory_transport final : public transport {
   }
 
   void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    std::vector<cancel_outcome> outcomes;
-    maybe_failure why;
-    if (!c_->open) {
-      why = is_closed(*broker_, "cancel jobs");
-    } else {
-      const unix_ms now = c_->l.wall();
-      touched_queues touched;
+    ask("cancel jobs", std::move(then), [&](unix_ms now, auto& touched) {
+      std::vector<cancel_outcome> outcomes;
+      outcomes.reserve(jobs.size());
       for (const cancellation& job : jobs) outcomes.push_back(memory::cancel(*c_, job, now, touched));
-      hand_out(*broker_, touched, now);
-    }
-    answer(std::move(then), std::move(outcomes), std::move(why));
+      return outcomes;
+    });
   }
 
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
@@ -401,39 +419,27 @@ class memory_transport final : public transport {
   }
 
   void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    std::vector<report> found;
-    maybe_failure why;
-    if (!c_->open) {
-      why = is_closed(*broker_, "read reports");
-    } else {
-      drop_reports(*broker_, c_->l.wall());
+    ask("read reports", std::move(then), [&](unix_ms now, auto&) {
+      std::vector<report> found;
+      drop_reports(*broker_, now);
       for (const auto& [place, kept] : broker_->reports) {
         if (place.first == kind && (id.empty() || place.second == id)) found.push_back(kept.what);
       }
-    }
-    answer(std::move(then), std::move(found), std::move(why));
+      return found;
+    });
   }
 
   void change_gates(gate_changes changes, reply<gate_answer> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    if (!c_->open) return answer(std::move(then), gate_answer{}, is_closed(*broker_, "change gates"));
-    touched_queues touched;
-    const unix_ms now = c_->l.wall();
-    answer(std::move(then), memory::change_gates(*c_, std::move(changes), now, touched), std::nullopt);
-    hand_out(*broker_, touched, now);
+    ask("change gates", std::move(then),
+        [&](unix_ms now, auto& touched) { return memory::change_gates(*c_, std::move(changes), now, touched); });
   }
 
   void read_gates(gate_query query, reply<std::vector<gate_info>> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    if (!c_->open) return answer(std::move(then), std::vector<gate_info>(), is_closed(*broker_, "read gates"));
-    answer(std::move(then), memory::read_gates(*broker_, query, c_->l.wall()), std::nullopt);
+    ask("read gates", std::move(then), [&](unix_ms now, auto&) { return memory::read_gates(*broker_, query, now); });
   }
 
   void read_entries(entry_query query, reply<entry_page> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    if (!c_->open) return answer(std::move(then), entry_page{}, is_closed(*broker_, "read gates"));
-    answer(std::move(then), memory::read_entries(*broker_, query, c_->l.wall()), std::nullopt);
+    ask("read gates", std::move(then), [&](unix_ms now, auto&) { return memory::read_entries(*broker_, query, now); });
   }
 
   void set_facts(std::vector<fact> changes, done then) override {
@@ -501,6 +507,17 @@ class memory_transport final : public transport {
     });
   }
 
+  /// Answers with what `work` returns. It gets the time and the `touched_queues`, under the broker's mutex.
+  template <class T, class Work>
+  void ask(const std::string& doing, reply<T> then, const Work& work) {
+    const std::lock_guard lock(broker_->mutex);
+    if (!c_->open) return answer(std::move(then), T{}, is_closed(*broker_, doing));
+    touched_queues touched;
+    const unix_ms now = c_->l.wall();
+    answer(std::move(then), work(now, touched), std::nullopt);
+    hand_out(*broker_, touched, now);
+  }
+
   void ended(subscription_ptr s, failure why) {
     c_->call([s = std::move(s), why = std::move(why)] {
       if (s->events.on_ended) s->events.on_ended(why);
@@ -518,6 +535,7 @@ class memory_transport final : public transport {
       const std::lock_guard lock(broker_->mutex);
       if (!c_->open) return;
       c_->open = false;
+      broker_->holders.erase(c_.get());
       if (c_->timer_due != 0) c_->l.cancel(c_->timer);
       if (how == fate::killed) {
         c_->killed = true;

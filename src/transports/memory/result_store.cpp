@@ -4,8 +4,6 @@
 #include <charconv>
 #include <utility>
 
-#include "transports/record_pages.hpp"
-
 namespace leveret::core::memory {
 namespace {
 
@@ -61,23 +59,40 @@ std::vector<result_chunk> result_store::take(const std::string& reply) {
 
 std::vector<result_chunk> result_store::find(const std::string& id) const {
   std::vector<result_chunk> chunks;
-  if (const std::optional<record_page> page = record_page_of(id)) {
-    const auto records = waiting_.find(std::string(kRecordAddress));
-    if (records == waiting_.end()) return chunks;
-    sequence before = UINT64_MAX;
-    std::from_chars(page->cursor.data(), page->cursor.data() + page->cursor.size(), before);
-    auto at = std::lower_bound(records->second.begin(), records->second.end(), before);
-    for (std::size_t read = 0; read < kRecordPageRows && at != records->second.begin(); ++read) {
-      const result_chunk& record = all_.at(*--at).chunk;
-      if (has_part(record.data, page->part)) chunks.emplace_back(record).id += '\t' + std::to_string(*at + 1);
-    }
-    if (at != records->second.begin()) chunks.push_back(next_record_page(std::to_string(*at)));
-    return chunks;
-  }
   const auto found = by_id_.find(id);
   if (found == by_id_.end()) return chunks;
   for (const sequence number : found->second) chunks.push_back(all_.at(number).chunk);
   return chunks;
+}
+
+record_page result_store::records(const std::string& part, const std::string& cursor) const {
+  record_page page;
+  const auto records = waiting_.find(std::string(kRecordAddress));
+  if (records == waiting_.end()) return page;
+  sequence before = UINT64_MAX;
+  std::from_chars(cursor.data(), cursor.data() + cursor.size(), before);
+  auto at = std::lower_bound(records->second.begin(), records->second.end(), before);
+  for (std::size_t read = 0; read < kRecordPageRows && at != records->second.begin(); ++read) {
+    const result_chunk& record = all_.at(*--at).chunk;
+    if (!has_part(record.data, part)) continue;
+    page.entries.push_back({record.id.substr(record_id({}).size()), std::to_string(*at + 1), record.data});
+  }
+  if (at != records->second.begin()) page.next = std::to_string(*at);
+  return page;
+}
+
+void result_store::erase(const erasure::chunk& what) {
+  const auto found = by_id_.find(what.id);
+  if (found == by_id_.end()) return;
+  const std::uint64_t growth = what.instead.size() - what.data.size();  // may wrap
+  for (const sequence number : found->second) {
+    kept& k = all_.at(number);
+    if (k.chunk.data != what.data) continue;
+    k.chunk.data = what.instead;
+    bytes_ += growth;
+    if (is_record(k.chunk)) record_bytes_ += growth;
+    if (k.handed) handed_bytes_ += growth;
+  }
 }
 
 void result_store::expire(unix_ms now) {

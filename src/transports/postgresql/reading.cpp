@@ -2,7 +2,9 @@
 
 #include <algorithm>
 #include <charconv>
+#include <iterator>
 #include <optional>
+#include <set>
 #include <string_view>
 #include <utility>
 
@@ -18,9 +20,17 @@ constexpr std::uint64_t kCountedExactly = 10'000;
 constexpr int kCountLasts = 50;
 constexpr std::int64_t kPageBytes = 4 << 20;
 
-queue_stats read_stats(const row& from) {
-  return {from.text(0),  from.count(1), from.count(2), from.count(3),
-          from.count(4), from.count(5), from.count(6), from.count(7)};
+std::vector<queue_stats> read_stats(session& db, const std::string& queue, std::int64_t most) {
+  const std::optional<rows> with_jobs = db.call_newer("v1_job_stats", {word{queue}, most});
+  std::vector<queue_stats> all;
+  for (const row& from : with_jobs ? *with_jobs : db.call("v1_stats", {word{queue}, most})) {
+    all.push_back({from.text(0), from.count(1), from.count(2), from.count(3), from.count(4), from.count(5),
+                   from.count(6), from.count(7)});
+    if (!with_jobs) continue;
+    all.back().delayed_jobs = from.count(8);
+    all.back().held_jobs = from.count(9);
+  }
+  return all;
 }
 
 /// Removes a number from the start of a cursor.
@@ -53,7 +63,7 @@ void add_bodies(session& db, const std::vector<std::int64_t>& msgs, message_page
   page.entries.erase(std::remove_if(page.entries.begin(), page.entries.end(), has_ended), page.entries.end());
 }
 
-message_page find_message(session& db, const browse_query& query) {
+message_page find_in_queue(session& db, const browse_query& query) {
   std::string_view root;
   std::uint32_t line = 0;
   const std::string in_line = split_job_id(query.id, root, line) ? '"' + query.id + '"' : std::string();
@@ -119,6 +129,56 @@ std::optional<message_page> list_parked(session& db, const browse_query& query, 
   return page;
 }
 
+/// As `find_message`, with the functions of a schema that is not upgraded. It asks each queue, without a snapshot.
+found_messages find_queue_by_queue(session& db, const message_search& search) {
+  found_messages found;
+  std::set<std::pair<std::string, std::string>> seen;
+  const auto add = [&](message_page page, message_state state) {
+    found.more = found.more || page.more;
+    for (browsed_message& each : page.entries) {
+      each.state = state;
+      if (seen.emplace(each.msg.queue, each.msg.id).second) found.messages.push_back(std::move(each));
+    }
+  };
+  for (const std::string& job : search.jobs) {
+    const browse_query parked{{}, message_state::parked, job, {}, 100, search.counts};
+    add(list_parked(db, parked, {}).value_or(message_page{}), message_state::parked);
+  }
+  std::vector<std::string> ids = search.message_ids;
+  if (search.seek) ids.insert(ids.end(), search.jobs.begin(), search.jobs.end());
+  for (const row& each : db.call("v1_glance", {word{}})) {
+    const std::string queue = each.text(0);
+    for (const std::string& id : ids) {
+      // In the order in which a message moves, also when its worker returns it.
+      for (const message_state state :
+           {message_state::delayed, message_state::ready, message_state::running, message_state::ready}) {
+        add(find_in_queue(db, {queue, state, id, {}, 1, search.counts}), state);
+      }
+    }
+    browse_page dead = read_dead_page(db.call("v1_dead_by_id", {word{queue}, array(search.jobs)}), queue, SIZE_MAX);
+    std::move(dead.entries.begin(), dead.entries.end(), std::back_inserter(found.dead));
+  }
+  std::sort(found.dead.begin(), found.dead.end(),
+            [](const browse_entry& a, const browse_entry& b) { return std::stoll(a.cursor) < std::stoll(b.cursor); });
+  return found;
+}
+
+browsed_message read_found(const row& from) {
+  const std::string_view kind = from.view(9);
+  browsed_message one;
+  one.msg = read_message(from);
+  one.state = kind == "running"   ? message_state::running
+              : kind == "parked"  ? message_state::parked
+              : kind == "delayed" ? message_state::delayed
+                                  : message_state::ready;
+  (one.state == message_state::running ? one.holder_gone : one.more_before) = from.flag(10);
+  if (!from.is_null(11)) one.jobs_before = from.count(11);
+  one.until = {from.text(12), from.count(13), from.text(14), from.text(15)};
+  one.holder = from.number(16);
+  one.holder_name = from.text(17);
+  return one;
+}
+
 }  // namespace
 
 void need_queue(session& db, const std::string& queue, const std::string& doing, const address& at) {
@@ -129,10 +189,8 @@ void queue_counter::stats(requests& server, const std::string& queue, transport:
   const std::string doing = "look at \"" + queue + "\"";
   server.ask<std::vector<queue_stats>>(doing, std::move(then), [this, &server, queue, doing](session& db) {
     if (!queue.empty()) need_queue(db, queue, doing, server.at());
-    std::vector<queue_stats> all;
-    for (const row& each : db.call("v1_stats", {word{queue}, rows_for(kCountedExactly)})) {
-      complete(all.emplace_back(read_stats(each)), db, server.events());
-    }
+    std::vector<queue_stats> all = read_stats(db, queue, rows_for(kCountedExactly));
+    for (queue_stats& each : all) complete(each, db, server.events());
     return all;
   });
 }
@@ -146,8 +204,7 @@ void queue_counter::complete(queue_stats& capped, session& db, loop& clock) {
   counted& last = large_[capped.queue];
   const time_point now = clock.now();
   if (now >= last.valid_until) {
-    for (const row& each : db.call("v1_stats", {word{capped.queue}, std::int64_t{INT64_MAX}}))
-      capped = read_stats(each);
+    for (queue_stats& each : read_stats(db, capped.queue, INT64_MAX)) capped = std::move(each);
     last = {capped, clock.now() + kCountLasts * (clock.now() - now)};
     return;
   }
@@ -156,7 +213,10 @@ void queue_counter::complete(queue_stats& capped, session& db, loop& clock) {
     capped.ready = std::max(capped.ready, last.all.ready);
     capped.ready_jobs = std::max(capped.ready_jobs, last.all.ready_jobs);
   }
-  if (is_capped(capped.delayed)) capped.delayed = std::max(capped.delayed, last.all.delayed);
+  if (is_capped(capped.delayed)) {
+    capped.delayed = std::max(capped.delayed, last.all.delayed);
+    capped.delayed_jobs = std::max(capped.delayed_jobs, last.all.delayed_jobs);
+  }
   if (is_capped(capped.parked)) capped.parked = std::max(capped.parked, last.all.parked);
   if (is_capped(capped.dead)) capped.dead = std::max(capped.dead, last.all.dead);
 }
@@ -179,7 +239,46 @@ void browse(requests& server, const browse_query& query, transport::reply<messag
     const bool is_parked = query.state == message_state::parked;
     if (!is_parked || !query.queue.empty()) need_queue(db, query.queue, doing, server.at());
     if (is_parked) return list_parked(db, query, doing);
-    return query.id.empty() ? list_messages(db, query, doing) : find_message(db, query);
+    return query.id.empty() ? list_messages(db, query, doing) : find_in_queue(db, query);
+  });
+}
+
+void find_message(requests& server, const message_search& search, transport::reply<found_messages> then) {
+  server.ask<found_messages>("find jobs", std::move(then), [search](session& db) {
+    const std::optional<rows> answer =
+        db.call_newer("v1_find_message", {array(search.jobs), array(search.message_ids), search.seek, search.counts});
+    if (!answer) return find_queue_by_queue(db, search);
+    found_messages found;
+    for (const row& each : *answer) {
+      if (each.view(9) == "more") {
+        found.more = true;
+      } else if (each.view(9) == "dead") {
+        found.dead.push_back({std::to_string(each.number(0)), each.text(2), each.text(1), each.text(8)});
+      } else if (each.view(9) == "cancelled") {
+        found.cancelled.push_back({each.text(2), each.flag(10), each.number(4)});
+      } else {
+        found.messages.push_back(read_found(each));
+      }
+    }
+    return found;
+  });
+}
+
+void read_records(requests& server, const std::string& part, const std::string& cursor,
+                  transport::reply<record_page> then) {
+  server.ask<record_page>("read records", std::move(then), [part, cursor](session& db) {
+    record_page page;
+    for (const row& each : db.call(
+             "v1_records", {word{part}, word{cursor}, std::int64_t{kRecordPageRows}, std::int64_t{kRecordPageBytes}})) {
+      if (each.view(0).empty()) {
+        page.next = each.text(4);
+        continue;
+      }
+      const std::string id = each.text(0).substr(record_id({}).size());
+      const std::size_t tab = id.rfind('\t');
+      page.entries.push_back({id.substr(0, tab), id.substr(tab + 1), each.text(4)});
+    }
+    return page;
   });
 }
 

@@ -111,17 +111,38 @@ std::uint64_t revise_step(requests& server, session& db, const std::string& queu
   std::vector<std::int64_t> chosen;
   array messages;
   array results;
+  std::vector<gate_entry> child_ends;
   for (const browse_entry& entry : page.entries) {
     const dead_fate fate = decide_with_reply(decide, entry, ends_of);
     if (fate.stays) continue;
     const std::int64_t n = chosen.emplace_back(std::stoll(entry.cursor));
+    if (fate.result) {
+      add_result(results, n, *fate.result, server.lim());
+      for (gate_entry& end : ends_of_children(*fate.result)) child_ends.push_back(std::move(end));
+    }
+    if (fate.notice) {
+      db.declare(fate.notice->queue);
+      add_message(messages, n, *fate.notice, server.events().wall());
+    }
     if (!fate.publish) continue;
     db.declare(fate.publish->queue);
     add_message(messages, n, *fate.publish, server.events().wall());
     if (const auto again = replayed_chunk(entry, *fate.publish)) add_result(results, n, *again, server.lim());
   }
   if (chosen.empty()) return 0;
+  if (!child_ends.empty()) {  // first, because only this can be repeated
+    array entries;
+    for (std::size_t i = 0; i < child_ends.size(); ++i) add_entry(entries, as_bigint(i), child_ends[i]);
+    db.call("v1_keep_results", {array(), entries});
+  }
   return db.call("v1_revise_dead", {word{queue}, array(chosen), messages, results}).first().count(0);
+}
+
+[[noreturn]] void cannot_call(const std::string& doing, const address& at) {
+  throw unsupported("cannot " + doing + " on " + at.shown +
+                    ": this role has no right to it, or an earlier release has set up the schema; run leveret setup as "
+                    "the schema's owner, who can give a role its rights: SELECT " +
+                    at.schema + ".allow('ROLE', 'worker')");
 }
 
 /// At most `count` elements, from the index `first` on.
@@ -139,6 +160,55 @@ void cancel(requests& server, std::vector<cancellation> jobs, transport::reply<s
                          cancel_step(server, db, part_of(jobs, done.size(), kCancelStep), done);
                          return done.size() == jobs.size() ? std::optional(done) : std::nullopt;
                        });
+}
+
+void end_waiting(requests& server, std::vector<waiting_change> changes, transport::reply<std::vector<bool>> then) {
+  const std::string doing = "end waiting jobs";
+  server.ask<std::vector<bool>>(doing, std::move(then), [&server, doing, changes = std::move(changes)](session& db) {
+    const unix_ms now = server.events().wall();
+    array messages;
+    array seen(array::of::numbers);
+    array results;
+    array ends;
+    array notices;
+    for (std::size_t i = 0; i < changes.size(); ++i) {
+      const waiting_change& change = changes[i];
+      message nothing;
+      nothing.id = change.seen.id;
+      nothing.queue = change.seen.queue;
+      add_message(messages, as_bigint(i), change.rest.value_or(nothing), now);
+      seen.add(std::int64_t{change.seen.jobs});
+      for (const result_chunk& chunk : change.results) {
+        add_result(results, as_bigint(i), chunk, server.lim());
+        for (const gate_entry& end : ends_of_children(chunk)) add_entry(ends, as_bigint(i), end);
+      }
+      for (const message& notice : change.notices) {
+        db.declare(notice.queue);
+        add_message(notices, as_bigint(i), notice, now);
+      }
+    }
+    const std::optional<rows> answer = db.call_newer("v1_end_waiting", {messages, seen, results, ends, notices});
+    if (!answer) cannot_call(doing, server.at());
+    std::vector<bool> made(changes.size());
+    for (const row& each : *answer) made.at(each.count(0)) = true;
+    return made;
+  });
+}
+
+void erase(requests& server, erasure what, transport::done then) {
+  server.tell("erase jobs", std::move(then), [&server, what = std::move(what)](session& db) {
+    array ids(array::of::bytes);
+    array before(array::of::bytes);
+    array instead(array::of::bytes);
+    for (const erasure::chunk& chunk : what.chunks) {
+      ids.add(chunk.id);
+      before.add(chunk.data);
+      instead.add(chunk.instead);
+    }
+    if (!db.call_newer("v1_erase", {ids, before, instead, array(what.gates), array(what.progress)})) {
+      cannot_call("erase jobs", server.at());
+    }
+  });
 }
 
 void purge(requests& server, const std::string& queue, transport::reply<std::uint64_t> then) {

@@ -73,6 +73,17 @@ class postgresql_transport final : public transport {
   void browse(browse_query query, reply<message_page> then) override {
     postgresql::browse(requests_, query, std::move(then));
   }
+  void find_message(message_search search, reply<found_messages> then) override {
+    postgresql::find_message(requests_, search, std::move(then));
+  }
+  void end_waiting(std::vector<waiting_change> changes, reply<std::vector<bool>> then) override {
+    results_.note_activity();
+    postgresql::end_waiting(requests_, std::move(changes), std::move(then));
+  }
+  void read_records(const std::string& part, const std::string& cursor, reply<record_page> then) override {
+    postgresql::read_records(requests_, part, cursor, std::move(then));
+  }
+  void erase(erasure what, done then) override { postgresql::erase(requests_, std::move(what), std::move(then)); }
   void browse_dead(const std::string& queue, const std::string& cursor, std::size_t limit,
                    reply<browse_page> then) override {
     postgresql::browse_dead(requests_, queue, cursor, limit, std::move(then));

@@ -73,7 +73,7 @@ class rabbitmq_transport final : public transport {
         sender_(reactor_, publishing_, consuming_, l, *publisher_, consumers_, operations_, limits_, random_),
         control_(reactor_, consuming_, publishing_, l, operations_, limits_, random_),
         cancellations_(reactor_, consuming_, control_, l, random_),
-        reports_(control_, sender_, l),
+        reports_(reactor_, control_, sender_, *publisher_, l),
         facts_(reactor_, control_, l, random_),
         leaders_(reactor_, consuming_, control_, l),
         notes_(reactor_, operations_, sender_, facts_),
@@ -294,17 +294,16 @@ class rabbitmq_transport final : public transport {
   }
 
   void fetch(std::vector<std::string>, reply<std::vector<result_chunk>> then) override {
-    loop_.post([then] {
-      then({},
-           failure{errc::unsupported,
-                   "RabbitMQ keeps no results that can be looked up by job id; results reach the process that sent the "
-                   "job, or name a store with results=\"redis://…\" or results=\"sqlite:///…\""});
-    });
+    answer(then, std::vector<result_chunk>(), keeps_no_results(*this, "look up results by job id"));
   }
 
   void keep_results(std::vector<result_chunk>, done then) override {
-    loop_.post(
-        [then] { then(failure{errc::unsupported, "RabbitMQ keeps no results that can be looked up by job id"}); });
+    loop_.post([then, why = keeps_no_results(*this, "store results")] { then(why); });
+  }
+
+  void push_results(std::vector<result_chunk> results, std::function<void()> then) override {
+    const auto tell = [this, then] { loop_.post(then); };
+    run([this, results = std::move(results), tell](bool open) { open ? reports_.push(results, tell) : tell(); });
   }
 
   void browse(browse_query query, reply<message_page> then) override {
@@ -416,9 +415,10 @@ class rabbitmq_transport final : public transport {
 
  private:
   [[nodiscard]] replace_dead replacing_dead() {
-    return [this](std::vector<message> messages, std::vector<dead_job> stay, std::function<void(maybe_failure)> done) {
-      sender_.replace_dead(std::move(messages), std::move(stay), std::move(done));
-    };
+    return {[this](auto messages, auto stay, auto done) {
+              sender_.replace_dead(std::move(messages), std::move(stay), done);
+            },
+            [this](auto task) { run([task](bool open) { open ? task() : void(); }); }};
   }
 
   enum class phase { open, draining, goodbye, closed };

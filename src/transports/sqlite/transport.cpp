@@ -176,6 +176,28 @@ class sqlite_transport final : public transport {
     answer_closed("list the jobs of \"" + queue + "\"", [then](const failure& why) { then({}, why); });
   }
 
+  void find_message(message_search search, reply<found_messages> then) override {
+    ask<other_op, look_op>("find jobs", std::move(then), [search](store& s, const seat& here, unix_ms now) {
+      return s.find_message(search, here, now);
+    });
+  }
+
+  void end_waiting(std::vector<waiting_change> changes, reply<std::vector<bool>> then) override {
+    ask<write_op, change_op>(
+        "end waiting jobs", std::move(then),
+        [changes = std::move(changes)](store& s, const seat&, unix_ms now) { return s.end_waiting(changes, now); });
+  }
+
+  void read_records(const std::string& part, const std::string& cursor, reply<record_page> then) override {
+    ask<other_op, look_op>("read records", std::move(then),
+                           [part, cursor](store& s, const seat&, unix_ms) { return s.read_records(part, cursor); });
+  }
+
+  void erase(erasure what, done then) override {
+    const auto run = [what = std::move(what)](store& s, const seat&, unix_ms) { s.erase(what); };
+    if (!writer_.hand_in(write_op(change_op{{run, then}}))) answer_closed("erase jobs", then);
+  }
+
   void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
                    reply<std::uint64_t> then) override {
     revise_op op;
@@ -268,6 +290,19 @@ class sqlite_transport final : public transport {
   void close(loop::clock::time_point deadline) override { writer_.close(deadline); }
 
  private:
+  /// Answers with what `work` returns. `Call` is an alternative of `Kind`, and says whether it writes.
+  template <class Kind, class Call, class T, class Work>
+  void ask(const std::string& doing, reply<T> then, Work work) {
+    const auto found = std::make_shared<T>();
+    const done answer = [found, then = std::move(then)](const maybe_failure& why) {
+      then(why ? T{} : std::move(*found), why);
+    };
+    auto run = [found, work = std::move(work)](store& s, const seat& here, unix_ms now) {
+      *found = work(s, here, now);
+    };
+    if (!writer_.hand_in(Kind(Call{{std::move(run), answer}}))) answer_closed(doing, answer);
+  }
+
   template <class F>
   void answer_closed(const std::string& doing, F then) {
     failure why{errc::closed, "cannot " + doing + " on " + at_.path + ": the transport is closed; open it again"};

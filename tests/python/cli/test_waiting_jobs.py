@@ -219,7 +219,7 @@ def test_purge_removes_parked_jobs_and_their_permits(app, ask, cli):
     jobs = ask.send_many([("ann",)] * 4)
     work(app)
     assert cli("purge", "default", "--yes", "--json")["removed"] == {"default": 3}
-    assert [job.state() for job in jobs] == ["succeeded", *["unknown"] * 3]
+    assert [job.state() for job in jobs] == ["succeeded", *["cancelled"] * 3]
     assert list(app.limits()) == []
 
 

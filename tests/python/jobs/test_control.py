@@ -107,7 +107,7 @@ def test_jobs_of_a_batch_are_cancelled_one_by_one(app: leveret.App) -> None:
     assert jobs[3].cancel()
     with pytest.raises(leveret.JobCancelled):
         jobs[3].result(60)
-    assert app.worker().run_until_idle(60).cancelled == 1
+    assert app.worker().run_until_idle(60).succeeded == 9
     assert ran == [0, 1, 2, 4, 5, 6, 7, 8, 9]
     assert [r if isinstance(r, int) else type(r) for r in jobs.results(60, return_exceptions=True)] == [
         0, 1, 2, leveret.JobCancelled, 4, 5, 6, 7, 8, 9,
@@ -122,7 +122,7 @@ def test_all_jobs_of_a_send_are_cancelled(app: leveret.App) -> None:
     jobs = never.send_many(() for _ in range(2500))
     assert asyncio.run(jobs.cancel_async()) == 2500
     counts = app.worker().run_until_idle(60)
-    assert (counts.cancelled, counts.succeeded, counts.dead) == (2500, 0, 0)
+    assert (counts.cancelled, counts.succeeded, counts.dead) == (0, 0, 0)  # they have left their messages
 
 
 @pytest.mark.parametrize("where", ["sqlite", "postgresql", "memory"])

@@ -5,7 +5,6 @@
 #include <string_view>
 
 #include "message/claim.hpp"
-#include "transports/record_pages.hpp"
 #include "transports/replayed.hpp"
 #include "transports/stored_headers.hpp"
 
@@ -46,12 +45,8 @@ result_chunk read_result(const row& from) {
 }
 
 std::vector<result_chunk> fetch_results(session& db, const std::vector<std::string>& message_ids) {
-  const std::optional<record_page> page = message_ids.size() == 1 ? record_page_of(message_ids[0]) : std::nullopt;
-  const rows answer = page ? db.call("v1_records", {word{page->part}, word{page->cursor}, std::int64_t{kRecordPageRows},
-                                                    std::int64_t{kRecordPageBytes}})
-                           : db.call("v1_fetch", {array(message_ids)});
   std::vector<result_chunk> found;
-  for (const row& each : answer) found.push_back(read_result(each));
+  for (const row& each : db.call("v1_fetch", {array(message_ids)})) found.push_back(read_result(each));
   return found;
 }
 

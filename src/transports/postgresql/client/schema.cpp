@@ -32,6 +32,8 @@ constexpr const char* kSqlFiles[] = {
     ,
 #include "transports/postgresql/sql/reading.sql"
     ,
+#include "transports/postgresql/sql/finding.sql"
+    ,
 #include "transports/postgresql/sql/public.sql"
     ,
 #include "transports/postgresql/sql/rights.sql"

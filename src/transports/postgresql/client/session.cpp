@@ -11,6 +11,8 @@ namespace {
 
 constexpr int kOldestServer = 140000;
 constexpr std::chrono::milliseconds kHurriedSilence{1000};
+/// Each call of a missing function is an error in the server's log.
+constexpr unix_ms kAskAgainForFunction = 10'000;
 constexpr const char* kProcess = "pid || ' ' || date_part('epoch', backend_start)";
 
 unix_ms steady_ms() { return std::chrono::steady_clock::now().time_since_epoch() / std::chrono::milliseconds(1); }
@@ -92,6 +94,25 @@ rows session::call(const char* function, const std::vector<argument>& arguments)
     if (e.is_missing()) throw connection_lost(e.what());  // the next session creates the schema again
     throw;
   }
+}
+
+std::optional<rows> session::call_newer(const char* function, const std::vector<argument>& arguments) {
+  if (steady_ms() < lacking_[function]) return std::nullopt;
+  for (bool is_first = true;; is_first = false) {
+    try {
+      return call_once(function, arguments);
+    } catch (const sql_error& e) {
+      if (!e.is_missing() && !e.is_denied()) throw;
+      if (!is_first || e.is_denied()) break;
+    }
+    try {
+      connection_.script(setup_script(to_.schema));
+    } catch (const sql_error&) {
+      break;
+    }
+  }
+  lacking_[function] = steady_ms() + kAskAgainForFunction;
+  return std::nullopt;
 }
 
 rows session::call_slowly(const char* function, const std::vector<argument>& arguments,

@@ -3,6 +3,8 @@
 
 #include <chrono>
 #include <cstdint>
+#include <map>
+#include <optional>
 #include <string>
 #include <unordered_set>
 #include <vector>
@@ -20,6 +22,9 @@ class session {
 
   /// Calls a function of the schema, in a transaction of its own. Throws sql_error or connection_lost, like all others.
   rows call(const char* function, const std::vector<argument>& arguments);
+  /// As `call`, for a function that a schema of an earlier release lacks. Sets the schema up if the role may. Nullopt
+  /// if the function is still missing, or the role has no right to it.
+  std::optional<rows> call_newer(const char* function, const std::vector<argument>& arguments);
   /// As `call`, but the server may be silent for `longer` than usual.
   rows call_slowly(const char* function, const std::vector<argument>& arguments, std::chrono::milliseconds longer);
   /// Asks the server only until it has found the queue, because queues are never removed.
@@ -59,6 +64,7 @@ class session {
   std::int64_t server_ = 0;
   unix_ms clock_offset_ = 0;
   std::unordered_set<std::string> queues_;
+  std::map<std::string, unix_ms> lacking_;  // functions of `call_newer`, and until when the server is not asked again
 };
 
 /// A random number from 1 to 2^62.

@@ -91,7 +91,12 @@ RETURNS TABLE (id bytea, reported_at bigint, body bytea) LANGUAGE plpgsql AS $$
 DECLARE
   now bigint := now_ms();
 BEGIN
-  IF its_kind = 'transaction' THEN
+  IF its_kind = 'transaction' AND its_id = '' THEN
+    -- The open transactions of others that may have stored messages.
+    RETURN QUERY SELECT DISTINCT l.virtualtransaction::bytea, now, 'in progress'::bytea FROM pg_locks l
+                 WHERE l.relation = 'body'::regclass AND l.mode = 'RowExclusiveLock' AND l.pid IS DISTINCT FROM pg_backend_pid()
+                   AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database());
+  ELSIF its_kind = 'transaction' THEN
     -- What became of a v1_publish_in_transaction: 'in progress', 'committed' or 'aborted'; nothing if it is too old.
     RETURN QUERY SELECT its_id, now, state::bytea FROM pg_xact_status(encode(its_id, 'escape')::xid8) state
                  WHERE state IS NOT NULL;

@@ -45,14 +45,38 @@ BEGIN
   ORDER BY q COLLATE "C";
 END $$;
 
+-- As v1_stats, with the jobs in delayed and in running messages.
+CREATE OR REPLACE FUNCTION v1_job_stats(wanted text, most bigint)
+RETURNS TABLE (
+  name text, ready bigint, ready_jobs bigint, delayed bigint, at_gates bigint, running bigint, dead bigint,
+  consumers bigint, delayed_jobs bigint, held_jobs bigint)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  held jsonb := (SELECT jsonb_object_agg(l.queue, l.sum) FROM (SELECT queue, sum(jobs) FROM leased GROUP BY queue) l);
+BEGIN
+  RETURN QUERY
+  SELECT s.*,
+         CASE WHEN s.delayed = 0 THEN 0 ELSE (
+           SELECT sum(jobs) FROM (SELECT jobs FROM delayed WHERE queue = s.name AND NOT parked LIMIT most) counted) END::bigint,
+         coalesce(held -> s.name, '0')::bigint
+  FROM v1_stats(wanted, most) s;
+END $$;
+
 -- The messages in a state behind a cursor. `place` is the due time of a delayed message, and otherwise its `seq`.
+-- A parked message whose time has come is among the delayed ones, until a worker moves it.
 CREATE OR REPLACE FUNCTION v1_browse(wanted text, state text, after_place bigint, after_msg bigint, most bigint)
 RETURNS TABLE (place bigint, its_msg bigint, its_bytes bigint) LANGUAGE plpgsql AS $$
+DECLARE
+  now bigint := now_ms();
 BEGIN
   IF state = 'delayed' THEN
     RETURN QUERY
-    SELECT due, msg, bytes FROM delayed
-    WHERE queue = wanted AND NOT parked AND (queue, due, msg) > (wanted, after_place, after_msg) ORDER BY queue, due, msg LIMIT most;
+    (SELECT due, msg, bytes FROM delayed
+     WHERE queue = wanted AND NOT parked AND (queue, due, msg) > (wanted, after_place, after_msg) ORDER BY queue, due, msg LIMIT most)
+    UNION ALL
+    (SELECT due, msg, bytes FROM delayed
+     WHERE (due, msg) > (after_place, after_msg) AND due <= now AND parked AND queue || '' = wanted ORDER BY due, msg LIMIT most)
+    ORDER BY 1, 2 LIMIT most;
   ELSIF state = 'ready' THEN
     RETURN QUERY SELECT seq, msg, bytes FROM ready WHERE queue = wanted AND seq > after_place ORDER BY seq LIMIT most;
   ELSE

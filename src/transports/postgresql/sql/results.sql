@@ -21,7 +21,7 @@ BEGIN
   ORDER BY wanted.nth, r.n;
 END $$;
 
--- A page of the records of finished jobs: see record_pages.hpp. A cursor is `xid.n`.
+-- A page of the records of finished jobs: see record_page in transport.hpp. A cursor is `xid.n`.
 CREATE OR REPLACE FUNCTION v1_records(part text, after text, most_rows bigint, most_bytes bigint)
 RETURNS TABLE (id bytea, reply bytea, first_line bigint, last_line bigint, data bytea) LANGUAGE plpgsql AS $$
 DECLARE
@@ -49,6 +49,27 @@ BEGIN
       RETURN;
     END IF;
   END LOOP;
+END $$;
+
+-- As transport::erase. The first three arrays are the members of its chunks.
+CREATE OR REPLACE FUNCTION v1_erase(ids bytea[], before bytea[], instead bytea[], gates bytea[], progress bytea[])
+RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  last_counted bigint;
+  growth bigint := 0;
+  c record;
+BEGIN
+  PERFORM commit_durably();
+  SELECT counted INTO last_counted FROM cleaning FOR UPDATE;
+  FOR c IN SELECT * FROM unnest(ids, before, instead) chunk (id, was, data) LOOP
+    WITH changed AS (UPDATE result SET data = c.data WHERE id = c.id AND data = c.was RETURNING n)
+    SELECT growth + count(*) * (octet_length(c.data) - octet_length(c.was)) INTO growth FROM changed WHERE n <= last_counted;
+  END LOOP;
+  UPDATE cleaning SET result_bytes = greatest(result_bytes + growth, 0);
+  PERFORM lock_gates(gates);
+  WITH gone AS (DELETE FROM gate WHERE name = ANY (gates) AND job || '' <> '' RETURNING name)
+  DELETE FROM entry WHERE gate = ANY (ARRAY(SELECT name FROM gone));
+  DELETE FROM report WHERE kind = 'progress' AND id = ANY (progress);
 END $$;
 
 -- A page of the results for an address that were committed between the snapshots `seen` and `up_to` (empty: now),

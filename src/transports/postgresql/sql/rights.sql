@@ -6,6 +6,7 @@ CREATE OR REPLACE FUNCTION allow(role name, part text) RETURNS void LANGUAGE plp
 DECLARE
   functions text[] := '{v1_hello, v1_has_queue, v1_glance, v1_stats, v1_browse, v1_find, v1_bodies, v1_dead,
                         v1_dead_by_id, v1_fetch, v1_records, v1_facts, v1_reports, v1_gates, v1_entries, v1_parked,
+                        v1_job_stats, v1_find_message,
                         as_text, as_json, as_number, as_time, lines_of, shown_id, main_queue, never_due}';
   each text;
 BEGIN
@@ -15,11 +16,11 @@ BEGIN
   IF part <> 'reader' THEN
     functions := functions || '{v1_declare, v1_publish, v1_publish_in_transaction, v1_receipt, v1_exchange, v1_results,
                                 v1_keep_results, v1_bodies_by_id, v1_cancel, v1_end_delay, v1_set_facts,
-                                v1_change_gates, send}';
+                                v1_change_gates, v1_end_waiting, send}';
   END IF;
   IF part = 'worker' THEN
     functions := functions || '{v1_join, v1_consume, v1_leave, v1_look, v1_round, v1_cancelled, v1_clean, v1_lead,
-                                v1_stop_leading, v1_report, v1_last_number, v1_purge, v1_revise_dead}';
+                                v1_stop_leading, v1_report, v1_last_number, v1_purge, v1_revise_dead, v1_erase}';
   END IF;
   EXECUTE format('GRANT USAGE ON SCHEMA %I TO %I', current_schema(), role);
   EXECUTE format('GRANT SELECT ON jobs, dead_jobs, queues, workers TO %I', role);
@@ -33,6 +34,16 @@ DECLARE
   f record;
 BEGIN
   EXECUTE format('REVOKE ALL ON ALL FUNCTIONS IN SCHEMA %I FROM PUBLIC', current_schema());
+  -- A role that got its rights from an earlier release gets the functions that were added since.
+  FOR f IN
+    SELECT added, acl.grantee::regrole AS role
+    FROM (VALUES ('v1_job_stats', 'v1_stats'), ('v1_find_message', 'v1_find'), ('v1_end_waiting', 'v1_cancel'),
+                 ('v1_erase', 'v1_purge')) like_it (added, earlier),
+         aclexplode((SELECT proacl FROM pg_proc WHERE oid = earlier::regproc)) acl
+    WHERE acl.grantee <> 0
+  LOOP
+    EXECUTE format('GRANT EXECUTE ON FUNCTION %I TO %s', f.added, f.role);
+  END LOOP;
   FOR f IN
     SELECT oid::regprocedure AS signature, proname FROM pg_proc
     WHERE pronamespace = to_regnamespace(quote_ident(current_schema()))
@@ -45,7 +56,7 @@ BEGIN
     CONTINUE WHEN f.proname IN ('v1_publish_in_transaction', 'v1_wake_at_commit', 'send', 'announce_priority');
     EXECUTE format('ALTER FUNCTION %s SET lock_timeout = %s', f.signature,
                    CASE WHEN f.proname IN ('v1_publish', 'v1_change_gates') THEN 50
-                        WHEN f.proname IN ('v1_cancel', 'v1_purge', 'v1_exchange') THEN 100 ELSE 500 END);
+                        WHEN f.proname IN ('v1_cancel', 'v1_purge', 'v1_end_waiting', 'v1_exchange') THEN 100 ELSE 500 END);
   END LOOP;
 END $$;
 -- )sql"

@@ -81,7 +81,7 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
   struct revised {
     std::uint64_t tag = 0;
     std::size_t bytes = 0;
-    std::vector<message> instead;
+    std::vector<dead_fate> fates;  // of those that leave
     std::vector<dead_job> stay;
     std::vector<std::string> leaving;  // cursors
     bool changed = false;
@@ -186,7 +186,7 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
     if (unique) seen_[job.cursor] = !fate.stays;
     if (fate.stays) return false;
     out.leaving.push_back(job.cursor);
-    if (fate.publish) out.instead.push_back(std::move(*fate.publish));
+    out.fates.push_back(std::move(fate));
     return true;
   }
 
@@ -197,6 +197,31 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
     for (std::size_t bytes = 0; count < revised_.size() && bytes < kReplacedBytes; ++count) {
       bytes += revised_[count].bytes;
     }
+    unconfirmed_ = 1;
+    for (std::size_t i = 0; i < count; ++i) {
+      for (dead_fate& fate : revised_[i].fates) {
+        if (fate.prepare) prepare(fate, count);
+      }
+    }
+    if (--unconfirmed_ == 0) publish_replacements(count);
+  }
+
+  // `revised_` does not change while anything is unconfirmed.
+  void prepare(dead_fate& fate, std::size_t count) {
+    ++unconfirmed_;
+    fate.prepare([self = shared_from_this(), &fate, count](bool replays, const maybe_failure& why) {
+      self->replace_.on_thread([self, &fate, count, replays, why] {
+        if (why) self->failed_ = why;
+        if (!replays) fate.publish.reset();
+        if (--self->unconfirmed_ == 0) self->publish_replacements(count);
+      });
+    });
+  }
+
+  void publish_replacements(std::size_t count) {
+    const std::shared_ptr<operation> op = op_.lock();
+    if (!op || op->ended()) return;
+    if (failed_) return op->fail(*failed_);
     // One call for each message, so that the broker's count of them stays the same.
     unconfirmed_ = count + 1;
     const auto confirmed = [self = shared_from_this(), count](maybe_failure why) {
@@ -204,7 +229,12 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
       if (--self->unconfirmed_ == 0) self->acknowledge(count);
     };
     for (std::size_t i = 0; i < count; ++i) {
-      replace_(std::move(revised_[i].instead), std::move(revised_[i].stay), confirmed);
+      std::vector<message> instead;
+      for (dead_fate& fate : revised_[i].fates) {
+        if (fate.publish) instead.push_back(std::move(*fate.publish));
+        if (fate.notice) instead.push_back(std::move(*fate.notice));
+      }
+      replace_.publish(std::move(instead), std::move(revised_[i].stay), confirmed);
     }
     confirmed({});
   }

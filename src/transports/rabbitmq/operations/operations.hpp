@@ -122,10 +122,14 @@ void check_queue_access(operations& ops, const std::string& queue, const std::st
 /// Declares the levels up to `level`, and binds `queue` behind them. `from`: the first level that may not exist yet.
 void declare_delay(operations& ops, const std::string& queue, std::uint32_t from, std::uint32_t level,
                    std::function<void(maybe_failure)> then);
-/// Publishes the replacement for the dead jobs of a message (new messages, and the records that stay). Calls back when
-/// everything is confirmed; then the message is acknowledged.
-using replace_dead =
-    std::function<void(std::vector<message>, std::vector<dead_job>, std::function<void(maybe_failure)>)>;
+/// What a pass through dead jobs needs from its transport.
+struct replace_dead {
+  /// Publishes the replacement for the dead jobs of a message (new messages, and the records that stay). Calls back
+  /// when everything is confirmed; then the message is acknowledged.
+  std::function<void(std::vector<message>, std::vector<dead_job>, std::function<void(maybe_failure)>)> publish;
+  /// Any thread. Runs a task on the I/O thread, unless the transport is closing.
+  std::function<void(std::function<void()>)> on_thread;
+};
 /// Lists dead records of `queue`, which is the name of the base queue. See dead.cpp.
 void browse_dead_queue(operations& ops, const std::string& queue, const std::string& cursor, std::size_t limit,
                        replace_dead replace, std::function<void(browse_page, maybe_failure)> then);

@@ -60,6 +60,26 @@ void stream_reports::publish(const report& r, const control::done& then) {
                   });
 }
 
+void stream_reports::push(const std::vector<result_chunk>& results, const std::function<void()>& then) {
+  std::vector<outgoing> all;
+  for (const result_chunk& chunk : results) {
+    if (chunk.reply.empty() || is_group_reply(chunk.reply) || is_record(chunk)) continue;
+    outgoing& one = all.emplace_back();
+    one.index = all.size() - 1;
+    one.routing_key = chunk.reply;
+    one.props.message_id = chunk.id;
+    one.props.type = kResultsType;
+    one.props.headers = {{"first_line", std::to_string(chunk.first_line)},
+                         {"last_line", std::to_string(chunk.last_line)}};
+    one.data = body(chunk.data);
+  }
+  if (all.empty()) return then();
+  const auto group = std::make_shared<publish_group>(reactor_, all.size(), [then](const auto&) { then(); });
+  publisher_.set_deadline(group, reactor::clock::now() + kPublishTimeout);
+  for (outgoing& one : all) one.group = group;
+  publisher_.publish(std::move(all));
+}
+
 void stream_reports::read(std::string id, std::function<void(std::vector<report>, maybe_failure)> then) {
   const auto reading = std::make_shared<report_reading>();
   const auto finish = [this, reading, then = std::move(then)](maybe_failure why) {

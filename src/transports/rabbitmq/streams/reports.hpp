@@ -13,15 +13,20 @@ namespace leveret::core::rabbitmq {
 
 class stream_reports {
  public:
-  stream_reports(control& c, sender& s, const loop& l) : control_(c), sender_(s), loop_(l) {}
+  stream_reports(reactor& r, control& c, sender& s, publisher& p, const loop& l)
+      : reactor_(r), control_(c), sender_(s), publisher_(p), loop_(l) {}
 
   void publish(const report& r, const control::done& then);
+  /// As transport::push_results.
+  void push(const std::vector<result_chunk>& results, const std::function<void()>& then);
   /// The latest reports of workers. An empty `id` means all.
   void read(std::string id, std::function<void(std::vector<report>, maybe_failure)> then);
 
  private:
+  reactor& reactor_;
   control& control_;
   sender& sender_;
+  publisher& publisher_;
   const loop& loop_;
 };
 

@@ -74,9 +74,12 @@ CREATE TABLE leader(
   role TEXT PRIMARY KEY, bell INTEGER NOT NULL, slot INTEGER NOT NULL, nonce INTEGER NOT NULL) STRICT, WITHOUT ROWID;
 )";
 
-/// Not part of any version: programs that do not know the index keep it up to date, and queries work without it. It has
-/// only one column, because their `recover` would take the rows of an index (id, queue) for ids of messages.
-constexpr const char* kDeadById = "CREATE INDEX IF NOT EXISTS dead_by_id ON dead(id)";
+/// Not part of any version: programs that do not know these indexes keep them up to date, and queries work without
+/// them. The first has only one column, because `recover` would take the rows of an index (id, queue) for ids of
+/// messages.
+constexpr const char* kLaterIndexes =
+    "CREATE INDEX IF NOT EXISTS dead_by_id ON dead(id);"
+    "CREATE INDEX IF NOT EXISTS delayed_batches ON delayed(queue, jobs) WHERE jobs > 1";
 constexpr int kIndexPatienceMs = 100;
 
 struct named_sql {
@@ -120,6 +123,7 @@ constexpr named_sql kHot[] = {
     {"has owner", sql::kHasOwner},
     {"drop owner", sql::kDropOwner},
     {"one queue", sql::kOneQueue},
+    {"more delayed jobs", sql::kMoreDelayedJobs},
     {"where is", sql::kWhereIs},
     {"add cancelled", sql::kAddCancelled},
     {"cancelled after", sql::kCancelledAfter},
@@ -213,12 +217,12 @@ void upgrade(connection& db) {
   db.execute("COMMIT");
 }
 
-void add_index(connection& db) {
-  if (db.integer("SELECT count(*) FROM sqlite_schema WHERE name = 'dead_by_id'") != 0) return;
+void add_indexes(connection& db) {
+  if (db.integer("SELECT count(*) FROM sqlite_schema WHERE name IN ('dead_by_id', 'delayed_batches')") == 2) return;
   db.execute("PRAGMA wal_autocheckpoint = 0");  // see store::try_checkpoint
   db.busy_timeout(kIndexPatienceMs);
   try {
-    db.execute(kDeadById);
+    db.execute(kLaterIndexes);
   } catch (const database_error&) {
     return;  // the file is locked, damaged or on a full disk; the next program that opens it tries again
   }
@@ -238,7 +242,7 @@ void make_schema(connection& db, const std::string& path) {
     db.execute(kSchema3);
     db.execute(kSchema4);
     db.execute(kSchema5);
-    db.execute(kDeadById);
+    db.execute(kLaterIndexes);
     db.execute(("PRAGMA application_id = " + std::to_string(kApplicationId)).c_str());
     set_version(db);
   } else {
@@ -283,7 +287,7 @@ connection open_once(const location& at, int patience_ms) {
   }
   locks.keep_in_use();
   db.execute("PRAGMA synchronous = FULL");
-  add_index(db);
+  add_indexes(db);
   db.busy_timeout(0);
   return db;
 }

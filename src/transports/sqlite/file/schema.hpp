@@ -119,6 +119,10 @@ inline constexpr const char* kQueues =
     "SELECT queue, name, ready, ready_jobs, delayed, running, dead FROM queue ORDER BY name";
 inline constexpr const char* kOneQueue =
     "SELECT queue, name, ready, ready_jobs, delayed, running, dead FROM queue WHERE name = ?1";
+inline constexpr const char* kHeldJobs = "SELECT queue, sum(jobs) FROM leased WHERE queue BETWEEN ?1 AND ?2 GROUP BY 1";
+// Beyond one for each message.
+inline constexpr const char* kMoreDelayedJobs =
+    "SELECT queue, sum(jobs - 1) FROM delayed WHERE queue BETWEEN ?1 AND ?2 AND jobs > 1 GROUP BY 1";
 inline constexpr const char* kWhereIs = "SELECT msg, queue, jobs, reply, due FROM body WHERE id = ?1";
 inline constexpr const char* kIsLeased = "SELECT 1 FROM leased WHERE msg = ?1";
 inline constexpr const char* kReadyPlace = "SELECT seq FROM ready WHERE queue = ?1 AND seq = ?2 AND msg = ?2";

@@ -76,6 +76,7 @@ constexpr root kRoots[] = {
     {"leader", 0, 21, 0, 0},
     {"fact_removed", 0, 26, 0, 0},
     {"dead_by_id", 0, 0, 0, 0},
+    {"delayed_batches", 0, 0, 0, 0},
 };
 constexpr const char* kGateNames[] = {"gate",
                                       "sqlite_autoindex_gate_1",

@@ -418,6 +418,25 @@ bool gate_store::purge_step(purge_state& p, unix_ms now) {
   return found.size() == kPurgeParkedRows;
 }
 
+std::set<std::int64_t> gate_store::remove_parked(std::set<std::int64_t> msgs, unix_ms now) {
+  if (!exist()) return msgs;
+  gate_change step(*this, now);
+  std::vector<permits> freed;
+  for (auto msg = msgs.begin(); msg != msgs.end();) {
+    const std::optional<parked_row> p = parked(*msg);
+    if (!p || !p->is_delayed) {
+      ++msg;
+      continue;
+    }
+    step.remove(*p);
+    s_.drop_unrun(*msg, freed);
+    msg = msgs.erase(msg);
+  }
+  step.give_back(freed);
+  step.finish();
+  return msgs;
+}
+
 void gate_store::return_permits(const std::vector<permits>& removed, unix_ms now) {
   if (removed.empty() || !exist()) return;
   gate_change step(*this, now);

@@ -175,6 +175,31 @@ message_page gate_store::browse(const browse_query& query, std::optional<std::in
   return page;
 }
 
+std::optional<parked_row> gate_store::parked(std::int64_t msg) {
+  if (!exist()) return std::nullopt;
+  rows r = prepared(sql::kParkedAfter).query(msg - 1);
+  return r.next() && r.integer(0) == msg ? std::optional(parked_of(r)) : std::nullopt;
+}
+
+std::vector<std::int64_t> gate_store::parked_of_job(const std::string& job) {
+  std::vector<std::int64_t> msgs;
+  if (!exist()) return msgs;
+  for (rows r = prepared(sql::kParkedJob).query(job); r.next();) {
+    if (parked_of(r).is_delayed) msgs.push_back(r.integer(0));
+  }
+  return msgs;
+}
+
+void gate_store::erase(const std::vector<std::string>& names) {
+  for (const std::string& name : names) {
+    const std::optional<gate_row> g = exist() ? find(name) : std::nullopt;
+    if (!g || g->job.empty()) continue;
+    std::int64_t budget = INT64_MAX;
+    drop_rows(sql::kEntrySizes, g->key, sql::kDropEntry, budget);
+    prepared(sql::kDropGate).run(g->key);
+  }
+}
+
 bool gate_store::is_parked(std::int64_t msg, unix_ms now) {
   return exist() && prepared(sql::kIsParked).query(msg, now).next();
 }

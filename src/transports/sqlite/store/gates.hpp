@@ -6,6 +6,7 @@
 #include <cstdint>
 #include <map>
 #include <optional>
+#include <set>
 #include <string>
 #include <unordered_map>
 #include <vector>
@@ -67,6 +68,11 @@ class gate_store {
   [[nodiscard]] bool purge_step(purge_state& p, unix_ms now);
   /// Gives back the permits of messages that were removed.
   void return_permits(const std::vector<permits>& removed, unix_ms now);
+  /// Takes these messages from their gates and from the delayed ones, gives back their permits, and deletes their
+  /// bodies. Returns those that are not parked, which it leaves as they are.
+  [[nodiscard]] std::set<std::int64_t> remove_parked(std::set<std::int64_t> msgs, unix_ms now);
+  /// Removes gates of jobs.
+  void erase(const std::vector<std::string>& names);
 
   // Reading and trimming (gates.cpp).
   [[nodiscard]] std::vector<gate_info> read(const gate_query& query);
@@ -74,6 +80,8 @@ class gate_store {
   /// Parked messages behind the key `after`. Without a queue, those of all queues.
   [[nodiscard]] message_page browse(const browse_query& query, std::optional<std::int64_t> queue, std::int64_t after,
                                     unix_ms now, std::size_t bytes);
+  [[nodiscard]] std::optional<parked_row> parked(std::int64_t msg);
+  [[nodiscard]] std::vector<std::int64_t> parked_of_job(const std::string& job);
   [[nodiscard]] bool is_parked(std::int64_t msg, unix_ms now);
   /// The number of parked messages of the queues with keys from `first` to `last`.
   [[nodiscard]] std::map<std::int64_t, std::int64_t> count_parked(std::int64_t first, std::int64_t last, unix_ms now);

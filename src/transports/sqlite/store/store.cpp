@@ -118,6 +118,8 @@ store::store(const location& at, store_options options)
       {&consumers_, sql::kConsumers},
       {&all_queues_, sql::kQueues},
       {&one_queue_, sql::kOneQueue},
+      {&held_jobs_, sql::kHeldJobs},
+      {&more_delayed_jobs_, sql::kMoreDelayedJobs},
       {&where_is_, sql::kWhereIs},
       {&is_leased_, sql::kIsLeased},
       {&ready_place_, sql::kReadyPlace},

@@ -87,6 +87,9 @@ struct browse_place {
   std::int64_t second = INT64_MIN;
 };
 
+/// A row of `cancelled` expires so long after the cancellation. It stays longer while its job exists.
+inline constexpr unix_ms kCancelledTtl = 30ll * 86'400'000;
+
 /// The interest of transports that watch for cancelled jobs. No reply address has this name.
 inline constexpr const char* kCancelledBell = "leveret.cancelled";
 
@@ -165,6 +168,9 @@ class store {
   [[nodiscard]] std::vector<result_chunk> results_for(const std::string& reply, std::int64_t& cursor, std::size_t limit,
                                                       std::size_t bytes);
   [[nodiscard]] std::vector<result_chunk> results_of(const std::string& message_id);
+  /// As in `transport`, like the next one.
+  [[nodiscard]] record_page read_records(const std::string& part, const std::string& cursor);
+  void erase(const erasure& what);
   /// Dead jobs behind `after`. If it is negative: in front of that number, newest first.
   [[nodiscard]] browse_page dead_page(queue_key queue, const std::string& name, std::int64_t after, std::size_t limit);
   /// The dead jobs with these ids, oldest first.
@@ -228,6 +234,11 @@ class store {
   [[nodiscard]] message_page browse(const browse_query& query, queue_key queue, const browse_place& after, unix_ms now,
                                     std::size_t bytes, const seat& here);
 
+  // As in `transport` (store_waiting.cpp).
+  /// In a read transaction.
+  [[nodiscard]] found_messages find_message(const message_search& search, const seat& here, unix_ms now);
+  [[nodiscard]] std::vector<bool> end_waiting(const std::vector<waiting_change>& changes, unix_ms now);
+
  private:
   friend class gate_store;
 
@@ -270,6 +281,10 @@ class store {
   /// As `purge_step`, for the messages that are not parked.
   [[nodiscard]] bool purge_waiting(purge_state& p, std::vector<permits>& freed);
   bool remove_waiting(message_key msg, queue_key queue, unix_ms due, std::int64_t jobs, unix_ms now);
+  /// The place of a message in its queue. Nullopt if it is not ready.
+  [[nodiscard]] std::optional<std::int64_t> ready_place(message_key msg, queue_key queue);
+  /// Adds the messages that `message_search::seek` finds. Returns whether it has not read all.
+  [[nodiscard]] bool seek(const std::vector<std::string>& jobs, std::set<message_key>& found);
 
   connection db_;
   connection second_;
@@ -307,7 +322,7 @@ class store {
   statement add_result_, results_for_, results_of_, oldest_results_, oldest_records_, drop_result_;
   statement add_dead_, dead_, oldest_dead_, drop_dead_, ready_up_to_, delayed_after_;
   statement add_owner_, move_owner_, has_owner_, drop_owner_, owners_, set_consumer_, drop_consumer_;
-  statement drop_consumers_of_, consumers_, all_queues_, one_queue_;
+  statement drop_consumers_of_, consumers_, all_queues_, one_queue_, held_jobs_, more_delayed_jobs_;
   statement where_is_, is_leased_, ready_place_, ready_search_, drop_one_ready_, add_cancelled_, cancelled_after_;
   unix_ms next_cancelled_trim_ = 0;
   statement trim_cancelled_, set_report_, reports_, one_report_, trim_reports_, ready_after_, delayed_of_;

@@ -18,17 +18,12 @@ namespace leveret::core::sqlite {
 namespace {
 
 constexpr std::size_t kReviseRows = 200;
-/// A row of `cancelled` expires so long after the cancellation. It stays longer while its job exists.
-constexpr unix_ms kCancelledTtl = 30ll * 86'400'000;
 constexpr unix_ms kTrimCancelledEvery = 3'600'000;
 /// With more messages or bytes than this, reading them all would keep writers waiting, so no row is removed.
 constexpr std::int64_t kMaxTrimRead = 100'000;
 constexpr std::size_t kMaxTrimBytes = 64u << 20;
 /// How many rows one transaction looks at.
 constexpr std::int64_t kTrimRows = 100'000;
-/// How many messages to search for a job that is no longer in its first message.
-constexpr std::int64_t kMaxSought = 10'000;
-constexpr std::int64_t kMaxSoughtBytes = 64 << 20;
 /// The number of messages to count in front of a message, and behind it. It takes some milliseconds.
 constexpr std::int64_t kMaxCounted = 100'000;
 
@@ -51,10 +46,10 @@ sought seek_line(connection& db, gate_store& gates, const browse_query& query, q
   sought out;
   std::int64_t looked = 0;
   std::int64_t bytes = 0;
-  rows r = all.query(queue, kMaxSought + 1);
+  rows r = all.query(queue, kSoughtMessages + 1);
   while (r.next()) {
     if (query.state == message_state::delayed && r.integer(0) == kStoredNever) break;
-    out.more = ++looked > kMaxSought || bytes > kMaxSoughtBytes;
+    out.more = ++looked > kSoughtMessages || bytes > kSoughtBytes;
     if (out.more) return out;
     if (r.integer(3) == 0 || (query.state == message_state::delayed && gates.is_parked(r.integer(1), now))) continue;
     bytes += r.count(2);
@@ -109,6 +104,8 @@ bool store::revise_step(revise_state& r, const std::string& name, const std::vec
       publish(*fate.publish, declare(fate.publish->queue), now);
       if (const auto again = replayed_chunk(e, *fate.publish)) add_result(*again, now);
     }
+    if (fate.result) add_result(*fate.result, now);
+    if (fate.notice) publish(*fate.notice, declare(fate.notice->queue), now);
     drop_dead_.run(n);
     --tallies_[r.queue].dead;
     ++r.left;
@@ -116,18 +113,18 @@ bool store::revise_step(revise_state& r, const std::string& name, const std::vec
   return page.more;
 }
 
+std::optional<std::int64_t> store::ready_place(message_key msg, queue_key queue) {
+  for (statement* look : {&ready_place_, &ready_search_}) {  // at its first place, or at another one after a delay
+    if (rows r = look->query(queue, msg); r.next()) return r.integer(0);
+  }
+  return std::nullopt;
+}
+
 bool store::remove_waiting(message_key msg, queue_key queue, unix_ms due, std::int64_t jobs, unix_ms now) {
   if (!drop_delayed(due, msg, queue)) {
-    std::int64_t seq = -1;
-    for (statement* look : {&ready_place_, &ready_search_}) {  // at its first place, or at another one after a delay
-      rows r = look->query(queue, msg);
-      if (r.next()) {
-        seq = r.integer(0);
-        break;
-      }
-    }
-    if (seq < 0) return false;
-    drop_one_ready_.run(queue, seq);
+    const std::optional<std::int64_t> seq = ready_place(msg, queue);
+    if (!seq) return false;
+    drop_one_ready_.run(queue, *seq);
     tally& t = tallies_[queue];
     --t.ready;
     t.ready_jobs -= jobs;
@@ -304,19 +301,12 @@ void store::describe(browsed_message& found, message_key msg, queue_key queue, m
     return;
   }
   if (state != message_state::ready) return;
-  std::int64_t seq = -1;
-  for (statement* look : {&ready_place_, &ready_search_}) {
-    rows r = look->query(queue, msg);
-    if (r.next()) {
-      seq = r.integer(0);
-      break;
-    }
-  }
-  if (seq < 0) return;
+  const std::optional<std::int64_t> seq = ready_place(msg, queue);
+  if (!seq) return;
   // Counts from the nearer end, because the queue's row has the total.
   const auto count = [&](const char* text) {
     statement jobs(db_, text);
-    rows r = jobs.query(queue, seq, kMaxCounted);
+    rows r = jobs.query(queue, *seq, kMaxCounted);
     return r.next() ? std::pair(r.count(0), r.count(1) < kMaxCounted) : std::pair(std::int64_t{0}, false);
   };
   const auto [before, all] = count(sql::kJobsBefore);

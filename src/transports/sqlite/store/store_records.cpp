@@ -5,7 +5,6 @@
 #include <array>
 #include <charconv>
 
-#include "transports/record_pages.hpp"
 #include "transports/sqlite/store/store.hpp"
 
 namespace leveret::core::sqlite {
@@ -19,31 +18,41 @@ std::uint32_t line_number(const rows& r, int column) {
   return static_cast<std::uint32_t>(std::min<std::int64_t>(r.count(column), UINT32_MAX));
 }
 
-std::vector<result_chunk> read_records(connection& db, const record_page& page) {
+}  // namespace
+
+record_page store::read_records(const std::string& part, const std::string& cursor) {
   std::int64_t before = INT64_MAX;
-  std::from_chars(page.cursor.data(), page.cursor.data() + page.cursor.size(), before);
-  statement newest(db,
-                   "SELECT n, length(data), CAST(data AS TEXT) LIKE ?2, id, first_line, last_line, data FROM result "
+  std::from_chars(cursor.data(), cursor.data() + cursor.size(), before);
+  statement newest(db_,
+                   "SELECT n, length(data), CAST(data AS TEXT) LIKE ?2, id, data FROM result "
                    "WHERE reply = 'leveret.records' AND n < ?1 ORDER BY n DESC");
-  const std::string pattern = '%' + page.part + '%';
+  const std::string pattern = '%' + part + '%';
   rows r = newest.query(before, pattern);
-  std::vector<result_chunk> found;
+  record_page page;
   std::size_t bytes = 0;
-  for (std::size_t read = 1; r.next(); ++read) {
+  for (std::size_t read = 1; !page.next && r.next(); ++read) {
     if (r.integer(2) != 0) {
-      const std::string id = std::string(r.text(3)) + '\t' + std::to_string(r.integer(0) + 1);
-      found.push_back({id, {}, line_number(r, 4), line_number(r, 5), std::string(r.blob(6))});
+      const std::string_view message = r.text(3).substr(record_id({}).size());
+      page.entries.push_back({std::string(message), std::to_string(r.integer(0) + 1), std::string(r.blob(4))});
     }
     bytes += static_cast<std::size_t>(r.count(1));
-    if (read == kRecordPageRows || bytes >= kRecordPageBytes) {
-      found.push_back(next_record_page(std::to_string(r.integer(0))));
-      break;
-    }
+    if (read == kRecordPageRows || bytes >= kRecordPageBytes) page.next = std::to_string(r.integer(0));
   }
-  return found;
+  return page;
 }
 
-}  // namespace
+void store::erase(const erasure& what) {
+  load_state();
+  statement rewrite(db_, "UPDATE result SET data = ?3 WHERE id = ?1 AND data = ?2");
+  for (const erasure::chunk& chunk : what.chunks) {
+    const auto growth = static_cast<std::int64_t>(chunk.instead.size()) - static_cast<std::int64_t>(chunk.data.size());
+    result_bytes_ += growth * rewrite.run(chunk.id, blob_view{chunk.data}, blob_view{chunk.instead});
+    state_changed_ = true;
+  }
+  statement drop_progress(db_, "DELETE FROM report WHERE kind = 'progress' AND id = ?1");
+  for (const std::string& job : what.progress) drop_progress.run(job);
+  gates_.erase(what.gates);
+}
 
 void store::add_result(const result_chunk& r, unix_ms now) {
   const std::int64_t n = next_seq();
@@ -111,7 +120,6 @@ std::vector<result_chunk> store::results_for(const std::string& reply, std::int6
 }
 
 std::vector<result_chunk> store::results_of(const std::string& message_id) {
-  if (const std::optional<record_page> page = record_page_of(message_id)) return read_records(db_, *page);
   std::vector<result_chunk> out;
   rows r = results_of_.query(message_id);
   while (r.next()) {
@@ -237,6 +245,13 @@ std::vector<queue_stats> store::stats(const std::string& name, const seat& here,
   if (!name.empty() && !one) return {};
   const std::map<queue_key, std::uint64_t> consumers = one ? live_consumers(here, *one, *one) : live_consumers(here);
   std::map<queue_key, std::int64_t> parked = gates_.count_parked(one.value_or(0), one.value_or(INT64_MAX), now);
+  const auto sum_by_queue = [&](statement& sums) {
+    std::map<queue_key, std::int64_t> all;
+    for (rows r = sums.query(one.value_or(0), one.value_or(INT64_MAX)); r.next();) all[r.integer(0)] = r.integer(1);
+    return all;
+  };
+  std::map<queue_key, std::int64_t> held = sum_by_queue(held_jobs_);
+  std::map<queue_key, std::int64_t> more_delayed = sum_by_queue(more_delayed_jobs_);
   std::vector<queue_stats> out;
   const auto read = [&](rows r) {
     while (r.next()) {
@@ -248,6 +263,8 @@ std::vector<queue_stats> store::stats(const std::string& name, const seat& here,
       s.parked = static_cast<std::uint64_t>(std::clamp<std::int64_t>(parked[r.integer(0)], 0, r.count(4)));
       s.delayed = static_cast<std::uint64_t>(r.count(4)) - *s.parked;
       s.running = static_cast<std::uint64_t>(r.count(5));
+      s.delayed_jobs = *s.delayed + static_cast<std::uint64_t>(more_delayed[r.integer(0)]);
+      s.held_jobs = static_cast<std::uint64_t>(held[r.integer(0)]);
       s.dead = static_cast<std::uint64_t>(r.count(6));
       const auto found = consumers.find(r.integer(0));
       s.consumers = found == consumers.end() ? 0 : found->second;

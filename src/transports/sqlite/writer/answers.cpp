@@ -44,6 +44,8 @@ void writer::answer(write_op& op) {
     post([then = std::move(delay->then), ended = delay->ended] { then(ended, std::nullopt); });
   } else if (auto* keep = std::get_if<keep_op>(&op)) {
     post([then = std::move(keep->then)] { then(std::nullopt); });
+  } else if (auto* change = std::get_if<change_op>(&op)) {
+    post([then = std::move(change->then)] { then(std::nullopt); });
   } else if (auto* made = std::get_if<report_op>(&op)) {
     post([then = std::move(made->then)] { then(std::nullopt); });
   } else if (auto* exchange = std::get_if<exchange_op>(&op)) {
@@ -96,6 +98,8 @@ void writer::refuse(write_op& op, const failure& why, bool unknown) {
     post([then = std::move(delay->then), why] { then(false, why); });
   } else if (auto* keep = std::get_if<keep_op>(&op)) {
     post([then = std::move(keep->then), why] { then(why); });
+  } else if (auto* change = std::get_if<change_op>(&op)) {
+    post([then = std::move(change->then), why] { then(why); });
   } else if (auto* made = std::get_if<report_op>(&op)) {
     post([then = std::move(made->then), why] { then(why); });
   } else if (auto* exchange = std::get_if<exchange_op>(&op)) {

@@ -64,6 +64,14 @@ void writer::step(keep_op& op) {
 
 void writer::step(exchange_op& op) { op.found = store_.exchange(op.what, loop_.wall()); }
 
+void writer::step(change_op& op) { op.run(store_, seat_, loop_.wall()); }
+
+void writer::serve(look_op& op) {
+  const snapshot reading(store_);
+  op.run(store_, seat_, loop_.wall());
+  post([then = std::move(op.then)] { then(std::nullopt); });
+}
+
 void writer::step(report_op& op) {
   store_.set_report(op.what, loop_.wall());
   const steady::time_point now = steady::now();

@@ -100,9 +100,15 @@ struct change_gates_op {
   gate_answer answer = {};
   bool refused = false;  // the disk is full
 };
+/// A call that needs only the store. `run` is repeated if its transaction is.
+struct store_call {
+  std::function<void(store&, const seat&, unix_ms)> run;
+  transport::done then;
+};
+struct change_op : store_call {};
 using write_op =
     std::variant<publish_op, declare_op, settle_op, release_op, purge_op, revise_op, cancel_op, end_delay_op, keep_op,
-                 report_op, exchange_op, set_facts_op, take_lead_op, stop_leading_op, change_gates_op>;
+                 report_op, exchange_op, set_facts_op, take_lead_op, stop_leading_op, change_gates_op, change_op>;
 
 // These need no transaction. They are done after the writes that came at the same time.
 struct subscribe_op {
@@ -172,9 +178,10 @@ struct read_entries_op {
   entry_query query;
   transport::reply<entry_page> then;
 };
-using other_op =
-    std::variant<subscribe_op, resize_op, unsubscribe_op, watch_op, unwatch_op, stats_op, browse_op, fetch_op,
-                 browse_messages_op, watch_cancelled_op, known_op, facts_op, lead_op, read_gates_op, read_entries_op>;
+struct look_op : store_call {};
+using other_op = std::variant<subscribe_op, resize_op, unsubscribe_op, watch_op, unwatch_op, stats_op, browse_op,
+                              fetch_op, browse_messages_op, watch_cancelled_op, known_op, facts_op, lead_op,
+                              read_gates_op, read_entries_op, look_op>;
 
 using operation = std::variant<write_op, other_op>;
 

@@ -180,6 +180,8 @@ void writer::refuse(other_op& op, const failure& why) {
     post([then = std::move(messages->then), why] { then({}, why); });
   } else if (auto* cancelled = std::get_if<watch_cancelled_op>(&op)) {
     post([then = std::move(cancelled->then), why] { then(why); });
+  } else if (auto* look = std::get_if<look_op>(&op)) {
+    post([then = std::move(look->then), why] { then(why); });
   } else if (auto* known = std::get_if<known_op>(&op)) {
     post([then = std::move(known->then), why] { then({}, why); });
   } else if (auto* facts = std::get_if<facts_op>(&op)) {

@@ -165,6 +165,8 @@ class writer {
   void step(keep_op& op);
   void step(report_op& op);
   void step(exchange_op& op);
+  void step(change_op& op);
+  void serve(look_op& op);
   void serve(browse_messages_op& op);
   void serve(watch_cancelled_op& op);
   void serve(known_op& op);

@@ -48,15 +48,15 @@ std::optional<std::vector<result_chunk>> chunks_of(const std::string& id, const 
 }
 
 // The page of one SCAN, whose reply has the next cursor and the keys.
-std::optional<std::vector<result_chunk>> record_ids_of(const reply& got) {
-  if (got.items.size() != 2) return std::nullopt;
-  const std::size_t prefix = std::string_view(kKeyPrefix).size();
-  std::vector<result_chunk> out;
+record_page record_ids_of(const reply& got) {
+  const std::size_t prefix = (kKeyPrefix + record_id({})).size();
+  record_page page;
+  if (got.items.size() != 2) return page;
   for (const reply& key : got.items[1].items) {
-    if (key.text.size() > prefix) out.emplace_back().id = key.text.substr(prefix);
+    if (key.text.size() > prefix) page.entries.emplace_back().message_id = key.text.substr(prefix);
   }
-  if (got.items[0].text != "0") out.push_back(next_record_page(got.items[0].text));
-  return out;
+  if (got.items[0].text != "0") page.next = got.items[0].text;
+  return page;
 }
 
 }  // namespace
@@ -81,11 +81,11 @@ void operation::answer(std::size_t index, const reply& got, const std::string& w
     set_failure(index, errc::storage, explained(got.text), where);
   } else if (exchanges()) {
     value_ = got.text;
-  } else if (!keeps()) {
+  } else if (scanned_) {
+    page_ = record_ids_of(got);
+  } else if (fetched_) {
     std::optional<std::vector<result_chunk>> chunks;
-    if (got.what == reply::kind::list) {
-      chunks = record_page_of(ids_[index]) ? record_ids_of(got) : chunks_of(ids_[index], got);
-    }
+    if (got.what == reply::kind::list) chunks = chunks_of(ids_[index], got);
     if (chunks) {
       std::move(chunks->begin(), chunks->end(), std::back_inserter(found_));
     } else {
@@ -107,6 +107,11 @@ void operation::set_failure(std::size_t index, errc code, const std::string& why
     not_found_ = failure{code, "cannot change the key " + exchanged_.key + " in " + where + ": " + why};
     return;
   }
+  if (scanned_ || has_erased_) {
+    not_found_ =
+        failure{code, (scanned_ ? "cannot read records in " : "cannot erase results in ") + where + ": " + why};
+    return;
+  }
   const std::string& id = keeps() ? chunks_[index].id : ids_[index];
   failure failed{code, std::string(keeps() ? "cannot store" : "cannot look up") + " results of message " + id + " in " +
                            where + ": " + why};
@@ -126,6 +131,14 @@ void operation::tell(loop& to) {
     to.post([then = std::move(exchange_), value = std::move(value_), why = std::move(not_found_)]() mutable {
       then(std::move(value), std::move(why));
     });
+    return;
+  }
+  if (scanned_) {
+    to.post([then = std::move(scanned_), page = std::move(page_), why = not_found_] { then(page, why); });
+    return;
+  }
+  if (has_erased_) {
+    to.post([then = std::move(has_erased_), why = not_found_] { then(why); });
     return;
   }
   if (not_found_) found_.clear();

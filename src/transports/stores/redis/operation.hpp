@@ -8,7 +8,6 @@
 #include <vector>
 
 #include "net/reactor.hpp"
-#include "transports/record_pages.hpp"
 #include "transports/replayed.hpp"
 #include "transports/results_store.hpp"
 #include "transports/stores/redis/resp.hpp"
@@ -36,6 +35,10 @@ class operation {
       : exchanged_(std::move(what)), exchange_(std::move(then)), answered_(1) {}
   operation(std::vector<std::string> ids, transport::reply<std::vector<result_chunk>> then)
       : ids_(std::move(ids)), fetched_(std::move(then)), answered_(ids_.size()) {}
+  operation(std::string cursor, transport::reply<record_page> then)
+      : cursor_(std::move(cursor)), scanned_(std::move(then)), answered_(1) {}
+  operation(std::vector<erasure::chunk> chunks, transport::done then)
+      : erased_(std::move(chunks)), has_erased_(std::move(then)), answered_(erased_.size()) {}
 
   /// Returns the index of the next command to send, and counts it as sent. Only if `all_sent` is false.
   [[nodiscard]] std::size_t take_next();
@@ -75,6 +78,13 @@ class operation {
   transport::reply<std::string> exchange_;
   std::string value_;
 
+  std::string cursor_;
+  transport::reply<record_page> scanned_;
+  record_page page_;
+
+  std::vector<erasure::chunk> erased_;
+  transport::done has_erased_;
+
   std::vector<bool> answered_;
   std::size_t count_ = 0;  // replies received
   std::size_t next_ = 0;   // everything before it is sent or has a reply
@@ -89,6 +99,22 @@ inline constexpr const char* kKeepScript =
 inline constexpr const char* kRestartScript =
     "redis.call('DEL', KEYS[1]) redis.call('HSET', KEYS[1], ARGV[1], 0) redis.call('EXPIRE', KEYS[1], ARGV[2]) return "
     "1";
+
+// The note of a replay. The job may die again with the same text, so its dead ends get other fields, with a 0 in front.
+inline constexpr const char* kReplayScript =
+    "if redis.call('HEXISTS', KEYS[1], ARGV[1]) == 1 then return 1 end "
+    "for _, field in ipairs(redis.call('HKEYS', KEYS[1])) do "
+    "if field:sub(1, 1) ~= '0' and field:find(ARGV[3], 1, true) then local other = '0' .. field "
+    "while redis.call('HSETNX', KEYS[1], other, redis.call('HGET', KEYS[1], field)) == 0 do other = '0' .. other end "
+    "redis.call('HDEL', KEYS[1], field) end end "
+    "redis.call('HSET', KEYS[1], ARGV[1], redis.call('HLEN', KEYS[1])) redis.call('EXPIRE', KEYS[1], ARGV[2]) return 1";
+
+// Gives a chunk other data. The number of fields stays the same, because it is the next place.
+inline constexpr const char* kEraseScript =
+    "for _, field in ipairs(redis.call('HKEYS', KEYS[1])) do local space = field:find(' ', 1, true) "
+    "if space and field:sub(space + 1) == ARGV[1] then local other = field:sub(1, space) .. ARGV[2] "
+    "while redis.call('HSETNX', KEYS[1], other, redis.call('HGET', KEYS[1], field)) == 0 do other = '0' .. other end "
+    "redis.call('HDEL', KEYS[1], field) end end return 1";
 
 // A changed value keeps its time to live. Running the script twice changes nothing, because the marks differ.
 inline constexpr const char* kExchangeScript =
@@ -105,15 +131,22 @@ void operation::encode(std::size_t index, const limits& lim, Send&& send) const 
     const std::string key = kKeyPrefix + chunk.id;
     const std::string field =
         std::to_string(chunk.first_line) + "-" + std::to_string(chunk.last_line) + " " + chunk.data;
-    const char* const script = replayed_in(chunk.data).empty() ? kKeepScript : kRestartScript;
+    const bool is_marked = chunk.data.find(R"(,"id_since":)") != std::string::npos;
+    const char* const script = replayed_in(chunk.data).empty() ? kKeepScript
+                               : is_marked                     ? kRestartScript
+                                                               : kReplayScript;
     const std::string ttl = std::to_string(std::max<std::int64_t>(1, lim.time_to_keep(chunks_[index]).count()));
-    send(command{"EVAL", script, "1", key, field, ttl});
+    const std::string dead = R"({"line":)" + std::to_string(chunk.first_line) + R"(,"state":"dead")";
+    send(command{"EVAL", script, "1", key, field, ttl, dead});
+  } else if (has_erased_) {
+    const std::string key = kKeyPrefix + erased_[index].id;
+    send(command{"EVAL", kEraseScript, "1", key, erased_[index].data, erased_[index].instead});
   } else if (exchanges()) {
     const std::string key = kClaimPrefix + exchanged_.key;
     const std::string ttl = std::to_string(exchanged_.ttl.count());
     send(command{"EVAL", kExchangeScript, "1", key, exchanged_.expected, exchanged_.value, ttl});
-  } else if (const std::optional<record_page> page = record_page_of(ids_[index])) {
-    const std::string cursor = page->cursor.empty() ? "0" : page->cursor;
+  } else if (scanned_) {
+    const std::string cursor = cursor_.empty() ? "0" : cursor_;
     const std::string keys = kKeyPrefix + record_id("*");
     const std::string count = std::to_string(kRecordPageRows);
     send(command{"SCAN", cursor, "MATCH", keys, "COUNT", count});

@@ -69,6 +69,13 @@ class redis_store final : public results_store {
     hand_in(std::make_shared<operation>(std::move(message_ids), std::move(then)));
   }
 
+  void read_records(const std::string& /*part*/, const std::string& cursor,
+                    transport::reply<record_page> then) override {
+    hand_in(std::make_shared<operation>(cursor, std::move(then)));
+  }
+  void erase(erasure what, transport::done then) override {
+    hand_in(std::make_shared<operation>(std::move(what.chunks), std::move(then)));
+  }
   void exchange(exchanged_value what, transport::reply<std::string> then) override {
     hand_in(std::make_shared<operation>(std::move(what), std::move(then)));
   }

@@ -1,4 +1,4 @@
-#include "transports/permit_purge.hpp"
+#include "transports/consuming_purge.hpp"
 
 #include <chrono>
 #include <memory>
@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "message/claim.hpp"
+#include "transports/early_ends.hpp"
 
 namespace leveret::core {
 namespace {
@@ -16,10 +17,10 @@ constexpr std::chrono::milliseconds kPurgeLookEvery{200};
 /// Workers may take the messages that were counted. One empty count is not enough, because some may be on their way.
 constexpr int kPurgeEmptyLooks = 3;
 
-class permit_purge : public std::enable_shared_from_this<permit_purge> {
+class consuming_purge : public std::enable_shared_from_this<consuming_purge> {
  public:
-  permit_purge(transport& broker, transport& store, loop& l, std::string queue, transport::reply<std::uint64_t> then)
-      : broker_(broker), store_(store), loop_(l), queue_(std::move(queue)), then_(std::move(then)) {}
+  consuming_purge(transport& broker, loop& l, std::string queue, transport::reply<std::uint64_t> then)
+      : broker_(broker), loop_(l), queue_(std::move(queue)), then_(std::move(then)) {}
 
   void begin(std::uint64_t ready) {
     wanted_ = ready;
@@ -45,28 +46,28 @@ class permit_purge : public std::enable_shared_from_this<permit_purge> {
     empty_looks_ = 0;
     if (taken_.empty()) {
       ++open_;
-      loop_.post([self = shared_from_this()] { self->return_permits(); });
+      loop_.post([self = shared_from_this()] { self->acknowledge(std::exchange(self->taken_, {})); });
     }
     settlement& s = taken_.emplace_back();
     s.token = d.token;
-    if (const std::optional<claim> key = claim_of(d.msg); key && key->until != held_until::window && !d.refused) {
-      s.released.push_back({key->key, key->job});
-    }
-    if (const std::optional<permits> held = permits_of(d.msg)) {
-      for (const std::string& gate : held->gates) changes_.returned.push_back({gate, held->ticket});
-    }
+    if (!d.refused) end_jobs(s, d.msg);
     if (++seen_ == wanted_) leave({});
   }
 
-  void return_permits() {
-    store_.change_gates(std::exchange(changes_, {}), [self = shared_from_this(), batch = std::exchange(taken_, {})](
-                                                         const gate_answer&, const maybe_failure& why) {
-      if (!why) return self->acknowledge(batch);
-      std::vector<delivery_token> tokens;
-      tokens.reserve(batch.size());
-      for (const settlement& s : batch) tokens.push_back(s.token);
-      self->give_up(std::move(tokens), *why);
-    });
+  void end_jobs(settlement& s, const message& m) const {
+    early_end end = end_purged(m, loop_.wall());
+    s.results = std::move(end.change.results);
+    s.notices = std::move(end.change.notices);
+    const capabilities can = broker_.get_capabilities();
+    if (const std::optional<claim> key = claim_of(m); key && key->until != held_until::window && can.claims) {
+      s.released.push_back({key->key, key->job});
+    }
+    const std::optional<permits> held = permits_of(m);
+    if (!can.gates || (!held && end.finished.empty())) return;
+    gate_changes& gates = s.changed_gates();
+    gates.finished = std::move(end.finished);
+    if (!held) return;
+    for (const std::string& gate : held->gates) gates.returned.push_back({gate, held->ticket});
   }
 
   void acknowledge(const std::vector<settlement>& batch) {
@@ -99,7 +100,6 @@ class permit_purge : public std::enable_shared_from_this<permit_purge> {
   }
 
   transport& broker_;
-  transport& store_;
   loop& loop_;
   const std::string queue_;
   const transport::reply<std::uint64_t> then_;
@@ -108,7 +108,6 @@ class permit_purge : public std::enable_shared_from_this<permit_purge> {
   std::uint64_t seen_ = 0;
   std::uint64_t removed_ = 0;
   std::vector<settlement> taken_;
-  gate_changes changes_;
   int empty_looks_ = 0;
   int open_ = 1;  // the subscription, and batches
   bool leaving_ = false;
@@ -117,12 +116,11 @@ class permit_purge : public std::enable_shared_from_this<permit_purge> {
 
 }  // namespace
 
-void purge_with_permits(transport& broker, transport& store, loop& l, const std::string& queue,
-                        transport::reply<std::uint64_t> then) {
-  broker.glance(queue, [&broker, &store, &l, queue, then = std::move(then)](const std::vector<queue_stats>& found,
-                                                                            const maybe_failure& why) {
+void purge_by_consuming(transport& broker, loop& l, const std::string& queue, transport::reply<std::uint64_t> then) {
+  broker.glance(queue, [&broker, &l, queue, then = std::move(then)](const std::vector<queue_stats>& found,
+                                                                    const maybe_failure& why) {
     if (why || found.front().ready == 0) return then(0, why);
-    std::make_shared<permit_purge>(broker, store, l, queue, then)->begin(found.front().ready);
+    std::make_shared<consuming_purge>(broker, l, queue, then)->begin(found.front().ready);
   });
 }
 

@@ -1,0 +1,105 @@
+/// What people do to jobs, for Python: replay, drop, mark as done, cancel, erase. And the search in records.
+#include <nanobind/stl/optional.h>
+#include <nanobind/stl/string.h>
+#include <nanobind/stl/vector.h>
+
+#include <array>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "bindings.hpp"
+#include "client_handle.hpp"
+#include "gil.hpp"
+#include "sending/client.hpp"
+
+namespace leveret::bindings {
+
+void init_ending(nb::class_<client_handle>& client) {
+  using texts = std::vector<std::string>;
+  client
+      .def(
+          "replay",
+          [](const client_handle& self, const std::string& queue, const texts& ids, bool all, const texts& cursors,
+             std::optional<nb::list> had_succeeded) {
+            texts left_out;
+            const auto replayed =
+                without_gil(self, [&](core::client& c) { return c.replay(queue, ids, all, cursors, &left_out); });
+            for (const std::string& id : had_succeeded ? left_out : texts()) had_succeeded->append(lossy_text(id));
+            return replayed;
+          },
+          nb::arg("queue"), nb::arg("ids"), nb::arg("all"), nb::arg("cursors") = texts(),
+          nb::arg("had_succeeded") = nb::none(),
+          nb::sig("def replay(self, queue: str, ids: collections.abc.Sequence[str], all: bool, "
+                  "cursors: collections.abc.Sequence[str] = (), had_succeeded: list[str] | None = None) -> int"),
+          "Puts dead jobs back into their queue. Returns their number. A job whose success is stored only loses its "
+          "dead record, and its id is appended to `had_succeeded`.")
+      .def(
+          "drop_dead",
+          [](const client_handle& self, const std::string& queue, const texts& ids, bool all, const texts& cursors) {
+            return without_gil(self, [&](core::client& c) { return c.drop_dead(queue, ids, all, cursors); });
+          },
+          nb::arg("queue"), nb::arg("ids"), nb::arg("all"), nb::arg("cursors") = texts(),
+          nb::sig("def drop_dead(self, queue: str, ids: collections.abc.Sequence[str], all: bool, "
+                  "cursors: collections.abc.Sequence[str] = ()) -> int"),
+          "Removes dead jobs for good. Returns their number.")
+      .def(
+          "mark_done",
+          [](const client_handle& self, const std::string& queue, const texts& ids, const std::string& result,
+             const texts& cursors, const std::string& value_type) {
+            const std::string value =
+                value_type.empty() ? result : R"({,"value_type":)" + value_type + R"(,"result":)" + result + "}";
+            return without_gil(self, [&](core::client& c) { return c.mark_done(queue, ids, value, cursors); });
+          },
+          nb::arg("queue"), nb::arg("ids"), nb::arg("result") = "null", nb::arg("cursors") = texts(),
+          nb::arg("value_type") = "",
+          nb::sig("def mark_done(self, queue: str, ids: collections.abc.Sequence[str], result: str = \"null\", "
+                  "cursors: collections.abc.Sequence[str] = (), value_type: str = \"\") -> int"),
+          "Lets dead jobs succeed without running. `result` and its `value_type` are JSON. Returns their number.")
+      .def(
+          "erase",
+          [](const client_handle& self, const texts& ids, const texts& queues) {
+            constexpr std::array kNames{"erased", "unfinished", "unknown"};
+            nb::list out;
+            for (const core::erase_outcome each :
+                 without_gil(self, [&](core::client& c) { return c.erase(ids, queues); })) {
+              out.append(kNames.at(static_cast<std::size_t>(each)));
+            }
+            return out;
+          },
+          nb::arg("ids"), nb::arg("queues") = texts(),
+          nb::sig("def erase(self, ids: collections.abc.Sequence[str], queues: collections.abc.Sequence[str] = ()) -> "
+                  "list[str]"),
+          "Erases what is stored of finished jobs. Returns for each `erased`, `unfinished` or `unknown`. On RabbitMQ "
+          "it "
+          "looks for dead jobs only in `queues`.")
+      .def(
+          "cancel",
+          [](const client_handle& self, const texts& ids, bool terminate, const texts& messages) {
+            return without_gil(self, [&](core::client& c) { return c.cancel(ids, terminate, messages); });
+          },
+          nb::arg("ids"), nb::arg("terminate") = false, nb::arg("messages") = texts(),
+          nb::sig("def cancel(self, ids: collections.abc.Sequence[str], terminate: bool = False, "
+                  "messages: collections.abc.Sequence[str] = ()) -> list[bool]"),
+          "Cancels jobs. Returns for each whether it ended immediately, or its worker was asked to end it. `messages` "
+          "are the ids of the messages in which they were seen.")
+      .def(
+          "read_records",
+          [](const client_handle& self, const std::string& part, const std::string& cursor) {
+            const core::record_page page =
+                without_gil(self, [&](core::client& c) { return c.read_records(part, cursor); });
+            nb::list entries;
+            for (const core::record_page::entry& each : page.entries) {
+              entries.append(nb::make_tuple(lossy_text(each.message_id), each.cursor,
+                                            nb::bytes(each.data.data(), each.data.size())));
+            }
+            return nb::make_tuple(entries, page.next);
+          },
+          nb::arg("part"), nb::arg("cursor"),
+          nb::sig("def read_records(self, part: str, cursor: str) -> tuple[list[tuple[str, str, bytes]], str | None]"),
+          "Returns (first message, cursor, record) for a page of the records that contain `part`, newest first, and "
+          "the "
+          "cursor of the next page.");
+}
+
+}  // namespace leveret::bindings

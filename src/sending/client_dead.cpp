@@ -1,0 +1,184 @@
+// The part of client.hpp that decides on dead jobs: replay them, drop them, mark them as done.
+#include <chrono>
+#include <map>
+#include <memory>
+#include <stdexcept>
+#include <string>
+#include <thread>
+#include <unordered_set>
+#include <utility>
+#include <vector>
+
+#include "codec/codec.hpp"
+#include "codec/id_since.hpp"
+#include "codec/notices.hpp"
+#include "codec/scanner.hpp"
+#include "message/claim.hpp"
+#include "message/ids.hpp"
+#include "sending/client.hpp"
+#include "sending/client_state.hpp"
+#include "sending/job_eraser.hpp"
+#include "transports/stored_jobs.hpp"
+
+namespace leveret::core {
+namespace {
+
+/// Tells which of the dead jobs that a transport offers are meant. It offers all if it gets no ids.
+auto meant_dead(const std::vector<std::string>& ids, bool all, const std::vector<std::string>& cursors) {
+  const auto listed = std::make_shared<const std::unordered_set<std::string>>(cursors.begin(), cursors.end());
+  return [listed, all, none = ids.empty()](const browse_entry& entry) {
+    return all || (!none && (listed->empty() || listed->count(entry.cursor) != 0));
+  };
+}
+
+/// What a decision has noted. It may be made again for a job, so this is by cursor.
+template <class T>
+class noted_by_cursor {
+ public:
+  void note(const std::string& cursor, T value) {
+    const std::lock_guard lock(mutex_);
+    all_[cursor] = std::move(value);
+  }
+  std::vector<T> take() {
+    const std::lock_guard lock(mutex_);
+    std::vector<T> values;
+    for (auto& each : all_) values.push_back(std::move(each.second));
+    return values;
+  }
+
+ private:
+  std::mutex mutex_;
+  std::map<std::string, T> all_;
+};
+
+/// `result` is a line of results.
+message notice_of_success(const browse_entry& entry, const dead_members& dead, std::string_view result, unix_ms now) {
+  ended_job ended;
+  ended.id = entry.id;
+  ended.task = dead.task;
+  ended.queue = entry.queue;
+  ended.state = "succeeded";
+  ended.attempts = dead.attempts;
+  ended.ended = now;
+  refused_line why;
+  if (line_codec().check(dead.line, why)) ended.line = dead.line;
+  for (json::member_scanner members(result); members.next();) {
+    if (members.key() == "result") ended.result = members.raw_value();
+    if (members.key() == "value_type") ended.value_type = members.raw_value();
+  }
+  notice_writer told;
+  static_cast<void>(told.add(ended));  // always fits: it is the first
+  message notice;
+  notice.id = make_message_id(now, system_random());
+  notice.queue = dead.ended;
+  notice.data = body(told.take() + "\n");
+  notice.jobs = 1;
+  return notice;
+}
+
+}  // namespace
+
+std::uint64_t client::replay(const std::string& queue, const std::vector<std::string>& ids, bool all,
+                             const std::vector<std::string>& cursors, std::vector<std::string>* had_succeeded) {
+  state& s = *state_;
+  s.prepare({queue, 0, 0, false});
+  const unix_ms asked = s.events.wall();
+  std::this_thread::sleep_for(std::chrono::milliseconds(1));  // so that each `id_since` is after earlier cancellations
+  const auto left_out = std::make_shared<noted_by_cursor<std::string>>();
+  const auto decide = [meant = meant_dead(ids, all, cursors), queue, asked, left_out, &s](const browse_entry& entry) {
+    dead_fate fate;
+    if (!meant(entry)) return fate;
+    std::optional<replayed_job> job = replay_record(entry.record);
+    if (!job) return fate;
+    const unix_ms now = s.events.wall();
+    renew_id_since(job->id, job->line, s.ids.for_job(now));
+    fate.stays = false;
+    message m;
+    m.id = make_message_id(now, s.random);  // not after its id_since, as that of a send
+    m.queue = queue;
+    m.data = body(job->line + "\n");
+    m.jobs = 1;
+    m.due = asked;  // otherwise its wait would be measured from the time in its id
+    m.reply = job->reply;
+    if (!job->claim.empty()) m.headers.push_back({kHeaderClaim, job->claim});
+    if (!job->ended.empty()) m.headers.push_back({kHeaderEnded, job->ended});
+    if (!job->max_crashes.empty()) m.headers.push_back({kHeaderMaxCrashes, job->max_crashes});
+    fate.publish = std::move(m);
+    fate.if_succeeded = [left_out, cursor = entry.cursor, id = entry.id] { left_out->note(cursor, id); };
+    return fate;
+  };
+  const auto removed = s.wait_for<std::uint64_t>(
+      [&](transport& t, auto then) { t.revise_dead(queue, all ? std::vector<std::string>() : ids, decide, then); });
+  const std::vector<std::string> succeeded = left_out->take();
+  if (had_succeeded != nullptr) had_succeeded->insert(had_succeeded->end(), succeeded.begin(), succeeded.end());
+  return removed - std::min<std::uint64_t>(removed, succeeded.size());
+}
+
+std::uint64_t client::drop_dead(const std::string& queue, const std::vector<std::string>& ids, bool all,
+                                const std::vector<std::string>& cursors) {
+  const auto dropped = std::make_shared<noted_by_cursor<dropped_job>>();
+  const auto decide = [meant = meant_dead(ids, all, cursors), dropped](const browse_entry& entry) {
+    dead_fate fate;
+    fate.stays = !meant(entry);
+    if (!fate.stays) dropped->note(entry.cursor, {entry.id, id_since(read_dead_record(entry.record).line)});
+    return fate;
+  };
+  const auto removed = state_->wait_for<std::uint64_t>(
+      [&](transport& t, auto then) { t.revise_dead(queue, all ? std::vector<std::string>() : ids, decide, then); });
+  job_eraser(*this).clear_dropped(dropped->take());
+  return removed;
+}
+
+std::uint64_t client::mark_done(const std::string& queue, const std::vector<std::string>& ids,
+                                const std::string& result, const std::vector<std::string>& cursors) {
+  std::string line;
+  append_result(line, 1, result);
+  line.pop_back();
+  const bool is_value = result.rfind("{,", 0) == 0 || json::check_value(result, kMaxDepth) == refusal::none;
+  if (!is_value || json::check_value(line, kMaxDepth) != refusal::none || line.size() > kMaxLineBytes) {
+    throw std::invalid_argument("cannot mark dead jobs of \"" + queue +
+                                "\" as done: the result is not JSON, or has more than 1 MiB; give another one");
+  }
+  std::string value;
+  json::append_compact(value, result);
+  struct done_job {
+    result_chunk result;
+    std::string id;
+    std::string steps;
+  };
+  const auto done = std::make_shared<noted_by_cursor<done_job>>();
+  const auto decide = [meant = meant_dead(ids, false, cursors), value, done, &s = *state_](const browse_entry& entry) {
+    dead_fate fate;
+    fate.stays = !meant(entry);
+    if (fate.stays) return fate;
+    const dead_members dead = read_dead_record(entry.record);
+    std::string_view root;
+    std::uint32_t number = 1;
+    const bool has_place = split_job_id(entry.id, root, number);
+    result_chunk end{std::string(root), dead.reply, number, number, {}};
+    append_result(end.data, number, value);
+    if (!dead.ended.empty()) fate.notice = notice_of_success(entry, dead, end.data, s.events.wall());
+    if (!has_place) return fate;
+    message was;
+    was.data = body(dead.line);
+    mark_result(end, was);
+    done->note(entry.cursor, {end, entry.id, steps_gate(entry.id, first_since(entry.id, dead.line))});
+    fate.result = std::move(end);
+    return fate;
+  };
+  const auto removed =
+      state_->wait_for<std::uint64_t>([&](transport& t, auto then) { t.revise_dead(queue, ids, decide, then); });
+  std::vector<result_chunk> results;
+  gate_changes gates;
+  for (done_job& job : done->take()) {
+    gates.sealed.push_back(job.steps);
+    gates.finished.push_back(job.steps);
+    if (is_unique_id(job.result.id)) gates.finished.push_back(told_gate(job.id));
+    results.push_back(std::move(job.result));
+  }
+  state_->push_results(std::move(results));
+  if (get_capabilities().gates && !gates.finished.empty()) static_cast<void>(change_gates(gates));
+  return removed;
+}
+
+}  // namespace leveret::core

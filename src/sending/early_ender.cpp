@@ -1,0 +1,244 @@
+#include "sending/early_ender.hpp"
+
+#include <algorithm>
+#include <iterator>
+#include <map>
+#include <utility>
+
+#include "codec/codec.hpp"
+#include "codec/id_since.hpp"
+#include "message/ids.hpp"
+#include "message/queue_names.hpp"
+#include "sending/client_state.hpp"
+#include "transports/consuming_purge.hpp"
+#include "transports/signing.hpp"
+
+namespace leveret::core {
+namespace {
+
+constexpr std::size_t kNamedAtOnce = 200;
+constexpr std::size_t kPurgedAtOnce = 1000;
+/// Then workers learn of the jobs that are left, and end them.
+constexpr int kTriesToTakeOut = 5;
+/// How long before its children a group may have got its id, for `end_lost_children` to find it.
+constexpr unix_ms kGroupBeforeChild = 600'000;
+
+/// The start of the ids that are made in this millisecond.
+std::string ids_of_time(unix_ms time) { return make_message_id(time, system_random()).substr(0, 13); }
+
+}  // namespace
+
+std::vector<bool> early_ender::make(std::vector<early_end> ends) {
+  if (ends.empty()) return {};
+  client::state& s = *client_.state_;
+  std::vector<waiting_change> changes;
+  changes.reserve(ends.size());
+  for (early_end& end : ends) {
+    if (!can_.signs && end.change.seen.find_header(kHeaderSignature) != nullptr) end.change.notices.clear();
+    changes.push_back(can_.reply_queues ? end.change : std::move(end.change));
+  }
+  auto made = s.wait_for<std::vector<bool>>([&](transport& t, auto then) { t.end_waiting(std::move(changes), then); });
+  gate_changes gates;
+  std::vector<result_chunk> results;
+  for (std::size_t i = 0; i < ends.size(); ++i) {
+    if (!made[i]) continue;
+    gates.finished.insert(gates.finished.end(), ends[i].finished.begin(), ends[i].finished.end());
+    if (can_.reply_queues) results.insert(results.end(), ends[i].change.results.begin(), ends[i].change.results.end());
+  }
+  s.push_results(std::move(results));
+  if (!gates.finished.empty()) static_cast<void>(client_.change_gates(gates));
+  return made;
+}
+
+bool early_ender::try_to_take_out(const message_search& search) {
+  const found_messages found = client_.find_message(search);
+  std::map<std::string, unix_ms> cancelled;
+  for (const cancelled_job& job : found.cancelled) cancelled[job.id] = job.time;
+  std::vector<early_end> ends;
+  std::vector<std::vector<std::string>> ids;
+  for (const browsed_message& each : found.messages) {
+    const message& m = each.msg;
+    std::vector<waiting_job> jobs = jobs_of(m);
+    std::vector<std::string> own;
+    bool may_change = each.state != message_state::running;
+    for (waiting_job& job : jobs) {
+      job.ends = wanted_.count(job.id) != 0;
+      if (job.ends && !is_unique_id(job.message_id)) {
+        // A worker drops an earlier job with the id. It would release the key of the one that has the id now.
+        const unix_ms since = id_since(job.text);
+        const auto earlier = cancelled.find(job.id);
+        job.ends = !search.jobs.empty() && since <= time_ && (earlier == cancelled.end() || earlier->second < since);
+      }
+      if (job.ends) own.push_back(job.id);
+      may_change = may_change && (job.ends || job.may_move());
+    }
+    if (own.empty()) continue;
+    const bool needs_key = own.size() < jobs.size() || m.find_header(kHeaderEnded) != nullptr;
+    if (!may_change || (needs_key && !can_.signs && m.find_header(kHeaderSignature) != nullptr)) {
+      seen_.insert(own.begin(), own.end());
+      continue;
+    }
+    ends.push_back(end_cancelled(m, jobs, can_.records, client_.state_->events.wall()));
+    ids.push_back(std::move(own));
+  }
+  const std::vector<bool> made = make(std::move(ends));
+  for (std::size_t i = 0; i < made.size(); ++i) {
+    if (made[i]) ended_.insert(ids[i].begin(), ids[i].end());
+  }
+  return std::find(made.begin(), made.end(), false) == made.end();
+}
+
+void early_ender::take_out(const message_search& search) {
+  for (int tries = 1; !try_to_take_out(search) && tries < kTriesToTakeOut;) ++tries;
+}
+
+std::vector<bool> early_ender::cancel(const std::vector<cancellation>& jobs,
+                                      const std::vector<std::string>& message_ids) {
+  if (jobs.empty()) return {};
+  client::state& s = *client_.state_;
+  time_ = jobs.front().not_before;
+  for (const cancellation& job : jobs) wanted_.insert(job.id);
+  const auto unseen = [this] {
+    std::vector<std::string> ids;
+    const auto is_unseen = [this](const std::string& id) { return ended_.count(id) == 0 && seen_.count(id) == 0; };
+    std::copy_if(wanted_.begin(), wanted_.end(), std::back_inserter(ids), is_unseen);
+    return ids;
+  };
+  try {
+    const std::set<std::string> named(message_ids.begin(), message_ids.end());
+    for (auto next = named.begin(); can_.browse_live && next != named.end();) {
+      message_search search;
+      while (next != named.end() && search.message_ids.size() < kNamedAtOnce) search.message_ids.push_back(*next++);
+      take_out(search);
+    }
+    in_parts(can_.browse_live ? unseen() : std::vector<std::string>(), [&](const job_places& part) {
+      take_out({job_ids_of(part), likely_messages(part, s.stored_chunks(chunk_ids_of(part)))});
+    });
+  } catch (const unsupported&) {  // NOLINT(bugprone-empty-catch): an old schema of PostgreSQL; workers end the jobs
+  }
+
+  std::vector<cancellation> others;
+  std::copy_if(jobs.begin(), jobs.end(), std::back_inserter(others),
+               [this](const cancellation& job) { return ended_.count(job.id) == 0 || seen_.count(job.id) != 0; });
+  if (!others.empty()) {
+    const auto outcomes =
+        s.wait_for<std::vector<cancel_outcome>>([&](transport& t, auto then) { t.cancel(others, then); });
+    for (std::size_t i = 0; i < others.size(); ++i) {
+      if (outcomes[i] == cancel_outcome::ended) ended_.insert(others[i].id);
+    }
+    if (can_.browse_live && can_.gates) in_parts(unseen(), [this](const job_places& part) { end_lost_children(part); });
+  }
+  std::vector<bool> ended;
+  ended.reserve(jobs.size());
+  for (const cancellation& job : jobs) ended.push_back(ended_.count(job.id) != 0);
+  return ended;
+}
+
+void early_ender::end_lost_children(const job_places& jobs) {
+  client::state& s = *client_.state_;
+  std::map<std::string, std::string> replies;  // by first message
+  std::vector<std::string> roots;
+  for (const auto& each : jobs) roots.push_back(each.first);
+  for (const result_chunk& chunk : s.stored_chunks(roots)) replies[chunk.id] = chunk.reply;
+  // Without a result, only its group knows a child. Groups have ids with a time, like messages.
+  std::set<unix_ms> times;
+  for (const std::string& root : roots) {
+    if (replies.count(root) == 0 && is_unique_id(root)) times.insert(time_of(root));
+  }
+  gate_query groups;
+  groups.prefix = ends_gate({});
+  if (!times.empty()) groups.after = ends_gate(ids_of_time(*times.begin() - kGroupBeforeChild));
+  for (bool more = !times.empty(); more;) {
+    const std::vector<gate_info> page = client_.read_gates(groups);
+    more = page.size() == groups.limit;
+    for (const gate_info& gate : page) {
+      const std::string_view group = group_of_gate(gate.gate);
+      groups.after = gate.gate;
+      more = more && time_of(group) <= *times.rbegin();
+      if (time_of(group) > *times.rbegin() || gate.entries >= gate.most) continue;
+      for (const gate_entry& entry : client_.read_entries({sent_gate(group), {}, {}, SIZE_MAX}).entries) {
+        const std::string root = read_sent(entry.value).value_or(sent_children{}).root;
+        if (jobs.count(root) != 0) replies[root] = reply_of_group(group);
+      }
+    }
+  }
+
+  for (const auto& [root, reply] : replies) {
+    if (!is_group_reply(reply)) continue;
+    const std::vector<std::string> ids = job_ids_of({{root, jobs.at(root)}});
+    std::set<std::string> lost(ids.begin(), ids.end());
+    const auto forget_ended = [&, gate = gate_of_reply(reply)] {
+      for (const std::string& id : ids) {
+        if (lost.count(id) != 0 && !client_.read_entries({gate, {id}}).entries.empty()) lost.erase(id);
+      }
+    };
+    forget_ended();
+    if (lost.empty()) continue;
+    const found_messages found = client_.find_message({{lost.begin(), lost.end()}, {root}, true});
+    if (found.more) continue;
+    for (const browsed_message& each : found.messages) {
+      for (const waiting_job& job : jobs_of(each.msg)) lost.erase(job.id);
+    }
+    forget_ended();  // it may have ended during the search
+    std::vector<result_chunk> results;
+    for (const std::uint32_t line : jobs.at(root)) {
+      if (lost.count(make_job_id(root, line)) == 0) continue;
+      append_cancelled_result(results.emplace_back(result_chunk{root, reply, line, line, {}}).data, line);
+    }
+    if (results.empty()) continue;
+    s.wait_for<bool>([&](transport& t, auto then) { t.keep_results(results, [then](auto why) { then(true, why); }); });
+    ended_.insert(lost.begin(), lost.end());
+  }
+}
+
+std::uint64_t early_ender::purge_listed(const std::string& queue, std::uint64_t waiting) {
+  client::state& s = *client_.state_;
+  const unix_ms began = s.events.wall();
+  std::uint64_t removed = 0;
+  // Parked messages first, because the permits of the others would let them out. Messages move, so it looks again.
+  for (std::uint64_t before = UINT64_MAX; removed != before;) {
+    before = removed;
+    for (const message_state state : {message_state::parked, message_state::delayed, message_state::ready}) {
+      browse_query query{queue, state, {}, {}, kPurgedAtOnce, false, true};
+      for (bool more = true; more;) {
+        const message_page page = client_.browse(query);
+        std::vector<early_end> ends;
+        for (const browsed_message& each : page.entries) {
+          query.cursor = each.cursor;
+          if (removed + ends.size() < waiting || time_of(each.msg.id) <= began) {
+            ends.push_back(end_purged(each.msg, s.events.wall()));
+          }
+        }
+        more = page.more && (!ends.empty() || state != message_state::ready);
+        const std::vector<bool> made = make(std::move(ends));
+        removed += static_cast<std::uint64_t>(std::count(made.begin(), made.end(), true));
+      }
+    }
+  }
+  return removed;
+}
+
+std::uint64_t early_ender::purge(const std::string& queue) {
+  client::state& s = *client_.state_;
+  const auto purge_silently = [&] {
+    return s.wait_for<std::uint64_t>([&](transport& t, auto then) { t.purge(queue, then); });
+  };
+  std::uint64_t removed = 0;
+  try {
+    if (can_.transactions) client_.check_access(queue);  // a role that may only send may still end waiting jobs
+    const queue_stats before = client_.stats(queue).at(0);
+    if (can_.gates)
+      removed = purge_listed(queue, before.ready + before.delayed.value_or(0) + before.parked.value_or(0));
+    if (can_.browse_live) return removed;
+    // Only one consumer gets the messages of an ordered queue.
+    if (is_ordered(queue) && before.consumers.value_or(0) > 0) return removed + purge_silently();
+    return removed +
+           s.wait_for<std::uint64_t>([&](transport& t, auto then) { purge_by_consuming(t, s.events, queue, then); });
+  } catch (const error& e) {
+    if (e.code() == errc::not_found && removed > 0) return removed;  // only the store has the queue
+    if (e.code() != errc::not_found && e.code() != errc::refused && e.code() != errc::unsupported) throw;
+  }
+  return removed + purge_silently();  // or its error, which names the purge
+}
+
+}  // namespace leveret::core

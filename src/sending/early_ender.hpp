@@ -1,0 +1,45 @@
+/// Cancels jobs and purges queues for a client. Both end waiting jobs in their messages, so that counts and lists need
+/// no correction, and every program that waits for such a job learns of its end. Blocks.
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <unordered_set>
+#include <vector>
+
+#include "sending/client.hpp"
+#include "sending/job_traces.hpp"
+#include "transports/early_ends.hpp"
+
+namespace leveret::core {
+
+class early_ender {
+ public:
+  explicit early_ender(client& of) : client_(of), can_(of.get_capabilities()) {}
+
+  /// As `client::cancel`, without children. All jobs have the same time.
+  [[nodiscard]] std::vector<bool> cancel(const std::vector<cancellation>& jobs,
+                                         const std::vector<std::string>& message_ids);
+  /// As `client::purge`, for waiting jobs.
+  [[nodiscard]] std::uint64_t purge(const std::string& queue);
+
+ private:
+  /// Takes the jobs of `wanted_` out of the messages that it finds.
+  void take_out(const message_search& search);
+  /// Returns false if a message has changed in the meantime.
+  bool try_to_take_out(const message_search& search);
+  /// Ends children that nothing else would end, because their messages were removed without a word.
+  void end_lost_children(const job_places& jobs);
+  /// Of the messages that it can list. With `waiting` of them gone, those that are newer than the purge stay.
+  std::uint64_t purge_listed(const std::string& queue, std::uint64_t waiting);
+  std::vector<bool> make(std::vector<early_end> ends);
+
+  client& client_;
+  const capabilities can_;
+  unix_ms time_ = 0;
+  std::unordered_set<std::string> wanted_;
+  std::unordered_set<std::string> ended_;
+  std::unordered_set<std::string> seen_;  ///< in a message that it has not changed
+};
+
+}  // namespace leveret::core

@@ -1,0 +1,183 @@
+#include "sending/job_eraser.hpp"
+
+#include <algorithm>
+#include <memory>
+#include <utility>
+
+#include "codec/id_since.hpp"
+#include "message/ids.hpp"
+#include "sending/client_state.hpp"
+#include "transports/early_ends.hpp"
+
+namespace leveret::core {
+
+job_eraser::stored_jobs job_eraser::look_at(const job_places& jobs, bool seek, std::set<std::string>& dead_queues) {
+  const std::vector<std::string> ids = job_ids_of(jobs);
+  stored_jobs all;
+  for (const std::string& id : ids) all[id];
+  const auto note = [&](const found_messages& found) {
+    for (const browsed_message& each : found.messages) {
+      for (const waiting_job& job : jobs_of(each.msg)) {
+        if (const auto known = all.find(job.id); known != all.end()) known->second.is_live = true;
+      }
+    }
+    for (const browse_entry& dead : found.dead) {
+      all[dead.id].is_dead = true;
+      dead_queues.insert(dead.queue);
+    }
+  };
+  std::vector<result_chunk> chunks = client_.state_->stored_chunks(chunk_ids_of(jobs));
+  note(client_.find_message({ids, likely_messages(jobs, chunks)}));
+
+  drop_earlier_ends(chunks);
+  std::map<std::string, std::map<std::uint32_t, stored_end>> ends;
+  for (const auto& [root, lines] : jobs) {
+    for (const std::uint32_t line : lines) ends[root][line] = stored_end::none;
+  }
+  for (const result_chunk& chunk : chunks) {
+    if (const auto of_it = ends.find(chunk.id); of_it != ends.end()) read_ends(chunk.data, of_it->second);
+  }
+  message_search open{{}, {}, true};
+  for (const auto& [root, lines] : ends) {
+    const bool is_held = can_.claims && !is_unique_id(root) && client_.is_id_held(root).value_or(false);
+    for (const auto& [line, end] : lines) {
+      const std::string id = make_job_id(root, line);
+      stored_job& job = all[id];
+      job.end = end;
+      job.is_live = job.is_live || (is_held && line == 1);
+      if (!job.is_live && !job.is_dead && (end == stored_end::none || end == stored_end::replayed))
+        open.jobs.push_back(id);
+    }
+  }
+  if (seek && can_.browse_live && !open.jobs.empty()) note(client_.find_message(open));
+  for (const gate_info& gate : can_.gates ? client_.read_gates({{}, ids}) : std::vector<gate_info>()) {
+    all[gate.job].has_gates = true;
+    if (first_since_of_gate(gate.gate)) all[gate.job].has_returned = gate.sealed;  // the latest one comes last
+  }
+  return all;
+}
+
+std::set<std::string> job_eraser::remove_dead(const std::set<std::string>& queues,
+                                              const std::vector<std::string>& ids) {
+  const auto removed = std::make_shared<std::set<std::string>>();  // one thread of the transport at a time
+  const auto decide = [removed](const browse_entry& dead) {
+    removed->insert(dead.id);
+    return dead_fate{false, {}};
+  };
+  for (auto queue = queues.begin(); queue != queues.end() && !ids.empty(); ++queue) {
+    try {
+      client_.state_->wait_for<std::uint64_t>(
+          [&](transport& t, auto then) { t.revise_dead(*queue, ids, decide, then); });
+    } catch (const not_found&) {  // NOLINT(bugprone-empty-catch): a queue that does not exist has no dead jobs
+    }
+  }
+  return *removed;
+}
+
+void job_eraser::clear(const std::map<std::string, unix_ms>& jobs, bool with_results) {
+  std::vector<std::string> ids;
+  ids.reserve(jobs.size());
+  for (const auto& each : jobs) ids.push_back(each.first);
+  in_parts(can_.fetch ? ids : std::vector<std::string>(), [&](const job_places& part) {
+    std::map<std::string, chosen_lines> chosen;
+    for (const auto& [root, lines] : part) {
+      for (const std::uint32_t line : lines) chosen[root][line] = jobs.at(make_job_id(root, line));
+    }
+    erasure what;
+    what.progress = job_ids_of(part);
+    for (const gate_info& gate : can_.gates ? client_.read_gates({{}, what.progress}) : std::vector<gate_info>()) {
+      const std::optional<unix_ms> since = first_since_of_gate(gate.owner.empty() ? gate.gate : gate.owner);
+      if (since.value_or(0) <= jobs.at(gate.job)) what.gates.push_back(gate.gate);
+    }
+    // Another program may change a chunk at the same time, so it looks until nothing is left.
+    for (bool is_first = true;; is_first = false, what = {}) {
+      for (result_chunk& chunk : client_.state_->stored_chunks(chunk_ids_of(part))) {
+        const std::string root = first_message_of(chunk);
+        const chosen_lines& lines = chosen.at(root);
+        const bool is_result = root == chunk.id;
+        if (result_chunk marked = chunk; is_result && (!with_results || take_mark(marked) > lines.begin()->second))
+          continue;
+        std::string instead = is_result ? without_results(chunk.data, lines) : without_lines(chunk, root, lines);
+        if (instead != chunk.data) what.chunks.push_back({chunk.id, std::move(chunk.data), std::move(instead)});
+      }
+      if (!is_first && what.chunks.empty()) return;
+      client_.state_->wait_for<bool>(
+          [&](transport& t, auto then) { t.erase(what, [then](const maybe_failure& why) { then(true, why); }); });
+    }
+  });
+}
+
+std::vector<erase_outcome> job_eraser::erase(const std::vector<std::string>& job_ids,
+                                             const std::vector<std::string>& queues) {
+  std::set<std::string> dead_queues;
+  if (!can_.browse_live) dead_queues.insert(queues.begin(), queues.end());
+  stored_jobs all;
+  std::vector<std::string> chosen;
+  in_parts(job_ids, [&](const job_places& part) {
+    all.merge(look_at(part, true, dead_queues));
+    for (const auto& each : part) {
+      if (!is_unique_id(each.first)) chosen.push_back(each.first);
+    }
+  });
+  message_search own_ids;  // which only dead records have
+  for (const std::string& id : job_ids) {
+    if (all.try_emplace(id).second) own_ids.jobs.push_back(id);
+  }
+  if (!own_ids.jobs.empty()) {
+    for (const browse_entry& dead : client_.find_message(own_ids).dead) dead_queues.insert(dead.queue);
+  }
+  const unix_ms now = client_.state_->time_for_chosen(chosen);
+  if (can_.transactions) {  // fails before anything is removed if the role or the schema cannot do it
+    client_.state_->wait_for<bool>([](transport& t, auto then) { t.erase({}, [then](auto why) { then(true, why); }); });
+  }
+
+  std::vector<std::string> may_be_dead;
+  for (const auto& [id, job] : all) {
+    if (!job.is_live) may_be_dead.push_back(id);
+  }
+  const std::set<std::string> was_dead = remove_dead(dead_queues, may_be_dead);
+  std::map<std::string, unix_ms> finished;
+  std::vector<erase_outcome> outcomes;
+  outcomes.reserve(job_ids.size());
+  for (const std::string& id : job_ids) {
+    const stored_job& job = all.at(id);
+    const bool has_end = job.end != stored_end::none && job.end != stored_end::replayed;
+    const bool has_traces = job.end == stored_end::replayed || job.has_gates;
+    const bool was_replayed = job.is_dead && was_dead.count(id) == 0;  // at this moment
+    if (job.is_live || was_replayed) {
+      outcomes.push_back(erase_outcome::unfinished);
+    } else if (has_end || was_dead.count(id) != 0 || (job.has_returned && job.end == stored_end::none)) {
+      outcomes.push_back(erase_outcome::erased);
+      finished[id] = is_unique_id(std::string_view(id).substr(0, id.rfind('/'))) ? INT64_MAX : now;
+    } else {
+      outcomes.push_back(has_traces ? erase_outcome::unfinished : erase_outcome::unknown);
+    }
+  }
+  clear(finished, true);
+  return outcomes;
+}
+
+void job_eraser::clear_dropped(const std::vector<dropped_job>& jobs) {
+  if (!can_.records && !can_.gates) return;
+  std::map<std::string, unix_ms> since;
+  std::vector<std::string> ids;
+  for (const dropped_job& job : jobs) {
+    since[job.id] = std::max(since[job.id], job.since);
+    ids.push_back(job.id);
+  }
+  try {
+    in_parts(ids, [&](const job_places& part) {
+      std::set<std::string> dead_queues;
+      std::map<std::string, unix_ms> gone;
+      for (const auto& [id, job] : look_at(part, false, dead_queues)) {
+        // A job may have had two dead records, or a success besides.
+        const bool may_run = job.is_live || job.is_dead || (job.end == stored_end::replayed && !can_.browse_live);
+        if (!may_run && job.end != stored_end::succeeded) gone[id] = since.at(id);
+      }
+      clear(gone, false);
+    });
+  } catch (const unsupported&) {  // NOLINT(bugprone-empty-catch): an old schema of PostgreSQL, where the rest expires
+  }
+}
+
+}  // namespace leveret::core

@@ -1,0 +1,53 @@
+/// Erases what is stored of finished jobs, for a client. Other jobs in the same results and records stay whole. Blocks.
+#pragma once
+
+#include <map>
+#include <set>
+#include <string>
+#include <vector>
+
+#include "sending/client.hpp"
+#include "sending/job_traces.hpp"
+#include "transports/stored_jobs.hpp"
+
+namespace leveret::core {
+
+struct dropped_job {
+  std::string id;
+  unix_ms since = 0;  ///< its `id_since`
+};
+
+class job_eraser {
+ public:
+  explicit job_eraser(client& of) : client_(of), can_(of.get_capabilities()) {}
+
+  /// As `client::erase`.
+  [[nodiscard]] std::vector<erase_outcome> erase(const std::vector<std::string>& job_ids,
+                                                 const std::vector<std::string>& queues);
+  /// Erases all but the results of jobs whose dead records are gone.
+  void clear_dropped(const std::vector<dropped_job>& jobs);
+
+ private:
+  /// What the broker has of a job.
+  struct stored_job {
+    stored_end end = stored_end::none;
+    bool is_live = false;  ///< it waits or runs
+    bool is_dead = false;  ///< it has a dead record
+    bool has_gates = false;
+    bool has_returned = false;  ///< its steps say so
+  };
+  using stored_jobs = std::map<std::string, stored_job>;
+
+  /// `seek`: also reads bodies for the jobs of which it finds nothing else. Adds the queues of dead ones.
+  [[nodiscard]] stored_jobs look_at(const job_places& jobs, bool seek, std::set<std::string>& dead_queues);
+  /// Returns the ids of the dead records that it has removed.
+  [[nodiscard]] std::set<std::string> remove_dead(const std::set<std::string>& queues,
+                                                  const std::vector<std::string>& ids);
+  /// `jobs` has the latest `id_since` that is meant with each id.
+  void clear(const std::map<std::string, unix_ms>& jobs, bool with_results);
+
+  client& client_;
+  const capabilities can_;
+};
+
+}  // namespace leveret::core

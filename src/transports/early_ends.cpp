@@ -1,0 +1,178 @@
+#include "transports/early_ends.hpp"
+
+#include <algorithm>
+#include <map>
+#include <utility>
+
+#include "codec/codec.hpp"
+#include "codec/id_since.hpp"
+#include "codec/notices.hpp"
+#include "message/ids.hpp"
+#include "message/packer.hpp"
+#include "message/queue_names.hpp"
+
+namespace leveret::core {
+namespace {
+
+/// The jobs that end and have the same first message, by their lines there.
+using jobs_by_line = std::map<std::uint32_t, const waiting_job*>;
+
+/// Calls `visit` with the first line and the length of each run of consecutive lines.
+template <class Visit>
+void for_each_run(const jobs_by_line& jobs, const Visit& visit) {
+  for (auto next = jobs.begin(); next != jobs.end();) {
+    const std::uint32_t first = next->first;
+    std::uint32_t count = 0;
+    for (; next != jobs.end() && next->first == first + count; ++next) ++count;
+    visit(first, count);
+  }
+}
+
+void append_with_id(std::string& to, const waiting_job& job) {
+  to.append(rewrite_line(job.text, job.id, job.retry_count, nullptr)).push_back('\n');
+}
+
+result_chunk cancelled_results(const message& m, const std::string& first_message, const jobs_by_line& jobs) {
+  result_chunk chunk{first_message, m.reply, jobs.begin()->first, jobs.rbegin()->first, {}};
+  for_each_run(jobs, [&chunk](std::uint32_t first, std::uint32_t count) {
+    chunk.data.append(R"({"line":)").append(std::to_string(first));
+    if (count > 1) chunk.data.append(R"(,"count":)").append(std::to_string(count));
+    chunk.data.append(R"(,"state":"cancelled"})").push_back('\n');
+  });
+  mark_result(chunk, m);
+  return chunk;
+}
+
+result_chunk cancelled_record(const message& m, const std::string& first_message, const jobs_by_line& jobs,
+                              unix_ms now) {
+  json_writer head;
+  head.begin_object();
+  (void)head.key("time");
+  head.integer(now);
+  (void)head.key("queue");
+  head.string_lossy(m.queue);
+  (void)head.key("ended");
+  head.begin_array();
+  for_each_run(jobs, [&head](std::uint32_t first, std::uint32_t count) {
+    head.raw_trusted("[" + std::to_string(first) + "," + std::to_string(count) + ",0]");
+  });
+  head.end_array();
+  head.end_object();
+  std::string data = head.text() + '\n';
+  const bool may_move = std::all_of(jobs.begin(), jobs.end(), [](const auto& job) { return job.second->may_move(); });
+  std::uint32_t position = 1;
+  for (const auto& [line, job] : jobs) {
+    if (may_move) {
+      append_with_id(data, *job);
+      continue;
+    }
+    for (; first_message == m.id && position < line; ++position) data.push_back('\n');
+    data.append(job->text).push_back('\n');
+    ++position;
+  }
+  return record_chunk(first_message, jobs.begin()->first, jobs.rbegin()->first, std::move(data));
+}
+
+std::vector<message> cancelled_notices(const message& m, const std::vector<waiting_job>& jobs, unix_ms now) {
+  const std::string* const queue = m.find_header(kHeaderEnded);
+  if (queue == nullptr || queue->empty()) return {};
+  const std::string came_from = base_queue(m.queue);
+  packer lines;
+  notice_writer writer;
+  for (const waiting_job& job : jobs) {
+    if (!job.ends) continue;
+    ended_job ended;
+    ended.id = job.own_id.empty() ? job.id : job.own_id;
+    ended.task = job.task;
+    ended.queue = came_from;
+    ended.state = "cancelled";
+    ended.attempts = job.retry_count;
+    ended.ended = now;
+    if (!job.task.empty()) ended.line = job.text;
+    if (writer.add(ended)) continue;
+    lines.add(writer.take());
+    static_cast<void>(writer.add(ended));  // always fits: it is the first
+  }
+  lines.add(writer.take());
+  std::vector<message> notices;
+  for (const packed& batch : lines.take()) {
+    message& notice = notices.emplace_back();
+    notice.id = make_message_id(now, system_random());
+    notice.queue = *queue;
+    notice.data = body(batch.lines);
+    notice.jobs = batch.jobs;
+  }
+  return notices;
+}
+
+}  // namespace
+
+std::vector<waiting_job> jobs_of(const message& m) {
+  thread_local line_codec codec;
+  const std::string_view all = m.data.view();
+  const std::vector<std::uint32_t> offsets = split_lines(all);
+  std::vector<waiting_job> jobs(offsets.size() - 1);
+  decoded_job decoded;
+  refused_line why;
+  for (std::uint32_t i = 0; i < jobs.size(); ++i) {
+    waiting_job& job = jobs[i];
+    job.text = all.substr(offsets[i], offsets[i + 1] - 1 - offsets[i]);
+    std::string_view first_message = m.id;
+    job.line = i + 1;
+    if (codec.decode(job.text, decoded, why) && !decoded.foreign) {
+      job.task = decoded.task;
+      job.retry_count = decoded.retry_count;
+      if (!decoded.id.empty() && !split_job_id(decoded.id, first_message, job.line)) {
+        job.own_id = decoded.id;
+        first_message = m.id;
+        job.line = i + 1;
+      }
+    }
+    job.message_id = first_message;
+    job.id = make_job_id(first_message, job.line);
+  }
+  return jobs;
+}
+
+early_end end_cancelled(const message& m, const std::vector<waiting_job>& jobs, bool with_records, unix_ms now) {
+  early_end end{{m}, {}};
+  std::map<std::string, jobs_by_line> ending;
+  std::string others;
+  std::uint32_t left = 0;
+  for (const waiting_job& job : jobs) {
+    if (job.ends) {
+      ending[job.message_id][job.line] = &job;
+    } else {
+      append_with_id(others, job);
+      ++left;
+    }
+  }
+  if (ending.empty()) return end;
+  if (left > 0) {
+    message& rest = end.change.rest.emplace(m);
+    rest.data = body(others);
+    rest.jobs = left;
+  }
+  for (const auto& [first_message, some] : ending) {
+    if (with_records && !m.reply.empty()) end.change.results.push_back(cancelled_record(m, first_message, some, now));
+    end.change.results.push_back(cancelled_results(m, first_message, some));
+  }
+  end.change.notices = cancelled_notices(m, jobs, now);
+  if (const std::string* const steps = m.find_header(kHeaderSteps); steps != nullptr && jobs.size() == 1) {
+    end.finished.push_back(*steps);
+    // A chosen id is free now, so the next job may be told something.
+    if (first_since_of_gate(*steps) == 0) end.finished.push_back(told_gate(jobs.front().id));
+  }
+  return end;
+}
+
+early_end end_purged(const message& m, unix_ms now) {
+  if (m.reply.empty() && m.headers.empty()) return {{m}, {}};
+  std::vector<waiting_job> jobs = jobs_of(m);
+  for (waiting_job& job : jobs) job.ends = true;
+  early_end end = end_cancelled(m, jobs, false, now);
+  if (m.reply.empty()) end.change.results.clear();
+  return end;
+}
+
+}  // namespace leveret::core

@@ -1,0 +1,41 @@
+/// Ends jobs as cancelled before a worker has them: when they are cancelled, and when their queue is purged.
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "transports/transport.hpp"
+
+namespace leveret::core {
+
+/// A line of a message. Valid as long as that.
+struct waiting_job {
+  std::string id;          ///< `<message_id>/<line>`, also if the job has an id of its own
+  std::string message_id;  ///< of its first message
+  std::uint32_t line = 0;
+  std::string_view text;
+  std::string task;  ///< empty if the line is malformed or a foreign object
+  std::string own_id;
+  std::uint32_t retry_count = 0;
+  bool ends = false;
+
+  /// Whether it can have its id at another position.
+  [[nodiscard]] bool may_move() const { return !task.empty() && own_id.empty(); }
+};
+[[nodiscard]] std::vector<waiting_job> jobs_of(const message& m);
+
+struct early_end {
+  waiting_change change;
+  std::vector<std::string> finished;  ///< for `gate_changes::finished`
+};
+
+/// Ends the jobs that are marked. The others must be able to move. Like a worker, it makes a record only if the message
+/// has a reply address.
+[[nodiscard]] early_end end_cancelled(const message& m, const std::vector<waiting_job>& jobs, bool with_records,
+                                      unix_ms now);
+/// Ends all jobs, but keeps only what a program may wait for. So a purge frees space.
+[[nodiscard]] early_end end_purged(const message& m, unix_ms now);
+
+}  // namespace leveret::core

@@ -1,0 +1,144 @@
+R"sql(
+-- Finds jobs in all queues, and ends jobs that wait.
+
+-- The messages that contain one of `texts`: see message_search::seek. `more`: not all were read.
+CREATE OR REPLACE FUNCTION seek_jobs(texts bytea[], OUT msgs bigint[], OUT more boolean) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  most CONSTANT bigint := 10000;
+BEGIN
+  WITH candidate AS (
+    (SELECT 1 AS part, msg, bytes FROM leased LIMIT most + 1)
+    UNION ALL (SELECT 2, msg, bytes FROM delayed ORDER BY due, msg LIMIT most + 1)
+    UNION ALL (SELECT 3, msg, octet_length(data) FROM body ORDER BY msg DESC LIMIT most + 1)
+  ), summed AS (
+    SELECT part, msg, row_number() OVER in_part <= most AND sum(bytes) OVER in_part - bytes <= 64 << 20 AS fits
+    FROM (SELECT *, row_number() OVER () AS nth FROM candidate) numbered WINDOW in_part AS (PARTITION BY part ORDER BY nth))
+  SELECT array_agg(DISTINCT msg) FILTER (WHERE fits), coalesce(bool_or(part = 3 AND NOT fits), false) INTO msgs, more
+  FROM summed;
+  msgs := ARRAY(
+    SELECT m FROM unnest(msgs) m, LATERAL (SELECT data || '' AS data FROM body WHERE msg = m OFFSET 0) b
+    WHERE EXISTS (SELECT FROM unnest(texts) t WHERE position(t IN b.data) > 0));
+END $$;
+
+-- As transport::find_message. The first columns are those of v1_bodies. `kind` is the state of a message, or:
+--
+--   dead       `msg` is the number of a dead job, and `data` its record
+--   cancelled  `due` is the time of a cancellation, and `flag` its `terminate`
+--   more       `seek` has not read all messages
+--
+-- For a running message, `flag` says that its holder is gone. For others, that counting has stopped at `jobs_before`.
+CREATE OR REPLACE FUNCTION v1_find_message(job_ids bytea[], message_ids bytea[], seek boolean, counts boolean)
+RETURNS TABLE (
+  msg bigint, queue text, id bytea, reply bytea, due bigint, jobs bigint, priority bigint, headers bytea, data bytea,
+  kind text, flag boolean, jobs_before bigint, gate bytea, entries bigint, from_key bytea, to_key bytea,
+  holder_pid bigint, holder_name bytea)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  most CONSTANT bigint := 100000;
+  now bigint := now_ms();
+  sought bigint[];
+  holder bigint;
+  place bigint;
+  d delayed;
+BEGIN
+  IF seek THEN
+    SELECT * INTO sought, flag FROM seek_jobs(ARRAY(SELECT '"'::bytea || j || '"'::bytea FROM unnest(job_ids) j));
+    kind := 'more';
+    IF flag THEN
+      RETURN NEXT;
+    END IF;
+  END IF;
+  kind := 'dead';
+  FOR msg, queue, id, data IN
+    SELECT * FROM (SELECT x.n, x.queue, x.id, x.record FROM dead x WHERE x.id = ANY (job_ids) OFFSET 0) found ORDER BY n
+  LOOP
+    RETURN NEXT;
+  END LOOP;
+  kind := 'cancelled';
+  data := NULL;
+  FOR id, due, flag IN SELECT c.id, c.time, c.terminate FROM cancelled c WHERE c.id = ANY (job_ids) LOOP
+    RETURN NEXT;
+  END LOOP;
+  sought := sought || ARRAY(SELECT b.msg FROM body b WHERE b.id = ANY (message_ids))
+                   || ARRAY(SELECT x.msg FROM delayed x WHERE x.job = ANY (job_ids) AND x.job IS NOT NULL);
+  FOR msg, queue, id, reply, due, jobs, priority, headers, data IN
+    SELECT b.msg, b.queue, b.id, b.reply, b.due, b.jobs, b.priority, b.headers, b.data FROM body b WHERE b.msg = ANY (sought)
+  LOOP
+    holder := (SELECT l.owner FROM leased l WHERE l.msg = v1_find_message.msg);
+    SELECT * INTO d FROM delayed x WHERE x.due = v1_find_message.due AND x.msg = v1_find_message.msg AND x.due > now;
+    kind := CASE WHEN holder IS NOT NULL THEN 'running' WHEN d.parked THEN 'parked' WHEN NOT d.parked THEN 'delayed'
+                 ELSE 'ready' END;
+    SELECT d.gate, d.entries, d.from_key, d.to_key, NULL INTO gate, entries, from_key, to_key, jobs_before;
+    SELECT o.pid, o.name, NOT is_alive(o) INTO holder_pid, holder_name, flag FROM owner o WHERE o.owner = holder;
+    IF counts AND kind = 'parked' THEN
+      SELECT p.jobs_before, p.more_before INTO jobs_before, flag FROM v1_parked('', d.job, d.msg - 1, 1, true) p;
+    ELSIF counts AND kind = 'ready' THEN
+      place := place_of(queue, msg);
+      SELECT coalesce(sum(n), 0), count(*) = most INTO jobs_before, flag FROM (
+        SELECT r.jobs AS n FROM ready r WHERE r.queue = v1_find_message.queue AND r.seq < place
+        ORDER BY r.seq DESC LIMIT most) in_front
+      HAVING place IS NOT NULL;
+    END IF;
+    RETURN NEXT;
+  END LOOP;
+END $$;
+
+-- As transport::end_waiting. `messages` are the rests, without jobs if nothing is left, and `seen` has their numbers of
+-- jobs before. Every `ref` is the index of a change, from 0. Returns those of the changes that it made.
+CREATE OR REPLACE FUNCTION v1_end_waiting(
+  messages v1_message[], seen bigint[], results v1_result[], ends v1_entry[], notices v1_message[])
+RETURNS SETOF bigint LANGUAGE plpgsql AS $$
+DECLARE
+  msgs bigint[] := ARRAY(SELECT (SELECT msg FROM body WHERE id = each.id AND queue = each.queue) FROM unnest(messages) each);
+  m v1_message;
+  its_msg bigint;
+  its_due bigint;
+  place bigint;
+  d delayed;
+  made bigint[] := '{}';
+  removed bigint[] := '{}';
+  changes v1_limit_change[] := '{}';
+BEGIN
+  PERFORM commit_durably(), lock_cancellations(true);
+  PERFORM lock_gates(ARRAY(
+    SELECT gate FROM unnest(ends) UNION SELECT gate FROM unnest(permits_of(msgs))
+    UNION SELECT (SELECT gate FROM delayed WHERE due = b.due AND msg = b.msg) FROM body b WHERE b.msg = ANY (msgs)));
+  FOREACH m IN ARRAY messages LOOP
+    its_msg := msgs[m.ref + 1];
+    its_due := (SELECT due FROM body WHERE msg = its_msg);
+    place := NULL;
+    SELECT * INTO d FROM delayed WHERE due = its_due AND msg = its_msg AND jobs = seen[m.ref + 1] FOR UPDATE;
+    IF NOT FOUND THEN
+      place := place_of(m.queue, its_msg);
+      PERFORM FROM ready WHERE queue = m.queue AND seq = place AND jobs = seen[m.ref + 1] FOR UPDATE;
+      CONTINUE WHEN NOT FOUND;
+    END IF;
+    made := made || m.ref;
+    IF m.jobs > 0 THEN
+      UPDATE body SET jobs = m.jobs, headers = m.headers, data = m.data WHERE msg = its_msg;
+      -- With a new `xid`, workers that have skipped the locked row find it again.
+      UPDATE delayed SET jobs = m.jobs, bytes = octet_length(m.data), xid = pg_current_xact_id()
+      WHERE due = d.due AND msg = d.msg;
+      UPDATE ready SET jobs = m.jobs, bytes = octet_length(m.data), xid = pg_current_xact_id()
+      WHERE queue = m.queue AND seq = place;
+      CONTINUE;
+    END IF;
+    removed := removed || its_msg;
+    IF place IS NOT NULL THEN
+      DELETE FROM ready WHERE queue = m.queue AND seq = place;
+    ELSE
+      DELETE FROM delayed WHERE due = d.due AND msg = d.msg;
+    END IF;
+    IF d.ticket <> '' THEN
+      changes := changes || (d.gate, NULL, 0, 0, -1, 0)::v1_limit_change;
+    END IF;
+  END LOOP;
+  PERFORM let_out(change_limits(changes || permits_of(removed)));
+  PERFORM drop_bodies(removed),
+          store_results(ARRAY(SELECT each FROM unnest(results) each WHERE each.ref = ANY (made))),
+          put_ends(ARRAY(SELECT each FROM unnest(ends) each WHERE each.ref = ANY (made))),
+          store_messages(ARRAY(SELECT each FROM unnest(notices) each WHERE each.ref = ANY (made))),
+          wake_workers();
+  RETURN QUERY SELECT unnest(made);
+END $$;
+-- )sql"

@@ -1,0 +1,154 @@
+#include "transports/stored_jobs.hpp"
+
+#include <algorithm>
+#include <charconv>
+#include <vector>
+
+#include "codec/codec.hpp"
+#include "codec/id_since.hpp"
+#include "codec/scanner.hpp"
+#include "message/ids.hpp"
+
+namespace leveret::core {
+namespace {
+
+/// One line of a chunk of results.
+struct result_row {
+  std::uint32_t line = 0;
+  std::uint32_t count = 1;
+  std::vector<std::string_view> results;  // if it has several
+  std::string others;                     // its members but for these three, each after a comma
+  stored_end end = stored_end::succeeded;
+
+  /// A note has no count, but is about its line.
+  [[nodiscard]] std::uint64_t behind() const { return std::uint64_t{line} + std::max(count, 1u); }
+};
+
+result_row read_result_row(std::string_view text) {
+  result_row row;
+  for (json::member_scanner members(text); members.next();) {
+    const std::string_view value = members.raw_value();
+    if (members.key() == "line" || members.key() == "count") {
+      std::from_chars(value.data(), value.data() + value.size(), members.key() == "line" ? row.line : row.count);
+    } else if (members.key() == "results") {
+      for (json::element_scanner each(value); each.next();) row.results.push_back(each.raw_value());
+      row.count = static_cast<std::uint32_t>(row.results.size());
+    } else {
+      row.others.append(",").append(members.raw_key()).append(":").append(value);
+    }
+    if (members.key() != "state" || value == R"("succeeded")") continue;
+    row.end = value == R"("replayed")" ? stored_end::replayed
+              : value == R"("erased")" ? stored_end::erased
+                                       : stored_end::failed;
+  }
+  return row;
+}
+
+std::string_view take_text_line(std::string_view& text) {
+  const std::string_view line = text.substr(0, text.find('\n'));
+  text.remove_prefix(std::min(text.size(), line.size() + 1));
+  return line;
+}
+
+/// Appends what `row` says about the lines from `first` up to `behind`.
+void append_row_part(std::string& to, const result_row& row, std::uint64_t first, std::uint64_t behind) {
+  if (first == behind) return;
+  if (row.results.empty()) {
+    to.append(R"({"line":)").append(std::to_string(first));
+    if (behind - first > 1) to.append(R"(,"count":)").append(std::to_string(behind - first));
+    to.append(row.others).append("}\n");
+    return;
+  }
+  std::string values;
+  for (std::uint64_t line = first; line < behind; ++line) values.append(row.results[line - row.line]).push_back(',');
+  append_results(to, static_cast<std::uint32_t>(first), values, behind - first);
+}
+
+/// The line in `message_id` of a record's job. 0 if it is from another message.
+std::uint32_t number_in_record(std::string_view line, std::uint32_t position, std::string_view message_id) {
+  bool is_job = false;
+  std::string id;
+  for (json::member_scanner members(line); members.next();) {
+    is_job = is_job || members.key() == "task";
+    if (members.key() == "id" && !json::unescape(members.raw_value(), id)) id.clear();
+  }
+  std::string_view root;
+  std::uint32_t number = 0;
+  if (!is_job || !split_job_id(id, root, number)) return position;
+  return root == message_id ? number : 0;
+}
+
+}  // namespace
+
+void read_ends(std::string_view results, std::map<std::uint32_t, stored_end>& ends) {
+  while (!results.empty()) {
+    const result_row row = read_result_row(take_text_line(results));
+    for (auto job = ends.lower_bound(row.line); job != ends.end() && job->first < row.behind(); ++job) {
+      if (job->second != stored_end::succeeded || row.count == 0) job->second = row.end;
+    }
+  }
+}
+
+std::string without_results(std::string_view results, const chosen_lines& lines) {
+  std::string out;
+  while (!results.empty()) {
+    const std::string_view text = take_text_line(results);
+    const result_row row = read_result_row(text);
+    auto chosen = lines.lower_bound(row.line);
+    if (chosen == lines.end() || chosen->first >= row.behind()) {
+      out.append(text).push_back('\n');
+      continue;
+    }
+    std::uint64_t next = row.line;
+    for (; chosen != lines.end() && chosen->first < row.behind(); ++chosen) {
+      append_row_part(out, row, next, chosen->first);
+      out.append(R"({"line":)")
+          .append(std::to_string(chosen->first))
+          .append(R"(,"count":0,"state":"erased"})"
+                  "\n");
+      next = std::uint64_t{chosen->first} + 1;
+    }
+    append_row_part(out, row, next, row.behind());
+  }
+  return out;
+}
+
+std::string without_lines(const result_chunk& record, std::string_view message_id, const chosen_lines& lines) {
+  std::string_view rest = record.data;
+  const bool is_of_one = record.first_line == record.last_line;
+  bool has_own_line = false;  // the record of a start has no positions
+  std::string out;
+  for (json::member_scanner head(take_text_line(rest)); head.next();) {
+    has_own_line = has_own_line || head.key() == "running";
+    if (head.key() == "interrupted" && is_of_one && lines.count(record.first_line) != 0) continue;
+    out.append(out.empty() ? "{" : ",").append(head.raw_key()).append(":").append(head.raw_value());
+  }
+  if (out.empty()) return record.data;
+  out.append("}\n");
+  for (std::uint32_t position = 1; !rest.empty(); ++position) {
+    const std::string_view line = take_text_line(rest);
+    const auto chosen = lines.find(has_own_line ? record.first_line : number_in_record(line, position, message_id));
+    if (chosen == lines.end() || id_since(line) > chosen->second) out.append(line);
+    out.push_back('\n');
+  }
+  if (record.data.back() != '\n') out.pop_back();
+  return out;
+}
+
+dead_members read_dead_record(std::string_view record) {
+  dead_members dead;
+  for (json::member_scanner members(record); members.next();) {
+    const std::string& key = members.key();
+    std::string* const text = key == "task"    ? &dead.task
+                              : key == "body"  ? &dead.line
+                              : key == "reply" ? &dead.reply
+                              : key == "ended" ? &dead.ended
+                                               : nullptr;
+    if (text != nullptr && !json::unescape(members.raw_value(), *text)) text->clear();
+    if (key != "attempts") continue;
+    for (json::element_scanner each(members.raw_value()); each.next();) ++dead.attempts;
+  }
+  return dead;
+}
+
+}  // namespace leveret::core

@@ -1,0 +1,39 @@
+/// Reads and rewrites single jobs in what stores keep of several: results, records and dead records
+/// (contracts/README.md).
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <string>
+#include <string_view>
+
+#include "message/message.hpp"
+
+namespace leveret::core {
+
+enum class stored_end : std::uint8_t { none, succeeded, failed, replayed, erased };
+
+/// Jobs by their lines in their first message. Of the jobs that had such an id, those up to this `id_since` are meant.
+using chosen_lines = std::map<std::uint32_t, unix_ms>;
+
+/// Updates the jobs in `ends`, by their lines, with the next chunk of their results. `failed`: dead, expired or
+/// cancelled. Only a note replaces a success.
+void read_ends(std::string_view results, std::map<std::uint32_t, stored_end>& ends);
+
+/// The chunk with `{"line":n,"count":0,"state":"erased"}` in place of all that it says about these jobs.
+[[nodiscard]] std::string without_results(std::string_view results, const chosen_lines& lines);
+/// The record of `message_id` with empty lines in place of these jobs, and without the errors that interrupted them.
+[[nodiscard]] std::string without_lines(const result_chunk& record, std::string_view message_id,
+                                        const chosen_lines& lines);
+
+/// Members of a dead record. A missing one is empty.
+struct dead_members {
+  std::string task;
+  std::string line;
+  std::string reply;
+  std::string ended;
+  std::uint32_t attempts = 0;
+};
+[[nodiscard]] dead_members read_dead_record(std::string_view record);
+
+}  // namespace leveret::core
