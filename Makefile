@@ -4,9 +4,10 @@ PYTHON ?= python3
 ARGS ?=
 T ?= policies_test
 MINUTES ?= 10
+DAYS ?= 50
 CUTS ?= 65536
 
-.PHONY: help setup demo test test-more test-all test-longest test-threads test-shaken analyze cpp-test faults soak mutants test-brokers test-examples wheel test-wheel docs check format bench fuzz clean
+.PHONY: help setup demo test test-more test-all test-longest test-threads test-shaken analyze cpp-test faults model soak mutants test-brokers test-examples wheel test-wheel docs check format bench fuzz clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -51,8 +52,12 @@ faults: ## break workers and brokers while jobs run: SQLite, PostgreSQL and Rabb
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python tests/faults/run.py $(ARGS)
 
-soak: ## run faults for MINUTES=10 per broker, break workflows, then cut RabbitMQ sessions after each of their first CUTS=65536 bytes
+model: ## hold DAYS=50 new days of a site on each set-up against the rules of a job's life; ARGS="rabbitmq --seed 7"
 	@$(PYTHON) scripts/setup --test
+	@.venv/bin/python tests/faults/model.py --days $(DAYS) $(ARGS)
+
+soak: ## run make model, faults for MINUTES=10 per broker, break workflows, then cut RabbitMQ sessions after each of their first CUTS=65536 bytes
+	@$(MAKE) model ARGS=
 	@.venv/bin/python tests/faults/run.py --seconds $$(( $(MINUTES) * 60 )) --every 0.1 --suspend 780 $(ARGS)
 	@.venv/bin/python tests/faults/flow_run.py --seconds $$(( $(MINUTES) * 6 ))
 	@CXX=$${CXX:-g++} cmake --preset release >/dev/null && cmake --build build/release --target rabbitmq_cuts_test

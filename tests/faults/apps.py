@@ -8,7 +8,7 @@ import time
 import leveret
 from leveret import every
 
-from faults.history import TICKS, TICKS_EVERY
+from faults.history import TICKS, TICKS_EVERY, append
 
 app = leveret.App()
 SLOW = 3_000
@@ -21,7 +21,7 @@ def note(path: str, n: int) -> None:
     if n % SLOW == 0:
         time.sleep(0.3)
     job = leveret.current_job()
-    _append(path, f"{n} {job.id} {job.retry_count} {os.getpid()}")
+    append(path, f"{n} {job.id} {job.retry_count} {os.getpid()}")
 
 
 @app.task(name="tick", queue="jobs-python", schedule=every(seconds=TICKS_EVERY / 1000, overlap=True))
@@ -29,12 +29,4 @@ def tick() -> None:
     """Append a line to a file in the run's folder, where workers are started: `job_id tick time`, in milliseconds."""
     job = leveret.current_job()
     assert job.tick is not None
-    _append(TICKS, f"{job.id} {job.tick.timestamp() * 1000:.0f} {time.time() * 1000:.0f}")
-
-
-def _append(path: str, line: str) -> None:
-    file = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
-    try:
-        os.write(file, f"\n{line}\n".encode())
-    finally:
-        os.close(file)
+    append(TICKS, f"{job.id} {job.tick.timestamp() * 1000:.0f} {time.time() * 1000:.0f}")

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import shutil
 import sqlite3
 import subprocess
 import sys
 from abc import ABC, abstractmethod
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 from support.postgresql_server import PostgresServer
+from support.processes import until
 from support.proxy import ProxyProcess
 from support.rabbitmq_node import RabbitNode
 
@@ -19,7 +22,7 @@ if TYPE_CHECKING:
 
     Fault = Callable[[random.Random, Callable[[float], object]], None]
 
-__all__ = ["FaultyBroker", "FaultyPair", "FaultyPostgres", "FaultyRabbit", "FaultySqlite"]
+__all__ = ["FaultyBroker", "FaultyHost", "FaultyPair", "FaultyPostgres", "FaultyRabbit", "FaultySqlite"]
 
 _TRANSACTION = """if True:
     import sqlite3, sys, time
@@ -29,6 +32,7 @@ _TRANSACTION = """if True:
     time.sleep(float(sys.argv[3]))
     db.execute("ROLLBACK")
 """
+_BACKUP = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=20).execute('VACUUM INTO ?', sys.argv[2:])"
 _STRAYS = """
 SET search_path = leveret;
 WITH state AS (SELECT msg FROM ready UNION ALL SELECT msg FROM delayed UNION ALL SELECT msg FROM leased)
@@ -60,6 +64,9 @@ class FaultyBroker(ABC):
     def single_faults(self) -> dict[str, Fault]:
         """Return the faults that each run has once, in its middle."""
         return {}
+
+    def tell(self, command: str) -> None:  # noqa: B027 - a file has none
+        """Give the proxies a command."""
 
     def integrity(self) -> str:
         """Return "ok", or what is wrong with the stored data."""
@@ -110,6 +117,16 @@ class FaultySqlite(FaultyBroker):
         """Remove the file and its sidecars."""
         for suffix in ("", "-wal", "-shm", "-bell"):
             Path(f"{self._file}{suffix}").unlink(missing_ok=True)
+
+    def back_up(self) -> None:
+        """Copy the file."""
+        self._file.with_suffix(".backup").unlink(missing_ok=True)
+        subprocess.run([sys.executable, "-c", _BACKUP, self._file, self._file.with_suffix(".backup")], check=True)
+
+    def restore(self) -> None:
+        """Put the copy in the file's place. No program may have the file open."""
+        self.empty()
+        shutil.copy(self._file.with_suffix(".backup"), self._file)
 
     def _lose_sidecar(self, _chance: random.Random, _wait: Callable[[float], object]) -> None:
         Path(f"{self._file}-bell").unlink(missing_ok=True)
@@ -175,13 +192,43 @@ class FaultyServer(FaultyBroker):
 
     def heal(self) -> None:
         """Let the proxies forward again."""
-        for command in ("pass", "accept"):
+        for command in ("pass", "accept", "uncut"):
             self.tell(command)
 
     def stop(self) -> None:
         """End the proxies."""
         while self._proxies:
             self._proxies.pop().stop()
+
+
+class FaultyHost(FaultyServer):
+    """A virtual host behind a proxy. Others use its RabbitMQ node too, so it has only the faults of the network."""
+
+    heals_within = 25.0
+
+    def __init__(self, url: str) -> None:
+        """Make it; `start` starts the proxy."""
+        super().__init__()
+        self._url = url
+        self._port = int(urlsplit(url).port or 0)
+
+    def start(self) -> None:
+        """Start the proxy."""
+        self._proxies.append(ProxyProcess(self._port))
+
+    @property
+    def url(self) -> str:
+        """The URL through the proxy."""
+        return self._url.replace(f":{self._port}/", f":{self._proxies[0].port}/")
+
+    @property
+    def direct_url(self) -> str:
+        """The URL without the proxy."""
+        return self._url
+
+    def empty(self) -> None:
+        """Refuse: the node is not its own."""
+        raise NotImplementedError
 
 
 class FaultyRabbit(FaultyServer):
@@ -259,13 +306,16 @@ class FaultyRabbit(FaultyServer):
 
 
 class FaultyPostgres(FaultyServer):
-    """A private PostgreSQL server and its synchronous replica, each behind a proxy."""
+    """A private PostgreSQL server and its replica, each behind a proxy."""
 
     heals_within = 20.0  # the 15 s that a statement may stay without an answer, and 5 s
 
-    def __init__(self) -> None:
-        """Make it; `start` starts it."""
+    def __init__(self, replica: str | None = "synchronous") -> None:
+        """Make it; `start` starts it. The replica is "synchronous" or "asynchronous", or there is none."""
         super().__init__()
+        self._replication = replica
+        self._backup = ""
+        self._ports: list[int] = []
         # The role's commits would be lost in a crash, unless Leveret asks for more.
         self._first = PostgresServer("wal_retrieve_retry_interval = 100ms", "synchronous_commit = off")
         self._primary = self._replica = self._first
@@ -274,8 +324,10 @@ class FaultyPostgres(FaultyServer):
     def start(self) -> None:
         """Start the servers and the proxies."""
         self._first.start()
-        self._replica = self._first.replica()
-        self._proxies += [ProxyProcess(self._first.port), ProxyProcess(self._replica.port)]
+        if self._replication:
+            self._replica = self._first.replica(synchronous=self._replication == "synchronous")
+        self._ports = list(dict.fromkeys((self._first.port, self._replica.port)))
+        self._proxies += map(ProxyProcess, self._ports)
 
     @property
     def url(self) -> str:
@@ -284,8 +336,8 @@ class FaultyPostgres(FaultyServer):
 
     @property
     def direct_url(self) -> str:
-        """The URL of the server that is the primary now."""
-        return self._primary.url
+        """The URL with both servers."""
+        return f"postgresql://app@{','.join(f'127.0.0.1:{port}' for port in self._ports)}/app"
 
     def faults(self) -> dict[str, tuple[float, Fault]]:
         """Return the network and server faults."""
@@ -302,7 +354,7 @@ class FaultyPostgres(FaultyServer):
         """Return a crash, which every run should have, and the failover."""
         return {
             "server killed": lambda _chance, _wait: self._kill(),
-            "failover": lambda _chance, _wait: self._fail_over(),
+            "failover": lambda _chance, _wait: self.fail_over(),
         }
 
     def _cut_answer(self, chance: random.Random, _wait: Callable[[float], object]) -> None:
@@ -323,10 +375,30 @@ class FaultyPostgres(FaultyServer):
         self._primary.kill()
         self._primary.start()
 
-    def _fail_over(self) -> None:
+    def stop_replication(self) -> None:
+        """Let an asynchronous replica have all commits up to now, and no later ones."""
+        reached = f"SELECT pg_last_wal_replay_lsn() >= '{self._primary.sql('SELECT pg_current_wal_insert_lsn()')}'"
+        self._primary.sql("SELECT pg_switch_wal()")
+        until(lambda: self._replica.sql(reached) == "t", "the replica has caught up")
+        self._replica.sql("ALTER SYSTEM SET primary_conninfo = ''; SELECT pg_reload_conf()")
+
+    def fail_over(self) -> None:
+        """Kill the primary, and let the replica take its place."""
         self._primary.kill()
         self._replica.promote()
         self._primary = self._replica
+
+    def back_up(self) -> None:
+        """Dump the schema."""
+        self._backup = self._primary.dump("leveret")
+
+    def restore(self) -> None:
+        """Replace the schema by the dump. Programs lose their connections, and are refused until it is done."""
+        self.tell("refuse")
+        self.tell("reset")
+        self._end_sessions()
+        self._primary.sql(f"SET synchronous_commit = on; DROP SCHEMA leveret CASCADE;\n{self._backup}", role="app")
+        self.tell("accept")
 
     def empty(self) -> None:
         """Drop the schema."""
@@ -347,7 +419,7 @@ class FaultyPostgres(FaultyServer):
 class FaultyPair(FaultyBroker):
     """RabbitMQ and its store, with the faults of both."""
 
-    def __init__(self, broker: FaultyRabbit, store: FaultyBroker) -> None:
+    def __init__(self, broker: FaultyServer, store: FaultyBroker) -> None:
         """Make it; `start` starts both."""
         self._broker = broker
         self._store = store
@@ -371,6 +443,11 @@ class FaultyPair(FaultyBroker):
         """Return a crash of RabbitMQ, and the store's own."""
         of_store = {f"store: {name}": fault for name, fault in self._store.single_faults().items()}
         return {"server killed": self._broker.faults()["server killed"][1], **of_store}
+
+    def tell(self, command: str) -> None:
+        """Give the proxies of both a command."""
+        self._broker.tell(command)
+        self._store.tell(command)
 
     def integrity(self) -> str:
         """Return that of the store."""

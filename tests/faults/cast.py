@@ -84,12 +84,18 @@ class Actor:
                 os.kill(pid, number)
             left += children_of(pid)
 
-    def retire(self, patience: float) -> bool:
-        """Stop it for good with SIGTERM. Return False if it had to be killed."""
+    def dismiss(self) -> None:
+        """Send it SIGTERM, only once, and do not start it again."""
         with self._lock:
+            if self._retired.is_set():
+                return
             self._retired.set()
         self.signal_all(signal.SIGCONT)
         self.signal(signal.SIGTERM)
+
+    def retire(self, patience: float) -> bool:
+        """Stop it for good with SIGTERM. Return False if it had to be killed."""
+        self.dismiss()
         self._thread.join(patience)
         ended = not self._thread.is_alive()
         if not ended:

@@ -6,8 +6,6 @@ It is modelled on Jepsen's total-queue checker, with the invariants of this proj
 - Repeated runs of a job are counted (I5).
 - Where an order was promised, jobs first ran in the order sent (I4).
 - A schedule sends one job for each tick, and another worker takes it over soon after a fault.
-- An application that asks for notices gets one for each finished job.
-- A job with `max_crashes=1` starts at most once.
 """
 
 from __future__ import annotations
@@ -25,7 +23,7 @@ if TYPE_CHECKING:
 
     from faults.history import Effects, Event, TickRun
 
-__all__ = ["EndVerdict", "TickVerdict", "Verdict", "check", "check_ends", "check_ticks"]
+__all__ = ["TickVerdict", "Verdict", "check", "check_ticks"]
 
 _INVOKED, _UNKNOWN, _OK, _FAILED = 1, 2, 3, 4
 
@@ -196,36 +194,3 @@ def check_ticks(
                 break
             calm_since = max(calm_since, min(over, after))
     return found
-
-
-@dataclass
-class EndVerdict:
-    """What was found about the ends of jobs, by their ids."""
-
-    unheard: list[str] = field(default_factory=list)
-    """Jobs whose end was never reported to the application."""
-    unexpected: list[str] = field(default_factory=list)
-    """Jobs whose end was reported although they were never sent."""
-    started_twice: list[str] = field(default_factory=list)
-    """Jobs with `max_crashes=1` that started more than once."""
-
-    @property
-    def good(self) -> bool:
-        """Whether nothing was found."""
-        return not (self.unheard or self.unexpected or self.started_twice)
-
-
-def check_ends(
-    sent: Iterable[str], once: Iterable[str], heard: Iterable[tuple[str, str]], started: Iterable[tuple[str, str]]
-) -> EndVerdict:
-    """Compare the jobs that were sent, all of which have finished, with the ends reported to the application.
-
-    Args:
-        sent: The ids of all jobs.
-        once: The ids of the jobs with `max_crashes=1`.
-        heard: A job's id and final state, for each call of `ended`.
-        started: A job's id, for each start.
-    """
-    ends, jobs = {job for job, _ in heard}, set(sent)
-    starts = Counter(job for job, _ in started)
-    return EndVerdict(sorted(jobs - ends), sorted(ends - jobs), sorted(job for job in set(once) if starts[job] > 1))

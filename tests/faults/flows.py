@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 import leveret
 from leveret import at_most
 
-from faults.ending import note
 from faults.flow_checker import JOURNAL
+from faults.history import append
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -58,7 +58,7 @@ class Run:
 
     def note(self, what: str, subject: str = "-", value: object = "-") -> None:
         """Write a line of the journal."""
-        note(JOURNAL, f"{what} {self.job.id} {self.name} {subject} {value} .")
+        append(JOURNAL, f"{what} {self.job.id} {self.name} {subject} {value} .")
 
     def reach(self, moment: str) -> None:
         """Have the flow's trouble, once, if this is its moment."""

@@ -29,10 +29,10 @@ __all__ = [
     "Event",
     "Log",
     "TickRun",
+    "append",
     "key_of",
     "read_effects",
     "read_log",
-    "read_pairs",
     "read_ticks",
 ]
 
@@ -119,10 +119,13 @@ def read_effects(path: Path) -> Effects:
     return found
 
 
-def read_pairs(path: Path) -> list[tuple[str, str]]:
-    """Read lines of a job's id and a word, or of an id alone, in the order written."""
-    lines = path.read_text().split("\n")[:-1] if path.exists() else []
-    return [(job, word) for job, _, word in (line.partition(" ") for line in lines if line)]
+def append(path: str | Path, line: str) -> None:
+    """Append a line in one write. An incomplete line from a killed process stays a separate line."""
+    file = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
+    try:
+        os.write(file, f"\n{line}\n".encode())
+    finally:
+        os.close(file)
 
 
 class TickRun(NamedTuple):

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from faults.checker import EndVerdict, TickVerdict, check, check_ends, check_ticks
+from faults.checker import TickVerdict, check, check_ticks
 from faults.history import (
     KEYS,
     NUMBERS,
@@ -17,7 +17,6 @@ from faults.history import (
     key_of,
     read_effects,
     read_log,
-    read_pairs,
     read_ticks,
 )
 
@@ -160,23 +159,3 @@ def test_what_ticks_noted_is_read_back(tmp_path: Path) -> None:
     (tmp_path / "ticks").write_text("\na/1 7000 7003\n\nb/1 75\nc/1 8000 8001\n\nd/1 8500 85")
     assert read_ticks(tmp_path / "ticks") == [TickRun("a/1", 7000, 7003), TickRun("c/1", 8000, 8001)]
     assert read_ticks(tmp_path / "none") == []
-
-
-def test_an_end_that_nobody_heard_of_is_found() -> None:
-    ends = [("a/1", "dead"), ("b/1", "succeeded"), ("a/1", "succeeded")]
-    assert check_ends(["a/1", "b/1"], [], ends, []).good
-    assert check_ends(["a/1", "b/1", "c/1"], [], ends, []) == EndVerdict(unheard=["c/1"])
-    assert check_ends(["a/1"], [], ends, []) == EndVerdict(unexpected=["b/1"])
-
-
-def test_a_second_start_is_found_where_one_was_promised() -> None:
-    ends = [("a/1", "dead"), ("b/1", "succeeded")]
-    starts = [("a/1", ""), ("b/1", ""), ("a/1", "")]
-    assert check_ends(["a/1", "b/1"], ["b/1"], ends, starts).good
-    assert check_ends(["a/1", "b/1"], ["a/1", "b/1"], ends, starts) == EndVerdict(started_twice=["a/1"])
-
-
-def test_pairs_are_read_back(tmp_path: Path) -> None:
-    (tmp_path / "heard").write_text("\na/1 dead\n\nb/1\n\nc/1 succ")
-    assert read_pairs(tmp_path / "heard") == [("a/1", "dead"), ("b/1", "")]
-    assert read_pairs(tmp_path / "none") == []

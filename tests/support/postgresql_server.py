@@ -177,15 +177,21 @@ class PostgresServer:
         """Returns what the server has written to its log so far."""
         return (self._folder() / "console.log").read_text(errors="replace")
 
-    def replica(self) -> PostgresServer:
-        """Starts a synchronous replica: from now on, commits wait for it. It ends with this server's ``stop``."""
+    def dump(self, schema: str) -> str:
+        """Returns the SQL that makes a schema of the database ``app`` again, with its rows."""
+        command = [_program("pg_dump"), "--schema", schema, self.url]
+        return subprocess.run(command, env=_environment(), stdout=subprocess.PIPE, encoding="utf-8", check=True).stdout
+
+    def replica(self, *, synchronous: bool = True) -> PostgresServer:
+        """Starts a replica, which ends with this server's ``stop``. From now on, commits wait for a synchronous one."""
         replica = PostgresServer(*self._config, fsync=self._fsync, tls=self._tls)
         replica._primary_port = self.port
         replica._passwords = self._passwords
         self._cleanups.enter_context(replica)
-        self.sql("ALTER SYSTEM SET synchronous_standby_names = '*'; SELECT pg_reload_conf()")
-        synchronous = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync' AND state = 'streaming'"
-        self._running().wait_until(lambda: self.sql(synchronous) == "1")
+        if synchronous:
+            self.sql("ALTER SYSTEM SET synchronous_standby_names = '*'; SELECT pg_reload_conf()")
+            waiting = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync' AND state = 'streaming'"
+            self._running().wait_until(lambda: self.sql(waiting) == "1")
         return replica
 
     def promote(self) -> None:

@@ -15,6 +15,8 @@ As a program it prints the port it listens on, then takes one command a line on 
 ``cut-at WAY N K TEXT``  end the connection that is the K-th to send a packet with TEXT, with RST: after N bytes of that
                     packet (``up``) or of the next one to the client (``down``), and at the packet's end at the latest
 ``cut-size``        answers ``ok N``: the size of the packet that ``cut-at`` has cut, or 0 if it has not happened yet
+``uncut``           forget the ``cut`` and ``cut-at`` that have not happened yet
+``delay S CHANCE``  hold back this share of all packets, in both directions, for S seconds
 ``refuse``          accept no more: new connections are reset at once
 ``accept``          accept again
 ``count``           answers ``ok N``: how many connections are open
@@ -29,6 +31,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import random
 import socket
 import struct
 import subprocess
@@ -62,6 +65,7 @@ class Proxy:
             event.set()
         self._refusing = False
         self._next: list[int] = []
+        self.delay = (0.0, 0.0)
         self.cuts = 0
         self.cut = Cut()
         self._server: asyncio.Server | None = None
@@ -101,6 +105,12 @@ class Proxy:
     def cut_next(self, count: int, size: int) -> None:
         """Ends each of the next ``count`` new connections, with RST, after its first ``size`` bytes to the target."""
         self._next = [size] * count
+
+    def uncut(self) -> None:
+        """Forgets the cuts that have not happened yet."""
+        self.cut = Cut()
+        for link in self._links:
+            link.left = link.cut = None
 
     def refuse(self, *, refusing: bool) -> None:
         """Resets new connections at once, or serves them again."""
@@ -145,6 +155,9 @@ class Proxy:
     async def _forward(self, link: _Link, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, way: str) -> None:
         gate = self._open[way]
         while data := await reader.read(CHUNK):
+            seconds, chance = self.delay
+            if random.random() < chance:  # noqa: S311 - not for cryptography
+                await asyncio.sleep(seconds)
             await gate.wait()
             if way == "up" and self.cut.packets_left > 0 and self.cut.text in data:
                 self.cut.packets_left -= 1
@@ -222,7 +235,7 @@ class ProxyProcess:
         self.stop()
 
 
-def _obey(proxy: Proxy, words: list[str]) -> str:
+def _obey(proxy: Proxy, words: list[str]) -> str:  # noqa: C901 - a case for each command
     """Carry out one command and return its answer."""
     match words:
         case ["pass"]:
@@ -237,6 +250,10 @@ def _obey(proxy: Proxy, words: list[str]) -> str:
             proxy.cut_next(int(count), int(size))
         case ["cut-at", ("up" | "down") as way, place, packets, text]:
             proxy.cut = Cut(way, int(place), int(packets), text.encode())
+        case ["uncut"]:
+            proxy.uncut()
+        case ["delay", seconds, chance]:
+            proxy.delay = (float(seconds), float(chance))
         case [("refuse" | "accept") as how]:
             proxy.refuse(refusing=how == "refuse")
         case [("count" | "cuts" | "cut-size") as what]:

@@ -1,0 +1,272 @@
+"""What operators do during a day, and what breaks. To add something, write a function and add a row to a table."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+import leveret
+from leveret._admin.dead_jobs import Selection
+from leveret._admin.purge import purge as purge_queue
+from leveret._admin.search import Filter
+from leveret._tasks.publishing import connection_of
+
+from faults.application import task_name
+from faults.asking import listed
+from faults.cast import children_of
+from faults.lives import REWIND
+from faults.plan import QUEUES, RETRIES, Job, Odds, plan_send
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+    from random import Random
+    from typing import TypeVar
+
+    from faults.day import Day
+    from faults.real_day import RealDay
+
+    T = TypeVar("T")
+
+
+class Action(NamedTuple):
+    """A row of the tables."""
+
+    odds: Odds
+    do: Callable[[RealDay, Random], object]
+
+
+def _some(chance: Random, among: Sequence[T]) -> list[T]:
+    return chance.sample(among, min(len(among), chance.choice((1, 3, 100))))
+
+
+# Operators
+
+
+def pause(day: Day, chance: Random) -> None:
+    """Pause a queue for a while."""
+    queue = chance.choice(day.queues)
+    with day.doing("pause", paused=queue):
+        day.app.pause(queue)
+    day.later(chance.uniform(0.2, 2), lambda: day.app.resume(queue))
+
+
+def cancel(day: Day, chance: Random) -> None:
+    """Cancel jobs of one send, whatever their state is."""
+    if sends := [each for each in day.sends if each[0].handle is not None]:
+        day.cancel(_some(chance, chance.choice(sends)))
+
+
+def purge(day: Day, chance: Random, queue: str = "") -> None:
+    """Purge a queue."""
+    queue = queue or chance.choice(day.queues)
+    with day.doing("purge", queue=queue), suppress(leveret.NotFound):
+        purge_queue(connection_of(day.app).client(), queue)
+
+
+def _dead(day: Day, chance: Random) -> dict[str, leveret.JobInfo]:
+    """Return some dead jobs by their names."""
+    chosen = {job.args[0]: job for job in _some(chance, list(listed(day, "dead")))}
+    for name in chosen:
+        day.ledger.note("saw", name, by="an operator", state="dead")
+    return chosen
+
+
+def _selection(day: Day, jobs: dict[str, leveret.JobInfo]) -> Selection:
+    meant = Filter(queues=sorted({job.queue for job in jobs.values()}), ids=[job.id for job in jobs.values()])
+    return Selection(connection_of(day.app).client(), meant)
+
+
+def replay(day: Day, chance: Random) -> None:
+    """Mend the cause of some dead jobs, and replay them."""
+    if jobs := _dead(day, chance):
+        for name in jobs:
+            (day.folder / f"mended-{name}").touch()
+        with day.doing("replay", jobs=[*jobs]):
+            _selection(day, jobs).replay()
+
+
+def drop(day: Day, chance: Random) -> None:
+    """Delete some dead jobs."""
+    if jobs := _dead(day, chance):
+        with day.doing("drop", jobs=[*jobs]):
+            _selection(day, jobs).drop()
+
+
+def tell(day: Day, chance: Random) -> None:
+    """Tell jobs a value, whether they wait for it yet or not, or have got one before."""
+    day.tell(_some(chance, [job for job in day.jobs if "receive" in job.features]))
+
+
+def send_again(day: Day, chance: Random) -> None:
+    """Send other jobs with the idempotency keys of earlier ones."""
+    lives = [life for life in day.story().lives.values() if "idempotency_key" in life.planned.options]
+    for life in _some(chance, [life for life in lives if not life.entries["sent again"]])[:3]:
+        features = [name for name in life.planned.features if name in task_name(life.planned.features).split("-")]
+        options = {name: value for name, value in life.planned.options.items() if name not in {"id", "delay"}}
+        job = Job(f"{life.name}-again", [*features, *({"ignore_result"} & {*options})], options)
+        ended = any(at < time.monotonic() - 1 for at, _, _ in life.ends) and not life.actions and not life.faults
+        (sent,) = day.send([job])
+        day.ledger.note("sent again", life.name, duplicate=sent.handle.duplicate, ended=ended)
+
+
+def clear_up(day: Day, chance: Random) -> None:
+    """Pause all queues, do several things to their jobs, and look at the outcome."""
+    with day.doing("pause", paused="all"):
+        for queue in day.queues:
+            day.app.pause(queue)
+    day.wait(0.5)
+    for action in (replay, cancel, drop, purge):
+        if chance.random() < 0.5:
+            action(day, chance)
+    day.stand_still()
+    for queue in day.queues:
+        day.app.resume(queue)
+
+
+def restart(day: RealDay, chance: Random) -> None:
+    """Stop a worker cleanly and start another, perhaps several times in a row."""
+    for _ in range(chance.choice((1, 1, 1, 4))):
+        day.stop_worker(chance.choice(day.workers))
+        day.await_worker(day.start_worker())
+        day.wait(0.1)
+
+
+def fewer_workers(day: RealDay, chance: Random) -> None:
+    """Stop a worker cleanly, unless it is the only one."""
+    if len(day.workers) > 1:
+        day.stop_worker(chance.choice(day.workers))
+
+
+OPERATORS = {
+    "pause": Action(Odds(2), pause),
+    "cancel": Action(Odds(3), cancel),
+    "purge": Action(Odds(0.7), purge),
+    "replay": Action(Odds(3), replay),
+    "drop": Action(Odds(1), drop),
+    "tell": Action(Odds(1, "sql"), tell),
+    "send again": Action(Odds(1.5, "sql"), send_again),
+    "look": Action(Odds(1.5), lambda day, _chance: day.stand_still()),
+    "clear up": Action(Odds(1), clear_up),
+    "more workers": Action(Odds(1, "processes"), lambda day, _chance: day.start_worker()),
+    "fewer workers": Action(Odds(1, "processes"), fewer_workers),
+    "restart": Action(Odds(1.5, "processes"), restart),
+}
+
+
+# Faults
+
+
+@contextmanager
+def _fault(day: Day, name: str, kind: str) -> Iterator[None]:
+    """Note a fault. Its kind is "kill", "outage" (workers may be cut off, and go on) or REWIND."""
+    since = time.monotonic()
+    try:
+        yield
+    finally:
+        day.ledger.note("fault", name=name, kind=kind, since=since)
+
+
+def kill_worker(day: RealDay, chance: Random) -> None:
+    """Kill a worker. It is started again."""
+    with _fault(day, "worker killed", "kill"):
+        chance.choice(day.workers).signal(signal.SIGKILL)
+
+
+def kill_child(day: RealDay, chance: Random) -> None:
+    """Kill the process in which a worker runs its jobs."""
+    pid = chance.choice(day.workers).pid
+    with _fault(day, "worker's child killed", "kill"), suppress(ProcessLookupError):
+        for child in children_of(pid) if pid else ():
+            os.kill(child, signal.SIGKILL)
+
+
+def stall_worker(day: RealDay, chance: Random) -> None:
+    """Suspend a worker with its children."""
+    worker = chance.choice(day.workers)
+    with _fault(day, "worker stalls", "outage"):
+        worker.signal_all(signal.SIGSTOP)
+        day.wait(chance.uniform(0.05, 1.5))
+        worker.signal_all(signal.SIGCONT)
+
+
+def stop_impatiently(day: RealDay, chance: Random) -> None:
+    """End a stopping worker's grace period by a second signal."""
+    worker = chance.choice(day.workers)
+    with _fault(day, "a stop outlasts its grace", "kill"):
+        day.stop_worker(worker)
+        day.wait(0.3)
+        worker.signal(signal.SIGTERM)
+        worker.retire(60)
+    day.start_worker()
+
+
+def send_crash(feature: str, day: RealDay, chance: Random) -> None:
+    """Send a job that kills its process or its whole worker in each attempt, beside a slow and harmless one."""
+    queues = chance.sample(QUEUES, 2)
+    for name, features, seconds in (("harmless", [], 1.5), ("culprit", [feature], 0.3)):
+        day.send([Job(name, features, {"queue": queues.pop(), "max_retries": RETRIES}, seconds)])
+
+
+def break_broker(prefixes: tuple[str, ...], day: RealDay, chance: Random) -> None:
+    """Cause one of the faults of brokers.py whose name has one of these beginnings."""
+    faults = {name: fault for name, fault in day.broker.faults().items() if name.startswith(prefixes)}
+    (name,) = chance.choices([*faults], [weight for weight, _ in faults.values()])
+    with _fault(day, name, "outage"):
+        faults[name][1](chance, day.wait)
+        day.wait(0.5 if "cut" in name else 0)  # it happens when the bytes come
+        day.broker.heal()
+
+
+def fail_over(day: RealDay, _chance: Random) -> None:
+    """Let a synchronous replica take over."""
+    with _fault(day, "failover", "outage"):
+        day.broker.fail_over()
+
+
+def _go_on_in_vain(day: RealDay, chance: Random) -> None:
+    if chance.random() < 0.5:
+        day.send(plan_send(chance, "lost", day.plan, 0.3))
+    day.wait(chance.uniform(0.3, 1.5))
+
+
+def fail_over_with_loss(day: RealDay, chance: Random) -> None:
+    """Let an asynchronous replica take over, which lacks the last commits."""
+    with _fault(day, "asynchronous failover", REWIND):
+        day.broker.stop_replication()
+        _go_on_in_vain(day, chance)
+        with day.disconnected():
+            day.broker.fail_over()
+
+
+def restore_backup(day: RealDay, chance: Random) -> None:
+    """Restore a backup: on PostgreSQL under running workers, on SQLite without them, as the manual demands."""
+    with _fault(day, "backup restored", REWIND):
+        day.broker.back_up()
+        _go_on_in_vain(day, chance)
+        count = day.kill_workers() if "sqlite" in day.plan.has else 0
+        with day.disconnected():
+            day.broker.restore()
+    for _ in range(count):
+        day.start_worker()
+
+
+FAULTS = {
+    "kill a worker": Action(Odds(6), kill_worker),
+    "kill a child": Action(Odds(2), kill_child),
+    "stall a worker": Action(Odds(1), stall_worker),
+    "stop impatiently": Action(Odds(1), stop_impatiently),
+    "a job kills its process": Action(Odds(1, once=True), partial(send_crash, "kills process")),
+    "a job kills its worker": Action(Odds(1.5, once=True), partial(send_crash, "kills worker")),
+    "break the file": Action(Odds(2, "sqlite"), partial(break_broker, ("",))),
+    "break the network or a server": Action(Odds(8, "network"), partial(break_broker, ("",))),
+    "break RabbitMQ's server": Action(Odds(0.6, "rabbitmq"), partial(break_broker, ("server", "memory"))),
+    "fail over": Action(Odds(1, "postgresql", once=True), fail_over),
+    "fail over with loss": Action(Odds(3, "postgresql", once=True), fail_over_with_loss),
+    "restore PostgreSQL": Action(Odds(2, "postgresql", once=True), restore_backup),
+    "restore SQLite": Action(Odds(1.5, "sqlite", once=True), restore_backup),
+}
+ACTIONS = OPERATORS | FAULTS

@@ -1,0 +1,223 @@
+"""The application of a day. Its handlers do what the plan says of their job, and write the ledger."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import time
+from contextlib import contextmanager
+from itertools import combinations
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import leveret
+
+from faults.ledger import HOLD, Ledger
+from faults.plan import PERMITS, QUEUES, RETRIES
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    Planned = dict[str, Any]
+
+SETTINGS = "site.json"
+"""The file in the day's folder from which workers make their site."""
+BACKOFF = (0.1, 0.4)
+
+
+class Hears(leveret.Middleware):
+    """Notes each end."""
+
+    def __init__(self, ledger: Ledger) -> None:
+        """Make it."""
+        self._ledger = ledger
+
+    def ended(self, job: leveret.EndedJob) -> None:
+        """Note it."""
+        self._ledger.note("saw", job.args[0], by="ended", state=job.state)
+
+
+TASK_SETTINGS: dict[str, Callable[[Ledger], dict[str, Any]]] = {
+    "order": lambda _: {"ordered": True, "key": "name"},
+    "limit": lambda _: {"limit": leveret.at_most(PERMITS, name="permits")},
+    "ended": lambda ledger: {"middleware": [Hears(ledger)]},
+    "payment": lambda _: {"max_crashes": 1},
+    "coroutine": lambda _: {},
+}
+"""The features that belong to a task, not to a send. A day has a task for each combination of those that it uses."""
+
+
+def task_name(features: Iterable[str]) -> str:
+    """Return the name of the task for jobs with these features."""
+    return "-".join(["work", *(name for name in TASK_SETTINGS if name in features)])
+
+
+def note_sending(ledger: Ledger, planned: Planned) -> None:
+    """Note what is planned for a job that is about to be sent."""
+    fields = {name: planned[name] for name in ("features", "options", "fails")}
+    ledger.note("sending", planned["name"], **fields, children=[child["name"] for child in planned["children"]])
+
+
+class Site:
+    """The apps and tasks of a day."""
+
+    def __init__(self, folder: Path, url: str, features: list[str], *, takes_time: bool = True) -> None:
+        """Declare the tasks that jobs with these features need."""
+        self.ledger = Ledger(folder)
+        self._folder = folder
+        self._takes_time = takes_time
+        self.celery: Any = None
+        if {"celery", "chain"} & {*features}:
+            self._add_celery(url)
+        self.app: leveret.App = self.celery.leveret if self.celery else leveret.App(url)
+        self.apps = [self.app]
+        self._add_tasks([name for name in TASK_SETTINGS if name in features])
+        if "native" in features:
+            self._add_native()
+        if "django" in features:
+            self._add_django(url)
+
+    def _add_tasks(self, used: list[str]) -> None:
+        def work(name: str, planned: dict[str, Any]) -> str:
+            return self.work(name, planned)
+
+        async def work_async(name: str, planned: dict[str, Any]) -> str:
+            with self._run(name, planned):
+                await asyncio.sleep(planned["seconds"] * self._takes_time)
+                while (self._folder / HOLD).exists():  # noqa: ASYNC110 - another process removes it
+                    await asyncio.sleep(0.1)
+            return name
+
+        for names in (each for count in range(len(used) + 1) for each in combinations(used, count)):
+            if not {"order", "limit"} <= {*names}:
+                settings = {key: value for name in names for key, value in TASK_SETTINGS[name](self.ledger).items()}
+                declare = self.app.task(name=task_name(names), queue=QUEUES[0], backoff=BACKOFF, **settings)
+                declare(work_async if "coroutine" in names else work)
+        for queue in QUEUES[1:]:
+            self.app.task(name=queue, queue=queue)(work)  # workers read the queues of their tasks
+
+    def _add_native(self) -> None:
+        @self.app.native(name="native")
+        def native(name: str, seconds: float, fails: int) -> str:
+            raise NotImplementedError
+
+    def _add_celery(self, url: str) -> None:
+        from leveret.celery import Celery  # noqa: PLC0415 - only days that use it take the time
+
+        self.celery = Celery("site", broker=url, backend=url, set_as_current=False)
+        settings = {"queue": QUEUES[0], "autoretry_for": (OSError,), "max_retries": RETRIES, "shared": False}
+
+        @self.celery.task(name="celery", default_retry_delay=0.1, **settings)
+        def single(name: str, planned: Planned) -> str:
+            return self.work(name, planned)
+
+        @self.celery.task(name="link", acks_late=True, **settings)
+        def link(name: str, planned: Planned) -> str:
+            return self.work(name, planned)
+
+    def _add_django(self, url: str) -> None:
+        import django  # noqa: PLC0415 - as above
+        from django.conf import settings  # noqa: PLC0415
+
+        backend = {"BACKEND": "leveret.django.backend.LeveretBackend", "QUEUES": QUEUES}
+        settings.configure(
+            INSTALLED_APPS=["leveret.django"],
+            LEVERET={"url": url},
+            TASKS={"default": backend | {"OPTIONS": {"max_retries": RETRIES, "backoff": BACKOFF}}},
+        )
+        django.setup()
+        import leveret.django  # noqa: PLC0415
+        from django_tasks import task  # noqa: PLC0415
+
+        _sites.append(self)
+        self.django_task = task(queue_name=QUEUES[0])(django_work)
+        self.apps.append(leveret.django.app)
+
+    @contextmanager
+    def _run(self, name: str, planned: Planned) -> Iterator[str]:
+        """Note a run of a handler, and fail it if that is planned."""
+        job, run, how = leveret.current_job(), os.urandom(3).hex(), "raised"
+        where = {"worker": os.getppid(), "process": os.getpid()}
+        self.ledger.note("began", name, run=run, attempt=job.retry_count, **where, id=job.id)
+        try:
+            yield run
+            if not (self._folder / f"mended-{name}").exists():
+                self._crash(name, planned["features"])
+                if job.retry_count < planned["fails"]:
+                    raise OSError(name)
+            how = "returned"
+        except leveret.Waiting:
+            how = "waits"
+            raise
+        finally:
+            self.ledger.note("left", name, run=run, how=how)
+
+    def _crash(self, name: str, features: list[str]) -> None:
+        victims = {"kills worker": [os.getppid(), os.getpid()], "kills process": [os.getpid()]}
+        for feature in victims.keys() & features:
+            self.ledger.note("fault", name=f"{name} {feature}", kind="job", since=time.monotonic())
+            for process in victims[feature]:
+                os.kill(process, signal.SIGKILL)
+
+    def work(self, name: str, planned: Planned) -> str:
+        """Be the handler of a job."""
+        with self._run(name, planned) as run:
+            job, features = leveret.current_job(), planned["features"]
+
+            def keep(step: str, value: object) -> None:
+                self.ledger.note("kept", name, run=run, step=step, value=value)
+
+            def effect(step: str) -> str:
+                self.ledger.note("effect", name, run=run, step=step)
+                return run
+
+            if "steps" in features:
+                keep("first", job.step("first", effect, "first"))
+            if "children" in features:
+                keep("children", self._run_children(planned["children"]))
+            if "sleep" in features:
+                job.sleep("sleep", 0.3)
+                keep("sleep", None)
+            if "receive" in features:
+                keep("told", job.receive("go"))
+            time.sleep(planned["seconds"] * self._takes_time)
+            while (self._folder / HOLD).exists():
+                time.sleep(0.05)
+            if "steps" in features:
+                keep("last", job.step("last", effect, "last"))
+        return name
+
+    def _run_children(self, children: list[Planned]) -> list[str]:
+        def calls() -> Iterator[Any]:
+            for child in children:
+                note_sending(self.ledger, child)
+                yield (
+                    self.app.tasks[task_name(child["features"])].options(**child["options"]).args(child["name"], child)
+                )
+
+        started = leveret.current_job().start("children", calls())
+        for child in children:
+            self.ledger.note("sent", child["name"], id=None)
+        ends = list(started.ends())
+        for child, end in zip(children, ends, strict=True):
+            self.ledger.note("saw", child["name"], by="parent", state=end.state)
+        return [end.job.id for end in ends]
+
+
+_sites: list[Site] = []
+
+
+def django_work(name: str, planned: Planned) -> str:
+    """Be the handler of Django's task, which must be a function of a module."""
+    return _sites[0].work(name, planned)
+
+
+def __getattr__(name: str) -> leveret.App:
+    """Return the apps for `leveret worker faults.application:app0 faults.application:app1`, in a day's folder."""
+    if name not in {"app0", "app1"}:
+        raise AttributeError(name)
+    site = _sites[0] if _sites else Site(Path.cwd(), **json.loads(Path(SETTINGS).read_text()))
+    _sites.append(site)
+    return site.apps[int(name[-1])]

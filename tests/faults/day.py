@@ -1,0 +1,255 @@
+"""Lives through a planned day as its senders and operators. real_day.py and engine_day.py add the workers."""
+
+from __future__ import annotations
+
+import heapq
+import time
+from abc import ABC, abstractmethod
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass
+from functools import partial
+from itertools import count
+from random import Random
+from typing import TYPE_CHECKING, Any
+
+import leveret
+from leveret._admin.names import main_queue
+
+from faults.actions import ACTIONS, FAULTS, OPERATORS
+from faults.application import note_sending, task_name
+from faults.asking import WAYS, answers
+from faults.ledger import Entry, ledger_of
+from faults.lives import FINISHED, Story
+from faults.plan import NATIVE_QUEUE, QUEUES, make_plan
+from faults.rules import COUNTED, RULES, Breach, Verdict, check_rest, judge
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from pathlib import Path
+
+    from faults.application import Site
+    from faults.plan import Job, Plan
+
+
+def plan_of(chance: Random, setup: str, *, faults: bool) -> Plan:
+    """Make a day with all actions of the tables."""
+    odds = [{name: action.odds for name, action in table.items()} for table in (OPERATORS, FAULTS if faults else {})]
+    return make_plan(chance, setup, *odds)
+
+
+def report(story: Story, verdict: Verdict) -> str:
+    """Return for each broken rule its words, what broke it, and the ledger of the first job that did."""
+    lines = []
+    for rule in sorted({breach.rule for breach in verdict.breaches}):
+        breaches = [breach for breach in verdict.breaches if breach.rule == rule]
+        lines += [f"rule {rule}: {RULES[rule]}", *(f"  {each.job or 'all'}: {each.text}" for each in breaches[:4])]
+        lines += [f"  and {len(breaches) - 4} more"] if len(breaches) > 4 else []
+        lines += [f"  the ledger of {breaches[0].job or 'the day'}:"]
+        lines += [f"  {line}" for line in ledger_of(breaches[0].job, story.entries)]
+    return "\n".join(lines)
+
+
+@dataclass
+class Sent:
+    """A job, as its sender knows it."""
+
+    name: str
+    features: list[str]
+    id: str = ""
+    handle: leveret.Job[Any] | None = None
+    result_id: str = ""
+    """Django's."""
+
+
+class Day(ABC):
+    """A day in a folder of its own."""
+
+    url = ""
+    """For senders and operators."""
+
+    def __init__(self, plan: Plan, folder: Path, site: Site, slack: float = 0) -> None:
+        """Prepare it; `live` does the rest. `slack` is the seconds by which a busy machine may be late."""
+        self.plan = plan
+        self.folder = folder
+        self.site = site
+        self.app = site.app
+        self.ledger = site.ledger
+        self.queues = [*QUEUES, *([NATIVE_QUEUE] if "native" in plan.features else [])]
+        self.sends: list[list[Sent]] = []
+        self._now = 0.0
+        self._agenda: list[tuple[float, int, Callable[[], object]]] = []
+        self._numbers = count()
+        workers = plan.workers + sum(step.action == "more workers" for step in plan.steps)
+        self.ledger.note("day", has=sorted(plan.has), threads=workers * plan.threads, slack=slack)
+
+    @abstractmethod
+    def wait(self, seconds: float) -> None:
+        """Let time pass."""
+
+    @abstractmethod
+    def stand_still(self, *, last: bool = False) -> None:
+        """Bring all jobs to rest, and note the answers and counts of that moment."""
+
+    @abstractmethod
+    def watch(self, jobs: list[Sent]) -> None:
+        """Begin to wait for results, as a sender does."""
+
+    @abstractmethod
+    def watch_chain(self, name: str, result: Any) -> None:
+        """Do the same for the result of a Celery chain."""
+
+    @property
+    def jobs(self) -> list[Sent]:
+        """All that were sent, without children."""
+        return [job for send in self.sends for job in send]
+
+    def story(self) -> Story:
+        """Return the ledger up to now."""
+        return Story(self.ledger.read())
+
+    def later(self, seconds: float, do: Callable[[], object]) -> None:
+        """Add something to the rest of the day."""
+        heapq.heappush(self._agenda, (self._now + seconds, next(self._numbers), do))
+
+    def live(self) -> None:
+        """Do all steps. Then end the waits that only an operator can end, and let all jobs finish."""
+        for step in self.plan.steps:
+            do = (
+                partial(self.send, step.jobs)
+                if step.jobs
+                else partial(ACTIONS[step.action].do, self, Random(step.seed))
+            )
+            self.later(step.time, do)
+        while self._agenda:
+            due, _, do = heapq.heappop(self._agenda)
+            if due > self._now:
+                self.wait(due - self._now)
+                self._now = due
+            do()
+        self.tell([job for job in self.jobs if "receive" in job.features])
+        self.cancel([job for job in self.jobs if "next_week" in job.features])
+        self.stand_still(last=True)
+
+    # Senders
+
+    def send(self, jobs: Sequence[Job]) -> list[Sent]:
+        """Send jobs that have the same features."""
+        features = jobs[0].features
+        for job in jobs:
+            note_sending(self.ledger, asdict(job))
+        if "send_many" in features:
+            handles = self._sender(jobs[0]).send_many(map(self._arguments, jobs))
+            sent = [self._accepted(job, handle) for job, handle in zip(jobs, handles, strict=True)]
+        elif "threads" in features:
+            with ThreadPoolExecutor(4) as threads:
+                sent = list(threads.map(self._send_one, jobs))
+        else:
+            sent = list(map(self._send_one, jobs))
+        if new := [job for job in sent if job.handle is not None and not job.handle.duplicate]:
+            self.sends.append(new)
+            if "ignore_result" not in features:
+                for job in new:
+                    self.ledger.note("awaits", job.name)
+                self.watch(new)
+        return sent
+
+    def _sender(self, job: Job) -> Any:
+        return self.app.tasks["native" if "native" in job.features else task_name(job.features)].options(**job.options)
+
+    def _arguments(self, job: Job) -> tuple[Any, ...]:
+        return (job.name, job.seconds, job.fails) if "native" in job.features else (job.name, asdict(job))
+
+    def _send_one(self, job: Job) -> Sent:
+        send = next((send for name, send in self._FRAMEWORKS.items() if name in job.features), None)
+        return send(self, job) if send else self._accepted(job, self._sender(job).send(*self._arguments(job)))
+
+    def _accepted(self, job: Job, handle: leveret.Job[Any], result_id: str = "") -> Sent:
+        if not handle.duplicate:
+            self.ledger.note("sent", job.name, id=handle.id)
+        return Sent(job.name, job.features, handle.id, handle, result_id)
+
+    def _send_celery(self, job: Job) -> Sent:
+        result = self.site.celery.tasks["celery"].apply_async(self._arguments(job), queue=job.options["queue"])
+        return self._accepted(job, self.app.job(result.id))
+
+    def _send_chain(self, job: Job) -> Sent:
+        """Send a chain whose last task is the job. The broker has that only when the first has succeeded."""
+        link = self.site.celery.tasks["link"]
+        note_sending(self.ledger, asdict(job.children[0]))
+        first, last = (link.si(*self._arguments(each)).set(queue=job.options["queue"]) for each in (*job.children, job))
+        result = (first | last)()
+        self.ledger.note("awaits", job.name)
+        self.watch_chain(job.name, result)
+        return Sent(job.name, job.features)
+
+    def _send_django(self, job: Job) -> Sent:
+        result = self.site.django_task.using(queue_name=job.options["queue"]).enqueue(*self._arguments(job))
+        return self._accepted(job, self.app.job(result.id), result.id)
+
+    _FRAMEWORKS = {"celery": _send_celery, "chain": _send_chain, "django": _send_django}  # noqa: RUF012 - constant
+
+    def note_end(self, name: str, state: str, error: object = None) -> None:
+        """Note how a sender's wait has ended."""
+        if state in FINISHED:
+            self.ledger.note("saw", name, by="sender", state=state)
+        else:
+            self.ledger.note("gave up", name, error=str(error))
+
+    # Operators
+
+    @contextmanager
+    def doing(self, action: str, **fields: Any) -> Iterator[None]:
+        """Note an operator's action."""
+        self.ledger.note("did", action=action, **fields)
+        yield
+        self.ledger.note("done", action=action, **fields)
+
+    def cancel(self, jobs: list[Sent]) -> None:
+        """Cancel jobs."""
+        with self.doing("cancel", jobs=[job.name for job in jobs]):
+            for job in jobs:
+                if job.handle.cancel():
+                    self.ledger.note("saw", job.name, by="cancel()", state="cancelled")
+
+    def tell(self, jobs: Iterable[Sent]) -> None:
+        """Tell jobs a value that is different each time."""
+        for job in jobs:
+            with suppress(leveret.NotFound):
+                job.handle.tell("go", next(self._numbers))
+
+    # Looking at all jobs
+
+    def look(self, *, last: bool, alive: Iterable[int] = ()) -> tuple[list[Entry], list[Breach]]:
+        """Ask in all ways, and count. Return entries for the ledger, and the rules that they would break."""
+        since, lives = time.monotonic(), self.story().lives
+        known = {job.name: job for job in self.jobs}
+        for name, life in lives.items():
+            ids = [each.id for each in life.entries["began"]]
+            known.setdefault(name, Sent(name, life.planned.features, ids[-1] if ids else ""))
+        # Revived and removed jobs come first, then the first jobs of each send, and so on.
+        places = {job.name: place for send in self.sends for place, job in enumerate(send)}
+        changed = {name for name, life in lives.items() if life.times_of("replay", "drop", "mark done", "erase")}
+        chosen = [job for job in known.values() if job.id]
+        chosen.sort(key=lambda job: (job.name not in changed, places.get(job.name, 1)))
+        entries = []
+        for name, way in WAYS.items():
+            if {*way.needs.split()} <= self.plan.has:
+                entries += answers(self, name, chosen[: way.most] if way.most else [*known.values()])
+        queues = [
+            queue for queue in self.app.queues() if main_queue(queue.name.removesuffix(".suspects")) in self.queues
+        ]
+        counted = {name: [getattr(queue, name, None) for queue in queues] for name in COUNTED}
+        counts = {name: sum(filter(None, each)) for name, each in counted.items()}
+        permits = [(each.running, each.waiting) for each in self.app.limits()] if "limit" in self.plan.features else []
+        fields = {"since": since, "last": last, "alive": [*alive], "counts": counts, "permits": permits}
+        rest = Entry(time=time.monotonic(), what="rest", job="", **fields)
+        story = Story(sorted([*self.ledger.read(), *entries, rest], key=lambda entry: entry.time))
+        if any(each.what in {"sending", "began", "left", "fault"} and each.time > since for each in story.entries):
+            return [], [Breach(7, "", "the jobs do not come to rest")]
+        return [*entries, rest], judge(story, check_rest(story, rest)).breaches
+
+    def note_all(self, entries: Iterable[Entry]) -> None:
+        """Write entries into the ledger."""
+        for entry in entries:
+            self.ledger.note(**vars(entry))

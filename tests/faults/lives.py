@@ -1,0 +1,189 @@
+"""Sorts a ledger by jobs, and tells in which states it allows a job to be."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from faults.plan import NEXT_WEEK
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from faults.ledger import Entry
+
+UNFINISHED = frozenset({"scheduled", "queued", "parked", "running"})
+FINISHED = frozenset({"succeeded", "dead", "expired", "cancelled"})
+STATES = UNFINISHED | FINISHED | {"unknown"}
+STARTS_ONCE = {"payment", "max_crashes", "celery"}
+"""The features that mean `max_crashes=1`."""
+REWIND = "rewind"
+"""The kind of fault after which the broker lacks its last commits."""
+OUTCOMES = {
+    "cancel": {"cancelled"},
+    "purge": {"cancelled", "unknown"},
+    "drop": {"unknown"},
+    "erase": {"unknown"},
+    "mark done": {"succeeded"},
+}
+"""The states in which an operator's action may leave a job."""
+
+
+@dataclass
+class Run:
+    """A run of a handler."""
+
+    began: float
+    attempt: int
+    worker: int
+    process: int
+    left: float = math.inf
+    """Stays infinite if its process was killed."""
+    how: str = ""
+    advanced: bool = False
+    """Whether it was the first to pass some step. Its failure may then use up no retry."""
+
+
+@dataclass
+class Life:
+    """All that the ledger has of one job."""
+
+    name: str
+    story: Story
+    entries: dict[str, list[Entry]] = field(default_factory=lambda: defaultdict(list))
+    """By their `what`."""
+
+    @cached_property
+    def planned(self) -> Entry:
+        """The entry before its first send."""
+        return self.entries["sending"][0]
+
+    @cached_property
+    def starts_once(self) -> bool:
+        """Whether it has `max_crashes=1`."""
+        return bool(STARTS_ONCE & {*self.planned.features})
+
+    @cached_property
+    def accepted(self) -> float:
+        """The time from which the broker has it for certain. Infinite if it may not exist."""
+        lost = any(
+            fault.since <= sent.time and sending.time <= fault.time
+            for fault in self.story.faults
+            if fault.kind == REWIND
+            for sending in self.entries["sending"]
+            for sent in self.entries["sent"][-1:]
+        )
+        return math.inf if lost or not self.entries["sent"] else self.entries["sent"][0].time
+
+    @cached_property
+    def runs(self) -> list[Run]:
+        """In the order in which they began."""
+        runs = {each.run: Run(each.time, each.attempt, each.worker, each.process) for each in self.entries["began"]}
+        for each in self.entries["left"]:
+            runs[each.run].left, runs[each.run].how = each.time, each.how
+        for each in {each.step: each for each in reversed(self.entries["kept"])}.values():
+            runs[each.run].advanced = True
+        return list(runs.values())
+
+    @cached_property
+    def ends(self) -> list[tuple[float, str, str]]:
+        """The time, the state and the witness for each time that somebody saw its end."""
+        seen = [(each.time, each.state, each.by) for each in self.entries["saw"]]
+        told = [(each.time, each.states[0], each.way) for each in self.entries["asked"] if len(each.states) == 1]
+        return sorted(end for end in seen + told if end[1] in FINISHED)
+
+    @cached_property
+    def faults(self) -> list[Entry]:
+        """The faults that were not over when it was sent."""
+        return [fault for fault in self.story.faults if fault.time > self.planned.time]
+
+    @cached_property
+    def actions(self) -> list[Entry]:
+        """The entries of operators' actions that may have changed it."""
+        parent = self.story.lives.get(self.name.rpartition(".")[0])
+        inherited = [each for each in parent.actions if each.action in {"cancel", "purge"}] if parent else []
+        return inherited + [
+            each
+            for each in self.story.actions
+            if self.name in getattr(each, "jobs", ())
+            or (getattr(each, "queue", "") == self.planned.options["queue"] and each.time > self.planned.time)
+        ]
+
+    def times_of(self, *actions: str) -> list[float]:
+        """Return when operators began to do one of these things to it."""
+        return [each.time for each in self.actions if each.action in actions and each.what == "did"]
+
+    @cached_property
+    def outcomes(self) -> set[str]:
+        """The states that it may have without running: by an operator's action, or because it expires."""
+        states = {state for each in self.actions for state in OUTCOMES.get(each.action, ())}
+        return states | ({"expired"} if "expires" in self.planned.options else set())
+
+    @property
+    def may_be_gone(self) -> bool:
+        """Whether the broker may have no trace of it."""
+        return "unknown" in self.outcomes or self.accepted == math.inf
+
+    def has_failed_for_good(self, run: Run) -> bool:
+        """Tell whether no retry follows a run."""
+        return run.how == "raised" and run.attempt >= self.planned.options["max_retries"]
+
+    def possible(self, rest: Entry) -> set[str]:
+        """Return the states that it may have at rest. It is `running` only while its handler runs."""
+        replayed = max(self.times_of("replay", "mark done"), default=-math.inf)
+        rewound = max((fault.time for fault in self.faults if fault.kind == REWIND), default=-math.inf)
+        removed = {"unknown"} if self.may_be_gone else set()
+        if any(each.what == "done" and each.action == "erase" for each in self.actions):
+            return {"unknown"}
+        seen = {state for time, state, _ in self.ends if rewound < time < rest.since}
+        if seen := seen - ({"dead"} if replayed > -math.inf else set()):
+            return seen | removed
+        if self.times_of("mark done"):
+            return {"succeeded"} | removed
+        states = self._after([run for run in self.runs if run.began > replayed], rest, is_new=replayed == -math.inf)
+        if self.faults:
+            states |= {"queued", "dead"} | (
+                {"parked"} if rewound > -math.inf or "limit" in self.planned.features else set()
+            )
+        elif states in ({"running"}, {"succeeded"}):
+            return states
+        return states | self.outcomes | removed
+
+    def _after(self, runs: list[Run], rest: Entry, *, is_new: bool) -> set[str]:
+        waiting = {"queued", "parked"} if "limit" in self.planned.features else {"queued"}
+        if not runs:
+            return {"scheduled"} if is_new and self.planned.options.get("delay") == NEXT_WEEK else waiting
+        if any(run.left == math.inf and run.process in rest.alive for run in runs):
+            return {"running"}
+        if self.has_failed_for_good(runs[-1]):
+            return {"dead"} | (waiting if runs[-1].advanced else set())
+        return {"returned": {"succeeded"}, "waits": {"parked", "queued"}}.get(runs[-1].how, waiting)
+
+
+class Story:
+    """A ledger, sorted."""
+
+    def __init__(self, entries: Iterable[Entry]) -> None:
+        """Take entries in the order of their times."""
+        self.entries = list(entries)
+        self.lives: dict[str, Life] = {}
+        self.others: dict[str, list[Entry]] = defaultdict(list)
+        """The entries that are not of one job, by their `what`."""
+        for entry in self.entries:
+            if entry.job and entry.job not in self.lives:
+                self.lives[entry.job] = Life(entry.job, self)
+            (self.lives[entry.job].entries if entry.job else self.others)[entry.what].append(entry)
+        (self.day,) = self.others["day"]
+        self.faults = self.others["fault"]
+        self.actions = self.others["did"] + self.others["done"]
+
+    def is_calm(self, time: float) -> bool:
+        """Tell whether no fault had begun by then."""
+        return all(fault.since > time for fault in self.faults)
+
+    def until(self, rest: Entry) -> Story:
+        """Return the story up to a rest."""
+        return self if rest is self.entries[-1] else Story(each for each in self.entries if each.time <= rest.time)

@@ -1,0 +1,170 @@
+"""The model test: lives through a site's days, and holds what happened to each job against the rules of rules.py.
+
+    python tests/faults/model.py [SETUP…] [--days 10] [--seed N] [--parallel 8]
+
+A seed makes a day: jobs with random combinations of features, and what operators do. Odd seeds also have faults. The
+days have the seeds from --seed on, by default from a random one. Which events coincide depends on the machine, so a
+failure may need several tries: --repeat. The exit code is 1 if a rule was broken.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+
+from support.compiled import compiled
+from support.rabbitmq_node import RabbitNode
+
+from faults.asking import NATIVE
+from faults.day import plan_of, report
+from faults.plan import SETUPS
+from faults.real_day import OWN_NODE, RealDay, broker_of
+from faults.rules import judge
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from faults.plan import Plan
+
+REAL_SETUPS = [name for name, has in SETUPS.items() if "processes" in has]
+OUTCOME = "outcome.json"
+LONGEST_DAY = 600
+SLACK = 1.0
+
+
+class Outcome(NamedTuple):
+    """What came of a day."""
+
+    setup: str
+    seed: int
+    jobs: int = 0
+    faults: Sequence[str] = ()
+    rules: Sequence[int] = ()
+    """Those that were broken."""
+    excused: dict[str, int] | None = None
+    failure: str = ""
+    """For people. Empty if the day was good."""
+    seconds: float = 0
+
+
+def plan_for(setup: str, seed: int) -> Plan:
+    """Return the day of a seed."""
+    return plan_of(random.Random(f"{setup} {seed}"), setup, faults=seed % 2 == 1)
+
+
+def _live(setup: str, seed: int, folder: Path, virtual_host: str, slack: float) -> None:
+    """Live through a day in this process, and write the outcome into its folder."""
+    plan = plan_for(setup, seed)
+    broker = broker_of(plan, folder, virtual_host)
+    try:
+        broker.start()
+        day = RealDay(plan, folder, broker, slack)
+        day.live()
+        integrity = broker.integrity()
+    finally:
+        broker.stop()
+    story = day.story()
+    verdict = judge(story)
+    failure = report(story, verdict) + ("" if integrity == "ok" else f"\nthe broker's data is damaged: {integrity}")
+    faults, rules = [fault.name for fault in story.faults], sorted({breach.rule for breach in verdict.breaches})
+    outcome = Outcome(setup, seed, len(story.lives), faults, rules, verdict.excused, failure)
+    (folder / OUTCOME).write_text(json.dumps(outcome))
+
+
+def _one(setup: str, seed: int, node: RabbitNode | None, slack: float) -> Outcome:
+    folder, began, plan = Path(tempfile.mkdtemp(prefix="leveret-day-")), time.monotonic(), plan_for(setup, seed)
+    url = node.add_vhost(folder.name) if node and "rabbitmq" in plan.has and OWN_NODE not in plan.actions else ""
+    command = [sys.executable, __file__, setup, f"--seed={seed}", f"--slack={slack}", "--in", folder, url]
+    environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}  # compiling would take a third of a day's time
+    with (
+        (folder / "day.log").open("w") as log,
+        subprocess.Popen(command, stdout=log, stderr=log, env=environment) as process,
+    ):
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(LONGEST_DAY)
+        process.send_signal(signal.SIGINT)
+    if node and url:
+        node.ctl("eval", f'rabbit_vhost:delete(<<"{folder.name}">>, <<"tests">>)')
+    if (folder / OUTCOME).exists():
+        outcome = Outcome(*json.loads((folder / OUTCOME).read_text()))
+    else:
+        outcome = Outcome(setup, seed, failure=f"the day did not end:\n{(folder / 'day.log').read_text()[-3000:]}")
+    if outcome.failure:
+        about = f"{plan.workers} workers with {plan.threads} threads, {plan.network}, store: {plan.store or 'none'}"
+        again = f"again: python tests/faults/model.py {setup} --seed {seed} --days 1; ledger and logs: {folder}"
+        outcome = outcome._replace(failure=f"{setup}, seed {seed}: {about}\n{outcome.failure}\n{again}")
+    else:
+        shutil.rmtree(folder)
+    return outcome._replace(seconds=time.monotonic() - began)
+
+
+def live_days(days: Sequence[tuple[str, int]], parallel: int, slack: float = SLACK) -> Iterator[Outcome]:
+    """Live through days side by side, given as set-ups and seeds. Yield their outcomes in the same order."""
+    compiled(NATIVE)
+    compiled(NATIVE, exe=True)
+    with ExitStack() as stack:
+        node = stack.enter_context(RabbitNode()) if any("rabbitmq" in SETUPS[setup] for setup, _ in days) else None
+        pool = ThreadPoolExecutor(parallel)
+        stack.callback(pool.shutdown, cancel_futures=True)
+        yield from pool.map(lambda day: _one(*day, node, slack), days)
+
+
+def parse() -> argparse.Namespace:
+    """Read the command line."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("setups", nargs="*", metavar="SETUP", help=f"of {', '.join(REAL_SETUPS)}; without: all")
+    parser.add_argument("--days", type=int, default=10, help="for each set-up")
+    parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1_000_000))
+    parser.add_argument("--repeat", type=int, default=1, help="how often each day is lived through")
+    parser.add_argument("--parallel", type=int, default=4 * len(os.sched_getaffinity(0)), help="days side by side")
+    parser.add_argument("--slack", type=float, default=SLACK, help="seconds by which a busy machine may be late")
+    parser.add_argument("--in", dest="inside", nargs=2, help=argparse.SUPPRESS)
+    arguments = parser.parse_args()
+    arguments.setups = arguments.setups or REAL_SETUPS
+    if unknown := {*arguments.setups} - {*REAL_SETUPS}:
+        parser.error(f"there is no set-up {unknown.pop()}: use {', '.join(REAL_SETUPS)}")
+    return arguments
+
+
+def main() -> int:
+    """Live through the days that were asked for."""
+    arguments = parse()
+    if arguments.inside:
+        _live(arguments.setups[0], arguments.seed, Path(arguments.inside[0]), arguments.inside[1], arguments.slack)
+        return 0
+    seeds = range(arguments.seed, arguments.seed + arguments.days)
+    days = [(setup, seed) for seed in seeds for setup in arguments.setups] * arguments.repeat
+    outcomes = []
+    for outcome in live_days(days, arguments.parallel, arguments.slack):
+        outcomes.append(outcome)
+        verdict = f"FAILED, rules {list(outcome.rules)}" if outcome.failure else "good"
+        faults = ", ".join(dict.fromkeys(outcome.faults)) or "no fault"
+        print(f"{outcome.setup} {outcome.seed}: {verdict}; {outcome.jobs} jobs, {outcome.seconds:.0f} s, {faults}")
+        print(outcome.failure, end="\n\n" if outcome.failure else "", flush=True)
+    for name, count in sum((Counter(each.excused) for each in outcomes), Counter()).items():
+        print(f"known exception, for {count:,} jobs or counts: {name}")
+    for setup in arguments.setups:
+        days_of = [each for each in outcomes if each.setup == setup]
+        jobs, faults = sum(each.jobs for each in days_of), sum(len(each.faults) for each in days_of)
+        failed = [each.seed for each in days_of if each.failure]
+        print(f"{setup}: {len(days_of)} days from seed {seeds[0]}, {jobs:,} jobs, {faults} faults; failed: {failed}")
+    return 1 if any(each.failure for each in outcomes) else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

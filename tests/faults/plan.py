@@ -1,0 +1,240 @@
+"""Makes a site's day from a seed: which jobs are sent, what operators do, and what breaks.
+
+To add a feature of jobs, add a row to FEATURES. What operators do and what breaks is in the tables of actions.py.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from random import Random
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+QUEUES = ("mail", "reports")
+NATIVE_QUEUE = "native"
+SECONDS = 6.0
+"""The time in which a day's steps begin."""
+NEXT_WEEK = 7 * 86_400
+"""The delay of jobs that stay scheduled until they are cancelled."""
+PERMITS = 2
+
+SETUPS = {
+    "memory": {"sql"},
+    "sqlite": {"processes", "sql", "sqlite"},
+    "postgresql": {"processes", "sql", "postgresql", "network"},
+    "rabbitmq": {"processes", "rabbitmq", "network"},
+    "rabbitmq+store": {"processes", "rabbitmq", "network", "sql"},
+}
+"""What each set-up has. Features and actions name what they need. "sql" stands for keys, steps and look-ups by id."""
+NETWORKS = {"loopback": "delay 0 0", "50 ms away": "delay 0.025 1", "late now and then": "delay 0.05 0.05"}
+"""The command for the proxies between workers and their broker."""
+
+
+@dataclass
+class Job:
+    """What is planned for a job. Its handler gets this as a dict, and acts on it."""
+
+    name: str
+    features: list[str]
+    options: dict[str, Any]
+    """For `task.options`."""
+    seconds: float = 0.0
+    fails: int = 0
+    """How many attempts raise an exception, until an operator replays the job."""
+    children: list[Job] = field(default_factory=list)
+
+
+class Feature(NamedTuple):
+    """Something that the jobs of a send can have. application.py acts on the names that are not options of the send."""
+
+    chance: float
+    """That a send has it, on a day that has it."""
+    options: Callable[[Random, str], dict[str, Any]] = lambda _chance, _name: {}
+    """Returns options for the send. It gets the name of the job, or that of the first job of a `send_many`."""
+    needs: str = ""
+    """What the set-up must have."""
+    excludes: str = ""
+    """The features, further up in the table, that it cannot be combined with."""
+    most: int = 300
+    """Jobs in a send."""
+    days: float = 0.7
+    """The share of days that have it. Days that lack some features reach states that others do not."""
+
+
+_WORKFLOW = "steps children sleep receive"
+_OTHER_TASKS = "celery chain django native"
+FEATURES = {
+    "send_many": Feature(0.55, days=1),
+    "threads": Feature(0.5, excludes="send_many", most=60),
+    "celery": Feature(0.15, needs="sql", excludes="send_many", most=30, days=0.3),
+    "chain": Feature(0.15, needs="sql", excludes="send_many celery", most=4, days=0.3),
+    "django": Feature(0.25, needs="sql processes", excludes="send_many celery chain", most=20, days=0.15),
+    "native": Feature(0.2, lambda *_: {"queue": NATIVE_QUEUE}, "processes", "celery chain django", days=0.4),
+    "order": Feature(
+        0.2, lambda chance, _: {"queue": QUEUES[0], "key": chance.randrange(3)}, "", _OTHER_TASKS, 40, days=0.25
+    ),
+    "limit": Feature(0.2, lambda *_: {"queue": QUEUES[0]}, "sql", f"{_OTHER_TASKS} order", 30, days=0.5),
+    "steps": Feature(0.2, needs="sql", excludes=_OTHER_TASKS, most=20),
+    "children": Feature(0.2, needs="sql", excludes=f"{_OTHER_TASKS} order", most=6),
+    "sleep": Feature(0.12, needs="sql", excludes=f"{_OTHER_TASKS} order", most=20),
+    "receive": Feature(0.12, needs="sql", excludes=f"{_OTHER_TASKS} order", most=10),
+    "coroutine": Feature(0.15, excludes=f"{_OTHER_TASKS} {_WORKFLOW}", days=0.4),
+    "ended": Feature(0.4, excludes=_OTHER_TASKS),
+    "payment": Feature(0.4, excludes=_OTHER_TASKS),  # its task has max_crashes=1
+    "max_crashes": Feature(0.2, lambda *_: {"max_crashes": 1}, excludes="celery chain django payment"),
+    "priority": Feature(
+        0.3, lambda chance, _: {"priority": chance.choice(("high", "low"))}, excludes="celery chain django order"
+    ),
+    "idempotency_key": Feature(0.3, lambda _, name: {"idempotency_key": name}, "sql", "send_many celery chain django"),
+    "unique_until": Feature(
+        0.3,
+        lambda _, name: {"unique_until": "end", "idempotency_key": name},
+        "sql",
+        "send_many celery chain django idempotency_key",
+    ),
+    "id": Feature(0.3, lambda _, name: {"id": f"id-{name}"}, excludes="send_many celery chain django"),
+    "delay": Feature(0.2, lambda chance, _: {"delay": chance.uniform(0.05, 1.5)}, excludes="celery chain django"),
+    "next_week": Feature(0.1, lambda *_: {"delay": NEXT_WEEK}, excludes="celery chain django delay", days=0.3),
+    "expiry": Feature(
+        0.15, lambda chance, _: {"expires": chance.uniform(0.01, 2)}, excludes="celery chain django delay next_week"
+    ),
+    "retries": Feature(0.4, lambda chance, _: {"max_retries": chance.randrange(3)}, excludes="celery chain django"),
+    "failures": Feature(0.45, excludes="chain", days=0.9),
+    "ignore_result": Feature(0.2, lambda *_: {"ignore_result": True}, excludes="celery chain django receive"),
+}
+RETRIES = 3
+"""Of jobs that have no option for it."""
+
+
+class Step(NamedTuple):
+    """Something that happens in a day."""
+
+    time: float
+    action: str
+    """ "send", or a name in the tables of actions.py."""
+    seed: int
+    """For what the action chooses when it happens."""
+    jobs: tuple[Job, ...] = ()
+
+
+class Odds(NamedTuple):
+    """When a day has an action."""
+
+    weight: float
+    needs: str = ""
+    """What the set-up must have."""
+    once: bool = False
+
+
+@dataclass
+class Plan:
+    """A day."""
+
+    setup: str
+    store: str
+    """Of RabbitMQ: "sqlite" or "postgresql", or empty."""
+    network: str
+    workers: int
+    threads: int
+    features: list[str]
+    steps: list[Step]
+
+    @property
+    def has(self) -> set[str]:
+        """What its set-up has."""
+        return SETUPS[self.setup]
+
+    @property
+    def actions(self) -> set[str]:
+        """The names of what happens."""
+        return {step.action for step in self.steps}
+
+
+def _features(chance: Random, of_day: Iterable[str]) -> list[str]:
+    chosen: list[str] = []
+    for name in of_day:
+        if chance.random() > 1 - FEATURES[name].chance and not {*FEATURES[name].excludes.split()} & {*chosen}:
+            chosen.append(name)
+    return chosen
+
+
+def _times(chance: Random, count: int, work: float) -> list[float]:
+    """Return seconds with a long tail, and perhaps a slow spell. Their sum is at most `work`."""
+    spell = chance.randrange(count)
+    slow = range(spell, spell + chance.choice((0, count // 3)))
+    usual = chance.choice((0.0, 0.002, 0.01, 0.2))
+    times = [0.4 if n in slow else min(usual / (1.001 - chance.random()) ** 0.7, 2.5) for n in range(count)]
+    shorter = min(1, work / (sum(times) or 1))
+    return [round(seconds * shorter, 4) for seconds in times]
+
+
+def plan_send(chance: Random, name: str, plan: Plan, work: float) -> tuple[Job, ...]:
+    """Plan the jobs of one send. They keep all threads busy for at most `work` seconds."""
+    features = _features(chance, plan.features)
+    sizes = (3, 20, 60, 300) if "send_many" in features else (1, 3, 10, 40)
+    count = min(chance.choice(sizes[: 4 if "processes" in plan.has else 2]), *(FEATURES[f].most for f in features), 300)
+    side_by_side = 1 if "order" in features else PERMITS if "limit" in features else plan.threads
+    queue, seed = chance.choice(QUEUES), chance.randrange(1000)
+    jobs = []
+    for number, seconds in enumerate(_times(chance, count, work * side_by_side)):
+        job = Job(f"{name}-{number}", features, {"queue": queue, "max_retries": RETRIES}, seconds)
+        for feature in features:
+            job.options |= FEATURES[feature].options(Random(seed), job.name)
+        if "failures" in features and chance.random() > 1 - max(0.05, min(0.5, 4 / count)):
+            job.fails = chance.choice((1, 1, 2, RETRIES + 1))
+        if "children" in features or "chain" in features:
+            job.children = _children(chance, job)
+        jobs.append(job)
+    return tuple(jobs)
+
+
+def _children(chance: Random, parent: Job) -> list[Job]:
+    if "chain" in parent.features:
+        return [Job(f"{parent.name}.0", ["link"], parent.options, parent.seconds)]
+    options = {"queue": chance.choice(QUEUES), "max_retries": 1}
+    features = ["child", *(name for name in ("ended", "payment") if name in parent.features)]
+    return [
+        Job(f"{parent.name}.{n}", features, options, parent.seconds / 4, chance.choice((0, 0, 0, 1, 2)))
+        for n in range(chance.randint(1, 4))
+    ]
+
+
+def _actions(chance: Random, table: Mapping[str, Odds], has: set[str], count: int) -> list[str]:
+    possible = {name: odds for name, odds in table.items() if {*odds.needs.split()} <= has}
+    chosen: list[str] = []
+    for name in chance.choices([*possible], [odds.weight for odds in possible.values()], k=count):
+        if not (possible[name].once and any(possible[each].once for each in chosen)):
+            chosen.append(name)
+    return chosen
+
+
+def make_plan(chance: Random, setup: str, operators: Mapping[str, Odds], faults: Mapping[str, Odds]) -> Plan:
+    """Make a day. It has faults unless `faults` is empty."""
+    has = SETUPS[setup]
+    plan = Plan(
+        setup=setup,
+        store=chance.choice(("sqlite", "postgresql")) if setup == "rabbitmq+store" else "",
+        network=chance.choice([*NETWORKS]) if "network" in has else "loopback",
+        workers=chance.choice((1, 1, 2, 3)),
+        threads=chance.choice((1, 2, 4, 4)),
+        features=[
+            name for name, each in FEATURES.items() if {*each.needs.split()} <= has and chance.random() >= 1 - each.days
+        ],
+        steps=[],
+    )
+
+    def add(earliest: float, latest: float, action: str, jobs: tuple[Job, ...] = ()) -> None:
+        plan.steps.append(Step(round(chance.uniform(earliest, latest), 1), action, chance.randrange(1000), jobs))
+
+    add(0, 0, "send", plan_send(chance, "a", plan, SECONDS))  # a backlog that may last all day
+    for name in "bcdefghijk"[: chance.randint(2, 10)]:
+        add(0, SECONDS - 1, "send", plan_send(chance, name, plan, 0.8))
+    for action in _actions(chance, operators, has, chance.randint(1, 9)):
+        add(0.1, SECONDS, action)
+    for action in _actions(chance, faults, has, chance.choice((1, 1, 2, 4))) if faults else ():
+        add(1, SECONDS, action)
+    plan.steps.sort(key=lambda step: step.time)
+    plan.features = [name for name in plan.features if any(name in job.features for s in plan.steps for job in s.jobs)]
+    return plan

@@ -1,0 +1,237 @@
+"""A day with real workers and a real broker. model.py runs each in a process of its own."""
+
+from __future__ import annotations
+
+import json
+import signal
+import threading
+import time
+from contextlib import ExitStack, contextmanager
+from functools import cached_property
+from random import Random
+from typing import TYPE_CHECKING, Any
+
+import leveret
+import leveret.dashboard
+from support.compiled import compiled
+from support.processes import LEVERET, until
+
+from faults.application import SETTINGS, Site
+from faults.asking import NATIVE, WAYS, answers
+from faults.brokers import FaultyHost, FaultyPair, FaultyPostgres, FaultyRabbit, FaultySqlite
+from faults.cast import Actor, children_of
+from faults.day import Day
+from faults.ledger import HOLD, LEDGER
+from faults.plan import NETWORKS
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from faults.brokers import FaultyBroker
+    from faults.day import Sent
+    from faults.plan import Plan
+
+OWN_NODE = "break RabbitMQ's server"
+"""A day with this action cannot share its RabbitMQ node."""
+REPLICAS = {"fail over": "synchronous", "fail over with loss": "asynchronous"}
+PATIENCE = 12.0
+"""Seconds without any run after which the answers must be right. Workers report every 5 s."""
+QUIET = 0.4
+"""Seconds without any run after which the jobs may be at rest."""
+ASKS_EVERY = 0.1
+
+
+def broker_of(plan: Plan, folder: Path, virtual_host: str) -> FaultyBroker:
+    """Return what a day needs. `virtual_host` is a URL on the RabbitMQ node that days share."""
+    replica = next((kind for action, kind in REPLICAS.items() if action in plan.actions), None)
+    databases = {"sqlite": lambda: FaultySqlite(folder), "postgresql": lambda: FaultyPostgres(replica)}
+    if "rabbitmq" not in plan.has:
+        return databases[plan.setup]()
+    rabbit = FaultyRabbit() if OWN_NODE in plan.actions else FaultyHost(virtual_host)
+    return FaultyPair(rabbit, databases[plan.store]()) if plan.store else rabbit
+
+
+class RealDay(Day):
+    """Senders and operators reach the broker directly, and workers through its proxies."""
+
+    def __init__(self, plan: Plan, folder: Path, broker: FaultyBroker, slack: float) -> None:
+        """Prepare it, with a broker that runs."""
+        super().__init__(plan, folder, Site(folder, broker.direct_url, plan.features), slack)
+        (folder / SETTINGS).write_text(json.dumps({"url": broker.url, "features": plan.features}))
+        self.url = broker.direct_url
+        self.broker = broker
+        self.workers: list[Actor] = []
+        self._stopping: list[Actor] = []
+        self._logs: dict[Actor, Path] = {}
+        self._suspected: set[str] = set()
+        self._slack = slack
+        self._asking = threading.RLock()
+        self._over = threading.Event()
+        self._connections = ExitStack()
+
+    def live(self) -> None:
+        """Start the workers, live through the day, and end them."""
+        self.broker.tell(NETWORKS[self.plan.network])
+        asker = threading.Thread(target=self._ask_all_day)
+        self._connect()
+        asker.start()
+        try:
+            for worker in [self.start_worker() for _ in range(self.plan.workers)]:
+                self.await_worker(worker)
+            super().live()
+        finally:
+            self._over.set()
+            asker.join()
+            self.kill_workers()
+            self._connections.close()
+
+    def wait(self, seconds: float) -> None:
+        """Sleep."""
+        time.sleep(seconds)
+
+    # Workers
+
+    def start_worker(self) -> Actor:
+        """Start a worker, which is started again whenever it exits."""
+        words = [str(LEVERET), "worker", *(f"faults.application:app{n}" for n in range(len(self.site.apps)))]
+        words += [str(compiled(NATIVE))] if "native" in self.plan.features else []
+        words += ["--threads", str(self.plan.threads), "--concurrency", "4", "--grace", "300", "--no-schedules"]
+        log = self.folder / f"worker{len(self._logs)}.log"
+        log.touch()
+        self.workers.append(Actor(lambda: [*words, "--log-level", "info"], log))
+        self._logs[self.workers[-1]] = log
+        return self.workers[-1]
+
+    def await_worker(self, worker: Actor) -> None:
+        """Wait until a worker takes jobs."""
+        log = self._logs[worker]
+        until(lambda: time.sleep(0.03) or "  stop " in log.read_text(), f"the worker of {log} has started")
+
+    def stop_worker(self, worker: Actor) -> None:
+        """Ask a worker to stop."""
+        self.workers.remove(worker)
+        self._stopping.append(worker)
+        worker.dismiss()
+
+    def kill_workers(self) -> int:
+        """Kill all workers for good. Return how many were not stopping."""
+        count = len(self.workers)
+        for worker in (*self.workers, *self._stopping):
+            worker.dismiss()
+            worker.signal_all(signal.SIGKILL)
+            worker.retire(60)
+        self.workers.clear()
+        return count
+
+    def _read_logs(self) -> None:
+        lines = {line for log in self._logs.values() for line in log.read_text().splitlines() if "suspects" in line}
+        for line in lines - self._suspected:
+            if "moved_to_suspects" in line:
+                self.ledger.note("quarantine", line=line)
+        self._suspected = lines
+
+    # Senders
+
+    def _connect(self) -> None:
+        for app in self.site.apps:
+            self._connections.enter_context(app)
+
+    @cached_property
+    def dashboard(self) -> Any:
+        """The dashboard's WSGI application."""
+        site = leveret.dashboard.site(self.app, history=self.folder / "history")
+        self._connections.callback(lambda: vars(self).pop("dashboard").close())
+        return site
+
+    @contextmanager
+    def disconnected(self) -> Iterator[None]:
+        """Close all connections of senders and operators. Afterwards they know their jobs only by the ids."""
+        with self._asking:
+            self._connections.close()
+            yield
+            self._connect()
+            for jobs in self.sends:
+                for job in jobs:
+                    job.handle = self.app.job(job.id)
+                if "ignore_result" not in jobs[0].features:
+                    self.watch(jobs)
+
+    def watch(self, jobs: list[Sent]) -> None:
+        """Wait on a thread."""
+        threading.Thread(target=self._watch, args=[{job.id: job for job in jobs}], daemon=True).start()
+
+    def _watch(self, left: dict[str, Sent]) -> None:
+        while left and not self._over.is_set():
+            try:
+                for ended in self.app.as_completed([job.handle for job in left.values()]):
+                    self.note_end(left.pop(ended.job.id).name, ended.state, ended.failure)
+            except leveret.Closed:
+                return
+            except leveret.BrokerUnavailable:
+                time.sleep(0.2)
+            except leveret.NotFound as error:
+                if len(left) == 1:
+                    self.note_end(left.popitem()[1].name, "", error)
+                for each in [*left]:
+                    self._watch({each: left.pop(each)})
+
+    def watch_chain(self, name: str, result: Any) -> None:
+        """Wait on a thread."""
+
+        def wait() -> None:
+            while not self._over.is_set():
+                try:
+                    result.get()
+                except (leveret.Closed, leveret.BrokerUnavailable):
+                    time.sleep(0.2)
+                    continue
+                except Exception as error:  # noqa: BLE001 - a task's own, or the reason why it has not run
+                    self.note_end(name, "", error)
+                else:
+                    self.note_end(name, "succeeded")
+                return
+
+        threading.Thread(target=wait, daemon=True).start()
+
+    def _ask_all_day(self) -> None:
+        chance = Random(0)
+        ways = [name for name, way in WAYS.items() if way.in_motion and {*way.needs.split()} <= self.plan.has]
+        while not self._over.wait(ASKS_EVERY):
+            self._read_logs()
+            with self._asking:
+                jobs = [chance.choice(chance.choice(self.sends[-3:] + self.sends[:1]))] if self.sends else []
+                for way in ways:
+                    self.note_all(answers(self, way, jobs))
+
+    # Rest
+
+    def stand_still(self, *, last: bool = False) -> None:
+        """Look until the answers are right, or nothing has run for long. Before the day's end, handlers are held."""
+        for worker in self._stopping:
+            worker.retire(300)
+        if not last:
+            (self.folder / HOLD).touch()
+        with self._asking:
+            self.note_all(self._look_patiently(last=last))
+        (self.folder / HOLD).unlink(missing_ok=True)
+
+    def _look_patiently(self, *, last: bool) -> list[Any]:
+        ledger = self.folder / LEDGER
+        size, since, pause = 0, 0.0, QUIET
+        patience = PATIENCE + 4 * self._slack + (self.broker.heals_within if self.story().faults else 0)
+        while True:
+            time.sleep(0.1)
+            if size != (size := ledger.stat().st_size):
+                since, pause = time.monotonic(), QUIET
+            elif (quiet := time.monotonic() - since) > pause:
+                alive = {child for worker in self.workers if (pid := worker.pid) for child in children_of(pid)}
+                pause = min(quiet + 2, 1.6 * quiet + 0.3)
+                if last and quiet < patience and self._is_busy(alive):
+                    continue
+                entries, breaches = self.look(last=last, alive=alive)
+                if entries and (not breaches or quiet > patience):
+                    return entries
+
+    def _is_busy(self, alive: set[int]) -> bool:
+        return any(not run.how and run.process in alive for life in self.story().lives.values() for run in life.runs)

@@ -1,0 +1,357 @@
+"""Holds the ledger of a day against the eight rules of a job's life. docs/guarantees.md has them in the same words.
+
+To add a check, write a function that yields a Breach for each job that breaks a rule, and add it to CHECKS.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from itertools import combinations
+from typing import TYPE_CHECKING, NamedTuple
+
+from faults.flow_checker import Line, check_steps
+from faults.lives import REWIND, STATES, UNFINISHED, Story
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from faults.ledger import Entry
+    from faults.lives import Life, Run
+
+RULES = {
+    1: "Without a fault, each job runs as often as its retries say: none twice, none dead as crashed, none in "
+    "quarantine. What operators do is not a fault, but a stop that outlasts its grace period is.",
+    2: "A fault repeats only jobs that ran at that moment, or had finished in about the second before it. A worker "
+    "never runs one job twice at the same time. A job that may start again is not dead because another job crashes.",
+    3: "A job has one end. Once a sender, `ended` or a parent has seen it, the job does not run again or get another "
+    "end, unless an operator replays a dead job or marks it as done.",
+    4: "A job with `max_crashes=1` starts at most once, and is dead as crashed only if it may have begun.",
+    5: "All ways of asking agree: `job.state()`, `find_job`, lists, `jobs show`, the dashboard, the SQL view, Celery's "
+    "and Django's results, and C++. An unfinished job is never unknown.",
+    6: "Counts are of jobs, and at rest they are exact.",
+    7: "Every wait ends: for a result, for children, for an idempotency key, and for a permit.",
+    8: "The effects of a workflow are those of one run of its function.",
+}
+LAST_SECOND = 1.0
+"""Of rule 2. The day's `slack` is added to it."""
+CUT_OFF = 5.0
+"""Seconds after the end of an outage in which a worker may still run jobs that are not its own any more."""
+COUNTED = {
+    "ready_jobs": "queued",
+    "running_jobs": "running",
+    "delayed_jobs": "scheduled",
+    "parked": "parked",
+    "dead": "dead",
+}
+"""The counts of `app.queues()`, and the state of their jobs."""
+EXACT_UP_TO = 10_000
+
+
+class Breach(NamedTuple):
+    """Something that a rule forbids."""
+
+    rule: int
+    job: str
+    """Its name, or empty."""
+    text: str
+    kind: str = ""
+    """For EXCEPTIONS."""
+    time: float = math.inf
+
+
+def _was_cut_off(story: Story, breach: Breach) -> bool:
+    """Tell whether the job has a run that met an outage, and went on."""
+    outages = [fault for fault in story.faults if fault.kind == "outage"]
+    runs = [run for run in story.lives[breach.job].runs if run.how]
+    return any(run.began < fault.time + CUT_OFF and fault.since < run.left for run in runs for fault in outages)
+
+
+def _lacks_store(story: Story, breach: Breach) -> bool:
+    if "sql" in story.day.has or breach.kind in {"beside itself", "started again", "innocent"}:
+        return False
+    if not breach.job:
+        return breach.kind == "dead twice" and not story.is_calm(breach.time)
+    replayed = breach.rule == 5 and story.lives[breach.job].times_of("replay", "mark done", "drop", "erase")
+    return breach.rule in {2, 3, 4, 5} and bool(replayed or not story.is_calm(breach.time))
+
+
+def _was_rewound(story: Story, breach: Breach) -> bool:
+    rewinds = [fault for fault in story.lives[breach.job].faults if fault.kind == REWIND] if breach.job else []
+    covered = breach.rule in {2, 3, 4, 8} or breach.kind == "went back"
+    return covered and breach.kind != "beside itself" and any(fault.since < breach.time for fault in rewinds)
+
+
+EXCEPTIONS: dict[str, Callable[[Story, Breach], bool]] = {
+    "RabbitMQ counts messages": lambda story, breach: "rabbitmq" in story.day.has and breach.kind == "unfinished count",
+    "RabbitMQ cannot look into its queues": lambda story, breach: (
+        "rabbitmq" in story.day.has and breach.kind == "blind"
+    ),
+    "RabbitMQ without a SQL store does not know which jobs have begun or finished": _lacks_store,
+    "PostgreSQL's counts above 10,000 are approximate": lambda story, breach: (
+        "postgresql" in story.day.has and breach.kind == "large count"
+    ),
+    "A worker that is cut off may finish a job while another worker runs it": lambda story, breach: (
+        breach.kind == "after its end" and _was_cut_off(story, breach)
+    ),
+    "A failover or a restore that loses commits repeats what was lost": _was_rewound,
+}
+"""The known exceptions, and whether one of them covers a breach."""
+
+
+# Rules 1 to 4: how often a job runs, and how it ends
+
+
+def _is_near(story: Story, run: Run, fault: Entry) -> bool:
+    """Tell whether a run went on during a fault, or ended just before it."""
+    after = CUT_OFF if fault.kind == "outage" else story.day.slack
+    return run.began < fault.time + after and fault.since - LAST_SECOND - story.day.slack < run.left
+
+
+def _repeats(life: Life) -> Iterator[tuple[list[Run], Run]]:
+    """Yield each run that no retry, wait or replay asked for, behind the runs before it."""
+    replays = life.times_of("replay")
+    for count, run in enumerate(life.runs[1:], 1):
+        last = life.runs[count - 1]
+        is_counted = run.attempt > last.attempt and not life.has_failed_for_good(last)
+        is_retry = last.how == "raised" and (is_counted or last.advanced)
+        if any(last.began < time < run.began for time in replays):
+            continue
+        if last.left > run.began or not (is_retry or last.how == "waits"):
+            yield life.runs[:count], run
+
+
+def check_runs(life: Life) -> Iterator[Breach]:
+    """Check that a job ran no more often than it may."""
+    story = life.story
+    for before, run in _repeats(life):
+        faults = [fault for fault in story.faults if fault.since < run.began]
+        if not faults:
+            yield Breach(1, life.name, "it ran twice", time=run.began)
+        elif life.starts_once:
+            yield Breach(4, life.name, "it started twice", "started again", run.began)
+        elif not any(_is_near(story, each, fault) for each in before for fault in faults):
+            yield Breach(2, life.name, "it ran again, and no fault was near its earlier runs", time=run.began)
+    for first, second in combinations(life.runs, 2):
+        if first.worker == second.worker and second.began < first.left < math.inf:
+            yield Breach(2, life.name, "one worker ran it twice at the same time", "beside itself", second.began)
+
+
+def check_one_end(life: Life) -> Iterator[Breach]:
+    """Check what happened after a job's end was seen. News of a death may come late, after the job's replay."""
+    revived = min(life.times_of("replay", "mark done"), default=math.inf)
+    for seen, state, witness in life.ends:
+        until = revived if state == "dead" else math.inf
+        for run in life.runs:
+            if seen < run.began < until:
+                yield Breach(3, life.name, f"it ran after {witness} saw it {state}", "after its end", run.began)
+        for time, other, second in life.ends:
+            if seen <= time < until and other != state and not (other == "dead" and revived < time):
+                yield Breach(3, life.name, f"{witness} saw it {state}, and {second} {other}", time=time)
+
+
+def _crashed(life: Life) -> float | None:
+    """Return when a job was seen dead although it had retries left."""
+    if any(map(life.has_failed_for_good, life.runs)):
+        return None
+    return next((time for time, state, _ in life.ends if state == "dead"), None)
+
+
+def check_reasons(life: Life) -> Iterator[Breach]:
+    """Check that the ledger has a reason for each end."""
+    story = life.story
+    for time, state, witness in life.ends:
+        has_returned = state == "succeeded" and any(run.how == "returned" for run in life.runs)
+        if state != "dead" and not has_returned and state not in life.outcomes:
+            yield Breach(1 if story.is_calm(time) else 5, life.name, f"{witness} saw it {state}, without a reason")
+    if (time := _crashed(life)) is None:
+        return
+    faults = [fault for fault in story.faults if fault.since < time and fault.time + CUT_OFF > life.planned.time]
+    if not faults:
+        yield Breach(1, life.name, "it is dead, and had retries left", time=time)
+    elif life.starts_once:
+        for run in life.runs:
+            if run.how == "returned" and run.left < time and not any(_is_near(story, run, each) for each in faults):
+                yield Breach(4, life.name, "it is dead, and had succeeded long before the fault", time=time)
+    elif "kills worker" not in life.planned.features and all(each.name.endswith("kills worker") for each in faults):
+        yield Breach(2, life.name, "it is dead, and only another job has crashed", "innocent", time)
+
+
+def check_unbegun(story: Story) -> Iterator[Breach]:
+    """Check the jobs that are dead between two runs. A fault may catch one for each thread just before its handler."""
+    dead = [
+        life
+        for life in story.lives.values()
+        if life.starts_once
+        and not story.is_calm(_crashed(life) or -math.inf)
+        and not any(_is_near(story, run, fault) for run in life.runs[-1:] for fault in story.faults)
+    ]
+    if len(dead) > story.day.threads * len(story.faults):
+        text = f"it is one of {len(dead)} jobs that are dead and had not begun, with {story.day.threads} threads"
+        yield Breach(4, dead[-1].name, text)
+
+
+def check_quarantine(story: Story) -> Iterator[Breach]:
+    """Check that no worker has suspected a message before the first fault."""
+    for entry in story.others["quarantine"]:
+        if story.is_calm(entry.time):
+            yield Breach(1, "", f"a message is in quarantine: {entry.line}")
+
+
+# Rules 5 to 7: answers, counts and waits
+
+
+def _blindly(life: Life, asked: Entry) -> set[str]:
+    """Return the states that an answer may stand for if the broker cannot look into its queues."""
+    if asked.answer not in {"pending", "unknown", "not listed"}:
+        return {*asked.states}
+    # A job that leaves no result looks like one that waits.
+    return {*STATES} if "ignore_result" in life.planned.features else {*UNFINISHED, "cancelled", "unknown"}
+
+
+def _held(states: Iterable[str]) -> set[str]:
+    """Add `queued` to `running`, which is also said of a job that waits in a worker."""
+    return {*states, "queued"} if "running" in states else {*states}
+
+
+def check_answers(life: Life) -> Iterator[Breach]:
+    """Check each answer by itself. The job may move while it is asked for."""
+    story = life.story
+    revived = life.times_of("replay", "mark done")
+    ended = min((time for time, state, _ in life.ends if state != "dead" or not revived), default=math.inf)
+    for asked in life.entries["asked"]:
+        said = f"{asked.way} said {asked.answer}"
+        if asked.answer.startswith("error"):
+            if not any(fault.since < asked.time and asked.since < fault.time + CUT_OFF for fault in story.faults):
+                yield Breach(5, life.name, said, time=asked.time)
+        elif not {*asked.states} <= STATES:
+            yield Breach(5, life.name, said, "blind" if asked.answer == "pending" else "", asked.time)
+        elif asked.states == ["unknown"] and life.accepted < asked.since and "unknown" not in life.outcomes:
+            yield Breach(5, life.name, said, "blind" if asked.since < ended else "went back", asked.time)
+        elif ended < asked.since and {*asked.states} <= UNFINISHED:
+            yield Breach(5, life.name, f"{said} after its end", "went back", asked.time)
+
+
+def _at_rest(life: Life, rest: Entry) -> tuple[set[str], list[Breach]]:
+    """Return the states that ledger and answers leave for a job, and what is wrong with the answers."""
+    answers = [asked for asked in life.entries["asked"] if asked.since >= rest.since]
+    possible = life.possible(rest)
+    said = ", ".join(f"{asked.way}: {asked.answer}" for asked in answers)
+    text = f"the ledger has it {' or '.join(sorted(possible))}; {said}"
+    exactly = _held(STATES.intersection(*(asked.states for asked in answers))) & possible
+    if exactly:
+        return exactly, []
+    blindly = _held(STATES.intersection(*(_blindly(life, asked) for asked in answers))) & possible
+    return blindly or possible, [Breach(5, life.name, text, "blind" if blindly else "", rest.time)]
+
+
+def _check_counts(story: Story, rest: Entry, states: dict[str, set[str]]) -> Iterator[Breach]:
+    chains = sum("chain" in life.planned.features for life in story.lives.values())  # each has a job of Leveret's own
+    for count, state in COUNTED.items():
+        dropped = {name for name in states if story.lives[name].times_of("drop")} if state == "dead" else set()
+        least = sum(each == {state} for name, each in states.items() if name not in dropped)
+        most = sum(state in each for name, each in states.items() if name not in dropped) + chains
+        if rest.last and state != "dead":
+            least = most = 0
+        found = rest.counts[count]
+        if not least <= found <= most:
+            is_vague = state not in {"dead", "parked"} and not (rest.last and found)
+            kind = "large count" if least > EXACT_UP_TO else "unfinished count" if is_vague else ""
+            kind = "dead twice" if state == "dead" and found > most else kind
+            between = f"{least}" if least == most else f"{least} to {most}"
+            yield Breach(6, "", f"{count} is {found}, and the ledger has {between}", kind, rest.time)
+
+
+def _check_waits(life: Life, states: set[str]) -> Iterator[Breach]:
+    witnesses = {each.by for each in life.entries["saw"]}
+    # A cancelled job may stay in its message until that is due.
+    is_due = "next_week" not in life.planned.features
+    if states <= UNFINISHED:
+        yield Breach(7, life.name, f"it is still {' or '.join(sorted(states))}")
+    elif life.entries["awaits"] and "sender" not in witnesses and not life.entries["gave up"]:
+        if life.accepted < math.inf or not any(fault.kind == REWIND for fault in life.faults):
+            yield Breach(
+                7, life.name, "its sender still waits", "blind" if life.times_of("purge") or not is_due else ""
+            )
+    elif "ended" in {*life.planned.features} - witnesses and is_due and not life.may_be_gone:
+        yield Breach(7, life.name, "`ended` has not heard of it")
+
+
+def check_rest(story: Story, rest: Entry) -> Iterator[Breach]:
+    """Check the answers and counts of a moment at which nothing moved. At the last one, all waits must have ended."""
+    story = story.until(rest)
+    states = {}
+    for life in story.lives.values():
+        states[life.name], breaches = _at_rest(life, rest)
+        yield from breaches
+        if rest.last:
+            yield from _check_waits(life, states[life.name])
+    yield from _check_counts(story, rest, states)
+    if rest.last and rest.permits:
+        yield Breach(7, "", f"permits are still held or waited for: {rest.permits}")
+
+
+def check_keys(life: Life) -> Iterator[Breach]:
+    """Check the second sends with a job's idempotency key."""
+    for again in life.entries["sent again"]:
+        if "unique_until" in life.planned.options:
+            if again.duplicate and again.ended:
+                yield Breach(7, life.name, "it has finished, and still has its key", time=again.time)
+        elif not again.duplicate and not life.may_be_gone:
+            yield Breach(1, life.name, "a second send with its key made a second job", time=again.time)
+
+
+# Rule 8
+
+
+def check_workflow(life: Life) -> Iterator[Breach]:
+    """Check that steps ran once and have one value, and that a child is one job."""
+    entries = sorted(
+        (each for what in ("began", "effect", "kept") for each in life.entries[what]), key=lambda e: e.time
+    )
+    names = {"effect": "ran"}
+    lines = [
+        Line(names.get(e.what, e.what), life.name, e.run, getattr(e, "step", "-"), str(getattr(e, "value", "-")))
+        for e in entries
+    ]
+    for text in check_steps(lines):
+        yield Breach(8, life.name, text)
+    for step, count in Counter(each.step for each in life.entries["effect"]).items():
+        if count > 1 and not life.faults and not life.times_of("cancel"):
+            yield Breach(8, life.name, f"its step {step} ran {count} times without a fault")
+    if len(ids := {each.id for each in life.entries["began"]}) > 1:
+        yield Breach(8, life.name, f"it was sent more than once: {sorted(ids)}")
+
+
+def _for_each_job(check: Callable[[Life], Iterator[Breach]]) -> Callable[[Story], Iterator[Breach]]:
+    return lambda story: (breach for life in story.lives.values() for breach in check(life))
+
+
+CHECKS: tuple[Callable[[Story], Iterator[Breach]], ...] = (
+    *map(_for_each_job, (check_runs, check_one_end, check_reasons, check_answers, check_keys, check_workflow)),
+    check_unbegun,
+    check_quarantine,
+    lambda story: (breach for rest in story.others["rest"] for breach in check_rest(story, rest)),
+)
+
+
+class Verdict(NamedTuple):
+    """What the checker found."""
+
+    breaches: list[Breach]
+    """By their rules, with at most one for each rule and job."""
+    excused: Counter[str]
+    """How many jobs or counts each exception has covered."""
+
+
+def judge(story: Story, found: Iterable[Breach] | None = None) -> Verdict:
+    """Set apart what the known exceptions cover: of `found`, or else of all that the checks find."""
+    breaches: dict[tuple[int, str], Breach] = {}
+    excused: set[tuple[str, str]] = set()
+    for breach in (each for check in CHECKS for each in check(story)) if found is None else found:
+        subject = breach.job or breach.text.split()[0]
+        if name := next((name for name, covers in EXCEPTIONS.items() if covers(story, breach)), None):
+            excused.add((name, subject))
+        else:
+            breaches.setdefault((breach.rule, subject), breach)
+    return Verdict(sorted(breaches.values(), key=lambda each: each.rule), Counter(name for name, _ in excused))

@@ -1,0 +1,233 @@
+"""The checker of the model test notices each broken rule in a small ledger, and names each known exception."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any, Self
+
+import pytest
+from support.paths import ROOT
+
+from faults.actions import ACTIONS, FAULTS
+from faults.day import report
+from faults.ledger import LEDGER, Entry, Ledger
+from faults.lives import REWIND, Story
+from faults.model import REAL_SETUPS, plan_for
+from faults.plan import FEATURES, NETWORKS, SETUPS
+from faults.rules import COUNTED, EXCEPTIONS, RULES, judge
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+
+class Book:
+    """Writes a ledger. Each entry comes a tenth of a second after the one before, and is of the job sent last."""
+
+    def __init__(self, setup: str = "sqlite") -> None:
+        self.entries = [Entry(time=0.0, what="day", job="", has=SETUPS[setup], threads=1, slack=0)]
+        self.now = 0.0
+        self._job = ""
+        self._runs: list[str] = []
+
+    def note(self, what: str, job: str | None = None, **fields: Any) -> Self:
+        self.now += 0.1
+        self.entries.append(Entry(time=self.now, what=what, job=self._job if job is None else job, **fields))
+        return self
+
+    def later(self) -> Self:
+        self.now += 60
+        return self
+
+    def send(self, *features: str, job: str = "a", **options: Any) -> Self:
+        self._job = job
+        return self.note("sending", features=features, options={"queue": "q", "max_retries": 1, **options}).note("sent")
+
+    def begin(self, attempt: int = 0, worker: int = 1, id_: str = "1") -> Self:
+        self._runs.append(str(self.now))
+        return self.note("began", run=self._runs[-1], attempt=attempt, worker=worker, process=worker, id=id_)
+
+    def leave(self, how: str = "returned") -> Self:
+        return self.note("left", run=self._runs.pop(), how=how)
+
+    def run(self, how: str = "returned", attempt: int = 0) -> Self:
+        return self.begin(attempt).leave(how)
+
+    def step(self, value: str, *, runs: bool = True) -> Self:
+        if runs:
+            self.note("effect", run=self._runs[-1], step="pay")
+        return self.note("kept", run=self._runs[-1], step="pay", value=value)
+
+    def saw(self, state: str, by: str = "sender") -> Self:
+        return self.note("saw", by=by, state=state)
+
+    def fault(self, kind: str = "kill", name: str = "") -> Self:
+        return self.note("fault", "", name=name, kind=kind, since=self.now + 0.05)
+
+    def do(self, action: str, **fields: Any) -> Self:
+        fields = fields or {"jobs": [self._job]}
+        return self.note("did", "", action=action, **fields).note("done", "", action=action, **fields)
+
+    def ask(self, answer: str) -> Self:
+        return self.note("asked", since=self.now + 0.05, way="a way", answer=answer, states=[answer])
+
+    def rest(self, *answers: str, last: bool = False, permits: tuple[int, ...] = (), **counts: int) -> Self:
+        since = self.now + 0.01
+        for answer in answers:
+            self.ask(answer)
+        counts = dict.fromkeys(COUNTED, 0) | counts
+        return self.note("rest", "", since=since, last=last, alive=[1], counts=counts, permits=permits)
+
+    def many(self, count: int, life: Callable[[Book], object], *features: str) -> Self:
+        for number in range(count):
+            life(self.send(*features, job=f"job-{number}"))
+        return self
+
+    def dead_unbegun(self, count: int) -> Self:
+        self.many(count, lambda _: None, "payment").fault()
+        for number in range(count):
+            self.note("saw", f"job-{number}", by="sender", state="dead")
+        return self
+
+
+GOOD = {
+    "a retry": Book().send().run("raised").run(attempt=1).saw("succeeded").rest("succeeded", last=True),
+    "a wait": Book().send().run("waits").rest("parked", parked=1).run(),
+    "a failure after a new step": Book().send().begin().step("x").leave("raised").run("raised").run(attempt=1),
+    "a replay": Book().send().run("raised").run("raised", 1).saw("dead").do("replay").run().saw("succeeded"),
+    "marked as done": Book().send().run("raised").run("raised", 1).saw("dead").do("mark done").saw("succeeded"),
+    "killed while it runs": Book().send().begin().later().fault().run(),
+    "killed just after it": Book().send().run().fault().run(),
+    "a payment that is killed": Book().send("payment").begin().fault().saw("dead").rest("dead", last=True, dead=1),
+    "a payment that was about to begin": Book().dead_unbegun(1),
+    "a job that kills its worker": Book().send("kills worker").begin().fault("job", "a kills worker").saw("dead"),
+    "a job that waits in a worker": Book().send().rest("running", "running", ready_jobs=1),
+    "a job that runs": Book().send().begin().rest("running", running_jobs=1),
+    "a purge": Book().send().do("purge", queue="q").rest("unknown", last=True),
+    "a cancellation": Book().send().do("cancel").saw("cancelled").rest("cancelled", last=True),
+    "an expiry": Book().send(expires=1).saw("expired"),
+}
+BROKEN = {
+    "twice": (1, Book().send().run().run()),
+    "twice before the fault": (1, Book().send().run().run().fault()),
+    "a retry too many": (1, Book().send().run("raised").run("raised", 1).run("raised", 2)),
+    "a retry too few": (1, Book().send().run("raised").saw("dead")),
+    "dead as crashed": (1, Book().send("payment").do("pause", paused="q").saw("dead")),
+    "succeeded without a run": (1, Book().send().saw("succeeded")),
+    "cancelled by nobody": (1, Book().send().saw("cancelled")),
+    "in quarantine": (1, Book().note("quarantine", "", line="moved_to_suspects")),
+    "two jobs for a key": (1, Book().send().note("sent again", duplicate=False, ended=False)),
+    "repeated long after its end": (2, Book().send().run().later().fault().run()),
+    "beside itself": (2, Book("rabbitmq").send().begin().fault("outage").begin().leave().leave()),
+    "dead of another's crashes": (2, Book().send().begin().fault("job", "b kills worker").saw("dead")),
+    "runs after its end": (3, Book().send().run().saw("succeeded", "ended").fault().run()),
+    "paid and dead": (3, Book("rabbitmq+store").send("payment").run().saw("succeeded").fault().saw("dead")),
+    "a replay of a success": (3, Book().send().run().saw("succeeded").do("replay").run()),
+    "a payment starts twice": (4, Book("rabbitmq").send("payment").begin().fault().run()),
+    "more dead payments than threads": (4, Book("rabbitmq+store").dead_unbegun(2)),
+    "dead long after its success": (4, Book().send("payment").run().later().fault().saw("dead")),
+    "two answers": (5, Book().send().rest("queued", "running", ready_jobs=1)),
+    "an answer against the ledger": (5, Book().send().rest("scheduled", ready_jobs=1)),
+    "unknown": (5, Book().send().ask("unknown").run()),
+    "not a state": (5, Book().send().ask("replayed")),
+    "an error": (5, Book().send().ask("error: no")),
+    "unfinished again": (5, Book().send().run().saw("succeeded").ask("running")),
+    "known after it was erased": (5, Book().send().run().saw("succeeded").do("erase").rest("succeeded")),
+    "vanished in a failover": (5, Book("postgresql").send().fault(REWIND).rest("unknown", ready_jobs=1)),
+    "a backlog counts as nothing": (6, Book().send().rest()),
+    "cancelled and counted": (6, Book().send().do("cancel").saw("cancelled").rest(ready_jobs=1)),
+    "messages are left": (6, Book("rabbitmq").rest(last=True, ready_jobs=1)),
+    "parked for good": (7, Book().send().run("waits").rest("parked", last=True)),
+    "lost": (7, Book("rabbitmq").send().rest("pending", last=True)),
+    "a sender waits": (7, Book().send().note("awaits").do("purge", queue="q").rest("unknown", last=True)),
+    "not heard of": (7, Book().send("ended").run().rest("succeeded", last=True)),
+    "a key is kept": (7, Book().send(unique_until="end").note("sent again", duplicate=True, ended=True)),
+    "a permit is kept": (7, Book().rest(last=True, permits=(1,))),
+    "a kept step runs again": (8, Book().send().begin().step("x").fault().begin().step("x")),
+    "a step has two values": (8, Book().send().begin().step("x").leave("waits").begin().step("y", runs=False)),
+    "a child is sent twice": (8, Book().send().begin().fault().begin(id_="2")),
+}
+EXCUSED: dict[str, tuple[str, Callable[[Book], Book]]] = {
+    "RabbitMQ counts messages": ("rabbitmq+store", lambda book: book.send().rest()),
+    "RabbitMQ cannot look": ("rabbitmq+store", lambda book: book.send().ask("pending")),
+    "RabbitMQ without a SQL store": ("rabbitmq", lambda book: book.send().run().later().fault().run()),
+    "PostgreSQL's counts": ("postgresql", lambda book: book.many(10_001, lambda _: None).rest(ready_jobs=10_000)),
+}
+
+
+def rules_of(book: Book) -> set[int]:
+    return {breach.rule for breach in judge(Story(book.entries)).breaches}
+
+
+def excuses_of(book: Book) -> str:
+    verdict = judge(Story(book.entries))
+    assert verdict.breaches == []
+    (name,) = verdict.excused
+    return name
+
+
+@pytest.mark.parametrize("name", GOOD)
+def test_a_good_life_breaks_no_rule(name: str) -> None:
+    assert judge(Story(GOOD[name].entries)) == ([], {})
+
+
+@pytest.mark.parametrize("name", BROKEN)
+def test_a_broken_rule_is_named(name: str) -> None:
+    rule, book = BROKEN[name]
+    assert rules_of(book) == {rule}
+
+
+def test_each_rule_is_broken_here() -> None:
+    assert {rule for rule, _ in BROKEN.values()} == {*RULES}
+
+
+@pytest.mark.parametrize("name", EXCUSED)
+def test_an_exception_is_named_and_holds_only_for_its_broker(name: str) -> None:
+    setup, write = EXCUSED[name]
+    assert excuses_of(write(Book(setup))).startswith(name)
+    assert rules_of(write(Book("sqlite")))
+
+
+@pytest.mark.parametrize(("kind", "name"), [("outage", "A worker that is cut off"), (REWIND, "A failover")])
+def test_an_exception_is_named_and_holds_only_for_its_fault(kind: str, name: str) -> None:
+    def after(fault: str) -> Book:
+        return Book("postgresql").send().fault(fault).run().saw("succeeded").begin(worker=2).leave()
+
+    assert excuses_of(after(kind)).startswith(name)
+    assert rules_of(after("kill").later()) >= {3}
+
+
+def test_a_report_has_the_rule_and_the_ledger_of_one_job() -> None:
+    story = Story(Book().send(job="other").run().send().run().later().fault(name="worker killed").run().entries)
+    lines = report(story, judge(story)).splitlines()
+    assert lines[0] == f"rule 2: {RULES[2]}"
+    assert [line.split()[1] for line in lines[3:]] == "day sending sent began left fault began left".split()  # noqa: SIM905
+
+
+def test_a_line_that_a_kill_has_cut_short_is_left_out(tmp_path: Path) -> None:
+    ledger = Ledger(tmp_path)
+    ledger.note("sent", "a")
+    with (tmp_path / LEDGER).open("a") as file:
+        file.write('\n{"time": 1')
+    assert len(ledger.read()) == 1
+    ledger.note("sent", "b")
+    assert [entry.job for entry in ledger.read()] == ["a", "b"]
+
+
+def test_a_seed_always_makes_the_same_day_and_only_odd_ones_have_faults() -> None:
+    assert plan_for("postgresql", 7) == plan_for("postgresql", 7) != plan_for("postgresql", 9)
+    assert [bool(plan_for("sqlite", seed).actions & {*FAULTS}) for seed in range(6)] == [False, True] * 3
+
+
+def test_a_hundred_seeds_have_all_that_the_tables_have() -> None:
+    plans = [plan_for(setup, seed) for setup in REAL_SETUPS for seed in range(100)]
+    assert {name for plan in plans for name in plan.features} == {*FEATURES}
+    assert {name for plan in plans for name in plan.actions} == {"send", *ACTIONS}
+    assert {plan.network for plan in plans} == {*NETWORKS}
+
+
+@pytest.mark.parametrize(("page", "texts"), [("guarantees.md", RULES.values()), ("brokers.md", EXCEPTIONS)])
+def test_the_manual_has_the_same_words(page: str, texts: list[str]) -> None:
+    without_links = re.sub(r"\[([^]]*)]\([^)]*\)", r"\1", (ROOT / "docs" / page).read_text())
+    words = " ".join(without_links.replace("**", "").split())
+    assert [text for text in texts if text not in words] == []
