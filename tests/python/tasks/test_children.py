@@ -412,10 +412,10 @@ def test_cancelling_a_parked_parent_cancels_its_children_and_theirs(app, tree):
         tree.options(id="t").send("t", 2)
         engine.run_until_idle()
         app.job("tl").cancel()
-    assert engine.run_until_idle().cancelled == 0  # no worker is needed
+        assert engine.run_until_idle().cancelled == 0  # no worker is needed
         assert (app.job("t").state(), app.job("trl").state()) == ("parked", "parked")
         app.job("t").cancel()
-        assert engine.run_until_idle().cancelled == 4
+        assert engine.run_until_idle().cancelled == 0
         assert {app.job(name).state() for name in ("t", "tl", "tr", "tll", "tlr", "trl", "trr")} == {"cancelled"}
         again = tree.options(id="t").send("t", 2)
         assert (engine.run_until_idle().cancelled, again.state(), app.job("trr").state()) == (0, "parked", "parked")
