@@ -23,6 +23,8 @@ namespace {
 
 /// A program that sends jobs for longer than this gets a second reply address: see rabbitmq::replies::make.
 constexpr std::chrono::minutes kShortLife{1};
+/// How many finished jobs with chosen ids keep their last progress. Unfinished ones always do.
+constexpr std::size_t kFinishedWithProgress = 10'000;
 constexpr std::string_view kCancelledAlone = "{\"line\":1,\"state\":\"cancelled\"}\n";
 
 }  // namespace
@@ -174,13 +176,23 @@ void client::state::watch_results() {
 
 void client::state::on_result(result_chunk chunk) {
   const std::lock_guard<std::mutex> lock(mutex);
+  // The results of such jobs are read from the store, so no caller says when their progress can be dropped.
+  const auto is_looked_up = [this](std::string_view message) { return keeps_results && !is_unique_id(message); };
   if (chunk.first_line == 0) {  // progress
     std::string_view message;
     std::uint32_t line = 0;
-    if (!split_job_id(chunk.id, message, line) || wanted.count(std::string(message)) == 0) return;
+    if (!split_job_id(chunk.id, message, line)) return;
+    if (wanted.count(std::string(message)) == 0 && !is_looked_up(message)) return;
     progress[std::string(message)][line] = std::move(chunk.data);
     results_came.notify_all();
     return;
+  }
+  if (is_looked_up(chunk.id) && progress.count(chunk.id) != 0) {
+    finished_with_progress.push_back(chunk.id);
+    if (finished_with_progress.size() > kFinishedWithProgress) {
+      progress.erase(finished_with_progress.front());
+      finished_with_progress.pop_front();
+    }
   }
   const auto found = wanted.find(chunk.id);
   if (found == wanted.end()) return;

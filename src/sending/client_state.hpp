@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <chrono>
 #include <condition_variable>
+#include <deque>
 #include <functional>
 #include <future>
 #include <map>
@@ -57,6 +58,7 @@ struct client::state final : message_publisher {
   std::unordered_map<std::string, wanted_results> wanted;
   /// The latest progress of jobs by message and line, on brokers that send it with results.
   std::unordered_map<std::string, std::map<std::uint32_t, std::string>> progress;
+  std::deque<std::string> finished_with_progress;  ///< chosen ids in `progress` that are not `wanted`, oldest first
   /// Callbacks that wait for the reply address while it is being created.
   std::vector<std::function<void(const maybe_failure&)>> wait_for_reply;
 
