@@ -16,6 +16,8 @@ void init_errors(nb::module_& m);
 void init_signature(nb::module_& m);
 void init_codec(nb::module_& m);
 void init_client(nb::module_& m);
+/// Call it after `init_client`: it adds methods to that class.
+void init_jobs(nb::module_& m);
 void init_sent_queue(nb::module_& m);
 void init_worker(nb::module_& m);
 void init_handlers(nb::module_& m);

@@ -166,6 +166,28 @@ nb::list take_records(core::browse_page& page) {
 
 }  // namespace
 
+nb::dict message_to_python(const core::browsed_message& entry) {
+  nb::dict one;
+  one["cursor"] = lossy_text(entry.cursor);
+  one["id"] = lossy_text(entry.msg.id);
+  one["jobs"] = entry.msg.jobs;
+  one["due"] = entry.msg.due;
+  nb::dict headers;
+  for (const core::header& h : entry.msg.headers) headers[lossy_text(h.name)] = lossy_text(h.value);
+  one["headers"] = headers;
+  one["queue"] = lossy_text(entry.msg.queue);
+  one["gate"] = lossy_text(entry.until.gate);
+  one["gate_key"] = lossy_text(entry.until.from);
+  one["reply"] = lossy_text(entry.msg.reply);
+  one["jobs_before"] = entry.jobs_before;
+  one["more_before"] = entry.more_before;
+  one["holder"] = entry.holder;
+  one["holder_name"] = entry.holder_name;
+  one["holder_gone"] = entry.holder_gone;
+  one["data"] = nb::bytes(entry.msg.data.data(), entry.msg.data.size());
+  return one;
+}
+
 void init_client(nb::module_& m) {
   nb::class_<client_handle> client(m, "Client",
                                    "A connection to a broker. Thread-safe; no call holds the GIL while it waits.");
@@ -358,27 +380,7 @@ void init_client(nb::module_& m) {
             core::browse_query query{queue, state_of(state), id, cursor, limit, counts};
             const core::message_page page = without_gil(self, [&](core::client& c) { return c.browse(query); });
             nb::list entries;
-            for (const core::browsed_message& entry : page.entries) {
-              nb::dict one;
-              one["cursor"] = lossy_text(entry.cursor);
-              one["id"] = lossy_text(entry.msg.id);
-              one["jobs"] = entry.msg.jobs;
-              one["due"] = entry.msg.due;
-              nb::dict headers;
-              for (const core::header& h : entry.msg.headers) headers[lossy_text(h.name)] = lossy_text(h.value);
-              one["headers"] = headers;
-              one["queue"] = lossy_text(entry.msg.queue);
-              one["gate"] = lossy_text(entry.until.gate);
-              one["gate_key"] = lossy_text(entry.until.from);
-              one["reply"] = lossy_text(entry.msg.reply);
-              one["jobs_before"] = entry.jobs_before;
-              one["more_before"] = entry.more_before;
-              one["holder"] = entry.holder;
-              one["holder_name"] = entry.holder_name;
-              one["holder_gone"] = entry.holder_gone;
-              one["data"] = nb::bytes(entry.msg.data.data(), entry.msg.data.size());
-              entries.append(one);
-            }
+            for (const core::browsed_message& entry : page.entries) entries.append(message_to_python(entry));
             return nb::make_tuple(entries, page.more);
           },
           nb::arg("queue"), nb::arg("state"), nb::arg("id"), nb::arg("cursor"), nb::arg("limit"),

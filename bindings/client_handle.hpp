@@ -121,6 +121,9 @@ inline core::envelope make_envelope(std::string queue, std::int64_t delay_ms, bo
   return e;
 }
 
+/// What `Message` in python/leveret/_admin/jobs.py is made of.
+[[nodiscard]] nb::dict message_to_python(const core::browsed_message& entry);
+
 /// Adds what sends in a transaction need to the module and to its class `Client`.
 void init_transaction(nb::module_& m, nb::class_<client_handle>& client);
 /// The same for gates.

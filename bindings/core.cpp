@@ -12,6 +12,7 @@ NB_MODULE(_core, m) {
   init_codec(m);
   init_sent_queue(m);
   init_client(m);
+  init_jobs(m);
   init_handlers(m);
   init_worker(m);
   init_testing(m);

@@ -7,7 +7,7 @@ set(LEVERET_LONG_FOLDERS src/transports/rabbitmq src/transports/sqlite src/trans
   src/worker src/codec
   tests/cpp/transports tests/cpp/worker tests/cpp/handlers tests/cpp/sending tests/cpp/pools)
 # Compiled with -O1, which takes half the time. This code runs at most once per message or single send.
-set(LEVERET_COLD_FOLDERS bindings src/entry src/net src/transports src/transports/memory src/transports/rabbitmq
+set(LEVERET_COLD_FOLDERS bindings src/entry src/jobs src/net src/transports src/transports/memory src/transports/rabbitmq
   src/transports/postgresql src/transports/sqlite src/transports/stores)
 # These run for each job, and are compiled separately from the rest of their directory. GCC stops inlining once a file
 # has grown by a certain percentage. In a whole directory, other code uses up that budget, and `send_many` takes 25%

@@ -48,10 +48,11 @@ ROOMS = {
     "codec": "message",
     "transports": "base net message codec",
     "sending": "base net message codec transports",
+    "jobs": "base message codec transports sending",
     "handlers": "base message codec",
     "pools": "base message codec handlers",
     "worker": "base message codec transports handlers pools",
-    "entry": "base net message codec transports sending handlers pools worker",
+    "entry": "base net message codec transports sending jobs handlers pools worker",
 }
 
 # The folders and top-level modules of python/leveret, lowest layer first. Each may import itself and the lines before

@@ -1,14 +1,14 @@
 #include "entry/awaited_jobs.hpp"
 
 #include <algorithm>
-#include <charconv>
 #include <leveret/error.hpp>
 #include <stdexcept>
 #include <thread>
 #include <utility>
 
-#include "codec/scanner.hpp"
-#include "message/ids.hpp"
+#include "codec/result_lines.hpp"
+#include "jobs/job_finder.hpp"
+#include "jobs/result_watch.hpp"
 
 namespace leveret::core {
 namespace {
@@ -17,22 +17,6 @@ namespace {
 constexpr std::chrono::milliseconds kPushedPatience{500};
 /// The time between two queries to a store, which does not send results itself.
 constexpr std::chrono::milliseconds kLookAgain{50};
-/// The largest number of jobs in a message. A store may contain wrong numbers.
-constexpr std::uint32_t kMaxLines = 1'048'576;
-
-job_end end_named(std::string_view state) noexcept {
-  if (state == "succeeded") return job_end::succeeded;
-  if (state == "dead") return job_end::dead;
-  if (state == "expired") return job_end::expired;
-  if (state == "cancelled") return job_end::cancelled;
-  return state == "replayed" ? job_end::replayed : job_end::none;
-}
-
-std::uint32_t number_in(std::string_view text) noexcept {
-  std::uint32_t number = 0;
-  std::from_chars(text.data(), text.data() + text.size(), number);
-  return number;
-}
 
 }  // namespace
 
@@ -43,59 +27,22 @@ message_ends::~message_ends() {
   if (pushed_) client_->forget_results({id_});
 }
 
-void message_ends::note(std::uint32_t line, const awaited_end& end, bool in_order, rows& into) const {
-  if (line == 0 || line > (jobs_ != 0 ? jobs_ : kMaxLines)) return;
-  if (into.size() < line) into.resize(std::max<std::size_t>(line, jobs_));
-  awaited_end& known = into[line - 1];
-  // The first end is valid, but a dead job may have run again. Results that are sent may come twice, and in another
-  // order.
-  const bool passing = known.how == job_end::dead || known.how == job_end::replayed;
-  if (known.how == job_end::none || (passing && (in_order || end.how != job_end::dead))) known = end;
-}
-
-void message_ends::read_line(std::string_view text, bool in_order, rows& into) {
-  awaited_end end;
-  end.how = job_end::succeeded;
-  std::uint32_t line = 0;
-  std::uint32_t count = 1;
-  std::string_view results;
-  std::string unescaped;
-  json::member_scanner members(text);
-  while (members.next()) {
-    const std::string& key = members.key();
-    const std::string_view value = members.raw_value();
-    const auto word = [&] { return json::unescape(value, unescaped) ? std::string_view(unescaped) : ""; };
-    if (key == "line") line = number_in(value);
-    if (key == "count") count = number_in(value);
-    if (key == "attempts") end.attempts = number_in(value);
-    if (key == "result") end.result = value;
-    if (key == "results") results = value;
-    if (key == "state") end.how = end_named(word());
-    if (key == "reason") end.reason = keep_text(std::string(word()));
-    if (key == "error") end.error = keep_text(std::string(word()));
-  }
-  if (!results.empty()) {
-    json::element_scanner each(results);
-    for (; each.next(); ++line) {
-      end.result = each.raw_value();
-      note(line, end, in_order, into);
-    }
-    return;
-  }
-  if (end.how == job_end::replayed) {
-    if (in_order) note(line, end, in_order, into);
-    return;
-  }
-  if (end.how == job_end::none || (end.how == job_end::succeeded && end.result.empty())) return;
-  for (std::uint32_t i = 0; i < std::min(count, kMaxLines); ++i) note(line + i, end, in_order, into);
-}
-
 void message_ends::read(std::string_view chunk, bool in_order, rows& into) {
-  while (!chunk.empty()) {
-    const std::size_t end = std::min(chunk.find('\n'), chunk.size());
-    if (end != 0) read_line(chunk.substr(0, end), in_order, into);
-    chunk.remove_prefix(std::min(end + 1, chunk.size()));
-  }
+  read_results(chunk, [&](std::uint32_t line, const job_result& end) {
+    if (jobs_ != 0 && line > jobs_) return;
+    if (into.size() < line) into.resize(std::max<std::size_t>(line, jobs_));
+    awaited_end& known = into[line - 1];
+    // Results that are sent may come twice, and in another order.
+    const bool may_be_old =
+        !is_finished(end.state) || (end.state == job_state::dead && known.how != job_state::unknown);
+    if (!replaces_result(end.state, known.how) || (may_be_old && !in_order)) return;
+    known = {end.state, end.attempts, end.result, keep_text(end.reason), keep_text(end.error)};
+  });
+}
+
+awaited_end message_ends::end_of(const job_view& job) {
+  const std::lock_guard<std::mutex> lock(mutex_);
+  return {job.state, job.attempts, keep_text(job.result), keep_text(job.reason), keep_text(job.error)};
 }
 
 void message_ends::keep(std::vector<result_chunk> chunks) {
@@ -113,14 +60,14 @@ void message_ends::look_up() {
   read(stored_, true, found);
   if (found.size() < rows_.size()) found.resize(rows_.size());
   for (std::size_t i = 0; i < rows_.size(); ++i) {
-    if (found[i].how == job_end::none) found[i] = rows_[i];  // sent, and not in any store
+    if (found[i].how == job_state::unknown) found[i] = rows_[i];  // sent, and not in any store
   }
   rows_ = std::move(found);
 }
 
 awaited_end message_ends::wait(std::uint32_t line, clock::time_point deadline) {
   const auto known = [&]() -> awaited_end {
-    if (line > rows_.size() || rows_[line - 1].how == job_end::replayed) return {};
+    if (line > rows_.size() || !is_finished(rows_[line - 1].how)) return {};
     return rows_[line - 1];
   };
   bool stored = !pushed_;  // whether to query the store next
@@ -128,9 +75,9 @@ awaited_end message_ends::wait(std::uint32_t line, clock::time_point deadline) {
   std::unique_lock<std::mutex> lock(mutex_);
   while (true) {
     const awaited_end end = known();
-    const bool can_look = end.how != job_end::succeeded && client_->get_capabilities().fetch;
-    if (end.how != job_end::none && (end.how != job_end::dead || confirmed || !can_look)) return end;
-    if (end.how == job_end::dead) stored = confirmed = true;
+    const bool can_look = end.how != job_state::succeeded && client_->get_capabilities().fetch;
+    if (end.how != job_state::unknown && (end.how != job_state::dead || confirmed || !can_look)) return end;
+    if (end.how == job_state::dead) stored = confirmed = true;
     const clock::time_point now = clock::now();
     if (taking_) {
       if (now >= deadline) return {};
@@ -164,17 +111,11 @@ awaited_end message_ends::wait(std::uint32_t line, clock::time_point deadline) {
     done();
     stored = !pushed_ || (!looks && chunks.empty() && can_look);
     keep(std::move(chunks));
-    if (const awaited_end found = known(); looks && found.how != job_end::none) return found;
+    if (const awaited_end found = known(); looks && found.how != job_state::unknown) return found;
     confirmed = false;  // it runs again
-    if (now >= deadline && known().how == job_end::none) return {};
+    if (now >= deadline && known().how == job_state::unknown) return {};
     if (!pushed_) changed_.wait_until(lock, std::min(deadline, now + kLookAgain));
   }
-}
-
-std::string shown_job_id(std::string id) {
-  const std::size_t slash = id.rfind('/');
-  if (slash != std::string::npos && id.substr(slash) == "/1" && !is_unique_id(id.substr(0, slash))) id.resize(slash);
-  return id;
 }
 
 awaited_jobs::awaited_jobs(std::shared_ptr<client> asked, std::string task, std::string queue)
@@ -202,80 +143,37 @@ awaited_jobs::place awaited_jobs::find(std::size_t index) const {
   return {found->ends.get(), static_cast<std::uint32_t>(index - before) + found->first_line};
 }
 
-std::string awaited_jobs::broker_id(std::size_t index) const {
+job_id awaited_jobs::id_of(std::size_t index) const {
   const place at = find(index);
-  return make_job_id(at.message->id(), at.line);
+  return {at.message->id(), at.line};
 }
 
 awaited_end awaited_jobs::wait(std::size_t index, message_ends::clock::time_point deadline) const {
   const place at = find(index);
-  return at.message->wait(at.line, deadline);
+  const auto wait_until = [&](message_ends::clock::time_point time) {
+    return at.message->wait(at.line, std::min(deadline, time));
+  };
+  awaited_end end = wait_until(message_ends::clock::now() + result_watch::kFirstLook);
+  if (is_finished(end.how)) return end;
+  result_watch watch(id_of(index), "job \"" + id(index) + "\"", !task_.empty());
+  while (!is_finished(end.how) && message_ends::clock::now() < deadline) {
+    if (const auto job = watch.take_turn() ? watch.look(*client_) : std::nullopt) return at.message->end_of(*job);
+    end = wait_until(watch.next_look());
+  }
+  if (!is_finished(end.how)) last_late_->store(index);
+  return end;
 }
 
-std::string awaited_jobs::state(std::size_t index) const {
+job_state awaited_jobs::state(std::size_t index) const {
   const place at = find(index);
-  const auto ended = [&]() -> const char* {
-    switch (at.message->wait(at.line, message_ends::clock::now()).how) {
-      case job_end::succeeded:
-        return "succeeded";
-      case job_end::dead:
-        return "dead";
-      case job_end::expired:
-        return "expired";
-      case job_end::cancelled:
-        return "cancelled";
-      case job_end::none:
-      case job_end::replayed:
-        break;
-    }
-    return nullptr;
-  };
-  if (const char* how = ended()) return how;
-  const auto is_parked = [&] {
-    if (!client_->get_capabilities().gates) return false;
-    return !client_->browse({{}, message_state::parked, broker_id(index), {}, 1, false}).entries.empty();
-  };
-  if (is_parked()) return "parked";
-  if (!client_->get_capabilities().browse_live) return "pending";
-  // In the order in which a message passes through these states, so that a message that moves is not missed. After a
-  // failed attempt or a replay, the job is in another message, whose line has the job's id.
-  constexpr std::pair<message_state, const char*> kWhere[] = {
-      {message_state::delayed, "scheduled"}, {message_state::ready, "queued"}, {message_state::running, "running"}};
-  bool missed = false;
-  for (const std::string& id : {at.message->id(), make_job_id(at.message->id(), at.line)}) {
-    for (const auto& [where, word] : kWhere) {
-      for (const queue_stats& stats : client_->glance("")) {
-        try {
-          const message_page page = client_->browse({stats.queue, where, id, {}, 1});
-          if (!page.entries.empty()) return word;
-          missed = missed || page.more;
-        } catch (const not_found&) {
-          continue;  // it was removed in the meantime
-        }
-      }
-    }
-    if (is_parked()) return "parked";
-  }
-  if (const char* how = ended()) return how;
-  return missed ? "pending" : "unknown";
+  const job_state known = at.message->wait(at.line, message_ends::clock::now()).how;
+  return is_finished(known) ? known : look_up_job(*client_, id_of(index)).state;
 }
 
 std::string awaited_jobs::why_missing() const {
-  std::string text = " from " + client_->where();
-  if (queue_.empty()) return text;
-  try {
-    const std::vector<queue_stats> stats = client_->glance(queue_);
-    if (stats.empty() || !stats.front().consumers) return text;
-    const std::uint64_t workers = *stats.front().consumers;
-    text += workers == 0   ? ": no worker takes"
-            : workers == 1 ? ": 1 worker takes"
-                           : ": " + std::to_string(workers) + " workers take";
-    text += " jobs of queue \"" + queue_ + "\"";
-    text += workers == 0 ? "; start one: leveret worker" : "; ask why the job waits: leveret jobs why ID";
-  } catch (const error& wrong) {
-    text += std::string("; cannot find out whether a worker takes its jobs: ") + wrong.what();
-  }
-  return text;
+  job_search how;
+  how.starts = false;
+  return why_no_result(*client_, look_up_job(*client_, id_of(last_late_->load()), how), task_, queue_);
 }
 
 std::shared_ptr<message_ends> shared_messages::find(const std::shared_ptr<client>& asked, const published& message) {

@@ -1,6 +1,7 @@
 /// The jobs of one send whose results the program waits for. C++ producers use them through leveret/library.h.
 #pragma once
 
+#include <atomic>
 #include <chrono>
 #include <condition_variable>
 #include <cstdint>
@@ -12,17 +13,15 @@
 #include <unordered_map>
 #include <vector>
 
+#include "jobs/job_view.hpp"
 #include "sending/client.hpp"
 #include "sending/ordered_publisher.hpp"
 
 namespace leveret::core {
 
-/// The states in a result's line. `none`: the job has not ended; `replayed`: it was dead, and runs again.
-enum class job_end : std::uint8_t { none, succeeded, dead, expired, cancelled, replayed };
-
 /// How a job ended. The views are valid as long as the message_ends that returned them.
 struct awaited_end {
-  job_end how = job_end::none;
+  job_state how = job_state::unknown;  ///< if it is not finished, the job has not ended
   std::uint32_t attempts = 0;
   std::string_view result;  ///< a JSON value
   std::string_view reason;
@@ -42,19 +41,21 @@ class message_ends {
   message_ends& operator=(const message_ends&) = delete;
 
   [[nodiscard]] const std::string& id() const noexcept { return id_; }
-  /// Waits for the end of the job in a line (the first line is 1). `none`: the deadline has passed. Throws what the
-  /// client throws, and unsupported if the results are no longer available.
+  /// Waits for the end of the job in a line (the first line is 1). Not finished: the deadline has passed. Throws
+  /// what the client throws, and unsupported if the results are no longer available.
   [[nodiscard]] awaited_end wait(std::uint32_t line, clock::time_point deadline);
+  /// The end of a job that a look-up has found finished. A cancelled or dead job may have no result.
+  [[nodiscard]] awaited_end end_of(const job_view& job);
 
  private:
   using rows = std::vector<awaited_end>;
 
   void read(std::string_view chunk, bool in_order, rows& into);
-  void read_line(std::string_view text, bool in_order, rows& into);
-  void note(std::uint32_t line, const awaited_end& end, bool in_order, rows& into) const;
   void keep(std::vector<result_chunk> chunks);
   void look_up();
-  std::string_view keep_text(std::string text) { return texts_.emplace_back(std::move(text)); }
+  std::string_view keep_text(std::string text) {
+    return text.empty() ? std::string_view() : texts_.emplace_back(std::move(text));
+  }
 
   const std::shared_ptr<client> client_;
   const std::string id_;
@@ -68,12 +69,10 @@ class message_ends {
   bool taking_ = false;            // a thread is asking the broker
 };
 
-/// A job's id for people: without `/1` if an application chose it.
-[[nodiscard]] std::string shown_job_id(std::string id);
-
 /// The place of each job of a send.
 class awaited_jobs {
  public:
+  /// Without a task, the jobs were not sent by this program, and may not exist.
   awaited_jobs(std::shared_ptr<client> asked, std::string task, std::string queue);
 
   /// Adds a message with all its jobs, or, if `only_line` is not 0, with the single job in that line.
@@ -82,13 +81,13 @@ class awaited_jobs {
   void set_places(std::vector<ordered_batch::place> places) { places_ = std::move(places); }
 
   [[nodiscard]] std::size_t size() const noexcept;
-  [[nodiscard]] std::string id(std::size_t index) const { return shown_job_id(broker_id(index)); }
+  [[nodiscard]] std::string id(std::size_t index) const { return id_of(index).shown(); }
   /// `<message id>/<line>`, also for a chosen id.
-  [[nodiscard]] std::string broker_id(std::size_t index) const;
+  [[nodiscard]] std::string broker_id(std::size_t index) const { return id_of(index).text(); }
+  /// As `message_ends::wait`. Throws not_found if no result can come any more.
   [[nodiscard]] awaited_end wait(std::size_t index, message_ends::clock::time_point deadline) const;
-  /// A state as in Python's `Job.state`.
-  [[nodiscard]] std::string state(std::size_t index) const;
-  /// The end of an error's text: where the program waited for a result, and whether a worker takes jobs of the queue.
+  [[nodiscard]] job_state state(std::size_t index) const;
+  /// The end of an error's text: why the last wait that timed out got no result.
   [[nodiscard]] std::string why_missing() const;
   [[nodiscard]] client& asked() const noexcept { return *client_; }
 
@@ -103,12 +102,14 @@ class awaited_jobs {
     std::uint32_t line;
   };
   [[nodiscard]] place find(std::size_t index) const;
+  [[nodiscard]] job_id id_of(std::size_t index) const;
 
   std::shared_ptr<client> client_;
   std::string task_;
   std::string queue_;
   std::vector<part> parts_;
   std::vector<ordered_batch::place> places_;
+  std::unique_ptr<std::atomic<std::size_t>> last_late_ = std::make_unique<std::atomic<std::size_t>>(0);
 };
 
 /// Gives all jobs of a message that several threads shared the same record of its ends, because each result comes only

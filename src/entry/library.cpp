@@ -18,6 +18,7 @@
 #include "handlers/abi_text.hpp"
 #include "handlers/call_frame.hpp"
 #include "handlers/plugin.hpp"
+#include "jobs/job_id.hpp"
 #include "message/ids.hpp"
 #include "sending/client.hpp"
 #include "sending/once_publisher.hpp"
@@ -50,7 +51,7 @@ int send(leveret_producer* producer, const leveret_send_options* options, levere
     std::string line;
     how.append_line(line, view(args), view(kwargs), codec);
     const sent_job sent = producer->client().send(how.place({}, line, codec), {}, line);
-    id = shown_job_id(sent.existing.empty() ? make_job_id(sent.message.id, sent.line) : sent.existing);
+    id = core::job_id::stored(sent.existing.empty() ? make_job_id(sent.message.id, sent.line) : sent.existing).shown();
     *job_id = string_of(id);
   });
 }

@@ -14,7 +14,7 @@
 #include "entry/library_state.hpp"
 #include "handlers/abi_text.hpp"
 #include "handlers/plugin.hpp"
-#include "message/ids.hpp"
+#include "jobs/job_id.hpp"
 
 struct leveret_jobs {
   leveret::core::awaited_jobs all;
@@ -38,28 +38,10 @@ std::string& given_text() {
   return text;
 }
 
-/// The job id as `send` returns it, for an id with a dot in place of the slash, as Python's `url_id` has it.
-std::string with_slash(std::string_view id) {
-  std::string text(id);
-  const std::size_t dot = text.rfind('.');
-  if (dot != std::string::npos && is_unique_id(id.substr(0, dot))) text[dot] = '/';
-  return text;
-}
-
 /// Adds a job that this connection did not send, or did not send recently.
 void add_stored(awaited_jobs& to, const std::shared_ptr<client>& asked, std::string_view id) {
-  const std::string known = with_slash(id);
-  std::string_view message;
-  std::uint32_t line = 0;
-  if (!split_job_id(known, message, line)) {
-    message = known.find('/') == std::string::npos ? std::string_view(known) : "";  // an application chose the id
-    line = 1;
-  }
-  if (message.empty()) {
-    throw std::invalid_argument("\"" + std::string(id) +
-                                "\" is not a job id; give one that `send` or a list of jobs gave");
-  }
-  to.add(std::make_shared<message_ends>(asked, std::string(message), 0, false), 1, line);
+  const job_id job = job_id::given(id);
+  to.add(std::make_shared<message_ends>(asked, job.message, 0, false), 1, job.line);
 }
 
 int send_for_result(leveret_producer* producer, const leveret_send_options* options, leveret_string args,
@@ -131,21 +113,11 @@ int progress_of_job(leveret_jobs* jobs, std::size_t index, double* fraction, lev
   });
 }
 
-leveret_end to_abi(job_end how) noexcept {
-  switch (how) {
-    case job_end::succeeded:
-      return LEVERET_END_SUCCEEDED;
-    case job_end::dead:
-      return LEVERET_END_DEAD;
-    case job_end::expired:
-      return LEVERET_END_EXPIRED;
-    case job_end::cancelled:
-      return LEVERET_END_CANCELLED;
-    case job_end::none:
-    case job_end::replayed:
-      break;
-  }
-  return LEVERET_NOT_ENDED;
+leveret_end to_abi(job_state how) noexcept {
+  if (how == job_state::succeeded) return LEVERET_END_SUCCEEDED;
+  if (how == job_state::dead) return LEVERET_END_DEAD;
+  if (how == job_state::expired) return LEVERET_END_EXPIRED;
+  return how == job_state::cancelled ? LEVERET_END_CANCELLED : LEVERET_NOT_ENDED;
 }
 
 int wait_for_job(leveret_jobs* jobs, std::size_t index, std::int64_t timeout_ms, leveret_ended* out) {
@@ -156,7 +128,7 @@ int wait_for_job(leveret_jobs* jobs, std::size_t index, std::int64_t timeout_ms,
     awaited_end end;
     do {
       end = jobs->here().wait(index, clock::now() + std::chrono::milliseconds(forever ? kYear : timeout_ms));
-    } while (forever && end.how == job_end::none);
+    } while (forever && !is_finished(end.how));
     *out = {to_abi(end.how), end.attempts, string_of(end.result), string_of(end.reason), string_of(end.error)};
   });
 }
@@ -218,7 +190,7 @@ void set_job_functions(leveret_library& library) noexcept {
     return guarded([&] { *id = string_of(given_text() = jobs->all.id(index)); });
   };
   library.state_of_job = [](leveret_jobs* jobs, std::size_t index, leveret_string* state) {
-    return guarded([&] { *state = string_of(given_text() = jobs->here().state(index)); });
+    return guarded([&] { *state = string_of(given_text() = state_name(jobs->here().state(index))); });
   };
   library.progress_of_job = &progress_of_job;
   library.cancel_job = [](leveret_jobs* jobs, std::size_t index, int terminate, int* at_once) {

@@ -127,6 +127,9 @@ PLANTS = {
         '#include "worker/tracker.hpp"\n',
         ("rooms", "sending may not include worker"),
     ),
+    "the look-up includes the worker": Plant(
+        "rules", "src/jobs/planted.cpp", '#include "worker/tracker.hpp"\n', ("rooms", "jobs may not include worker")
+    ),
     "an include by a bare name": Plant(
         "rules", "src/worker/planted.cpp", '#include "tracker.hpp"\n', ("rooms", "path from src/")
     ),

@@ -1,0 +1,354 @@
+#include "jobs/job_finder.hpp"
+
+#include <algorithm>
+#include <map>
+#include <optional>
+#include <set>
+#include <utility>
+
+#include "codec/id_since.hpp"
+#include "codec/json_fields.hpp"
+#include "codec/record_lines.hpp"
+#include "jobs/job_history.hpp"
+#include "jobs/live_workers.hpp"
+#include "message/ids.hpp"
+#include "message/queue_names.hpp"
+
+namespace leveret::core {
+namespace {
+
+/// How many of a job's last moves are tried before a search. A move names a range of lines, so it may not be its own.
+constexpr std::size_t kLikelyMoves = 4;
+/// A worker stores a job's result within this time.
+constexpr unix_ms kResultDelay = 2000;
+
+/// A job during its look-up.
+struct sought_job {
+  job_view view;
+  std::shared_ptr<const browsed_message> message;
+  std::string_view line;  ///< in `message`
+  std::string dead_record;
+  unix_ms cancelled = 0;
+
+  /// Whether the message has this job, and not an earlier one with its id.
+  [[nodiscard]] bool is_placed() const { return message && id_since(line) >= time_of(view.sent_in); }
+  [[nodiscard]] bool is_open() const { return !is_finished(view.state) && !is_placed(); }
+  [[nodiscard]] bool is_held() const { return view.message && view.message->state == message_state::running; }
+  [[nodiscard]] bool is_cancelled() const { return cancelled != 0 && cancelled >= id_since(view.line); }
+};
+
+/// The jobs of a held message that, by its worker's last report, have not started.
+struct unstarted_jobs {
+  std::set<std::string> ids;
+  unix_ms reported = 0;
+};
+
+job_state state_in(message_state place) {
+  if (place == message_state::ready) return job_state::queued;
+  if (place == message_state::delayed) return job_state::scheduled;
+  return place == message_state::parked ? job_state::parked : job_state::running;
+}
+
+bool holds(const live_worker& worker, const browsed_message& held) {
+  // Process ids repeat across machines, so a broker for several machines tells the name too.
+  return (held.holder == 0 || held.holder == worker.pid) &&
+         (held.holder_name.empty() || held.holder_name == worker.name);
+}
+
+class look_up {
+ public:
+  look_up(client& broker, const std::vector<job_id>& ids, const job_search& how)
+      : broker_(broker), can_(broker.get_capabilities()), how_(how) {
+    for (auto& [id, view] : read_stored(ids)) jobs_[id].view = std::move(view);
+    find_messages(false);
+    if (can_.browse_live) search();
+    for (auto& [id, job] : jobs_) decide(id, job);
+    if (!can_.browse_live && how_.starts) add_reported();
+    if (can_.browse_live) add_starts();
+  }
+
+  [[nodiscard]] const job_view& view(const job_id& id) const { return jobs_.at(id.text()).view; }
+
+ private:
+  client& broker() {
+    if (has_called_ && how_.between_calls) how_.between_calls();
+    has_called_ = true;
+    return broker_;
+  }
+
+  std::map<std::string, job_view> read_stored(const std::vector<job_id>& ids, bool with_records = true) {
+    std::map<std::string, std::vector<std::uint32_t>> lines;
+    for (const job_id& id : ids) lines[id.message].push_back(id.line);
+    std::vector<std::string> asked;
+    for (const auto& [message, numbers] : lines) {
+      asked.push_back(message);
+      if (with_records) asked.push_back(record_id(message));
+    }
+    std::map<std::string, stored_chunks> stored;
+    if (can_.fetch && how_.results && !asked.empty()) stored = by_message(broker().fetch_results(asked));
+    std::map<std::string, job_view> views;
+    for (const auto& [message, numbers] : lines) {
+      for (auto& [line, history] : read_histories(message, stored[message], numbers)) {
+        views[job_id{message, line}.text()] = std::move(history.view);
+      }
+    }
+    return views;
+  }
+
+  [[nodiscard]] bool needs_message(const sought_job& job) const {
+    const job_view& view = job.view;
+    const bool lacks_line = view.state == job_state::dead || (view.state == job_state::cancelled && view.line.empty());
+    return job.is_open() || (how_.lines && lacks_line && can_.browse_live);
+  }
+
+  void find_messages(bool seek) {
+    message_search query;
+    query.seek = seek;
+    query.counts = how_.counts;
+    std::set<std::string> likely(how_.messages.begin(), how_.messages.end());
+    for (const auto& [id, job] : jobs_) {
+      if (seek ? !job.is_open() : !needs_message(job)) continue;
+      const std::vector<std::string>& moves = job.view.moves;
+      query.jobs.push_back(id);
+      likely.insert({job.view.id.message, job.view.sent_in});
+      likely.insert(moves.end() - static_cast<std::ptrdiff_t>(std::min(moves.size(), kLikelyMoves)), moves.end());
+    }
+    if (query.jobs.empty() || !(can_.browse_live || can_.gates)) return;
+    likely.erase(std::string());
+    query.message_ids.assign(likely.begin(), likely.end());
+    query.jobs.insert(query.jobs.end(), how_.spellings.begin(), how_.spellings.end());
+    found_messages found = broker().find_message(query);
+    cut_short_ = found.more;
+    for (browsed_message& each : found.messages) {
+      // The store next to RabbitMQ has other messages only until they are passed on.
+      if (can_.browse_live || each.state == message_state::parked) add_message(std::move(each));
+    }
+    for (browse_entry& dead : found.dead) {
+      if (sought_job* job = sought(dead.id)) job->dead_record = std::move(dead.record);
+    }
+    for (const cancelled_job& cancelled : found.cancelled) {
+      if (sought_job* job = sought(cancelled.id)) job->cancelled = cancelled.time;
+    }
+  }
+
+  void add_message(browsed_message found) {
+    const auto message = std::make_shared<const browsed_message>(std::move(found));
+    read_job_lines(message->msg.id, message->msg.data.view(), [&](const std::string& id, std::string_view line) {
+      sought_job* job = sought(id);
+      if (job == nullptr || (job->message && id_since(line) < id_since(job->line))) return;
+      job->message = message;
+      job->line = line;
+    });
+  }
+
+  /// Steps 3 and 4.
+  void search() {
+    if (how_.quick && jobs_.size() == 1) {
+      sought_job& job = jobs_.begin()->second;
+      if (job.is_open() && job.view.id.is_chosen() && !job.view.traced && job.view.moves.empty()) {
+        const std::optional<bool> is_held = broker().is_id_held(job.view.id.message);
+        job.view.traced = is_held.value_or(false);
+        if (is_held && !*is_held) return read_open_again();
+      }
+    }
+    find_messages(true);
+    read_open_again();
+  }
+
+  void read_open_again() {
+    std::vector<job_id> open;
+    for (const auto& [id, job] : jobs_) {
+      if (job.is_open()) open.push_back(job.view.id);
+    }
+    for (auto& [id, now] : read_stored(open)) {
+      sought_job& job = jobs_[id];
+      if (is_finished(now.state) || now.erased) {
+        job.message = nullptr;
+        job.view = std::move(now);
+      } else if (now.sent_in != job.view.sent_in) {  // it has finished, and was replayed or sent again
+        sent_again_.insert(id);
+      }
+    }
+  }
+
+  void decide(const std::string& id, sought_job& job) const {
+    job_view& view = job.view;
+    if (view.state == job_state::dead) view.dead_record = job.dead_record;
+    if (is_finished(view.state)) {
+      if (view.line.empty() && job.is_placed()) {
+        view.line = job.line;
+        view.queue = job.message->msg.queue;
+      }
+    } else if (job.message) {
+      take_place(job);
+    } else if (sent_again_.count(id) != 0) {
+      view.state = job_state::pending;
+      view.traced = true;
+    } else if (!job.dead_record.empty() && is_latest(job)) {
+      view.state = job_state::dead;
+      view.traced = true;
+      view.dead_record = job.dead_record;
+      view.reason = json::text_of(member_of(job.dead_record, "reason"));
+      view.error = json::text_of(member_of(job.dead_record, "error"));
+      for (json::element_scanner each(member_of(job.dead_record, "attempts")); each.next();) ++view.attempts;
+    } else if (can_.browse_live) {
+      view.cut_short = cut_short_ && !view.erased;
+      view.state = view.cut_short ? job_state::pending : job_state::unknown;
+      view.traced = view.cut_short && (view.traced || !view.moves.empty());
+    } else if (view.state == job_state::scheduled && job.is_cancelled()) {
+      view.state = job_state::cancelled;
+    } else if (!view.traced && !view.erased) {
+      view.state = job_state::pending;
+    }
+  }
+
+  /// Whether the job's dead record is not that of an earlier job with its id.
+  static bool is_latest(const sought_job& job) {
+    return id_since(json::text_of(member_of(job.dead_record, "body"))) >= time_of(job.view.sent_in);
+  }
+
+  static void take_place(sought_job& job) {
+    job_view& view = job.view;
+    const browsed_message& message = *job.message;
+    const bool has_begun = view.state == job_state::running && message.state == message_state::running &&
+                           member_of(view.line, "retry_count") == member_of(job.line, "retry_count");
+    if (!has_begun) {
+      view.worker = message.holder_name;
+      view.started = 0;
+    }
+    view.state = state_in(message.state);
+    view.traced = true;
+    view.erased = false;
+    view.message = job.message;
+    view.line = job.line;
+    view.queue = message.msg.queue;
+    view.due = message.msg.due;
+    view.finished = 0;
+    if (!job.is_held() && job.is_cancelled()) view.state = job_state::cancelled;
+  }
+
+  /// Step 5 at a broker that does not show its messages.
+  void add_reported() {
+    std::optional<std::vector<live_worker>> workers;
+    for (auto& [id, job] : jobs_) {
+      job_view& view = job.view;
+      if (is_finished(view.state) || view.state == job_state::running || view.message || view.erased) continue;
+      if (!workers) workers = live_workers(broker());
+      for (const live_worker& worker : *workers) {
+        const auto found = worker.running.find(id);
+        // An earlier attempt stays in the report for a few seconds.
+        if (found == worker.running.end() || found->second.since < std::max(view.recorded, time_of(view.sent_in))) {
+          continue;
+        }
+        view.state = job_state::running;
+        view.traced = true;
+        view.worker = worker.name;
+        view.task = found->second.task;
+        view.reported_start = found->second.since;
+        view.due = view.started = view.finished = 0;
+      }
+    }
+  }
+
+  /// Steps 5 and 6: tells the jobs that wait in a worker from those that run.
+  void add_starts() {
+    std::vector<sought_job*> held;
+    for (auto& [id, job] : jobs_) {
+      if (job.is_held() && job.view.started == 0 && (how_.starts || job.is_cancelled())) held.push_back(&job);
+    }
+    if (held.empty()) return;
+    const std::vector<live_worker> workers = live_workers(broker());
+    std::map<const browsed_message*, const live_worker*> backlogs;
+    for (sought_job* job : held) {
+      if (const live_worker* worker = find_holder(job->view, workers)) backlogs[job->view.message.get()] = worker;
+    }
+    std::vector<job_id> others;
+    for (const auto& [message, worker] : backlogs) {
+      for (const auto& [id, running] : worker->running) others.push_back(job_id::stored(id));
+      read_job_lines(message->msg.id, message->msg.data.view(),
+                     [&others](const std::string& id, std::string_view) { others.push_back(job_id::stored(id)); });
+    }
+    const std::map<std::string, job_view> stored = read_stored(others, false);
+    std::map<const browsed_message*, unstarted_jobs> unstarted;
+    for (const auto& [message, worker] : backlogs) unstarted[message] = find_unstarted(*message, *worker, stored);
+    for (sought_job* job : held) {
+      job_view& view = job->view;
+      const unstarted_jobs& waiting = unstarted[view.message.get()];
+      if (view.reported_start != 0 || waiting.ids.count(view.id.text()) == 0) continue;
+      // A job that began before its cancellation may still succeed. By now it would be in the report, or have a result.
+      const bool never_starts =
+          job->is_cancelled() && waiting.reported > job->cancelled && wall_clock_now() > job->cancelled + kResultDelay;
+      view.state = never_starts ? job_state::cancelled : job_state::queued;
+      view.worker.clear();
+    }
+  }
+
+  /// Names the worker of a held job. Returns it if the job may be among those that wait there.
+  static const live_worker* find_holder(job_view& view, const std::vector<live_worker>& workers) {
+    const message& held = view.message->msg;
+    const live_worker* backlog = nullptr;
+    for (const live_worker& worker : workers) {
+      if (!holds(worker, *view.message)) continue;
+      if (view.worker.empty() && view.message->holder != 0) view.worker = worker.name;
+      if (const auto found = worker.running.find(view.id.text()); found != worker.running.end()) {
+        view.worker = worker.name;
+        view.reported_start = found->second.since;
+        return nullptr;
+      }
+      const std::vector<std::string>& queues = worker.queues_waiting;
+      const bool is_current = worker.reported >= std::max(time_of(held.id), held.due) && !view.message->holder_gone;
+      if (is_current && std::find(queues.begin(), queues.end(), held.queue) != queues.end()) backlog = &worker;
+    }
+    return backlog;
+  }
+
+  /// Jobs start in the order of their lines. Each thread that was free, or has become free, may have taken one more.
+  static unstarted_jobs find_unstarted(const browsed_message& held, const live_worker& worker,
+                                       const std::map<std::string, job_view>& stored) {
+    std::vector<std::string> open;
+    read_job_lines(held.msg.id, held.msg.data.view(), [&](const std::string& id, std::string_view) {
+      if (!is_finished(stored.at(id).state)) open.push_back(id);
+    });
+    const std::size_t named = worker.running.size();
+    std::size_t free = std::max({worker.threads, worker.all_running, named}) - named;
+    for (const auto& [id, running] : worker.running) {
+      const job_view& other = stored.at(job_id::stored(id).text());
+      const bool has_left = other.id.message == held.msg.id && std::find(open.begin(), open.end(), id) == open.end();
+      if (has_left || is_finished(other.state)) ++free;
+    }
+    const bool in_turn = is_ordered(held.msg.queue);
+    if (in_turn) free = std::min<std::size_t>(free, 1);
+    unstarted_jobs unstarted{{}, worker.reported};
+    for (std::string& id : open) {
+      const bool is_named = worker.running.count(id) != 0;
+      if (free == 0 && !is_named) unstarted.ids.insert(std::move(id));
+      if (free != 0 && (in_turn || !is_named)) --free;
+    }
+    return unstarted;
+  }
+
+  sought_job* sought(const std::string& id) {
+    const auto found = jobs_.find(id);
+    return found == jobs_.end() ? nullptr : &found->second;
+  }
+
+  client& broker_;
+  const capabilities can_;
+  const job_search& how_;
+  std::map<std::string, sought_job> jobs_;  // by the text of their ids
+  std::set<std::string> sent_again_;
+  bool cut_short_ = false;
+  bool has_called_ = false;
+};
+
+}  // namespace
+
+std::vector<job_view> find_jobs(client& broker, const std::vector<job_id>& ids, const job_search& how) {
+  const look_up found(broker, ids, how);
+  std::vector<job_view> views;
+  views.reserve(ids.size());
+  for (const job_id& id : ids) views.push_back(found.view(id));
+  return views;
+}
+
+}  // namespace leveret::core

@@ -1,0 +1,39 @@
+/// What the reports of workers (worker/worker_report.cpp) say of their jobs and tasks.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "sending/client.hpp"
+
+namespace leveret::core {
+
+struct live_worker {
+  struct job {
+    std::string task;
+    unix_ms since = 0;
+  };
+
+  unix_ms reported = 0;
+  std::string name;
+  std::int64_t pid = 0;
+  std::vector<std::string> queues;  ///< as the broker names them
+  std::string tasks;                ///< separated by ", "
+  std::size_t threads = 0;
+  std::map<std::string, job> running;       ///< by id; a report names only the first 100
+  std::size_t all_running = 0;              ///< including the others
+  std::vector<std::string> queues_waiting;  ///< those of which it holds jobs that have not started
+
+  [[nodiscard]] bool has_task(const std::string& task) const {
+    return (", " + tasks + ", ").find(", " + task + ", ") != std::string::npos;
+  }
+};
+
+/// The workers that have not stopped. Makes one call.
+[[nodiscard]] std::vector<live_worker> live_workers(client& broker);
+
+}  // namespace leveret::core
