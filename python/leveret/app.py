@@ -387,6 +387,7 @@ class App:
         returns = Any if task is None else spec_of(task).compiled().returns
         name, queue = ("", "") if task is None else (task.name, "")
         record = Outcomes(self._connection, client, name, queue, returns, [(message, line)], wanted=True, stored=True)
+        record.by_id = True
         return Job(record, 0, line)
 
     def find_job(self, id: str | UUID, /) -> JobInfo | None:  # noqa: A002 - as above

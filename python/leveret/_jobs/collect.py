@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections import deque
 from itertools import islice
@@ -10,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 from leveret._base.errors import ResultMismatch, ResultTimeout
 from leveret._jobs.job import Ended, place_of
 from leveret._jobs.receiver import LOOK_AGAIN, Arrivals, fetch
-from leveret._jobs.state import REPLAYED
+from leveret._jobs.result_chunks import REPLAYED
+from leveret._jobs.watch import Watch
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Iterator
@@ -58,6 +60,7 @@ class _Collector:
         self.dead: list[Place] = []
         """Messages with dead jobs. The broker must be asked whether these were replayed."""
         self._count = 0
+        self._watch: Watch[Outcomes] | None = None
 
     def __len__(self) -> int:
         return self._count
@@ -125,6 +128,30 @@ class _Collector:
                 self.waiting[place] = self.waiting.pop(place)
         return found
 
+    def watch(self) -> Watch[Outcomes]:
+        """Return the watch of the first job. A job without a result to come is noticed after those before it."""
+        if self._watch is not None:
+            outcomes, message, line = self._watch.place
+            if line in self.waiting.get((outcomes, message), ()):
+                return self._watch
+        (outcomes, message), lines = next(iter(self.waiting.items()))
+        self._watch = Watch(outcomes, message, next(iter(lines)))
+        return self._watch
+
+    def look_at_watched(self) -> list[Ended[Any]]:
+        """Remove and return the watched job if it has finished. Raises NotFound if its result can never come."""
+        watch = self.watch()
+        row = watch.look()
+        if row is None:
+            return []
+        outcomes, message, line = watch.place
+        lines = self.waiting[outcomes, message]
+        found = [_ended(job, row) for job in lines.pop(line)]
+        if not lines:
+            del self.waiting[outcomes, message]
+        self._count -= len(found)
+        return found
+
     def last_look(self) -> list[Ended[Any]]:
         """Ask all connections and stores once more, and remove and return the jobs that have finished."""
         places = iter(list(self.waiting))
@@ -169,7 +196,7 @@ def as_completed(jobs: Iterable[Job[Any]], timeout: float | None) -> Iterator[En
             if len(collector):
                 raise collector.missing(timeout or 0)
             return
-        yield from collector.wait(left)
+        yield from collector.look_at_watched() if collector.watch().is_due() else collector.wait(left)
 
 
 async def as_completed_async(jobs: Iterable[Job[Any]], timeout: float | None) -> AsyncIterator[Ended[Any]]:  # noqa: ASYNC109 - the API's word
@@ -181,7 +208,8 @@ async def as_completed_async(jobs: Iterable[Job[Any]], timeout: float | None) ->
         collector.add(job)
         outcomes, message, line = place_of(job)
         await outcomes.check_committed_async(message, line)
-    deadline = None if timeout is None else asyncio.get_running_loop().time() + timeout
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + (math.inf if timeout is None else timeout)
     found = await collector.known_async()
     places = list(collector.waiting)
     arrivals = Arrivals()
@@ -193,11 +221,13 @@ async def as_completed_async(jobs: Iterable[Job[Any]], timeout: float | None) ->
                 yield ended
             if not len(collector):
                 return
-            try:
-                async with asyncio.timeout_at(deadline):
-                    came = [(collector.readers[kept], message) for kept, message in await arrivals.take()]
-            except TimeoutError:
+            if deadline <= loop.time():
                 break
+            if collector.watch().is_due():
+                found, places = await asyncio.to_thread(collector.look_at_watched), []
+                continue
+            taken = await arrivals.take(min(deadline - loop.time(), collector.watch().seconds_left()))
+            came = [(collector.readers[kept], message) for kept, message in taken]
             found = await collector.known_async(came)
             places = [place for place in came if place in collector.waiting]
     finally:

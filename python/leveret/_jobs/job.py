@@ -134,7 +134,8 @@ class Job(Generic[C]):
         """Ask the broker for the job's state, without waiting for the job.
 
         Returns:
-            `scheduled`, `queued` or `running`. `running` means that a worker has received the job's message.
+            `scheduled`, `queued` or `running`. A job that waits for a thread of its worker is `running` until the
+            worker has reported that it waits, which takes up to 5 s.
             `parked` while it waits for a limit, its children, a value, or the end of a sleep.
             `succeeded`, `dead`, `expired` or `cancelled` after the job has finished.
             `pending` if it has not finished and the broker cannot tell more. RabbitMQ cannot, but a job is `running`
@@ -159,7 +160,9 @@ class Job(Generic[C]):
             ResultTimeout: If the job did not finish in time. It may still finish later.
             ResultMismatch: If the result does not have the return type of the task's signature.
             Unsupported: If the job was sent with `ignore_result=True`.
-            NotFound: If the job was sent in a transaction that was rolled back.
+            NotFound: If no result can come: it has expired or was dropped, the job was erased, its message is gone, or
+                its transaction was rolled back. That takes a few seconds to notice. A chosen id that the broker does
+                not know is waited for, because any program may still send it.
             RuntimeError: While the transaction in which the job was sent is open. Also in a thread that runs an event
                 loop, which this would block. Write `await job` there. The cells of a notebook may block.
         """
@@ -385,6 +388,7 @@ class Jobs(Sequence[Job[C]]):
             JobFailed: At the first job that finished without a result, unless `return_exceptions` is set.
             ResultMismatch: At the first result with a wrong type, unless `return_exceptions` is set.
             ResultTimeout: If a job did not finish in time.
+            NotFound: At the first job whose result cannot come any more, as in `Job.result`.
             Unsupported: If the jobs were sent with `ignore_result=True`.
             RuntimeError: In a thread that runs an event loop. Use `results_async` there.
         """

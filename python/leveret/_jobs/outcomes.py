@@ -23,15 +23,16 @@ from leveret._base.errors import (
 )
 from leveret._base.job_ids import is_made, shown_id
 from leveret._jobs.receiver import LOOK_AGAIN, Kept, fetch
-from leveret._jobs.result_chunks import ChunkReader, Row
-from leveret._jobs.state import REPLAYED, is_reported, missing, whereabouts
+from leveret._jobs.result_chunks import REPLAYED, ChunkReader, Row
+from leveret._jobs.states import FINISHED
+from leveret._jobs.watch import Watch
 from leveret._types.decoding import decode_hook, mismatch
 
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Container, Iterable, Iterator
 
-    from leveret._core import Client
+    from leveret._core import Client, JobView
     from leveret._jobs.connection import Connection
     from leveret._jobs.receiver import Waiter
     from leveret._jobs.uncommitted import Uncommitted
@@ -53,6 +54,8 @@ class Outcomes:
 
     uncommitted: Uncommitted | None = None
     """Set if the jobs were sent in a transaction."""
+    by_id = False
+    """Whether the program has only named the job, which may not exist."""
     duplicates: Container[int] = ()
     """The messages that are those of earlier jobs with the same key or id."""
 
@@ -125,6 +128,7 @@ class Outcomes:
         """Wait for the outcome of one job for up to `timeout` seconds, and return it.
 
         Raises:
+            NotFound: If no result can come any more.
             ResultTimeout: If the job did not finish in time.
             Unsupported: If the job was sent with `ignore_result=True`.
         """
@@ -135,13 +139,15 @@ class Outcomes:
         self.kept.notice_fork()
         replayed = False
         told_at = time.monotonic() + _TOLD_AFTER
-        while True:
+        watch = Watch(self, message, line)
+        while not (watch.is_due() and (row := watch.look())):
             left = _SHARED_WAIT if deadline is None else min(deadline - time.monotonic(), _SHARED_WAIT)
             with self.kept.changed:
                 row = self.kept.find(message, line)
                 part = self.kept.part(message)
                 if row is None or replayed:
                     if left <= 0:
+                        row = None
                         break
                     replayed = False
                     if part.taking:
@@ -166,10 +172,30 @@ class Outcomes:
             if time.monotonic() > told_at:
                 told_at = math.inf
                 tell_of_wait(self.task)
+        return row or self._last_look(message, line, timeout or 0)
+
+    def _last_look(self, message: int, line: int, timeout: float) -> Row[Any]:
+        """Return the outcome of a job whose wait has timed out, or raise ResultTimeout."""
         row = self.look(message, line)
         if row is not None:
             return row
-        raise ResultTimeout(self.timeout_text(message, line, timeout or 0))
+        view = self.connection.client().look_up(self.job_id(message, line), starts=False)
+        row = self.end_in(message, line, view)
+        if row is None:
+            raise ResultTimeout(self.timeout_text(message, line, timeout, view))
+        return row
+
+    def end_in(self, message: int, line: int, view: JobView) -> Row[Any] | None:
+        """Return the outcome of a job that a look-up has found finished. A dead or cancelled job may have no result."""
+        if view.state not in FINISHED:
+            return None
+        if view.state == "succeeded":
+            return self.look(message, line)
+        return Row(line, state=view.state, reason=view.reason, error=view.error, attempts=view.attempts)
+
+    def was_sent(self, message: int) -> bool:
+        """Return whether the broker has certainly had a message: this program has sent and committed it."""
+        return not self.by_id and (self.uncommitted is None or self.uncommitted.is_known(message))
 
     def look(self, message: int, line: int) -> Row[Any] | None:
         """Return the outcome of one job if it has arrived or is in the broker's store, otherwise None.
@@ -224,16 +250,7 @@ class Outcomes:
     def state(self, message: int, line: int) -> str:
         """Return a job's state, as `Job.state` describes it."""
         row = self.look(message, line)
-        if row is not None:
-            return row.state
-        client, job = self.connection.client(), self.job_id(message, line)
-        state = whereabouts(client, self.queue, job)
-        if state == "pending" and is_reported(client, job):
-            state = "running"
-        row = (
-            self.look(message, line) if state in {"pending", "unknown"} else None
-        )  # it may have finished since the first look
-        return state if row is None else row.state
+        return self.connection.client().look_up(self.job_id(message, line)).state if row is None else row.state
 
     def known(self, message: int, lines: Iterable[int]) -> list[tuple[int, Row[Any]]]:
         """Return the lines whose outcomes have arrived, each with its outcome."""
@@ -309,20 +326,27 @@ class Outcomes:
         row = self.expect(message, line, future)
         if row is not None and not self.may_pass(message, row):
             return row
+        watch = Watch(self, message, line)
         try:
             async with asyncio.timeout(timeout):
-                row = row or await future
-                while self.may_pass(message, row):
+                while not (watch.is_due() and (end := await asyncio.to_thread(watch.look))):
+                    if row is None:
+                        await asyncio.wait((future,), timeout=watch.seconds_left())
+                        if not future.done():
+                            continue
+                        row = future.result()
+                    if not self.may_pass(message, row):
+                        return row
                     latest = (await asyncio.to_thread(self.latest, message, {line: row}))[line]
                     if latest.state != REPLAYED:
                         return latest
                     await asyncio.sleep(LOOK_AGAIN)
-                return row
+                return end
         except TimeoutError:
-            row = await asyncio.to_thread(self.look, message, line)
-            if row is not None:
-                return row
-            raise ResultTimeout(await asyncio.to_thread(self.timeout_text, message, line, timeout or 0)) from None
+            pass
+        finally:
+            future.cancel()
+        return await asyncio.to_thread(self._last_look, message, line, timeout or 0)
 
     # Reading outcomes
 
@@ -421,7 +445,7 @@ class Outcomes:
 
             await asyncio.to_thread(self.check_committed, message, line)
 
-    def timeout_text(self, message: int, line: int, timeout: float) -> str:
+    def timeout_text(self, message: int, line: int, timeout: float, view: JobView | None = None) -> str:
         """Return the message of a `ResultTimeout`."""
         job = self.job_id(message, line)
         if self.connection.engine_thread:
@@ -431,7 +455,8 @@ class Outcomes:
             )
         head = f"no result of {self.named(job)} within {timeout:g} s"
         try:
-            return head + missing(self.connection.client(), self.queue, job)
+            client = self.connection.client()
+            return head + client.why_no_result(view or client.look_up(job, starts=False), self.task, self.queue)
         except Exception as error:  # noqa: BLE001 - said instead
             return f"{head}: {error}"
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 from collections import deque
@@ -233,9 +234,13 @@ class Arrivals:
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(self._some.set)
 
-    async def take(self) -> list[tuple[Kept, int]]:
-        """Wait for messages with new outcomes, and return them. Raises the broker's error if a request failed."""
-        await self._some.wait()
+    async def take(self, seconds: float = math.inf) -> list[tuple[Kept, int]]:
+        """Wait up to `seconds` for messages with new outcomes. Raises the broker's error if a request failed."""
+        timer = self._loop.call_later(seconds, self._some.set)
+        try:
+            await self._some.wait()
+        finally:
+            timer.cancel()
         self._some.clear()
         self._woken = False
         if self._error is not None:

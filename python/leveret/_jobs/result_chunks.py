@@ -8,16 +8,17 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import msgspec
 
-from leveret._jobs.state import REPLAYED
 from leveret._types.decoding import decode_hook
 
 if TYPE_CHECKING:
     from leveret._types.shapes import Shape
 
-__all__ = ["ChunkReader", "Row"]
+__all__ = ["REPLAYED", "ChunkReader", "Row"]
 
 T = TypeVar("T")
 
+REPLAYED = "replayed"
+"""The word in a line that cancels a job's earlier outcome. It is not a state of jobs."""
 _PASSING = ("dead", REPLAYED)
 """States that a later outcome replaces, because a dead job can be replayed."""
 

@@ -30,8 +30,6 @@ def tell(outcomes: Outcomes, message: int, line: int, name: str, value: object) 
         outcomes.check_committed(message, line)
         state = outcomes.state(message, line)
         if state == "unknown":
-            state = outcomes.state(message, line)  # a search misses a job that moves at that moment
-        if state == "unknown":
             # A job with ignore_result leaves no outcome, and its gate is sealed when it returns.
             steps, _ = last_gates(client, job)
             if steps is None and outcomes.wanted:

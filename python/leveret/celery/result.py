@@ -44,6 +44,10 @@ def _left(deadline: float | None) -> float | None:
     return None if deadline is None else max(deadline - time.monotonic(), 0.001)
 
 
+class _NoResultError(exceptions.TimeoutError, leveret.NotFound):
+    """Raised when no result can come. Celery would wait for it until the timeout."""
+
+
 class ResultBase:
     """What results of jobs and of groups have in common."""
 
@@ -118,6 +122,8 @@ class AsyncResult(ResultBase):
             end = end_of(None, failure)
         except leveret.ResultTimeout as error:
             raise exceptions.TimeoutError(str(error)) from None
+        except leveret.NotFound as error:
+            raise _NoResultError(str(error)) from None
         if end.state in states.READY_STATES:
             self._end = end
         return end
