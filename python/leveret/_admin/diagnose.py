@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from leveret._admin.brokers import abilities
 from leveret._admin.jobs import NEVER, Job, browse
 from leveret._admin.limits import LIMIT, key_at, span
-from leveret._admin.lookup import as_recorded, follow, locate
+from leveret._admin.lookup import CUT_SHORT, look_up
 from leveret._admin.names import is_ordered, is_side_queue, main_queue, priority_queue
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queues import known_queues, stats_of
@@ -22,7 +22,7 @@ from leveret._admin.workers import busy_readers, reported_job, workers
 from leveret._base.durations import duration
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, with_slash
-from leveret._jobs.state import whereabouts
+from leveret._jobs.states import FINISHED
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from leveret._admin.queues import QueueStats
     from leveret._admin.steps import Group
     from leveret._admin.workers import WorkerReport
-    from leveret._core import Client
+    from leveret._core import Client, JobView
 
 __all__ = ["why"]
 
@@ -118,25 +118,33 @@ def why(
         depth: How many generations of children to follow.
     """
     job_id = with_slash(job_id)
-    job, message = locate(client, job_id, queue, sure=False)
-    if job is not None and message is None and job.state != "pending":
-        is_bare = not isinstance(job, Job) and job.state == "dead"  # only its record knows its queue
-        return _of_ended((is_bare and follow(client, job.id)) or job)
+    job, message, view = look_up(client, job_id, queue)
+    if job is not None and job.state in FINISHED:
+        return _of_ended(job)
+    if view.state == "unknown" or (message is None and abilities(client).shows_waiting_jobs):
+        return _of_missing(client, view)
     if isinstance(job, Job) and message is not None and job.state == "parked":
         if message.gate.startswith(LIMIT):
             return _of_limit(client, message, discreet=discreet)
         return _of_wait(client, message, 0 if discreet else depth)
     running = workers(client)
     if not isinstance(job, Job) or message is None:
-        if abilities(client).shows_waiting_jobs:
-            return _of_missing(client)
-        noted = as_recorded(client, job_id)
-        due = _of_delayed(noted, noted.due) if noted and noted.due else None
-        its_queue = main_queue(noted.queue) if noted else queue
-        return _running_at(running, job_id) or due or _of_unseen(client, its_queue, running)
+        return _of_hidden(client, job, view, main_queue(view.queue) or queue, running)
     (stats,) = stats_of(client, job.queue)
     look = _Look(client, job, message, main_queue(job.queue), stats, running)
-    return {"running": _of_running, "scheduled": _of_scheduled, "queued": _of_queued}[job.state](look)
+    return _of_running(look) if view.held else _of_scheduled(look) if job.state == "scheduled" else _of_queued(look)
+
+
+def _of_hidden(
+    client: Client, job: Job | Outcome | None, view: JobView, queue: str | None, running: list[WorkerReport]
+) -> str:
+    """Say what records and reports tell of an unfinished job, for brokers that do not show its message."""
+    if view.state != "running":
+        due = _of_delayed(job, job.due) if isinstance(job, Job) and job.due else None
+        return due or _of_unseen(client, queue, running)
+    if not any(worker.name.startswith(view.worker) for worker in running):
+        return _silent(f"worker {view.worker}", _KNOWN)
+    return _running_at(running, view.id) or _since(view.started or view.reported_start, view.worker)
 
 
 def _running_at(reports: list[WorkerReport], job_id: str) -> str | None:
@@ -146,7 +154,11 @@ def _running_at(reports: list[WorkerReport], job_id: str) -> str | None:
     worker, running = found
     if worker.reported_s > _SILENT:
         return _silent(f"worker {worker.name}", worker.reported_s)
-    return f"It has been running since {_moment(running.since)} on worker {worker.name}."
+    return _since(running.since, worker.name)
+
+
+def _since(start: int, worker: str) -> str:
+    return f"It has been running since {_moment(start)} on worker {worker}."
 
 
 def _busy(readers: list[WorkerReport], whose: str = "") -> str:
@@ -182,8 +194,6 @@ def _of_ended(job: Job | Outcome) -> str | None:
         return "It was cancelled."
     if job.state == "expired":
         return "It expired before a worker could run it: start more workers, or send it with a longer time to expire."
-    if job.state != "dead":
-        return "It was dead and has been put back into its queue, where it was not found: it may be about to start."
     error = job.error.partition("\n")[0]
     reason = _REASONS.get(job.reason or "", f"of the reason {job.reason}")
     because = error if error and job.reason in _LIMITS else f"{reason}{f': {error}' if error else ''}"
@@ -194,11 +204,15 @@ def _of_ended(job: Job | Outcome) -> str | None:
     if raised == "TimedOut" and job.reason == "rejected":
         return f"{dead}, because {because}. A replay would time out too: send a new job."
     first = "replay its dead child. Then " if raised == "JobDead" and job.reason == "rejected" else ""
-    replay = f"leveret dead replay {job.id}{option}"
+    replay = f"leveret dead replay {shown_id(job.id)}{option}"
     return f"{dead}, because {because}. When the cause is fixed, {first}run it again: {replay}"
 
 
-def _of_missing(client: Client) -> str:
+def _of_missing(client: Client, view: JobView) -> str:
+    if view.erased:
+        return "It has finished, and was erased."
+    if view.state == "pending":
+        return f"It has no result, and was not found: {CUT_SHORT}" if view.cut_short else "It has just been sent again."
     return (
         f"{client.where()} has no trace of it: it was never sent there, or it has finished and its result was not "
         "kept or has expired."
@@ -304,6 +318,13 @@ def _of_child(client: Client, group: Group, depth: int) -> str:
     # Children mostly end in their order. So if the first ones have ended, the next place is behind that many.
     for words, first in (("That is" if group.children == 1 else "The first is", 0), ("One is", group.ended)):
         if child := unfinished_child(client, group.id, first):
+            # A child that finishes at this moment may leave no trace either, except its end.
+            is_gone = client.look_up(child.id, starts=False).state == "unknown"
+            if is_gone and child == unfinished_child(client, group.id, first):
+                return (
+                    f" {words} {shown_id(child.id)}: its message is gone, so it will never end. The job waits until "
+                    "its timeout, unless you cancel it."
+                )
             reason = why(client, child.id, main_queue(child.queue), depth=depth - 1) if depth else None
             if reason and not reason.startswith("RabbitMQ"):
                 reason = reason[0].lower() + reason[1:]
@@ -348,7 +369,7 @@ def _of_permits(client: Client, oldest: list[Permit], held: int, running: list[W
     last = ""
     for permit in oldest:
         job = shown_id(permit.job)
-        runs = job in reported or whereabouts(client, permit.queue, permit.job) == "running"
+        runs = job in reported or client.look_up(permit.job).state == "running"
         verb = " has run" if runs else " has had a permit"
         seconds = max(0.0, time.time() - reported.get(job, permit.since) / 1000)
         parts.append(f"{job}{verb * (verb != last)} for {duration(seconds)}")

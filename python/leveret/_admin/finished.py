@@ -1,18 +1,17 @@
-"""Reads the records of finished jobs, newest first. `record_page` in `src/transports/transport.hpp` describes their pages."""
+"""Reads the records of finished jobs, newest first, in pages: see `record_page` in `src/transports/transport.hpp`."""
 
 from __future__ import annotations
 
 import re
 from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._admin.jobs import sent
-from leveret._admin.records import ended_jobs, record_id
+from leveret._admin.jobs import job_of, sent
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator
 
-    from leveret._admin.records import EndedJob
-    from leveret._core import Client
+    from leveret._admin.jobs import Job
+    from leveret._core import Client, JobView
 
 __all__ = ["FINISHED", "Record", "jobs_of", "record_pages"]
 
@@ -33,6 +32,20 @@ class Record(NamedTuple):
     """With this one, `record_pages` starts here."""
     data: bytes | None
     """None stands for all records of the message."""
+
+
+class EndedJob(NamedTuple):
+    """A finished job whose line is not parsed yet."""
+
+    number: int
+    """Of its line in its first message."""
+    view: JobView
+
+    def job(self) -> Job:
+        """Parse it."""
+        view = self.view
+        job = job_of(view.line, view.id, view.queue, view.state)._replace(time=view.finished, finished=view.finished)
+        return job._replace(worker=view.worker or None, started=view.started or None)
 
 
 def record_pages(client: Client, part: str, cursor: str) -> Iterator[tuple[list[Record], str | None]]:
@@ -85,13 +98,11 @@ def jobs_of(client: Client, records: list[Record], states: Container[str]) -> It
     """
     for start in range(0, len(records), _AT_ONCE):
         some = records[start : start + _AT_ONCE]
-        stored: dict[str, list[bytes]] = {id_: [] for each in some for id_ in (each.message, record_id(each.message))}
-        for id_, _, _, data in client.fetch_results(list(stored)):
-            stored.setdefault(id_, []).append(data)
+        whole = {each.message: each.data is None for each in some}
         ended: dict[tuple[str, bytes | None], list[EndedJob]] = {}
-        for message, whole in {each.message: each.data is None for each in some}.items():
-            for job in ended_jobs(message, stored[record_id(message)], stored[message], states):
-                ended.setdefault((message, None if whole else job.record), []).append(job)
+        for message, number, data, view in client.recorded_jobs(list(whole)):
+            if view.state in states:
+                ended.setdefault((message, None if whole[message] else data), []).append(EndedJob(number, view))
         for record in some:
             own = ended.pop((record.message, record.data), [])
-            yield record, sorted(own, key=lambda job: (job.head.time, job.number), reverse=True)
+            yield record, sorted(own, key=lambda job: (job.view.finished, job.number), reverse=True)

@@ -11,11 +11,11 @@ import msgspec
 
 from leveret._admin.finished import FINISHED
 from leveret._admin.jobs import STATES, Attempt, Outcome, sent
-from leveret._admin.lookup import follow
+from leveret._admin.lookup import look_up
 from leveret._admin.names import main_queue
 from leveret._admin.search import Filter, all_jobs
 from leveret._base.job_ids import shown_id
-from leveret._jobs.job import JobState  # noqa: TC001 - pydantic reads the annotations
+from leveret._jobs.states import JobState  # noqa: TC001 - pydantic reads the annotations
 from leveret._tasks.spec import spec_of
 from leveret._types.arguments import JobLine, arguments, parameters_of
 from leveret._types.objects import MOST_CLASSES
@@ -74,7 +74,7 @@ class JobInfo(NamedTuple):
 
 def job_info(client: Client, id_: str, tasks: Mapping[str, Any]) -> JobInfo | None:
     """Return the job with the id `<message>/<line>`. The annotations of its task count if that is among `tasks`."""
-    found = follow(client, id_)
+    found = look_up(client, id_, effort="quick").job
     return None if found is None else _info(found, id_, tasks)
 
 

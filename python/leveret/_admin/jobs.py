@@ -29,7 +29,6 @@ __all__ = [
     "Message",
     "Outcome",
     "browse",
-    "find_parked",
     "job_of",
     "messages",
     "page_for_all",
@@ -256,14 +255,6 @@ def job_of(line: bytes, id_: str, queue: str, state: str) -> Job:
 def browse(client: Client, queue: str, state: str, limit: int, id_: str = "") -> list[Message]:
     """Return the first messages of a queue in a state. `id_` selects by a message's id, or a job's id in a line."""
     return msgspec.convert(client.browse(queue, STATES[state], id_, "", limit)[0], list[Message])
-
-
-def find_parked(client: Client, id_: str) -> tuple[Job, Message] | None:
-    """Return a job with its message if it is parked, in whichever queue."""
-    for message in browse(client, "", "parked", 1, id_) if abilities(client).keeps_gates else ():
-        for _, job in message.read(message.queue, "parked"):
-            return job, message
-    return None
 
 
 def messages(client: Client, queue: str, state: str, cursor: str = "", page: int = 100) -> Iterator[Message]:

@@ -315,8 +315,8 @@ def finished_jobs(client: Client, meant: Filter, search: Search) -> Iterator[Job
         for record, ended in jobs_of(client, [each for each in page if _may_have(each, meant)], states):
             is_begun = (record.cursor, record.message) == (at.cursor, at.message)
             for each in islice(dropwhile(lambda job: job.number != at.line, ended), 1, None) if is_begun else ended:
-                if (not queues or main_queue(each.head.queue) in queues) and meant.may_fit_lines(each.line):
-                    job = each.job(record.message)
+                if (not queues or main_queue(each.view.queue) in queues) and meant.may_fit_lines(each.view.line):
+                    job = each.job()
                     search.place = _Place(_RECORDS, "", record.cursor, record.message, each.number)
                     if meant.fits(job):
                         yield job

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from leveret._admin.lookup import locate
+from leveret._admin.lookup import look_up
 from leveret._admin.workers import reported_job, workers
 from leveret._base.errors import NotFound, TimedOut, Unsupported
-from leveret._jobs.state import REPLAYED
+from leveret._jobs.states import FINISHED
 
 if TYPE_CHECKING:
     from leveret._core import Client
@@ -47,8 +47,9 @@ def find_stack(client: Client, id_: str, patience: float = PATIENCE) -> Stack:
         TimedOut: If its worker or its process does not answer.
     """
     cannot = f"cannot get the stack of the job {id_}"
-    job = locate(client, id_, sure=False)[0]
-    if job is not None and job.state not in {"running", "pending", REPLAYED}:
+    job, message, view = look_up(client, id_)
+    # Only its worker knows whether a job has started since the last report.
+    if job is not None and (job.state in FINISHED or (message is not None and not view.held)):
         raise NotFound(f"{cannot}: its state is {job.state}, not running; see leveret jobs show {id_}")
     _check_workers(client, id_, cannot, asked=False)
     answer = _ask(client, id_, patience)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.brokers import abilities
 from leveret._admin.jobs import Job
-from leveret._admin.lookup import ended_states, has_place, locate
+from leveret._admin.lookup import ended_states, has_place, look_up
 from leveret._admin.search import find_jobs
 from leveret._base.errors import NotFound, Unsupported
 
@@ -88,7 +88,7 @@ def delayed_message(client: Client, id_: str) -> tuple[Job, Message]:
     cannot = f"cannot run the job {id_} now"
     if not abilities(client).shows_waiting_jobs:
         raise Unsupported(f"{cannot}: RabbitMQ cannot reach a scheduled job; cancel the job, and send it again")
-    job, message = locate(client, id_)
+    job, message, _ = look_up(client, id_)
     if job is None:
         raise NotFound(f"{cannot}: {client.where()} has no trace of it; check its id")
     if not isinstance(job, Job) or message is None or job.state != "scheduled":

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from leveret._admin.calls import parameters_of
 from leveret._admin.dead_jobs import group_dead
-from leveret._admin.lookup import follow
+from leveret._admin.lookup import look_up
 from leveret._admin.names import main_queue
 from leveret._admin.search import find_jobs
 from leveret._base.job_ids import shown_id, split_id
@@ -65,7 +65,7 @@ def _is_id(client: Client, text: str) -> bool:
         message, line = split_id(text)
     except ValueError:
         return False
-    return follow(client, f"{message}/{line}") is not None
+    return look_up(client, f"{message}/{line}", effort="quick").job is not None
 
 
 def _row(job: Job) -> dict[str, Any]:

@@ -9,8 +9,7 @@ from datetime import UTC, date, datetime, timedelta
 import leveret
 import pytest
 from leveret._admin.dead_jobs import replay_by_id
-from leveret._admin.lookup import follow
-from leveret._admin.records import note_start, record_id
+from leveret._admin.records import note_start
 from leveret._tasks.publishing import connection_of
 from support.processes import until
 
@@ -33,7 +32,7 @@ def site(url):
 
 
 def records(app, job):
-    return [each[3] for each in connection_of(app).client().fetch_results([record_id(job.id.partition("/")[0])])]
+    return [each[3] for each in connection_of(app).client().fetch_results([f"record\t{job.id.partition('/')[0]}"])]
 
 
 def is_recent(time):
@@ -228,32 +227,6 @@ def test_parked_and_limited_jobs_and_children_are_found(site):
     assert site.find_job(job.id)[3:5] == ("queued", (5,))
     site.worker().run_until_idle(60)
     assert site.find_job(job.id)[3:5] == ("succeeded", (5,))
-
-
-def test_no_queue_is_searched_for_a_chosen_id_or_a_retry(site):
-    @site.task
-    def later(_n: int) -> None:
-        raise leveret.RetryAfter(3600)
-
-    retried = later.send_many((n,) for n in range(3))[1]
-    site.worker().run_until_idle(60)
-    chosen = later.options(id=uuid.uuid4()).send(9)
-    client, asked = connection_of(site).client(), []
-
-    class Counting:
-        def __getattr__(self, name):
-            return getattr(client, name)
-
-        def browse(self, queue, state, id_, *more, counts=True):
-            asked.append((state, id_, counts))
-            return client.browse(queue, state, id_, *more, counts=counts)
-
-    assert follow(Counting(), retried.id).state == "scheduled"
-    assert follow(Counting(), f"{chosen.id}/1").state == "queued"
-    if not site.url.startswith("memory"):  # it cannot tell whether an id is held
-        assert follow(Counting(), f"{uuid.uuid4()}/1") is None
-    # A broker reads a queue for a job's id, for no id, and to count the jobs in front.
-    assert [each for each in asked if each[0] != "parked" and ("/" in each[1] or not each[1] or each[2])] == []
 
 
 @pytest.mark.parametrize("given", [{"keep_finished": 0}, {}])

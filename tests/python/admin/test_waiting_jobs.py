@@ -126,7 +126,7 @@ def test_only_a_delay_can_be_ended(app):
     for job, state in ((parked, "parked"), (queued, "queued")):
         with pytest.raises(ValueError, match=f"its state is {state}, and it has no delay"):
             run_now(client(app), job.id)
-        message = waiting_jobs.locate(client(app), job.id)[1]
+        message = waiting_jobs.look_up(client(app), job.id)[1]
         assert not client(app).end_delay("default", message.id)
     with pytest.raises(NotFound, match="no trace of it"):
         run_now(client(app), "order-18")

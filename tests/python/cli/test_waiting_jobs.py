@@ -15,8 +15,6 @@ import pytest
 from leveret import at_most
 from leveret._admin import search, steps
 from leveret._admin.limits import find_limits, span
-from leveret._admin.lookup import locate
-from leveret._jobs.state import whereabouts
 from leveret._monitoring.broker_metrics import Reader
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _gates_check, main
@@ -277,13 +275,6 @@ def test_doctor_names_a_worker_of_an_older_release(app, ask, cli, tmp_path):
             older = "SELECT kind, 'old', time, expires, json_set(json_remove(body, '$.gates'), '$.name', 'old:1')"
             file.execute(f"INSERT INTO report {older} FROM report WHERE body ->> 'state' = 'running'")
         assert re.fullmatch(r"these workers are of an older release, .*: old:1; upgrade them", waiting_jobs(cli)[1])
-
-
-@pytest.mark.parametrize("find", [lambda client, id_: whereabouts(client, "", id_), lambda *job: locate(*job)[0].state])
-def test_a_job_that_is_parked_during_the_search_is_found(app, ask, find):
-    _, job = ask.send_many([("ann",)] * 2)
-    client = Watched(app, "browse", lambda _, state, *__: state == "parked" and len(client.answers) == 1 and work(app))
-    assert find(client, job.id) == "parked"
 
 
 def test_a_job_that_waits_to_be_told_says_so_and_is_told(app, cli):
