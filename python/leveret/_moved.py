@@ -84,7 +84,7 @@ MOVED = {
     "leveret.telemetry": "leveret._handlers.observers",
     "leveret.typed": "leveret._types.type_tags",
     "leveret.waiting": "leveret._base.blocking",
-    "leveret.whereabouts": "leveret._jobs.state",
+    "leveret.whereabouts": "leveret._jobs.states",
     "leveret.why": "leveret._admin.diagnose",
     "leveret.words": "leveret._types.names",
 }

@@ -13,7 +13,6 @@ from leveret._admin.pauses import paused_queues
 from leveret._admin.queues import maybe
 from leveret._admin.workers import workers
 from leveret._base.job_ids import shown_id
-from leveret._jobs.state import whereabouts
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -45,9 +44,11 @@ def permits(client: Client, name: str | None = None, key: str | None = None) -> 
 
 def is_lost(client: Client, permit: Permit) -> bool:
     """Tell whether the job of a permit is nowhere. False if that cannot be known."""
-    state = whereabouts(client, permit.queue, permit.job)
-    blind = state == "pending" and not abilities(client).shows_waiting_jobs
-    if not (state == "unknown" or (blind and _is_missed(client, permit))):
+    # A permit belongs to a message. The result may be that of a later job with the same id.
+    view = client.look_up(permit.job, starts=False, results=False)
+    if view.message is not None or view.cut_short:
+        return False
+    if not abilities(client).shows_waiting_jobs and not _is_missed(client, permit):
         return False
     now = key_at(client, permit.gate, _ALL)  # the job may have finished during the search
     return now is not None and permit in now.permits

@@ -26,7 +26,6 @@ from leveret._admin.queue_notes import notes_of
 from leveret._admin.queue_stats import QueueStats, with_held_jobs
 from leveret._admin.workers import workers
 from leveret._base.errors import NotFound
-from leveret._jobs.state import glance
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -100,7 +99,7 @@ def queues_to_search(client: Client) -> list[QueueStats]:
     """Return the queues of `known_queues`, for a caller that needs no counts: they tell only where nothing is."""
     if not abilities(client).lists_queues:
         return known_queues(client)
-    return [stats for stats in _read(glance(client)) if stats.dead != 0 or not is_notice(stats.name)]
+    return [stats for stats in _read(client.stats("", counts=False)) if stats.dead != 0 or not is_notice(stats.name)]
 
 
 def list_queues(client: Client, named: Iterable[str] = (), *, likely: Iterable[str] = ()) -> list[Queue]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import time
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -12,7 +11,6 @@ import msgspec
 
 from leveret._admin.brokers import abilities
 from leveret._base.job_ids import shown_id
-from leveret._jobs.state import whereabouts
 from leveret._jobs.steps_format import STEP, entries, read_step
 
 if TYPE_CHECKING:
@@ -40,8 +38,6 @@ _BATCH = 200
 _MOST_SEARCHED = 5000
 _MOST_BYTES = 16 << 20
 """The most children, and bytes of their results, among which an unfinished one is searched."""
-_PATIENCE = 2.0
-"""Seconds for finding the unfinished children of a page in their queues. The others are `pending`."""
 _CURSOR = re.compile(r"([0-9]{10})\.([0-9]{1,7})")
 """The key of a message of children, and how many of its lines to leave out."""
 
@@ -179,10 +175,8 @@ def children_of(client: Client, group: str, limit: int, after: str = "") -> Chil
     found = list(islice(_sent(client, group, after), limit + 1))
     page = [child for _, child in found[:limit]]
     states = _ends(client, group, page)
-    deadline = time.monotonic() + _PATIENCE
-    for child in page:
-        if child.id not in states and time.monotonic() < deadline:
-            states[child.id] = whereabouts(client, child.queue, child.id)
+    unfinished = [child.id for child in page if child.id not in states]
+    states |= zip(unfinished, client.job_states(unfinished), strict=True)
     if missed := [child for child in page if states.get(child.id) == "unknown"]:  # they may have finished since
         states |= _ends(client, group, missed)
     shown = [child._replace(state=states.get(child.id, child.state)) for child in page]

@@ -110,7 +110,7 @@ class Schedules:
             if name not in lasts or ran.done > lasts[name][0]:
                 lasts[name] = ran.last, ran.job
         chosen = known.in_force()
-        states = _states(client, {name: last[1] for name, last in lasts.items() if name in chosen}, chosen)
+        states = _states(client, {name: last[1] for name, last in lasts.items() if name in chosen})
         made: list[Schedule] = []
         for name, (definition, group) in sorted(chosen.items()):
             state = known.states.get(name)
@@ -279,13 +279,12 @@ def _find(known: Known, name: str) -> tuple[Definition, Group]:
     return found
 
 
-def _states(client: Client, jobs: dict[str, str], chosen: dict[str, tuple[Definition, Group]]) -> dict[str, Any]:
+def _states(client: Client, jobs: dict[str, str]) -> dict[str, Any]:
     """Return the state of each schedule's last job, as `Job.state()` names it."""
     if not client.capabilities()["fetch"]:
         return {}
     states = ends_of(client, jobs.values())
-    queues = {job: chosen[name][0].queue for name, job in jobs.items() if job not in states}
-    states |= places_of(client, queues, _MOST_LOOKS)
+    states |= places_of(client, [job for job in jobs.values() if job not in states], _MOST_LOOKS)
     return {name: states.get(job, "pending") for name, job in jobs.items()}
 
 

@@ -2,30 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-import msgspec
-
-from leveret._jobs.state import REPLAYED, whereabouts
+from leveret import _core
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection
 
     from leveret._core import Client
 
 __all__ = ["ends_of", "places_of"]
-
-
-class _End(msgspec.Struct):
-    """A line of results: see `contracts/README.md`."""
-
-    line: int = 0
-    count: int = 1
-    results: list[msgspec.Raw] | None = None
-    state: str = "succeeded"
-
-
-_LINES: Any = msgspec.json.Decoder(_End)
 
 
 def ends_of(client: Client, jobs: Collection[str]) -> dict[str, str]:
@@ -36,30 +22,12 @@ def ends_of(client: Client, jobs: Collection[str]) -> dict[str, str]:
     """
     messages = list({job.rpartition("/")[0] for job in jobs})
     keeps = client.capabilities()["fetch"]
-    found: dict[str, str] = {}
-    for message, first, _, lines in client.fetch_results(messages) if keeps else client.take_results(messages, 0):
-        if first == 0:  # progress
-            continue
-        for end in _LINES.decode_lines(lines):
-            if end.state == REPLAYED:
-                found.pop(f"{message}/{end.line}", None)
-                continue
-            for line in range(end.line, end.line + (end.count if end.results is None else len(end.results))):
-                found[f"{message}/{line}"] = end.state
-    return found
+    chunks = client.fetch_results(messages) if keeps else client.take_results(messages, 0)
+    return _core.finished_states([chunk for chunk in chunks if chunk[1] != 0])  # line 0 is progress
 
 
-def places_of(client: Client, jobs: Mapping[str, str], most: int) -> dict[str, str]:
-    """Return where jobs are that have not ended, by their ids: as `whereabouts`.
-
-    Args:
-        client: The connection.
-        jobs: The queue of each job.
-        most: How many messages to look up, since each takes several requests. Jobs in other messages are left out.
-    """
-    found: dict[str, str] = {}
-    for job, queue in jobs.items():
-        message = job.rpartition("/")[0]
-        if message not in found and len(found) < most:
-            found[message] = whereabouts(client, queue, job)
-    return {job: found[message] for job in jobs if (message := job.rpartition("/")[0]) in found}
+def places_of(client: Client, jobs: Collection[str], most: int) -> dict[str, str]:
+    """Return the states of jobs by their ids. Only those of the first `most` messages, which are read whole."""
+    messages = set(list(dict.fromkeys(job.rpartition("/")[0] for job in jobs))[:most])
+    asked = [job for job in jobs if job.rpartition("/")[0] in messages]
+    return dict(zip(asked, client.job_states(asked), strict=True))

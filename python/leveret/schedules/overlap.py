@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from leveret._admin.names import main_queue
 from leveret._admin.queues import stats_of
 from leveret._admin.workers import reports
 from leveret._base.job_ids import shown_id
-from leveret._jobs.states import UNSEEN
+from leveret._jobs.states import FINISHED
 from leveret.errors import NotFound
 from leveret.schedules.outcomes import ends_of, places_of
 from leveret.schedules.state import WITNESS, Witness
@@ -38,8 +39,10 @@ _DAY = 86_400_000
 """How long results are kept."""
 _REPORTED_IN = 6_500
 """Milliseconds within which a job that has started is in the reports that this process has read."""
+_OVER = {*FINISHED, "unknown"}
+"""The states of a last job that does not hold up its schedule."""
 _MOST_ASKS = 10
-"""How many messages are looked up at the broker in a step, since each takes several requests."""
+"""How many messages are looked up at the broker in a step."""
 _MOST_NEEDED_ASKS = 200
 """The same for jobs whose schedules wait for the answer."""
 
@@ -102,11 +105,11 @@ class LastJobs:
             stale.sort(key=lambda entry: max(entry.state.sent_at, entry.asked))  # so that each gets its turn
             for entry, place in _places(stale, _MOST_ASKS, client):
                 entry.asked = now if place else entry.asked
-                if place == "unknown":  # deleted, for example
+                if place in _OVER:  # deleted, for example
                     del found[entry.definition.name]
             places = _places(doubtful, _MOST_NEEDED_ASKS, client)
             for entry, place in places:
-                if place not in UNSEEN:
+                if place not in _OVER and place != "pending":
                     found[entry.definition.name] = "running" if place else UNDECIDED
             doubtful = [entry for entry, place in places if place == "pending"]
         return by_hand | found | self._by_reports(doubtful, now, client)
@@ -175,16 +178,16 @@ class LastJobs:
         keeps = client.capabilities()["fetch"]
         ended = ends_of(client, jobs) if keeps else {}
         names: set[str] = set()
-        asking: dict[str, str] = {}
+        asking: list[str] = []
         for job, each in jobs.items():
             if job in ended:
                 continue
             if keeps and runs[each.name].done > max(now - _DAY, self.lost, known.purged.get(each.queue, 0)):
-                asking[job] = each.queue
+                asking.append(job)
             elif self._is_reported(job, now, client):
                 names.add(each.name)
         places = places_of(client, asking, _MOST_ASKS)
-        names |= {jobs[job].name for job in asking if places.get(job) != "unknown"}
+        names |= {jobs[job].name for job in asking if places.get(job) not in _OVER}
         for each in definitions:
             if each.name not in names and (keeps or now - runs[each.name].done > _MINUTE):
                 del runs[each.name]  # it need not be asked for again
@@ -193,7 +196,15 @@ class LastJobs:
 
 def _places(entries: list[Entry], most: int, client: Client) -> list[tuple[Entry, str]]:
     """Return where the last jobs are, as `places_of`; an empty text for those that were not looked up."""
-    places = places_of(client, {entry.state.job: entry.definition.queue for entry in entries}, most)
+    places = places_of(client, [entry.state.job for entry in entries], most)
+    queues: dict[str, str] = {}
+    for entry in entries:
+        job, message = entry.state.job, entry.state.job.rpartition("/")[0]
+        if places.get(job) == "queued":
+            queue = queues[message] = queues.get(message) or client.look_up(job, starts=False).queue
+            # A schedule that was moved away from a queue without workers must not wait for it forever.
+            if queue and main_queue(queue) != main_queue(entry.definition.queue) and _is_stuck(queue, client):
+                places[job] = "unknown"
     return [(entry, places.get(entry.state.job, "")) for entry in entries]
 
 

@@ -228,6 +228,7 @@ def test_no_schedule_waits_for_a_job_that_was_purged(site: Site) -> None:
     site.client = store
     site.at(1)
     site.client.purge("default")
+    store.lost = True  # an older program's purge leaves no results
     site.at(2)
     site.run_jobs()
     assert site.all_ran_at()

@@ -16,7 +16,6 @@ from leveret._admin.lookup import find_job
 from leveret._admin.queue_totals import Queues
 from leveret._admin.queues import list_queues
 from leveret._admin.workers import workers
-from leveret._jobs.state import whereabouts
 from leveret._tasks.publishing import connection_of
 from leveret.cli.queues import queue_columns
 from support.postgresql_server import new_schema
@@ -132,7 +131,7 @@ def test_a_job_is_found_without_counting_unless_there_are_many_queues(postgres):
         client = Counting(connection_of(app).client())
         for many in (False, True):
             for state, job in jobs.items():
-                assert whereabouts(client, "", job.id) == find_job(client, job.id, "mail").job.state == state
+                assert job.state() == find_job(client, job.id, "mail").job.state == state
             assert bool(client.counted) == many
             for number in range(20):
                 client.declare(f"empty-{number}")
