@@ -195,10 +195,13 @@ def _children(chance: Random, parent: Job) -> list[Job]:
         return [Job(f"{parent.name}.0", ["link"], parent.options, parent.seconds)]
     options = {"queue": chance.choice(QUEUES), "max_retries": 1}
     features = ["child", *(name for name in ("ended", "payment") if name in parent.features)]
-    return [
+    children = [
         Job(f"{parent.name}.{n}", features, options, parent.seconds / 4, chance.choice((0, 0, 0, 1, 2)))
         for n in range(chance.randint(1, 4))
     ]
+    if len(children) > 2:
+        children[2].options = options | {"delay": 2}  # so that operators meet children that wait
+    return children
 
 
 def _actions(chance: Random, table: Mapping[str, Odds], has: set[str], count: int) -> list[str]:

@@ -173,8 +173,10 @@ def check_reasons(life: Life) -> Iterator[Breach]:
         for run in life.runs:
             if run.how == "returned" and run.left < time and not any(_is_near(story, run, each) for each in faults):
                 yield Breach(4, life.name, "it is dead, and had succeeded long before the fault", time=time)
-    elif "kills worker" not in life.planned.features and all(each.name.endswith("kills worker") for each in faults):
-        yield Breach(2, life.name, "it is dead, and only another job has crashed", "innocent", time)
+    elif "kills worker" not in life.planned.features:
+        met = [fault for fault in faults if any(_is_near(story, run, fault) for run in life.runs)] or faults
+        if all(fault.name.endswith("kills worker") for fault in met):
+            yield Breach(2, life.name, "it is dead, and only another job has crashed", "innocent", time)
 
 
 def check_unbegun(story: Story) -> Iterator[Breach]:
