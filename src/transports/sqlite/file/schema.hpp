@@ -120,6 +120,7 @@ inline constexpr const char* kQueues =
 inline constexpr const char* kOneQueue =
     "SELECT queue, name, ready, ready_jobs, delayed, running, dead FROM queue WHERE name = ?1";
 inline constexpr const char* kHeldJobs = "SELECT queue, sum(jobs) FROM leased WHERE queue BETWEEN ?1 AND ?2 GROUP BY 1";
+inline constexpr const char* kDueJobs = "SELECT queue, jobs FROM delayed WHERE due <= ?1";
 // Beyond one for each message.
 inline constexpr const char* kMoreDelayedJobs =
     "SELECT queue, sum(jobs - 1) FROM delayed WHERE queue BETWEEN ?1 AND ?2 AND jobs > 1 GROUP BY 1";

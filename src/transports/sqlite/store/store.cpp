@@ -119,6 +119,7 @@ store::store(const location& at, store_options options)
       {&all_queues_, sql::kQueues},
       {&one_queue_, sql::kOneQueue},
       {&held_jobs_, sql::kHeldJobs},
+      {&due_jobs_, sql::kDueJobs},
       {&more_delayed_jobs_, sql::kMoreDelayedJobs},
       {&where_is_, sql::kWhereIs},
       {&is_leased_, sql::kIsLeased},

@@ -322,7 +322,7 @@ class store {
   statement add_result_, results_for_, results_of_, oldest_results_, oldest_records_, drop_result_;
   statement add_dead_, dead_, oldest_dead_, drop_dead_, ready_up_to_, delayed_after_;
   statement add_owner_, move_owner_, has_owner_, drop_owner_, owners_, set_consumer_, drop_consumer_;
-  statement drop_consumers_of_, consumers_, all_queues_, one_queue_, held_jobs_, more_delayed_jobs_;
+  statement drop_consumers_of_, consumers_, all_queues_, one_queue_, held_jobs_, more_delayed_jobs_, due_jobs_;
   statement where_is_, is_leased_, ready_place_, ready_search_, drop_one_ready_, add_cancelled_, cancelled_after_;
   unix_ms next_cancelled_trim_ = 0;
   statement trim_cancelled_, set_report_, reports_, one_report_, trim_reports_, ready_after_, delayed_of_;

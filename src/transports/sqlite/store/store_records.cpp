@@ -5,6 +5,7 @@
 #include <array>
 #include <charconv>
 
+#include "transports/sqlite/store/packed_records.hpp"
 #include "transports/sqlite/store/store.hpp"
 
 namespace leveret::core::sqlite {
@@ -16,6 +17,10 @@ constexpr std::size_t kLeaseRows = 1000;
 
 std::uint32_t line_number(const rows& r, int column) {
   return static_cast<std::uint32_t>(std::min<std::int64_t>(r.count(column), UINT32_MAX));
+}
+
+std::string data_of(std::string_view reply, std::string_view stored) {
+  return reply == kRecordAddress ? unpack_record(stored) : std::string(stored);
 }
 
 }  // namespace
@@ -33,9 +38,9 @@ record_page store::read_records(const std::string& part, const std::string& curs
   for (std::size_t read = 1; !page.next && r.next(); ++read) {
     if (r.integer(2) != 0) {
       const std::string_view message = r.text(3).substr(record_id({}).size());
-      page.entries.push_back({std::string(message), std::to_string(r.integer(0) + 1), std::string(r.blob(4))});
+      page.entries.push_back({std::string(message), std::to_string(r.integer(0) + 1), unpack_record(r.blob(4))});
     }
-    bytes += static_cast<std::size_t>(r.count(1));
+    bytes += r.integer(2) != 0 ? page.entries.back().data.size() : static_cast<std::size_t>(r.count(1));
     if (read == kRecordPageRows || bytes >= kRecordPageBytes) page.next = std::to_string(r.integer(0));
   }
   return page;
@@ -43,11 +48,20 @@ record_page store::read_records(const std::string& part, const std::string& curs
 
 void store::erase(const erasure& what) {
   load_state();
-  statement rewrite(db_, "UPDATE result SET data = ?3 WHERE id = ?1 AND data = ?2");
-  for (const erasure::chunk& chunk : what.chunks) {
-    const auto growth = static_cast<std::int64_t>(chunk.instead.size()) - static_cast<std::int64_t>(chunk.data.size());
-    result_bytes_ += growth * rewrite.run(chunk.id, blob_view{chunk.data}, blob_view{chunk.instead});
-    state_changed_ = true;
+  statement of_id(db_, "SELECT n, reply, data FROM result WHERE id = ?1");
+  statement rewrite(db_, "UPDATE result SET data = ?2 WHERE n = ?1");
+  std::map<std::string_view, std::map<std::string_view, std::string_view>> by_id;
+  for (const erasure::chunk& chunk : what.chunks) by_id[chunk.id][chunk.data] = chunk.instead;
+  for (const auto& [id, changes] : by_id) {
+    std::map<std::int64_t, std::string_view> changed;
+    for (rows r = of_id.query(id); r.next();) {
+      const auto change = changes.find(data_of(r.text(1), r.blob(2)));
+      if (change == changes.end()) continue;
+      changed[r.integer(0)] = change->second;
+      result_bytes_ += static_cast<std::int64_t>(change->second.size()) - static_cast<std::int64_t>(r.blob(2).size());
+      state_changed_ = true;
+    }
+    for (const auto& [n, data] : changed) rewrite.run(n, blob_view{data});
   }
   statement drop_progress(db_, "DELETE FROM report WHERE kind = 'progress' AND id = ?1");
   for (const std::string& job : what.progress) drop_progress.run(job);
@@ -58,9 +72,11 @@ void store::add_result(const result_chunk& r, unix_ms now) {
   const std::int64_t n = next_seq();
   const unix_ms expires =
       now + std::chrono::milliseconds(is_record(r) ? options_.record_ttl : options_.result_ttl).count();
+  const std::optional<std::string> packed = is_record(r) ? pack_record(r.data) : std::nullopt;
+  const std::string& data = packed ? *packed : r.data;
   add_result_.run(n, r.reply, r.id, static_cast<std::int64_t>(r.first_line), static_cast<std::int64_t>(r.last_line),
-                  expires, blob_view{r.data});
-  result_bytes_ += static_cast<std::int64_t>(r.data.size());
+                  expires, blob_view{data});
+  result_bytes_ += static_cast<std::int64_t>(data.size());
   state_changed_ = true;
   if (!r.reply.empty() && !is_record(r)) rings_ |= reply_interest(r.reply);
   if (is_group_reply(r.reply)) gates_.note_ends(r, now);
@@ -128,7 +144,7 @@ std::vector<result_chunk> store::results_of(const std::string& message_id) {
     c.id = r.text(1);
     c.first_line = line_number(r, 2);
     c.last_line = line_number(r, 3);
-    c.data = r.blob(4);
+    c.data = data_of(c.reply, r.blob(4));
     out.push_back(std::move(c));
   }
   return out;
@@ -252,6 +268,8 @@ std::vector<queue_stats> store::stats(const std::string& name, const seat& here,
   };
   std::map<queue_key, std::int64_t> held = sum_by_queue(held_jobs_);
   std::map<queue_key, std::int64_t> more_delayed = sum_by_queue(more_delayed_jobs_);
+  std::map<queue_key, std::uint64_t> due;
+  for (rows r = due_jobs_.query(now); r.next();) due[r.integer(0)] += static_cast<std::uint64_t>(r.count(1));
   std::vector<queue_stats> out;
   const auto read = [&](rows r) {
     while (r.next()) {
@@ -265,6 +283,8 @@ std::vector<queue_stats> store::stats(const std::string& name, const seat& here,
       s.running = static_cast<std::uint64_t>(r.count(5));
       s.delayed_jobs = *s.delayed + static_cast<std::uint64_t>(more_delayed[r.integer(0)]);
       s.held_jobs = static_cast<std::uint64_t>(held[r.integer(0)]);
+      *s.ready_jobs += due[r.integer(0)];
+      *s.delayed_jobs -= std::min(*s.delayed_jobs, due[r.integer(0)]);
       s.dead = static_cast<std::uint64_t>(r.count(6));
       const auto found = consumers.find(r.integer(0));
       s.consumers = found == consumers.end() ? 0 : found->second;
