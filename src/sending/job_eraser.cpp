@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "codec/id_since.hpp"
+#include "codec/result_lines.hpp"
 #include "message/ids.hpp"
 #include "sending/client_state.hpp"
 #include "transports/early_ends.hpp"
@@ -30,24 +31,23 @@ job_eraser::stored_jobs job_eraser::look_at(const job_places& jobs, bool seek, s
   note(client_.find_message({ids, likely_messages(jobs, chunks)}));
 
   drop_earlier_ends(chunks);
-  std::map<std::string, std::map<std::uint32_t, stored_end>> ends;
-  for (const auto& [root, lines] : jobs) {
-    for (const std::uint32_t line : lines) ends[root][line] = stored_end::none;
-  }
   for (const result_chunk& chunk : chunks) {
-    if (const auto of_it = ends.find(chunk.id); of_it != ends.end()) read_ends(chunk.data, of_it->second);
+    const auto lines = jobs.find(chunk.id);
+    if (lines == jobs.end()) continue;
+    read_results(chunk.data, [&](std::uint32_t line, const job_result& later) {
+      if (lines->second.count(line) == 0) return;
+      std::optional<job_state>& end = all[make_job_id(chunk.id, line)].end;
+      if (!end || replaces_result(later.state, *end)) end = later.state;
+    });
+  }
+  for (const auto& [root, lines] : jobs) {
+    if (lines.count(1) == 0 || !can_.claims || is_unique_id(root)) continue;
+    if (client_.is_id_held(root).value_or(false)) all[make_job_id(root, 1)].is_live = true;
   }
   message_search open{{}, {}, true};
-  for (const auto& [root, lines] : ends) {
-    const bool is_held = can_.claims && !is_unique_id(root) && client_.is_id_held(root).value_or(false);
-    for (const auto& [line, end] : lines) {
-      const std::string id = make_job_id(root, line);
-      stored_job& job = all[id];
-      job.end = end;
-      job.is_live = job.is_live || (is_held && line == 1);
-      if (!job.is_live && !job.is_dead && (end == stored_end::none || end == stored_end::replayed))
-        open.jobs.push_back(id);
-    }
+  for (const auto& [id, job] : all) {
+    if (!job.is_live && !job.is_dead && job.end.value_or(job_state::pending) == job_state::pending)
+      open.jobs.push_back(id);
   }
   if (seek && can_.browse_live && !open.jobs.empty()) note(client_.find_message(open));
   for (const gate_info& gate : can_.gates ? client_.read_gates({{}, ids}) : std::vector<gate_info>()) {
@@ -141,12 +141,12 @@ std::vector<erase_outcome> job_eraser::erase(const std::vector<std::string>& job
   outcomes.reserve(job_ids.size());
   for (const std::string& id : job_ids) {
     const stored_job& job = all.at(id);
-    const bool has_end = job.end != stored_end::none && job.end != stored_end::replayed;
-    const bool has_traces = job.end == stored_end::replayed || job.has_gates;
+    const bool has_end = job.end && job.end != job_state::pending;
+    const bool has_traces = job.end == job_state::pending || job.has_gates;
     const bool was_replayed = job.is_dead && was_dead.count(id) == 0;  // at this moment
     if (job.is_live || was_replayed) {
       outcomes.push_back(erase_outcome::unfinished);
-    } else if (has_end || was_dead.count(id) != 0 || (job.has_returned && job.end == stored_end::none)) {
+    } else if (has_end || was_dead.count(id) != 0 || (job.has_returned && !job.end)) {
       outcomes.push_back(erase_outcome::erased);
       finished[id] = is_unique_id(std::string_view(id).substr(0, id.rfind('/'))) ? INT64_MAX : now;
     } else {
@@ -171,8 +171,8 @@ void job_eraser::clear_dropped(const std::vector<dropped_job>& jobs) {
       std::map<std::string, unix_ms> gone;
       for (const auto& [id, job] : look_at(part, false, dead_queues)) {
         // A job may have had two dead records, or a success besides.
-        const bool may_run = job.is_live || job.is_dead || (job.end == stored_end::replayed && !can_.browse_live);
-        if (!may_run && job.end != stored_end::succeeded) gone[id] = since.at(id);
+        const bool may_run = job.is_live || job.is_dead || (job.end == job_state::pending && !can_.browse_live);
+        if (!may_run && job.end != job_state::succeeded) gone[id] = since.at(id);
       }
       clear(gone, false);
     });

@@ -2,10 +2,12 @@
 #pragma once
 
 #include <map>
+#include <optional>
 #include <set>
 #include <string>
 #include <vector>
 
+#include "message/job_state.hpp"
 #include "sending/client.hpp"
 #include "sending/job_traces.hpp"
 #include "transports/stored_jobs.hpp"
@@ -30,7 +32,8 @@ class job_eraser {
  private:
   /// What the broker has of a job.
   struct stored_job {
-    stored_end end = stored_end::none;
+    std::optional<job_state> end;  ///< what its results say: see `job_result`
+
     bool is_live = false;  ///< it waits or runs
     bool is_dead = false;  ///< it has a dead record
     bool has_gates = false;

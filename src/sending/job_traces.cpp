@@ -2,7 +2,7 @@
 
 #include <utility>
 
-#include "codec/scanner.hpp"
+#include "codec/record_lines.hpp"
 #include "message/ids.hpp"
 #include "transports/replayed.hpp"
 
@@ -54,11 +54,7 @@ std::vector<std::string> likely_messages(const job_places& jobs, const std::vect
     const std::set<std::uint32_t>& lines = jobs.at(root);
     const auto first = lines.lower_bound(chunk.first_line);
     if (first == lines.end() || *first > chunk.last_line) continue;
-    std::string id = root == chunk.id ? replayed_in(chunk.data) : std::string();
-    const std::string_view head = std::string_view(chunk.data).substr(0, chunk.data.find('\n'));
-    for (json::member_scanner members(head); root != chunk.id && members.next();) {
-      if (members.key() == "message" && !json::unescape(members.raw_value(), id)) id.clear();
-    }
+    std::string id = root == chunk.id ? replayed_in(chunk.data) : read_record(chunk.data).message;
     if (!id.empty()) ids.insert(std::move(id));
   }
   return {ids.begin(), ids.end()};

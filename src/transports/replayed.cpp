@@ -5,6 +5,7 @@
 
 #include "codec/codec.hpp"
 #include "codec/id_since.hpp"
+#include "codec/result_lines.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "transports/signing.hpp"
@@ -23,9 +24,12 @@ bool has_succeeded(const browse_entry& dead, std::vector<result_chunk> ends) {
   const unix_ms since = is_unique_id(root) ? 0 : id_since(read_dead_record(dead.record).line);
   if (!is_unique_id(root) && since == 0) return false;
   return std::any_of(ends.begin(), ends.end(), [&](result_chunk& end) {
-    std::map<std::uint32_t, stored_end> job{{line, stored_end::none}};
-    if (end.first_line <= line && line <= end.last_line && take_mark(end) == since) read_ends(end.data, job);
-    return job[line] == stored_end::succeeded;
+    if (line < end.first_line || line > end.last_line || take_mark(end) != since) return false;
+    bool found = false;
+    read_results(end.data, [&](std::uint32_t number, const job_result& job) {
+      found = found || (number == line && job.state == job_state::succeeded);
+    });
+    return found;
   });
 }
 

@@ -18,7 +18,6 @@ struct result_row {
   std::uint32_t count = 1;
   std::vector<std::string_view> results;  // if it has several
   std::string others;                     // its members but for these three, each after a comma
-  stored_end end = stored_end::succeeded;
 
   /// A note has no count, but is about its line.
   [[nodiscard]] std::uint64_t behind() const { return std::uint64_t{line} + std::max(count, 1u); }
@@ -36,10 +35,6 @@ result_row read_result_row(std::string_view text) {
     } else {
       row.others.append(",").append(members.raw_key()).append(":").append(value);
     }
-    if (members.key() != "state" || value == R"("succeeded")") continue;
-    row.end = value == R"("replayed")" ? stored_end::replayed
-              : value == R"("erased")" ? stored_end::erased
-                                       : stored_end::failed;
   }
   return row;
 }
@@ -79,15 +74,6 @@ std::uint32_t number_in_record(std::string_view line, std::uint32_t position, st
 }
 
 }  // namespace
-
-void read_ends(std::string_view results, std::map<std::uint32_t, stored_end>& ends) {
-  while (!results.empty()) {
-    const result_row row = read_result_row(take_text_line(results));
-    for (auto job = ends.lower_bound(row.line); job != ends.end() && job->first < row.behind(); ++job) {
-      if (job->second != stored_end::succeeded || row.count == 0) job->second = row.end;
-    }
-  }
-}
 
 std::string without_results(std::string_view results, const chosen_lines& lines) {
   std::string out;

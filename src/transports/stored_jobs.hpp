@@ -11,14 +11,8 @@
 
 namespace leveret::core {
 
-enum class stored_end : std::uint8_t { none, succeeded, failed, replayed, erased };
-
 /// Jobs by their lines in their first message. Of the jobs that had such an id, those up to this `id_since` are meant.
 using chosen_lines = std::map<std::uint32_t, unix_ms>;
-
-/// Updates the jobs in `ends`, by their lines, with the next chunk of their results. `failed`: dead, expired or
-/// cancelled. Only a note replaces a success.
-void read_ends(std::string_view results, std::map<std::uint32_t, stored_end>& ends);
 
 /// The chunk with `{"line":n,"count":0,"state":"erased"}` in place of all that it says about these jobs.
 [[nodiscard]] std::string without_results(std::string_view results, const chosen_lines& lines);

@@ -215,6 +215,8 @@ void queue_counter::complete(queue_stats& capped, session& db, loop& clock) {
   }
   if (is_capped(capped.delayed)) {
     capped.delayed = std::max(capped.delayed, last.all.delayed);
+    if (capped.delayed_jobs == 0u)
+      capped.ready_jobs = std::max(capped.ready_jobs, last.all.ready_jobs);  // all were due
     capped.delayed_jobs = std::max(capped.delayed_jobs, last.all.delayed_jobs);
   }
   if (is_capped(capped.parked)) capped.parked = std::max(capped.parked, last.all.parked);

@@ -10,6 +10,7 @@ import secrets
 import leveret
 import psycopg
 import pytest
+from leveret._tasks.publishing import connection_of
 from support.postgresql_schema import connect, do_the_main_job, query, schema_of, send, shop
 from support.processes import PATIENCE, until
 from support.processes import leveret as command
@@ -159,3 +160,26 @@ def test_a_role_that_may_not_create_schemas_uses_an_empty_one_that_was_made_for_
     postgres.sql(f'CREATE SCHEMA {schema_of(url)} AUTHORIZATION "{role}"')
     with shop(url) as app:
         do_the_main_job(app)
+
+
+def test_the_schema_of_an_earlier_release_works_until_its_owner_upgrades_it_by_using_it(urls):
+    added = "leveret.v1_job_stats, leveret.v1_find_message, leveret.v1_end_waiting, leveret.v1_erase"
+    query(urls["owner"], f"DROP FUNCTION {added}")
+    with shop(urls["worker"]) as app:
+        client = connection_of(app).client()
+        jobs = app.tasks["echo"].send_many([(1,), (2,), (3,)])
+        dead = app.tasks["fail"].options(max_retries=0).send()
+        assert (jobs[0].cancel(), jobs[1].state()) == (True, "queued")
+        assert (client.stats("default")[0]["ready_jobs"], client.stats("default")[0]["held_jobs"]) == (4, None)
+        app.worker().run_until_idle(PATIENCE)
+        with pytest.raises(leveret.Unsupported, match="run leveret setup"):
+            client.erase([dead.id])
+        assert client.drop_dead("default", [dead.id], all=False) == 1
+        app.tasks["echo"].send()
+        assert client.purge("default") == 1
+    with shop(urls["owner"]) as app:
+        assert connection_of(app).client().stats("default")[0]["held_jobs"] == 0
+    with shop(urls["worker"]) as app:
+        assert connection_of(app).client().erase([jobs[1].id]) == ["erased"]
+    with shop(urls["sender"]) as app, pytest.raises(leveret.Unsupported, match=r"\.allow\("):
+        connection_of(app).client().erase([jobs[2].id])

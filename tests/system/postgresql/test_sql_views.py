@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import threading
 from contextlib import ExitStack
@@ -97,6 +98,23 @@ def test_cancelled_jobs_do_not_wait(url, app):
         *again,
     }
     assert query(url, COUNTS) == [(3, 2, 0, 0, 0, False)]
+
+
+def test_jobs_that_wait_in_a_worker_are_queued(url, app):
+    jobs = app.tasks["echo"].send_many((n,) for n in range(5))
+    held = [{"queue": "default", "waiting": 4, "running": 1}]
+    report = {"state": "running", "queues": ["default"], "threads": 1, "running": [{"id": jobs[0].id}], "held": held}
+    query(
+        url,
+        """WITH taken AS (DELETE FROM leveret.ready RETURNING *)
+        INSERT INTO leveret.leased SELECT msg, 1, seq, jobs, bytes, 0, 0, false, queue FROM taken;
+        INSERT INTO leveret.owner VALUES (1, 1, 1, false, 1, 1, NULL, 1, 'north')""",
+    )
+    assert query(url, COUNTS) == [(0, 0, 5, 0, 0, False)]  # as long as the worker does not tell
+    query(url, "INSERT INTO leveret.report VALUES ('worker', 'north', 9e15, 9e15, %s)", json.dumps(report).encode())
+    assert query(url, COUNTS) == [(4, 0, 1, 0, 1, False)]
+    states = [(jobs[0].id, "running", "north"), *((job.id, "queued", None) for job in jobs[1:])]
+    assert query(url, "SELECT id, state, worker FROM leveret.jobs ORDER BY id") == states
 
 
 def test_a_bad_line_fails_no_view(url, app):

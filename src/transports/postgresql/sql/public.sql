@@ -48,12 +48,13 @@ RETURN regexp_replace(part, '([.](shard[.][0-9]+|ordered([.][0-9*]+)?|priority[.
 
 -- Jobs that have not finished. The notices for `Middleware.ended` are not jobs of users.
 CREATE OR REPLACE VIEW jobs AS
-SELECT shown_id(j.id) AS id, j.job ->> 'task' AS task, m.queue, m.priority, m.state,
+SELECT shown_id(j.id) AS id, j.job ->> 'task' AS task, m.queue, m.priority, s.state,
        CASE WHEN j.job ? 'task' THEN coalesce(j.job -> 'args', '[]')
             WHEN j.job IS NOT NULL THEN jsonb_build_array(j.job) END AS args,
        CASE WHEN j.job ? 'task' THEN coalesce(j.job -> 'kwargs', '{}') END AS kwargs,
        CASE WHEN j.job ? 'task' THEN coalesce(j.job -> 'headers', '{}') END AS headers,
-       as_number(j.job ->> 'retry_count') AS retry_count, m.run_at, m.worker
+       as_number(j.job ->> 'retry_count') AS retry_count, m.run_at,
+       CASE WHEN s.state = 'running' THEN m.worker END AS worker
 FROM (
   SELECT as_text(b.id) AS id, b.data, main_queue(b.queue) AS queue,
          coalesce(substring(b.queue FROM '[.]priority[.](high|low)(?:[.]suspects)?$'), 'normal') AS priority,
@@ -61,15 +62,23 @@ FROM (
               WHEN as_time(b.due) <= statement_timestamp() THEN 'queued'
               WHEN (SELECT parked FROM delayed WHERE due = b.due AND msg = b.msg) THEN 'parked' ELSE 'scheduled' END AS state,
          as_time(nullif(greatest(b.due, b.stored), never_due())) AS run_at,
-         (SELECT as_text(o.name) FROM owner o WHERE o.owner = l.owner) AS worker
+         (SELECT as_text(o.name) FROM owner o WHERE o.owner = l.owner) AS worker,
+         -- The jobs that the worker runs, if it reports that others of this queue wait.
+         (SELECT jsonb_path_query_array(w, '$.running[*].id')
+          FROM owner o, LATERAL (
+            SELECT as_json(body) AS w FROM report
+            WHERE kind = 'worker' AND id = o.name AND time >= greatest(b.due, b.stored) OFFSET 0) r
+          WHERE o.owner = l.owner
+            AND jsonb_path_exists(w, '$.held[*] ? (@.queue == $q && @.waiting > 0)', jsonb_build_object('q', b.queue), true)
+         ) AS begun
   FROM body b LEFT JOIN LATERAL (SELECT owner FROM leased WHERE msg = b.msg OFFSET 0) l ON true
   WHERE NOT starts_with(b.queue || '.', 'leveret.ended.') OFFSET 0
 ) m, LATERAL (
   SELECT job, coalesce(CASE WHEN job ? 'task' THEN job ->> 'id' END, m.id || '/' || n) AS id
   FROM (SELECT as_json(line) AS job, n FROM lines_of(m.data) WITH ORDINALITY lines (line, n) OFFSET 0) parsed
-) j
--- A cancelled job stays in a shared message until a worker drops it.
-WHERE m.state = 'running' OR NOT EXISTS (
+) j, LATERAL (SELECT CASE WHEN NOT m.begun ?| ARRAY[j.id, shown_id(j.id)] THEN 'queued' ELSE m.state END AS state) s
+-- A job that was cancelled while a worker had its message stays there until a worker drops it.
+WHERE s.state = 'running' OR NOT EXISTS (
   SELECT FROM cancelled c
   WHERE c.id = convert_to(j.id, 'UTF8') AND c.time >= coalesce(as_number(j.job ->> 'id_since'), 0) OFFSET 0);
 
@@ -95,21 +104,28 @@ SELECT w ->> 'name' AS name, w ->> 'host' AS host, as_number(w ->> 'pid') AS pid
 FROM report r, as_json(r.body) w
 WHERE r.kind = 'worker' AND as_time(r.expires) > statement_timestamp() AND w ->> 'state' <> 'stopped';
 
--- Counts jobs without reading their lines. So it knows only of those cancelled jobs that are in their first message.
+-- Counts jobs without reading their lines. It divides those that workers have as python/leveret/_admin/queue_stats.py does.
 CREATE OR REPLACE VIEW queues AS
-WITH counted (queue, state, jobs) AS (
+WITH live AS MATERIALIZED (
+  SELECT w, ARRAY(SELECT main_queue(q #>> '{}') FROM jsonb_path_query(w, '$.queues[*]') q) AS queues
+  FROM report r, as_json(r.body) w
+  WHERE r.kind = 'worker' AND as_time(r.expires) > statement_timestamp() AND w ->> 'state' <> 'stopped'
+), held AS MATERIALIZED (
+  SELECT l.queue, l.jobs, least(l.jobs, greatest(told.running, least(l.jobs - coalesce(told.waiting, 0), readers.threads))) AS running
+  FROM (SELECT queue, sum(jobs) AS jobs FROM leased GROUP BY 1) l, LATERAL (
+    SELECT sum(as_number(h ->> 'running')) AS running, sum(as_number(h ->> 'waiting')) AS waiting
+    FROM live, jsonb_path_query(w, '$.held[*]') h WHERE h ->> 'queue' = l.queue) told, LATERAL (
+    SELECT CASE WHEN bool_and(w ? 'held') THEN sum(as_number(w ->> 'threads')) END AS threads
+    FROM live WHERE main_queue(l.queue) = ANY (live.queues)) readers
+), counted (queue, state, jobs) AS (
   SELECT name, '', 0 FROM queue
   UNION ALL SELECT queue, 'queued', sum(jobs) FROM ready GROUP BY 1
   UNION ALL SELECT queue, CASE WHEN as_time(due) <= statement_timestamp() THEN 'queued'
                                WHEN parked THEN 'parked' ELSE 'scheduled' END, sum(jobs)
             FROM delayed GROUP BY 1, 2
-  UNION ALL SELECT queue, 'running', sum(jobs) FROM leased GROUP BY 1
+  UNION ALL SELECT queue, 'running', running FROM held
+  UNION ALL SELECT queue, 'queued', jobs - running FROM held
   UNION ALL SELECT queue, 'dead', count(*) FROM dead GROUP BY 1
-  UNION ALL SELECT b.queue, CASE WHEN as_time(b.due) > statement_timestamp() THEN 'scheduled' ELSE 'queued' END, -count(*)
-            FROM cancelled c, LATERAL (
-              SELECT queue, due FROM body
-              WHERE id = substr(c.id, 1, 36) AND NOT EXISTS (SELECT FROM leased WHERE msg = body.msg) OFFSET 0) b
-            GROUP BY 1, 2
 ), summed AS (
   SELECT main_queue(queue) AS name,
          coalesce(sum(jobs) FILTER (WHERE state = 'queued'), 0)::bigint AS queued,
@@ -118,9 +134,9 @@ WITH counted (queue, state, jobs) AS (
          coalesce(sum(jobs) FILTER (WHERE state = 'running'), 0)::bigint AS running,
          coalesce(sum(jobs) FILTER (WHERE state = 'dead'), 0)::bigint AS dead
   FROM counted GROUP BY 1
-), served AS MATERIALIZED (SELECT unnest(queues) AS name FROM workers)
+)
 SELECT s.name, s.queued, s.scheduled, s.parked, s.running, s.dead,
-       (SELECT count(*) FROM served WHERE served.name = s.name) AS workers,
+       (SELECT count(*) FROM live WHERE s.name = ANY (live.queues)) AS workers,
        EXISTS (SELECT FROM fact f WHERE f.name = convert_to('pause/' || s.name, 'UTF8') AND f.value IS NOT NULL
                AND coalesce(as_time(as_number(as_json(f.value) ->> 'until')), 'infinity') > statement_timestamp()) AS paused
 FROM summed s;

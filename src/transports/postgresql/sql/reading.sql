@@ -45,7 +45,7 @@ BEGIN
   ORDER BY q COLLATE "C";
 END $$;
 
--- As v1_stats, with the jobs in delayed and in running messages.
+-- As v1_stats, with the jobs in delayed and in running messages. Delayed jobs whose time has come count as ready.
 CREATE OR REPLACE FUNCTION v1_job_stats(wanted text, most bigint)
 RETURNS TABLE (
   name text, ready bigint, ready_jobs bigint, delayed bigint, at_gates bigint, running bigint, dead bigint,
@@ -53,13 +53,15 @@ RETURNS TABLE (
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
   held jsonb := (SELECT jsonb_object_agg(l.queue, l.sum) FROM (SELECT queue, sum(jobs) FROM leased GROUP BY queue) l);
+  now bigint := now_ms();
 BEGIN
   RETURN QUERY
-  SELECT s.*,
-         CASE WHEN s.delayed = 0 THEN 0 ELSE (
-           SELECT sum(jobs) FROM (SELECT jobs FROM delayed WHERE queue = s.name AND NOT parked LIMIT most) counted) END::bigint,
-         coalesce(held -> s.name, '0')::bigint
-  FROM v1_stats(wanted, most) s;
+  SELECT s.name, s.ready, s.ready_jobs + later.overdue, s.delayed, s.at_gates, s.running, s.dead, s.consumers,
+         later.jobs - later.overdue, coalesce(held -> s.name, '0')::bigint
+  FROM v1_stats(wanted, most) s, LATERAL (
+    SELECT coalesce(sum(jobs), 0)::bigint AS jobs, coalesce(sum(jobs) FILTER (WHERE due <= now), 0)::bigint AS overdue
+    FROM (SELECT jobs, due FROM delayed WHERE s.delayed > 0 AND queue = s.name AND NOT parked
+          ORDER BY queue, due, msg LIMIT most) counted) later;
 END $$;
 
 -- The messages in a state behind a cursor. `place` is the due time of a delayed message, and otherwise its `seq`.
