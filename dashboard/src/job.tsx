@@ -2,7 +2,7 @@
 import { useEffect, useState } from "preact/hooks";
 
 import { RunNowDialog, Stack, TerminateDialog } from "./acting";
-import { query, title } from "./address";
+import { go, query, title } from "./address";
 import type { Job } from "./answers";
 import { type Bulk, BulkDialog } from "./bulk";
 import { JobLink, Link, Loaded, Section, State, Time } from "./parts";
@@ -40,6 +40,7 @@ const WHY: Readonly<Record<string, string>> = {
   expired: "Why it did not run",
 };
 const LIVE = ["queued", "delayed", "scheduled", "parked", "running"];
+const FINISHED = ["succeeded", "dead", "expired", "cancelled"];
 
 function Actions({ job, queue }: { job: Job; queue: string }) {
   const [bulk, setBulk] = useState<Bulk | null>(null);
@@ -55,7 +56,12 @@ function Actions({ job, queue }: { job: Job; queue: string }) {
     }
   };
   const start = (action: Bulk["action"]): void => {
-    setBulk({ action, filter: { state: "dead", ...(queue && { queue }) }, ids: [job.id] });
+    setBulk({ action, filter: queue ? { queue } : {}, ids: [job.id] });
+  };
+  const leaveIfErased = (): void => {
+    if (bulk?.action !== "erase") return;
+    notice.value = { text: "The job is erased.", forNextPage: true };
+    go({ view: "jobs" });
   };
   const buttons = (
     <p class="actions">
@@ -77,7 +83,15 @@ function Actions({ job, queue }: { job: Job; queue: string }) {
           <button type="button" onClick={() => start("drop")}>
             Drop…
           </button>
+          <button type="button" onClick={() => start("done")}>
+            Mark as done…
+          </button>
         </>
+      )}
+      {FINISHED.includes(job.state) && (
+        <button type="button" onClick={() => start("erase")}>
+          Erase…
+        </button>
       )}
       {LIVE.includes(job.state) && (
         <button type="button" onClick={() => void cancel()}>
@@ -89,7 +103,7 @@ function Actions({ job, queue }: { job: Job; queue: string }) {
           Terminate…
         </button>
       )}
-      {bulk && <BulkDialog bulk={bulk} onClose={() => setBulk(null)} onDone={() => undefined} />}
+      {bulk && <BulkDialog bulk={bulk} onClose={() => setBulk(null)} onDone={leaveIfErased} />}
       {asked === "terminate" && <TerminateDialog id={job.id} onClose={() => setAsked(null)} />}
       {asked === "run-now" && <RunNowDialog id={job.id} onClose={() => setAsked(null)} />}
     </p>

@@ -106,6 +106,13 @@ export function JobsView() {
     setChosen({ of, ids: next });
   };
   const start = (action: Bulk["action"]): void => setBulk({ action, filter, ids: ids.size ? [...ids] : null });
+  // Other lists do not show the finished jobs that match.
+  const erases = writable.value && (state === FINISHED || Boolean(filter["contains"]));
+  const erase = (
+    <button type="button" onClick={() => start("erase")}>
+      {ids.size ? "Erase chosen…" : "Erase all that match…"}
+    </button>
+  );
   const tick: Column<ListedJob> = {
     head: "Choose",
     row: true,
@@ -166,8 +173,13 @@ export function JobsView() {
                     <button type="button" onClick={() => start("drop")}>
                       {ids.size ? "Drop chosen…" : "Drop all that match…"}
                     </button>
+                    <button type="button" onClick={() => start("done")}>
+                      {ids.size ? "Mark chosen as done…" : "Mark all that match as done…"}
+                    </button>
+                    {erase}
                   </div>
                 )}
+                {!acts && erases && jobs.some((job) => !UNFINISHED.includes(job.state)) && <div class="bulk">{erase}</div>}
                 <Table
                   caption="Jobs"
                   ticks={acts}

@@ -100,7 +100,7 @@ function Page() {
     if (first.current === place) return;
     // A new page starts at its top, and screen readers read its heading.
     first.current = place;
-    notice.value = null;
+    notice.value = notice.value?.forNextPage ? { text: notice.value.text } : null;
     scrollTo(0, 0);
     heading.current?.focus({ preventScroll: true });
   }, [place]);

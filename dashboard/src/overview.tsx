@@ -130,7 +130,7 @@ export function OverviewView() {
                 {
                   head: "Last",
                   cell: (row) =>
-                    row.other ? (
+                    !row.job ? (
                       <Time at={row.last} />
                     ) : (
                       <JobLink id={row.job} queue={row.queue}>

@@ -31,7 +31,7 @@ export const about = signal<About | null>(null);
 /** Whether to show buttons that change something. Until the server has said so, there are none. */
 export const writable = computed(() => about.value?.read_only === false);
 /** The result of the last action, which screen readers read out. */
-export const notice = signal<{ text: string; bad?: boolean } | null>(null);
+export const notice = signal<{ text: string; bad?: boolean; forNextPage?: boolean } | null>(null);
 /** The time at the server, by the second. */
 export const clock = signal(Date.now());
 

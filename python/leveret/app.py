@@ -437,6 +437,58 @@ class App:
         name: Any = getattr(task, "name", task)
         return job_infos(self._connection.client(), self.tasks, task=name, state=state, queue=queue, contains=contains)
 
+    def mark_done(self, id: str | UUID, /, result: object = None) -> None:  # noqa: A002 - as above
+        """Make a dead job a succeeded one without running it, for example a payment that did go through.
+
+        Its sender gets the result, `Middleware.ended` is called, and a parent that still waits goes on. A parent that
+        has died of the job's failure needs a replay.
+
+        Args:
+            id: The job's `id` or `url_id`.
+            result: The job's result. It must fit the task's return type, if the app has the task.
+
+        Raises:
+            NotFound: If the broker has no such dead job.
+            ValueError: If the text is not a job id, or the job has another state.
+            TypeError: If the result does not fit.
+        """
+        from leveret._admin.marking import mark_done
+
+        mark_done(self._connection.client(), id, result, self.load())
+
+    def erase(
+        self,
+        ids: str | UUID | Iterable[str | UUID] | None = None,
+        /,
+        *,
+        task: str | Sender[..., Any] | None = None,
+        state: JobState | None = None,
+        queue: str | None = None,
+        contains: str | None = None,
+    ) -> int:
+        """Erase the arguments, results, errors and steps of finished jobs for good. Return the number of jobs.
+
+        Their state is then `unknown`. Children are jobs of their own. Give either ids, or filters as for `jobs`.
+        Filters pass over unfinished jobs, and find only what `jobs` finds.
+
+        Args:
+            ids: The `id` or `url_id` of one job, or of several.
+            task: Their task, or its name.
+            state: Their state.
+            queue: The name of their queue.
+            contains: A part of their arguments as JSON, or `name=value`, in upper or lower case.
+
+        Raises:
+            ValueError: If a filter is empty. Also if a job of `ids` has not finished; the others are erased.
+            NotFound: If nothing is stored of a job of `ids`; the others are erased. Also if there is no such queue.
+            Unsupported: If the broker cannot show jobs in this state.
+        """
+        from leveret._admin.erasing import erase_for_app
+
+        name: Any = getattr(task, "name", task)
+        client = self._connection.client()
+        return erase_for_app(client, self.load(), ids, task=name, state=state, queue=queue, contains=contains)
+
     def results(self, jobs: Iterable[Job[R]], timeout: float | timedelta | None = None) -> Iterator[Ended[R]]:
         """Wait for many jobs and yield them in the given order. The broker is asked for all of them together.
 

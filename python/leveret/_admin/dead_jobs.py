@@ -1,9 +1,11 @@
-"""Lists, counts, groups, replays and drops dead jobs."""
+"""Lists, counts, groups and changes dead jobs."""
 
 from __future__ import annotations
 
+import json
 import sys
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -22,8 +24,9 @@ if TYPE_CHECKING:
     from leveret._admin.queues import QueueStats
     from leveret._admin.search import Search
     from leveret._core import Client
+    from leveret._jobs.steps_format import Step
 
-__all__ = ["Group", "Selection", "count_dead", "dead_with_id", "group_dead", "list_dead", "replay_by_id"]
+__all__ = ["Group", "Selection", "count_dead", "dead_with_id", "group_dead", "list_dead"]
 
 
 class Group(NamedTuple):
@@ -53,12 +56,21 @@ class Selection:
         self._every = every
         self._found: dict[str, dict[str, str]] | None = None
         self._reasons: set[str] = set()
+        self._tasks: set[str] = set()
+        self.had_succeeded: list[str] = []
+        """The ids of the jobs that `replay` has left out."""
 
     @property
     def reasons(self) -> set[str]:
         """Why they are dead."""
         self._read()
         return self._reasons
+
+    @property
+    def tasks(self) -> set[str]:
+        """The names of their tasks."""
+        self._read()
+        return self._tasks
 
     @property
     def count(self) -> int:
@@ -71,8 +83,20 @@ class Selection:
         return _missing(self._meant, (id_ for jobs in self._read().values() for id_ in jobs.values()))
 
     def replay(self) -> int:
-        """Run them again, with all their retries. Return how many; malformed ones stay dead."""
-        return self._change(self._client.replay)
+        """Run them again, with all their retries. Return how many.
+
+        Malformed ones stay dead. Those whose success is stored do not run: they move to `had_succeeded`.
+        """
+        return self._change(partial(self._client.replay, had_succeeded=self.had_succeeded))
+
+    def mark_done(self, result: Step) -> int:
+        """Make them succeeded jobs with a result. Return how many; malformed ones stay dead."""
+        text = bytes(result.result).decode()
+        value_type = "" if result.value_type is None else json.dumps(result.value_type)
+        return sum(
+            self._client.mark_done(queue, list(jobs.values()), text, list(jobs), value_type)
+            for queue, jobs in self._read().items()
+        )
 
     def drop(self) -> int:
         """Delete them for good. Return how many."""
@@ -85,6 +109,7 @@ class Selection:
             for queue, cursor, job in _matching(self._client, _queues(self._client, self._meant), self._meant):
                 self._found.setdefault(queue, {})[cursor] = job.id
                 self._reasons.add(job.reason)
+                self._tasks.add(job.task)
         return self._found
 
     def _change(self, change: Callable[[str, Sequence[str], bool, Sequence[str]], int]) -> int:
@@ -93,11 +118,6 @@ class Selection:
             ids = sorted(meant.spelled)
             return sum(change(stats.name, ids, every, ()) for stats in _queues(self._client, meant))
         return sum(change(queue, list(jobs.values()), every, list(jobs)) for queue, jobs in self._read().items())
-
-
-def replay_by_id(client: Client, queue: str, ids: Sequence[str], *, every: bool) -> int:
-    """Run some or all dead jobs of a queue again, without reading them first. Return how many."""
-    return sum(client.replay(name, sorted(Filter(ids=ids).spelled), every) for name in family(client, queue))
 
 
 def list_dead(client: Client, meant: Filter, limit: int, search: Search) -> list[DeadJob]:

@@ -92,7 +92,7 @@ def stats_of(client: Client, name: str) -> list[QueueStats]:
 
 
 def _read(found: list[dict[str, Any]]) -> list[QueueStats]:
-    return [QueueStats(each["queue"], **{name: each.get(key) for name, key in _COUNTS.items()}) for each in found]
+    return [QueueStats(each["queue"], **{name: each[key] for name, key in _COUNTS.items()}) for each in found]
 
 
 def queues_to_search(client: Client) -> list[QueueStats]:

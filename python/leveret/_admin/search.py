@@ -13,7 +13,7 @@ import sys
 import time
 from itertools import dropwhile, islice
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 from leveret._admin.brokers import abilities
 from leveret._admin.calls import contains, may_contain, part_of
@@ -41,6 +41,7 @@ __all__ = [
     "Search",
     "all_jobs",
     "dead_records",
+    "filter_of_arguments",
     "find_jobs",
     "finished_jobs",
     "list_jobs",
@@ -166,6 +167,17 @@ class Filter(NamedTuple):
         if self.contains and not may_contain(data, self.contains):
             return False
         return not self.tasks or b"\\" in data or any(task.encode() in data for task in self.tasks)
+
+
+def filter_of_arguments(verb: str, tasks: Mapping[str, Any], given: Mapping[str, str | None]) -> Filter:
+    """Return the filter for the `task`, `state`, `queue` and `contains` of a program. `verb` is for errors."""
+    for name, value in given.items():
+        if not isinstance(cast("object", value), str | None):
+            raise TypeError(f"cannot {verb} jobs: {name} must be a str, not {type(value).__name__}")
+    task, state, queue = ([] if (value := given[name]) is None else [value] for name in ("task", "state", "queue"))
+    if not {*state} <= {*STATES, *FINISHED}:
+        raise ValueError(f"cannot {verb} jobs that are {state[0]!r}: use {', '.join([*STATES, *FINISHED])}")
+    return Filter(queues=queue, states=state, tasks=task, contains=given["contains"] or "", known=tasks)
 
 
 class Page(NamedTuple):

@@ -1,4 +1,4 @@
-"""`leveret jobs stack`, `run-now` and `cancel-all`."""
+"""`leveret jobs stack`, `run-now`, `cancel-all` and `erase`."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from leveret._admin import waiting_jobs
+from leveret._admin import erasing, waiting_jobs
+from leveret._admin.search import unseen
 from leveret._admin.stacks import find_stack
+from leveret._jobs.states import FINISHED
 from leveret.cli import _common, _search
 
 if TYPE_CHECKING:
@@ -88,7 +90,7 @@ def cancel_all(
         count = _jobs(found.waiting + found.running)
         if found.waiting + found.running:
             running = f", of which workers have received {found.running:,}" if found.running else ""
-            _common.confirm("cancel", count, f"Cancel {count} at {broker.where()}{running}?")
+            _common.confirm(f"cancel {count}", f"Cancel {count} at {broker.where()}{running}?")
     done = waiting_jobs.cancel_matching(broker, meant, until)
     broker.close(5.0)
     if as_json:
@@ -102,8 +104,68 @@ def cancel_all(
         print(f"left {_jobs(done.left)} with ids of other programs: cancel each with leveret jobs cancel JOB")
 
 
+@click.command("erase", epilog="Example: leveret jobs erase --contains ann@example.com")
+@click.argument("jobs", nargs=-1, metavar="[JOB]...", callback=_common.job_ids)
+@click.option(
+    "--queue",
+    "queues",
+    multiple=True,
+    metavar="QUEUE",
+    callback=_common.names,
+    help="Only jobs of this queue; can be repeated. With JOBs: where RabbitMQ has them, if they are dead.",
+)
+@_common.url_option
+@click.option(
+    "--state", "states", multiple=True, type=click.Choice(FINISHED), help="Only jobs in this state; can be repeated."
+)
+@_search.filter_options
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@_common.as_json
+def erase(
+    jobs: tuple[str, ...],
+    queues: tuple[str, ...],
+    url: str | None,
+    states: tuple[str, ...],
+    meant: Filter,
+    yes: bool,
+    as_json: bool,
+) -> None:
+    """Erase the arguments, results, errors and steps of finished JOBs, or of all that match the filters.
+
+    This cannot be undone. It counts the jobs and asks first. Unfinished jobs stay: cancel them first. Children are jobs
+    of their own. Filters find only what `list` finds.
+    """
+    _search.refuse_blanks()
+    if jobs and (states or not meant.all):
+        raise click.UsageError("JOBs cannot be combined with filters.")
+    if meant.all and not (jobs or queues or states):
+        raise click.UsageError("Missing JOBs: name some, or add a filter such as --contains or --task.")
+    meant = meant._replace(ids=jobs, queues=queues, states=states)
+    broker = _common.client(url, must_exist=True)
+    with _common.progress(shown=not (as_json or jobs)) as bars:
+        found = bars.report("finding")
+        chosen = erasing.choose(broker, meant, lambda count: found(count, None))
+        found(len(chosen.ids), len(chosen.ids))
+    if chosen.ids and not yes:
+        count = _jobs(len(chosen.ids))
+        _common.confirm(f"erase {count}", f"Erase {count} at {broker.where()} for good?")
+    with _common.progress(shown=not (as_json or jobs)) as bars:
+        done = erasing.erase(broker, chosen, bars.report("erasing"))
+    where, notes = broker.where(), [] if jobs else unseen(broker, meant._replace(states=states or FINISHED))
+    broker.close(5.0)
+    if as_json:
+        left = {"unfinished": done.unfinished, "unknown": done.unknown, "notes": notes}
+        _common.emit({"url": _common.shown_url(url), "erased": done.count, **left})
+    else:
+        print(f"erased {_jobs(done.count)}", *notes, sep="\n")
+        if done.unfinished and not jobs:
+            print(f"left {_jobs(len(done.unfinished))} that had not finished: cancel them by leveret jobs cancel-all")
+    if jobs:
+        done.check(where)
+
+
 def _jobs(number: int) -> str:
     return f"{number:,} job{'s' * (number != 1)}"
 
 
-COMMANDS = (stack, run_now, cancel_all)
+COMMANDS = (stack, run_now, cancel_all, erase)

@@ -259,11 +259,11 @@ def refuse_blanks(*parameters: str) -> None:
                 raise click.BadParameter("it is empty, so nothing was changed: check your variables.", param=parameter)
 
 
-def confirm(verb: str, what: str, question: str) -> None:
-    """Ask a question before a change. Without a terminal, refuse to `verb` `what`."""
+def confirm(change: str, question: str) -> None:
+    """Ask a question before a change. Without a terminal, refuse the change: "drop 3 jobs"."""
     if not sys.stdin.isatty():
         raise click.UsageError(
-            f"Cannot {verb} {what} without confirmation, since standard input is not a terminal: add --yes."
+            f"Cannot {change} without confirmation, since standard input is not a terminal: add --yes."
         )
     click.confirm(plain(question), abort=True, err=True)
 
@@ -355,8 +355,8 @@ class Progress:
                 self._bars.update(bar, completed=done)
         self._bars.update(bar, completed=done)
 
-    def report(self, what: str) -> Callable[[int, int], None]:
-        """Return a function that updates a bar. It takes the completed amount and the total."""
+    def report(self, what: str) -> Callable[[int, int | None], None]:
+        """Return a function that updates a bar. It takes the completed amount, and the total if that is known."""
         if self._bars is None:
             return lambda _done, _total: None
         bars = self._bars

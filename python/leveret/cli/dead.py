@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -20,14 +20,16 @@ from leveret.cli import _common, _search
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["command"]
+    from leveret._core import Client
+
+__all__ = ["command", "replayed"]
 
 _INDENT = 10
 
 
 @click.group("dead", epilog="Example: leveret dead list --queue native --json")
 def command() -> None:
-    """List, show, replay and drop dead jobs: those that failed for good and are kept."""
+    """List, show, replay, drop or mark as done the jobs that failed for good and are kept."""
 
 
 _reason_option = click.option(
@@ -109,19 +111,8 @@ def show(job: str, queue: str, url: str | None, as_json: bool) -> None:
     print(f"{'body':<9} {_common.plain(found.body.decode(errors='replace'))}")
 
 
-def _change(
-    verb: str,
-    jobs: tuple[str, ...],
-    queue: str,
-    meant: Filter,
-    every: bool,
-    url: str | None,
-    yes: bool,
-    do: Callable[[Selection], int],
-) -> tuple[int, int]:
-    """Count the selected dead jobs, ask, and change them. Return how many were selected and how many changed."""
-    from leveret.errors import NotFound
-
+def _chosen(jobs: tuple[str, ...], queue: str, meant: Filter, every: bool, url: str | None) -> tuple[Client, Selection]:
+    """Check what chooses dead jobs, and open the broker. The jobs are not read yet."""
     _search.refuse_blanks()
     check_name(queue)
     meant = meant._replace(ids=jobs, queues=[queue])
@@ -130,34 +121,38 @@ def _change(
     if not every and meant.all:
         raise click.UsageError("Missing JOBs: name some, add a filter such as --task, or add --all.")
     broker = _common.client(url, must_exist=True)
-    found = Selection(broker, meant, every=every)
-    named = len(set(jobs))
-    # There is nothing to check or to ask first, which saves RabbitMQ a pass through the dead jobs.
-    if yes and (named == 1 or (every and verb == "drop")) and (done := do(found)):
-        broker.close(5.0)
-        return done, done
+    return broker, Selection(broker, meant, every=every)
+
+
+def _check_named(broker: Client, found: Selection, jobs: tuple[str, ...], queue: str) -> None:
+    """Read the jobs. Raises NotFound unless all that are named are among them."""
+    from leveret.errors import NotFound
+
     if missing := found.missing:
         raise NotFound(
-            f"cannot find {len(missing)} of the {named} jobs among the dead jobs of {queue} at "
+            f"cannot find {len(missing)} of the {len(set(jobs))} jobs among the dead jobs of {queue} at "
             f"{broker.where()} that fit the filters: see leveret dead list {queue}"
         )
-    keys = KEYS["signing_keys"].variable
-    if verb == "replay" and found.reasons & {"unsigned", "bad_signature"} and not os.environ.get(keys):
-        print(
-            "warning: workers have refused jobs among these for their signatures, and this command has no keys. "
-            f"Workers with keys will refuse the replayed jobs as unsigned: set {keys}",
-            file=sys.stderr,
-        )
-    count = f"{found.count:,} dead job{'s' * (found.count != 1)}"
-    if found.count and not yes:
-        _common.confirm(verb, f"{count} of {queue}", f"{verb.capitalize()} {count} of {queue} at {broker.where()}?")
-    done = do(found)
-    broker.close(5.0)
-    return found.count, done
+
+
+def _confirm(broker: Client, found: Selection, queue: str, verb: str, then: str = "") -> None:
+    if found.count:
+        jobs = f"{found.count:,} dead job{'s' * (found.count != 1)} of {queue}{then}"
+        _common.confirm(f"{verb} {jobs}", f"{verb.capitalize()} {jobs} at {broker.where()}?")
+
+
+def replayed(queue: str, count: int, had_succeeded: int) -> str:
+    """Return the line that reports a replay."""
+    left_out = f"; left out {had_succeeded:,} that had succeeded" if had_succeeded else ""
+    return f"{queue}: {count:,} job{'s' * (count != 1)} will run again{left_out}"
+
+
+def _staying(count: int) -> str:
+    return f"; {count:,} malformed ones stay dead" if count > 0 else ""
 
 
 def _changes(function: Callable[..., None]) -> Callable[..., None]:
-    """Add what `replay` and `drop` take."""
+    """Add what `replay`, `drop` and `done` take."""
     for option in (
         _common.as_json,
         _common.url_option,
@@ -186,15 +181,79 @@ def replay(
 ) -> None:
     """Run dead JOBs again, with all their retries. Their expiry does not count.
 
-    It shows the number of jobs and asks first. Malformed jobs stay dead.
+    It shows the number of jobs and asks first. A job whose success is stored is left out. Malformed jobs stay dead.
     """
-    meant = meant._replace(reasons=reasons)
-    count, done = _change("replay", jobs, queue, meant, every, url, yes, Selection.replay)
+    broker, found = _chosen(jobs, queue, meant._replace(reasons=reasons), every, url)
+    # With nothing to check or to ask first, RabbitMQ saves a pass through the dead jobs.
+    done = Selection.replay(found) if yes and len(set(jobs)) == 1 else 0
+    count = done + len(found.had_succeeded)
+    if not count:
+        _check_named(broker, found, jobs, queue)
+        keys = KEYS["signing_keys"].variable
+        if found.reasons & {"unsigned", "bad_signature"} and not os.environ.get(keys):
+            print(
+                "warning: workers have refused jobs among these for their signatures, and this command has no keys. "
+                f"Workers with keys will refuse the replayed jobs as unsigned: set {keys}",
+                file=sys.stderr,
+            )
+        if not yes:
+            _confirm(broker, found, queue, "replay")
+        count, done = found.count, Selection.replay(found)
+    left_out = len(found.had_succeeded)
+    broker.close(5.0)
     if as_json:
-        _common.emit({"url": _common.shown_url(url), "queue": queue, "matched": count, "replayed": done})
+        counts = {"matched": count, "replayed": done, "succeeded": left_out}
+        _common.emit({"url": _common.shown_url(url), "queue": queue, **counts})
     else:
-        stay = f"; {count - done:,} malformed ones stay dead" if done < count else ""
-        print(f"{queue}: {done:,} job{'s' * (done != 1)} will run again{stay}")
+        print(replayed(queue, done, left_out) + _staying(count - done - left_out))
+
+
+@command.command("done", epilog="Example: leveret dead done order-17 --queue payments --result '\"paid\"'")
+@_changes
+@click.option("--result", default="null", metavar="JSON", help="The result of the jobs. Default: null.")
+@click.option(
+    "--app",
+    "target",
+    envvar="LEVERET_APP",
+    metavar="MODULE:NAME",
+    help="The app whose tasks the result must fit. Default: tasks:app, if there is a tasks.py here.",
+)
+def mark_done(
+    jobs: tuple[str, ...],
+    queue: str,
+    meant: Filter,
+    reasons: tuple[str, ...],
+    every: bool,
+    yes: bool,
+    url: str | None,
+    as_json: bool,
+    result: str,
+    target: str | None,
+) -> None:
+    """Mark dead JOBs as done: they count as succeeded, and do not run again.
+
+    Use it for work that was finished in another way, such as a payment that did go through. Their senders get the
+    result, and parents that still wait go on. A parent that has died needs a replay. It shows the number of jobs and
+    asks first.
+    """
+    from leveret._admin.marking import result_from_json
+    from leveret._programs.loading import default_app, load_app
+
+    broker, found = _chosen(jobs, queue, meant._replace(reasons=reasons), every, url)
+    _check_named(broker, found, jobs, queue)
+    target = target or default_app()
+    tasks: dict[str, Any] = {} if target is None else load_app(target).load()
+    checked = result_from_json(result, found.tasks, tasks)
+    if unknown := ", ".join(sorted(filter(None, found.tasks.difference(tasks)))):
+        print(_common.plain(f"warning: cannot check the result for {unknown}: name its app by --app"), file=sys.stderr)
+    if not yes:
+        _confirm(broker, found, queue, "mark", " as done")
+    done = found.mark_done(checked)
+    broker.close(5.0)
+    if as_json:
+        _common.emit({"url": _common.shown_url(url), "queue": queue, "matched": found.count, "done": done})
+    else:
+        print(f"{queue}: marked {done:,} job{'s' * (done != 1)} as done{_staying(found.count - done)}")
 
 
 @command.command("drop", epilog="Example: leveret dead drop --queue native --older 30d --yes")
@@ -210,8 +269,14 @@ def drop(
     as_json: bool,
 ) -> None:
     """Delete dead JOBs. This cannot be undone. It shows the number of jobs and asks first."""
-    meant = meant._replace(reasons=reasons)
-    count, done = _change("drop", jobs, queue, meant, every, url, yes, Selection.drop)
+    broker, found = _chosen(jobs, queue, meant._replace(reasons=reasons), every, url)
+    count = done = Selection.drop(found) if yes and (every or len(set(jobs)) == 1) else 0  # as in `replay`
+    if not done:
+        _check_named(broker, found, jobs, queue)
+        if not yes:
+            _confirm(broker, found, queue, "drop")
+        count, done = found.count, Selection.drop(found)
+    broker.close(5.0)
     if as_json:
         _common.emit({"url": _common.shown_url(url), "queue": queue, "matched": count, "dropped": done})
     else:

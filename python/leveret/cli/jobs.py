@@ -12,7 +12,7 @@ import click
 from click.core import ParameterSource
 
 from leveret._admin import lookup
-from leveret._admin.dead_jobs import replay_by_id
+from leveret._admin.dead_jobs import Selection
 from leveret._admin.finished import FINISHED
 from leveret._admin.jobs import STATES
 from leveret._admin.queues import check_name
@@ -20,6 +20,7 @@ from leveret._admin.search import Filter, Search, finished_jobs, list_jobs, unse
 from leveret._admin.steps import children_of, steps_of
 from leveret._base.job_ids import shown_id
 from leveret.cli import _acting, _common, _search
+from leveret.cli.dead import replayed
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -37,7 +38,7 @@ _PAUSE = 0.5
 
 @click.group("jobs", epilog="Example: leveret jobs list --queue native --state queued --json")
 def command() -> None:
-    """List, show, cancel and tell jobs."""
+    """List, show, cancel, tell and erase jobs."""
 
 
 for _each in _acting.COMMANDS:
@@ -307,17 +308,18 @@ def retry(jobs: tuple[str, ...], queue: str, every: bool, url: str | None, as_js
         raise click.UsageError("Missing JOBs: name some, or add --all.")
     broker = _common.client(url, must_exist=True)
     wanted = set(jobs)
-    number = replay_by_id(broker, queue, list(wanted), every=every)
+    found = Selection(broker, Filter(queues=[queue], ids=jobs), every=every)
+    number, left_out = Selection.replay(found), len(found.had_succeeded)
     where = broker.where()
     broker.close(5.0)
     if as_json:
-        _common.emit({"url": _common.shown_url(url), "queue": queue, "retried": number})
+        _common.emit({"url": _common.shown_url(url), "queue": queue, "retried": number, "succeeded": left_out})
     else:
-        print(f"{queue}: {number:,} job{'s' * (number != 1)} will run again")
-    if number < len(wanted):
+        print(replayed(queue, number, left_out))
+    if number + left_out < len(wanted):
         raise NotFound(
-            f"cannot find {len(wanted) - number} of the {len(wanted)} jobs among the dead jobs of {queue} at {where} "
-            f"that can run again: see leveret dead list {queue}"
+            f"cannot find {len(wanted) - number - left_out} of the {len(wanted)} jobs among the dead jobs of {queue} "
+            f"at {where} that can run again: see leveret dead list {queue}"
         )
 
 

@@ -117,7 +117,7 @@ def release(
     what = f"{len(found):,} permit{'s' * (len(found) != 1)}"
     if found and not yes:
         question = f"Free {what} at {broker.where()}? Jobs that still exist then run beyond their limit."
-        _common.confirm("free", what, question)
+        _common.confirm(f"free {what}", question)
     permits.release(broker, found)
     broker.close(5.0)
     if as_json:

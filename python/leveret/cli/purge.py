@@ -35,7 +35,7 @@ def command(
         check_exists(broker, name)
     what = f"{'the dead jobs' if dead else 'all queued, scheduled and parked jobs'} of {', '.join(wanted)}"
     if not yes:
-        _common.confirm("delete", what, f"Delete {what} at {broker.where()}?")
+        _common.confirm(f"delete {what}", f"Delete {what} at {broker.where()}?")
     removed = {name: (purge_dead if dead else purge)(broker, name) for name in wanted}
     if as_json:
         _common.emit({"url": _common.shown_url(url), "dead": dead, "removed": removed})

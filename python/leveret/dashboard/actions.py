@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from leveret._admin.dead_jobs import Selection, count_dead
+from leveret._admin.erasing import choose, erase
 from leveret._admin.lookup import cancel
+from leveret._admin.marking import result_from_json
 from leveret._admin.pauses import pause, resume
 from leveret._admin.stacks import PATIENCE, find_stack
 from leveret._admin.waiting_jobs import cancel_matching, count_matching, delayed_message, run_now
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
     from leveret._admin.search import Filter
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.redaction import Hiding
+    from leveret.dashboard.scrubbing import Scrubber
 
 __all__ = ["Actions"]
 
@@ -39,14 +42,17 @@ _log = logging.getLogger("leveret.dashboard")
 class Actions:
     """Makes changes. Any thread may use it."""
 
-    def __init__(self, broker: Broker, hiding: Hiding) -> None:
+    def __init__(self, broker: Broker, hiding: Hiding, scrubber: Scrubber) -> None:
         """Make it."""
+        self._scrubber = scrubber
         self._broker = broker
         self._hiding = hiding
         self.names: dict[str, Callable[[dict[str, Any], str], dict[str, Any]]] = {
             "count": self._count,
-            "replay": lambda body, who: self._change("replayed", Selection.replay, body, who),
-            "drop": lambda body, who: self._change("dropped", Selection.drop, body, who),
+            "replay": lambda body, who: self._change("replayed", _replay, body, who),
+            "drop": lambda body, who: self._change("dropped", lambda found: {"done": found.drop()}, body, who),
+            "done": self._mark_done,
+            "erase": self._erase,
             "cancel": self._cancel,
             "cancel-all": self._cancel_all,
             "run-now": self._run_now,
@@ -67,24 +73,55 @@ class Actions:
             meant = _unfinished(body, until, self._hiding)
             found = self._broker.ask_apart(lambda client: count_matching(client, meant, until), _LONG)
             return found._asdict() | {"until": until}
-        if action not in {"replay", "drop"}:
-            raise ValueError('cannot count: "action" must be replay, drop, cancel-all or run-now')
+        if action == "erase":
+            to_erase = _finished(body, until, self._hiding)
+            chosen = self._broker.ask_apart(lambda client: choose(client, to_erase), _LONG)
+            finished = {"count": len(chosen.ids), "more": False}
+            return {"found": finished, "unfinished": len(chosen.unfinished), "until": until}
+        if action not in {"replay", "drop", "done"}:
+            raise ValueError('cannot count: "action" must be replay, drop, done, erase, cancel-all or run-now')
         dead = _dead(body, until, self._hiding)
         count, more = self._broker.ask_apart(lambda client: count_dead(client, dead), _LONG)
         return {"found": {"count": count, "more": more}, "until": until}
 
-    def _change(self, what: str, do: Callable[[Selection], int], body: dict[str, Any], who: str) -> dict[str, Any]:
-        until = body.get("until")
-        if type(until) is not int:
-            raise ValueError('"until" must be the time that act/count gave: jobs that died later are left out')
-        meant = _dead(body, until, self._hiding)
+    def _change(
+        self, what: str, do: Callable[[Selection], dict[str, int]], body: dict[str, Any], who: str
+    ) -> dict[str, Any]:
+        meant = _dead(body, _until(body, "died"), self._hiding)
         try:
-            done = self._broker.ask_apart(lambda client: do(Selection(client, meant)), _LONG)
+            answer = self._broker.ask_apart(lambda client: do(Selection(client, meant)), _LONG)
         except Exception as error:
             _note("%s %s a part of the dead jobs at most: %s; then it failed: %s", who, what, _words(meant), error)
             raise
+        done = answer["done"]
         _note("%s %s %s: %s", who, what, f"{done:,} dead job{'s' * (done != 1)}", _words(meant))
-        return {"done": done}
+        return answer
+
+    def _mark_done(self, body: dict[str, Any], who: str) -> dict[str, Any]:
+        result, tasks = body.get("result", "null"), self._broker.app.tasks
+        if not isinstance(result, str):
+            raise TypeError('"result" must be a text with JSON in it')
+
+        def mark(found: Selection) -> dict[str, int]:
+            return {"done": found.mark_done(result_from_json(result, found.tasks, tasks))}
+
+        return self._change("marked as done", mark, body, who)
+
+    def _erase(self, body: dict[str, Any], who: str) -> dict[str, Any]:
+        meant = _finished(body, _until(body, "finished"), self._hiding)
+        # The log must not keep the text that is to be erased.
+        texts = meant._replace(contains=meant.contains and "…", error=meant.error and "…", cause=meant.cause and "…")
+        which = _words(texts)
+        try:
+            done = self._broker.ask_apart(lambda client: erase(client, choose(client, meant)), _LONG)
+        except Exception as error:
+            _note("%s erased a part of the jobs at most: %s; then it failed: %s", who, which, error)
+            raise
+        _note("%s erased %s: %s", who, f"{done.count:,} job{'s' * (done.count != 1)}", which)
+        self._scrubber.look()
+        if meant.ids:
+            done.check(self._broker.app.url)
+        return {"done": done.count, "unfinished": len(done.unfinished)}
 
     def _cancel(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         id_ = with_slash(_text(body, "id"))
@@ -95,9 +132,7 @@ class Actions:
         return {"state": "cancelled" if ended else "asked"}
 
     def _cancel_all(self, body: dict[str, Any], who: str) -> dict[str, Any]:
-        until = body.get("until")
-        if type(until) is not int:
-            raise ValueError('"until" must be the time that act/count gave: jobs that were sent later are left out')
+        until = _until(body, "were sent")
         meant = _unfinished(body, until, self._hiding)
         which = f"{_words(meant)} ({', '.join(meant.states) or 'unfinished'})"
         try:
@@ -149,24 +184,53 @@ class Actions:
         return {}
 
 
-class _Dead(msgspec.Struct):
-    """What the body of a request says of dead jobs."""
+def _replay(found: Selection) -> dict[str, int]:
+    done, left_out = Selection.replay(found), len(found.had_succeeded)
+    return {"done": done, **({"succeeded": left_out} if left_out else {})}
+
+
+def _until(body: dict[str, Any], event: str) -> int:
+    until = body.get("until")
+    if type(until) is not int:
+        raise ValueError(f'"until" must be the time that act/count gave: jobs that {event} later are left out')
+    return until
+
+
+class _Asked(msgspec.Struct):
+    """What the body of a request says of jobs."""
 
     filter: dict[str, str | None] | None = None
     ids: list[str] | None = None
 
 
-def _dead(body: dict[str, Any], until: int, hiding: Hiding) -> Filter:
-    """Return the filter for a request's dead jobs, limited to those that were dead at the given time."""
+def _asked(body: dict[str, Any]) -> tuple[dict[str, str | None], list[str]]:
+    """Return the fields of a request's filter, and its ids."""
     try:
-        asked = msgspec.convert(body, _Dead)
+        asked = msgspec.convert(body, _Asked)
     except msgspec.ValidationError as error:
         raise ValueError(f"cannot tell which jobs: {error}") from None
     if asked.ids == []:
         raise ValueError('"ids" has no job; null means all that the filter finds')
     _refuse_blanks(asked.filter or {}, asked.ids or ())
-    meant = filter_of({**(asked.filter or {}), "state": None}, until, hiding, asked.ids or ())
-    return meant._replace(states=["dead"], older=until if meant.older is None else min(meant.older, until))
+    return asked.filter or {}, asked.ids or []
+
+
+def _dead(body: dict[str, Any], until: int, hiding: Hiding) -> Filter:
+    """Return the filter for a request's dead jobs, limited to those that were dead at the given time."""
+    fields, ids = _asked(body)
+    return _before(filter_of({**fields, "state": "dead"}, until, hiding, ids), until)
+
+
+def _finished(body: dict[str, Any], until: int, hiding: Hiding) -> Filter:
+    """Return the filter for the jobs that a request is to erase."""
+    fields, ids = _asked(body)
+    if not (ids or any(fields.values())):
+        raise ValueError('cannot tell which jobs: give "ids", or a "filter" with at least one field')
+    return _before(filter_of(fields, until, hiding, ids), until)
+
+
+def _before(meant: Filter, until: int) -> Filter:
+    return meant._replace(older=until if meant.older is None else min(meant.older, until))
 
 
 def _unfinished(body: dict[str, Any], until: int, hiding: Hiding) -> Filter:

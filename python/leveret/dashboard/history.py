@@ -110,6 +110,8 @@ CREATE TABLE IF NOT EXISTS cause(
   task INTEGER NOT NULL, kind TEXT NOT NULL, first INTEGER NOT NULL, PRIMARY KEY(task, kind)) WITHOUT ROWID
 """
 """Files of older dashboards lack this table. Their failures are samples, and their kinds are not causes."""
+_ERASURE = "CREATE TABLE IF NOT EXISTS erasure(id INTEGER PRIMARY KEY, last TEXT NOT NULL)"
+"""The last erasure at the broker that the file has followed."""
 
 
 def percentile(classes: Sequence[int], share: float) -> float | None:
@@ -199,6 +201,7 @@ class History:
                 elif version != _VERSION:
                     raise ValueError(f"cannot keep the history in {path}: it is a file of another program or version")
                 self._db.execute(_CAUSES)
+                self._db.execute(_ERASURE)
         except (OSError, sqlite3.Error) as error:
             raise ValueError(f"cannot keep the history in {path}: {error}; name another file by --history") from None
 
@@ -207,6 +210,7 @@ class History:
         with _closed_on_error(db):
             db.execute("PRAGMA journal_mode = WAL")
             db.execute("PRAGMA synchronous = NORMAL")
+            db.execute("PRAGMA secure_delete = ON")
         return db
 
     def notice_fork(self) -> None:
@@ -281,8 +285,9 @@ class History:
             for name, count in other.items():
                 if count > 0:
                     self._add_failures({"task": name, "count": count, **rest}, times)
-        kept = zlib.compress(msgspec.json.encode(measures), 1)
-        self._db.execute("INSERT OR REPLACE INTO worker VALUES(?, ?, ?)", (worker.key, worker.reported, kept))
+        self._db.execute(
+            "INSERT OR REPLACE INTO worker VALUES(?, ?, ?)", (worker.key, worker.reported, _kept(measures))
+        )
 
     def _name(self, name: str) -> int:
         """Return the number of a task or a queue."""
@@ -343,13 +348,38 @@ class History:
             " AND id NOT IN (SELECT id FROM worker ORDER BY reported DESC LIMIT ?)",
             (now - _DAY, _MOST_WORKERS),
         )
+        # A report is compared only with one that follows soon, and its causes may be of erased jobs.
+        self._db.execute("UPDATE worker SET measures = ? WHERE reported < ?", (_kept(_NOTHING), now - 2 * _LONGEST_GAP))
         self._trimmed = now
+
+    def erase(self, jobs: Iterable[str]) -> None:
+        """Remove the ids and errors of jobs. A cause stays only if a job that is not among them has it too."""
+        with self._lock:
+            with self._transaction():
+                self._db.execute("CREATE TEMP TABLE IF NOT EXISTS erased(job TEXT PRIMARY KEY)")
+                self._db.executemany("INSERT OR IGNORE INTO erased VALUES(?)", ((job,) for job in jobs))
+                for statement in _ERASING:
+                    self._db.execute(statement, {"other": _OTHER})
+            self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+
+    def note_erasure(self, last: str) -> None:
+        """Note that the file has followed an erasure at the broker."""
+        with self._lock:
+            self._db.execute("INSERT OR REPLACE INTO erasure VALUES(1, ?)", (last,))
 
     # ---- reading ----
 
     def _read(self, query: str, *values: Any) -> list[Any]:
         with self._lock:
             return self._db.execute(query, values).fetchall()
+
+    def last_erasure(self) -> str:
+        """Return what `note_erasure` was given last."""
+        return next((last for (last,) in self._read("SELECT last FROM erasure")), "")
+
+    def failed_jobs(self) -> list[str]:
+        """Return the ids of the jobs whose errors are in the file."""
+        return [job for (job,) in self._read("SELECT DISTINCT job FROM failure WHERE job != ''")]
 
     def since(self) -> int | None:
         """Return when the history begins; None if it is empty."""
@@ -463,6 +493,26 @@ class History:
 
 
 _NOTHING: dict[str, Any] = {"tasks": {}, "queues": {}, "failures": []}
+_ALONE = "FROM failure WHERE kind != :other AND (task, kind) NOT IN (SELECT task, kind FROM failure WHERE job != '')"
+_ERASING = (
+    "UPDATE failure SET job = '', error = kind WHERE job IN erased",
+    (
+        f"INSERT INTO failure SELECT width, time, task, :other, count, last, 'other', '', '' {_ALONE}"
+        " ON CONFLICT(width, time, task, kind)"
+        " DO UPDATE SET count = count + excluded.count, last = max(last, excluded.last)"
+    ),
+    f"DELETE {_ALONE}",
+    "DELETE FROM cause WHERE (task, kind) NOT IN (SELECT task, kind FROM failure)",
+    "DELETE FROM erased",
+)
+
+
+def _kept(measures: dict[str, Any]) -> bytes:
+    """Return what is kept of a report to compare the next one with. That needs no errors."""
+    lists = {
+        name: [each | {"error": ""} for each in measures[name]] for name in ("failures", "causes") if name in measures
+    }
+    return zlib.compress(msgspec.json.encode(measures | lists), 1)
 
 
 def _new_failures(measures: dict[str, Any], before: dict[str, Any]) -> list[dict[str, Any]]:

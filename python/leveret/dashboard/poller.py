@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.history import History
+    from leveret.dashboard.scrubbing import Scrubber
 
 __all__ = ["Seen", "Watch"]
 
@@ -51,8 +52,9 @@ class Seen(NamedTuple):
 class Watch:
     """Reads the broker on demand, and collects the history from `start` to `stop`."""
 
-    def __init__(self, broker: Broker, history: History) -> None:
+    def __init__(self, broker: Broker, history: History, scrubber: Scrubber) -> None:
         """Prepare."""
+        self._scrubber = scrubber
         self._broker = broker
         self._history = history
         self._rates = Rates()
@@ -137,6 +139,7 @@ class Watch:
         while not self._ended.is_set():
             try:
                 self._shared.get()
+                self._scrubber.look()
                 failed = ""
             except Exception as error:  # noqa: BLE001 - the next look may succeed
                 text = f"cannot look at the broker: {error}"

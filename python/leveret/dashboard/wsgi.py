@@ -23,6 +23,7 @@ from leveret.dashboard.errors import Refused, status_of
 from leveret.dashboard.login import Login, local_only
 from leveret.dashboard.poller import Watch
 from leveret.dashboard.redaction import Hiding
+from leveret.dashboard.scrubbing import Scrubber
 from leveret.dashboard.security import HEADERS, Hosts, sign_of_proxy
 
 if TYPE_CHECKING:
@@ -96,9 +97,10 @@ class Site:
     def _begin(self) -> None:
         """Create the parts that have locks and threads."""
         self._broker = Broker(self._app)
-        self._watch = Watch(self._broker, self._history)
+        scrubber = Scrubber(self._broker, self._history)
+        self._watch = Watch(self._broker, self._history, scrubber)
         self._data = Data(self._broker, self._watch, self._history, self._hiding)
-        self._actions = Actions(self._broker, self._hiding)
+        self._actions = Actions(self._broker, self._hiding, scrubber)
         self._shared: SharedAnswers[bytes] = SharedAnswers()
 
     def start(self) -> None:

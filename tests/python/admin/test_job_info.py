@@ -8,7 +8,6 @@ from datetime import UTC, date, datetime, timedelta
 
 import leveret
 import pytest
-from leveret._admin.dead_jobs import replay_by_id
 from leveret._admin.records import note_start
 from leveret._tasks.publishing import connection_of
 from support.processes import until
@@ -185,7 +184,7 @@ def test_a_replayed_job_is_found_before_and_after_its_second_end(site):
     job = fail_once.send_many([(0,), (7,)])[1]
     site.worker().run_until_idle(60)
     dead = site.find_job(job.id)
-    replay_by_id(connection_of(site).client(), "default", [job.id], every=False)
+    connection_of(site).client().replay("default", [job.id], all=False)
     assert site.find_job(job.id)[3:5] == ("queued", (7,))
     site.worker().run_until_idle(60)
     found = site.find_job(job.id)

@@ -60,20 +60,29 @@ def states(app):
 def test_a_command_changes_nothing_for_an_empty_filter_id_or_queue(app, shop, cli, blank):
     shop("a b")
     commands = [f"jobs cancel-all default {flag} _ --yes" for flag in ("--contains", "--error", "--task", "--queue")]
-    for verb in ("drop", "replay"):
+    for verb in ("drop", "replay", "done"):
         commands += [f"dead {verb} --queue default --task ship {flag} _ --yes" for flag in ("--contains", "--error")]
         commands += [f"dead {verb} --queue default --all --contains _ --yes", f"dead {verb} _ --queue default --yes"]
     commands += ["jobs cancel-all _ --yes", "jobs cancel _", "purge _ --yes", "purge _ --dead --yes"]
     commands += ["limits release --lost --name _ --yes", "jobs retry _ --queue default"]
+    commands += ["jobs erase _ --yes", "jobs erase --queue _ --yes", "jobs erase --task ship --contains _ --yes"]
     for command in commands:
         assert "it is empty" in cli(*(blank if word == "_" else word for word in command.split()), expect=2), command
+    for name in ("task", "queue", "contains"):
+        with pytest.raises(ValueError, match=f"{name} is empty"):
+            app.erase(state="dead", **{name: blank})
+    with pytest.raises(ValueError, match="invalid job id"):
+        app.erase(blank)
+    with pytest.raises(TypeError, match="give either their ids"):
+        app.erase(contains=None)
+    assert app.erase([]) == 0
     assert states(app) == ["queued", "dead", "succeeded"]
 
 
 @pytest.mark.parametrize("blank", ["", " "])
 def test_the_dashboard_changes_nothing_for_an_empty_field(app, shop, site, blank):
     shop("a b")
-    for action in ("drop", "replay", "cancel-all"):
+    for action in ("drop", "replay", "done", "erase", "cancel-all"):
         for field in ("contains", "task", "queue", "error", "id", "cause", "older"):
             answer = ask(site, f"/act/{action}", {"filter": {field: blank}, "until": 2**44})
             assert (answer.status, f'"{field}" is empty' in answer.json["error"]) == (400, True)

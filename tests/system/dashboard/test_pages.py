@@ -264,6 +264,30 @@ def test_chosen_jobs_alone_are_dropped(site: Site) -> None:
     expect(rows.last).to_contain_text("Bob must wait")
 
 
+def test_a_dead_job_is_marked_as_done_and_jobs_are_erased(site: Site) -> None:
+    ann, *_ = (site.send("welcome", name) for name in ("Ann", "Bob", "Eve"))
+    site.worker()
+    address = site.serve()
+    page = site.open(address + "?view=jobs&state=dead")
+    rows, dialog = page.get_by_role("table", name="Jobs").get_by_role("row"), page.get_by_role("dialog")
+    expect(rows).to_have_count(4)
+    rows.filter(has_text="Bob must wait").get_by_role("checkbox").check()
+    page.get_by_role("button", name="Erase chosen").click()
+    dialog.get_by_role("button", name="Erase 1 job").click()
+    expect(rows).to_have_count(3)
+
+    page = site.open(f"{address}?view=job&id={ann}")
+    page.get_by_role("button", name="Mark as done").click()
+    page.get_by_label("Result").fill('"sent by hand"')
+    page.get_by_role("dialog").get_by_role("button", name="Mark 1 job as done").click()
+    expect(page.locator(".facts .state")).to_have_text("succeeded")
+    expect(page.locator("pre").filter(has_text="sent by hand")).to_be_visible()
+    page.get_by_role("button", name="Erase").click()
+    page.get_by_role("dialog").get_by_role("button", name="Erase 1 job").click()
+    expect(page.get_by_text("The job is erased.")).to_be_visible()
+    assert "cannot find the job" in leveret("jobs", "show", ann, "--url", site.url, expect=2).stderr
+
+
 def test_nobody_sees_anything_before_the_login(site: Site) -> None:
     site.send("welcome", "Ann")
     (site.folder / "password").write_text("right")

@@ -1,0 +1,172 @@
+"""Erases what is stored of finished jobs: their arguments, results, errors, steps and progress.
+
+Dashboards have errors in histories of their own. They learn of an erasure by the fact `erased`, which names no job.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
+
+from leveret._admin.brokers import abilities
+from leveret._admin.lookup import has_place
+from leveret._admin.names import without_suspects
+from leveret._admin.queues import has_some, known_queues
+from leveret._admin.search import Filter, all_jobs, filter_of_arguments
+from leveret._base.errors import NotFound
+from leveret._base.job_ids import shown_id, split_id, uuid_as_text, with_slash
+from leveret._jobs.states import FINISHED, UNSEEN
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from leveret._core import Client
+
+__all__ = ["Chosen", "Erased", "Erasures", "choose", "erase", "erase_for_app", "forget", "without_trace"]
+
+_FACT = "erased"
+_PAGE = 5000
+"""Jobs that are erased in one step."""
+_NAMED = 5
+"""Ids in an error."""
+
+
+class Chosen(NamedTuple):
+    """The jobs to erase."""
+
+    ids: list[str]
+    queues: list[str]
+    """Where their dead records may be, for a broker that must read each queue's dead jobs."""
+    unfinished: Sequence[str] = ()
+    """Further jobs that match the filter."""
+
+
+class Erased(NamedTuple):
+    """What became of the chosen jobs."""
+
+    count: int
+    unfinished: list[str]
+    unknown: list[str]
+
+    def check(self, where: str) -> None:
+        """Raise ValueError or NotFound unless all jobs were erased."""
+        others = f"; {self.count:,} other job{' was' if self.count == 1 else 's were'} erased" if self.count else ""
+        if self.unfinished:
+            unknown = f"; nothing is stored of {_named(self.unknown)}" if self.unknown else ""
+            raise ValueError(
+                f"cannot erase {_named(self.unfinished)}: only finished jobs can be erased; cancel unfinished ones "
+                f"first, or wait for their end{unknown}{others}"
+            )
+        if self.unknown:
+            raise NotFound(
+                f"cannot erase {_named(self.unknown)}: {where} has no finished job with such an id; check it by "
+                f"leveret jobs show{others}"
+            )
+
+
+def _named(ids: list[str]) -> str:
+    more = f" and {len(ids) - _NAMED:,} more" if len(ids) > _NAMED else ""
+    return f"the job{'s' * (len(ids) > 1)} {', '.join(map(shown_id, ids[:_NAMED]))}{more}"
+
+
+def choose(client: Client, meant: Filter, progress: Callable[[int], object] | None = None) -> Chosen:
+    """Return the jobs with the filter's ids, or else search for those that match it.
+
+    Args:
+        client: The connection.
+        meant: Which jobs. With ids, its queues only say where to look, and its other fields do not count.
+        progress: Is called now and then with the number of jobs found.
+
+    Raises:
+        NotFound: For a named queue that is not there.
+        Unsupported: For a named state that the broker cannot show.
+    """
+    if meant.ids:
+        named = map(without_suspects, meant.queues)
+        found = [] if abilities(client).lists_queues else known_queues(client, named, likely=meant.likely_queues)
+        return Chosen(list(dict.fromkeys(meant.ids)), [each.name for each in found if has_some(client, each, "dead")])
+    is_finished: dict[str, bool] = {}  # a job that finishes during the search is found twice
+    queues: set[str] = set()
+    for number, job in enumerate(all_jobs(client, meant), 1):
+        is_finished[job.id] = job.state in FINISHED
+        if job.state == "dead":
+            queues.add(without_suspects(job.queue))
+        if progress is not None and number % 1000 == 0:
+            progress(number)
+    ids = [id_ for id_, finished in is_finished.items() if finished]
+    return Chosen(ids, sorted(queues), [id_ for id_, finished in is_finished.items() if not finished])
+
+
+def erase(client: Client, chosen: Chosen, progress: Callable[[int, int], object] | None = None) -> Erased:
+    """Erase those of the jobs that have finished. `progress` gets how many are through, and how many there are."""
+    outcomes: dict[str, list[str]] = {"erased": [], "unfinished": [*chosen.unfinished], "unknown": []}
+    ids = chosen.ids
+    step = max(len(ids), 1) if chosen.queues and abilities(client).locks_dead_jobs else _PAGE  # each step reads all
+    try:
+        for start in range(0, len(ids), step):
+            for id_, outcome in _erase(client, ids[start : start + step], chosen.queues).items():
+                outcomes[outcome].append(id_)
+            if progress is not None:
+                progress(min(start + step, len(ids)), len(ids))
+    finally:
+        # Also for unknown jobs: a history may have their errors for longer than the broker has their results.
+        if ids and abilities(client).keeps_facts:
+            client.set_facts([(_FACT, str(time.time_ns()).encode())])
+    return Erased(len(outcomes["erased"]), outcomes["unfinished"], outcomes["unknown"])
+
+
+def _erase(client: Client, ids: list[str], queues: Sequence[str]) -> dict[str, str]:
+    """Return the outcome of each job. The broker adds /1 to chosen ids, but not to those of other programs."""
+    outcomes = dict(zip(ids, client.erase([id_ if has_place(id_) else f"{id_}/1" for id_ in ids], queues), strict=True))
+    if own := [id_ for id_, outcome in outcomes.items() if outcome == "unknown" and not has_place(id_)]:
+        outcomes.update(zip(own, client.erase(own, queues), strict=True))
+    return outcomes
+
+
+def forget(client: Client, id_: str) -> None:
+    """Erase a job if it has finished. Programs may do that for each job, so dashboards do not learn of it."""
+    _erase(client, [with_slash(id_)], ())
+
+
+def erase_for_app(client: Client, tasks: Mapping[str, Any], ids: object, **given: str | None) -> int:
+    """Do what `App.erase` describes. `given` has its `task`, `state`, `queue` and `contains`."""
+    meant = filter_of_arguments("erase", tasks, given)
+    for name, value in given.items():
+        if value is not None and not value.strip():
+            raise ValueError(f"cannot erase jobs: {name} is empty; give it a value, or leave it out")
+    if (ids is None) == all(value is None for value in given.values()):
+        raise TypeError("cannot erase jobs: give either their ids, or some of task, state, queue and contains")
+    if ids is None:
+        return erase(client, choose(client, meant)).count
+    several = isinstance(ids, Iterable) and not isinstance(ids, str | bytes)
+    named = [uuid_as_text(each) for each in (cast("Iterable[object]", ids) if several else [ids])]
+    for each in named:
+        split_id(each)
+    if not named:
+        return 0
+    erased = erase(client, choose(client, meant._replace(ids=list(map(with_slash, named)))))
+    erased.check(client.where())
+    return erased.count
+
+
+class Erasures:
+    """Follows the fact `erased`. One thread at a time may use it."""
+
+    def __init__(self) -> None:
+        """Begin without having asked."""
+        self._revision = 0
+        self._last = ""
+
+    def last(self, client: Client) -> str:
+        """Return a text that changes with each erasure. It is empty if there has been none."""
+        if abilities(client).keeps_facts:
+            self._revision, _, facts = client.facts(self._revision)
+            self._last = next((value.decode() for name, value, _ in facts if name == _FACT and value), self._last)
+        return self._last
+
+
+def without_trace(client: Client, ids: Sequence[str]) -> set[str]:
+    """Return those of the jobs that the broker does not show, so that they may have been erased."""
+    placed = [id_ for id_ in ids if has_place(id_)]
+    return set(ids) - {id_ for id_, state in zip(placed, client.job_states(placed), strict=True) if state not in UNSEEN}
