@@ -86,7 +86,7 @@ function CancelDialog({ filter, onClose }: { filter: Record<string, string>; onC
       <p aria-live="polite">
         {error || (counted ? <strong>{jobs(all)}</strong> : "Counting…")}
         {counted && (by.length ? ` of ${by.join(", ")}.` : " in all queues.")}
-        {Boolean(counted?.running) && ` Workers have received ${number(counted?.running)}, and are asked to stop them.`}
+        {Boolean(counted?.running) && ` Workers run ${number(counted?.running)} of them, and are asked to stop.`}
         {Boolean(counted?.left) && ` ${number(counted?.left)} more have ids of other programs: cancel them one by one.`}
       </p>
       <p class="muted">

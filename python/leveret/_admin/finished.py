@@ -13,10 +13,7 @@ if TYPE_CHECKING:
     from leveret._admin.jobs import Job
     from leveret._core import Client, JobView
 
-__all__ = ["FINISHED", "Record", "jobs_of", "record_pages"]
-
-FINISHED = ("succeeded", "cancelled", "expired")
-"""The states of the jobs that only their records have. Dead jobs are kept whole."""
+__all__ = ["Record", "jobs_of", "record_pages"]
 
 _AT_ONCE = 100
 """Messages whose results are fetched together."""

@@ -9,11 +9,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 
-from leveret._admin.finished import FINISHED
-from leveret._admin.jobs import STATES, Attempt, Outcome, sent
+from leveret._admin.jobs import Attempt, Outcome, sent
 from leveret._admin.lookup import look_up
 from leveret._admin.names import main_queue
-from leveret._admin.search import Filter, all_jobs
+from leveret._admin.search import all_jobs, filter_of_arguments
 from leveret._base.job_ids import shown_id
 from leveret._jobs.states import JobState  # noqa: TC001 - pydantic reads the annotations
 from leveret._tasks.spec import spec_of
@@ -80,13 +79,7 @@ def job_info(client: Client, id_: str, tasks: Mapping[str, Any]) -> JobInfo | No
 
 def job_infos(client: Client, tasks: Mapping[str, Any], **given: str | None) -> Iterator[JobInfo]:
     """Return what `App.jobs` yields. `given` has its `task`, `state`, `queue` and `contains`."""
-    for name, value in given.items():
-        if not isinstance(cast("object", value), str | None):
-            raise TypeError(f"cannot list jobs: {name} must be a str, not {type(value).__name__}")
-    task, state, queue = ([] if (value := given[name]) is None else [value] for name in ("task", "state", "queue"))
-    if not {*state} <= {*STATES, *FINISHED}:
-        raise ValueError(f"cannot list jobs that are {state[0]!r}: use {', '.join([*STATES, *FINISHED])}")
-    meant = Filter(queues=queue, states=state, tasks=task, contains=given["contains"] or "", known=tasks)
+    meant = filter_of_arguments("list", tasks, given)
     return (_info(job, job.id, tasks) for job in all_jobs(client, meant))
 
 

@@ -85,6 +85,8 @@ class Job(NamedTuple):
     started: int | None = None
     """When its current or last attempt began."""
     finished: int | None = None
+    message: str = ""
+    """The one in which a list has found it."""
 
     @property
     def sent(self) -> int | None:
@@ -104,7 +106,7 @@ class Job(NamedTuple):
     def as_json(self) -> dict[str, Any]:
         """Return it as `leveret jobs list --json` prints it."""
         fields = self._asdict()
-        del fields["line"]
+        del fields["line"], fields["message"]
         if self.state in STATES:
             del fields["worker"], fields["started"], fields["finished"]
         if self.state != "dead":
@@ -227,10 +229,8 @@ class Message(msgspec.Struct, frozen=True):
         for number, line in enumerate(self.data.split(b"\n"), 1):
             if line.strip():
                 job = job_of(line, f"{self.id}/{number}", queue, state)
-                yield (
-                    number,
-                    job._replace(due=self.due if 0 < self.due < NEVER else None, time=job.time or sent(self.id)),
-                )
+                due = self.due if 0 < self.due < NEVER else None
+                yield number, job._replace(due=due, time=job.time or sent(self.id), message=self.id)
 
 
 def job_of(line: bytes, id_: str, queue: str, state: str) -> Job:

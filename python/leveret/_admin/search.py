@@ -18,13 +18,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 from leveret._admin.brokers import abilities
 from leveret._admin.calls import contains, may_contain, part_of
 from leveret._admin.causes import cause_of
-from leveret._admin.finished import FINISHED, jobs_of, record_pages
+from leveret._admin.finished import jobs_of, record_pages
 from leveret._admin.jobs import NEWEST, STATES, DeadJob, job_of, messages, page_for_all, records, sent
-from leveret._admin.lookup import ended_states
+from leveret._admin.lookup import has_place
 from leveret._admin.names import main_queue
 from leveret._admin.queues import has_some, known_queues
 from leveret._admin.read_ahead import ahead
 from leveret._base.errors import Unsupported
+from leveret._jobs.states import FINAL
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -55,6 +56,8 @@ _MANY = 1000
 """Messages of a page that is only searched."""
 _AT_LEAST = 20_000
 """The fewest jobs to examine before giving up, so that a small broker is searched fully even on a busy machine."""
+_HELD = "held"
+"""The state of a place among the queued jobs that workers have received."""
 _RECORDS = "finished"
 """The state of a place among the records of finished jobs."""
 _RECORDS_OF_PAGE = 5000
@@ -71,7 +74,7 @@ class Filter(NamedTuple):
 
     queues: Sequence[str] = ()
     states: Sequence[str] = ()
-    """Keys of `STATES`, and those of `FINISHED`. None at all means the former, and with `contains` both."""
+    """Keys of `STATES`, and those of `FINAL`. None at all means the former, and with `contains` both."""
     tasks: Sequence[str] = ()
     reasons: Sequence[str] = ()
     """Why they are dead."""
@@ -100,7 +103,7 @@ class Filter(NamedTuple):
     @property
     def finished_states(self) -> list[str]:
         """The states that are found by records."""
-        return [state for state in FINISHED if state in self.states or (self.contains and not self.states)]
+        return [state for state in FINAL if state in self.states or (self.contains and not self.states)]
 
     @property
     def likely_queues(self) -> list[str]:
@@ -175,8 +178,8 @@ def filter_of_arguments(verb: str, tasks: Mapping[str, Any], given: Mapping[str,
         if not isinstance(cast("object", value), str | None):
             raise TypeError(f"cannot {verb} jobs: {name} must be a str, not {type(value).__name__}")
     task, state, queue = ([] if (value := given[name]) is None else [value] for name in ("task", "state", "queue"))
-    if not {*state} <= {*STATES, *FINISHED}:
-        raise ValueError(f"cannot {verb} jobs that are {state[0]!r}: use {', '.join([*STATES, *FINISHED])}")
+    if not {*state} <= {*STATES, *FINAL}:
+        raise ValueError(f"cannot {verb} jobs that are {state[0]!r}: use {', '.join([*STATES, *FINAL])}")
     return Filter(queues=queue, states=state, tasks=task, contains=given["contains"] or "", known=tasks)
 
 
@@ -282,10 +285,10 @@ def list_jobs(client: Client, meant: Filter, limit: int, search: Search) -> list
     found: list[Job] = []
     for stats in queues:
         room = limit
-        for state in states:
+        for state in _with_held(states):
             for job in _search(reader, state, [stats], meant, search, limit):
                 if room == 0:
-                    search.full(stats.name, state)
+                    search.full(stats.name, "queued" if state == _HELD else state)
                     break
                 room -= 1
                 found.append(job)
@@ -303,7 +306,7 @@ def all_jobs(client: Client, meant: Filter) -> Iterator[Job]:
     reader = ahead(client, stats)
     for state, queues in _sources(client, stats, states, None):
         yield from _search(reader, state, queues, meant, search, sys.maxsize - 1)
-    finished = finished_jobs(client, meant if meant.states else meant._replace(states=[*STATES, *FINISHED]), search)
+    finished = finished_jobs(client, meant if meant.states else meant._replace(states=[*STATES, *FINAL]), search)
     yield from (job for job in finished if job is not None)
 
 
@@ -410,7 +413,7 @@ def _read_place(text: str) -> _Place:
         place = _Place(str(state), str(queue), str(cursor), str(message), int(line))
     except (ValueError, TypeError) as error:
         raise ValueError(f'cannot go on after "{text}": pass what an earlier page gave as `next`') from error
-    if place.state not in {*STATES, _RECORDS}:
+    if place.state not in {*STATES, _HELD, _RECORDS}:
         raise ValueError(f'cannot go on after "{text}": there are no jobs that are "{place.state}"')
     return place
 
@@ -422,12 +425,17 @@ def _sources(
     joined = abilities(client).numbers_dead_jobs
     found = [
         (state, queues)
-        for state in states
+        for state in _with_held(states)
         for queues in ([stats] if joined and state == "dead" else [[one] for one in stats])
     ]
     names = [(state, "" if joined and state == "dead" else queues[0].name) for state, queues in found]
     first = names.index((at.state, at.queue)) if at is not None and (at.state, at.queue) in names else 0
     yield from found[first:]
+
+
+def _with_held(states: Sequence[str]) -> Sequence[str]:
+    """Return where the jobs of some states are. The first queued jobs are in the messages that workers have."""
+    return [_HELD, *states] if "queued" in states else states
 
 
 def _search(  # noqa: PLR0913, PLR0917 - two callers
@@ -437,25 +445,26 @@ def _search(  # noqa: PLR0913, PLR0917 - two callers
 
     Args:
         client: The connection.
-        state: One of `STATES`.
+        state: One of `STATES`, or `_HELD`.
         queues: Their statistics. Several only for dead jobs, if the broker numbers them.
         meant: Which jobs; its queues and states are not looked at.
         search: Decides when to stop, and records what was left out.
         limit: The most jobs that the caller wants.
     """
-    queues = [stats for stats in queues if has_some(client, stats, state)]
+    stored = "running" if state == _HELD else state
+    queues = [stats for stats in queues if has_some(client, stats, stored)]
     if not queues:
         return
     can = abilities(client)
     name = queues[0].name if len(queues) == 1 else ""
-    of = sum(stats.count(state) or 0 for stats in queues) if can.has_true_counts else None
+    of = sum(stats.count(stored) or 0 for stats in queues) if can.has_true_counts else None
     here = _Place(state, "" if can.numbers_dead_jobs and state == "dead" else name)
     if search.place is None or search.place[:2] != here[:2]:
         search.place = here
     cursor = search.place.cursor
     if state != "dead":
         page = _PAGE if meant.all else _MANY
-        found = search.through(name, state, of, messages(client, name, state, cursor, page))
+        found = search.through(name, stored, of, messages(client, name, stored, cursor, page))
         yield from _meant_in(client, found, meant, search, search.place)
         return
     first = cursor or (NEWEST if can.numbers_dead_jobs else "")
@@ -478,21 +487,40 @@ def _number(record: tuple[str, str]) -> int:
 
 
 def _meant_in(client: Client, found: Iterator[Message], meant: Filter, search: Search, at: _Place) -> Iterator[Job]:
-    """Yield the matching jobs of the messages after a place. A cancelled job may still be in its message."""
-    for message in found:
-        search.count(message.jobs - 1)
-        done = at.line if message.id == at.message else 0
-        if meant.may_fit_message(message):
-            jobs = [(n, job) for n, job in message.read(at.queue, at.state) if n > done and meant.fits(job)]
-            ended = ended_states(client, [job.id for _, job in jobs]) if jobs and message.jobs > 1 else {}
+    """Yield the matching jobs of the messages after a place, if a look-up would give them the place's state."""
+    is_held = at.state in {_HELD, "running"}
+    wanted = "queued" if at.state == _HELD else at.state
+    while group := list(islice(found, _PAGE if is_held else 1)):
+        read = [(message, _fitting(message, meant, search, at, wanted)) for message in group]
+        # A cancelled job may still be in a message that it shares.
+        asked = [job for message, jobs in read if is_held or message.jobs > 1 for _, job in jobs]
+        states = _states_of(client, asked)
+        for message, jobs in read:
             for number, job in jobs:
                 search.place = at._replace(message=message.id, line=number)
-                if job.id not in ended:
+                state = states.get(job.id)
+                if state in FINAL:
+                    if not is_held and state in meant.finished_states:  # else it has a record
+                        yield job._replace(state=state, due=None)
+                elif not is_held or (state or "running") == wanted:
                     yield job
-                elif at.state != "running" and ended[job.id] in meant.finished_states:  # else it has a record
-                    yield job._replace(state=ended[job.id], due=None)
-        at = _Place(at.state, at.queue, message.cursor)
-        search.place = at
+            at = _Place(at.state, at.queue, message.cursor)
+            search.place = at
+
+
+def _fitting(message: Message, meant: Filter, search: Search, at: _Place, state: str) -> list[tuple[int, Job]]:
+    """Return the matching jobs of a message that are behind a place, with the numbers of their lines."""
+    search.count(message.jobs - 1)
+    done = at.line if message.id == at.message else 0
+    jobs = message.read(at.queue, state) if meant.may_fit_message(message) else ()
+    return [(number, job) for number, job in jobs if number > done and meant.fits(job)]
+
+
+def _states_of(client: Client, jobs: Sequence[Job]) -> dict[str, str]:
+    """Return the present states of listed jobs by their ids, as far as a look-up can tell them."""
+    ids = [job.id for job in jobs if has_place(job.id)]
+    states = client.job_states(ids, list({job.message for job in jobs})) if ids else []
+    return {id_: state for id_, state in zip(ids, states, strict=True) if state != "pending"}
 
 
 def unseen(client: Client, meant: Filter) -> list[str]:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import math
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.brokers import abilities
 from leveret._admin.jobs import Job
-from leveret._admin.lookup import ended_states, has_place, look_up
-from leveret._admin.search import find_jobs
+from leveret._admin.lookup import has_place, look_up
+from leveret._admin.search import all_jobs
 from leveret._base.errors import NotFound, Unsupported
+from leveret._jobs.states import FINAL, UNFINISHED
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -18,10 +18,8 @@ if TYPE_CHECKING:
     from leveret._admin.search import Filter
     from leveret._core import Client
 
-__all__ = ["UNFINISHED", "Matches", "cancel_matching", "count_matching", "delayed_message", "run_now"]
+__all__ = ["Matches", "cancel_matching", "count_matching", "delayed_message", "run_now"]
 
-UNFINISHED = ("parked", "scheduled", "queued", "running")
-"""In the order in which a job passes through them, so that a job that moves during the search is found."""
 _PAGE = 5000
 """Jobs that are cancelled in one step."""
 
@@ -31,7 +29,7 @@ class Matches(NamedTuple):
 
     waiting: int = 0
     running: int = 0
-    """Workers have received them, and are asked to stop them."""
+    """Workers are asked to stop them."""
     left: int = 0
     """Another program gave them ids of their own, so they can only be cancelled one by one."""
 
@@ -49,9 +47,9 @@ def cancel_matching(client: Client, meant: Filter, until: int) -> Matches:
         Unsupported: If the broker cannot list jobs in one of the states.
     """
     done: list[Matches] = []
-    for found, ids in _pages(client, meant, until):
-        if ids:
-            client.cancel(ids)
+    for found, jobs in _pages(client, meant, until):
+        if jobs:
+            client.cancel(list(jobs), messages=list(set(jobs.values())))
         done.append(found)
     return _added(done)
 
@@ -60,8 +58,8 @@ def _added(parts: list[Matches]) -> Matches:
     return Matches(*map(sum, zip(*parts, strict=True)))
 
 
-def _pages(client: Client, meant: Filter, until: int) -> Iterator[tuple[Matches, list[str]]]:
-    """Yield the counts and ids of the matching jobs, some thousand at a time."""
+def _pages(client: Client, meant: Filter, until: int) -> Iterator[tuple[Matches, dict[str, str]]]:
+    """Yield the counts of the matching jobs, and their messages by their ids, some thousand at a time."""
     if wrong := [state for state in meant.states if state not in UNFINISHED]:
         raise ValueError(f"cannot cancel jobs that are {wrong[0]}: they have finished; choose another state")
     states = [state for state in UNFINISHED if state in (meant.states or UNFINISHED)]
@@ -70,17 +68,19 @@ def _pages(client: Client, meant: Filter, until: int) -> Iterator[tuple[Matches,
             "cannot cancel jobs by a filter: RabbitMQ cannot list jobs, except parked ones; cancel them by their ids, "
             "or delete all queued jobs of a queue with leveret purge QUEUE"
         )
+    seen: set[str] = set()  # a job that moves on is found again
     for state in states:
-        after: str | None = ""
-        while after is not None:
-            page = find_jobs(client, meant._replace(states=[state]), _PAGE, after, math.inf)
-            after = page.next
-            found = [job.id for job in page.jobs if (job.time or 0) <= until]
-            placed = [id_ for id_ in found if has_place(id_)]
-            ended = ended_states(client, placed)
-            ids = [id_ for id_ in placed if id_ not in ended]
-            running = len(ids) * (state == "running")
-            yield Matches(len(ids) - running, running, len(found) - len(placed)), ids
+        # All are listed first, because cancelling changes the messages through which the list goes.
+        jobs = all_jobs(client, meant._replace(states=[state]))
+        found = [(job.id, job.message) for job in jobs if (job.time or 0) <= until and job.id not in seen]
+        seen.update(id_ for id_, _ in found)
+        for start in range(0, len(found), _PAGE):
+            page = dict(found[start : start + _PAGE])
+            placed = list(filter(has_place, page))
+            states_now = client.job_states(placed, list(set(page.values())))
+            kept = {id_: page[id_] for id_, now in zip(placed, states_now, strict=True) if now not in FINAL}
+            running = len(kept) * (state == "running")
+            yield Matches(len(kept) - running, running, len(page) - len(placed)), kept
 
 
 def delayed_message(client: Client, id_: str) -> tuple[Job, Message]:

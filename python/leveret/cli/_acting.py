@@ -10,7 +10,7 @@ import click
 from leveret._admin import erasing, waiting_jobs
 from leveret._admin.search import unseen
 from leveret._admin.stacks import find_stack
-from leveret._jobs.states import FINISHED
+from leveret._jobs.states import FINISHED, UNFINISHED
 from leveret.cli import _common, _search
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def run_now(job: str, with_others: bool, url: str | None, as_json: bool) -> None
     "--state",
     "states",
     multiple=True,
-    type=click.Choice(waiting_jobs.UNFINISHED),
+    type=click.Choice(UNFINISHED),
     help="Only jobs in this state; can be repeated.",
 )
 @_search.filter_options
@@ -89,7 +89,7 @@ def cancel_all(
         found = waiting_jobs.count_matching(broker, meant, until)
         count = _jobs(found.waiting + found.running)
         if found.waiting + found.running:
-            running = f", of which workers have received {found.running:,}" if found.running else ""
+            running = f", of which {found.running:,} run" if found.running else ""
             _common.confirm(f"cancel {count}", f"Cancel {count} at {broker.where()}{running}?")
     done = waiting_jobs.cancel_matching(broker, meant, until)
     broker.close(5.0)
@@ -99,7 +99,7 @@ def cancel_all(
         return
     print(f"cancelled {_jobs(done.waiting)}")
     if done.running:
-        print(f"workers are asked to stop {_jobs(done.running)} that they have received")
+        print(f"workers are asked to stop {_jobs(done.running)} that they run")
     if done.left:
         print(f"left {_jobs(done.left)} with ids of other programs: cancel each with leveret jobs cancel JOB")
 

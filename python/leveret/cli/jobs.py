@@ -13,12 +13,12 @@ from click.core import ParameterSource
 
 from leveret._admin import lookup
 from leveret._admin.dead_jobs import Selection
-from leveret._admin.finished import FINISHED
 from leveret._admin.jobs import STATES
 from leveret._admin.queues import check_name
 from leveret._admin.search import Filter, Search, finished_jobs, list_jobs, unseen
 from leveret._admin.steps import children_of, steps_of
 from leveret._base.job_ids import shown_id
+from leveret._jobs.states import FINAL
 from leveret.cli import _acting, _common, _search
 from leveret.cli.dead import replayed
 
@@ -52,7 +52,7 @@ for _each in _acting.COMMANDS:
     "--state",
     "states",
     multiple=True,
-    type=click.Choice([*STATES, *FINISHED]),
+    type=click.Choice([*STATES, *FINAL]),
     help="Only jobs in this state; can be repeated.",
 )
 @_search.filter_options

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from leveret._admin.finished import FINISHED
 from leveret._admin.search import Filter
 from leveret._base.durations import seconds_of
 from leveret._base.job_ids import with_slash
+from leveret._jobs.states import FINAL
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -16,9 +16,7 @@ if TYPE_CHECKING:
 
 __all__ = ["STATES", "filter_of", "time_of"]
 
-STATES = {"queued": "queued", "delayed": "scheduled"} | {
-    each: each for each in ("parked", "running", "dead", *FINISHED)
-}
+STATES = {"queued": "queued", "delayed": "scheduled"} | {each: each for each in ("parked", "running", "dead", *FINAL)}
 """The states on the page, and what they are called elsewhere."""
 _FIELDS = ("state", "queue", "task", "reason", "error", "newer", "older", "id", "contains", "cause")
 

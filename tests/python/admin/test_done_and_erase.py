@@ -198,6 +198,7 @@ def test_the_history_of_the_dashboard_loses_the_errors_of_erased_jobs(app, site,
     if by == "the dashboard":
         body = {"filter": {"contains": "annabel"}}
         counted = ask(site, "/act/count", body | {"action": "erase"}).json
+        caplog.clear()
         with caplog.at_level(logging.WARNING):
             assert ask(site, "/act/erase", body | {"until": counted["until"]}).json == {"done": 1, "unfinished": 0}
         assert ("erased 1 job" in caplog.text, "annabel" in caplog.text) == (True, False)
