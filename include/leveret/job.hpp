@@ -219,8 +219,8 @@ class LEVERET_VISIBLE_TYPE job {
   [[nodiscard]] LEVERET_HIDDEN std::string id() const { return sent_->id(index_); }
 
   /// Waits for the result. Throws job_dead, job_expired or job_cancelled if the job ended without one; timed_out if it
-  /// has not ended in time (it may still end later); std::invalid_argument if the result is not a T;
-  /// broker_unavailable.
+  /// has not ended in time (it may still end later); std::invalid_argument if the result is not a T; not_found if no
+  /// result can come any more, as from every wait; broker_unavailable.
   template <class Rep, class Period>
   LEVERET_HIDDEN T result(std::chrono::duration<Rep, Period> timeout) const {
     const std::int64_t ms = detail::to_milliseconds(timeout).count();

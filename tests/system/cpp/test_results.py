@@ -85,6 +85,9 @@ def test_a_program_gets_results_and_failures(plugin: Path, program: Path, broker
     late = said.pop("late")
     assert late.startswith('no result of job "')
     assert 'no worker takes jobs of queue "nobody"' in late
+    assert 'no worker of queue "native" knows the task "absent"' in said.pop("absent")
+    if not broker.startswith("rabbitmq"):
+        assert "has no trace of the job" in said.pop("gone")
     assert "result: expected integer, got string" in said.pop("type")
     assert re.fullmatch(r'12 cannot ask for job ".*": the process was forked after .*', said.pop("child"))
     assert said.pop("broken").startswith("rejected|(anonymous namespace)::no_such_image|a.png|1")

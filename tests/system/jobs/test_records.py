@@ -6,7 +6,9 @@ import uuid
 
 import leveret
 import pytest
+from leveret._admin.lookup import find_job
 from leveret._admin.records import note_start
+from leveret._tasks.publishing import connection_of
 from support.processes import leveret as command
 from support.processes import until
 from support.redis_server import RedisServer
@@ -77,6 +79,7 @@ def test_on_rabbitmq_a_signed_job_is_known_from_its_first_start(node, tmp_path, 
             until(lambda: app.find_job(later.id), "the retry is recorded")
         waiting, finished = app.find_job(later.id), app.find_job(soon.id)
         assert (waiting.state, waiting.args, waiting.retry_count, len(waiting.attempts)) == ("scheduled", (3600,), 1, 1)
+        assert later.state() == find_job(connection_of(app).client(), later.id).job.state == "scheduled"
         assert [(each.state, each.args, each.retry_count) for each in (*seen, finished)] == [
             ("running", (0,), 1),
             ("succeeded", (0,), 1),
@@ -84,6 +87,26 @@ def test_on_rabbitmq_a_signed_job_is_known_from_its_first_start(node, tmp_path, 
         assert finished.worker == seen[0].worker
         pay.options(id=soon.id).send(1)
         assert app.find_job(soon.id)[1:4] == (None, None, "pending")
+
+
+@pytest.mark.parametrize("has_store", [False, True])
+def test_on_rabbitmq_a_job_with_a_chosen_id_shows_its_progress(node, tmp_path, has_store):
+    go = threading.Event()
+    with leveret.App(node.url, results=f"sqlite:///{tmp_path}/results.db" if has_store else None) as app:
+
+        @app.task(queue=f"records-{uuid.uuid4().hex[:12]}")
+        def export() -> None:
+            leveret.current_job().set_progress(0.5, "half")
+            go.wait(60)
+
+        job = export.options(id=uuid.uuid4()).send()
+        with app.worker():
+            try:
+                until(lambda: job.progress() == (0.5, "half"), "the progress has come")
+            finally:
+                go.set()
+            job.result(60)
+        assert job.progress() == (0.5, "half")
 
 
 def test_redis_has_no_records_by_default(node, redis):

@@ -25,6 +25,10 @@ void one(const leveret::producer& producer) {
   try {
     const double found = producer.job<double>(job.id()).result(kPatience);
     std::cout << "found " << found << '\n';
+    const auto gone = producer.job<double>("01936c7a-0000-7000-8000-000000000000/1");
+    if (gone.state() == "unknown") gone.result(kPatience);
+  } catch (const leveret::not_found& wrong) {
+    std::cout << "gone " << wrong.what() << '\n';
   } catch (const leveret::unsupported& wrong) {
     std::cout << "unsupported " << wrong.what() << '\n';
   }
@@ -91,6 +95,8 @@ void failures(const leveret::producer& producer) {
   failure("arguments", [&] { producer.send<void>("scale", "x", 1).result(kPatience); });
   failure("type", [&] { producer.send<int>("echo", "x").result(kPatience); });
   failure("late", [&] { producer.task("scale").queue("nobody").send<double>(1, 2).result(50ms); });
+  const auto absent = producer.task("absent").delay(1h).send<void>();
+  failure("absent", [&] { absent.result(50ms); });
   failure("expired", [&] { producer.task("scale").delay(2s).expires(1s).send<double>(1, 2).result(kPatience); });
   std::cout << "soft " << producer.send<bool>("soft").result(kPatience) << '\n';
   const auto running = producer.send<bool>("endless");
