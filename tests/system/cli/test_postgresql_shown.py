@@ -125,14 +125,14 @@ def test_counts_from_an_earlier_question_are_marked(postgres):
         assert queue_columns(list_queues(client))["queued"] == [1]
 
 
-def test_a_job_is_found_without_counting_unless_there_are_many_queues(postgres):
+def test_a_job_is_found_without_counting_also_among_many_queues(postgres):
     with library.App(postgres.new_url()) as app:
         jobs = {"queued": app.send_task("greet", queue="mail"), "scheduled": app.send_task("greet", delay=3600)}
         client = Counting(connection_of(app).client())
-        for many in (False, True):
+        for _ in range(2):
             for state, job in jobs.items():
                 assert job.state() == find_job(client, job.id, "mail").job.state == state
-            assert bool(client.counted) == many
+            assert not client.counted
             for number in range(20):
                 client.declare(f"empty-{number}")
 
