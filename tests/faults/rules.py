@@ -237,6 +237,8 @@ def check_answers(life: Life) -> Iterator[Breach]:
 def _at_rest(life: Life, rest: Entry) -> tuple[set[str], list[Breach]]:
     """Return the states that ledger and answers leave for a job, and what is wrong with the answers."""
     answers = [asked for asked in life.entries["asked"] if asked.since >= rest.since]
+    if life.times_of("drop"):  # it leaves the lists, and keeps its end
+        answers = [asked for asked in answers if not asked.answer.startswith("not ")]
     possible = life.possible(rest)
     said = ", ".join(f"{asked.way}: {asked.answer}" for asked in answers)
     text = f"the ledger has it {' or '.join(sorted(possible))}; {said}"
