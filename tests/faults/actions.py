@@ -96,6 +96,24 @@ def drop(day: Day, chance: Random) -> None:
             _selection(day, jobs).drop()
 
 
+def mark_done(day: Day, chance: Random) -> None:
+    """Mark some dead jobs as done."""
+    for name, job in [*_dead(day, chance).items()][:5]:
+        with day.doing("mark done", jobs=[name]):
+            day.app.mark_done(job.id, name)
+
+
+def erase(day: Day, chance: Random) -> None:
+    """Erase some jobs whose sender has seen their end."""
+    lives = day.story().lives
+    seen = [job for job in day.jobs if any(by == "sender" for _, _, by in lives[job.name].ends)]
+    if jobs := _some(chance, [job for job in seen if not lives[job.name].times_of("replay", "drop", "erase")])[:10]:
+        with day.doing("erase", jobs=[job.name for job in jobs]):
+            day.app.erase([job.id for job in jobs])
+        for job in jobs:
+            job.handle = day.app.job(job.id)  # the sender's own still has the result
+
+
 def tell(day: Day, chance: Random) -> None:
     """Tell jobs a value, whether they wait for it yet or not, or have got one before."""
     day.tell(_some(chance, [job for job in day.jobs if "receive" in job.features]))
@@ -147,6 +165,8 @@ OPERATORS = {
     "purge": Action(Odds(0.7), purge),
     "replay": Action(Odds(3), replay),
     "drop": Action(Odds(1), drop),
+    "mark done": Action(Odds(1.5, "sql"), mark_done),
+    "erase": Action(Odds(1, "sql"), erase),
     "tell": Action(Odds(1, "sql"), tell),
     "send again": Action(Odds(1.5, "sql"), send_again),
     "look": Action(Odds(1.5), lambda day, _chance: day.stand_still()),

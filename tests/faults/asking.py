@@ -30,6 +30,8 @@ NATIVE = Path(__file__).with_name("native.cpp")
 MEANINGS = {
     "not dead": STATES - {"dead"},
     "not in the view": STATES - UNFINISHED - {"dead"},
+    "ready": {"queued"},  # in the dashboard's JSON
+    "delayed": {"scheduled"},
     "PENDING": UNFINISHED | {"unknown"},
     "STARTED": {"running"},
     "RETRY": UNFINISHED,
@@ -134,13 +136,13 @@ class Way(NamedTuple):
 
 
 WAYS = {
-    "job.state()": Way(_each(_state), "", 30, in_motion=True),
-    "find_job": Way(_each(_find_job), "sql", 30, in_motion=True),
-    "Celery": Way(_each(_celery), "sql", 30, in_motion=True),
-    "Django": Way(_each(_django), "sql", 30, in_motion=True),
-    "jobs show": Way(_each(_jobs_show), "sql processes", 4),
-    "the dashboard": Way(_each(_dashboard), "sql processes", 6),
-    "C++": Way(_native, "sql processes", 30),
+    "job.state()": Way(_each(_state), "", 16, in_motion=True),
+    "find_job": Way(_each(_find_job), "sql", 16, in_motion=True),
+    "Celery": Way(_each(_celery), "sql", 16, in_motion=True),
+    "Django": Way(_each(_django), "sql", 16, in_motion=True),
+    "jobs show": Way(_each(_jobs_show), "sql processes", 3),
+    "the dashboard": Way(_each(_dashboard), "sql processes", 4),
+    "C++": Way(_native, "sql processes", 16),
     "app.jobs()": Way(_lists, "sql", None),
     "the dead list": Way(_dead_list, "", None),
     "the SQL view": Way(_view, "postgresql", None),

@@ -1,0 +1,43 @@
+"""The model test: a few fixed days with real brokers, and many in memory. `make soak` lives through new ones."""
+
+from __future__ import annotations
+
+import tempfile
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from faults.day import plan_of, report
+from faults.engine_day import EngineDay
+from faults.rules import judge
+
+if TYPE_CHECKING:
+    from faults.plan import Plan
+
+plans = st.randoms(use_true_random=False).map(lambda chance: plan_of(chance, "memory", faults=False))
+
+
+def live_in_memory(plan: Plan) -> None:
+    with tempfile.TemporaryDirectory() as folder:
+        day = EngineDay(plan, Path(folder))
+        day.live()
+        story = day.story()
+    verdict = judge(story)
+    assert not verdict.breaches, report(story, verdict)
+
+
+@settings(max_examples=40, derandomize=True, deadline=None, suppress_health_check=list(HealthCheck))
+@given(plans)
+def test_days_in_memory_keep_the_rules(plan: Plan) -> None:
+    live_in_memory(plan)
+
+
+@pytest.mark.nightly("thousands of new days")
+@pytest.mark.timeout(3600)
+@settings(max_examples=5000, deadline=None, suppress_health_check=list(HealthCheck), print_blob=True)
+@given(plans)
+def test_new_days_in_memory_keep_the_rules(plan: Plan) -> None:
+    live_in_memory(plan)
