@@ -16,6 +16,7 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from leveret._core import JobView
     from leveret.app import App
 
 __all__ = ["command"]
@@ -111,9 +112,10 @@ def _dead_body(job: str, url: str | None) -> bytes:
         broker.close(1.0)
 
 
-def _run(app: App | None, plugins: Sequence[str], job: str, line: dict[str, Any]) -> dict[str, Any]:
-    """Run a job and return the line of its result."""
+def _run(app: App | None, plugins: Sequence[str], job: str, line: dict[str, Any]) -> JobView:
+    """Run a job and return how it has finished."""
     from leveret import _core
+    from leveret._jobs.states import FINISHED
     from leveret._tasks.publishing import connection_of
     from leveret.app import App
     from leveret.testing import Engine
@@ -122,7 +124,7 @@ def _run(app: App | None, plugins: Sequence[str], job: str, line: dict[str, Any]
     task = line["task"] if isinstance(line["task"], str) else msgspec.json.decode(line["task"], type=str)
     if task not in known:
         raise ValueError(f'there is no task "{task}" here; there are: {", ".join(sorted(known)) or "none"}')
-    message, _, number = job.rpartition("/")
+    message = job.rpartition("/")[0]
     line["max_retries"] = 0
     app = app or App()
     # The end is printed by itself, so the log has only what the handler writes.
@@ -139,24 +141,19 @@ def _run(app: App | None, plugins: Sequence[str], job: str, line: dict[str, Any]
             if error is not None:
                 raise error
         engine.run_until_idle()
-        for _, _, _, lines in client.fetch_results([message]):
-            for text in lines.splitlines():
-                end: dict[str, Any] = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
-                if not number or bytes(end["line"]) == number.encode():
-                    return end
+        end = client.look_up(job or f"{message}/1")
+        if end.state in FINISHED:
+            return end
     raise ValueError(f'the job of "{task}" asked to run again, and leveret run makes one attempt: use a worker')
 
 
-def _report(end: dict[str, Any], *, as_json: bool) -> int:
+def _report(end: JobView, *, as_json: bool) -> int:
     """Print the result, or why there is none; return the exit code."""
-    told = (name for name in ("state", "reason", "error") if name in end)
-    words: dict[str, str] = {name: msgspec.json.decode(end[name], type=str) for name in told}
-    state = words.setdefault("state", "succeeded")
+    state = end.state
+    words = {name: text for name, text in (("state", state), ("reason", end.reason), ("error", end.error)) if text}
     shown: dict[str, Any] = {**words}
     if state == "succeeded":
-        shown["result"] = (
-            end["result"] if "result" in end else msgspec.json.decode(end["results"], type=list[msgspec.Raw])[0]
-        )
+        shown["result"] = msgspec.Raw(end.result)
     if as_json:
         print(escaped(msgspec.json.encode(shown).decode()))
     elif state == "succeeded":
