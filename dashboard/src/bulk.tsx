@@ -29,7 +29,7 @@ const TEXTS = {
   drop: {
     title: "Drop dead jobs",
     yes: (found: string) => `Drop ${found}`,
-    effect: "They are deleted for good, with their arguments and errors.",
+    effect: "They are deleted for good, with their arguments. Their senders can still read the last error.",
     past: "dropped",
   },
   done: {

@@ -6,8 +6,7 @@ Dashboards have errors in histories of their own. They learn of an erasure by th
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from leveret._admin.brokers import abilities
 from leveret._admin.lookup import has_place
@@ -45,13 +44,14 @@ class Chosen(NamedTuple):
 class Erased(NamedTuple):
     """What became of the chosen jobs."""
 
-    count: int
+    jobs: int
+    """How many were erased."""
     unfinished: list[str]
     unknown: list[str]
 
     def check(self, where: str) -> None:
         """Raise ValueError or NotFound unless all jobs were erased."""
-        others = f"; {self.count:,} other job{' was' if self.count == 1 else 's were'} erased" if self.count else ""
+        others = f"; {self.jobs:,} other job{' was' if self.jobs == 1 else 's were'} erased" if self.jobs else ""
         if self.unfinished:
             unknown = f"; nothing is stored of {_named(self.unknown)}" if self.unknown else ""
             raise ValueError(
@@ -138,16 +138,17 @@ def erase_for_app(client: Client, tasks: Mapping[str, Any], ids: object, **given
     if (ids is None) == all(value is None for value in given.values()):
         raise TypeError("cannot erase jobs: give either their ids, or some of task, state, queue and contains")
     if ids is None:
-        return erase(client, choose(client, meant)).count
-    several = isinstance(ids, Iterable) and not isinstance(ids, str | bytes)
-    named = [uuid_as_text(each) for each in (cast("Iterable[object]", ids) if several else [ids])]
+        return erase(client, choose(client, meant)).jobs
+    several = hasattr(ids, "__iter__") and not isinstance(ids, str | bytes)
+    given_ids: Any = ids if several else [ids]
+    named = list(map(uuid_as_text, given_ids))
     for each in named:
         split_id(each)
     if not named:
         return 0
     erased = erase(client, choose(client, meant._replace(ids=list(map(with_slash, named)))))
     erased.check(client.where())
-    return erased.count
+    return erased.jobs
 
 
 class Erasures:

@@ -155,9 +155,9 @@ def erase(
     broker.close(5.0)
     if as_json:
         left = {"unfinished": done.unfinished, "unknown": done.unknown, "notes": notes}
-        _common.emit({"url": _common.shown_url(url), "erased": done.count, **left})
+        _common.emit({"url": _common.shown_url(url), "erased": done.jobs, **left})
     else:
-        print(f"erased {_jobs(done.count)}", *notes, sep="\n")
+        print(f"erased {_jobs(done.jobs)}", *notes, sep="\n")
         if done.unfinished and not jobs:
             print(f"left {_jobs(len(done.unfinished))} that had not finished: cancel them by leveret jobs cancel-all")
     if jobs:

@@ -117,11 +117,11 @@ class Actions:
         except Exception as error:
             _note("%s erased a part of the jobs at most: %s; then it failed: %s", who, which, error)
             raise
-        _note("%s erased %s: %s", who, f"{done.count:,} job{'s' * (done.count != 1)}", which)
+        _note("%s erased %s: %s", who, f"{done.jobs:,} job{'s' * (done.jobs != 1)}", which)
         self._scrubber.look()
         if meant.ids:
             done.check(self._broker.app.url)
-        return {"done": done.count, "unfinished": len(done.unfinished)}
+        return {"done": done.jobs, "unfinished": len(done.unfinished)}
 
     def _cancel(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         id_ = with_slash(_text(body, "id"))
