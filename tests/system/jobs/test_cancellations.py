@@ -220,8 +220,9 @@ def test_old_cancellations_are_forgotten_only_when_their_jobs_are_gone(site):
         until(lambda: "retried" in site.began(), "the job runs")
         worker.stop()
     waiting = site.remind.send_many([("cancelled",), ("wanted",)])
-    for job in (gone, retried, waiting[0]):
-        job.cancel()
+    for number, job in enumerate((retried, waiting[0]), 1):  # as if a worker had held them at that moment
+        site.sql(f"INSERT INTO cancelled VALUES ({number}, '{job.id}', unixepoch() * 1000, 0)")  # noqa: S608
+    gone.cancel()
     site.sql("UPDATE cancelled SET expires = expires - 365 * 86400000")
     with site.worker("--queue", "another"):
         until(lambda: (gone.id,) not in site.sql("SELECT id FROM cancelled"), "the worker tidies up")
@@ -239,7 +240,8 @@ def test_old_cancellations_are_forgotten_only_when_all_messages_of_their_time_ar
             until(lambda: site.sql("SELECT time FROM cleaning") != [(0,)], "the worker tidies up")
 
     waiting = site.remind.send_many([("cancelled",), ("wanted",)])
-    waiting[0].cancel()
+    site.sql(f"INSERT INTO cancelled VALUES ('{waiting[0].id}', 1, now_ms(), false)")  # noqa: S608 - as above
+    site.sql("UPDATE counter SET n = n + 1 WHERE name = 'cancelled'")
     site.sql("UPDATE cancelled SET time = time - 365 * 86400000::bigint")
     site.sql("UPDATE body SET stored = stored - 365 * 86400000::bigint")
     tidy_up()
