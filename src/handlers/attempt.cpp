@@ -541,9 +541,10 @@ line_returner::returned line_returner::crashed(const message& m, std::string_vie
   returned out = give_back(m, line, index);
   if (out.dead) return out;
   out.dead = true;
-  out.error = starts_once(m) ? "it may have begun when its worker was lost or stopped, and its max_crashes of 1 allows "
-                               "no second start"
-                             : "the worker was lost " + std::to_string(crashes) + " times while this job ran alone";
+  out.error = starts_once(m)
+                  ? "it may have begun when its worker was lost or stopped, and its max_crashes of 1 allows "
+                    "no second start"
+                  : "the worker was lost " + std::to_string(crashes) + " times while this job ran in quarantine";
   out.text = dead_record(out.id, out.task, base_queue(m.queue), kReasonCrashed, out.error, nullptr, line);
   return out;
 }

@@ -68,6 +68,11 @@ struct delivery {
   /// `capabilities::release_counts_as_return`, a release counts too.
   std::int32_t returns = 0;
   bool redelivered = false;
+  /// Changes when the broker may have lost its last commits, as in a failover or a restore. A message that was settled
+  /// in an earlier session may then be there again, and is no copy.
+  std::uint64_t session = 0;
+
+  [[nodiscard]] bool was_returned() const noexcept { return returns > 0 || (returns < 0 && redelivered); }
 };
 
 /// Results of some lines of a message, in the form in which they are stored and sent to the producer. `id` is the id of
@@ -125,6 +130,8 @@ struct settlement {
   delivery_token token = 0;
   /// false: the message stays; only `results` are stored and keys released, if the token is still valid.
   bool final = true;
+  /// Not final, and `publish` has no replacement for the delivery's content. Only without `replaces_in_place`.
+  bool keeps_content = false;
   std::vector<message> publish;  ///< retries, returned lines, parts of a split message
   std::vector<dead_job> dead;
   std::vector<result_chunk> results;

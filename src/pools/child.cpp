@@ -419,9 +419,12 @@ bool pool_child::run_queues(thread_state& thread) {
   const auto run = [&](job_priority priority) {
     const auto level = static_cast<std::size_t>(priority);
     const std::uint32_t queues = state_.header().queues[level].load(std::memory_order_acquire);
-    std::uint32_t& turn = thread.turns[level];
+    // All threads share the turns, so a round takes as many as there are queues.
+    std::atomic<std::uint32_t>& last = state_.header().last_turn[level];
+    std::uint32_t turn = last.load(std::memory_order_relaxed);
     for (std::uint32_t i = 0; i < queues; ++i) {
       turn = turn + 1 < queues ? turn + 1 : 0;
+      if (queues > 1 && has_blocks(queue_lane(priority, turn))) last.store(turn, std::memory_order_relaxed);
       if (run_lane(queue_lane(priority, turn), thread)) return true;
     }
     return false;

@@ -68,7 +68,6 @@ class pool_child {
   struct thread_state {
     std::uint32_t writer;
     attempt_runner& runner;
-    std::array<std::uint32_t, kPriorities> turns{};  ///< by priority: the place of the last lane that it ran
     priority_order order = {};
     bool woken = false;  ///< it was woken, and has not woken another thread since
   };

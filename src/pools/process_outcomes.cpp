@@ -12,6 +12,8 @@ namespace {
 
 // Blocks of at least this size return their memory to the system when they are freed, because large messages are rare.
 constexpr std::uint64_t kDiscardBytes = 256u << 10;
+/// How long a thread stays with one message while jobs of other queues wait, as in a pool of threads.
+constexpr std::chrono::milliseconds kTurnLength{10};
 
 }  // namespace
 
@@ -60,6 +62,7 @@ void process_pool::drain() {
           found->second.view.set_ended(state_.writers(), line_of(r.line));
           if (!found->second.owner) return;
           process_work& w = *found->second.owner;
+          if (w.read_lines_ != nullptr) w.read_lines_->push_back(found->second.view.index(line_of(r.line)));
           if (r.what == outcome_record::kind::result) {
             w.results_.add(r.result_id.empty() ? w.what().msg.id : r.result_id, r.result_line, r.json, r.started);
           } else {
@@ -110,6 +113,12 @@ void process_pool::free_block(const leaving_block& block) {
 
 // ---- from time to time ----
 
+void process_pool::end_turns(clock::time_point until) {
+  state_.header().turn.fetch_add(1, std::memory_order_relaxed);
+  loop_->cancel(turn_timer_);
+  if (loop_->now() < until) turn_timer_ = loop_->after(kTurnLength, [this, until] { end_turns(until); });
+}
+
 void process_pool::tick() {
   timer_ = loop_->after(settings_.tick, [this] { tick(); });
   const auto still =
@@ -120,13 +129,16 @@ void process_pool::tick() {
   // line.
   look();
   std::set<std::uint32_t> waits;
+  bool has_batch = false;
   for (const auto& [key, block] : placed_) {
     const shared_block& head = block.view.head();
-    if (head.cursor.load(std::memory_order_relaxed) < head.lines) waits.insert(lane_of(key));
+    if (head.cursor.load(std::memory_order_relaxed) >= head.lines) continue;
+    waits.insert(lane_of(key));
+    has_batch = has_batch || head.lines > 1;
   }
   if (waits.erase(kQuarantineLane) != 0) ring(kQuarantineLane, INT_MAX);
   if (!waits.empty()) ring(kQueueLane, INT_MAX);
-  if (waits.size() > 1) state_.header().turn.fetch_add(1, std::memory_order_relaxed);
+  if (waits.size() > 1 && has_batch) end_turns(loop_->now() + settings_.tick);
   lanes_.trim();
   if (closing_) return;
   limits_.check();

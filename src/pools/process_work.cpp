@@ -1,6 +1,7 @@
 #include "pools/process_work.hpp"
 
 #include <algorithm>
+#include <iterator>
 #include <utility>
 
 #include "pools/processes.hpp"
@@ -132,8 +133,32 @@ std::vector<std::uint32_t> process_work::unended() const {
       if (!view.has_ended(i)) lines.push_back(view.index(i));
     }
   }
+  for (const std::uint32_t number : {lane_, kQuarantineLane}) {
+    const auto lane = open_ > placed_.size() ? pool_.waiting_.find(number) : pool_.waiting_.end();
+    if (lane == pool_.waiting_.end()) continue;
+    for (const process_pool::waiting_lines& each : lane->second) {
+      if (each.owner.get() != this) continue;
+      lines.insert(lines.end(), each.which.begin(), each.which.end());
+      for (std::uint32_t i = 0; each.which.empty() && i < this->lines(); ++i) lines.push_back(i);
+    }
+  }
   std::sort(lines.begin(), lines.end());
   return lines;
+}
+
+// A child writes a line's outcome before it sets its bit. So the bits are read first, and then the outcomes, which may
+// be those of further lines.
+ended_lines process_work::take_ended() {
+  ended_lines ended;
+  const std::vector<std::uint32_t> before = unended();
+  std::vector<std::uint32_t> read;
+  read_lines_ = &read;
+  ended.results = take_results();
+  read_lines_ = nullptr;
+  ended.failures = take_failures();
+  std::sort(read.begin(), read.end());
+  std::set_difference(before.begin(), before.end(), read.begin(), read.end(), std::back_inserter(ended.unended));
+  return ended;
 }
 
 std::vector<failed_line> process_work::take_failures() { return std::exchange(failures_, {}); }

@@ -24,8 +24,9 @@ class process_work final : public work, public std::enable_shared_from_this<proc
   [[nodiscard]] std::vector<failed_line> take_failures() override;
   [[nodiscard]] std::vector<std::uint32_t> running_lines(std::size_t most) const override;
   [[nodiscard]] std::vector<std::uint32_t> unended() const override;
+  [[nodiscard]] ended_lines take_ended() override;
   [[nodiscard]] std::uint64_t succeeded_lines() const noexcept override {
-    return lines() - failed_ - unstarted_.size() - forgotten().size();
+    return lines() - failed_ - unstarted_.size() - forgotten().size() - ended_unstarted_;
   }
   [[nodiscard]] task_key ran_task() const noexcept override { return task_; }
 
@@ -54,6 +55,7 @@ class process_work final : public work, public std::enable_shared_from_this<proc
   bool finished_ = false;
   result_collector results_;
   std::vector<failed_line> failures_;
+  std::vector<std::uint32_t>* read_lines_ = nullptr;  // during `take_ended`: gets the lines whose outcomes are read
 };
 
 }  // namespace leveret::core

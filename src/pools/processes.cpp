@@ -378,6 +378,7 @@ void process_pool::stop() {
     loop_->post([&] {
       closing_ = true;
       loop_->cancel(timer_);
+      loop_->cancel(turn_timer_);
       const std::lock_guard<std::mutex> lock(done_mutex);
       quiet = true;
       done.notify_all();

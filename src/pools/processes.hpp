@@ -155,6 +155,8 @@ class process_pool final : public pool {
   void look();
   void drain();
   void tick();
+  /// Makes threads go on to the next queue after their current line, again and again until then.
+  void end_turns(clock::time_point until);
   std::shared_ptr<work> run_in(std::uint32_t lane, delivery d, work::ended on_ended, bool reserves = false);
   /// Places waiting lines as far as there is room.
   void place();
@@ -206,6 +208,7 @@ class process_pool final : public pool {
   child_deaths deaths_;
   clock::time_point quarantine_used_{};
   loop::timer_id timer_ = 0;
+  loop::timer_id turn_timer_ = 0;
   std::atomic<bool> closing_{false};
   bool defers_ = false;
 

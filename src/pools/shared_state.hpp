@@ -127,6 +127,9 @@ struct shared_header {
   std::atomic<std::uint32_t> prioritized;       ///< 1: there are queues of high or low priority
   std::atomic<unix_ms> cancellations_known_at;  ///< see job_control
 
+  /// By priority: the place of the lane whose turn began last. Only a hint, so any thread may write it.
+  alignas(64) std::atomic<std::uint32_t> last_turn[kPriorities];
+
   struct job_name {
     std::uint8_t size;
     char text[255];

@@ -198,6 +198,47 @@ std::vector<failed_line> thread_work::take_failures() {
   return all;
 }
 
+std::vector<std::uint32_t> thread_work::unended() const {
+  const std::lock_guard<std::mutex> lock(parked_.mutex);
+  return unended_locked();
+}
+
+// The cursor comes first: a line below it is in a slot by now, or has ended.
+std::vector<std::uint32_t> thread_work::unended_locked() const {
+  const std::uint32_t next = std::min(cursor_.load(std::memory_order_acquire), lines());
+  std::vector<std::uint32_t> open(parked_.lines.begin(), parked_.lines.end());
+  for (std::uint32_t t = 0; t < threads_; ++t) {
+    std::uint32_t line = kTaking;
+    while ((line = slots_[t].running.load(std::memory_order_acquire)) == kTaking) std::this_thread::yield();
+    if (line < next) open.push_back(line);
+  }
+  std::sort(open.begin(), open.end());
+  for (std::uint32_t line = next; line < lines(); ++line) open.push_back(line);
+  return open;
+}
+
+// With all locks at once, because no thread may record an outcome in between.
+ended_lines thread_work::take_ended() {
+  ended_lines ended;
+  std::vector<result_collector> results;
+  const auto take = [&](auto& from) {
+    results.push_back(from.results.take());
+    std::move(from.failures.begin(), from.failures.end(), std::back_inserter(ended.failures));
+    from.failures.clear();
+  };
+  {
+    const std::lock_guard<std::mutex> parking_lock(parked_.mutex);
+    std::vector<std::unique_lock<short_lock>> locks;
+    locks.reserve(threads_);
+    for (std::uint32_t t = 0; t < threads_; ++t) locks.emplace_back(slots_[t].lock);
+    ended.unended = unended_locked();
+    for (std::uint32_t t = 0; t < threads_; ++t) take(slots_[t]);
+    take(parked_);
+  }
+  ended.results = result_collector::write(results);
+  return ended;
+}
+
 std::vector<std::uint32_t> thread_work::running_lines(std::size_t most) const {
   std::vector<std::uint32_t> lines;
   for (std::uint32_t t = 0; t < threads_ && lines.size() < most; ++t) {

@@ -72,6 +72,8 @@ class thread_work final : public work, public std::enable_shared_from_this<threa
   void abandon_running() override;
   [[nodiscard]] std::vector<result_chunk> take_results() override;
   [[nodiscard]] std::vector<failed_line> take_failures() override;
+  [[nodiscard]] std::vector<std::uint32_t> unended() const override;
+  [[nodiscard]] ended_lines take_ended() override;
   [[nodiscard]] task_key ran_task() const noexcept override;
   [[nodiscard]] std::vector<std::uint32_t> running_lines(std::size_t most) const override;
   [[nodiscard]] std::uint64_t succeeded_lines() const noexcept override;
@@ -118,6 +120,8 @@ class thread_work final : public work, public std::enable_shared_from_this<threa
   void record(result_collector& results, std::vector<failed_line>& failures, failed_line failure,
               std::string_view result_id, std::uint32_t result_line, std::string_view dead_reason,
               std::uint32_t attempts) const;
+  /// Call it with the lock of `parked_`.
+  [[nodiscard]] std::vector<std::uint32_t> unended_locked() const;
   void subtract(std::uint32_t lines);
   void finish();
 

@@ -19,6 +19,13 @@
 
 namespace leveret::core {
 
+/// The outcomes of the lines that have ended since the last call, and the lines that have not ended, at one moment.
+struct ended_lines {
+  std::vector<result_chunk> results;
+  std::vector<failed_line> failures;
+  std::vector<std::uint32_t> unended;
+};
+
 /// Call all functions on the loop, unless stated otherwise.
 class work {
  public:
@@ -30,6 +37,9 @@ class work {
 
   /// Any thread.
   [[nodiscard]] const delivery& what() const noexcept { return delivery_; }
+  /// The delivery to settle: that of `what`, or a later one of the same message that has taken its place.
+  [[nodiscard]] delivery_token token() const noexcept { return token_; }
+  void continue_as(delivery_token token) noexcept { token_ = token; }
   /// Any thread.
   [[nodiscard]] bool wants_results() const noexcept { return wants_results_; }
   /// At least 1. A message without lines counts as one empty line, which the codec refuses, so that it becomes a dead
@@ -53,8 +63,15 @@ class work {
   virtual void release_thread() {}
   /// The indexes of returned lines. Sorted after the work has ended.
   [[nodiscard]] const std::vector<std::uint32_t>& unstarted() const noexcept { return unstarted_; }
-  /// After stop_starting: lines that are running, and perhaps some that have just ended.
-  [[nodiscard]] virtual std::vector<std::uint32_t> unended() const { return running_lines(lines()); }
+  /// The lines that run or will start, sorted. Some of them may have just ended.
+  [[nodiscard]] virtual std::vector<std::uint32_t> unended() const = 0;
+  /// Each line that is not in `unstarted()` either has its outcome here or in an earlier answer, or is `unended`.
+  [[nodiscard]] virtual ended_lines take_ended() { return {take_results(), take_failures(), unended()}; }
+  /// Lines of `unstarted()` have ended without a thread, and only those in `left` remain.
+  void end_unstarted(std::vector<std::uint32_t> left) {
+    ended_unstarted_ += unstarted_.size() - left.size();
+    unstarted_ = std::move(left);
+  }
   /// The lines in `unstarted()` do not belong to this work any more.
   void forget_unstarted() {
     forgotten_.insert(forgotten_.end(), unstarted_.begin(), unstarted_.end());
@@ -67,7 +84,7 @@ class work {
 
   /// The results since the last call.
   [[nodiscard]] virtual std::vector<result_chunk> take_results() = 0;
-  /// Call it after the end.
+  /// The failures since the last call.
   [[nodiscard]] virtual std::vector<failed_line> take_failures() = 0;
   /// After the end: the task of all lines that ran, or kSeveralTasks if the lines must be read again to find out.
   [[nodiscard]] virtual task_key ran_task() const noexcept { return kSeveralTasks; }
@@ -79,6 +96,7 @@ class work {
  protected:
   explicit work(delivery d)
       : delivery_(std::move(d)),
+        token_(delivery_.token),
         wants_results_(view_of(delivery_.msg).wants_results),
         offsets_(split_lines(delivery_.msg.data.view())) {
     if (offsets_.size() < 2) offsets_ = {0, 1};
@@ -86,9 +104,11 @@ class work {
   [[nodiscard]] const std::vector<std::uint32_t>& offsets() const noexcept { return offsets_; }
 
   std::vector<std::uint32_t> unstarted_;
+  std::size_t ended_unstarted_ = 0;
 
  private:
   const delivery delivery_;
+  delivery_token token_;
   const bool wants_results_;
   std::vector<std::uint32_t> offsets_;
   std::vector<std::uint32_t> forgotten_;

@@ -327,7 +327,9 @@ struct report {
   unix_ms time = 0;   ///< when it was stored
   std::chrono::milliseconds ttl{60'000};
 };
-inline constexpr const char* kReportWorker = "worker";      ///< id: the worker's name
+inline constexpr const char* kReportWorker = "worker";  ///< id: the worker's name
+/// For `known`, on a broker that pushes messages: the last reports of all workers of the past hour, also expired ones.
+inline constexpr const char* kReportPastWorker = "past worker";
 inline constexpr const char* kReportProgress = "progress";  ///< id: the job's
 
 /// A small durable value that all programs of the broker can read and change. The last write wins.

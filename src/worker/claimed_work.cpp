@@ -112,6 +112,10 @@ std::vector<std::uint32_t> claimed_work::running_lines(std::size_t most) const {
   return job_ ? job_->running_lines(most) : std::vector<std::uint32_t>();
 }
 
+std::vector<std::uint32_t> claimed_work::unended() const {
+  return ended_ ? std::vector<std::uint32_t>() : std::vector<std::uint32_t>{0};
+}
+
 std::uint64_t claimed_work::succeeded_lines() const noexcept { return job_ ? job_->succeeded_lines() : 0; }
 
 }  // namespace leveret::core

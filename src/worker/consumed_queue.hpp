@@ -2,8 +2,8 @@
 #pragma once
 
 #include <cstdint>
-#include <deque>
 #include <memory>
+#include <optional>
 #include <set>
 #include <string>
 #include <unordered_map>
@@ -12,6 +12,7 @@
 #include "message/queue_names.hpp"
 #include "pools/work.hpp"
 #include "transports/transport.hpp"
+#include "worker/settling.hpp"
 #include "worker/start_window.hpp"
 
 namespace leveret::core {
@@ -39,8 +40,6 @@ struct consumed_queue {
   bool offering = false;     ///< is asking whether other workers have room
   loop::clock::time_point offered{};
   loop::clock::time_point turn_until{};  ///< a message that comes before this time is here for the queue's turn
-  /// For an ordered queue: messages that came while lines of a lost delivery are still running here.
-  std::deque<delivery> behind;
   subscription_id subscription = 0;
   start_window size{1};
   loop::clock::time_point last_settled{};
@@ -72,13 +71,20 @@ struct held_delivery {
   bool lost = false;
   bool shared = false;     ///< the jobs that had not started go to other workers
   bool for_turn = false;   ///< no other worker had room for it, so it waits here for its queue's turn
-  bool republish = false;  ///< published again instead, if none of its jobs had started
-  /// Unanswered settlements: the end waits for them, because it could otherwise fence them.
-  std::uint32_t flushing = 0;
-  bool doubtful = false;  ///< it is unknown whether the message was replaced, so it is returned when it has ended
-  bool ended = false;
-  std::vector<result_chunk> unstored;  ///< from a flush that failed
-  std::set<std::string> recorded;      ///< see record_ends
+  bool republish = false;  ///< if none of its jobs starts, it is published again instead of released
+  bool marked = false;     ///< its only job may be marked as begun
+  bool is_copy = false;    ///< that job has begun from another message with the same id
+  bool ended = false;      ///< its work has ended, and waits for the checkpoint
+  std::vector<job_steps> steps;
+
+  // For checkpoints.hpp:
+  bool flushing = false;  ///< a checkpoint has no answer. The end waits for it, because it could otherwise fence it
+  bool splits = false;    ///< its unstarted jobs are to return to the queue while the others run
+  bool doubtful = false;  ///< a checkpoint may not be stored, so the message is returned when it has ended
+  loop::clock::time_point checkpoint_due{};  ///< zero until it has been seen running
+  std::optional<bool> has_stable_ids;        ///< its lines can leave the message without changing the ids of others
+  std::vector<std::uint32_t> kept;           ///< the lines that are left after the last checkpoint; empty: all
+  std::set<std::string> recorded;            ///< see record_ends
 };
 using held_deliveries = std::unordered_map<delivery_token, held_delivery>;
 

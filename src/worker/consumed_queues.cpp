@@ -273,6 +273,7 @@ void consumed_queues::on_subscription_ended(consumed_queue& queue, const failure
 }
 
 bool consumed_queues::is_paused(const consumed_queue& queue) const {
+  if (only_ != nullptr && &queue != only_) return true;
   if (paused_.empty()) return false;
   if (paused_.count(kEveryQueue) != 0) return true;
   return paused_.count(known_name(queue.head().name)) != 0;
@@ -294,6 +295,11 @@ void consumed_queues::set_paused(std::set<std::string> queues) {
     }
   }
   if (!starting_ && !queues_.empty()) follow_pauses();  // otherwise `start` does it at its end
+}
+
+void consumed_queues::consume_only(const consumed_queue* queue) {
+  only_ = queue;
+  if (!starting_ && !c_.stopping) follow_pauses();
 }
 
 void consumed_queues::follow_pauses() {

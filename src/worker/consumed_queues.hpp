@@ -31,6 +31,8 @@ class consumed_queues {
   void stop();
   /// Takes nothing from these queues, until a call does not name them any more.
   void set_paused(std::set<std::string> queues);
+  /// Treats all other queues as paused. Null ends that.
+  void consume_only(const consumed_queue* queue);
   /// These queues exist for jobs of high or low priority, or with permits. Consumes those that belong to its queues.
   void find_priorities(std::set<std::string> queues);
   /// Makes sure that all workers find a queue for jobs with permits.
@@ -74,6 +76,7 @@ class consumed_queues {
   std::vector<std::unique_ptr<consumed_queue>> queues_;
   std::set<std::string> paused_;      ///< paused queues, by the names that users know
   std::set<std::string> priorities_;  ///< queues of high or low priority and of permits, of any worker
+  const consumed_queue* only_ = nullptr;
   std::size_t subscribed_ = 0;
   bool starting_ = false;    ///< subscribes to `queues_`, one after another
   std::size_t looking_ = 0;  ///< searches for shards that are not answered yet

@@ -150,7 +150,8 @@ class watched_broker final : public forwarding_transport {
   void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) override {
     for (const settlement& one : settlements) {
       for (const message& m : one.publish) {
-        if (m.find_header(kHeaderUnknownSince) == nullptr) noted_.again.push_back(m);
+        const bool is_replacement = !one.final && !one.keeps_content && &m == &one.publish.front();
+        if (!is_replacement && m.find_header(kHeaderUnknownSince) == nullptr) noted_.again.push_back(m);
       }
       noted_.dead.insert(noted_.dead.end(), one.dead.begin(), one.dead.end());
     }

@@ -119,7 +119,7 @@ void limited_jobs::park_next() {
     for (const std::chrono::milliseconds span : p.plan.spans) note_rest(span);
     p.queue = &queue;
     p.message_id = next.what.msg.id;
-    p.same = same_as(queue, next.what.msg);
+    p.same = same_as(queue, next.what);
     p.lines = 1;  // so that the window grows as for quick jobs
     p.since = next.since;
     p.parks = p.plan.what.gates->parked.size();

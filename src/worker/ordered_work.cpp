@@ -1,6 +1,7 @@
 #include "worker/ordered_work.hpp"
 
 #include <iterator>
+#include <numeric>
 #include <utility>
 
 #include "message/ids.hpp"
@@ -105,13 +106,12 @@ void ordered_work::abandon_running() {
   if (const auto line = current_) line->abandon_running();
 }
 
-std::vector<result_chunk> ordered_work::take_results() {
-  std::vector<result_chunk> all = std::exchange(results_, {});
-  if (current_) {
-    std::vector<result_chunk> now = current_->take_results();
-    std::move(now.begin(), now.end(), std::back_inserter(all));
-  }
-  return merge_chunks(std::move(all));
+std::vector<result_chunk> ordered_work::take_results() { return merge_chunks(std::exchange(results_, {})); }
+
+std::vector<std::uint32_t> ordered_work::unended() const {
+  std::vector<std::uint32_t> open(lines() - next_);
+  std::iota(open.begin(), open.end(), next_);
+  return open;
 }
 
 std::vector<std::uint32_t> ordered_work::running_lines(std::size_t most) const {

@@ -5,6 +5,7 @@
 
 #include <cstdint>
 #include <memory>
+#include <utility>
 #include <vector>
 
 #include "base/loop.hpp"
@@ -27,7 +28,8 @@ class ordered_work final : public work, public std::enable_shared_from_this<orde
   void abandon_running() override;
 
   [[nodiscard]] std::vector<result_chunk> take_results() override;
-  [[nodiscard]] std::vector<failed_line> take_failures() override { return std::move(failures_); }
+  [[nodiscard]] std::vector<failed_line> take_failures() override { return std::exchange(failures_, {}); }
+  [[nodiscard]] std::vector<std::uint32_t> unended() const override;
   [[nodiscard]] std::vector<std::uint32_t> running_lines(std::size_t most) const override;
   [[nodiscard]] std::uint64_t succeeded_lines() const noexcept override;
 

@@ -59,7 +59,7 @@ void pauses::take(const changed_facts& found) {
     names_.clear();
     all_.clear();
   }
-  bool priorities = false;
+  bool priorities = found.all;
   for (const fact& f : found.facts) {
     priorities = priorities || f.name.compare(0, kPriorityFact.size(), kPriorityFact) == 0;
     f.value ? (void)names_.insert(f.name) : (void)names_.erase(f.name);

@@ -21,14 +21,20 @@ void charge_crashes(message& m, std::int32_t crashes) {
   m.headers.push_back({kHeaderCrashes, std::to_string(crashes)});
 }
 
+bool must_run_alone(const delivery& d, std::int32_t max_crashes) {
+  const std::string* const kind = d.msg.find_header(kHeaderSuspect);
+  if (kind == nullptr || *kind != kSuspectSingle) return false;
+  return crashes_of(d) >= std::min(1, max_crashes_of(d.msg.headers, max_crashes) - 1);
+}
+
 redelivery_action on_return(const delivery& d, bool suspects, bool isolate, std::int32_t max_crashes,
                             bool marks_begin) {
   max_crashes = max_crashes_of(d.msg.headers, max_crashes);
   if (max_crashes == 1 && starts_once(d.msg)) {
-    const bool returned = d.returns > 0 || (d.returns < 0 && d.redelivered);
     // Only jobs with a message of their own are marked, and these should have one.
     const bool noted = marks_begin && d.msg.jobs <= 1;
-    if (d.msg.find_header(kHeaderBegun) != nullptr || (returned && !noted)) return redelivery_action::dead_crashed;
+    if (d.msg.find_header(kHeaderBegun) != nullptr || (d.was_returned() && !noted))
+      return redelivery_action::dead_crashed;
   }
   if (!suspects) {
     return isolate && crashes_of(d) > kReturnsInPlace ? redelivery_action::move_to_suspects : redelivery_action::run;

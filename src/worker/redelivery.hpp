@@ -1,8 +1,8 @@
 /// Decides what to do with a message that was returned. A crash should cost only the job that caused it, and not its
 /// neighbours. Pure functions.
 ///
-/// A returned message runs again in its queue twice, because two deployments look the same as two crashes (RabbitMQ
-/// counts a clean return). At the third return, the whole message moves to `<queue>.suspects`, which every worker
+/// A returned message runs again in its queue twice, because most crashes are not its fault, and RabbitMQ
+/// counts a clean return too. At the third return, the whole message moves to `<queue>.suspects`, which every worker
 /// consumes with a window of one message. If it crashes a worker there too, it is split into single jobs. From then on
 /// a crash counts only for one job, and after `max_crashes` of them the job is dead.
 ///
@@ -28,6 +28,9 @@ inline constexpr const char* kSuspectSingle = "single";
 
 /// Adds them to a message that is published again.
 void charge_crashes(message& m, std::int32_t crashes);
+
+/// Whether a suspect has crashed a worker in quarantine, or would be dead after doing so (quarantine.hpp).
+[[nodiscard]] bool must_run_alone(const delivery& d, std::int32_t max_crashes);
 
 /// `suspects`: the delivery came from a suspects queue. `isolate`: the queue has one, because Leveret declared it.
 /// `max_crashes`: the worker's limit, which a message can override. `marks_begin`: workers mark a message when its

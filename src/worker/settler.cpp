@@ -9,16 +9,18 @@
 #include "base/faults.hpp"
 #include "message/crashes.hpp"
 #include "worker/ended_jobs.hpp"
+#include "worker/job_records.hpp"
 #include "worker/measures.hpp"
+#include "worker/redelivery.hpp"
 
 namespace leveret::core {
 
 // Combines the queue without its shard, because a foreign exchange may send one message to several queues, and the
 // text. The text does not count if the id was made for a single publication. Other programs may use the id for what the
 // message is about.
-std::size_t same_as(const consumed_queue& queue, const message& m) {
-  const std::size_t where = std::hash<const void*>()(&queue.head());
-  return is_unique_id(m.id) ? where : where ^ std::hash<std::string_view>()(m.data.view());
+std::size_t same_as(const consumed_queue& queue, const delivery& d) {
+  const std::size_t where = std::hash<const void*>()(&queue.head()) ^ (d.session << 48U);
+  return is_unique_id(d.msg.id) ? where : where ^ std::hash<std::string_view>()(d.msg.data.view());
 }
 
 void settler::settle(pending_settlement&& p) {
@@ -113,8 +115,7 @@ void settler::log_again(const planned& plan) {
   for (std::size_t i = 0; i < plan.again.size() && i < kMaxLogged; ++i) {
     const failed_line& line = plan.again[i];
     if (line.fate == line_fate::put_back) {
-      c_.log.log(LEVERET_INFO, "job_returned", line.id,
-                 line.error + ": it goes back to the queue, for a worker that knows it");
+      log_unknown(line);
       continue;
     }
     const std::int64_t tenths = (line.delay.count() + 50) / 100;
@@ -125,6 +126,15 @@ void settler::log_again(const planned& plan) {
         LEVERET_INFO, "job_retried", line.id,
         next + " begins in " + std::to_string(tenths / 10) + "." + std::to_string(tenths % 10) + " s: " + line.error);
   }
+}
+
+// Once for all jobs of a task, because each of them comes back again and again.
+void settler::log_unknown(const failed_line& line) {
+  constexpr std::chrono::minutes kAgainAfter{1};
+  if (unknown_logged_.empty()) c_.events.after(kAgainAfter, [this] { unknown_logged_.clear(); });
+  if (!unknown_logged_.insert(line.task).second) return;
+  c_.log.log(LEVERET_INFO, "job_returned", line.id,
+             line.error + ": it goes back to the queue, for a worker that knows it");
 }
 
 void settler::log_dead(const planned& plan) {
@@ -150,14 +160,28 @@ void settler::release(delivery_token token) {
   });
 }
 
-// If a release counts as a return and the message already has one, it is published again instead, because the next
-// return would look like a crash.
-void settler::give_back(consumed_queue& queue, const delivery& d) {
-  if (!c_.can.release_counts_as_return || queue.ordered || (d.returns <= 0 && !starts_once(d.msg))) {
-    release(d.token);
-  } else {
-    settle({plan_pass_on(d), &queue});
+// Where a release counts as a return, a message gets one at most, and after that is published again.
+bool settler::give_back(consumed_queue& queue, const delivery& d, bool republish) {
+  // In quarantine each return counts as a crash of that very job.
+  const bool may_have_begun = starts_once(d.msg) && d.was_returned() && !c_.can.replaces_in_place;
+  if (queue.suspects && c_.can.release_counts_as_return && !may_have_begun) {
+    move_on(queue, d, plan_return_as_new(d, c_.events.wall(), c_.random, c_.returner));
+    return false;
   }
+  bool releases = !c_.can.release_counts_as_return || queue.ordered || (!republish && crashes_of(d) == 0);
+  if (c_.can.release_counts_as_return && starts_once(d.msg)) {
+    // A return is all that tells the next worker that the job may have begun, unless the store has a note of that.
+    releases = may_have_begun || (queue.ordered && c_.notes_begins);
+  }
+  releases ? release(d.token) : settle({plan_pass_on(d), &queue});
+  return releases;
+}
+
+void settler::move_on(consumed_queue& queue, const delivery& d, planned plan) {
+  if (c_.can.records && !d.msg.reply.empty()) {
+    record_moves(plan.what, d.msg, !c_.can.browse_live, c_.events.wall(), c_.returner);
+  }
+  settle({std::move(plan), &queue, d.msg.id, same_as(queue, d)});
 }
 
 }  // namespace leveret::core

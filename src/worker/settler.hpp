@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <set>
 #include <string>
 #include <unordered_set>
 #include <utility>
@@ -22,10 +23,11 @@ struct pending_settlement {
   std::uint32_t lines = 0;   ///< 0: did not run here, and says nothing about the speed
   loop::clock::time_point since{};
   std::size_t parks = 0;  ///< jobs that wait for a permit afterwards
+  std::string note{};     ///< for the store, when this settlement is stored: see store_notes::note_ended
 };
 
 /// What a message must have in common with an earlier one, in addition to its id, to count as its copy.
-[[nodiscard]] std::size_t same_as(const consumed_queue& queue, const message& m);
+[[nodiscard]] std::size_t same_as(const consumed_queue& queue, const delivery& d);
 
 class settler {
  public:
@@ -49,8 +51,11 @@ class settler {
   void settle_again(pending_settlement&& p);
   /// Returns a delivery to its place in the queue.
   void release(delivery_token token);
-  /// Returns a delivery that was not given to the pool, so that this does not look like a crash.
-  void give_back(consumed_queue& queue, const delivery& d);
+  /// Returns a delivery whose jobs have not run, so that this does not look like a crash. `republish`: it may lose its
+  /// place. Returns true if it was released.
+  bool give_back(consumed_queue& queue, const delivery& d, bool republish = false);
+  /// Settles a delivery whose jobs go on in other messages, or are dead, without having run.
+  void move_on(consumed_queue& queue, const delivery& d, planned plan);
   /// The delivery is lost, so its settlement is not tried again.
   void on_lost(delivery_token token);
   /// Counts and logs a stored settlement.
@@ -68,6 +73,7 @@ class settler {
   void on_settled(pending_settlement&& p, const settle_outcome& outcome, loop::clock::time_point now);
   void log_dead(const planned& plan);
   void log_again(const planned& plan);
+  void log_unknown(const failed_line& line);
 
   tracker_context& c_;
   const listener tell_;
@@ -76,6 +82,7 @@ class settler {
   std::size_t settling_ = 0;  ///< settlements without an answer
   std::size_t releasing_ = 0;
   std::unordered_set<delivery_token> lost_;  ///< lost while their settlement is waiting
+  std::set<std::string> unknown_logged_;     ///< tasks, recently
   tally counts_;
   unix_ms last_retry_due_ = 0;
   loop::clock::time_point last_settled_{};

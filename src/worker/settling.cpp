@@ -217,65 +217,9 @@ void count_succeeded(planned& plan, const work& w, const std::string& default_ta
   for (const auto& [task, lines] : w.settled()) take_away(plan.of(task), lines);
 }
 
-}  // namespace
-
-tally& planned::of(task_key task) {
-  const auto found = std::find_if(tasks.begin(), tasks.end(), [task](const auto& one) { return one.first == task; });
-  return found != tasks.end() ? found->second : tasks.emplace_back(task, tally{}).second;
-}
-
-std::string origin_of(const message& m) {
-  std::optional<permits> held = permits_of(m);
-  return held ? std::move(held->origin) : retry_queue(m.queue);
-}
-
-message single_message(const message& m, const std::string& queue, std::string line, unix_ms now,
-                       const random_source& random) {
-  message one;
-  one.id = make_message_id(now, random);
-  one.queue = queue;
-  one.data = body(line.append("\n"));
-  one.jobs = 1;
-  one.priority = m.priority;
-  one.reply = m.reply;
-  one.headers = lasting_headers(m);
-  return one;
-}
-
-planned plan_results(work& w, unix_ms now, line_returner& returner) {
-  planned plan;
-  plan.what.token = w.what().token;
-  plan.what.final = false;
-  plan.what.results = w.take_results();
-  tell_ends(plan, w, {}, now, returner);
-  for (result_chunk& result : plan.what.results) mark_result(result, w.what().msg);
-  return plan;
-}
-
-planned plan_settlement(work& w, const settling_settings& settings, unix_ms now, const random_source& random,
-                        line_returner& returner, std::uint32_t jobs_per_part, unix_ms since,
-                        std::vector<job_steps>* steps) {
-  planned plan;
-  const delivery& d = w.what();
-  const message& m = d.msg;
-  plan.what.token = d.token;
-  if (w.wants_results()) plan.what.results = w.take_results();
-  plan.counts.succeeded = w.succeeded_lines();
-  std::vector<failed_line> failures;
-  if (plan.counts.succeeded != w.lines()) failures = w.take_failures();
-  // A killed process could not report when the only job began.
-  if (w.lines() == 1 && failures.size() == 1 && failures[0].fate == line_fate::dead &&
-      failures[0].next_retry_count > 0 && failures[0].started == 0) {
-    failures[0].started = since;
-  }
-  tell_ends(plan, w, failures, now, returner);
-  if (steps != nullptr || !m.headers.empty()) finish_gates(plan, w, failures, steps, settings.control, returner);
-  if (plan.counts.succeeded == w.lines()) {
-    count_succeeded(plan, w, settings.default_task, returner);
-    end_claim(plan, m, w.lines(), settings.control);
-    return plan;
-  }
-
+/// Adds the retries, waits and dead records of jobs that did not succeed.
+void plan_failures(planned& plan, const message& m, std::vector<failed_line>& failures,
+                   const settling_settings& settings, unix_ms now, const random_source& random) {
   // All lines with the same due time share a message, so that an outage does not turn a batch into single messages.
   std::map<std::uint32_t, packer> by_count;  // backoff: one delay for each retry count
   std::map<std::int64_t, packer> by_delay;   // retry_after: by time bucket
@@ -330,8 +274,6 @@ planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
     }
   }
 
-  count_succeeded(plan, w, settings.default_task, returner);
-
   // A job that failed with an exception is not a suspect, so it stays in its own queue.
   shared_properties shared{origin_of(m), 0, true, m.reply, m.priority, lasting_headers(m)};
   for (auto& [count, lines] : by_count) {
@@ -351,60 +293,165 @@ planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
     if (delay <= settings.retries.backoff_cap.count()) plan.last_retry_due = std::max(plan.last_retry_due, shared.due);
     publish_all(plan.what, lines, shared, now, random);
   }
-  if (plan.unknown_task) {
-    const unix_ms noted = view_of(m).unknown_since;
-    const unix_ms since = noted != 0 ? noted : now;
-    const auto delay = [&](std::int64_t part) {
-      return std::clamp((now - since) / part, std::int64_t{settings.put_back_soon.count()},
-                        std::int64_t{settings.put_back_delay.count()});
-    };
-    if (const std::string* const held = m.find_header(kHeaderPermit)) {  // so that the job keeps its turn
-      shared.headers.push_back({kHeaderPermit, *held});
-      shared.queue = is_permit_queue(m.queue) ? m.queue : shared.queue;
-    }
-    shared.headers.push_back({kHeaderUnknownSince, std::to_string(since)});
-    shared.rough_due = true;
-    shared.due = now + delay(16);
-    publish_all(plan.what, put_back, shared, now, random);
-    // With a shorter delay, because it may reach the wrong worker several times. It does not expire while the right
-    // worker is alive.
-    shared.due = now + delay(32);
-    if (delay(32) == settings.put_back_delay.count()) shared.headers.back().value = std::to_string(now);
-    shared.rough_due = false;
-    publish_all(plan.what, put_back_soon, shared, now, random);
+  if (!plan.unknown_task) return;
+  const unix_ms noted = view_of(m).unknown_since;
+  const unix_ms since = noted != 0 ? noted : now;
+  if (const std::string* const held = m.find_header(kHeaderPermit)) {  // so that the job keeps its turn
+    shared.headers.push_back({kHeaderPermit, *held});
+    shared.queue = is_permit_queue(m.queue) ? m.queue : shared.queue;
   }
+  shared.headers.push_back({kHeaderUnknownSince, std::to_string(since)});
+  // No worker can run these, so they stay out of the way: each wait is as long as all earlier ones.
+  const std::chrono::milliseconds age(now - since);
+  shared.rough_due = true;
+  shared.due = now + std::clamp(age, settings.unknown_first, settings.unknown_longest).count();
+  publish_all(plan.what, put_back, shared, now, random);
+  // These may reach the wrong worker several times. They do not expire while the right worker is alive.
+  const std::chrono::milliseconds soon = std::clamp(age / 32, settings.put_back_soon, settings.put_back_delay);
+  shared.due = now + soon.count();
+  if (soon == settings.put_back_delay) shared.headers.back().value = std::to_string(now);
+  shared.rough_due = false;
+  publish_all(plan.what, put_back_soon, shared, now, random);
+}
 
-  if (!w.unstarted().empty()) {
-    packer rest(kBatchBytes, std::min(jobs_per_part, most_jobs(m)));
-    const std::vector<std::uint32_t> offsets = lines_of(m);
-    give_back_lines(plan, d, offsets, &w.unstarted(), rest, returner);
-    shared = {m.queue, 0, false, m.reply, m.priority, m.headers};
-    publish_all(plan.what, rest, shared, now, random);
+/// Returns the lines in `w.unstarted()` to their queue.
+void plan_unstarted(planned& plan, const work& w, std::uint32_t jobs_per_part, unix_ms now, const random_source& random,
+                    line_returner& returner) {
+  if (w.unstarted().empty()) return;
+  const message& m = w.what().msg;
+  packer rest(kBatchBytes, std::min(jobs_per_part, most_jobs(m)));
+  give_back_lines(plan, w.what(), lines_of(m), &w.unstarted(), rest, returner);
+  publish_all(plan.what, rest, {m.queue, 0, false, m.reply, m.priority, m.headers}, now, random);
+}
+
+/// Ends the cancelled jobs among those that did not start. In their queue they would count as waiting.
+void end_cancelled(work& w, ended_lines& ended, const job_control* control, line_returner& returner) {
+  if (control == nullptr || w.unstarted().empty()) return;
+  const message& m = w.what().msg;
+  std::vector<result_collector> results;
+  results.emplace_back(m.id, m.reply);
+  std::vector<std::uint32_t> left;
+  for (const std::uint32_t i : w.unstarted()) {
+    if (!is_cancelled(w, i, control, returner)) {
+      left.push_back(i);
+      continue;
+    }
+    const job_identity who = returner.identify(m, w.line(i), i);
+    failed_line& gone = ended.failures.emplace_back();
+    gone.fate = line_fate::cancelled;
+    gone.id = who.id;
+    gone.task = returner.identified()->task;
+    gone.next_retry_count = returner.identified()->retry_count;
+    if (w.wants_results()) results.front().add_failure(who.result_id, who.result_line, gone, {}, 0);
   }
+  w.end_unstarted(std::move(left));
+  for (result_chunk& chunk : result_collector::write(results)) ended.results.push_back(std::move(chunk));
+}
+
+}  // namespace
+
+tally& planned::of(task_key task) {
+  const auto found = std::find_if(tasks.begin(), tasks.end(), [task](const auto& one) { return one.first == task; });
+  return found != tasks.end() ? found->second : tasks.emplace_back(task, tally{}).second;
+}
+
+std::string origin_of(const message& m) {
+  std::optional<permits> held = permits_of(m);
+  return held ? std::move(held->origin) : retry_queue(m.queue);
+}
+
+message single_message(const message& m, const std::string& queue, std::string line, unix_ms now,
+                       const random_source& random) {
+  message one;
+  one.id = make_message_id(now, random);
+  one.queue = queue;
+  one.data = body(line.append("\n"));
+  one.jobs = 1;
+  one.priority = m.priority;
+  one.reply = m.reply;
+  one.headers = lasting_headers(m);
+  return one;
+}
+
+bool is_cancelled(const work& w, std::uint32_t line, const job_control* control, line_returner& returner) {
+  if (control == nullptr) return false;
+  const job_identity who = returner.identify(w.what().msg, w.line(line), line);
+  return returner.identified() != nullptr && control->cancelled_at(who.id) != 0 &&
+         control->is_cancelled(who.id, id_since(w.line(line)));
+}
+
+planned plan_results(work& w, unix_ms now, line_returner& returner) {
+  planned plan;
+  plan.what.token = w.token();
+  plan.what.final = false;
+  plan.what.results = w.take_results();
+  tell_ends(plan, w, {}, now, returner);
+  for (result_chunk& result : plan.what.results) mark_result(result, w.what().msg);
+  return plan;
+}
+
+planned plan_settlement(work& w, const settling_settings& settings, unix_ms now, const random_source& random,
+                        line_returner& returner, std::uint32_t jobs_per_part, unix_ms since,
+                        std::vector<job_steps>* steps) {
+  planned plan;
+  const message& m = w.what().msg;
+  plan.what.token = w.token();
+  ended_lines ended;
+  if (w.wants_results()) ended.results = w.take_results();
+  plan.counts.succeeded = w.succeeded_lines();
+  const bool all_succeeded = plan.counts.succeeded == w.lines();
+  if (!all_succeeded) {
+    ended.failures = w.take_failures();
+    end_cancelled(w, ended, settings.control, returner);
+  }
+  std::vector<failed_line>& failures = ended.failures;
+  // A killed process could not report when the only job began.
+  if (w.lines() == 1 && failures.size() == 1 && failures[0].fate == line_fate::dead &&
+      failures[0].next_retry_count > 0 && failures[0].started == 0) {
+    failures[0].started = since;
+  }
+  plan.what.results = std::move(ended.results);
+  tell_ends(plan, w, failures, now, returner);
+  if (steps != nullptr || !m.headers.empty()) finish_gates(plan, w, failures, {}, steps, settings.control, returner);
+  if (!all_succeeded) plan_failures(plan, m, failures, settings, now, random);
+  count_succeeded(plan, w, settings.default_task, returner);
+  plan_unstarted(plan, w, jobs_per_part, now, random, returner);
   end_claim(plan, m, w.lines(), settings.control);
   return plan;
 }
 
-planned plan_part(work& w, const std::vector<std::uint32_t>& running, const settling_settings& settings, unix_ms now,
+planned plan_part(work& w, ended_lines& ended, const settling_settings& settings, unix_ms now,
                   const random_source& random, line_returner& returner, std::uint32_t jobs_per_part,
-                  std::vector<job_steps>* steps) {
-  planned plan = plan_settlement(w, settings, now, random, returner, jobs_per_part, 0, steps);
-  w.forget_unstarted();
-  plan.counts.succeeded = 0;  // counted at the end
-  for (auto& [task, ends] : plan.tasks) {
-    ends.succeeded = 0;
-    const std::uint64_t others = ends.not_succeeded();
-    if (others > 0) w.note_settled(task, others);
-  }
-  const message& m = w.what().msg;
-  std::string lines;
-  for (const std::uint32_t i : running) lines += returner.give_back(m, w.line(i), i).text + '\n';
-  message left = m;
-  left.data = body(lines);
-  left.jobs = static_cast<std::uint32_t>(running.size());
+                  std::vector<job_steps>& steps) {
+  planned plan;
+  plan.what.token = w.token();
   plan.what.final = false;
-  plan.what.publish.insert(plan.what.publish.begin(), std::move(left));
+  if (jobs_per_part != 0) end_cancelled(w, ended, settings.control, returner);
+  plan.what.results = std::move(ended.results);
+  tell_ends(plan, w, ended.failures, now, returner);
+  finish_gates(plan, w, ended.failures, ended.unended, &steps, settings.control, returner);
+  plan_failures(plan, w.what().msg, ended.failures, settings, now, random);
+  // Successes are counted at the end, as the lines that are left.
+  for (const auto& [task, ends] : plan.tasks) w.note_settled(task, ends.not_succeeded());
+  if (jobs_per_part != 0) {
+    plan_unstarted(plan, w, jobs_per_part, now, random, returner);
+    w.forget_unstarted();
+  }
   return plan;
+}
+
+message with_only(const message& m, const std::vector<std::uint32_t>& lines, line_returner& returner) {
+  const std::vector<std::uint32_t> offsets = lines_of(m);
+  std::string text;
+  for (const std::uint32_t i : lines) {
+    const std::string_view line = m.data.view().substr(offsets[i], offsets[i + 1] - 1 - offsets[i]);
+    const line_returner::returned back = returner.give_back(m, line, i);
+    text.append(back.dead ? line : back.text).push_back('\n');
+  }
+  message left = m;
+  left.data = body(text);
+  left.jobs = static_cast<std::uint32_t>(lines.size());
+  return left;
 }
 
 planned plan_pass_on(const delivery& d) {
@@ -445,16 +492,16 @@ planned plan_move(const delivery& d, const std::string& queue, bool singles, uni
   return plan;
 }
 
-planned plan_suspect_return(const delivery& d, unix_ms now, const random_source& random, line_returner& returner) {
+planned plan_return_as_new(const delivery& d, unix_ms now, const random_source& random, line_returner& returner) {
   planned plan;
   plan.what.token = d.token;
-  packer lines;
+  packer lines(kBatchBytes, most_jobs(d.msg));
   give_back_lines(plan, d, lines_of(d.msg), nullptr, lines, returner);
   shared_properties shared{d.msg.queue, 0, false, d.msg.reply, d.msg.priority, {}};
   for (const header& h : d.msg.headers) {
     if (h.name != kHeaderCrashes) shared.headers.push_back(h);
   }
-  shared.headers.push_back({kHeaderCrashes, std::to_string(crashes_of(d))});
+  if (crashes_of(d) > 0) shared.headers.push_back({kHeaderCrashes, std::to_string(crashes_of(d))});
   publish_all(plan.what, lines, shared, now, random);
   end_claim(plan, d.msg, lines_of(d.msg).size() - 1);
   return plan;

@@ -46,10 +46,14 @@ class measures;
 
 struct settling_settings {
   retry_policy retries;
-  std::string default_task;                         ///< for lines without a task
-  measures* measured = nullptr;                     ///< counts what was settled; null: not measured
-  std::chrono::milliseconds put_back_delay{5'000};  ///< the longest delay for a task that no worker here knows
-  std::chrono::milliseconds put_back_soon{10};      ///< the first delay for a task that another worker knows
+  std::string default_task;      ///< for lines without a task
+  measures* measured = nullptr;  ///< counts what was settled; null: not measured
+  /// The first and the longest delay for a job whose task only another worker knows.
+  std::chrono::milliseconds put_back_soon{10};
+  std::chrono::milliseconds put_back_delay{5'000};
+  /// The same for a task that no worker knows.
+  std::chrono::milliseconds unknown_first{1'000};
+  std::chrono::milliseconds unknown_longest{16'000};
   /// The tasks in the reports of live workers. Nullopt: not known yet.
   std::optional<std::string> known_tasks = {};
   std::chrono::milliseconds due_bucket{50};  ///< retries that are due within one bucket share a message
@@ -98,11 +102,17 @@ struct job_steps {
 /// Makes a settlement for the results that `w` has so far, while it continues.
 [[nodiscard]] planned plan_results(work& w, unix_ms now, line_returner& returner);
 
-/// Makes a settlement for the lines of `w` that have ended or never started, while those in `running` continue. The
-/// first message of `publish` has the running ones, and replaces the delivery's content.
-[[nodiscard]] planned plan_part(work& w, const std::vector<std::uint32_t>& running, const settling_settings& settings,
-                                unix_ms now, const random_source& random, line_returner& returner,
-                                std::uint32_t jobs_per_part, std::vector<job_steps>* steps = nullptr);
+/// Makes a settlement for the lines in `ended`, while the others continue. The lines in `w.unstarted()` return to the
+/// queue as in `plan_settlement`, unless `jobs_per_part` is 0.
+[[nodiscard]] planned plan_part(work& w, ended_lines& ended, const settling_settings& settings, unix_ms now,
+                                const random_source& random, line_returner& returner, std::uint32_t jobs_per_part,
+                                std::vector<job_steps>& steps);
+
+/// The same message with only these lines, under explicit ids.
+[[nodiscard]] message with_only(const message& m, const std::vector<std::uint32_t>& lines, line_returner& returner);
+
+/// Whether the job of a line is cancelled. `control` may be null.
+[[nodiscard]] bool is_cancelled(const work& w, std::uint32_t line, const job_control* control, line_returner& returner);
 
 /// Publishes a delivery that did not run again, behind the others of its queue, so that no return is counted. Earlier
 /// counts are kept.
@@ -116,9 +126,9 @@ struct job_steps {
 [[nodiscard]] planned plan_move(const delivery& d, const std::string& queue, bool singles, unix_ms now,
                                 const random_source& random, line_returner& returner);
 
-/// Returns a suspect after a clean stop, with its count of crashes, because a release might be counted as another one.
-[[nodiscard]] planned plan_suspect_return(const delivery& d, unix_ms now, const random_source& random,
-                                          line_returner& returner);
+/// As `plan_pass_on`, but under a new message id, so that nothing that was noted of the old one applies.
+[[nodiscard]] planned plan_return_as_new(const delivery& d, unix_ms now, const random_source& random,
+                                         line_returner& returner);
 
 /// Makes the jobs of a returned delivery dead, because each crashed its worker `crashes` times.
 [[nodiscard]] planned plan_crashed(const delivery& d, std::int32_t crashes, line_returner& returner);

@@ -1,11 +1,7 @@
 /// Follows each delivery from its arrival to its settlement, on the loop. It has no thread of its own and never blocks.
-/// The loop, transport, pool and random source are injected. Its parts decide the rest: which queues are consumed
-/// (consumed_queues), how much is taken in advance (sharing), which jobs wait for permits (limited_jobs), how
-/// settlements are stored (settler), and when a burst is over (burst_end).
+/// The loop, transport, pool and random source are injected. Each of its other members decides one further matter.
 ///
-/// A delivery's way: on_delivery -> a work in the pool -> on_ended -> one settlement -> settled. If a delivery is lost
-/// on the way (connection, lease), no more of its lines start, and their outcomes are dropped, because another worker
-/// now has it.
+/// A delivery's way: on_delivery -> admit -> run -> a work in the pool -> on_ended -> settle -> on_settled.
 #pragma once
 
 #include <atomic>
@@ -14,17 +10,21 @@
 #include <optional>
 #include <set>
 #include <string>
-#include <unordered_map>
 #include <utility>
 #include <vector>
 
 #include "worker/burst_end.hpp"
-#include "worker/claimed_work.hpp"
+#include "worker/checkpoints.hpp"
 #include "worker/consumed_queues.hpp"
+#include "worker/job_starts.hpp"
 #include "worker/limited_jobs.hpp"
+#include "worker/lost_deliveries.hpp"
+#include "worker/quarantine.hpp"
 #include "worker/recent_ids.hpp"
+#include "worker/redelivery.hpp"
 #include "worker/settler.hpp"
 #include "worker/sharing.hpp"
+#include "worker/store_notes.hpp"
 #include "worker/worker_report.hpp"
 
 namespace leveret::core {
@@ -63,38 +63,44 @@ class tracker {
   [[nodiscard]] loop::clock::time_point last_settled() const noexcept { return settler_.last_settled(); }
   /// The running jobs, at most `most`, starting with those of the oldest deliveries.
   [[nodiscard]] std::vector<running_job> running(std::size_t most);
-  /// How many notes it has on permits and steps. None while it has no delivery.
-  [[nodiscard]] std::size_t gate_notes() const noexcept { return limited_.notes() + steps_.size(); }
+  /// The jobs in its messages, by queue.
+  [[nodiscard]] std::vector<held_jobs> held();
+  /// See store_notes.hpp.
+  [[nodiscard]] bool notes_begins() const noexcept { return c_.notes_begins; }
+  /// How many notes it has on permits. None while it has no delivery.
+  [[nodiscard]] std::size_t gate_notes() const noexcept { return limited_.notes(); }
   /// Whether every queue is subscribed. The transport reports lost connections.
   [[nodiscard]] bool consuming() const { return queues_.consuming(); }
 
  private:
   void on_delivery(consumed_queue& queue, delivery&& d);
-  [[nodiscard]] bool runs_of(const consumed_queue& queue) const;
-  void run_behind(consumed_queue& queue);
+  void drop_copy(consumed_queue& queue, const delivery& d);
+  /// Decides whether a valid delivery runs, waits, or goes elsewhere.
+  void admit(consumed_queue& queue, delivery&& d);
+  /// For a delivery that may have crashed workers.
+  void set_aside(consumed_queue& queue, const delivery& d, redelivery_action action);
   void run(consumed_queue& queue, delivery&& d);
-  [[nodiscard]] std::shared_ptr<work> start(consumed_queue& queue, delivery&& d);
-  void release_key(delivery_token token, const claimed_key& key, const std::function<void(key_answer)>& then);
-  /// For a job that no fault may start twice.
-  void note_begin(settlement& s);
-  void note_begin(delivery_token token, const std::function<void(key_answer)>& then);
-  void on_lost(consumed_queue& queue, const std::vector<delivery_token>& tokens);
-  void forgive(delivery& d) const;
+
   void on_ended(const std::shared_ptr<work>& w);
-  /// Adds what the delivery's earlier settlements failed to store, and the records of its jobs.
-  void complete(settlement& s, held_delivery& a, const work& w);
+  [[nodiscard]] bool has_cancelled(const work& w);
+  void settle(held_delivery& a);
+  void on_settled(const pending_settlement& p, bool stored, std::uint32_t held, loop::clock::time_point now);
   /// Asks from time to time which tasks other workers know.
   void ask_for_tasks();
-  void on_part(pending_settlement&& p, const settle_outcome& outcome);
-  void on_last(const pending_settlement& p, bool stored, std::uint32_t held, loop::clock::time_point now);
-  void tick_results();
-  void give_back_unstarted(delivery_token token, bool republish);
-  void split(delivery_token token);
-  /// How many jobs this worker starts in the time that a job may wait, based on this delivery.
-  [[nodiscard]] std::uint32_t jobs_per_part(const held_delivery& a) const;
+
+  void on_lost(consumed_queue& queue, const std::vector<delivery_token>& tokens);
   void on_paused(consumed_queue& queue);
+  void give_back_unstarted(held_delivery& a, bool republish);
+  /// For a work that has ended without a job to settle.
+  void give_back_whole(const held_delivery& a);
+  void give_back(consumed_queue& queue, const delivery& d, bool republish);
+
+  /// Lets everything go on that waits for the worker to have less to do.
+  void look_for_ends();
   void check_drained();
-  [[nodiscard]] bool idle() const noexcept { return held_.empty() && settler_.idle() && limited_.idle(); }
+  [[nodiscard]] bool idle() const noexcept {
+    return held_.empty() && settler_.idle() && limited_.idle() && notes_.idle() && quarantine_.idle();
+  }
 
   tracker_context c_;
   std::atomic<bool>& stopping_flag_;
@@ -103,15 +109,14 @@ class tracker {
   sharing sharing_;
   settler settler_;
   limited_jobs limited_;
+  store_notes notes_;
+  checkpoints checkpoints_;
+  job_starts starts_;
+  lost_deliveries lost_;
+  quarantine quarantine_;
   burst_end burst_;
   line_reader reader_;
   recent_ids settled_ids_;
-  /// How often each message was lost while it was running here, by id. These losses are not crashes, because this
-  /// worker is alive.
-  std::unordered_map<std::string, std::int32_t> survived_;
-  std::unordered_map<std::string, std::vector<job_steps>> steps_;  ///< by message id
-  bool results_timer_ = false;
-  bool keys_stay_logged_ = false;
   bool tasks_asked_ = false;  ///< recently
   std::function<void()> drained_;
   std::optional<loop::clock::time_point> first_delivery_;

@@ -26,7 +26,9 @@ struct tracker_settings {
   std::chrono::milliseconds longer_rest{1};
   std::int32_t max_crashes = 3;
   bool burst = false;
+  /// The shortest and the longest time between two checkpoints of a message whose jobs end one by one.
   std::chrono::milliseconds result_flush{50};
+  std::chrono::milliseconds checkpoint_every{500};
   /// How long a job may wait here for a thread while another worker may have a free one. The second value is for a
   /// remote broker.
   std::chrono::milliseconds patience{25};
@@ -39,7 +41,9 @@ struct tracker_settings {
   std::chrono::milliseconds look_again{1'000};  ///< for shards, after a message has reported more of them
   std::chrono::milliseconds ask_again{1'000};   ///< for the tasks of other workers
   std::chrono::milliseconds unsubscribe_patience{2'000};
-  std::size_t deduplication = 4'096;  ///< the ids of this many settled messages are remembered
+  std::chrono::milliseconds alone_patience{10'000};      ///< see quarantine.hpp
+  std::chrono::milliseconds lost_outcomes_stay{60'000};  ///< see lost_deliveries.hpp
+  std::size_t deduplication = 4'096;                     ///< the ids of this many settled messages are remembered
   std::chrono::minutes forgiven{5};  ///< a later loss counts as a crash, because the broker may have taken the job back
 };
 
@@ -53,6 +57,9 @@ struct tracker_context {
 
   const capabilities can = broker.get_capabilities();
   const std::chrono::milliseconds patience = can.remote ? settings.remote_patience : settings.patience;
+  /// What the broker cannot change in a message is noted in the store next to it (store_notes.hpp).
+  const bool notes_ends = !can.replaces_in_place && can.fetch;
+  const bool notes_begins = !can.replaces_in_place && can.gates;
   line_returner returner{};
   bool stopping = false;
 };

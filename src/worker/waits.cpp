@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <string>
 #include <unordered_map>
+#include <unordered_set>
 #include <utility>
 
 #include "codec/id_since.hpp"
@@ -41,8 +42,9 @@ void park_waiting(planned& plan, const message& m, failed_line&& line, unix_ms n
   if (p.msg.find_header(kHeaderSteps) == nullptr) p.msg.headers.push_back({kHeaderSteps, wait.steps});
 }
 
-void finish_gates(planned& plan, const work& w, const std::vector<failed_line>& failures, std::vector<job_steps>* steps,
-                  const job_control* control, line_returner& returner) {
+void finish_gates(planned& plan, const work& w, const std::vector<failed_line>& failures,
+                  const std::vector<std::uint32_t>& unended, std::vector<job_steps>* steps, const job_control* control,
+                  line_returner& returner) {
   const message& m = w.what().msg;
   const bool is_single = w.lines() == 1;
   if (is_single && failures.size() == 1 && m.find_header(kHeaderPermit) != nullptr) {
@@ -63,13 +65,17 @@ void finish_gates(planned& plan, const work& w, const std::vector<failed_line>& 
   for (const job_steps& each : *steps) {
     if (each.gate.empty()) fates.emplace(each.job, line_fate::retry);
   }
-  // The others may still run if the message is split, or were taken from their threads.
-  const bool others_succeeded = w.unstarted().empty();
+  // All other jobs have succeeded.
+  std::unordered_set<std::string> unfinished;
+  for (const std::vector<std::uint32_t>* const lines : {&unended, &w.unstarted()}) {
+    if (steps->empty()) break;
+    for (const std::uint32_t i : *lines) unfinished.emplace(returner.identify(m, w.line(i), i).id);
+  }
   std::vector<job_steps> left;
   for (job_steps& each : *steps) {
     if (each.gate.empty()) continue;
     const auto found = fates.find(each.job);
-    if (found == fates.end() && !others_succeeded) {
+    if (found == fates.end() && unfinished.count(each.job) != 0) {
       left.push_back(std::move(each));
     } else if (found == fates.end() || found->second == line_fate::expired || found->second == line_fate::cancelled) {
       // A handler that sees its cancellation may return.

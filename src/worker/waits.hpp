@@ -12,7 +12,8 @@ void park_waiting(planned& plan, const message& m, failed_line&& line, unix_ms n
 
 /// Lets the gates of jobs expire that have finished, except for dead ones, which need them for a replay. `steps` may be
 /// null, and is left as the next settlement of `w` needs it. Also notes whether a job with permits has begun.
-void finish_gates(planned& plan, const work& w, const std::vector<failed_line>& failures, std::vector<job_steps>* steps,
-                  const job_control* control, line_returner& returner);
+void finish_gates(planned& plan, const work& w, const std::vector<failed_line>& failures,
+                  const std::vector<std::uint32_t>& unended, std::vector<job_steps>* steps, const job_control* control,
+                  line_returner& returner);
 
 }  // namespace leveret::core

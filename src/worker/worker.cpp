@@ -92,6 +92,7 @@ namespace {
 constexpr std::chrono::milliseconds kProgressEvery{100};
 constexpr std::chrono::hours kProgressTtl{24};
 constexpr std::chrono::milliseconds kLookForPauses{500};
+constexpr std::chrono::milliseconds kLookForRest{500};
 constexpr std::chrono::milliseconds kLookForStop{100};
 
 /// The state of the worker that started last, until it stops.
@@ -162,6 +163,7 @@ struct worker::state {
   bool reports_ended = false;  // used on the loop, like the next one
   bool report_failed = false;
   unix_ms last_report = 0;
+  std::vector<held_jobs> reported;
 
   // Destroyed in reverse order: the pool's threads end before the transport to which they post, and the loop ends last.
   thread_loop events;
@@ -220,6 +222,8 @@ struct worker::state {
     f.stopping = handlers->stopping().load();
     f.counts = decisions->counts();
     f.running = measured.with_starts(decisions->running(kReportedJobs), events.wall());
+    f.held = reported = decisions->held();
+    f.notes_begins = decisions->notes_begins();
     f.measures = measured.json(handlers->times(), std::exchange(last_report, events.wall()));
     return f;
   }
@@ -232,7 +236,16 @@ struct worker::state {
       if (why && !report_failed) log.log(LEVERET_WARNING, "report_failed", {}, why->text);
       report_failed = why.has_value();
     });
-    events.after(options.report_every, [this] { report_itself(); });
+    report_later(events.now() + options.report_every, reported);
+  }
+
+  /// Reports earlier than `due` if its jobs have changed and then come to rest, because counts of queues use them.
+  void report_later(loop::clock::time_point due, std::vector<held_jobs> seen) {
+    events.at(std::min(due, events.now() + kLookForRest), [this, due, seen = std::move(seen)] {
+      if (reports_ended || events.now() >= due) return report_itself();
+      std::vector<held_jobs> now = decisions->held();
+      now == seen&& now != reported ? report_itself() : report_later(due, std::move(now));
+    });
   }
 
   /// Runs on the loop.

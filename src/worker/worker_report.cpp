@@ -2,6 +2,7 @@
 
 #include <unistd.h>
 
+#include <charconv>
 #include <leveret/version.hpp>
 #include <utility>
 
@@ -39,6 +40,10 @@ std::string worker_report(const worker_facts& facts) {
   out.raw_trusted("true");
   (void)out.key("stacks");  // older workers do not answer requests for stacks
   out.raw_trusted("true");
+  if (facts.notes_begins) {
+    (void)out.key("begins");
+    out.raw_trusted("true");
+  }
   text("state", facts.stopped ? "stopped" : facts.stopping ? "stopping" : "running");
   (void)out.key("queues");
   out.begin_array();
@@ -63,6 +68,16 @@ std::string worker_report(const worker_facts& facts) {
     out.end_object();
   }
   out.end_array();
+  (void)out.key("held");
+  out.begin_array();
+  for (const held_jobs& each : facts.held) {
+    out.begin_object();
+    text("queue", each.queue);
+    number("waiting", each.waiting);
+    number("running", each.running);
+    out.end_object();
+  }
+  out.end_array();
   if (!facts.measures.empty()) {
     (void)out.key("measures");
     out.raw_trusted(facts.measures);
@@ -80,6 +95,18 @@ std::optional<std::string> tasks_of_live_worker(std::string_view report) {
     if (members.key() == "tasks") tasks = std::move(text);
   }
   return tasks;
+}
+
+begin_keeping begin_keeping_of(std::string_view report, const std::string& queue) {
+  begin_keeping found;
+  for (json::member_scanner members(report); members.next();) {
+    const std::string_view value = members.raw_value();
+    // Without the closing quote, so that its ordered queues count too.
+    if (members.key() == "queues") found.consumes = value.find('"' + queue) != std::string_view::npos;
+    if (members.key() == "begins") found.notes_begins = value == "true";
+    if (members.key() == "started") std::from_chars(value.data(), value.data() + value.size(), found.started);
+  }
+  return found;
 }
 
 std::string stack_answer(const std::string& worker, const std::optional<std::string>& stack) {

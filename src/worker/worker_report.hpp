@@ -27,6 +27,17 @@ struct running_job {
   unix_ms since = 0;  ///< when its message was delivered
 };
 
+/// The jobs in a worker's messages of one queue.
+struct held_jobs {
+  std::string queue;
+  std::uint64_t waiting = 0;
+  std::uint64_t running = 0;
+
+  bool operator==(const held_jobs& other) const noexcept {
+    return queue == other.queue && waiting == other.waiting && running == other.running;
+  }
+};
+
 struct worker_facts {
   std::string name;
   std::vector<std::string> queues;
@@ -37,13 +48,23 @@ struct worker_facts {
   bool stopped = false;  ///< this is its last report
   tally counts;
   std::vector<running_job> running;
-  std::string measures;  ///< JSON
+  std::vector<held_jobs> held;
+  bool notes_begins = false;  ///< see store_notes.hpp
+  std::string measures;       ///< JSON
 };
 
 /// A JSON object. docs/cli.md has its schema (`leveret inspect workers --json`).
 [[nodiscard]] std::string worker_report(const worker_facts& facts);
 /// The `tasks` of such a report. Nullopt if its worker has stopped, or if it has no such member.
 [[nodiscard]] std::optional<std::string> tasks_of_live_worker(std::string_view report);
+
+/// What such a report says about the jobs of a queue that may start only once.
+struct begin_keeping {
+  bool consumes = false;
+  bool notes_begins = false;
+  unix_ms started = 0;
+};
+[[nodiscard]] begin_keeping begin_keeping_of(std::string_view report, const std::string& queue);
 
 /// The value of a `kStackAnswerFact`, a JSON object. `stack` is what `handler_context::stack_of` has returned.
 [[nodiscard]] std::string stack_answer(const std::string& worker, const std::optional<std::string>& stack);

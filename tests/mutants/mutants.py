@@ -27,27 +27,26 @@ MUTANTS = (
     Mutant(
         "settled before its jobs ran",
         "src/worker/tracker.cpp",
-        "  const delivery_token token = d.token;\n  std::shared_ptr<work> w = start(",
-        "  const delivery_token token = d.token;\n"
+        "  const bool once = starts_once(d.msg);\n",
         "  pending_settlement early;\n"
         "  early.queue = &queue;\n"
         "  early.plan.what.token = token;\n"
         "  settler_.settle(std::move(early));\n"
-        "  std::shared_ptr<work> w = start(",
+        "  const bool once = starts_once(d.msg);\n",
         "simulation_test",
     ),
     Mutant(
         "dropped when it crashed",
         "src/worker/tracker.cpp",
-        "p.plan = plan_move(d, suspects_queue(base), false, c_.events.wall(), c_.random, c_.returner);",
-        "p.plan.what.token = d.token;",
+        "settler_.move_on(queue, d, plan_move(d, suspects, singles, c_.events.wall(), c_.random, c_.returner));",
+        "drop_copy(queue, d);",
         "simulation_test",
     ),
     Mutant(
         "duplicates told by ids merely seen",
         "src/worker/tracker.cpp",
-        "  if (!starts_once(d.msg)) forgive(d);\n",
-        "  settled_ids_.add(d.msg.id, same);\n",
+        "  if (d.was_returned()) sharing_.on_unclean_end(queue);\n",
+        "  settled_ids_.add(d.msg.id, same_as(queue, d));\n",
         "simulation_test",
     ),
     Mutant(
@@ -75,7 +74,7 @@ MUTANTS = (
     Mutant(
         "results dropped at settling",
         "src/worker/settling.cpp",
-        "  if (w.wants_results()) plan.what.results = w.take_results();\n",
+        "  if (w.wants_results()) ended.results = w.take_results();\n",
         "  (void)w.take_results();\n",
         "worker_test",
         "*every_job*",
@@ -83,8 +82,8 @@ MUTANTS = (
     Mutant(
         "unstarted lines forgotten",
         "src/worker/settling.cpp",
-        "  if (!w.unstarted().empty()) {\n    packer rest",
-        "  if (false) {\n    packer rest",
+        "  if (w.unstarted().empty()) return;\n  const message& m = w.what().msg;\n  packer rest",
+        "  if (w.lines() > 0) return;\n  const message& m = w.what().msg;\n  packer rest",
         "simulation_test",
     ),
     Mutant(
@@ -304,8 +303,8 @@ MUTANTS = (
     Mutant(
         "the rest of an ordered message put behind others",
         "src/worker/tracker.cpp",
-        " || (a.queue->ordered && !w->unstarted().empty())",
-        "",
+        "found->second.queue->ordered && !none_ran",
+        "w->lines() == 0 && !none_ran",
         "simulation_test",
     ),
     Mutant(

@@ -202,8 +202,11 @@ class postgresql_transport final : public transport {
     });
   }
   void facts(std::int64_t after, reply<changed_facts> then) override {
-    requests_.ask<changed_facts>("read facts", std::move(then), [after](session& db) {
-      const rows found = db.call("v1_facts", {after});
+    requests_.ask<changed_facts>("read facts", std::move(then), [this, after](session& db) {
+      // After a failover, the same revision may stand for other facts. A revision that is too high gives all of them.
+      const bool may_differ = after != 0 && facts_read_in_ != 0 && facts_read_in_ != db.id();
+      const rows found = db.call("v1_facts", {may_differ ? INT64_MAX : after});
+      facts_read_in_ = db.id();
       changed_facts out{found.first().number(0), found.first().flag(1), {}};
       for (const row& each : found) {
         if (each.is_null(2)) continue;
@@ -219,6 +222,7 @@ class postgresql_transport final : public transport {
   void close(loop::clock::time_point deadline) override { driver_.close(deadline); }
 
  private:
+  std::int64_t facts_read_in_ = 0;  // a session; used on the driver's thread
   driver driver_;
   consumer consumer_;
   publisher publisher_;

@@ -356,12 +356,12 @@ class rabbitmq_transport final : public transport {
   void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
     run([this, kind, id, then](bool open) {
       if (!open) return answer(then, std::vector<report>{}, closed_failure("read reports"));
-      if (kind != kReportWorker) {
+      if (kind != kReportWorker && kind != kReportPastWorker) {
         return answer(then, std::vector<report>{},
                       failure{errc::unsupported,
                               "RabbitMQ keeps no reports of jobs: their progress reaches the process that sent them"});
       }
-      reports_.read(id, [this, then](std::vector<report> found, maybe_failure why) {
+      reports_.read(id, kind == kReportPastWorker, [this, then](std::vector<report> found, maybe_failure why) {
         answer(then, std::move(found), std::move(why));
       });
     });

@@ -51,6 +51,7 @@ struct plan {
   bool priorities = false;  // some jobs have one; workers hear of their queues a while after they have started
   bool limits = false;      // the same for the queue of jobs with permits
   [[nodiscard]] const char* queue() const { return ordered ? kOrderedQueue : kQueue; }
+  std::vector<std::string> more_queues;
   milliseconds time{0};  // of every attempt; 0: as the dice say
   std::uint32_t threads = 1;
   window held;
@@ -247,6 +248,7 @@ struct worker_process {
     tracker_settings settings;
     ordered = p.ordered;
     settings.queues = {p.queue()};
+    settings.queues.insert(settings.queues.end(), p.more_queues.begin(), p.more_queues.end());
     settings.most = p.held;
     settings.tasks = &tasks;
     settings.burst = p.burst;

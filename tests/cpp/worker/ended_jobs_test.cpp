@@ -41,6 +41,7 @@ class done_work final : public work {
   void abandon_running() override {}
   [[nodiscard]] std::vector<result_chunk> take_results() override { return std::move(results); }
   [[nodiscard]] std::vector<failed_line> take_failures() override { return std::move(failures); }
+  [[nodiscard]] std::vector<std::uint32_t> unended() const override { return {}; }
   [[nodiscard]] std::vector<std::uint32_t> running_lines(std::size_t) const override { return {}; }
   [[nodiscard]] std::uint64_t succeeded_lines() const noexcept override { return succeeded; }
 

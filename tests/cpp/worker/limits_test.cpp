@@ -417,8 +417,8 @@ TEST_F(limits, a_lost_delivery_comes_again_with_its_permit) {
   pass(50ms);
   worker.lose_deliveries();
   pass(1s);
-  EXPECT_EQ(starts("a").size(), 2U);
-  EXPECT_EQ(starts("b"), std::vector<milliseconds>{150ms});
+  EXPECT_EQ(starts("a").size(), 1U) << "the new delivery takes the place of the lost one";
+  EXPECT_EQ(starts("b"), std::vector<milliseconds>{100ms});
 }
 
 TEST_F(limits, lost_deliveries_that_wait_to_be_parked_are_not_settled) {

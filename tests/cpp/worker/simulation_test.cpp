@@ -332,12 +332,11 @@ class world {
         EXPECT_EQ(journal_.succeeded.count(id), 1u) << id << " has a result, but never succeeded";
       }
       if (!is_dead) continue;
-      // I2: one end. A job whose results were stored while its message went on may have been dead by crashes later: the
-      // sender keeps the first.
+      // I2: one end.
       const bool crashed = found->second.front().find(R"("reason":"crashed")") != std::string::npos;
       sum.crashed += crashed ? 1 : 0;
       EXPECT_EQ(found->second.size(), 1u) << id << " is dead twice: " << found->second.back();
-      EXPECT_TRUE(!done || crashed) << id << " is done and dead: " << found->second.front();
+      EXPECT_FALSE(done) << id << " is done and dead: " << found->second.front();
       EXPECT_TRUE(must_die_.count(id) != 0 || crashed) << id << " should have succeeded: " << found->second.front();
       EXPECT_TRUE(crashed || poisoned_.count(id) == 0) << id << " took workers down: " << found->second.front();
       EXPECT_TRUE(!crashed || plan_.faults) << id << " is dead by a crash that never was";

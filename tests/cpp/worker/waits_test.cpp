@@ -23,6 +23,7 @@ class told_work final : public work {
   void abandon_running() override {}
   [[nodiscard]] std::vector<result_chunk> take_results() override { return {}; }
   [[nodiscard]] std::vector<failed_line> take_failures() override { return std::exchange(failures, {}); }
+  [[nodiscard]] std::vector<std::uint32_t> unended() const override { return {}; }
   [[nodiscard]] std::vector<std::uint32_t> running_lines(std::size_t) const override { return {}; }
   [[nodiscard]] std::uint64_t succeeded_lines() const noexcept override { return 0; }
 
@@ -62,7 +63,8 @@ TEST_F(waits, a_job_that_was_parked_with_a_part_of_its_message_keeps_steps_that_
   parked.id = "m/1";
   parked.text = R"({"id":"m/1","task":"t"})";
   jobs.stop_starting();
-  EXPECT_EQ(plan_part(jobs, {1}, settings, 0, random, returner, 1, &steps).what.gates->parked.size(), 1U);
+  ended_lines ended{{}, jobs.take_failures(), {1}};
+  EXPECT_EQ(plan_part(jobs, ended, settings, 0, random, returner, 1, steps).what.gates->parked.size(), 1U);
   steps.push_back(steps_of("m/1"));
   steps.push_back(steps_of("m/2"));
   EXPECT_EQ(settle_the_end().finished, (names{"job m/2 0", "told m/2"}));

@@ -95,6 +95,23 @@ def test_a_batch_of_slow_jobs_leaves_another_queue_its_turn(site: Site, pool: st
         job.result(PATIENCE)
 
 
+@pytest.mark.long("runs slow jobs")
+@pytest.mark.parametrize("broker", ["sqlite"], indirect=True)
+@pytest.mark.parametrize("threads", [1, 4])
+def test_a_job_of_another_queue_waits_for_one_round_of_turns(site: Site, broker: Broker, threads: int) -> None:
+    queues = [f"busy-{n}" for n in range(31)]
+    for queue in queues:
+        site.tasks.slow.options(queue=queue).send_many([(0.05 * threads,)] * 100)
+    words = [word for queue in (*queues, f"{broker.queue}-other") for word in ("--queue", queue)]
+    with Worker("turns:app", "--threads", str(threads), *words, cwd=site.folder):
+        until(lambda: len(site.begun()) >= 2 * len(queues), "all queues have had turns")
+        for sent in (1, 2):
+            site.tasks.other.send()
+            before = len(site.begun())
+            until(lambda sent=sent: site.begun().count("other") == sent, "the job begins")
+            assert site.begun().index("other", before - 1) - before < 2 * len(queues)
+
+
 @pytest.mark.parametrize("broker", ["sqlite", "postgresql"], indirect=True)
 def test_a_long_job_does_not_hold_up_the_thousands_of_messages_behind_it(site: Site) -> None:
     gate = site.folder / "gate"

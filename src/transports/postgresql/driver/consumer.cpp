@@ -180,6 +180,7 @@ void consumer::join(session& db) {
       driver_.events().post([events = events, tokens = std::move(tokens)] { events->on_lost(tokens); });
   }
   joined_in_ = db.id();
+  if (joins_++ > 0) read_cancelled_ = 0;  // another server may give their numbers to other cancellations
   consumers_changed_ = must_look_ = true;
   forget_places_at_ = note_consumers_at_ = beat_at_ = {};
 }
@@ -284,7 +285,8 @@ void consumer::deliver(session& db) {
     }
     l.is_delivered = true;
     const auto returns = static_cast<std::int32_t>(std::min<std::int64_t>(l.returns, INT32_MAX));
-    all.emplace_back(s.events, delivery{found->first, std::move(body->second), std::nullopt, returns, returns > 0});
+    all.emplace_back(s.events,
+                     delivery{found->first, std::move(body->second), std::nullopt, returns, returns > 0, joins_});
   }
   driver_.events().post([all = std::move(all)]() mutable {
     for (auto& [events, d] : all) events->on_delivery(std::move(d));

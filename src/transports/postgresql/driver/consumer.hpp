@@ -118,6 +118,7 @@ class consumer final : public activity {
   delivery_token last_token_ = 0;
 
   std::int64_t joined_in_ = 0;  // the session; 0 if it must join again
+  std::uint64_t joins_ = 0;     // see delivery::session
   bool is_owner_ = false;       // the server may have its row
   bool is_direct_ = true;
   bool consumers_changed_ = false;

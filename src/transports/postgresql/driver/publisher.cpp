@@ -6,6 +6,7 @@
 
 #include "base/faults.hpp"
 #include "message/claim.hpp"
+#include "message/queue_names.hpp"
 #include "transports/postgresql/client/records.hpp"
 
 namespace leveret::core::postgresql {
@@ -102,6 +103,7 @@ void publisher::send(session& db) {
     for (const message& m : c->messages) {
       maybe_failure why = wrong_message(m, lim);
       if (!why && !db.has_queue(m.queue)) why = no_queue("publish to \"" + m.queue + "\"", driver_.at());
+      if (!why && priority_of(m.queue) != job_priority::normal) announce_again(db, m.queue);
       c->outcomes.push_back({why ? publish_status::refused : publish_status::accepted, why.value_or(failure{}), {}});
     }
   }
@@ -124,6 +126,16 @@ void publisher::send(session& db) {
   const rows stored = db.call("v1_publish", {db.database(), expires_, token_, all.messages, all.results});
   faults::hit(faults::point::after_commit);
   on_stored(stored.first().view(0));
+}
+
+// The client sets the fact by which workers find the queue only once, and a failover may have lost it.
+void publisher::announce_again(session& db, const std::string& queue) {
+  std::int64_t& announced_in = announced_in_.emplace(queue, db.id()).first->second;
+  if (announced_in == db.id()) return;
+  array facts;
+  facts.add_row(std::string(kPriorityFact) + queue, false, std::string("{}"));
+  db.call("v1_set_facts", {facts});
+  announced_in = db.id();
 }
 
 void publisher::on_stored(std::string_view holders) {

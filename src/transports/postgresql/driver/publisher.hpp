@@ -6,6 +6,7 @@
 
 #include <deque>
 #include <functional>
+#include <map>
 #include <memory>
 #include <vector>
 
@@ -40,12 +41,14 @@ class publisher final : public activity {
 
   void choose();
   void send(session& db);
+  void announce_again(session& db, const std::string& queue);
   void on_stored(std::string_view holders);
   void on_refused(const sql_error& e);
   void return_open();
   void fail(call& c, publish_status status, failure why) const;
 
   driver& driver_;
+  std::map<std::string, std::int64_t> announced_in_;  // a session, for each queue of a priority
   std::deque<call_ptr> waiting_;
   /// Their statement failed, so each gets one of its own. Then an open transaction that has one key delays no others.
   std::deque<call_ptr> alone_;

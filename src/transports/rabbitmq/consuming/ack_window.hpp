@@ -23,13 +23,21 @@ class ack_window {
   void delivered() {
     slots_.push_back(state::out);
     ++out_;
+    ++of_consumer_;
+  }
+  /// The next deliveries are those of a new consumer.
+  void begin_consumer() noexcept {
+    consumer_from_ = base_ + slots_.size();
+    of_consumer_ = 0;
   }
   /// Marks a delivery to be acknowledged at the next flush.
   void finish(std::uint64_t tag) {
     if (change(tag, state::finished)) finished_.push_back(tag);
   }
   /// Marks a delivery that was settled in another way (requeued).
-  void gone(std::uint64_t tag) { (void)change(tag, state::gone); }
+  void gone(std::uint64_t tag) {
+    if (change(tag, state::gone) && tag >= consumer_from_) --of_consumer_;
+  }
 
   /// Returns the acknowledgements to send now, in order.
   [[nodiscard]] std::vector<ack> flush() {
@@ -51,6 +59,7 @@ class ack_window {
       acks.push_back({finished_[i], false});
       slots_[static_cast<std::size_t>(finished_[i] - base_)] = state::gone;
     }
+    for (const std::uint64_t tag : finished_) of_consumer_ -= tag >= consumer_from_ ? 1 : 0;
     finished_.clear();
     return acks;
   }
@@ -59,6 +68,8 @@ class ack_window {
   [[nodiscard]] std::size_t finished() const noexcept { return finished_.size(); }
   /// The number of deliveries that are neither finished nor gone.
   [[nodiscard]] std::size_t out() const noexcept { return out_; }
+  /// The number of deliveries that count against the prefetch of the latest consumer.
+  [[nodiscard]] std::size_t of_consumer() const noexcept { return of_consumer_; }
 
  private:
   enum class state : std::uint8_t { out, finished, gone };
@@ -76,6 +87,8 @@ class ack_window {
   std::uint64_t base_ = 1;
   std::vector<std::uint64_t> finished_;  // tags
   std::size_t out_ = 0;
+  std::uint64_t consumer_from_ = 1;  // a tag
+  std::size_t of_consumer_ = 0;
 };
 
 }  // namespace leveret::core::rabbitmq

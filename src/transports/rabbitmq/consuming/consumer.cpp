@@ -16,6 +16,13 @@ constexpr std::size_t kMaxAcks = 128;
 /// acknowledging every small group would double the broker's work for each message.
 constexpr std::chrono::milliseconds kAckPause{1};
 
+/// Whether one more return could make a job dead or a suspect.
+bool must_not_return(const incoming& m) {
+  const auto is_count = [](const header& h) { return h.name == kHeaderCrashes; };
+  const std::vector<header>& headers = m.props.headers;
+  return m.redelivered || starts_once(headers) || std::any_of(headers.begin(), headers.end(), is_count);
+}
+
 }  // namespace
 
 consumers::consumers(reactor& r, link& l, loop& to, operations& ops, const limits& lim, random_source random)
@@ -91,6 +98,7 @@ void consumers::retry_later(const std::shared_ptr<subscription>& s) {
 void consumers::consume(const std::shared_ptr<subscription>& s) {
   connection* const c = link_.up();
   if (c == nullptr) return;  // `up` starts it again
+  if (s->ordered && come_back(s)) return;
   const auto st = std::make_shared<stream>(*this, s, wanted_prefetch(*s));
   st->ch = c->open_channel(st);
   if (!st->ch) {
@@ -107,7 +115,7 @@ void consumers::consume(const std::shared_ptr<subscription>& s) {
 void consumers::begin(const std::shared_ptr<stream>& st) {
   const std::shared_ptr<subscription>& s = st->sub;
   ++st->begun;
-  st->carried = st->acks.out() + st->acks.finished();
+  st->acks.begin_consumer();
   st->confirmed = false;
   amqp_basic_qos_t qos{};
   qos.prefetch_count = static_cast<std::uint16_t>(st->prefetch);
@@ -153,7 +161,9 @@ void consumers::give_back(const std::shared_ptr<stream>& st) {
 }
 
 void consumers::hand_over(const std::shared_ptr<subscription>& s) {
-  const auto once = [](const held& h) { return starts_once(h.message.props.headers); };
+  const auto once = [&s](const held& h) {
+    return s->ordered ? starts_once(h.message.props.headers) : must_not_return(h.message);
+  };
   for (auto next = std::find_if(s->waiting.begin(), s->waiting.end(), once); next != s->waiting.end();
        next = std::find_if(s->waiting.begin(), s->waiting.end(), once)) {
     held h = std::move(*next);
@@ -201,8 +211,11 @@ void consumers::unsubscribe(subscription_id id, std::function<void()> then) {
       give_back(open);
     });
   }
-  // The stream is being replaced, and the cancel is already sent.
   const auto st = s->current;
+  if (st && st->cancelling) {  // the stream is being replaced
+    st->after_cancel.push_back(std::move(then));
+    return;
+  }
   if (st && !s->swapping && st->ch->open()) {
     stop_stream(st, [this, s, st, then = std::move(then)](bool stopped) {
       if (stopped) {
@@ -236,10 +249,13 @@ void consumers::arrived(const std::shared_ptr<stream>& st, incoming&& message) {
     take_over(st, message);
     return;
   }
-  if (draining_ || st->leaving) return;  // the broker returns it when the channel closes
-  if (st->holding) {
+  if (draining_ || st->leaving) {  // the broker returns it when the channel closes
+    if (st->leaving) st->unseen = std::move(message);
+    return;
+  }
+  if (st->holding || (s->stopping && must_not_return(message))) {
     s->waiting.push_back({st, std::move(message)});
-    if (starts_once(s->waiting.back().message.props.headers)) hand_over(s);
+    if (must_not_return(s->waiting.back().message)) hand_over(s);
     return;
   }
   if (s->stopping) {
@@ -252,7 +268,9 @@ void consumers::arrived(const std::shared_ptr<stream>& st, incoming&& message) {
   ++s->sizes;
   if (message.props.returns >= 0) s->counts = true;
   // The worker must know of each job that would be dead if the worker were killed (worker/sharing.cpp).
-  const bool at_risk = st->prefetch > 1 && starts_once(message.props.headers);
+  const bool once = starts_once(message.props.headers);
+  const bool at_risk = once && st->prefetch > 1;
+  s->carries_once = s->carries_once || once;
   if (at_risk || (s->waiting.empty() && has_room(*s, message.data.size()))) {
     hand_out(*s, st, std::move(message));
   } else {
@@ -443,6 +461,7 @@ void consumers::release(const std::vector<delivery_token>& tokens, std::function
     if (found == deliveries_.end() || found->second.settling) continue;
     const auto st = found->second.from;
     if (st->leaving && keep_until_the_end(st)) {
+      st->released = found->second.tag;
       remove(found);
       continue;
     }

@@ -5,10 +5,11 @@
 /// is cancelled, the new one starts when the broker has confirmed that, and the old channel stays open until its
 /// deliveries are settled.
 ///
-/// Before RabbitMQ 3.10.9, a channel crashes if a delivery is on its way while its consumer is cancelled (a badkey in
-/// rabbit_fifo_client, rabbitmq-server #5927), and all its deliveries are lost. For these versions, the stream first
-/// becomes quiet: acknowledgements and returns wait until the prefetch is full, or until no message has come for a
-/// while. Then the broker has nothing to send. The waiting ones are sent right after the cancel.
+/// A message that the broker sends while its consumer is cancelled comes back as after a crash, which is the end of a
+/// job that may start only once. Before RabbitMQ 3.10.9 it crashes the channel too (rabbitmq-server #5927). So the
+/// stream first becomes quiet: acknowledgements and returns wait until the prefetch is full. Then the broker can send
+/// nothing, however late it is. If the queue has too few messages for that, the change is put off. Only a consumer that
+/// must end is cancelled anyway, when the queue is empty. The waiting acknowledgements follow the cancel.
 ///
 /// A consumer that the broker has forgotten looks like an idle one. So a stream without deliveries is checked
 /// (consumer_watch.cpp): twice per heartbeat interval, the transport asks on the stream's own channel how many
@@ -57,6 +58,8 @@ class consumers {
   [[nodiscard]] bool begin_settle(delivery_token token);
   /// The delivery was not settled after all.
   void give_up_settle(delivery_token token);
+  /// Calls `then` when a message that is published now cannot cross the cancel of the delivery's consumer.
+  void after_cancel(delivery_token token, std::function<void()> then);
   [[nodiscard]] bool holds(delivery_token token) const { return deliveries_.count(token) != 0; }
   /// Moves the running jobs of a delivery to a smaller message of type `mark`, if possible: calls `publish` with the
   /// queue for it.
@@ -103,14 +106,16 @@ class consumers {
   void go_on(const std::shared_ptr<stream>& st);
   using stopped = std::function<void(bool)>;
   void stop_stream(const std::shared_ptr<stream>& st, stopped then);
-  void await_quiet(const std::shared_ptr<stream>& st, stopped then, int rounds);
+  void await_quiet(const std::shared_ptr<stream>& st, stopped then, reactor::clock::time_point until);
+  void end_cancel(const std::shared_ptr<stream>& st);
   void cancel(const std::shared_ptr<stream>& st, stopped then);
   void give_back(const std::shared_ptr<stream>& st);
   void caught_up(const std::shared_ptr<stream>& st, stopped then);
   [[nodiscard]] bool secure_acks(const std::shared_ptr<stream>& st);
   void return_held(subscription& s);
   /// Delivers, without regard to the window, messages that must not be returned: those with a job that may start only
-  /// once (message/crashes.hpp). The worker publishes such a message again if it does not run the job.
+  /// once (message/crashes.hpp), and those that were returned before. The worker publishes such a message again if it
+  /// does not run the job.
   void hand_over(const std::shared_ptr<subscription>& s);
   void retry_later(const std::shared_ptr<subscription>& s);
   void end(const std::shared_ptr<subscription>& s, failure why);
@@ -132,6 +137,7 @@ class consumers {
   void stream_ended(const std::shared_ptr<stream>& st, std::uint16_t code, const std::string& text);
   void leave(const std::shared_ptr<stream>& st, std::function<void(bool)> then);
   [[nodiscard]] bool has_out(const std::shared_ptr<stream>& st) const;
+  [[nodiscard]] bool come_back(const std::shared_ptr<subscription>& s);
   void cancel_and_leave(const std::shared_ptr<stream>& st);
   [[nodiscard]] bool keep_until_the_end(const std::shared_ptr<stream>& st);
   void end_leaving(const std::shared_ptr<stream>& st, bool as_meant);

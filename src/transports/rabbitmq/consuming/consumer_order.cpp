@@ -8,7 +8,7 @@
 // - A consumer that moves to other queues (`rebalance`) leaves when a message is settled but not acknowledged: it
 //   sends the cancel first, and then the acknowledgement. With a prefetch of 1, no other message can be on its way.
 // - A consumer that stops does the same if it has a message. It delivers no later messages. They return with the
-//   connection.
+//   connection, unless the queue was only paused: then the next subscription takes the consumer over (`come_back`).
 #include <algorithm>
 #include <map>
 #include <utility>
@@ -35,6 +35,7 @@ bool consumers::has_out(const std::shared_ptr<stream>& st) const {
 
 // The last message is settled: the acknowledgement follows the cancel.
 void consumers::cancel_and_leave(const std::shared_ptr<stream>& st) {
+  st->cancelling = true;
   const std::string tag = st->consumer_tag();
   amqp_basic_cancel_t method{};
   method.consumer_tag = as_bytes(tag);
@@ -43,6 +44,26 @@ void consumers::cancel_and_leave(const std::shared_ptr<stream>& st) {
     st->consuming = false;
     flush(st);
   });
+}
+
+// A consumer that has left without a cancel still has the queue's turn, so a new one would never get a message.
+bool consumers::come_back(const std::shared_ptr<subscription>& s) {
+  const auto found = std::find_if(streams_.begin(), streams_.end(), [&s](const auto& st) {
+    return st->leaving && !st->cancelling && st->sub->stopping && st->sub->queue == s->queue && st->ch->open();
+  });
+  if (found == streams_.end()) return false;
+  const std::shared_ptr<stream> st = *found;
+  st->sub->current = nullptr;
+  st->sub = s;
+  st->leaving = false;
+  s->current = st;
+  tell_problem(*s, {});
+  if (const std::uint64_t tag = std::exchange(st->released, 0); tag != 0) {
+    st->acks.gone(tag);
+    st->ch->requeue(tag);
+  }
+  if (st->unseen) hand_out(*s, st, *std::exchange(st->unseen, std::nullopt));
+  return true;
 }
 
 // Called if a message is returned while its consumer leaves: a worker that stops has not run it. Returns false if the

@@ -12,7 +12,7 @@ namespace {
 constexpr std::uint32_t kMaxPrefetch = 65'535;
 constexpr std::uint64_t kSizesBeforeJudging = 8;
 constexpr std::chrono::milliseconds kQuietRound{20};
-constexpr int kQuietRounds = 25;  // a queue that never becomes quiet is cancelled after half a second anyway
+constexpr std::chrono::seconds kQuietAtMost{1};
 
 }  // namespace
 
@@ -36,7 +36,10 @@ std::uint32_t consumers::wanted_prefetch(const subscription& s) const {
 
 void consumers::judge_prefetch(const stream& st) {
   const std::shared_ptr<subscription>& s = st.sub;
-  if (s->sizes < kSizesBeforeJudging || s->current.get() != &st) return;
+  if (s->current.get() != &st) return;
+  // A larger prefetch is of no use until this one is full.
+  if (s->put_off && (st.is_full() || s->w.messages == 0 || wanted_prefetch(*s) < st.prefetch)) return swap(s);
+  if (s->put_off || s->sizes < kSizesBeforeJudging) return;
   // A new channel is worth it only for a large difference, or between some messages and the maximum for the window.
   const std::uint32_t wanted = wanted_prefetch(*s);
   const bool less = wanted < st.prefetch / 2;
@@ -53,6 +56,8 @@ void consumers::swap(const std::shared_ptr<subscription>& s) {
     if (!paused && !s->stopping && !draining_) go_on(st);
   } else if (paused || st->prefetch != wanted_prefetch(*s)) {
     renew(s, false);
+  } else {
+    s->put_off = false;
   }
 }
 
@@ -67,6 +72,8 @@ void consumers::go_on(const std::shared_ptr<stream>& st) {
 void consumers::renew(const std::shared_ptr<subscription>& s, bool idle) {
   if (s->swapping || s->stopping || draining_ || !s->current) return;
   s->swapping = true;
+  s->must_swap = idle;
+  s->put_off = false;
   const auto old = s->current;
   if (s->ordered) {
     leave(old, [this, s](bool left) {
@@ -77,7 +84,7 @@ void consumers::renew(const std::shared_ptr<subscription>& s, bool idle) {
     return;
   }
   stop_stream(old, [this, s, old, idle](bool stopped) {
-    if (!stopped) return;  // its channel has ended, and `stream_ended` does the rest
+    if (!stopped) return;  // it was put off; or its channel has ended, and `stream_ended` does the rest
     s->swapping = false;
     const bool over = s->stopping || draining_;
     if (!over && s->w.messages == 0) return;  // until `swap`
@@ -92,21 +99,47 @@ void consumers::renew(const std::shared_ptr<subscription>& s, bool idle) {
 }
 
 // Cancels the consumer when no message is on its way. Calls `then(true)` when no delivery can come any more, or
-// `then(false)` if the channel has ended. A delivery that crosses the cancel crashes the channel before RabbitMQ
-// 3.10.9. Later versions return it to the queue, where the next consumer would get it behind its successors.
+// `then(false)` if the channel has ended or the cancel is put off.
 void consumers::stop_stream(const std::shared_ptr<stream>& st, stopped then) {
-  st->quieting = true;
-  await_quiet(st, std::move(then), kQuietRounds);
+  st->quieting = st->cancelling = true;
+  await_quiet(st, std::move(then), reactor::clock::now() + kQuietAtMost);
 }
 
-void consumers::await_quiet(const std::shared_ptr<stream>& st, stopped then, int rounds) {
-  if (st->is_full() || rounds == 0 || !st->ch->open()) {
-    cancel(st, std::move(then));
-    return;
+// A pause in the arrivals proves nothing, because the broker may be late. So it is asked whether it has messages.
+void consumers::await_quiet(const std::shared_ptr<stream>& st, stopped then, reactor::clock::time_point until) {
+  subscription& s = *st->sub;
+  const bool is_over = reactor::clock::now() >= until;
+  if (st->is_full() || !st->consuming || !st->ch->open() || (is_over && s.must_cancel())) {
+    return cancel(st, std::move(then));
   }
-  reactor_.after(kQuietRound, [this, st, before = st->arrivals, rounds, then = std::move(then)]() mutable {
-    await_quiet(st, std::move(then), st->arrivals == before ? 0 : rounds - 1);
+  if (is_over) {
+    st->quieting = s.swapping = false;
+    s.put_off = true;
+    flush(st);
+    give_back(st);
+    end_cancel(st);
+    return then(false);
+  }
+  reactor_.after(kQuietRound, [this, st, before = st->arrivals, until, then = std::move(then)] {
+    if (st->is_full() || !st->ch->open()) return await_quiet(st, then, until);
+    st->count([this, st, before, until, then](const call_result& r, const queue_counts& counts) {
+      const bool is_quiet = !r.done() || (counts.messages == 0 && st->arrivals == before);
+      await_quiet(st, then, is_quiet ? reactor::clock::time_point() : until);
+    });
   });
+}
+
+void consumers::after_cancel(delivery_token token, std::function<void()> then) {
+  const auto found = deliveries_.find(token);
+  const stream* const st = found == deliveries_.end() ? nullptr : found->second.from->sub->current.get();
+  // A cancel that may be put off waits for a full prefetch, which such messages help to reach.
+  if (st == nullptr || !st->cancelling || !st->sub->must_cancel()) return then();
+  st->sub->current->after_cancel.push_back(std::move(then));
+}
+
+void consumers::end_cancel(const std::shared_ptr<stream>& st) {
+  st->cancelling = false;
+  for (const auto& then : std::exchange(st->after_cancel, {})) then();
 }
 
 void consumers::cancel(const std::shared_ptr<stream>& st, stopped then) {
@@ -115,15 +148,17 @@ void consumers::cancel(const std::shared_ptr<stream>& st, stopped then) {
   method.consumer_tag = as_bytes(tag);
   const std::uint64_t frames = st->ch->settling_frames();
   const bool full = st->is_full();
-  st->ch->call(AMQP_BASIC_CANCEL_METHOD, &method, [st, frames, full, then = std::move(then)](const call_result& r) {
-    if (r.done() && std::exchange(st->consuming, false)) {
-      // A cancel waits for the broker's disk. Unless the prefetch was full, each earlier frame may still have caused a
-      // delivery, which the broker's channel returns with a new command.
-      st->passed_on = frames;
-      if (full) st->written = frames;
-    }
-    then(r.done());
-  });
+  st->ch->call(AMQP_BASIC_CANCEL_METHOD, &method,
+               [this, st, frames, full, then = std::move(then)](const call_result& r) {
+                 if (r.done() && std::exchange(st->consuming, false)) {
+                   // A cancel waits for the broker's disk. Unless the prefetch was full, each earlier frame may still
+                   // have caused a delivery, which the broker's channel returns with a new command.
+                   st->passed_on = frames;
+                   if (full) st->written = frames;
+                 }
+                 then(r.done());
+                 end_cancel(st);
+               });
   // Sent after the cancel on the same channel, so the broker delivers nothing in response.
   st->quieting = false;
   flush(st);

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <algorithm>
+#include <optional>
 
 #include "transports/rabbitmq/consuming/consumer.hpp"
 #include "transports/rabbitmq/operations/queue_counts.hpp"
@@ -29,7 +30,6 @@ struct consumers::stream final : channel_events, std::enable_shared_from_this<st
   std::shared_ptr<channel> ch;
   std::uint32_t prefetch;
   std::uint32_t begun = 0;  // consumers started one after another, each with its own prefetch
-  std::size_t carried = 0;  // at least the unsettled deliveries of earlier consumers when this one started
   bool consuming = true;    // false: cancelled, and kept for its unsettled deliveries
   ack_window acks;
   std::vector<small_function<void(bool)>> waiting;  // called at the next flush
@@ -38,9 +38,11 @@ struct consumers::stream final : channel_events, std::enable_shared_from_this<st
   bool pause_armed = false;
   reactor::clock::time_point flushed{};
   /// Whether the broker has sent all that it may send before the next acknowledgement.
-  [[nodiscard]] bool is_full() const { return acks.out() + acks.finished() >= prefetch + carried; }
+  [[nodiscard]] bool is_full() const { return acks.of_consumer() >= prefetch; }
   [[nodiscard]] std::string consumer_tag() const { return "leveret." + std::to_string(begun); }
-  bool quieting = false;  // about to be cancelled: nothing is sent that would make the broker deliver
+  bool quieting = false;    // about to be cancelled: nothing is sent that would make the broker deliver
+  bool cancelling = false;  // from then until the broker has answered, or the attempt is given up; then:
+  std::vector<std::function<void()>> after_cancel;
   std::uint64_t arrivals = 0;
   // For consumer_watch.cpp:
   bool confirmed = false;  // the broker confirmed that it consumes
@@ -62,6 +64,8 @@ struct consumers::stream final : channel_events, std::enable_shared_from_this<st
   std::vector<std::function<void()>> releases;
   // For consumer_order.cpp: no further message is delivered.
   bool leaving = false;
+  std::optional<incoming> unseen;               // has come since
+  std::uint64_t released = 0;                   // the tag of a message that was released since, and is still here
   std::vector<std::function<void(bool)>> left;  // true: left as intended; false: the channel was lost before
 };
 
@@ -75,9 +79,12 @@ struct consumers::subscription {
   window w;
   std::shared_ptr<subscriber> events;
   std::shared_ptr<stream> current;
-  bool swapping = false;  // the old stream is being cancelled
-  bool stopping = false;  // unsubscribed
-  bool starting = false;  // checking the queue, or waiting to try again
+  bool swapping = false;      // the old stream is being cancelled
+  bool must_swap = false;     // the cancel cannot be put off
+  bool put_off = false;       // the prefetch is to change, or the window takes no messages, but the cancel was not safe
+  bool carries_once = false;  // a job that may start only once has come
+  bool stopping = false;      // unsubscribed
+  bool starting = false;      // checking the queue, or waiting to try again
   std::uint32_t failures = 0;
   reactor::timer_id timer = 0;
   reactor::clock::time_point waits_since = reactor::clock::now();  // for the broker's confirmation that it consumes
@@ -93,6 +100,9 @@ struct consumers::subscription {
   double mean_size = 0;
   std::uint64_t sizes = 0;
   bool counts = false;  // a delivery count was seen
+
+  /// Whether its consumer must end even if a message may be on its way.
+  [[nodiscard]] bool must_cancel() const { return stopping || must_swap || (w.messages == 0 && !carries_once); }
 };
 
 inline void consumers::stream::count(on_counts then) {

@@ -4,6 +4,7 @@
 #include <iterator>
 
 #include "base/faults.hpp"
+#include "message/crashes.hpp"
 #include "message/queue_names.hpp"
 #include "transports/join_notices.hpp"
 #include "transports/rabbitmq/publishing/fitting.hpp"
@@ -322,6 +323,9 @@ void sender::settle(std::vector<settlement> settlements, std::function<void(std:
       complete(*call, i, settle_status::fenced, "this worker no longer holds the message; its jobs may run again");
     } else if (s.final && s.publish.empty() && s.dead.empty() && s.results.empty() && s.notices.empty()) {
       acknowledge(call, i, s.token);
+    } else if (std::any_of(s.publish.begin(), s.publish.end(), [](const message& m) { return starts_once(m); })) {
+      const auto later = std::make_shared<settlement>(std::move(s));
+      consumers_.after_cancel(later->token, [this, call, i, later] { settle_one(call, i, std::move(*later)); });
     } else {
       settle_one(call, i, std::move(s));
     }
@@ -348,7 +352,7 @@ void sender::settle_one(const std::shared_ptr<settle_call>& call, std::size_t in
   one->final = s.final;
   one->notices = std::move(s.notices);
   one->sign_notice = std::move(s.sign_notice);
-  if (!s.final && !s.publish.empty()) {
+  if (!s.final && !s.keeps_content && !s.publish.empty()) {
     one->rest = std::move(s.publish.front());
     s.publish.erase(s.publish.begin());
   }

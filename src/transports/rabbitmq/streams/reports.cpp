@@ -12,6 +12,7 @@ constexpr const char* kIdHeader = "x-leveret-id";
 constexpr const char* kTimeHeader = "x-leveret-time";
 constexpr const char* kTtlHeader = "x-leveret-ttl";
 constexpr const char* kLastMinute = "1m";  // reports are never valid for longer
+constexpr const char* kLastHour = "1h";
 constexpr std::chrono::seconds kPublishTimeout{10};
 
 struct report_reading {
@@ -80,19 +81,19 @@ void stream_reports::push(const std::vector<result_chunk>& results, const std::f
   publisher_.publish(std::move(all));
 }
 
-void stream_reports::read(std::string id, std::function<void(std::vector<report>, maybe_failure)> then) {
+void stream_reports::read(std::string id, bool past, std::function<void(std::vector<report>, maybe_failure)> then) {
   const auto reading = std::make_shared<report_reading>();
-  const auto finish = [this, reading, then = std::move(then)](maybe_failure why) {
+  const auto finish = [this, reading, past, then = std::move(then)](maybe_failure why) {
     control_.forget(reading->reader.lock());
     std::vector<report> found;
     for (auto& [name, entry] : reading->latest) {
-      if (entry.second > loop_.wall()) found.push_back(std::move(entry.first));
+      if (past || entry.second > loop_.wall()) found.push_back(std::move(entry.first));
     }
     then(std::move(found), std::move(why));
   };
   followed_stream s;
   s.name = kWorkersStream;
-  s.age = kLastMinute;
+  s.age = past ? kLastHour : kLastMinute;
   s.on_message = [reading, id = std::move(id)](const incoming& m, std::int64_t) {
     const std::string name(text_header(m.props, kIdHeader));
     if (!name.empty() && (id.empty() || name == id)) reading->latest[name] = report_of(m);

@@ -19,8 +19,8 @@ class stream_reports {
   void publish(const report& r, const control::done& then);
   /// As transport::push_results.
   void push(const std::vector<result_chunk>& results, const std::function<void()>& then);
-  /// The latest reports of workers. An empty `id` means all.
-  void read(std::string id, std::function<void(std::vector<report>, maybe_failure)> then);
+  /// The latest reports of workers. An empty `id` means all. `past`: also expired ones, of the last hour.
+  void read(std::string id, bool past, std::function<void(std::vector<report>, maybe_failure)> then);
 
  private:
   reactor& reactor_;

@@ -1,0 +1,167 @@
+#include "worker/checkpoints.hpp"
+
+#include <algorithm>
+#include <iterator>
+#include <numeric>
+#include <string>
+
+#include "worker/job_records.hpp"
+#include "worker/redelivery.hpp"
+
+namespace leveret::core {
+namespace {
+
+/// A checkpoint writes the rest of its message again. Larger messages get them less often, so that this stays cheap.
+constexpr std::size_t kBytesPerMillisecond = 100;
+
+/// Whether storing a settlement twice does no harm.
+bool is_repeatable(const settlement& s) {
+  return s.keeps_content || (s.publish.size() <= 1 && s.dead.empty() && (!s.gates || s.gates->parked.empty()));
+}
+
+}  // namespace
+
+void checkpoints::watch() {
+  if (!std::exchange(ticking_, true)) c_.events.after(c_.settings.result_flush, [this] { tick(); });
+}
+
+void checkpoints::tick() {
+  ticking_ = false;
+  const loop::clock::time_point now = c_.events.now();
+  for (auto& [token, a] : held_) {
+    // A single job is stored together with its end, so that its key is free when the result is visible.
+    if (a.lost || a.running->lines() == 1) continue;
+    watch();
+    if (a.flushing || a.ended || now < a.checkpoint_due || !a.running->started()) continue;
+    const bool is_first_look = a.checkpoint_due == loop::clock::time_point();
+    const std::chrono::milliseconds by_size(is_first_look ? 0
+                                                          : a.running->what().msg.data.size() / kBytesPerMillisecond);
+    const std::chrono::milliseconds longest = c_.settings.checkpoint_every;
+    a.checkpoint_due = now + (a.running->wants_results() ? std::min(by_size, longest) : longest);
+    if (!is_first_look) make(a);
+  }
+}
+
+bool checkpoints::make(held_delivery& a) {
+  if (a.lost || a.doubtful) return false;
+  if (can_drop_lines(a)) return settle_ended(a, false);
+  if (!a.running->wants_results()) return false;
+  planned plan = plan_results(*a.running, c_.events.wall(), c_.returner);
+  if (plan.what.results.empty() && plan.ended.empty()) return false;
+  begin(a, {std::move(plan), a.queue});
+  return true;
+}
+
+// A foreign object or an invalid line cannot carry an id. In a smaller message it would get the result of another job.
+bool checkpoints::can_drop_lines(held_delivery& a) {
+  if (!c_.can.replaces_in_place && !c_.notes_ends) return false;
+  if (!a.has_stable_ids) {
+    const work& w = *a.running;
+    bool all = true;
+    for (std::uint32_t i = 0; all && i < w.lines() && (w.wants_results() || c_.notes_ends); ++i) {
+      static_cast<void>(c_.returner.identify(w.what().msg, w.line(i), i));
+      all = c_.returner.identified() != nullptr && !c_.returner.identified()->foreign;
+    }
+    a.has_stable_ids = all;
+  }
+  return *a.has_stable_ids;
+}
+
+void checkpoints::split(held_delivery& a) {
+  const std::shared_ptr<work> w = a.running;
+  a.splits = true;
+  w->stop_starting();
+  if (a.flushing || a.doubtful || w->unstarted().empty() || w->unstarted().size() == w->lines()) return;
+  c_.log.log(LEVERET_INFO, "split_slow_message", w->what().msg.id,
+             std::to_string(w->unstarted().size()) + " unstarted jobs of it go to other workers");
+  if (!w->unended().empty()) settle_ended(a, true);
+}
+
+bool checkpoints::settle_ended(held_delivery& a, bool gives_away) {
+  work& w = *a.running;
+  const message& m = w.what().msg;
+  ended_lines ended = w.take_ended();
+  std::vector<std::uint32_t> kept = ended.unended;
+  if (!gives_away && !w.unstarted().empty()) {
+    kept.insert(kept.end(), w.unstarted().begin(), w.unstarted().end());
+    std::sort(kept.begin(), kept.end());
+  }
+  if (a.kept.empty()) {
+    a.kept.resize(w.lines());
+    std::iota(a.kept.begin(), a.kept.end(), 0U);
+  }
+  if (kept.size() == a.kept.size()) return false;
+
+  pending_settlement p{plan_part(w, ended, c_.settings.settling, c_.events.wall(), c_.random, c_.returner,
+                                 gives_away ? jobs_per_part(a) : 0, a.steps),
+                       a.queue};
+  // A message cannot be empty. The last jobs have ended in this moment, and the last settlement follows.
+  if (kept.empty()) kept = {a.kept.back()};
+  if (c_.notes_ends) {
+    std::vector<std::uint32_t> gone;
+    std::set_difference(a.kept.begin(), a.kept.end(), kept.begin(), kept.end(), std::back_inserter(gone));
+    p.note = ids_of(w, gone, c_.returner);
+  }
+  a.kept = std::move(kept);
+  p.plan.what.keeps_content = !c_.can.replaces_in_place && !gives_away;
+  if (!p.plan.what.keeps_content) {
+    message rest = with_only(m, a.kept, c_.returner);
+    // The rest returns to its queue only if this worker is lost, and then as a message without earlier returns.
+    if (!c_.can.replaces_in_place) charge_crashes(rest, crashes_of(w.what()) + 1);
+    p.plan.what.publish.insert(p.plan.what.publish.begin(), std::move(rest));
+  }
+  begin(a, std::move(p));
+  return true;
+}
+
+void checkpoints::begin(held_delivery& a, pending_settlement&& p) {
+  add_records(p.plan.what, a);
+  a.flushing = true;
+  settler_.settle(std::move(p));
+}
+
+void checkpoints::on_answer(pending_settlement&& p, const settle_outcome& outcome) {
+  const auto found = held_.find(p.plan.what.token);
+  if (found == held_.end()) return;
+  held_delivery& a = found->second;
+  const std::shared_ptr<work> w = a.running;
+  if (outcome.refused && !a.lost) {
+    give_up_publish(p.plan, *outcome.refused, outcome.why, c_.returner);
+    return settler_.settle(std::move(p));
+  }
+  if (outcome.status == settle_status::failed && !a.lost) {
+    const bool again = is_repeatable(p.plan.what);
+    c_.log.log(LEVERET_ERROR, again ? "results_not_stored" : "split_failed", w->what().msg.id,
+               outcome.why + (again ? "; tried again" : "; its jobs that were started here run again"));
+    if (again) return settler_.settle_again(std::move(p));
+  }
+  if (outcome.status == settle_status::settled) {
+    settler_.count(p);
+    notes_.note_ended(w->what().msg, std::move(p.note));
+  } else {
+    a.doubtful = true;
+    w->stop_starting();
+  }
+  a.flushing = false;
+  if (a.ended) return on_ended_(w);
+  if (a.splits && !a.lost) split(a);
+}
+
+void checkpoints::add_records(settlement& s, held_delivery& a) {
+  const work& w = *a.running;
+  if (w.what().msg.reply.empty()) return;
+  if (!c_.can.records) return s.records.clear();
+  const unix_ms now = c_.events.wall();
+  record_ends(s, w, a.recorded, c_.settings.worker, now, c_.returner);
+  record_moves(s, w.what().msg, !c_.can.browse_live, now, c_.returner);
+}
+
+std::uint32_t checkpoints::jobs_per_part(const held_delivery& a) const {
+  const std::uint64_t ran = a.running->lines() - a.running->unstarted().size();
+  const auto elapsed = std::max<std::int64_t>(1, (c_.events.now() - a.since) / std::chrono::milliseconds(1));
+  const std::uint64_t part =
+      ran * static_cast<std::uint64_t>(c_.patience.count()) / static_cast<std::uint64_t>(elapsed);
+  return static_cast<std::uint32_t>(std::clamp<std::uint64_t>(part, 1, UINT32_MAX));
+}
+
+}  // namespace leveret::core

@@ -1,0 +1,36 @@
+/// Gives a delivery to the pool, after what must be stored between a thread becoming free and the handler's begin: that
+/// an idempotency key is released, or that a job which may start only once has begun. Used on the loop only.
+#pragma once
+
+#include <functional>
+#include <memory>
+#include <optional>
+
+#include "worker/claimed_work.hpp"
+#include "worker/store_notes.hpp"
+
+namespace leveret::core {
+
+class job_starts {
+ public:
+  job_starts(tracker_context& context, held_deliveries& held, store_notes& notes)
+      : c_(context), held_(held), notes_(notes) {}
+
+  [[nodiscard]] std::shared_ptr<work> start(const consumed_queue& queue, delivery&& d, work::ended on_ended);
+
+ private:
+  using answer = std::function<void(key_answer)>;
+
+  /// The key that the job has until it starts.
+  [[nodiscard]] std::optional<claimed_key> key_of(const message& m);
+  void before_begin(delivery_token token, const std::optional<claimed_key>& key, const answer& then);
+  void store(held_delivery& a, const std::optional<claimed_key>& key, const answer& then);
+  void on_failure(delivery_token token, const char* event, const std::string& why, const answer& then);
+
+  tracker_context& c_;
+  held_deliveries& held_;
+  store_notes& notes_;
+  bool keys_stay_logged_ = false;
+};
+
+}  // namespace leveret::core

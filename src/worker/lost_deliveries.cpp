@@ -1,0 +1,111 @@
+#include "worker/lost_deliveries.hpp"
+
+#include <algorithm>
+#include <iterator>
+
+#include "message/crashes.hpp"
+
+namespace leveret::core {
+
+void lost_deliveries::lose(held_delivery& a) {
+  if (std::exchange(a.lost, true)) return;
+  ++running_;
+  // Not while results are being stored, because they may be the reason for the lost connection, and would break the
+  // next one too. Not after a long time either, because a broker that takes back messages after a timeout would do so
+  // forever.
+  const message& m = a.running->what().msg;
+  if (!a.flushing && c_.events.now() - a.since < c_.settings.forgiven && !starts_once(m)) excuse(m.id);
+  a.running->stop_starting();
+}
+
+void lost_deliveries::on_ended(held_delivery&& a) {
+  --running_;
+  const work& w = *a.running;
+  if (w.unstarted().size() == w.lines()) {
+    if (starts_once(w.what().msg) && !c_.stopping) excuse(w.what().msg.id);
+    return;
+  }
+  const delivery_token token = w.token();
+  ended_.emplace(token, std::move(a));
+  c_.events.after(c_.settings.lost_outcomes_stay, [this, token] { ended_.erase(token); });
+}
+
+void lost_deliveries::excuse(const std::string& message_id) {
+  if (excused_.size() >= c_.settings.deduplication + held_.size()) excused_.clear();
+  ++excused_[message_id];
+}
+
+void lost_deliveries::forget(const std::string& message_id) {
+  if (!excused_.empty()) excused_.erase(message_id);
+}
+
+void lost_deliveries::forgive(delivery& d) const {
+  if (d.returns <= 0 || excused_.empty()) return;
+  const auto found = excused_.find(d.msg.id);
+  if (found != excused_.end()) d.returns = std::max(d.returns - found->second, 0);
+}
+
+held_delivery* lost_deliveries::resume(const consumed_queue& queue, const delivery& d) {
+  if (running_ == 0 && ended_.empty()) return nullptr;
+  for (held_deliveries* const all : {&held_, &ended_}) {
+    const auto found = std::find_if(all->begin(), all->end(), [&](const auto& each) {
+      const held_delivery& a = each.second;
+      return a.lost && is_as_left(a, queue, d) && (all == &ended_ || !a.running->running_lines(1).empty());
+    });
+    if (found == all->end()) continue;
+    auto node = all->extract(found);
+    node.key() = d.token;
+    held_delivery& a = held_.insert(std::move(node)).position->second;
+    all == &ended_ ? ++a.queue->held : --running_;
+    a.lost = false;
+    a.running->continue_as(d.token);
+    return &a;
+  }
+  return nullptr;
+}
+
+bool lost_deliveries::is_as_left(const held_delivery& a, const consumed_queue& queue, const delivery& d) const {
+  const message& m = a.running->what().msg;
+  if (a.queue != &queue || m.id != d.msg.id || a.flushing || a.doubtful) return false;
+  const bool is_whole = a.kept.empty() || a.kept.size() == a.running->lines();
+  return d.msg.data.view() == (is_whole ? m : with_only(m, a.kept, c_.returner)).data.view();
+}
+
+bool lost_deliveries::keep_waiting(consumed_queue& queue, delivery& d) {
+  if (running_ == 0) return false;
+  const bool waits = std::any_of(held_.begin(), held_.end(), [&](const auto& each) {
+    const held_delivery& a = each.second;
+    return a.lost && ((queue.ordered && a.queue == &queue) || runs_job_of(a, d.msg));
+  });
+  if (waits) waiting_.push_back({&queue, std::move(d)});
+  return waits;
+}
+
+// Another worker may have put the job into a new message, where its line has its id.
+bool lost_deliveries::runs_job_of(const held_delivery& a, const message& m) const {
+  const work& w = *a.running;
+  if (w.what().msg.id == m.id) return true;
+  const std::vector<std::uint32_t> running = w.unended();
+  return std::any_of(running.begin(), running.end(), [&](std::uint32_t i) {
+    const std::string_view id = c_.returner.identify(w.what().msg, w.line(i), i).id;
+    return m.data.view().find('"' + std::string(id) + '"') != std::string_view::npos;
+  });
+}
+
+std::vector<lost_deliveries::waiting_delivery> lost_deliveries::take_waiting(const consumed_queue* queue) {
+  const auto stays = [queue](const waiting_delivery& each) { return queue != nullptr && each.queue != queue; };
+  const auto first = std::stable_partition(waiting_.begin(), waiting_.end(), stays);
+  std::vector<waiting_delivery> taken(std::make_move_iterator(first), std::make_move_iterator(waiting_.end()));
+  waiting_.erase(first, waiting_.end());
+  return taken;
+}
+
+bool lost_deliveries::drop_waiting(delivery_token token) {
+  const auto is_it = [token](const waiting_delivery& each) { return each.what.token == token; };
+  const auto found = std::find_if(waiting_.begin(), waiting_.end(), is_it);
+  if (found == waiting_.end()) return false;
+  waiting_.erase(found);
+  return true;
+}
+
+}  // namespace leveret::core

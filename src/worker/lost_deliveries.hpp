@@ -1,0 +1,61 @@
+/// What a worker knows of deliveries that it lost while it was alive, with a connection or a lease. Their messages come
+/// back, often to the same worker. Used on the loop only.
+///
+/// Such a return is no crash. If the message is as the worker left it, the new delivery takes the place of the lost
+/// one, and its jobs count as having run. Otherwise it waits until none of its jobs runs here any more.
+#pragma once
+
+#include <cstdint>
+#include <deque>
+#include <optional>
+#include <string>
+#include <unordered_map>
+#include <utility>
+#include <vector>
+
+#include "worker/consumed_queue.hpp"
+#include "worker/tracker_context.hpp"
+
+namespace leveret::core {
+
+class lost_deliveries {
+ public:
+  struct waiting_delivery {
+    consumed_queue* queue = nullptr;
+    delivery what;
+  };
+  lost_deliveries(tracker_context& context, held_deliveries& held) : c_(context), held_(held) {}
+
+  /// No more of its lines start.
+  void lose(held_delivery& a);
+  /// The work of a lost delivery has ended. Its outcomes are kept for a while.
+  void on_ended(held_delivery&& a);
+  /// The next return of this message is not a crash.
+  void excuse(const std::string& message_id);
+  /// The message is settled, so that its returns begin again at 0.
+  void forget(const std::string& message_id);
+  /// Takes the returns off `d` that were not crashes.
+  void forgive(delivery& d) const;
+
+  /// Lets `d` take the place of a lost delivery, which is held again. Null if there is none.
+  [[nodiscard]] held_delivery* resume(const consumed_queue& queue, const delivery& d);
+  /// Returns true if `d` must wait for lost jobs that still run, and keeps it.
+  bool keep_waiting(consumed_queue& queue, delivery& d);
+  /// The deliveries that wait, of this queue or of all.
+  [[nodiscard]] std::vector<waiting_delivery> take_waiting(const consumed_queue* queue = nullptr);
+  /// Returns true if the delivery was waiting.
+  bool drop_waiting(delivery_token token);
+
+ private:
+  [[nodiscard]] bool is_as_left(const held_delivery& a, const consumed_queue& queue, const delivery& d) const;
+  [[nodiscard]] bool runs_job_of(const held_delivery& a, const message& m) const;
+
+  tracker_context& c_;
+  held_deliveries& held_;
+  std::size_t running_ = 0;  ///< lost deliveries in `held_`
+  held_deliveries ended_;
+  std::vector<waiting_delivery> waiting_;
+  std::unordered_map<std::string, std::int32_t> excused_;  ///< returns, by message id
+};
+
+}  // namespace leveret::core

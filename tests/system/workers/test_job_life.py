@@ -1,0 +1,142 @@
+"""What stops, pauses and kills do to jobs on RabbitMQ, which cannot change a message and counts each return."""
+
+from __future__ import annotations
+
+import os
+import runpy
+import sqlite3
+import uuid
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+from support.processes import PATIENCE, Worker, leveret, until
+
+pytestmark = pytest.mark.long("starts several workers, or kills them")
+
+APP = """
+import os, time
+import leveret
+
+app = leveret.App(os.environ.get("OTHER_URL", {url!r}))
+
+def work(name):
+    with open({begun!r}, "a") as file:
+        file.write(name + "\\n")
+    while name.startswith("held") and not os.path.exists({gate!r}):
+        time.sleep(0.005)
+
+@app.task(name="plain", queue={queue!r})
+def plain(name: str) -> None:
+    work(name)
+
+@app.task(name="ordered", queue={queue!r}, key="key")
+def ordered(key: str, name: str) -> None:
+    work(name)
+"""
+
+
+class Site:
+    """The application above. A job whose name starts with "held" runs until `gate` exists."""
+
+    def __init__(self, url, folder) -> None:
+        self.url, self.folder, self.queue = url, folder, f"jobs-{uuid.uuid4().hex[:12]}"
+        self.gate, self._begun = folder / "gate", folder / "begun"
+        self._begun.touch()
+        text = APP.format(url=url, queue=self.queue, begun=str(self._begun), gate=str(self.gate))
+        (folder / "life.py").write_text(text)
+        self.tasks = SimpleNamespace(**runpy.run_path(str(folder / "life.py")))
+
+    def begun(self) -> list[str]:
+        return self._begun.read_text().splitlines()
+
+    def worker(self, *words, **options) -> Worker:
+        return Worker("life:app", "--threads", "1", *words, cwd=self.folder, **options)
+
+    def ends(self, jobs) -> list[str]:
+        return [job.state for job in self.tasks.app.results(jobs, PATIENCE)]
+
+
+@pytest.fixture
+def site(node, tmp_path):
+    made = Site(node.url, tmp_path)
+    with made.tasks.app:
+        yield made
+
+
+@pytest.fixture
+def with_store(node, tmp_path):
+    made = Site(f"{node.url}?results=sqlite:///{tmp_path}/store.db", tmp_path)
+    with made.tasks.app:
+        yield made
+
+
+def test_ordered_jobs_go_on_after_a_pause(site) -> None:
+    with site.worker() as worker:
+        site.tasks.ordered.send("k", "before").result(PATIENCE)
+        leveret("pause", site.queue, "--url", site.url)
+        worker.wait_log("queue_paused")
+        jobs = [site.tasks.ordered.send("k", name) for name in "abc"]
+        leveret("resume", site.queue, "--url", site.url)
+        assert site.ends(jobs) == ["succeeded"] * 3
+    assert site.begun() == ["before", *"abc"]
+
+
+def test_clean_restarts_make_no_job_a_suspect(site) -> None:
+    held = site.tasks.plain.options(priority="high")
+    jobs, log = [], []
+    for restart in range(6):
+        site.gate.unlink(missing_ok=True)
+        held.send(f"held {restart}")
+        with site.worker() as worker:
+            until(lambda restart=restart: f"held {restart}" in site.begun(), "the thread is busy")
+            jobs = jobs or [site.tasks.plain.send(f"waits {n}") for n in range(5)]
+            until(lambda: site.tasks.app.queues([site.queue])[0].ready == 0, "the worker has the others")
+            worker.process.terminate()
+            worker.wait_log("stop", after=len(worker.log))
+            site.gate.touch()
+            worker.summary()
+            log += worker.log
+    with site.worker() as worker:
+        assert site.ends(jobs) == ["succeeded"] * 5
+    assert not [line for line in [*log, *worker.log] if "suspect" in line]
+
+
+def kill_behind_a_payment(site, **options):
+    """Kill a worker in which one payment runs and one waits. Return how they end."""
+    pay = site.tasks.plain.options(max_crashes=1)
+    with site.worker(**options) as worker:
+        jobs = [pay.send(name) for name in ("held", "a")]
+        until(lambda: site.begun() == ["held"], "the first payment runs")
+        until(lambda: site.tasks.app.queues([site.queue])[0].ready == 0, "the worker has the other one")
+        until(site.tasks.app.workers, "the worker has reported")
+        worker.kill()
+    with site.worker():
+        return site.ends(jobs)
+
+
+def test_with_a_store_a_kill_costs_only_the_payment_that_had_begun(with_store) -> None:
+    assert kill_behind_a_payment(with_store) == ["dead", "succeeded"]
+    assert with_store.begun() == ["held", "a"]
+
+
+def test_a_payment_does_not_start_twice_after_a_worker_that_notes_no_begins(with_store, node) -> None:
+    environment = {**os.environ, "OTHER_URL": node.url}
+    assert kill_behind_a_payment(with_store, environment=environment) == ["dead", "dead"]
+    assert with_store.begun() == ["held"]
+
+
+@pytest.mark.parametrize("ignore_result", [False, True])
+def test_with_a_store_a_kill_repeats_no_finished_job_of_a_batch(with_store, ignore_result) -> None:
+    site = with_store
+    site.tasks.plain.options(ignore_result=ignore_result).send_many([("a",), ("b",), ("held",), ("c",)])
+    with site.worker() as worker:
+        until(lambda: site.begun() == ["a", "b", "held"], "the third job runs")
+        with closing(sqlite3.connect(site.folder / "store.db")) as store:
+            notes = "SELECT count(*) FROM result WHERE CAST(id AS TEXT) LIKE 'ended%'"
+            until(lambda: store.execute(notes).fetchone()[0], "the worker has noted the finished jobs")
+        worker.kill()
+    site.gate.touch()
+    with site.worker():
+        until(lambda: "c" in site.begun(), "the last job runs")
+    assert site.begun() == ["a", "b", "held", "held", "c"]
