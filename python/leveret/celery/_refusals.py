@@ -47,7 +47,7 @@ _BY_REMEDY = {
     "leave it out; jobs have Leveret's own format": "task_protocol",
     "give the options to each task, or to their base class": "task_annotations annotations",
     "results are kept for a day, and then deleted; keep what you need for longer in a table of your own": (
-        "backend forget save restore delete result_expires"
+        "backend save restore delete result_expires"
     ),
     "workers do not report this; use the dashboard, or `leveret jobs list`": (
         "scheduled reserved registered revoked query_task events"

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 from leveret._jobs.states import FINISHED
+from leveret._tasks.publishing import connection_of
 from leveret.celery import exceptions, states
 from leveret.celery._failures import End, end_of, end_of_attempt, end_of_value
 from leveret.celery._refusals import missing, missing_in, refusal
@@ -288,6 +289,20 @@ class AsyncResult(ResultBase):
         """Do what `app.control.revoke` does."""
         self.app.control.revoke(self.id, **options)
 
+    def forget(self) -> None:
+        """Erase what is stored of the job and of its parents, as `App.erase` does. Unfinished jobs stay as they are."""
+        from leveret._admin.erasing import forget
+
+        if self.parent is not None:
+            self.parent.forget()
+        self.app.eager_results.forget(self.id)
+        if self.sent is not None or not self.app.conf.task_always_eager:
+            client = connection_of(self.app.leveret).client()
+            if client.capabilities()["fetch"]:
+                forget(client, str(self.id))
+                self.sent = None  # it has a copy of the result
+        self._end = None
+
     def __eq__(self, other: object) -> bool:
         return bool(self.id == (other.id if isinstance(other, AsyncResult) else other))
 
@@ -374,6 +389,10 @@ class EagerResults:
             for old in [key for key, (until, _) in list(self._ends.items()) if until < now]:
                 self._ends.pop(old, None)
 
+    def forget(self, job: str) -> None:
+        """Drop a job's end."""
+        self._ends.pop(str(job), None)
+
     def find(self, job: str) -> End | None:
         """Return a job's end, if it was kept."""
         return self._ends.get(str(job), (0, None))[1]
@@ -433,6 +452,11 @@ class ResultSet(ResultBase):
         """Revoke all jobs."""
         for each in self.results:
             each.revoke(**options)
+
+    def forget(self) -> None:
+        """Erase all jobs that have finished."""
+        for each in self.results:
+            each.forget()
 
     def __iter__(self) -> Iterator[Any]:
         return iter(self.results)

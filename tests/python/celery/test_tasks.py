@@ -144,6 +144,20 @@ def test_a_revoked_job_does_not_run(app, start):
         result.get()
 
 
+def test_forget_erases_a_finished_job_and_leaves_an_unfinished_one(app, start):
+    task = app.task(echo)
+    engine = start()
+    finished = task.delay("secret")
+    engine.run_until_idle()
+    waiting = task.delay("later")
+    assert (finished.state, finished.args) == ("SUCCESS", ["secret"])
+    finished.forget()
+    waiting.forget()
+    engine.run_until_idle()
+    assert (finished.state, finished.args, app.AsyncResult(finished.id).state) == ("PENDING", None, "PENDING")
+    assert waiting.state == "SUCCESS"
+
+
 def test_routes_choose_the_queue(app, start):
     app.conf.task_routes = {"mail.*": "mail", "mail.bulk": {"queue": "bulk"}, re.compile(r"img\d"): {"queue": "img"}}
     app.conf.leveret_priorities = {9: "low"}
