@@ -1,5 +1,6 @@
 #include "entry/stderr_log.hpp"
 
+#include <algorithm>
 #include <chrono>
 #include <cstdio>
 #include <ctime>
@@ -13,20 +14,56 @@ namespace {
 constexpr const char* kNames[] = {"debug", "info", "warning", "error"};
 constexpr std::string_view kTaskLevel = "task";
 
+struct control {
+  unsigned code = 0;
+  std::size_t bytes = 0;  ///< 0: it is another character
+};
+
+/// Reads the first character if a terminal would obey it, or if it changes the direction of the text. The same
+/// characters are in python/leveret/_base/controls.py.
+control control_at(std::string_view text) {
+  const auto byte = [text](std::size_t at) -> unsigned {
+    return at < text.size() ? static_cast<unsigned char>(text[at]) : 0U;
+  };
+  const auto follows = [&byte](std::size_t at) { return (byte(at) & 0xc0U) == 0x80; };
+  control c{byte(0), 1};
+  if ((c.code & 0xe0U) == 0xc0 && follows(1)) c = {(c.code & 0x1fU) << 6U | (byte(1) & 0x3fU), 2};
+  if (c.bytes == 1 && c.code == 0xe2 && follows(1) && follows(2)) {
+    c = {0x2000U | (byte(1) & 0x3fU) << 6U | (byte(2) & 0x3fU), 3};
+  }
+  const auto within = [&c](unsigned first, unsigned last) { return first <= c.code && c.code <= last; };
+  const bool is_control = c.bytes == 1 ? c.code < 0x20 || c.code == 0x7f
+                                       : c.code < 0xa0 || c.code == 0x61c || within(0x200e, 0x200f) ||
+                                             within(0x2028, 0x202e) || within(0x2066, 0x2069);
+  return is_control ? c : control{};
+}
+
+/// Escapes the control characters that JSON allows as they are.
+std::string escaped_json(std::string_view json) {
+  std::string out;
+  while (!json.empty()) {
+    const control c = control_at(json);
+    if (c.bytes == 0) {
+      out += json.front();
+    } else {
+      char escape[8];
+      out.append(escape, static_cast<std::size_t>(std::snprintf(escape, sizeof escape, "\\u%04x", c.code)));
+    }
+    json.remove_prefix(std::max<std::size_t>(c.bytes, 1));
+  }
+  return out;
+}
+
 /// Escapes newlines and control characters, so that each log entry stays on one line.
 void append_escaped(std::string& out, std::string_view text) {
-  for (std::size_t at = 0; at < text.size(); ++at) {
-    const auto c = static_cast<unsigned char>(text[at]);
-    if (c == '\n') {
-      out += "\\n";
-    } else if (c < 0x20 || c == 0x7f) {
-      out += '?';
-    } else if (c == 0xc2 && at + 1 < text.size() && (static_cast<unsigned char>(text[at + 1]) & 0xe0U) == 0x80) {
-      out += '?';  // U+0080 to U+009F, which terminals obey too
-      ++at;
+  while (!text.empty()) {
+    const control c = control_at(text);
+    if (c.bytes == 0) {
+      out += text.front();
     } else {
-      out += text[at];
+      out += c.code == '\n' ? "\\n" : "?";
     }
+    text.remove_prefix(std::max<std::size_t>(c.bytes, 1));
   }
 }
 
@@ -86,7 +123,7 @@ void stderr_log::log(leveret_log_level level, std::string_view event, std::strin
     if (!job.empty()) put("job", job);
     put("text", text);
     out.end_object();
-    line = out.text();
+    line = escaped_json(out.text());
   } else {
     line = stamp + ' ' + kNames[level] + ' ';
     line += event;

@@ -8,6 +8,7 @@ import re
 import subprocess
 from typing import TYPE_CHECKING
 
+import pytest
 from support.processes import LEVERET, Broker, leveret, until
 
 if TYPE_CHECKING:
@@ -33,6 +34,18 @@ def test_a_failed_attempt_and_a_job_of_an_unknown_task_are_logged(broker: Broker
     assert re.search(r"attempt 1 failed, the next one begins in (0\.\d|1\.0) s: ", retried), retried
     assert 'unknown task "elsewhere"' in returned
     assert returned.endswith("it goes back to the queue, for a worker that knows it")
+
+
+@pytest.mark.parametrize(("kind", "shown"), [("text", "a?b?c?d?é…"), ("json", "a\\u202eb\\u2066c\\u061cd\\u009bé…")])
+def test_no_character_that_changes_the_direction_is_logged(
+    tmp_path: Path, effects: Path, kind: str, shown: str
+) -> None:
+    broker = Broker(f"sqlite:///{tmp_path}/queue.db", "jobs", tmp_path)
+    broker.send({"task": "a\u202eb\u2066c\u061cd\x9bé…", "args": []})
+    with broker.worker(effects, "--log-format", kind) as worker:
+        worker.wait_log(shown)
+        worker.stop()
+    assert all(line.rstrip("\n").isprintable() for line in worker.log)
 
 
 def test_workers_of_containers_with_one_host_name_are_told_apart(tmp_path: Path, effects: Path) -> None:
