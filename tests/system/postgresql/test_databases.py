@@ -7,7 +7,7 @@ import subprocess
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
 
 import leveret
 import pytest
@@ -93,6 +93,23 @@ def test_all_works_through_a_pooler_and_leaves_nothing_in_its_connections(postgr
     changed = query(url, "SELECT name FROM pg_settings WHERE source = 'session' AND setting <> reset_val")
     assert set(changed) <= {("application_name",), ("client_encoding",)}  # PgBouncer sets these for each client
     until(lambda: postgres.sql(locks) == "0", "no connection has a lock")
+
+
+@pytest.mark.long("starts two servers and two poolers")
+def test_the_primary_is_found_behind_poolers_that_remember_what_their_servers_were():
+    with PostgresServer() as old:
+        new = old.replica(synchronous=False)
+        poolers = old.pooler(), new.pooler()
+        both = f"postgresql://app@{','.join(urlsplit(url).netloc.partition('@')[2] for url in poolers)}/app"
+        new.promote()
+        old.sql("ALTER SYSTEM SET default_transaction_read_only = on; SELECT pg_reload_conf()")
+        until(lambda: old.sql("SHOW transaction_read_only") == "on", "the former primary takes no writes")
+        with shop(both) as app:
+            first = app.tasks["echo"].send(1).id
+        old.kill()
+        with shop(poolers[1]) as app:
+            second = app.tasks["echo"].send(2).id
+        assert {id_ for (id_,) in query(new.url, "SELECT id FROM leveret.jobs")} == {first, second}
 
 
 @pytest.mark.nightly("waits 30 s for the heartbeat of the killed worker")

@@ -110,6 +110,42 @@ owned_conn connect_to_any(address to, std::chrono::milliseconds timeout) {
   }
 }
 
+/// Asks the server whether it takes writes. No answer in time counts as no.
+bool takes_writes(pg_conn* conn, std::chrono::milliseconds timeout) {
+  if (pq().send_query(conn, "SHOW transaction_read_only") == 0) return false;
+  const int patience = static_cast<int>(std::min<std::int64_t>(timeout.count(), INT32_MAX));
+  for (bool is_writable = false;;) {
+    while (pq().is_busy(conn) != 0) {
+      pollfd watched{pq().socket(conn), POLLIN, 0};
+      if (::poll(&watched, 1, patience) <= 0 || pq().consume_input(conn) == 0) return false;
+    }
+    pg_result* const result = pq().get_result(conn);
+    if (result == nullptr) return is_writable;
+    const rows answer(result);
+    is_writable = answer.size() == 1 && answer.first().view(0) == "off";
+  }
+}
+
+/// libpq believes what a host says of itself at the login, and a pooler goes on saying what its server once was. So
+/// where that answer decides, each host is asked by a query.
+owned_conn connect_to_primary(address to, std::chrono::milliseconds timeout) {
+  owned_conn chosen = connect_to_any(to, timeout);
+  const auto is_rule = [](const auto& setting) { return setting.first == "target_session_attrs"; };
+  if (std::any_of(to.settings.begin(), to.settings.end(), is_rule)) return chosen;
+  if (pq().status(chosen.get()) == kConnectionOk) {
+    if (address others = to; !drop_first_host(others) || takes_writes(chosen.get(), timeout)) return chosen;
+  } else if (last_error(chosen.get()).find("read-only") == std::string::npos) {
+    return chosen;
+  }
+  to.settings.emplace_back("target_session_attrs", "any");
+  do {
+    owned_conn conn = connect_to_any(to, timeout);
+    if (pq().status(conn.get()) != kConnectionOk) break;
+    if (takes_writes(conn.get(), timeout)) return conn;
+  } while (drop_first_host(to));
+  return chosen;
+}
+
 /// Whether the error says that this server or connection will not serve us any more.
 bool ends_connection(std::string_view state) {
   constexpr std::string_view kReadOnly = "25006";  // a former primary
@@ -122,7 +158,7 @@ connection::connection(const address& to, patience wait) : patience_(std::move(w
   static_cast<void>(pq());
   // On a thread of its own, because nothing can interrupt libpq while it looks up a name or tries hosts. If this
   // function gives up, that thread closes the connection.
-  std::packaged_task<owned_conn()> task([to, timeout = patience_.connect] { return connect_to_any(to, timeout); });
+  std::packaged_task<owned_conn()> task([to, limit = patience_.connect] { return connect_to_primary(to, limit); });
   std::future<owned_conn> made = task.get_future();
   {
     const signals_blocked blocked;
