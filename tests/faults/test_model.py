@@ -12,12 +12,31 @@ from hypothesis import strategies as st
 
 from faults.day import plan_of, report
 from faults.engine_day import EngineDay
+from faults.model import live_days
 from faults.rules import judge
 
 if TYPE_CHECKING:
     from faults.plan import Plan
 
+SEEDS = {
+    "sqlite": (0, 1, 2, 3),
+    "postgresql": (0, 1, 2, 3),
+    "rabbitmq": (0, 1, 2, 3),
+    "rabbitmq+store": (0, 1, 2, 3),
+}
+"""Odd ones have faults."""
+
 plans = st.randoms(use_true_random=False).map(lambda chance: plan_of(chance, "memory", faults=False))
+
+
+@pytest.mark.timeout(1800)
+def test_fixed_days_keep_the_rules() -> None:
+    days = [(setup, seed) for setup, seeds in reversed(SEEDS.items()) for seed in seeds]
+    outcomes = list(live_days(days, parallel=8, slack=2))
+    failures = [outcome.failure for outcome in outcomes if outcome.failure]
+    assert not failures, "\n\n".join(failures)
+    assert [bool(outcome.faults) for outcome in outcomes] == [seed % 2 == 1 for _, seed in days]
+    assert sum(outcome.jobs for outcome in outcomes) > 1000
 
 
 def live_in_memory(plan: Plan) -> None:
