@@ -103,14 +103,13 @@ LOUD = re.compile(
 
 # The first line of a method's definition, with its class.
 METHOD = re.compile(r"\w[\w:<>,*& ]* [*&]?((?:\w+::)*\w+)::\w+\(")
-# Classes that are still to be split, with their rooms. Add none.
+# Classes that are still to be split, with their rooms or transports. Add none.
 LARGE_CLASSES = (
     "pools process_pool",
     "sending client",
-    "transports connection",
-    "transports consumers",
-    "transports store",
-    "transports writer",
+    "rabbitmq consumers",
+    "sqlite store",
+    "sqlite writer",
 )
 
 # Written in pieces, so that this file does not break its own rules.
@@ -277,12 +276,13 @@ def short_files(sources: list[str]) -> Iterator[Breach]:
 
 
 def small_classes(sources: list[str]) -> Iterator[Breach]:
-    """Check that no class defines more than METHODS methods outside of its body, in all files of its room together."""
+    """Check that no class defines more than METHODS methods outside of its body, in all of its room or transport."""
     methods: dict[tuple[str, str], list[tuple[str, int]]] = defaultdict(list)
     for name in sources:
         for number, line in enumerate(lines(name) if name.startswith("src/") else (), 1):
             if found := METHOD.match(line):
-                methods[name.split("/")[1], found[1]].append((name, number))
+                room = name.removeprefix("src/").removeprefix("transports/").partition("/")[0]
+                methods[room, found[1]].append((name, number))
     for (room, owner), places in methods.items():
         if len(places) > METHODS and f"{room} {owner}" not in LARGE_CLASSES:
             yield Breach(*places[0], "class-size", f"{owner} has {len(places)} methods, {METHODS} at most: split it")

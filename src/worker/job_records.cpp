@@ -130,7 +130,11 @@ void record_moves(settlement& s, const message& from, bool with_lines, unix_ms n
     }
   }
   if (!s.gates) return;
-  for (const parked_message& parked : s.gates->parked) record_move(s, parked.msg, with_lines, now, returner);
+  for (const parked_message& parked : s.gates->parked) {
+    message to = parked.msg;
+    to.due = 0;  // it may leave its gate at any time
+    record_move(s, to, with_lines, now, returner);
+  }
 }
 
 void record_interruption(settlement& s, const failed_line& cancelled, std::string_view queue, unix_ms now) {

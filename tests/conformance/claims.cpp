@@ -146,7 +146,7 @@ TEST_P(claims, a_job_with_a_chosen_id_is_there_once_until_it_ends_and_then_anew)
   const std::string root = "order-" + broker().unique("17");
   const std::string job = root + "/1";
   const auto order = [&] {
-    message m = make_message(queue, "{\"task\":\"work\",\"id\":\"" + job + "\",\"retry_count\":0}\n");
+    message m = make_message(queue, "{\"task\":\"work\",\"id\":\"" + job + "\",\"retry_count\":0,\"id_since\":1}\n");
     m.headers = {{core::kHeaderClaim, core::claim_text({held_until::end, s.loop().wall() + kDay, job, "id:" + root})}};
     m.reply = "reply";
     return m;

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import msgspec
 
-from leveret import _core
 from leveret._admin.brokers import abilities
 from leveret._admin.jobs import NEVER, DeadJob, Job, Message, Outcome, job_of, sent
 from leveret._admin.queues import family, has_some, known_queues, stats_of
@@ -26,7 +25,7 @@ if TYPE_CHECKING:
     from leveret._admin.queues import QueueStats
     from leveret._core import Client, JobView
 
-__all__ = ["CUT_SHORT", "Details", "Found", "cancel", "ended_states", "final_state", "find_job", "has_place", "look_up"]
+__all__ = ["CUT_SHORT", "Details", "Found", "cancel", "final_state", "find_job", "has_place", "look_up"]
 
 CUT_SHORT = "only 10,000 messages are searched for a job that has left its message, so try leveret jobs list --task"
 
@@ -188,16 +187,6 @@ def _cancellable(client: Client, id_: str) -> str:
         f"waits alone in its message; see leveret jobs show {id_}. If the application chose the id, "
         f"write {id_}/1"
     )
-
-
-def ended_states(client: Client, ids: Iterable[str]) -> dict[str, str]:
-    """Return the states of those jobs that have a result and cannot be replayed, by their ids `<message>/<line>`.
-
-    Such a job stays in its message until the others there have ended too.
-    """
-    wanted = set(filter(has_place, ids)) if abilities(client).keeps_results else set[str]()
-    chunks = client.fetch_results(list({id_.rpartition("/")[0] for id_ in wanted})) if wanted else []
-    return {id_: state for id_, state in _core.finished_states(chunks).items() if id_ in wanted and state in FINAL}
 
 
 def has_place(id_: str) -> bool:

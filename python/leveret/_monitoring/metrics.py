@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 from leveret import _core
 from leveret._admin.brokers import kind_of
 from leveret._admin.names import is_notice
+from leveret._jobs.states import FINISHED
 from leveret._monitoring.broker_metrics import Watch
 
 if TYPE_CHECKING:
@@ -23,7 +24,6 @@ TEXT = "text/plain; version=0.0.4; charset=utf-8"
 OPEN_METRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 """Prometheus 3 refuses answers that do not say which format they have."""
 
-_ENDS = ("succeeded", "dead", "expired", "cancelled")
 _ESCAPED = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 
 
@@ -65,7 +65,7 @@ def of_worker(measures: Mapping[str, Any]) -> Iterator[Family]:
         "leveret_jobs",
         "counter",
         "Jobs that ended here.",
-        [("_total", {"task": name, "end": end}, task[end]) for name, task in tasks.items() for end in _ENDS],
+        [("_total", {"task": name, "end": end}, task[end]) for name, task in tasks.items() for end in FINISHED],
     )
     yield Family(
         "leveret_retries",

@@ -9,7 +9,6 @@ import uuid
 
 import leveret
 import pytest
-from leveret._admin.dead_jobs import replay_by_id
 from leveret._admin.diagnose import why
 from leveret._admin.lookup import find_job
 from leveret._jobs.states import UNFINISHED
@@ -124,7 +123,7 @@ def test_a_job_that_moves_between_any_two_calls_is_never_unknown(site, move, ign
             view = client(site).look_up(job.id)
             assert client(site).end_delay("default", view.message["id"])
         elif move == "replay":
-            assert replay_by_id(client(site), "default", [job.id], every=False) == 1
+            assert client(site).replay("default", [job.id], all=False) == 1
         else:
             client(site).tell(job.id, next(names), b'{"result":null}')
 
@@ -157,7 +156,7 @@ def test_a_replayed_job_whose_message_is_gone_is_unknown(app, tmp_path):
     job = app.task(name="invert", max_retries=0)(lambda n: 1 / n).send(0)
     work(app)
     assert state(app, job.id) == "dead"
-    replay_by_id(client(app), "default", [job.id], every=False)
+    client(app).replay("default", [job.id], all=False)
     assert state(app, job.id) == "queued"
     with contextlib.closing(sqlite3.connect(tmp_path / "jobs.db")) as file, file:
         file.executescript("DELETE FROM body; DELETE FROM ready")

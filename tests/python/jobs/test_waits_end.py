@@ -133,3 +133,12 @@ def test_why_says_that_the_child_of_a_parent_is_gone(app, delete):
     app.worker(queues=["default"]).run_until_idle(60)
     delete("DELETE FROM body WHERE msg IN (SELECT msg FROM ready); DELETE FROM ready")
     assert "its message is gone, so it will never end" in why(connection_of(app).client(), parent.id)
+
+
+def test_a_wait_for_an_erased_job_ends_also_with_a_chosen_id(app):
+    app.task(name="echo")(lambda n: n).options(id="order-17").send(1)
+    app.worker().run_until_idle(60)
+    assert app.erase("order-17") == 1
+    assert (app.job("order-17").state(), app.find_job("order-17")) == ("unknown", None)
+    with pytest.raises(leveret.NotFound, match='job "order-17": the job has finished, and was erased'):
+        app.job("order-17").result(PATIENCE)

@@ -30,7 +30,7 @@ def work(name):
 def plain(name: str) -> None:
     work(name)
 
-@app.task(name="ordered", queue={queue!r}, key="key")
+@app.task(name="ordered", queue={queue!r}, key="key", ordered=True)
 def ordered(key: str, name: str) -> None:
     work(name)
 """
