@@ -50,6 +50,9 @@ class Site:
     def begun(self) -> list[str]:
         return self._begun.read_text().splitlines()
 
+    def in_the_broker(self) -> int:
+        return next(queue.ready for queue in self.tasks.app.queues() if queue.name == self.queue)
+
     def worker(self, *words, **options) -> Worker:
         return Worker("life:app", "--threads", "1", *words, cwd=self.folder, **options)
 
@@ -91,7 +94,7 @@ def test_clean_restarts_make_no_job_a_suspect(site) -> None:
         with site.worker() as worker:
             until(lambda restart=restart: f"held {restart}" in site.begun(), "the thread is busy")
             jobs = jobs or [site.tasks.plain.send(f"waits {n}") for n in range(5)]
-            until(lambda: site.tasks.app.queues([site.queue])[0].ready == 0, "the worker has the others")
+            until(lambda: site.in_the_broker() == 0, "the worker has the others")
             worker.process.terminate()
             worker.wait_log("stop", after=len(worker.log))
             site.gate.touch()
@@ -108,7 +111,7 @@ def kill_behind_a_payment(site, **options):
     with site.worker(**options) as worker:
         jobs = [pay.send(name) for name in ("held", "a")]
         until(lambda: site.begun() == ["held"], "the first payment runs")
-        until(lambda: site.tasks.app.queues([site.queue])[0].ready == 0, "the worker has the other one")
+        until(lambda: site.in_the_broker() == 0, "the worker has the other one")
         until(site.tasks.app.workers, "the worker has reported")
         worker.kill()
     with site.worker():
