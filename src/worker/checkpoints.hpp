@@ -1,5 +1,5 @@
 /// Settles the jobs of a message that have ended while others of it go on, so that a crash does not repeat them
-/// (docs/adr/0062-checkpoints.md). Also gives unstarted jobs to other workers. Used on the loop only.
+/// (docs/adr/0063-checkpoints.md). Also gives unstarted jobs to other workers. Used on the loop only.
 ///
 /// | the broker | a checkpoint |
 /// | --- | --- |

@@ -1,6 +1,6 @@
 /// What a broker cannot change in a stored message is noted in the store next to it: which jobs have left the message,
 /// and that a job which may start only once has begun. When a message comes back, this class reads its notes and the
-/// results of its jobs, so that no finished job runs again (docs/adr/0062-checkpoints.md). Used on the loop only.
+/// results of its jobs, so that no finished job runs again (docs/adr/0063-checkpoints.md). Used on the loop only.
 #pragma once
 
 #include <functional>
