@@ -115,7 +115,7 @@ bool result_watch::may_be_in_transaction(client& broker) {
 }
 
 std::string why_no_result(client& broker, const job_view& job, std::string task, std::string queue) {
-  const std::string where = " from " + broker.where();
+  std::string where = " from " + broker.where();
   if (job.erased) return where + ": the job has finished, and was erased";
   if (job.state == job_state::unknown) {
     return where +

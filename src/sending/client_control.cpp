@@ -77,7 +77,7 @@ std::uint64_t client::purge(const std::string& queue) {
   const capabilities can = get_capabilities();
   if (!is_dead_queue(queue)) return early_ender(*this).purge(queue);
   if (can.records || can.gates) return drop_dead(std::string(without_dead(queue)), {}, true);
-  return state_->wait_for<std::uint64_t>([&](transport& t, auto then) { t.purge(queue, then); });
+  return state_->wait_for<std::uint64_t>([&](transport& t, const auto& then) { t.purge(queue, then); });
 }
 
 void client::check_access(const std::string& queue) {
@@ -91,11 +91,11 @@ message_page client::browse(const browse_query& query) {
 }
 
 found_messages client::find_message(const message_search& search) {
-  return state_->wait_for<found_messages>([&](transport& t, auto then) { t.find_message(search, then); });
+  return state_->wait_for<found_messages>([&](transport& t, const auto& then) { t.find_message(search, then); });
 }
 
 record_page client::read_records(const std::string& part, const std::string& cursor) {
-  return state_->wait_for<record_page>([&](transport& t, auto then) { t.read_records(part, cursor, then); });
+  return state_->wait_for<record_page>([&](transport& t, const auto& then) { t.read_records(part, cursor, then); });
 }
 
 std::vector<erase_outcome> client::erase(const std::vector<std::string>& job_ids,
@@ -105,7 +105,7 @@ std::vector<erase_outcome> client::erase(const std::vector<std::string>& job_ids
 
 std::vector<result_chunk> client::state::stored_chunks(const std::vector<std::string>& ids) {
   if (!keeps_results || ids.empty()) return {};
-  return wait_for<std::vector<result_chunk>>([&](transport& t, auto then) { t.fetch(ids, then); });
+  return wait_for<std::vector<result_chunk>>([&](transport& t, const auto& then) { t.fetch(ids, then); });
 }
 
 void client::state::push_results(std::vector<result_chunk> results) {

@@ -42,6 +42,7 @@ class noted_by_cursor {
   std::vector<T> take() {
     const std::lock_guard lock(mutex_);
     std::vector<T> values;
+    values.reserve(all_.size());
     for (auto& each : all_) values.push_back(std::move(each.second));
     return values;
   }
@@ -107,8 +108,9 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
     fate.if_succeeded = [left_out, cursor = entry.cursor, id = entry.id] { left_out->note(cursor, id); };
     return fate;
   };
-  const auto removed = s.wait_for<std::uint64_t>(
-      [&](transport& t, auto then) { t.revise_dead(queue, all ? std::vector<std::string>() : ids, decide, then); });
+  const auto removed = s.wait_for<std::uint64_t>([&](transport& t, const auto& then) {
+    t.revise_dead(queue, all ? std::vector<std::string>() : ids, decide, then);
+  });
   const std::vector<std::string> succeeded = left_out->take();
   if (had_succeeded != nullptr) had_succeeded->insert(had_succeeded->end(), succeeded.begin(), succeeded.end());
   return removed - std::min<std::uint64_t>(removed, succeeded.size());
@@ -123,8 +125,9 @@ std::uint64_t client::drop_dead(const std::string& queue, const std::vector<std:
     if (!fate.stays) dropped->note(entry.cursor, {entry.id, id_since(read_dead_record(entry.record).line)});
     return fate;
   };
-  const auto removed = state_->wait_for<std::uint64_t>(
-      [&](transport& t, auto then) { t.revise_dead(queue, all ? std::vector<std::string>() : ids, decide, then); });
+  const auto removed = state_->wait_for<std::uint64_t>([&](transport& t, const auto& then) {
+    t.revise_dead(queue, all ? std::vector<std::string>() : ids, decide, then);
+  });
   job_eraser(*this).clear_dropped(dropped->take());
   return removed;
 }
@@ -167,7 +170,7 @@ std::uint64_t client::mark_done(const std::string& queue, const std::vector<std:
     return fate;
   };
   const auto removed =
-      state_->wait_for<std::uint64_t>([&](transport& t, auto then) { t.revise_dead(queue, ids, decide, then); });
+      state_->wait_for<std::uint64_t>([&](transport& t, const auto& then) { t.revise_dead(queue, ids, decide, then); });
   std::vector<result_chunk> results;
   gate_changes gates;
   for (done_job& job : done->take()) {

@@ -37,7 +37,8 @@ std::vector<bool> early_ender::make(std::vector<early_end> ends) {
     if (!can_.signs && end.change.seen.find_header(kHeaderSignature) != nullptr) end.change.notices.clear();
     changes.push_back(can_.reply_queues ? end.change : std::move(end.change));
   }
-  auto made = s.wait_for<std::vector<bool>>([&](transport& t, auto then) { t.end_waiting(std::move(changes), then); });
+  auto made =
+      s.wait_for<std::vector<bool>>([&](transport& t, const auto& then) { t.end_waiting(std::move(changes), then); });
   gate_changes gates;
   std::vector<result_chunk> results;
   for (std::size_t i = 0; i < ends.size(); ++i) {
@@ -122,7 +123,7 @@ std::vector<bool> early_ender::cancel(const std::vector<cancellation>& jobs,
                [this](const cancellation& job) { return ended_.count(job.id) == 0 || seen_.count(job.id) != 0; });
   if (!others.empty()) {
     const auto outcomes =
-        s.wait_for<std::vector<cancel_outcome>>([&](transport& t, auto then) { t.cancel(others, then); });
+        s.wait_for<std::vector<cancel_outcome>>([&](transport& t, const auto& then) { t.cancel(others, then); });
     for (std::size_t i = 0; i < others.size(); ++i) {
       if (outcomes[i] == cancel_outcome::ended) ended_.insert(others[i].id);
     }
@@ -186,7 +187,9 @@ void early_ender::end_lost_children(const job_places& jobs) {
       append_cancelled_result(results.emplace_back(result_chunk{root, reply, line, line, {}}).data, line);
     }
     if (results.empty()) continue;
-    s.wait_for<bool>([&](transport& t, auto then) { t.keep_results(results, [then](auto why) { then(true, why); }); });
+    s.wait_for<bool>([&](transport& t, const auto& then) {
+      t.keep_results(results, [then](const maybe_failure& why) { then(true, why); });
+    });
     ended_.insert(lost.begin(), lost.end());
   }
 }
@@ -221,7 +224,7 @@ std::uint64_t early_ender::purge_listed(const std::string& queue, std::uint64_t 
 std::uint64_t early_ender::purge(const std::string& queue) {
   client::state& s = *client_.state_;
   const auto purge_silently = [&] {
-    return s.wait_for<std::uint64_t>([&](transport& t, auto then) { t.purge(queue, then); });
+    return s.wait_for<std::uint64_t>([&](transport& t, const auto& then) { t.purge(queue, then); });
   };
   std::uint64_t removed = 0;
   try {
@@ -232,8 +235,8 @@ std::uint64_t early_ender::purge(const std::string& queue) {
     if (can_.browse_live) return removed;
     // Only one consumer gets the messages of an ordered queue.
     if (is_ordered(queue) && before.consumers.value_or(0) > 0) return removed + purge_silently();
-    return removed +
-           s.wait_for<std::uint64_t>([&](transport& t, auto then) { purge_by_consuming(t, s.events, queue, then); });
+    return removed + s.wait_for<std::uint64_t>(
+                         [&](transport& t, const auto& then) { purge_by_consuming(t, s.events, queue, then); });
   } catch (const error& e) {
     if (e.code() == errc::not_found && removed > 0) return removed;  // only the store has the queue
     if (e.code() != errc::not_found && e.code() != errc::refused && e.code() != errc::unsupported) throw;

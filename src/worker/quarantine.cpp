@@ -7,6 +7,11 @@
 namespace leveret::core {
 namespace {
 
+delivery take(std::optional<delivery>& kept) { return std::exchange(kept, std::nullopt).value_or(delivery()); }
+
+}  // namespace
+namespace {
+
 constexpr std::chrono::milliseconds kLookEvery{20};
 constexpr std::chrono::milliseconds kPutOff{250};
 
@@ -32,10 +37,10 @@ void quarantine::look() {
   if (queue_ == nullptr) return;
   const loop::clock::time_point now = c_.events.now();
   if (kept_ && (c_.stopping || queues_.is_paused(*queue_))) {
-    settler_.give_back(*queue_, *std::exchange(kept_, std::nullopt));
+    settler_.give_back(*queue_, take(kept_));
   } else if (kept_ && (is_quiet() || now - since_ >= c_.settings.alone_patience)) {
     expected_until_ = {};
-    run_(*queue_, *std::exchange(kept_, std::nullopt));
+    run_(*queue_, take(kept_));
   } else if (kept_ &&
              std::any_of(held_.begin(), held_.end(), [](const auto& a) { return a.second.running->started(); })) {
     put_off();
@@ -59,7 +64,7 @@ bool quarantine::is_quiet() const {
 }
 
 void quarantine::put_off() {
-  const delivery d = *std::exchange(kept_, std::nullopt);
+  const delivery d = take(kept_);
   planned plan = plan_return_as_new(d, c_.events.wall(), c_.random, c_.returner);
   for (message& m : plan.what.publish) m.due = c_.events.wall() + kPutOff.count();
   expected_until_ = c_.events.now() + 4 * kPutOff;

@@ -205,8 +205,8 @@ void store_notes::check_waiting() {
   const auto all = std::make_shared<answers>();
   std::set<std::string> ids;
   bool any_once = false;
-  for (std::size_t at = 0; at < checking_.size(); ++at) {
-    const message& m = checking_[at].what.msg;
+  for (returned& each : checking_) {  // it stays as it is until all answers are there
+    const message& m = each.what.msg;
     const std::vector<std::string_view> lines = lines_in(m);
     ids.insert(name_of_note("ended", m));
     for (std::uint32_t i = 0; i < lines.size() && !m.reply.empty() && is_unique_id(m.id); ++i) {
@@ -217,8 +217,8 @@ void store_notes::check_waiting() {
     ++all->open;
     // No note has this value, so it only reads.
     c_.broker.exchange({name_of_note("begun", m), "-", "-", kBeginKept},
-                       [this, all, at](const std::string& value, const maybe_failure& why) {
-                         checking_[at].begun = !value.empty();
+                       [this, all, one = &each](const std::string& value, const maybe_failure& why) {
+                         one->begun = !value.empty();
                          on_answer(all, why);
                        });
   }

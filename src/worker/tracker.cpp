@@ -24,7 +24,9 @@ tracker::tracker(transport& t, loop& l, pool& p, tracker_settings settings, rand
       sharing_(c_, queues_, held_,
                [this](delivery_token token, bool republish) { give_back_unstarted(held_.at(token), republish); }),
       settler_(c_, {[this](planned& plan) { limited_.return_permits(plan); },
-                    [this](auto&& part, const auto& outcome) { checkpoints_.on_answer(std::move(part), outcome); },
+                    [this](pending_settlement&& part, const auto& outcome) {
+                      checkpoints_.on_answer(std::move(part), outcome);
+                    },
                     [this](const auto& last, bool stored, auto held, auto now) { on_settled(last, stored, held, now); },
                     [this](delivery_token token) { limited_.forget(token, 0); }, [this] { look_for_ends(); }}),
       limited_(c_, queues_, held_, sharing_, settler_),

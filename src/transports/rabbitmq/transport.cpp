@@ -416,9 +416,9 @@ class rabbitmq_transport final : public transport {
  private:
   [[nodiscard]] replace_dead replacing_dead() {
     return {[this](auto messages, auto stay, auto done) {
-              sender_.replace_dead(std::move(messages), std::move(stay), done);
+              sender_.replace_dead(std::move(messages), std::move(stay), std::move(done));
             },
-            [this](auto task) { run([task](bool open) { open ? task() : void(); }); }};
+            [this](const auto& task) { run([task](bool open) { open ? task() : void(); }); }};
   }
 
   enum class phase { open, draining, goodbye, closed };

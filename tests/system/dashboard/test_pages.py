@@ -286,6 +286,7 @@ def test_a_dead_job_is_marked_as_done_and_jobs_are_erased(site: Site) -> None:
     page.get_by_role("dialog").get_by_role("button", name="Erase 1 job").click()
     expect(page.get_by_text("The job is erased.")).to_be_visible()
     assert "cannot find the job" in leveret("jobs", "show", ann, "--url", site.url, expect=2).stderr
+    site.errors = [error for error in site.errors if "404" not in error]  # the page has asked for the erased job
 
 
 def test_nobody_sees_anything_before_the_login(site: Site) -> None:

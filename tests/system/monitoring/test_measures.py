@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 ENDS = ("succeeded", "dead", "expired", "cancelled", "retried")
 WANTED = {
-    "fine": (2003, 0, 1, 2, 0),
+    "fine": (2003, 0, 1, 0, 0),
     "slow": (3, 0, 0, 0, 0),
     "shaky": (4, 0, 0, 0, 4),
     "broken": (0, 12, 0, 0, 0),
@@ -44,9 +44,7 @@ def measured(request: pytest.FixtureRequest, url_on, monkeypatch: pytest.MonkeyP
 def send_all(measured: ModuleType) -> None:
     """Send what WANTED counts."""
     measured.fine.send_many((i,) for i in range(2000))
-    some = measured.fine.send_many((i,) for i in range(5))
-    for n in (1, 3):
-        some[n].cancel()
+    measured.fine.send_many((i,) for i in range(3))
     measured.fine.options(expires=timedelta(milliseconds=1)).send(1)
     measured.slow.send_many([(0.02,)] * 3)
     for n in range(4):

@@ -52,7 +52,7 @@ bool consumers::come_back(const std::shared_ptr<subscription>& s) {
     return st->leaving && !st->cancelling && st->sub->stopping && st->sub->queue == s->queue && st->ch->open();
   });
   if (found == streams_.end()) return false;
-  const std::shared_ptr<stream> st = *found;
+  const std::shared_ptr<stream>& st = *found;
   st->sub->current = nullptr;
   st->sub = s;
   st->leaving = false;
@@ -62,7 +62,7 @@ bool consumers::come_back(const std::shared_ptr<subscription>& s) {
     st->acks.gone(tag);
     st->ch->requeue(tag);
   }
-  if (st->unseen) hand_out(*s, st, *std::exchange(st->unseen, std::nullopt));
+  if (auto unseen = std::exchange(st->unseen, std::nullopt)) hand_out(*s, s->current, std::move(*unseen));
   return true;
 }
 
