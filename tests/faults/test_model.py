@@ -29,6 +29,7 @@ SEEDS = {
 plans = st.randoms(use_true_random=False).map(lambda chance: plan_of(chance, "memory", faults=False))
 
 
+@pytest.mark.nightly("takes minutes, and what coincides in a day differs from run to run")
 @pytest.mark.timeout(1800)
 def test_fixed_days_keep_the_rules() -> None:
     days = [(setup, seed) for setup, seeds in reversed(SEEDS.items()) for seed in seeds]

@@ -269,8 +269,9 @@ def _of_running(look: _Look) -> str:
     if at is not None:
         return at
     # Process ids repeat across machines, so a broker for several machines tells the name as well.
+    # memory:// tells neither.
     pid, name = look.message.holder, look.message.holder_name
-    holders = [worker.name for worker in look.workers if worker.pid == pid and name in {"", worker.name}]
+    holders = [worker.name for worker in look.workers if pid in {0, worker.pid} and name in {"", worker.name}]
     if not holders:
         return _silent(f"worker {name}" if name else f"worker, process {pid},", _KNOWN)
     holder = f"Worker {holders[0]}" if len(holders) == 1 else "A worker"

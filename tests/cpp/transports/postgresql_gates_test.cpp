@@ -179,7 +179,7 @@ void serve(session& s, std::atomic<int>& failures) {
     const std::string job = body_of(d);
     core::settlement end;
     end.token = d.token;
-    end.results = {{job.substr(0, job.rfind('/')), d.msg.reply, 1, 1, "{\"line\":1,\"count\":1}\n"}};
+    end.results = {{job.substr(0, job.rfind('/')), d.msg.reply, 1, 1, "{\"line\":1,\"result\":1}\n"}};
     end.changed_gates().returned = {{held.gates.at(0), held.ticket, 0, std::chrono::milliseconds(d.token % 3)}};
     s.transport().settle({end}, [&failures](const std::vector<core::settle_outcome>& outcomes) {
       if (outcomes.at(0).status != core::settle_status::settled) ++failures;

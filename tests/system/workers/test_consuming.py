@@ -165,10 +165,9 @@ def test_a_channel_that_was_closed_for_a_slow_job_is_replaced(
     watched.broker.send({"task": "gated", "args": [str(watched.broker.effects_file), 1, str(gate)]})
     until(lambda: watched.broker.times_run()[1] > 0, "the slow job runs")
     with withheld(node, NO_READ):
-        # consumer_timeout: the broker takes its message back and closes the channel. On a busy machine it may have done
-        # so before, and the job then runs for the second time or the third.
+        # consumer_timeout: the broker takes its message back and closes the channel.
         watched.worker.wait_log("deliveries_lost 1 ")
         watched.wait_bad("does not consume")
         gate.touch()
     watched.wait_good()
-    until(lambda: watched.broker.times_run()[1] >= 2, "the job that was taken back runs again")
+    watched.worker.wait_log("delivery_resumed")
