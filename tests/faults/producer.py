@@ -180,7 +180,7 @@ def main() -> None:
             number += more
         # Keep to the rate and never catch up: a backlog would hide how quickly workers recover from a fault.
         due = max(due + count / float(rate), time.monotonic())
-        stop.wait(due - time.monotonic())
+        time.sleep(max(0, due - time.monotonic()))  # in stop.wait, the signal's stop.set could wait for its lock
     producer.close()
 
 
