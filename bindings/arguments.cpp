@@ -1,5 +1,6 @@
 #include "arguments.hpp"
 
+#include <leveret/base64.hpp>
 #include <utility>
 
 #include "handlers/plugin.hpp"
@@ -173,6 +174,11 @@ PyObject* binder::make(const parameter_in& p, const leveret_argument& value) {
       if (any || (mask & taken::is_float) != 0) return PyFloat_FromDouble(value.as.real);
       break;
     case LEVERET_STRING:
+      if ((mask & taken::is_bytes) != 0) {
+        const std::string_view digits(value.as.string.data, value.as.string.size);
+        nb::bytes made(static_cast<const void*>(nullptr), detail::decoded_size(digits));
+        if (detail::read_base64(digits, 0, made.size(), PyBytes_AsString(made.ptr()))) return made.release().ptr();
+      }
       if (!any && (mask & taken::is_str) == 0) break;
       return PyUnicode_DecodeUTF8(value.as.string.data, static_cast<Py_ssize_t>(value.as.string.size), nullptr);
     case LEVERET_BOOLEAN:
@@ -188,7 +194,9 @@ PyObject* binder::make(const parameter_in& p, const leveret_argument& value) {
   const std::string json = core::to_json(value.value);
   const nb::object bytes = nb::steal(PyBytes_FromStringAndSize(json.data(), static_cast<Py_ssize_t>(json.size())));
   if (!bytes.is_valid()) return nullptr;
-  return call_one(p.decode, bytes);
+  if (!core::has_packed_array(json)) return call_one(p.decode, bytes);
+  const nb::object read = nb::module_::import_("leveret._types.type_tags").attr("read_packed");
+  return PyObject_CallFunctionObjArgs(read.ptr(), bytes.ptr(), p.decode.ptr(), nullptr);
 }
 
 bool binder::mismatched(const std::string& place) {

@@ -17,7 +17,15 @@ namespace leveret::bindings {
 
 /// The types that a parameter accepts without asking msgspec.
 struct taken {
-  enum bit : std::uint8_t { is_int = 1, is_float = 2, is_str = 4, is_bool = 8, is_none = 16, is_any = 32 };
+  enum bit : std::uint8_t {
+    is_int = 1,
+    is_float = 2,
+    is_str = 4,
+    is_bool = 8,
+    is_none = 16,
+    is_any = 32,
+    is_bytes = 64
+  };
 };
 
 struct parameter_in {

@@ -14,6 +14,8 @@
 
 #include "bindings.hpp"
 #include "codec/scanner.hpp"
+#include "codec/shortened.hpp"
+#include "encode.hpp"
 #include "gil.hpp"
 
 namespace leveret::bindings {
@@ -103,6 +105,19 @@ nb::tuple job_lines(std::string_view data, const std::vector<std::string>& field
 }  // namespace
 
 void init_codec(nb::module_& m) {
+  m.def("packs_array", &encoder::packs, nb::arg("elements"), nb::arg("size"), nb::arg("can_pack"),
+        "Whether to pack an array of the value that is being written. Raises TypeError if it has no room.");
+  m.def(
+      "shortened_line",
+      [](const nb::bytes& line) {
+        std::string out;
+        core::append_shortened(out, bytes_view(line));
+        return nb::bytes(out.data(), out.size());
+      },
+      nb::arg("line"), "Returns a large job with only the start and the size of its values, and others as they are.");
+  m.def(
+      "shortened_value", [](const nb::bytes& json) { return core::shortened_value(bytes_view(json)); }, nb::arg("json"),
+      "Returns JSON with only the start and the size of its long parts.");
   m.def(
       "check_line",
       [](const nb::bytes& line) -> nb::object {

@@ -6,11 +6,13 @@
 #include <charconv>
 #include <cmath>
 #include <cstdint>
+#include <leveret/base64.hpp>
 #include <string_view>
 #include <unordered_map>
 #include <utility>
 
 #include "codec/codec.hpp"
+#include "codec/scanner.hpp"
 
 namespace leveret::bindings {
 namespace {
@@ -52,6 +54,42 @@ constexpr std::array<char, 256> kEscapes = make_escapes();
   return to;
 }
 
+/// Needs no room for six bytes of each character.
+[[gnu::noinline]] void append_long(core::text_buffer& out, std::string_view text) {
+  constexpr std::size_t kPart = 256;
+  static_cast<void>(out.reserve(text.size() + text.size() / 8 + 8 * kPart));
+  out.push('"');
+  while (!text.empty()) {
+    const std::size_t plain = core::json::plain_bytes(text);
+    out.append(text.substr(0, plain));
+    const std::string_view part = text.substr(plain, kPart);
+    out.commit(put_escaped(out.reserve(6 * kPart), part));
+    text.remove_prefix(plain + part.size());
+  }
+  out.push('"');
+}
+
+void append_bytes(core::text_buffer& out, const char* bytes, std::size_t size) {
+  const std::size_t digits = detail::base64_size(size);
+  char* const to = out.reserve(digits + digits / 8 + 2);  // so that the rest of a large job needs no copy of them
+  detail::write_base64(reinterpret_cast<const unsigned char*>(bytes), size, to + 1);
+  to[0] = to[digits + 1] = '"';
+  out.commit(to + digits + 2);
+}
+
+/// The arrays that one call of `to_builtins` has met.
+struct met_arrays {
+  bool is_writing = false;
+  std::size_t least_bytes = 0;  ///< of the text with them
+  bool may_pack = false;
+  bool packs_all = false;
+  bool has_packed = false;
+  bool could_pack_more = false;
+};
+thread_local met_arrays converting;  // NOLINT(*-avoid-non-const-global-variables): msgspec is in between
+
+constexpr const char* kTooLarge = "too large: JSON may have 64 MiB in all; store the data, and pass where it is";
+
 std::string type_name(PyObject* value) {
   const nb::object type = nb::borrow(reinterpret_cast<PyObject*>(Py_TYPE(value)));
   const auto module = nb::cast<std::string>(nb::str(type.attr("__module__")));
@@ -85,7 +123,9 @@ bool encoder::describe(PyObject* value, std::size_t start, const describer& type
 
 bool encoder::write_spelled(PyObject* value, std::size_t depth, std::size_t start, const describer& types,
                             nb::object& type) {
-  if (!types.call.is_valid() || failure_.what == encode_failure::kind::python) return false;
+  if (!types.call.is_valid() || failure_.what == encode_failure::kind::python ||
+      failure_.what == encode_failure::kind::size)
+    return false;
   out_.truncate(start);
   lenient_ = true;
   const bool written = write(value, depth);
@@ -93,12 +133,38 @@ bool encoder::write_spelled(PyObject* value, std::size_t depth, std::size_t star
   if (!written) return false;
   const nb::bytes json(out_.data() + start, out_.size() - start);
   const nb::object both = nb::steal(PyObject_CallMethod(types.call.ptr(), "spell", "OO", value, json.ptr()));
+  if (has_packed_ && may_pack_ && !both.is_valid()) {
+    PyErr_Clear();
+    may_pack_ = false;
+    return write_spelled(value, depth, start, types, type);
+  }
   if (!both.is_valid()) return fail_as_described();
   const nb::object form = both[0];
   type = both[1];
   out_.truncate(start);
   return write(form.ptr(), depth);
 }
+
+bool encoder::write_unpacked(PyObject* value, std::size_t depth, std::size_t start) {
+  if (PyErr_Occurred() != nullptr) return false;
+  out_.truncate(start);
+  may_pack_ = has_packed_ = false;
+  return write(value, depth);
+}
+
+bool encoder::packs(std::size_t elements, std::size_t bytes, bool can_pack) {
+  met_arrays alone;
+  met_arrays& met = converting.is_writing ? converting : alone;
+  const std::size_t as_numbers = 2 * elements;  // a digit and a comma
+  can_pack = can_pack && met.may_pack;
+  const bool pack = can_pack && (met.packs_all || met.least_bytes + as_numbers > core::kSmallBytes);
+  met.least_bytes += pack ? detail::base64_size(bytes) : as_numbers;
+  if (met.least_bytes > core::kMaxValueBytes) throw nb::type_error(kTooLarge);
+  if (can_pack) (pack ? met.has_packed : met.could_pack_more) = true;
+  return pack;
+}
+
+bool encoder::too_large() { return fail(encode_failure::kind::size, kTooLarge); }
 
 bool encoder::fail_as_described() {
   if (PyErr_ExceptionMatches(PyExc_TypeError) == 0) return fail(encode_failure::kind::python, {});
@@ -207,10 +273,17 @@ bool encoder::write_real(PyObject* value) {
 }
 
 bool encoder::write_string(PyObject* value) {
-  Py_ssize_t length = 0;
+  constexpr std::size_t kLong = 256;
+  // Asked first, because Python makes UTF-8 of the whole text.
+  Py_ssize_t length = PyUnicode_GetLength(value);
+  if (!has_room(static_cast<std::size_t>(length))) return too_large();
   const char* const data = PyUnicode_AsUTF8AndSize(value, &length);
   if (data == nullptr) return write_surrogates(value);
   const auto size = static_cast<std::size_t>(length);
+  if (size > kLong) {
+    append_long(out_, {data, size});
+    return true;
+  }
   char* to = out_.reserve(size * 6 + 2);
   *to++ = '"';
   to = put_escaped(to, {data, size});
@@ -226,6 +299,7 @@ bool encoder::write_sequence(PyObject* value, std::size_t depth) {
   changed_ = changed_ || !is_list;
   // Reads the size every time, because encoding an element can run Python code that changes the list.
   for (Py_ssize_t i = 0; i < Py_SIZE(value); ++i) {
+    if (!has_room(0)) return too_large();
     if (i != 0) out_.push(',');
     const nb::object element = nb::borrow(is_list ? NB_LIST_GET_ITEM(value, i) : NB_TUPLE_GET_ITEM(value, i));
     if (!write(element.ptr(), depth + 1)) return at("[" + std::to_string(i) + "]");
@@ -236,6 +310,7 @@ bool encoder::write_sequence(PyObject* value, std::size_t depth) {
 
 bool encoder::write_key(PyObject* key, bool& converted) {
   if (Py_TYPE(key) == &PyUnicode_Type) return write_string(key);
+  if (!has_room(0)) return too_large();
   converted = true;
   changed_ = true;
   nb::object plain = nb::borrow(key);
@@ -338,12 +413,29 @@ bool encoder::write_builtin(PyObject* value, std::size_t depth, bool& known) {
 bool encoder::write_other(PyObject* value, std::size_t depth) {
   bool known = false;
   if (write_builtin(value, depth, known)) return true;
-  if (known) return false;
+  return !known && write_converted(value, depth, false);
+}
+
+bool encoder::write_converted(PyObject* value, std::size_t depth, bool packs_all) {
   changed_ = true;
+  if (const bool is_bytes = PyBytes_CheckExact(value); is_bytes || PyByteArray_CheckExact(value)) {
+    const auto size = static_cast<std::size_t>(Py_SIZE(value));
+    if (!has_room(detail::base64_size(size))) return too_large();
+    append_bytes(out_, is_bytes ? PyBytes_AsString(value) : PyByteArray_AsString(value), size);
+    return true;
+  }
+  const std::size_t start = out_.size();
+  const met_arrays outer = std::exchange(converting, {true, start - begin_, may_pack_, packs_all || has_packed_});
   PyObject* typed = Py_False;
   if (described_) typed = lenient_ ? Py_None : Py_True;
   const nb::object plain = nb::steal(PyObject_CallFunctionObjArgs(to_builtins_, value, typed, nullptr));
+  const met_arrays met = std::exchange(converting, outer);
+  has_packed_ = has_packed_ || met.has_packed;
   if (!plain.is_valid()) {
+    if (met.least_bytes > core::kMaxValueBytes) {
+      PyErr_Clear();
+      return too_large();
+    }
     if (PyErr_ExceptionMatches(PyExc_RecursionError) != 0) {
       PyErr_Clear();
       return too_deep();
@@ -352,8 +444,14 @@ bool encoder::write_other(PyObject* value, std::size_t depth) {
     // The text names the innermost value that cannot be encoded.
     return fail(encode_failure::kind::type, take_error_text());
   }
-  if (write_builtin(plain.ptr(), depth, known)) return true;
-  if (known) return false;
+  bool known = false;
+  const bool written = write_builtin(plain.ptr(), depth, known);
+  // Only now is it known how many digits the numbers have.
+  if (met.could_pack_more && !packs_all && out_.size() - begin_ > core::kSmallBytes && PyErr_Occurred() == nullptr) {
+    out_.truncate(start);
+    return write_converted(value, depth, true);
+  }
+  if (known) return written;
   return fail(encode_failure::kind::type, "a value of type " + type_name(value) + " cannot be written as JSON");
 }
 

@@ -10,12 +10,14 @@
 
 #include "bindings.hpp"
 #include "codec/text_buffer.hpp"
+#include "message/large.hpp"
 
 namespace leveret::bindings {
 
 /// Why a value cannot be encoded. `path` is relative to the value: "" or ".x[3]".
 struct encode_failure {
-  enum class kind { value, type, python } what = kind::value;  ///< ValueError, TypeError, or a Python error that is set
+  /// A ValueError, another one, a TypeError, or a Python error that is set.
+  enum class kind { value, size, type, python } what = kind::value;
   std::string path;
   std::string text;
 };
@@ -38,7 +40,8 @@ struct describer {
 class encoder {
  public:
   /// `to_builtins` is leveret._types.encoding.to_builtins. It must exist as long as the encoder.
-  explicit encoder(core::text_buffer& out, PyObject* to_builtins) : out_(out), to_builtins_(to_builtins) {}
+  explicit encoder(core::text_buffer& out, PyObject* to_builtins)
+      : out_(out), to_builtins_(to_builtins), begin_(out.size()) {}
 
   /// Writes `value`. `depth` is the depth of `value` if it is a container (the job object has depth 1). Returns false
   /// if that fails; then `failure()` has the reason, and the text written so far is useless.
@@ -52,13 +55,24 @@ class encoder {
   [[nodiscard]] bool write_string(PyObject* value);
 
   /// As `write`. If the value may need a type, `type` becomes what `types` returns: None, or the type as JSON.
+  ///
+  /// Arrays are packed if their numbers would make the text large, unless their reader expects lists.
   [[nodiscard]] bool write_described(PyObject* value, std::size_t depth, const describer& types, nb::object& type) {
     const std::size_t start = out_.size();
     changed_ = false;
     described_ = types.is_needed;
+    may_pack_ = described_ || !types.call.is_valid();
     if (!write(value, depth)) return false;
-    return !described_ || !(changed_ || types.of_plain_values) || describe(value, start, types, type);
+    if (!described_ || !(changed_ || types.of_plain_values)) return true;
+    const bool is_described = describe(value, start, types, type);
+    if (!has_packed_ || (is_described && !type.is_none())) return is_described;
+    return write_unpacked(value, depth, start) && describe(value, start, types, type);
   }
+  /// Writes the last value, which began at `start`, again with numbers.
+  [[nodiscard, gnu::cold]] bool write_unpacked(PyObject* value, std::size_t depth, std::size_t start);
+  [[nodiscard]] bool has_packed() const noexcept { return has_packed_; }
+  /// `to_builtins` asks this for each array: whether to pack it. Throws if it has no room in either form.
+  [[nodiscard]] static bool packs(std::size_t elements, std::size_t bytes, bool can_pack);
   /// Tries again after a write that began at `start` has failed: NaN, infinities, integers beyond 64 bits and text with
   /// lone surrogates become strings, and `type` says where they are. Other values pay nothing for this.
   [[nodiscard, gnu::cold]] bool write_spelled(PyObject* value, std::size_t depth, std::size_t start,
@@ -82,9 +96,14 @@ class encoder {
   bool write_key(PyObject* key, bool& converted);
   bool refuse_colliding_keys(PyObject* dict);
   bool write_other(PyObject* value, std::size_t depth);
+  [[gnu::noinline]] bool write_converted(PyObject* value, std::size_t depth, bool packs_all);
   bool write_builtin(PyObject* value, std::size_t depth, bool& known);
   bool fail(encode_failure::kind what, std::string text);
   bool too_deep();
+  [[gnu::cold]] bool too_large();
+  [[nodiscard]] bool has_room(std::size_t bytes) const noexcept {
+    return out_.size() - begin_ + bytes <= core::kMaxValueBytes;
+  }
   /// Adds a step in front of the path, because failures are passed from the inside to the outside.
   bool at(const std::string& step) {
     failure_.path.insert(0, step);
@@ -94,7 +113,10 @@ class encoder {
 
   core::text_buffer& out_;
   PyObject* to_builtins_;
+  const std::size_t begin_;
   encode_failure failure_;
+  bool may_pack_ = false;
+  bool has_packed_ = false;
   bool changed_ = false;    // something was written that would be read as another type
   bool described_ = false;  // the value's type travels with it
   bool lenient_ = false;    // the text is for Python's `json`, which reads more than the contract allows

@@ -24,7 +24,7 @@ std::uint8_t mask_of(PyObject* value) noexcept {
   if (type == &PyFloat_Type) return parameter::is_float;
   if (type == &PyBool_Type) return parameter::is_bool;
   if (value == Py_None) return parameter::is_none;
-  return 0;
+  return type == &PyBytes_Type ? parameter::is_bytes : 0;
 }
 
 bool same_text(PyObject* a, PyObject* b) noexcept { return a == b || PyUnicode_Compare(a, b) == 0; }
@@ -108,16 +108,24 @@ bool line_writer::write(core::text_buffer& out, PyObject* args, PyObject* kwargs
   const std::size_t size = out.size() - start - 1;
   if (size > core::kMaxLineBytes) {
     out.truncate(start);
-    PyErr_SetString(PyExc_ValueError, ("cannot send \"" + sig_->task + "\": the job is " + std::to_string(size) +
-                                       " bytes of JSON, more than the " + std::to_string(core::kMaxLineBytes) +
-                                       " that a job may have; store the data and send where it is")
-                                          .c_str());
+    PyErr_SetString(PyExc_ValueError,
+                    ("cannot send \"" + sig_->task + "\": the job is " + std::to_string(size) +
+                     " bytes of JSON, more than the 64 MiB that a job may have; store the data and send where it is")
+                        .c_str());
     return false;
   }
   return true;
 }
 
 bool line_writer::write_arguments(call& c) const { return write_positional(c) && write_keywords(c); }
+
+bool line_writer::refuse_value(const call& c, const place& where) const {
+  const encode_failure& failure = c.enc.failure();
+  if (failure.what == encode_failure::kind::python) return false;
+  PyErr_SetString(failure.what == encode_failure::kind::type ? PyExc_TypeError : PyExc_ValueError,
+                  ("cannot send \"" + sig_->task + "\": " + where.text() + failure.path + ": " + failure.text).c_str());
+  return false;
+}
 
 bool line_writer::write_value(call& c, const parameter& p, PyObject* value, const place& where) const {
   const std::size_t start = c.out.size();
@@ -128,12 +136,7 @@ bool line_writer::write_value(call& c, const parameter& p, PyObject* value, cons
       if (!type.is_none()) note_type(c, type, where);
       return true;
     }
-    const encode_failure& failure = c.enc.failure();
-    if (failure.what == encode_failure::kind::python) return false;
-    PyErr_SetString(
-        failure.what == encode_failure::kind::type ? PyExc_TypeError : PyExc_ValueError,
-        ("cannot send \"" + sig_->task + "\": " + where.text() + failure.path + ": " + failure.text).c_str());
-    return false;
+    return refuse_value(c, where);
   }
   if (exact) return true;
   if (type.is_valid() && !type.is_none()) {
@@ -142,10 +145,14 @@ bool line_writer::write_value(call& c, const parameter& p, PyObject* value, cons
   }
   if (p.check.is_none()) return true;
   // Not one of the exact types, so the text that a worker would read is compared with the annotation.
-  const nb::object text =
-      nb::steal(PyBytes_FromStringAndSize(c.out.data() + start, static_cast<Py_ssize_t>(c.out.size() - start)));
-  if (!text.is_valid()) return false;
-  const nb::object why = nb::steal(call_one(p.check, text));
+  const auto check = [&] {
+    return nb::steal(call_one(p.check, nb::bytes(c.out.data() + start, c.out.size() - start)));
+  };
+  nb::object why = check();
+  if (why.is_valid() && !why.is_none() && c.enc.has_packed()) {  // the annotation may ask for a list
+    if (!c.enc.write_unpacked(value, 3, start)) return refuse_value(c, where);
+    why = check();
+  }
   if (!why.is_valid()) return false;
   if (why.is_none()) return true;
   return refuse(where.text() + nb::cast<std::string>(why[0]) + ": " + nb::cast<std::string>(why[1]));

@@ -18,7 +18,7 @@ namespace leveret::bindings {
 
 /// What a parameter accepts. `mask` is a set of exact types that need no further check. 0 with `check` None: any value.
 struct parameter {
-  enum mask_bit : std::uint8_t { is_int = 1, is_float = 2, is_str = 4, is_bool = 8, is_none = 16 };
+  enum mask_bit : std::uint8_t { is_int = 1, is_float = 2, is_str = 4, is_bool = 8, is_none = 16, is_bytes = 64 };
 
   std::string name;
   nb::object name_object;  ///< interned str
@@ -71,6 +71,7 @@ class line_writer {
   bool write_value(call& c, const parameter& p, PyObject* value, const place& where) const;
   static void note_type(call& c, const nb::object& type, const place& where);
   const parameter* find(PyObject* name, std::size_t& position) const;
+  bool refuse_value(const call& c, const place& where) const;
   bool refuse(const std::string& text) const;
 
   std::shared_ptr<const signature> sig_;

@@ -206,6 +206,9 @@ typedef struct leveret_host {
   void (*thrown_at)(leveret_call* call, void* const* frames, size_t count);
   /* As `add_task`, for a task whose signature has `limits`. A host without this function would ignore them. */
   const char* (*add_limited_task)(leveret_registry* registry, const leveret_task* task);
+  /* Copies all numbers of a large array at once. Returns 0 unless they were sent packed, as this `kind` ('i', 'u' or
+   * 'f') with `width` bytes each; then read them one by one. With NULL for `out`, it only answers. */
+  int (*copy_numbers)(leveret_value array, char kind, size_t width, void* out);
 } leveret_host;
 
 /* Whether a host has this function of leveret_host. */

@@ -139,6 +139,15 @@ template <class T>
 template <class T>
 [[nodiscard]] bool read_list(reader& in, leveret_value value, T& out) {
   if (in.host->kind(value) != LEVERET_ARRAY) return in.mismatch("array", value);
+  if constexpr (is_vector<T>::value && kNumberKind<typename T::value_type> != 0) {
+    const auto copy = [&](void* to) {
+      return in.host->copy_numbers(value, kNumberKind<typename T::value_type>, sizeof(typename T::value_type), to) != 0;
+    };
+    if (LEVERET_HOST_HAS(in.host, copy_numbers) && copy(nullptr)) {
+      out.resize(in.host->size_of(value));
+      if (copy(out.data())) return true;
+    }
+  }
   out.clear();
   if constexpr (is_vector<T>::value) out.reserve(in.host->size_of(value));
   leveret_iterator at;

@@ -37,8 +37,35 @@ template <class T>
   return write_real(out, static_cast<double>(value));
 }
 
+/// Writes a packed array (contracts/README.md). Returns false, and writes nothing, if the numbers might fit into 1 MiB
+/// of JSON or are not all finite.
+template <class Number>
+[[nodiscard]] bool write_packed(writer& out, const Number* numbers, std::size_t count) {
+  if (count <= 1U << 19U || !LEVERET_HOST_HAS(out.host, copy_numbers)) return false;
+  if constexpr (kIsReal<Number>) {
+    for (std::size_t i = 0; i < count; ++i) {
+      if (!std::isfinite(numbers[i])) return false;
+    }
+  }
+  const auto key = [&out](std::string_view name) { (void)out.host->write_key(out.call, name.data(), name.size()); };
+  out.host->begin_object(out.call);
+  key("leveret.array");
+  (void)write_text(out, std::string{sizeof(Number) == 1 ? '|' : '<', kNumberKind<Number>, '0' + sizeof(Number)});
+  key("shape");
+  out.host->begin_array(out.call);
+  out.host->write_unsigned(out.call, count);
+  out.host->end_array(out.call);
+  key("base64");
+  (void)write_text(out, to_base64(numbers, count * sizeof(Number)));
+  out.host->end_object(out.call);
+  return true;
+}
+
 template <class T>
 [[nodiscard]] bool write_list(writer& out, const T& value) {
+  if constexpr (is_vector<T>::value && kNumberKind<typename T::value_type> != 0) {
+    if (write_packed(out, value.data(), value.size())) return true;
+  }
   out.host->begin_array(out.call);
   std::size_t i = 0;
   for (const auto& element : value) {

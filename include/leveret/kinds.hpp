@@ -56,6 +56,12 @@ inline constexpr bool kIsInteger =
     !std::is_same_v<T, char16_t> && !std::is_same_v<T, char32_t>;
 template <class T>
 inline constexpr bool kIsReal = std::is_same_v<T, float> || std::is_same_v<T, double>;
+/// NumPy's letter for a type of numbers. 0 for other types.
+template <class T>
+inline constexpr char kNumberKind = kIsReal<T>            ? 'f'
+                                    : !kIsInteger<T>      ? '\0'
+                                    : std::is_signed_v<T> ? 'i'
+                                                          : 'u';
 
 template <class T>
 struct is_vector : std::false_type {};

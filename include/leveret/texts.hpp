@@ -5,6 +5,7 @@
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
+#include <leveret/base64.hpp>
 #include <leveret/version.hpp>
 #include <limits>
 #include <string>
@@ -35,48 +36,6 @@ struct has_conversion<T, std::void_t<decltype(conversion<T>::to(std::declval<con
 /// The type to which the hook converts.
 template <class T>
 using converted = std::decay_t<decltype(conversion<T>::to(std::declval<const T&>()))>;
-
-inline std::string to_base64(const unsigned char* bytes, std::size_t size) {
-  constexpr const char* kDigits = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-  std::string text;
-  text.reserve((size + 2) / 3 * 4);
-  for (std::size_t i = 0; i < size; i += 3) {
-    const std::size_t left = size - i;
-    const unsigned bits = static_cast<unsigned>(bytes[i]) << 16U |
-                          (left > 1 ? static_cast<unsigned>(bytes[i + 1]) << 8U : 0U) | (left > 2 ? bytes[i + 2] : 0U);
-    text += kDigits[bits >> 18U];
-    text += kDigits[bits >> 12U & 63U];
-    text += left > 1 ? kDigits[bits >> 6U & 63U] : '=';
-    text += left > 2 ? kDigits[bits & 63U] : '=';
-  }
-  return text;
-}
-
-[[nodiscard]] constexpr int base64_digit(char c) noexcept {
-  if (c >= 'A' && c <= 'Z') return c - 'A';
-  if (c >= 'a' && c <= 'z') return c - 'a' + 26;
-  if (c >= '0' && c <= '9') return c - '0' + 52;
-  return c == '+' ? 62 : c == '/' ? 63 : -1;
-}
-
-/// Calls `add` with each byte. Returns false if the text is not valid base64.
-template <class Add>
-[[nodiscard]] bool from_base64(std::string_view text, const Add& add) {
-  if (text.size() % 4 != 0) return false;
-  for (int i = 0; i < 2 && !text.empty() && text.back() == '='; ++i) text.remove_suffix(1);
-  unsigned bits = 0;
-  int known = 0;
-  for (const char c : text) {
-    const int digit = base64_digit(c);
-    if (digit < 0) return false;
-    bits = bits << 6U | static_cast<unsigned>(digit);
-    known += 6;
-    if (known < 8) continue;
-    known -= 8;
-    add(static_cast<unsigned char>(bits >> static_cast<unsigned>(known) & 255U));
-  }
-  return true;
-}
 
 /// A time or a duration, with the full range of the clocks of C++ and Python.
 struct exact_time {
@@ -337,15 +296,10 @@ struct is_bytes<std::vector<unsigned char, A>> : std::true_type {};
 
 template <class T>
 struct as_text<T, std::enable_if_t<is_bytes<T>::value>> : std::true_type {
-  static std::string write(const T& value) {
-    return to_base64(reinterpret_cast<const unsigned char*>(value.data()), value.size());
-  }
+  static std::string write(const T& value) { return to_base64(value.data(), value.size()); }
   static const char* read(std::string_view text, T& out) {
-    out.clear();
-    out.reserve(text.size() / 4 * 3);
-    const bool fits =
-        from_base64(text, [&](unsigned char byte) { out.push_back(static_cast<typename T::value_type>(byte)); });
-    return fits ? nullptr : "expected bytes in base64";
+    out.resize(decoded_size(text));
+    return read_base64(text, 0, out.size(), out.data()) ? nullptr : "expected bytes in base64";
   }
 };
 

@@ -13,15 +13,16 @@
 #include <string_view>
 #include <vector>
 
+#include "message/large.hpp"
 #include "message/message.hpp"
 
 namespace leveret::core {
 
-inline constexpr std::size_t kMaxLineBytes = 1u << 20;  ///< of a job as its producer writes it
+inline constexpr std::size_t kMaxLineBytes = kMaxValueBytes;  ///< of a job as its producer writes it
 /// Of a job that is published again, with its id and its errors.
 inline constexpr std::size_t kMaxRewrittenBytes = kMaxLineBytes + (32u << 10);
 /// Of a notice, which has a job's line and its result.
-inline constexpr std::size_t kMaxNoticeBytes = 8u << 20;
+inline constexpr std::size_t kMaxNoticeBytes = 2 * kMaxValueBytes + kSmallBytes;
 inline constexpr std::size_t kMaxTaskNameBytes = 255;
 inline constexpr std::size_t kMaxDepth = 128;  ///< the job object has depth 1
 inline constexpr std::uint32_t kMaxRetryCount = 1'000'000;
@@ -90,6 +91,9 @@ class line_codec {
 
   /// The same checks for a publisher. Accepts any bytes, and copies them to add the padding.
   [[nodiscard]] bool check(std::string_view line, refused_line& why);
+
+  /// Frees the buffers of a large line. The last decoded job is invalid afterwards.
+  void shrink();
 
  private:
   struct state;

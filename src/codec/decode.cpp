@@ -9,6 +9,7 @@
 /// If a line has several errors, the first in this order is the reason (contracts/README.md): empty_line,
 /// byte_order_mark, too_long, not_utf8, too_deep, not_json, number_range, duplicate_key, not_object, unsupported_field,
 /// bad_field.
+#include <algorithm>
 #include <cstring>
 #include <limits>
 #include <new>
@@ -102,7 +103,7 @@ field find_field(std::string_view key) noexcept {
 void reserve(dom::parser& parser, std::size_t size) {
   if (size <= parser.capacity()) return;
   std::size_t capacity = kInitialCapacity;
-  while (capacity < size) capacity *= 2;
+  while (capacity < size) capacity += std::min(capacity, kSmallBytes);
   // One level more than the contract allows, so that the walk and `explain` decide, in the same way for every version.
   if (parser.allocate(capacity, kMaxDepth + 1) != simdjson::SUCCESS ||
       parser.doc.allocate(capacity) != simdjson::SUCCESS) {
@@ -230,6 +231,12 @@ line_codec& line_codec::operator=(line_codec&&) noexcept = default;
 
 bool line_codec::decode(std::string_view line, decoded_job& out, refused_line& why) {
   return state_->decode(line, out, why);
+}
+
+void line_codec::shrink() {
+  if (state_->parser.capacity() <= kSmallBytes) return;
+  state_->parser = dom::parser();
+  reserve(state_->parser, kInitialCapacity);
 }
 
 bool line_codec::check(std::string_view line, refused_line& why) {
@@ -478,9 +485,14 @@ bool is_utf8(std::string_view text) noexcept { return simdjson::validate_utf8(te
 
 refusal check_value(std::string_view text, std::size_t max_depth) {
   // A parser for each thread, for results that handlers write as raw JSON.
-  thread_local dom::parser parser;
-  thread_local walk_buffers scratch;
-  thread_local std::string padded;
+  struct buffers {
+    dom::parser parser;
+    walk_buffers scratch;
+    std::string padded;
+  };
+  thread_local buffers kept;
+  std::optional<buffers> large;
+  auto& [parser, scratch, padded] = text.size() > kSmallBytes ? large.emplace() : kept;
   if (!is_utf8(text)) return refusal::not_utf8;
   if (nesting(text, max_depth + 1) > max_depth) return refusal::too_deep;
   reserve(parser, text.size());

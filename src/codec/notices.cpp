@@ -14,8 +14,6 @@ namespace {
 constexpr std::uint32_t kMaxJobs = 128;
 /// A notice with this size gets no more jobs, because it may be published again and should be short.
 constexpr std::size_t kFullBytes = std::size_t{16} << 10;
-// The longest entry has a line, and as a string with twice their size that line, a result and an error.
-static_assert(kMaxRewrittenBytes + 2 * (kMaxRewrittenBytes + 2 * kMaxLineBytes) < kMaxNoticeBytes);
 constexpr std::size_t kOwnDepth = 5;      // levels of the notice around the job's data
 constexpr std::size_t kEntryBytes = 128;  // room for the names in an entry, and for the end of the notice
 constexpr std::string_view kNoticeEnd = R"(]}],"retry_count":0})";
@@ -279,6 +277,7 @@ void notice_writer::add_alone(std::uint32_t number, const ended_job& job) {
     add_job(text_, number, job, told);
     if (fits()) break;
   }
+  if (text_.size() + 2 * whole.size() + kFullBytes > kMaxNoticeBytes) return;  // escapes may double its size
   text_.pop_back();
   add_text(text_, "whole", whole);
   text_.push_back('}');

@@ -9,8 +9,11 @@
 #include <utility>
 #ifdef __SSE2__
 #include <emmintrin.h>
+
+#include <leveret/base64.hpp>
 #endif
 
+#include "codec/notices.hpp"
 #include "codec/scanner.hpp"
 
 namespace leveret::core {
@@ -22,8 +25,6 @@ constexpr std::size_t kKeptErrors = 16;
 constexpr std::size_t kRoomForReplay = 256;
 /// Error texts inside a line are cut at this size, because a line carries up to 16 of them through every retry.
 constexpr std::size_t kErrorBytesInLine = 1024;
-/// Half of the largest message of RabbitMQ 4. No line that a worker runs leads to a record of this size.
-constexpr std::size_t kMaxRecordBytes = std::size_t{8} << 20;
 constexpr std::size_t kBytesOfTooLong = std::size_t{64} << 10;
 
 /// Finds the line feeds in kBlock bytes: one bit for each byte, the lowest for the first. It takes 2 ns for each job
@@ -142,20 +143,6 @@ void append_errors(std::string& out, const std::vector<std::string_view>& earlie
     append_attempt(out, *newest, error_bytes);
   }
   out.push_back(']');
-}
-
-void append_base64(std::string& out, std::string_view bytes) {
-  static constexpr char kAlphabet[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-  const auto byte = [&bytes](std::size_t i) -> unsigned {
-    return i < bytes.size() ? static_cast<unsigned char>(bytes[i]) : 0u;
-  };
-  for (std::size_t i = 0; i < bytes.size(); i += 3) {
-    const unsigned three = byte(i) << 16 | byte(i + 1) << 8 | byte(i + 2);
-    out.push_back(kAlphabet[three >> 18 & 63]);
-    out.push_back(kAlphabet[three >> 12 & 63]);
-    out.push_back(i + 1 < bytes.size() ? kAlphabet[three >> 6 & 63] : '=');
-    out.push_back(i + 2 < bytes.size() ? kAlphabet[three & 63] : '=');
-  }
 }
 
 std::string_view without_cr(std::string_view line) noexcept {
@@ -287,10 +274,11 @@ std::string rewrite_line(std::string_view line, std::string_view id, std::uint32
     const std::size_t before = out.size();
     const std::vector<std::string_view> earlier = elements_of(errors);
     std::size_t count = kKeptErrors - 1;
-    // The oldest errors are dropped to keep the line within the size that every broker and worker takes. It may grow
-    // beyond that if its id has no room either, or for a crash, because crashes are counted in the errors.
-    const bool may_grow = before > kMaxLineBytes || attempt->error.rfind(kCrashError, 0) == 0;
-    const std::size_t most = may_grow ? kMaxRewrittenBytes - kRoomForReplay : kMaxLineBytes;
+    // The oldest errors are dropped to keep a small job small, and a large one within the limit. It may grow beyond
+    // that if its id has no room either, or for a crash, because crashes are counted in the errors.
+    const std::size_t limit = before > kSmallBytes ? kMaxLineBytes : kSmallBytes;
+    const bool may_grow = before > limit || attempt->error.rfind(kCrashError, 0) == 0;
+    const std::size_t most = may_grow ? kMaxRewrittenBytes - kRoomForReplay : limit;
     for (;;) {
       out.resize(before);
       out.append("\"errors\":");
@@ -331,6 +319,12 @@ std::string dead_record(std::string_view id, std::string_view task, std::string_
                         std::string_view error, const failed_attempt* last, std::string_view line) {
   line = without_cr(line);
   const bool utf8 = json::is_utf8(line);
+  if (line.size() > (task == kEndedTask ? kMaxNoticeBytes : kMaxRewrittenBytes)) {  // no worker would run it
+    const std::string why =
+        std::string(error) + "; its first 64 KiB of " + std::to_string(line.size()) + " bytes are kept";
+    return dead_record(id, task, queue, reason, why, last,
+                       utf8 ? cut(line, kBytesOfTooLong) : line.substr(0, kBytesOfTooLong));
+  }
   std::string_view errors;
   // A malformed line may contain anything, so only members of a valid object are copied.
   if (utf8 && json::check_value(line, kMaxDepth) == refusal::none) {
@@ -357,16 +351,10 @@ std::string dead_record(std::string_view id, std::string_view task, std::string_
     json::append_string(out, line);
   } else {
     out.append(R"(,"body_base64":")");
-    append_base64(out, line);
+    out.append(leveret::detail::to_base64(line.data(), line.size()));
     out.push_back('"');
   }
   out.push_back('}');
-  if (out.size() > kMaxRecordBytes && line.size() > kBytesOfTooLong) {
-    const std::string why = std::string(error) + "; its first 64 KiB of " + std::to_string(line.size()) +
-                            " bytes are kept: a broker takes no longer record";
-    return dead_record(id, task, queue, reason, why, last,
-                       utf8 ? cut(line, kBytesOfTooLong) : line.substr(0, kBytesOfTooLong));
-  }
   return out;
 }
 

@@ -173,11 +173,7 @@ class reader {
   bool string(std::string* out) {
     ++at_;
     for (;;) {
-      std::size_t run = at_;
-      while (run < text_.size() && text_[run] != '"' && text_[run] != '\\' &&
-             static_cast<unsigned char>(text_[run]) >= 0x20) {
-        ++run;
-      }
+      const std::size_t run = at_ + plain_bytes(text_.substr(at_));
       if (out != nullptr) out->append(text_.substr(at_, run - at_));
       at_ = run;
       if (at_ == text_.size()) return fail("a string has no end");
@@ -336,10 +332,9 @@ constexpr std::array<char, 256> kEscapeOf = make_escapes();
 
 void append_escaped(std::string& out, std::string_view utf8) {
   std::size_t done = 0;
-  for (std::size_t i = 0; i < utf8.size(); ++i) {
+  for (std::size_t i = plain_bytes(utf8); i < utf8.size(); i = done + plain_bytes(utf8.substr(done))) {
     const auto c = static_cast<unsigned char>(utf8[i]);
     const char escape = kEscapeOf[c];
-    if (escape == 0) continue;
     out.append(utf8, done, i - done);
     out.push_back('\\');
     if (escape == 'u') {

@@ -70,6 +70,27 @@ class element_scanner {
 /// Appends a valid text without the white space outside strings.
 void append_compact(std::string& out, std::string_view text);
 
+/// How many bytes at the start of `text` a string can have without an escape.
+[[nodiscard]] inline std::size_t plain_bytes(std::string_view text) noexcept {
+  constexpr std::size_t kStep = 64;
+  const auto is_special = [](unsigned char c) { return c < ' ' || c == '"' || c == '\\'; };
+  const auto* const bytes = reinterpret_cast<const unsigned char*>(text.data());
+  std::size_t at = 0;
+  while (at < text.size() && !is_special(bytes[at])) {
+    if (++at != kStep) continue;
+    // A long text. The inner loop has no exit, so that compilers test many bytes at once.
+    for (; at + kStep <= text.size(); at += kStep) {
+      unsigned char special = 0;
+      for (std::size_t i = 0; i < kStep; ++i) {
+        const unsigned char c = bytes[at + i];
+        special |= static_cast<unsigned char>((c < ' ' ? 1 : 0) | (c == '"' ? 1 : 0) | (c == '\\' ? 1 : 0));
+      }
+      if (special != 0) break;
+    }
+  }
+  return at;
+}
+
 /// Appends a string literal with quotes. `utf8` must be valid.
 void append_string(std::string& out, std::string_view utf8);
 /// The same for any bytes. Replaces invalid ones with U+FFFD.

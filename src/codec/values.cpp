@@ -3,8 +3,10 @@
 #include "codec/values.hpp"
 
 #include <algorithm>
+#include <type_traits>
 
 #include "codec/codec.hpp"
+#include "codec/packed_array.hpp"
 #include "codec/scanner.hpp"
 #include "codec/text_buffer.hpp"
 
@@ -13,8 +15,6 @@ namespace leveret::core {
 namespace dom = simdjson::dom;
 
 namespace {
-
-static_assert(kMaxLineBytes < (1u << 24), "the tape counts entries in 24 bits");
 
 /// `[[],{}]`, parsed once and never freed, because threads may still read it while the process ends.
 struct empties {
@@ -35,7 +35,11 @@ const empties& the_empties() {
 }
 
 tape tape_of(const void* document) noexcept { return tape(*static_cast<const dom::document*>(document)); }
+/// In place of a type of the tape: a row or a number of a packed array.
+constexpr char kPacked = 'p';
+
 char type_of(leveret_value value) noexcept {
+  if (packed_part::is_inside(value)) return kPacked;
   return value.document == nullptr ? 'n' : tape_of(value.document).type(value.index);
 }
 
@@ -45,7 +49,7 @@ enum word : std::size_t {
   kDocument,
   kAt,
   kEnd,  ///< index of the closing bracket
-  kIsObject
+  kType  ///< '[', '{' or kPacked
 };
 static_assert(sizeof(std::size_t) == sizeof(const void*));
 
@@ -55,12 +59,36 @@ const void* document_of(const leveret_iterator& iterator) noexcept {
   return document;
 }
 
+/// Null unless the value is inside a packed array.
+[[gnu::noinline]] leveret_argument unpacked(leveret_value value) noexcept {
+  const std::optional<packed_part> part = packed_part::is_inside(value) ? packed_part::of(value) : std::nullopt;
+  return part ? part->decoded() : leveret_argument{};
+}
+
+/// Reads a number of a packed array, by the rules of `get_integer`, `get_unsigned` and `get_double`.
+template <class Number>
+[[gnu::noinline]] int get_packed(leveret_value value, Number* out) {
+  const leveret_argument number = unpacked(value);
+  if (number.kind == LEVERET_INTEGER && (std::is_signed_v<Number> || number.as.integer >= 0)) {
+    *out = static_cast<Number>(number.as.integer);
+  } else if (number.kind == LEVERET_UNSIGNED && !std::is_same_v<Number, std::int64_t>) {
+    *out = static_cast<Number>(number.as.wide);
+  } else if (number.kind == LEVERET_DOUBLE && std::is_same_v<Number, double>) {
+    *out = static_cast<Number>(number.as.real);
+  } else {
+    return 0;
+  }
+  return 1;
+}
+
 leveret_kind kind_of(leveret_value value) {
   switch (type_of(value)) {
+    case kPacked:
+      return unpacked(value).kind;
     case '[':
       return LEVERET_ARRAY;
     case '{':
-      return LEVERET_OBJECT;
+      return packed_part::of(value) ? LEVERET_ARRAY : LEVERET_OBJECT;
     case 'l':
       return LEVERET_INTEGER;
     case 'u':
@@ -78,14 +106,14 @@ leveret_kind kind_of(leveret_value value) {
 }
 
 int get_integer(leveret_value value, std::int64_t* out) {
-  if (type_of(value) != 'l') return 0;
+  if (type_of(value) != 'l') return get_packed(value, out);
   *out = tape_of(value.document).integer(value.index);
   return 1;
 }
 
 int get_unsigned(leveret_value value, std::uint64_t* out) {
   const char type = type_of(value);
-  if (type != 'u' && type != 'l') return 0;
+  if (type != 'u' && type != 'l') return get_packed(value, out);
   const tape nodes = tape_of(value.document);
   if (type == 'l' && nodes.integer(value.index) < 0) return 0;
   *out = nodes.uinteger(value.index);
@@ -104,12 +132,16 @@ int get_double(leveret_value value, double* out) {
       *out = static_cast<double>(tape_of(value.document).uinteger(value.index));
       return 1;
     default:
-      return 0;
+      return get_packed(value, out);
   }
 }
 
 int get_boolean(leveret_value value, int* out) {
   const char type = type_of(value);
+  if (type == kPacked && kind_of(value) == LEVERET_BOOLEAN) {
+    *out = unpacked(value).as.truth;
+    return 1;
+  }
   if (type != 't' && type != 'f') return 0;
   *out = type == 't' ? 1 : 0;
   return 1;
@@ -124,7 +156,13 @@ int get_string(leveret_value value, leveret_string* out) {
 
 std::size_t size_of(leveret_value value) {
   const char type = type_of(value);
+  if (const auto part = type == '[' ? std::nullopt : packed_part::of(value)) return part->size();
   return type == '[' || type == '{' ? tape_of(value.document).count(value.index) : 0;
+}
+
+int copy_numbers(leveret_value array, char kind, std::size_t width, void* out) {
+  const std::optional<packed_part> part = packed_part::of(array);
+  return part && part->copy(kind, width, out) ? 1 : 0;
 }
 
 void begin(leveret_value value, leveret_iterator* out) {
@@ -132,8 +170,12 @@ void begin(leveret_value value, leveret_iterator* out) {
   std::memcpy(&out->opaque[kDocument], static_cast<const void*>(&value.document), sizeof value.document);
   out->opaque[kAt] = 0;
   out->opaque[kEnd] = 0;
-  out->opaque[kIsObject] = type == '{' ? 1 : 0;
-  if (type == '[' || type == '{') {
+  out->opaque[kType] = static_cast<unsigned char>(type);
+  if (const auto part = type == '[' ? std::nullopt : packed_part::of(value)) {
+    out->opaque[kAt] = part->element(0).index;
+    out->opaque[kEnd] = part->element(part->size()).index;
+    out->opaque[kType] = kPacked;
+  } else if (type == '[' || type == '{') {
     out->opaque[kAt] = value.index + 1;
     out->opaque[kEnd] = tape_of(value.document).behind(value.index) - 1;
   }
@@ -144,7 +186,7 @@ int next(leveret_iterator* iterator, leveret_string* key, leveret_value* out) {
   if (at >= iterator->opaque[kEnd]) return 0;
   const void* const document = document_of(*iterator);
   const tape nodes = tape_of(document);
-  if (iterator->opaque[kIsObject] != 0) {
+  if (iterator->opaque[kType] == '{') {
     if (key != nullptr) {
       const std::string_view name = nodes.string(at);
       *key = {name.data(), name.size()};
@@ -154,13 +196,11 @@ int next(leveret_iterator* iterator, leveret_string* key, leveret_value* out) {
     *key = {nullptr, 0};
   }
   *out = {document, at};
-  iterator->opaque[kAt] = nodes.after(at);
+  iterator->opaque[kAt] = iterator->opaque[kType] == kPacked ? at + packed_part::kNext : nodes.after(at);
   return 1;
 }
 
-bool needs_escapes(std::string_view text) noexcept {
-  return std::any_of(text.begin(), text.end(), [](unsigned char c) { return c < ' ' || c == '"' || c == '\\'; });
-}
+bool needs_escapes(std::string_view text) noexcept { return json::plain_bytes(text) < text.size(); }
 
 /// Writes integers and plain strings directly, because most arguments consist of them.
 inline void append_leaf(text_buffer& out, const tape& nodes, std::size_t at, std::string& scratch) {
@@ -222,6 +262,12 @@ void decode(const tape& nodes, leveret_argument& argument) noexcept {
 }
 
 }  // namespace
+
+std::size_t tape::count_slowly(tape nodes, std::size_t at) noexcept {
+  std::size_t values = 0;
+  for (std::size_t each = at + 1; each + 1 < nodes.behind(at); each = nodes.after(each)) ++values;
+  return nodes.type(at) == '{' ? values / 2 : values;
+}
 
 void append_scalar(std::string& out, const tape& nodes, std::size_t at) {
   switch (nodes.type(at)) {
@@ -303,13 +349,16 @@ void set_value_functions(leveret_host& host) noexcept {
   host.size_of = size_of;
   host.begin = begin;
   host.next = next;
+  host.copy_numbers = copy_numbers;
 }
 
 std::string to_json(leveret_value value) {
   if (value.document == nullptr) return "null";
   const tape nodes = tape_of(value.document);
   std::string out;
-  if (nodes.is_container(value.index)) {
+  if (packed_part::is_inside(value)) {
+    if (const auto part = packed_part::of(value)) part->append_json(out);
+  } else if (nodes.is_container(value.index)) {
     text_buffer text;
     append_container(text, nodes, value.index, out);
     out = text.view();

@@ -30,10 +30,11 @@ class tape {
   [[nodiscard]] std::size_t behind(std::size_t at) const noexcept {
     return static_cast<std::size_t>(words_[at] & 0xffff'ffff);
   }
-  /// The number of entries of the container at `at`. simdjson counts only up to 24 bits, which is more than any line
-  /// has.
+  /// The number of entries of the container at `at`.
   [[nodiscard]] std::size_t count(std::size_t at) const noexcept {
-    return static_cast<std::size_t>(words_[at] >> 32 & 0xff'ffff);
+    constexpr std::size_t kMostCounted = 0xff'ffff;  // by simdjson
+    const auto counted = static_cast<std::size_t>(words_[at] >> 32 & kMostCounted);
+    return counted < kMostCounted ? counted : count_slowly(*this, at);
   }
   /// The index behind the value at `at`.
   [[nodiscard]] std::size_t after(std::size_t at) const noexcept {
@@ -66,6 +67,8 @@ class tape {
   }
 
  private:
+  [[gnu::cold, gnu::pure]] static std::size_t count_slowly(tape nodes, std::size_t at) noexcept;
+
   const std::uint64_t* words_;
   const std::uint8_t* strings_;
 };

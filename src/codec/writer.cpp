@@ -17,6 +17,7 @@ constexpr std::size_t kMaxResultDepth = kMaxDepth - 1;
 
 void json_writer::clear_all() noexcept {
   out_.clear();
+  if (out_.capacity() > kSmallBytes) std::string().swap(out_);
   open_.clear();
   need_comma_ = false;
   after_key_ = false;

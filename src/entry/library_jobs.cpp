@@ -159,7 +159,6 @@ int tell_job(leveret_jobs* jobs, std::size_t index, leveret_string name, leveret
   return guarded([&] {
     // As in python/leveret/_jobs/steps_format.py.
     constexpr std::size_t kMaxNameBytes = 255;
-    constexpr std::size_t kMaxValueBytes = 1U << 20U;
     const std::string_view called = view(name);
     const std::string wrong = "cannot tell job \"" + jobs->all.id(index) + "\": ";
     const auto is_control = [](char c) { return static_cast<unsigned char>(c) < 0x20; };
@@ -168,7 +167,7 @@ int tell_job(leveret_jobs* jobs, std::size_t index, leveret_string name, leveret
       throw std::invalid_argument(wrong + "the name must have 1 to 255 bytes of UTF-8 and no control characters");
     }
     if (value.size > kMaxValueBytes) {
-      throw std::invalid_argument(wrong + "the value has more than 1 MiB; store it, and tell where it is");
+      throw std::invalid_argument(wrong + "the value has more than 64 MiB; store it, and tell where it is");
     }
     json_writer checked;
     if (!checked.raw(view(value))) throw std::invalid_argument(wrong + "the value is not JSON");

@@ -111,8 +111,8 @@ struct running_attempt {
           end_dead(sink, kReasonBadResult, "the result is not one complete JSON value", true);
         } else if (result.size() > kMaxResultBytes) {
           end_dead(sink, kReasonBadResult,
-                   "result too large: " + std::to_string(result.size()) + " bytes, at most " +
-                       std::to_string(kMaxResultBytes) + "; store it, and return where it is",
+                   "result too large: " + std::to_string(result.size()) +
+                       " bytes, at most 64 MiB; store it, and return where it is",
                    true);
         } else {
           faults::hit(faults::point::after_result);
@@ -165,7 +165,7 @@ struct running_attempt {
       if (retry.text.size() > kMaxLineBytes) {
         end_dead(sink, kReasonException,
                  "cannot try again with other arguments: the job would have " + std::to_string(retry.text.size()) +
-                     " bytes, at most " + std::to_string(kMaxLineBytes) + "; give a reference to the data instead",
+                     " bytes, at most 64 MiB; give a reference to the data instead",
                  true);
         return;
       }

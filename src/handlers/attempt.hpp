@@ -36,7 +36,7 @@ struct run_settings {
   const std::atomic<bool>* stop_flag = &stopping;
 };
 
-inline constexpr std::size_t kMaxResultBytes = 1u << 20;
+inline constexpr std::size_t kMaxResultBytes = kMaxValueBytes;
 
 enum class line_fate : std::uint8_t {
   retry,        ///< published again after a backoff
@@ -120,7 +120,11 @@ class attempt_runner final : deferring {
   /// the handler deferred it. At least body::kPadding readable bytes must follow `line`.
   void run(std::string_view line, std::uint32_t index, outcome_sink& sink);
   /// The thread leaves the message. Afterwards all its attempts have been measured.
-  void end() { times_.end(); }
+  void end() {
+    times_.end();
+    if (frame_.line.size() > kSmallBytes) codec_.shrink();
+    frame_.result.clear();  // it may be large
+  }
   /// Leaves the context of the last tasks, because the thread is about to wait.
   void rest();
   /// Whether the thread must `wait` instead of taking a line (job_control::is_behind). Between very short jobs, it only

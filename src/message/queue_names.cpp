@@ -15,6 +15,7 @@ constexpr std::string_view kShardInfix = ".shard.";
 constexpr std::string_view kHigh = ".priority.high";
 constexpr std::string_view kLow = ".priority.low";
 constexpr std::string_view kWithPermit = ".with-permit";
+constexpr std::string_view kLarge = ".over-1mib";
 
 bool ends_with(std::string_view text, std::string_view end) noexcept {
   return text.size() >= end.size() && text.substr(text.size() - end.size()) == end;
@@ -121,18 +122,34 @@ std::string priority_queue(std::string_view queue, std::string_view priority) {
 }
 
 job_priority priority_of(std::string_view queue) noexcept {
+  queue = without_large(queue);
   return ends_with(queue, kHigh)  ? job_priority::high
          : ends_with(queue, kLow) ? job_priority::low
                                   : job_priority::normal;
 }
 
-std::string_view without_priority(std::string_view queue) noexcept { return without(without(queue, kHigh), kLow); }
+std::string_view without_priority(std::string_view queue) noexcept {
+  return without(without(without_large(queue), kHigh), kLow);
+}
 
 std::string permit_queue(std::string_view queue) { return joined(queue, kWithPermit); }
 
-bool is_permit_queue(std::string_view queue) noexcept { return ends_with(queue, kWithPermit); }
+bool is_permit_queue(std::string_view queue) noexcept { return ends_with(without_large(queue), kWithPermit); }
 
-std::string_view without_permit(std::string_view queue) noexcept { return without(queue, kWithPermit); }
+std::string_view without_permit(std::string_view queue) noexcept { return without(without_large(queue), kWithPermit); }
+
+std::string large_queue(std::string_view queue) {
+  if (is_large_queue(queue) || is_ordered(queue) || ends_with(queue, kSuspects)) return std::string(queue);
+  return joined(is_shard(queue) ? before_number(queue, kShardInfix, kMaxShards) : queue, kLarge);
+}
+
+bool is_large_queue(std::string_view queue) noexcept { return ends_with(queue, kLarge); }
+
+std::string_view without_large(std::string_view queue) noexcept { return without(queue, kLarge); }
+
+bool needs_fact(std::string_view queue) noexcept {
+  return is_large_queue(queue) || ends_with(queue, kHigh) || ends_with(queue, kLow);
+}
 
 std::string ordered_queue(std::string_view queue, std::uint32_t shard) {
   return joined(queue, kOrderedInfix) + std::to_string(shard);

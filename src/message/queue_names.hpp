@@ -11,6 +11,7 @@
 /// | `mail.shard.1`, `mail.shard.2`, … | jobs of `mail`, spread over several queues (shards.hpp) |
 /// | `mail.priority.high`, `mail.priority.low` | jobs of `mail` that start before or after the others |
 /// | `mail.with-permit` | jobs of `mail` that wait for a permit of their limit, or have one (gates.hpp) |
+/// | `mail.over-1mib`, `mail.priority.high.over-1mib`, … | the large messages of these queues (large.hpp) |
 #pragma once
 
 #include <cstdint>
@@ -23,7 +24,7 @@ namespace leveret::core {
 /// How early a job starts compared with other waiting jobs. Each level has its own queue next to the normal one, so
 /// priorities work on every broker and with existing queues.
 enum class job_priority : std::uint8_t { high, normal, low };
-/// Workers find the queues of priorities and of permits by a fact: the queue's name behind this prefix.
+/// Workers find the queues of priorities, permits and large messages by a fact: the queue's name behind this prefix.
 inline constexpr std::string_view kPriorityFact = "priority/";
 
 /// The queue of native tasks that do not name one.
@@ -64,6 +65,15 @@ void check_queue_name(const std::string& name);
 [[nodiscard]] bool is_permit_queue(std::string_view queue) noexcept;
 /// `mail` for `mail.with-permit`. Other names stay unchanged.
 [[nodiscard]] std::string_view without_permit(std::string_view queue) noexcept;
+
+/// Where the large messages of `queue` wait. All shards share one. Ordered queues and suspects keep their own, because
+/// they are read one message at a time anyway.
+[[nodiscard]] std::string large_queue(std::string_view queue);
+[[nodiscard]] bool is_large_queue(std::string_view queue) noexcept;
+/// `mail` for `mail.over-1mib`. Other names stay unchanged. The functions above read a name without that ending.
+[[nodiscard]] std::string_view without_large(std::string_view queue) noexcept;
+/// Whether a sender must store the fact by which workers find the queue.
+[[nodiscard]] bool needs_fact(std::string_view queue) noexcept;
 
 /// The ordered queue number `shard`, which is below kOrderedShards.
 [[nodiscard]] std::string ordered_queue(std::string_view queue, std::uint32_t shard);

@@ -152,6 +152,7 @@ void outcome_writer::send() {
     sent += n;
     w.written.store(written + n, std::memory_order_release);
   }
+  if (sent > kSmallBytes) std::string().swap(buffer_);
 }
 
 void outcome_reader::take(const shared_state& state, std::uint32_t writer) {

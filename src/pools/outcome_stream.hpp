@@ -95,6 +95,7 @@ class outcome_reader {
       if (parse(bytes, r, said)) then(r);
     }
     kept_.erase(0, at);
+    if (at > kSmallBytes) kept_.shrink_to_fit();
   }
   /// The writer's process has ended. Drops an incomplete record.
   void reset(const shared_state& state, std::uint32_t writer) noexcept;

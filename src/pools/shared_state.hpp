@@ -65,7 +65,7 @@ inline constexpr std::uint32_t kNoChild = UINT32_MAX;
 /// Address space, not memory: pages that were never written cost nothing.
 inline constexpr std::size_t kArenaBytes = 512u << 20;
 
-inline constexpr unsigned kLineBits = 22;  // a message of 1 MiB has at most 2^20 lines
+inline constexpr unsigned kLineBits = 22;  // a message has at most 2^20 lines
 
 /// Identifies a block: its number in its lane, and the lane. Never 0. It leaves room for a line's number, so a lane's
 /// keys repeat after 2^28 blocks. The key of a block that still exists is left out then.

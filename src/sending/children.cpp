@@ -46,6 +46,8 @@ void child_sender::end_message() {
   client::state& s = *client_.state_;
   to_.due = due_after(delay_ms_);
   to_.want_results = false;  // not at this client's address
+  if (to_.is_too_small_for(lines_)) to_ = to_.for_large();
+  if (lines_.size() > kSmallBytes) s.check_size(to_.queue, lines_.size());
   s.prepare(to_);
   const std::uint32_t shard = s.take_shard(to_);
   if (to_.shards > 1) s.shards.answered(to_.queue, shard);
@@ -53,7 +55,8 @@ void child_sender::end_message() {
   m.reply = reply_of_group(group_);
   std::string key = std::to_string(children_);
   key.insert(0, kNumberDigits - key.size(), '0');
-  const sent_children sent{to_.chosen_id.empty() ? m.id : to_.chosen_id, jobs_, to_.queue, task_};
+  const sent_children sent{to_.chosen_id.empty() ? m.id : to_.chosen_id, jobs_, std::string(without_large(to_.queue)),
+                           task_};
   changes_.entries.push_back({sent_gate(group_), std::move(key), sent_text(sent)});
   if (s.options.on_publish) recorded_.push_back(m);
   changes_.staged.push_back({group_, messages_++, std::move(m)});

@@ -35,6 +35,7 @@ capabilities client::get_capabilities() const { return state_->broker->get_capab
 health client::how_it_is() const { return state_->broker->how_it_is(); }
 
 published client::publish(const envelope& e, std::string_view lines, std::uint32_t jobs) {
+  if (e.is_too_small_for(lines)) return publish(e.for_large(), lines, jobs);
   state& s = *state_;
   s.check_open();
   s.prepare(e);
@@ -92,6 +93,7 @@ void client::send_soon(const envelope& e, std::string_view group, std::string_vi
 
 void client::state::hand_over(const envelope& e, std::string_view group, std::string_view line,
                               coalescer::on_sent then) {
+  if (e.is_too_small_for(line)) return hand_over(e.for_large(), group, line, std::move(then));
   check_open();
   if (!e.once.key.empty()) check_claims();
   // Two calls, because a single call with a condition inside would copy the envelope of each job.
@@ -111,16 +113,18 @@ std::unique_ptr<batch_publisher> client::start_batch(const envelope& e) {
       s.options, s.batch_bytes(e),
       [&s, e](std::string_view lines, std::uint32_t jobs,
               std::function<void(const publish_outcome&)> then) -> published {
-        const std::uint32_t shard = s.take_shard(e);
-        message m = s.compose(e, shard, lines, jobs);
+        const envelope to = e.is_too_small_for(lines) ? e.for_large() : e;
+        if (to.queue != e.queue) s.prepare(to);
+        const std::uint32_t shard = s.take_shard(to);
+        message m = s.compose(to, shard, lines, jobs);
         published out{m.id, jobs};
         if (!m.reply.empty()) s.want(m.id);
         std::vector<message> one;
         one.push_back(std::move(m));
         s.ask([&](transport& t) {
           t.publish(std::move(one), s.publish_deadline(),
-                    [&s, e, shard, then = std::move(then)](const std::vector<publish_outcome>& outcomes) {
-                      if (e.shards > 1) s.shards.answered(e.queue, shard);
+                    [&s, to, shard, then = std::move(then)](const std::vector<publish_outcome>& outcomes) {
+                      if (to.shards > 1) s.shards.answered(to.queue, shard);
                       then(outcomes.front());
                     });
         });

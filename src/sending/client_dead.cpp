@@ -97,18 +97,26 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
   const unix_ms asked = s.events.wall();
   std::this_thread::sleep_for(std::chrono::milliseconds(1));  // so that each `id_since` is after earlier cancellations
   const auto left_out = std::make_shared<noted_by_cursor<std::string>>();
-  const auto decide = [meant = meant_dead(ids, all, cursors), queue, asked, left_out, &s](const browse_entry& entry) {
+  // A decision cannot wait for a queue to be declared, so the first large jobs need a second pass.
+  const auto put_off = std::make_shared<noted_by_cursor<std::string>>();
+  const auto has_large_queue = std::make_shared<std::atomic<bool>>(large_queue(queue) == queue);
+  const auto decide = [=, meant = meant_dead(ids, all, cursors), &s](const browse_entry& entry) {
     dead_fate fate;
     if (!meant(entry)) return fate;
     std::optional<replayed_job> job = replay_record(entry.record);
     if (!job) return fate;
     const unix_ms now = s.events.wall();
     renew_id_since(job->id, job->line, s.ids.for_job(now));
+    const bool large = is_large(job->line += '\n');
+    if (large && !*has_large_queue) {
+      put_off->note(entry.cursor, entry.id);
+      return fate;
+    }
     fate.stays = false;
     message m;
     m.id = make_message_id(now, s.random);  // not after its id_since, as that of a send
-    m.queue = queue;
-    m.data = body(job->line + "\n");
+    m.queue = large ? large_queue(queue) : queue;
+    m.data = body(job->line);
     m.jobs = 1;
     m.due = asked;  // otherwise its wait would be measured from the time in its id
     m.reply = job->reply;
@@ -119,9 +127,15 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
     fate.if_succeeded = [left_out, cursor = entry.cursor, id = entry.id] { left_out->note(cursor, id); };
     return fate;
   };
-  const auto removed = s.wait_for<std::uint64_t>([&](transport& t, const auto& then) {
-    t.revise_dead(queue, all ? std::vector<std::string>() : ids, decide, then);
-  });
+  const auto pass = [&](const std::vector<std::string>& only) {
+    return s.wait_for<std::uint64_t>([&](transport& t, const auto& then) { t.revise_dead(queue, only, decide, then); });
+  };
+  std::uint64_t removed = pass(all ? std::vector<std::string>() : ids);
+  if (const std::vector<std::string> large = put_off->take(); !large.empty()) {
+    s.prepare({large_queue(queue), 0, 0, false});
+    *has_large_queue = true;
+    removed += pass(large);
+  }
   const std::vector<std::string> succeeded = left_out->take();
   if (had_succeeded != nullptr) had_succeeded->insert(had_succeeded->end(), succeeded.begin(), succeeded.end());
   return removed - std::min<std::uint64_t>(removed, succeeded.size());
@@ -151,7 +165,7 @@ std::uint64_t client::mark_done(const std::string& queue, const std::vector<std:
   const bool is_value = result.rfind("{,", 0) == 0 || json::check_value(result, kMaxDepth) == refusal::none;
   if (!is_value || json::check_value(line, kMaxDepth) != refusal::none || line.size() > kMaxLineBytes) {
     throw std::invalid_argument("cannot mark dead jobs of \"" + queue +
-                                "\" as done: the result is not JSON, or has more than 1 MiB; give another one");
+                                "\" as done: the result is not JSON, or has more than 64 MiB; give another one");
   }
   std::string value;
   json::append_compact(value, result);

@@ -33,7 +33,7 @@ bool client::state::declare(const std::string& queue, const std::function<void(m
           then(std::move(why));
         };
         t.declare(queue, [&t, queue, done](const transport::declared&, maybe_failure why) {
-          if (why || priority_of(queue) == job_priority::normal) {
+          if (why || !needs_fact(queue)) {
             done(std::move(why));
           } else {
             t.set_facts({fact{std::string(kPriorityFact) + queue, "{}"}}, done);  // workers find the queue by this fact
@@ -86,6 +86,20 @@ void client::state::prepare(const envelope& e) {
   std::promise<maybe_failure> ready;
   if (prepare(e, [&ready](maybe_failure why) { ready.set_value(std::move(why)); })) return;
   if (const maybe_failure why = ready.get_future().get()) throw_error(why->code, why->text);
+}
+
+// RabbitMQ tells its limit only when it refuses a message. It checks the size before it looks for the queue.
+void client::state::check_size(const std::string& queue, std::size_t bytes) {
+  if (bytes <= accepted_bytes || !broker->get_capabilities().pushes_messages) return;
+  message trial;
+  trial.id = make_message_id(events.wall(), random);
+  trial.queue = queue + " (a trial)";
+  trial.data = body(std::string(bytes + kBatchBytes, ' '));
+  const auto answer = wait_for<publish_outcome>([&](transport& t, const auto& then) {
+    t.publish({trial}, publish_deadline(), [then](const auto& outcomes) { then(outcomes.front(), std::nullopt); });
+  });
+  if (answer.why.code != errc::not_found) throw_error(answer.why.code, answer.why.text);
+  accepted_bytes = trial.data.size();
 }
 
 void client::state::publish(const envelope& e, std::string_view lines, std::uint32_t jobs, clock::time_point since,

@@ -4,6 +4,7 @@
 #pragma once
 
 #include <algorithm>
+#include <atomic>
 #include <chrono>
 #include <condition_variable>
 #include <deque>
@@ -145,6 +146,9 @@ struct client::state final : message_publisher {
   bool prepare(const envelope& e, const std::function<void(maybe_failure)>& then) override;
   /// Blocks until everything is ready. Throws.
   void prepare(const envelope& e);
+  /// For a message that reaches the broker only later, from its store. Blocks. Throws if the broker would refuse it.
+  void check_size(const std::string& queue, std::size_t bytes);
+  std::atomic<std::size_t> accepted_bytes{0};
   /// Declares the queue if this client has not done so. Returns true if it has; then `then` is dropped.
   bool declare(const std::string& queue, const std::function<void(maybe_failure)>& then);
   /// As `declare`, for the queues of an envelope one after another, starting at `shard`.

@@ -78,6 +78,7 @@ std::optional<sending_query> client::query_to_send(const std::vector<unsent_job>
   };
   for (const packed_jobs& each : packed) {
     envelope e = !each.to->chosen_id.empty() && each.to->once.key.empty() ? claiming_id(*each.to) : *each.to;
+    if (e.is_too_small_for(each.lines)) e = e.for_large();
     if (!wait) {
       if (!s.prepare(e, [](const maybe_failure&) {})) return std::nullopt;
     } else if (!is_done_by(deadline_of(e), [&](const auto& then) { return s.prepare(e, then); })) {

@@ -28,6 +28,8 @@
 
 #include "base/loop.hpp"
 #include "message/claim.hpp"
+#include "message/large.hpp"
+#include "message/queue_names.hpp"
 #include "transports/transport.hpp"
 
 namespace leveret::core {
@@ -54,6 +56,18 @@ struct envelope {
   std::string chosen_id{};
   /// The number of jobs in one call, if they have a message of their own; then `id` is the id of that message.
   std::uint32_t jobs = 1;
+
+  /// The same for a large message.
+  [[nodiscard]] envelope for_large() const {
+    envelope large = *this;
+    large.queue = large_queue(queue);
+    large.shards = 1;
+    return large;
+  }
+  /// Whether a message with these lines needs `for_large`.
+  [[nodiscard]] bool is_too_small_for(std::string_view lines) const {
+    return is_large(lines) && large_queue(queue) != queue;
+  }
 };
 
 /// The due time of a job that is sent now. A negative `delay_ms` is minus a point in time: as a delay, that time would

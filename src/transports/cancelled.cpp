@@ -5,6 +5,7 @@
 
 #include "codec/codec.hpp"
 #include "codec/notices.hpp"
+#include "codec/shortened.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
 #include "transports/signing.hpp"
@@ -54,7 +55,9 @@ result_chunk record_of_cancelled(const cancellation& job, std::string_view queue
   (void)head.key("ended");
   head.raw_trusted("[[" + std::to_string(job.line) + ",1,0]]");
   head.end_object();
-  return record_chunk(job.message_id, job.line, job.line, std::string(head.text()).append("\n").append(line));
+  std::string data = head.text() + '\n';
+  append_shortened(data, line);
+  return record_chunk(job.message_id, job.line, job.line, std::move(data));
 }
 
 }  // namespace leveret::core

@@ -9,6 +9,7 @@
 #include "codec/id_since.hpp"
 #include "codec/notices.hpp"
 #include "codec/result_lines.hpp"
+#include "codec/shortened.hpp"
 #include "message/ids.hpp"
 #include "message/packer.hpp"
 #include "message/queue_names.hpp"
@@ -60,18 +61,20 @@ result_chunk record_of_ends(const message& m, const std::string& first_message, 
   });
   head.end_array();
   head.end_object();
-  std::string data = head.text() + '\n';
+  std::string lines;
   const bool may_move = std::all_of(jobs.begin(), jobs.end(), [](const auto& job) { return job.second->may_move(); });
   std::uint32_t position = 1;
   for (const auto& [line, job] : jobs) {
     if (may_move) {
-      append_with_id(data, *job);
+      append_with_id(lines, *job);
       continue;
     }
-    for (; first_message == m.id && position < line; ++position) data.push_back('\n');
-    data.append(job->text).push_back('\n');
+    for (; first_message == m.id && position < line; ++position) lines.push_back('\n');
+    lines.append(job->text).push_back('\n');
     ++position;
   }
+  std::string data = head.text() + '\n';
+  append_shortened(data, lines);
   return record_chunk(first_message, jobs.begin()->first, jobs.rbegin()->first, std::move(data));
 }
 

@@ -171,7 +171,7 @@ class gated_transport final : public forwarding_transport {
       const auto add = [stored, then](std::uint64_t removed, const maybe_failure& failed) {
         then(stored + removed, stored > 0 && is_missing(failed) ? std::nullopt : failed);
       };
-      const bool has_permits = retry_queue(queue) != queue;
+      const bool has_permits = retry_queue(queue) != without_large(queue);
       has_permits ? purge_by_consuming(*this, loop_, queue, add) : broker_->purge(queue, add);
     });
   }

@@ -70,9 +70,9 @@ maybe_failure wrong_facts(const std::vector<fact>& changes, const limits& lim) {
       return wrong("its name has " + std::to_string(f.name.size()) + " bytes; give it one of 1 to " +
                    std::to_string(kMaxFactName));
     }
-    if (f.value && f.value->size() > lim.max_message_bytes) {
+    if (f.value && f.value->size() > std::min(lim.max_message_bytes, kSmallBytes)) {
       return wrong("its value has " + std::to_string(f.value->size()) + " bytes, the limit is " +
-                   std::to_string(lim.max_message_bytes));
+                   std::to_string(std::min(lim.max_message_bytes, kSmallBytes)));
     }
   }
   return std::nullopt;

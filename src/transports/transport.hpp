@@ -21,6 +21,7 @@
 
 #include "base/loop.hpp"
 #include "message/gates.hpp"
+#include "message/large.hpp"
 #include "message/message.hpp"
 
 namespace leveret::core {
@@ -76,7 +77,8 @@ struct health {
 struct limits {
   std::uint32_t prefetch_messages = 64;
   std::uint64_t prefetch_bytes = 32ull << 20;
-  std::size_t max_message_bytes = 1u << 20;  ///< larger messages are refused when they are published
+  /// Larger messages are refused when they are published. It leaves room for the id and the errors of a job.
+  std::size_t max_message_bytes = kMaxValueBytes + kBatchBytes;
   std::uint32_t confirm_window_messages = 1000;
   std::uint64_t confirm_window_bytes = 4ull << 20;
   std::chrono::milliseconds heartbeat{10'000};

@@ -20,6 +20,7 @@ namespace leveret::core {
 struct consumed_queue {
   std::string name;
   bool suspects = false;
+  bool large = false;
   bool isolate = false;  ///< has a suspects queue
   bool ordered = false;  ///< one message at a time, and its lines one after another (ordered.hpp)
   job_priority priority = job_priority::normal;

@@ -49,6 +49,7 @@ consumed_queue& consumed_queues::add_queue(std::string name, consumed_queue* sha
   queue->ordered = is_ordered(queue->name);
   queue->shard_of = shard_of;
   queue->suspects = suspects;
+  queue->large = is_large_queue(queue->name);
   // Messages that a broker pushes wait here, where they are visible, and nowhere else.
   queue->size = start_window(c_.settings.most.messages,
                              c_.can.pushes_messages ? c_.settings.most.messages : c_.handlers.threads(), c_.patience);
@@ -56,14 +57,16 @@ consumed_queue& consumed_queues::add_queue(std::string name, consumed_queue* sha
   const bool first =
       std::find(c_.settings.first.begin(), c_.settings.first.end(), queue->name) != c_.settings.first.end();
   queue->priority = first ? job_priority::high : priority_of(queue->name);
-  if (queue->priority != job_priority::normal) c_.handlers.prioritize(queue->name, queue->priority);
-  if (queue->priority != job_priority::normal || is_permit_queue(queue->name)) {
+  if (queue->priority != job_priority::normal) {
+    c_.handlers.prioritize(std::string(without_large(queue->name)), queue->priority);
+  }
+  if (queue->priority != job_priority::normal || is_permit_queue(queue->name) || queue->large) {
     const std::string_view name_of_base = without_priority(without_permit(queue->name));
     const auto base =
         std::find_if(queues_.begin(), queues_.end(), [&](const auto& each) { return each->name == name_of_base; });
     if (base != queues_.end()) queue->shard_of = base->get();
   }
-  if (queue->shard_of != nullptr) ++queue->shard_of->family;
+  if (queue->shard_of != nullptr && !queue->large) ++queue->shard_of->family;
   for (const auto& each : queues_) {
     if (queue->goes_before(*each) || each->goes_before(*queue)) queue->rivals = each->rivals = true;
   }
@@ -97,6 +100,8 @@ void consumed_queues::look_for_priorities(const consumed_queue& queue, const std
     } catch (const std::invalid_argument&) {  // NOLINT(bugprone-empty-catch): no sender can use so long a name either
     }
     if (c_.can.gates) names.push_back(permit_queue(queue.name));
+    for (std::size_t i = 0, small = names.size(); i < small; ++i) names.push_back(large_queue(names[i]));
+    names.push_back(large_queue(queue.name));
   }
   if (names.empty()) then();
   const auto open = std::make_shared<std::size_t>(names.size());
@@ -198,6 +203,11 @@ void consumed_queues::look_for_shards(consumed_queue& queue) {
 
 window consumed_queues::window_of(const consumed_queue& queue) const {
   if (queue.suspects || queue.ordered) return {queue.throttled ? 0u : 1u, c_.settings.most.bytes, 1};
+  if (queue.large) {
+    // None is taken in advance. For its bytes, one job needs a quarter of the memory that many small ones do.
+    const std::uint32_t most = std::min(c_.handlers.threads(), queue.most);
+    return {queue.throttled ? 0 : most, 4 * c_.settings.most.bytes, most};
+  }
   // A worker takes the same number of messages in advance, however many shards a queue has. The queues for its
   // priorities share the bytes too.
   const std::uint32_t shards = queue.window_shares();
@@ -347,6 +357,7 @@ bool consumed_queues::consuming() const {
 void consumed_queues::announce(const std::string& name, const transport::done& then) {
   const auto done = [this, name, then](const maybe_failure& why) {
     if (!why) priorities_.insert(name);
+    if (!why && is_large_queue(name) && !c_.stopping) add_priorities();
     then(why);
   };
   c_.broker.declare(name, [this, name, done](const transport::declared&, const maybe_failure& why) {

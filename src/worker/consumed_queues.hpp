@@ -35,7 +35,7 @@ class consumed_queues {
   void consume_only(const consumed_queue* queue);
   /// These queues exist for jobs of high or low priority, or with permits. Consumes those that belong to its queues.
   void find_priorities(std::set<std::string> queues);
-  /// Makes sure that all workers find a queue for jobs with permits.
+  /// Makes sure that all workers find a queue for large jobs, or for jobs with permits.
   void announce(const std::string& name, const transport::done& then);
   void consume_too(const std::string& name);
   void hear_of_shards(consumed_queue& queue, const message& m);

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "codec/codec.hpp"
+#include "codec/shortened.hpp"
 #include "message/gates.hpp"
 #include "message/ids.hpp"
 
@@ -48,8 +49,8 @@ json_writer begin_head(unix_ms now, std::string_view queue) {
 std::string record_of(json_writer& head, std::string_view lines) {
   head.end_object();
   std::string data;
-  data.reserve(head.text().size() + 1 + lines.size());
-  data.append(head.text()).append("\n").append(lines);
+  data.reserve(head.text().size() + 1 + std::min(lines.size(), kBatchBytes));
+  append_shortened(data.append(head.text()).append("\n"), lines);
   return data;
 }
 

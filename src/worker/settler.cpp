@@ -33,6 +33,36 @@ void settler::settle(pending_settlement&& p) {
     tell_own(notices, c_.settings.first, now, c_.random);
     std::move(notices.begin(), notices.end(), std::back_inserter(p.plan.what.notices));
   }
+  enqueue(std::move(p));
+}
+
+const std::string* settler::route_large(settlement& s) const {
+  const std::string* unknown = nullptr;
+  const auto route = [&](message& m) {
+    if (!is_large(m.data.view())) return;
+    m.queue = large_queue(m.queue);
+    if (is_large_queue(m.queue) && !queues_.is_announced(m.queue)) unknown = &m.queue;
+  };
+  // The replacement of a delivery's content stays where it is.
+  for (std::size_t i = s.final || s.keeps_content ? 0 : 1; i < s.publish.size(); ++i) route(s.publish[i]);
+  for (message& notice : s.notices) route(notice);
+  if (s.gates && !s.gates->parked.empty()) {
+    for (parked_message& each : s.changed_gates().parked) route(each.msg);
+  }
+  return unknown;
+}
+
+void settler::enqueue(pending_settlement&& p) {
+  if (const std::string* const unknown = route_large(p.plan.what)) {
+    const std::string name = *unknown;
+    queues_.announce(name,
+                     [this, later = std::make_shared<pending_settlement>(std::move(p))](const maybe_failure& why) {
+                       if (!why) return enqueue(std::move(*later));
+                       on_settled(std::move(*later), {settle_status::failed, why->text}, c_.events.now());
+                       tell_.on_answered();
+                     });
+    return;
+  }
   ready_to_settle_.push_back(std::move(p));
   if (flush_posted_) return;
   flush_posted_ = true;

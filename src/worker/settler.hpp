@@ -11,6 +11,7 @@
 #include <vector>
 
 #include "worker/consumed_queue.hpp"
+#include "worker/consumed_queues.hpp"
 #include "worker/tracker_context.hpp"
 
 namespace leveret::core {
@@ -43,7 +44,8 @@ class settler {
     /// After the answers of one transaction, or of a release.
     std::function<void()> on_answered;
   };
-  settler(tracker_context& context, listener tell) : c_(context), tell_(std::move(tell)) {}
+  settler(tracker_context& context, consumed_queues& queues, listener tell)
+      : c_(context), queues_(queues), tell_(std::move(tell)) {}
 
   /// Everything that is settled in one task of the loop shares a transaction.
   void settle(pending_settlement&& p);
@@ -69,6 +71,9 @@ class settler {
   [[nodiscard]] unix_ms last_retry_due() const noexcept { return last_retry_due_; }
 
  private:
+  /// Sends large messages to their own queues. Returns one of these that workers cannot find yet, or null.
+  const std::string* route_large(settlement& s) const;
+  void enqueue(pending_settlement&& p);
   void flush();
   void on_settled(pending_settlement&& p, const settle_outcome& outcome, loop::clock::time_point now);
   void log_dead(const planned& plan);
@@ -76,6 +81,7 @@ class settler {
   void log_unknown(const failed_line& line);
 
   tracker_context& c_;
+  consumed_queues& queues_;
   const listener tell_;
   std::vector<pending_settlement> ready_to_settle_;
   bool flush_posted_ = false;

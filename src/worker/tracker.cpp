@@ -23,12 +23,12 @@ tracker::tracker(transport& t, loop& l, pool& p, tracker_settings settings, rand
                    [this] { burst_.check_soon(); }}),
       sharing_(c_, queues_, held_,
                [this](delivery_token token, bool republish) { give_back_unstarted(held_.at(token), republish); }),
-      settler_(c_, {[this](planned& plan) { limited_.return_permits(plan); },
-                    [this](pending_settlement&& part, const auto& outcome) {
-                      checkpoints_.on_answer(std::move(part), outcome);
-                    },
-                    [this](const auto& last, bool stored, auto held, auto now) { on_settled(last, stored, held, now); },
-                    [this](delivery_token token) { limited_.forget(token, 0); }, [this] { look_for_ends(); }}),
+      settler_(
+          c_, queues_,
+          {[this](planned& plan) { limited_.return_permits(plan); },
+           [this](pending_settlement&& part, const auto& outcome) { checkpoints_.on_answer(std::move(part), outcome); },
+           [this](const auto& last, bool stored, auto held, auto now) { on_settled(last, stored, held, now); },
+           [this](delivery_token token) { limited_.forget(token, 0); }, [this] { look_for_ends(); }}),
       limited_(c_, queues_, held_, sharing_, settler_),
       notes_(
           c_, settler_,
@@ -53,6 +53,7 @@ void tracker::on_delivery(consumed_queue& queue, delivery&& d) {
   faults::hit(faults::point::after_delivery);
   if (!first_delivery_) first_delivery_ = c_.events.now();
   burst_.on_delivery();
+  if (queue.large) d.msg.queue = without_large(queue.name);  // the settler chooses the queue by the size again
   lost_.forgive(d);
   // This comes first, because nothing in such a message can be trusted: neither its id and its counts nor its jobs. Its
   // id is not remembered either, because a valid message may have the same one.

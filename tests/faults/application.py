@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 SETTINGS = "site.json"
 """The file in the day's folder from which workers make their site."""
 BACKOFF = (0.1, 0.4)
+LOAD = ("x" * 1000 + '"é\n') * 1100
 
 
 class Hears(leveret.Middleware):
@@ -52,6 +53,11 @@ TASK_SETTINGS: dict[str, Callable[[Ledger], dict[str, Any]]] = {
 def task_name(features: Iterable[str]) -> str:
     """Return the name of the task for jobs with these features."""
     return "-".join(["work", *(name for name in TASK_SETTINGS if name in features)])
+
+
+def with_load(planned: Planned, features: list[str]) -> Planned:
+    """Return a handler's argument, which has more than 1 MiB for the feature "large"."""
+    return planned | {"load": LOAD} if "large" in features else planned
 
 
 def note_sending(ledger: Ledger, planned: Planned) -> None:
@@ -142,6 +148,8 @@ class Site:
         where = {"worker": os.getppid(), "process": os.getpid()}
         self.ledger.note("began", name, run=run, attempt=job.retry_count, **where, id=job.id)
         try:
+            if planned.get("load", LOAD) != LOAD:
+                raise leveret.Reject("the argument has changed")
             yield run
             if not (self._folder / f"mended-{name}").exists():
                 self._crash(name, planned["features"])
@@ -175,10 +183,12 @@ class Site:
 
             if "steps" in features:
                 keep("first", job.step("first", effect, "first"))
+                if "large" in features and job.step("load", str, LOAD) != LOAD:
+                    raise leveret.Reject("the step has changed")
             if "undo" in features:
                 keep("undo", self._charge_or_undo(name, effect))
             if "children" in features:
-                keep("children", self._run_children(planned["children"]))
+                keep("children", self._run_children([with_load(each, features) for each in planned["children"]]))
             if "sleep" in features:
                 job.sleep("sleep", 0.3)
                 keep("sleep", None)

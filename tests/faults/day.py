@@ -17,7 +17,7 @@ import leveret
 from leveret._admin.names import main_queue
 
 from faults.actions import ACTIONS, FAULTS, OPERATORS
-from faults.application import note_sending, task_name
+from faults.application import note_sending, task_name, with_load
 from faults.asking import WAYS, answers
 from faults.ledger import Entry, ledger_of
 from faults.lives import FINISHED, Story
@@ -158,7 +158,9 @@ class Day(ABC):
         return self.app.tasks["native" if "native" in job.features else task_name(job.features)].options(**job.options)
 
     def _arguments(self, job: Job) -> tuple[Any, ...]:
-        return (job.name, job.seconds, job.fails) if "native" in job.features else (job.name, asdict(job))
+        if "native" in job.features:
+            return job.name, job.seconds, job.fails
+        return job.name, with_load(asdict(job), job.features)
 
     def _send_one(self, job: Job) -> Sent:
         send = next((send for name, send in self._FRAMEWORKS.items() if name in job.features), None)

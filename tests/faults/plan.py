@@ -104,6 +104,7 @@ FEATURES = {
     "retries": Feature(0.4, lambda chance, _: {"max_retries": chance.randrange(3)}, excludes="celery chain django"),
     "failures": Feature(0.45, excludes="chain", days=0.9),
     "ignore_result": Feature(0.2, lambda *_: {"ignore_result": True}, excludes="celery chain django receive"),
+    "large": Feature(0.25, excludes="native", most=4, days=0.4),  # its argument, its children's, and a step
 }
 RETRIES = 3
 """Of jobs that have no option for it."""

@@ -147,7 +147,7 @@ def list_dead(client: Client, meant: Filter, limit: int, search: Search) -> list
             if len(found) == limit:
                 search.full(stats.name, "dead")
                 break
-            found.append(job)
+            found.append(job.shortened())
             search.found()
         jobs += found[::-1] if backwards else found
     return jobs

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 
+from leveret._admin.dead_jobs import dead_with_id
 from leveret._admin.jobs import Attempt, Outcome, sent
 from leveret._admin.lookup import look_up
 from leveret._admin.names import main_queue
@@ -52,7 +53,7 @@ class JobInfo(NamedTuple):
     state: JobState
     """As `Job.state` returns it, but never `unknown`."""
     args: tuple[Any, ...]
-    """Its positional arguments."""
+    """Its positional arguments. The record of a job over 1 MiB has only the start of long ones, and their sizes."""
     kwargs: dict[str, Any]
     """Its keyword arguments."""
     headers: dict[str, Any]
@@ -74,23 +75,30 @@ class JobInfo(NamedTuple):
 def job_info(client: Client, id_: str, tasks: Mapping[str, Any]) -> JobInfo | None:
     """Return the job with the id `<message>/<line>`. The annotations of its task count if that is among `tasks`."""
     found = look_up(client, id_, effort="quick").job
-    return None if found is None else _info(found, id_, tasks)
+    return None if found is None else _info(client, found, id_, tasks)
 
 
 def job_infos(client: Client, tasks: Mapping[str, Any], **given: str | None) -> Iterator[JobInfo]:
     """Return what `App.jobs` yields. `given` has its `task`, `state`, `queue` and `contains`."""
     meant = filter_of_arguments("list", tasks, given)
-    return (_info(job, job.id, tasks) for job in all_jobs(client, meant))
+    return (_info(client, job, job.id, tasks) for job in all_jobs(client, meant))
 
 
-def _info(found: Job | Outcome, id_: str, tasks: Mapping[str, Any]) -> JobInfo:
+def _whole_line(client: Client, job: Job) -> bytes:
+    """Return all of a large job if the broker still has it, because a program may send its arguments again."""
+    if job.state == "dead" and (dead := next(dead_with_id(client, job.id, main_queue(job.queue)), None)):
+        return dead.body
+    return client.look_up(job.id, lines=True, results=False).line or job.line
+
+
+def _info(client: Client, found: Job | Outcome, id_: str, tasks: Mapping[str, Any]) -> JobInfo:
     state = cast("JobState", found.state)
     job = found.recorded if isinstance(found, Outcome) else found
     if job is None:
         return JobInfo(shown_id(id_), None, None, state, (), {}, {}, 0, _time(sent(id_)), None, None, None, ())
     line = JobLine()
     with suppress(msgspec.DecodeError):  # another program may have sent anything
-        line = msgspec.json.decode(job.line, type=JobLine)
+        line = msgspec.json.decode(_whole_line(client, job) if job.is_cut else job.line, type=JobLine)
     spec = spec_of(tasks[job.task]) if isinstance(job.task, str) and job.task in tasks else None
     taken = _ANY if spec is None else _parameters(spec.function, spec.name, typed=spec.typed)
     args, kwargs = arguments(line, taken)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 
+from leveret import _core
 from leveret._admin.brokers import abilities
 from leveret._base.job_ids import is_made
 
@@ -29,6 +30,7 @@ __all__ = [
     "Message",
     "Outcome",
     "browse",
+    "for_people",
     "job_of",
     "messages",
     "page_for_all",
@@ -79,7 +81,7 @@ class Job(NamedTuple):
     error: str = ""
     """The error of which it died."""
     line: bytes = b""
-    """As it is stored."""
+    """As it is stored. A large job has only the start of its values, here and in `arguments`."""
     worker: str | None = None
     """The one that runs it, or on which it finished."""
     started: int | None = None
@@ -97,6 +99,11 @@ class Job(NamedTuple):
     def since(self) -> int:
         """When it was sent with a chosen id, or replayed. Otherwise 0."""
         return _time_in(self.line, "id_since")
+
+    @property
+    def is_cut(self) -> bool:
+        """Whether it is a large job, of which only the start is here."""
+        return b',"cut_from":' in self.line[-32:]
 
     @property
     def has_steps(self) -> bool:
@@ -155,9 +162,18 @@ class DeadJob(NamedTuple):
         text: str | None = self.written.get("body")
         return base64.b64decode(self.written["body_base64"]) if text is None else text.encode()
 
+    def shortened(self) -> DeadJob:
+        """Return it with only the start of a large job's values."""
+        line = _core.shortened_line(whole := self.body)
+        return (
+            self
+            if len(line) == len(whole)
+            else self._replace(written=self.written | {"body": line.decode(errors="replace")})
+        )
+
     def job(self) -> Job:
         """Return it with what its line says."""
-        line = self.written.get("body", "").encode()
+        line = _core.shortened_line(self.written.get("body", "").encode())
         fields, attempts = _fields(line), self.written["attempts"]
         return Job(
             id=self.id,
@@ -238,8 +254,14 @@ class Message(msgspec.Struct, frozen=True):
                 yield number, job._replace(due=due, time=job.time or sent(self.id), message=self.id)
 
 
+def for_people(value: bytes) -> bytes:
+    """Return a value's JSON, and of a large one only the start and the size."""
+    return _core.shortened_value(value).encode() if len(value) > 1 << 20 else value
+
+
 def job_of(line: bytes, id_: str, queue: str, state: str) -> Job:
     """Parse a job's line. `id_` counts unless the line has one."""
+    line = _core.shortened_line(line)
     fields = _fields(line)
     id_ = str(fields["id"]) if "task" in fields and "id" in fields else id_
     return Job(

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 import msgspec
 
 from leveret._admin.brokers import abilities
-from leveret._admin.jobs import NEVER, DeadJob, Job, Message, Outcome, job_of, sent
+from leveret._admin.jobs import NEVER, DeadJob, Job, Message, Outcome, for_people, job_of, sent
 from leveret._admin.queues import family, has_some, known_queues, stats_of
 from leveret._admin.read_ahead import ahead
 from leveret._admin.steps import parent_of, steps_gate
@@ -115,7 +115,7 @@ def _job_in(view: JobView, message: Message | None) -> Job | Outcome | None:
 
 def _plain(result: bytes) -> Any:
     try:
-        return msgspec.json.decode(result or b"null")
+        return msgspec.json.decode(for_people(result) or b"null")
     except (msgspec.DecodeError, RecursionError, UnicodeError):  # another program may have written anything
         return result.decode(errors="replace")
 

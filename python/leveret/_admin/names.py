@@ -1,7 +1,7 @@
 """The names of a broker's queues.
 
 People name a main queue. At the broker it may have parts: its shards, its ordered queues, those of other priorities,
-that of limited jobs, and its suspects queue.
+that of limited jobs, those of large jobs, and its suspects queue.
 """
 
 from __future__ import annotations
@@ -14,22 +14,25 @@ __all__ = [
     "is_ordered",
     "is_side_queue",
     "is_suspects",
+    "large_queue",
     "main_queue",
     "ordered_queue",
     "permit_queue",
     "priority_queue",
     "suspects_queue",
+    "without_large",
     "without_suspects",
 ]
 
 _PART = re.compile(r"\.(?:shard\.\d+|ordered\.(?:\d+|\*)|priority\.(?:high|low)|with-permit|suspects)$")
 _ORDERED = re.compile(r"\.ordered\.\d+$")
+_LARGE = ".over-1mib"
 _SUSPECTS = ".suspects"
 
 
 def main_queue(name: str) -> str:
     """Return the queue that a part belongs to and is paused with. A main queue belongs to itself."""
-    return _PART.sub("", name)
+    return _PART.sub("", without_large(name))
 
 
 def ordered_queue(name: str, shard: int) -> str:
@@ -52,9 +55,19 @@ def permit_queue(name: str) -> str:
     return f"{name}.with-permit"
 
 
+def large_queue(name: str) -> str:
+    """Return the part for the large jobs of a main queue, of a priority or of limited jobs."""
+    return name + _LARGE
+
+
+def without_large(name: str) -> str:
+    """Return the queue whose large jobs a part has. Other names stay as they are."""
+    return name.removesuffix(_LARGE)
+
+
 def is_side_queue(name: str) -> bool:
-    """Tell whether a queue is a part for another priority or for limited jobs. Its dead jobs are in the main queue."""
-    return name.endswith((".priority.high", ".priority.low", ".with-permit"))
+    """Tell whether a queue is for another priority, or for limited or large jobs. The main queue has its dead."""
+    return name.endswith((".priority.high", ".priority.low", ".with-permit", _LARGE))
 
 
 def suspects_queue(name: str) -> str:

@@ -14,6 +14,7 @@ from leveret._admin.jobs import browse, sent
 from leveret._admin.names import (
     is_notice,
     is_side_queue,
+    large_queue,
     main_queue,
     ordered_queue,
     permit_queue,
@@ -244,9 +245,10 @@ def shards(client: Client, name: str) -> list[str]:
 
 
 def side_queues(client: Client, name: str) -> list[str]:
-    """Return the queues in which the limited, the urgent and the unimportant jobs of a queue wait, if there are any."""
+    """Return the queues in which the limited, urgent, unimportant and large jobs of a queue wait, if there are any."""
     names = [permit_queue(name)] if abilities(client).keeps_gates else []
     names += [priority_queue(name, priority) for priority in ("high", "low")]
+    names += [large_queue(each) for each in (name, *names)]
     return [stats.name for one in names for stats in maybe(client, one)]
 
 

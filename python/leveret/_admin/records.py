@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from leveret import _core
 from leveret._base.clock import now
 from leveret._base.job_ids import split_id
 from leveret._tasks.publishing import connection_of
@@ -37,7 +38,7 @@ def note_start(app: Connected, job: CurrentJob) -> str:
     try:
         client = (connection.of_worker or connection).client()
         if client.capabilities()["records"]:
-            client.keep_record(*split_id(id_), b"%b\n%b" % (head, line))
+            client.keep_record(*split_id(id_), b"%b\n%b" % (head, _core.shortened_line(line)))
     except Exception as error:  # noqa: BLE001 - the job can run without its record
         _log.warning("cannot record the start of a job, so it may be shown as waiting: %s", error)
     return worker

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from leveret._admin.brokers import abilities
+from leveret._admin.jobs import for_people
 from leveret._base.job_ids import shown_id
 from leveret._jobs.steps_format import STEP, entries, read_step
 
@@ -80,7 +81,7 @@ class KeptStep(NamedTuple):
         if self.group is not None:
             return {**fields, "group": self.group._asdict()}
         if self.result:
-            return {**fields, "result": json.loads(self.result)}
+            return {**fields, "result": json.loads(for_people(self.result))}
         return {**fields, "timed_out": True} if self.timed_out else {**fields, "until": self.until}
 
 

@@ -52,8 +52,7 @@ _LONGEST = 0.1
 """Seconds after which the remaining jobs of a notice become separate notices, so that all threads share them."""
 
 _WHY_CUT = (
-    "the job and its result did not fit into one message; raise RabbitMQ's max_message_size to 8 MiB, and upgrade "
-    "older workers"
+    "the job and its result did not fit into one message; raise RabbitMQ's max_message_size, and upgrade older workers"
 )
 
 _log = logging.getLogger("leveret.worker")

@@ -214,7 +214,7 @@ class Job(Generic[C]):
         """Give the job a value that its handler gets from `current_job().receive(name)`, now or later.
 
         The first value for a name wins that has the type for which the handler asks. It is stored when this returns, as
-        a result is, and has at most 1 MiB.
+        a result is, and has at most 64 MiB.
 
         Returns:
             False if the job has finished, and nothing was stored. A dead job still takes the value, for its replay.

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 import msgspec
 
 from leveret._types.decoding import decode_hook
+from leveret._types.packed import has_packed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -104,12 +105,12 @@ class ChunkReader:
 
     def parser(self, text: bytes, start: int) -> Callable[[], Row[Any]]:
         """Return the quickest way to parse a line again, which is the end of `text` and has the right type."""
-        if _TYPED in text:
+        if _TYPED in text or has_packed(text):
             return lambda: self._rows(text[start:])[0]
         return partial(self._decoder.decode, memoryview(text)[start:])
 
     def _rows(self, chunk: bytes) -> list[Row[Any]]:
-        if _TYPED not in chunk:
+        if _TYPED not in chunk and not has_packed(chunk):
             try:
                 return self._decoder.decode_lines(chunk)
             except Exception:  # noqa: BLE001, S110 - a type's own code may raise anything; only its job must fail
@@ -128,12 +129,19 @@ class ChunkReader:
         row.result = restore(row.result, row.value_type, self._shape)
         return row
 
+    def _unpacked(self, text: bytes) -> Row[Any]:
+        from leveret._types.type_tags import read_packed
+
+        row: Any = _RAW.decode(text)
+        row.result = read_packed(bytes(row.result), msgspec.json.Decoder(self._returns, dec_hook=decode_hook).decode)
+        return cast("Row[Any]", row)
+
     def _row(self, text: bytes) -> Row[Any] | None:
         with suppress(Exception):  # another program may have written anything; then only the JSON counts
             if _TYPED in text and (row := self._restored(text)) is not None:
                 return row
         with suppress(Exception):
-            return cast("Row[Any]", self._decoder.decode(text))
+            return self._unpacked(text) if has_packed(text) else cast("Row[Any]", self._decoder.decode(text))
         try:
             return _RAW.decode(text)
         except Exception as error:  # noqa: BLE001 - RecursionError, too

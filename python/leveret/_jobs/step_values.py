@@ -18,14 +18,14 @@ from leveret._types.equality import is_same
 from leveret._types.objects import MOST_CLASSES
 from leveret._types.shapes import shape_of
 from leveret._types.signature import is_hashable
-from leveret._types.type_tags import restore
+from leveret._types.type_tags import read_packed, restore
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 __all__ = ["LARGEST_VALUE", "Codec", "codec_of", "returned_by"]
 
-LARGEST_VALUE = 1 << 20
+LARGEST_VALUE = 64 << 20
 """The most bytes of a value as JSON, with its type."""
 _FRAME = len(b'{"result":}')
 
@@ -51,7 +51,7 @@ class Codec:
         data = _core.encode_result(value, self._describer, to_builtins)
         if len(data) - _FRAME > LARGEST_VALUE:
             raise ValueError(
-                f"the value has {len(data) - _FRAME:,} bytes as JSON, and at most {LARGEST_VALUE:,} are kept; store "
+                f"the value has {len(data) - _FRAME:,} bytes as JSON, and at most 64 MiB are kept; store "
                 "it elsewhere, and pass where it is"
             )
         back = self.read(read_step(data))
@@ -68,7 +68,7 @@ class Codec:
             with suppress(Exception):  # then only the JSON counts, as for the result of a job
                 return restore(msgspec.json.decode(kept.result), kept.value_type, self._shape)
         try:
-            return self._decoder.decode(kept.result)
+            return read_packed(bytes(kept.result), self._decoder.decode)
         except Exception as error:  # noqa: BLE001 - a type's own code may raise anything
             path, text = mismatch(error)
             raise TypeError(f"value{path}: {text}; correct the annotation or the value") from None

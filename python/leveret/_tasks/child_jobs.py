@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import nullcontext
 from functools import lru_cache
 from itertools import count, islice
@@ -367,4 +368,11 @@ class Later:
 
 
 def _take(values: Iterator[Any]) -> list[Any]:
-    return list(islice(values, 32))  # each may have 1 MiB
+    """Return the next values. They are few if reading takes long, because they may be large."""
+    taken: list[Any] = []
+    until = time.monotonic() + 0.02
+    for value in islice(values, 32):
+        taken.append(value)
+        if time.monotonic() > until:
+            break
+    return taken

@@ -224,7 +224,7 @@ class CurrentJob:
 
         Raises:
             TypeError, ValueError: If the name is invalid or was used in this run, the result cannot be stored exactly,
-                or a limit is reached: 10,000 steps of 1 MiB, and 64 MiB together. The job is then dead without retries.
+                or a limit is reached: 10,000 steps of 64 MiB, 256 MiB together. The job is then dead without retries.
             ResultMismatch: If the kept result does not fit the annotation any more. The job is dead too.
             Unsupported: If the broker cannot keep steps, or the job is one of `--default-task`.
                 The function has not run.

@@ -50,7 +50,7 @@ T = TypeVar("T")
 
 _MOST_STEPS = 10_000
 """Of a job. It may also have that many deadlines of waits."""
-_MOST_BYTES = 64 << 20
+_MOST_BYTES = 256 << 20
 _OUTAGES = (BrokerUnavailable, PublishUnknown)
 _INTERRUPTIONS = (asyncio.CancelledError, SoftTimeLimit, JobCancelled, GeneratorExit)
 _DOING = {"step": "run the step", "sleep": "sleep", "receive": "receive", "start": "start the children"}

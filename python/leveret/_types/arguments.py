@@ -12,8 +12,8 @@ import msgspec
 
 from leveret._types.annotations import hints_of, signature_of
 from leveret._types.decoding import UNIONS, decode_hook, readable
-from leveret._types.signature import KINDS, is_hashable
-from leveret._types.type_tags import read
+from leveret._types.signature import IS_BYTES, KINDS, is_hashable
+from leveret._types.type_tags import read, read_packed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -74,7 +74,7 @@ def arguments(line: JobLine, parameters: Sequence[Parameter]) -> tuple[tuple[Any
 def _value(parameter: Parameter | None, data: msgspec.Raw, kind: Any) -> Any:
     with suppress(Exception):  # a type's own code may raise anything
         if parameter is not None:
-            return parameter[3](bytes(data)) if kind is None else read(bytes(data), kind, parameter[3])
+            return read_packed(bytes(data), parameter[3]) if kind is None else read(bytes(data), kind, parameter[3])
     return msgspec.json.decode(data)
 
 
@@ -94,7 +94,7 @@ def _reader(annotation: Any) -> tuple[int, Callable[[bytes], Any]]:
     """Return the types that need no conversion, as bits, and the decoder for all others."""
     if annotation is Any or annotation is object:
         return _ANYTHING, msgspec.json.Decoder().decode
-    mask = 0
+    mask = IS_BYTES if annotation is bytes else 0
     for member in typing.get_args(annotation) if typing.get_origin(annotation) in UNIONS else (annotation,):
         mask |= _TAKEN.get(member, 0) if is_hashable(member) else 0
     return mask, msgspec.json.Decoder(annotation, dec_hook=decode_hook).decode

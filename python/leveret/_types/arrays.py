@@ -1,6 +1,6 @@
 """NumPy's arrays and scalars. Their JSON is that of `tolist()`, and their dtype and shape travel with it.
 
-Leveret does not depend on NumPy, and imports it only to make an array.
+Large arrays are packed. Leveret does not depend on NumPy, and imports it only to make an array.
 """
 
 from __future__ import annotations
@@ -16,15 +16,17 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from leveret import _core
 from leveret._types.objects import class_of
+from leveret._types.packed import KEY, as_lists, is_packed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 __all__ = ["as_declared", "build", "has_dtype_of", "is_numpy", "needs_type", "numpy", "plain", "type_of"]
 
-_MOST_ELEMENTS = 1 << 19
-"""No job or result has room for more, because each takes at least two bytes of JSON."""
+_FEW = 16
+"""An array with no more elements is never packed."""
 _MOST_BYTES = 256 << 20
 """The memory of an array. A wide dtype of text could otherwise turn a small job into gigabytes."""
 _WORDS = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
@@ -70,11 +72,23 @@ def plain(value: Any, *, typed: bool | None) -> Any:
         raise TypeError(_only_data(value))
     if value.dtype.char in "gG":
         raise TypeError(f"JSON cannot have all digits of {value.dtype}; convert it with astype()")
-    if max(value.size, *value.shape[:1], 0) > _MOST_ELEMENTS or value.nbytes > _MOST_BYTES:
+    elements = max(value.size, *value.shape[:1], 0)
+    if elements > _FEW:
+        # Texts and structures may be much shorter as JSON. C++ takes only what JSON can have, whatever its size.
+        can_pack = value.size > 0 and value.dtype.kind in ("biuf" if typed is False else "biufcmM")
+        if _core.packs_array(elements, value.nbytes, can_pack) and not (typed is False and needs_type(value)):
+            return _packed(value)
+    if value.nbytes > _MOST_BYTES:
         raise TypeError(f"an array of shape {value.shape} and {value.nbytes} bytes is too large; send a file's name")
     if typed is None:
         typed = value.dtype.kind != "f"
     return _spelled(value.tolist()) if typed and needs_type(value) else value.tolist()
+
+
+def _packed(value: Any) -> dict[str, Any]:
+    dtype = "<f4" if value.dtype.char == "e" else value.dtype.newbyteorder("<").str  # C++ has no float16
+    raw = numpy().ascontiguousarray(value, dtype).reshape(-1).view("u1").data
+    return {KEY: dtype, "shape": list(value.shape), "base64": msgspec.to_builtins(raw)}
 
 
 def needs_type(value: Any) -> bool:
@@ -124,8 +138,14 @@ def has_dtype_of(dtype: Any, annotation: Any) -> bool:
 def build(form: Any, said: dict[str, Any]) -> Any:
     """Return the array or scalar for its elements and what `type_of` said of it."""
     dtype, shape = numpy().lib.format.descr_to_dtype(said["dtype"]), said.get("shape")
+    if shape and is_packed(form) and dtype.kind in "biufcmM":
+        return _unpacked(form).astype(dtype, copy=False)
     array = _filled(form, dtype, shape or ())
     return array[()] if shape is None else array
+
+
+def _unpacked(form: Any) -> Any:
+    return numpy().frombuffer(msgspec.convert(form["base64"], bytearray), form[KEY]).reshape(form["shape"])
 
 
 def _filled(form: Any, dtype: Any, shape: Any) -> Any:
@@ -175,7 +195,14 @@ def as_declared(annotation: Any, form: Any) -> Any:
         raise ValueError(f"cannot make a {kind.__qualname__} of JSON; annotate it as numpy.ndarray")
     declared = _declared(annotation)
     if class_of(form) is str and is_array and declared == [np.uint8]:  # C++ writes vector<unsigned char> as bytes
-        form = list(msgspec.convert(form, bytes))
+        return np.frombuffer(msgspec.convert(form, bytearray), np.uint8)
+    if is_array and is_packed(form) and np.dtype(form[KEY]).type in _choices(declared, empty=False):
+        return _unpacked(form)
+    return _of_lists(as_lists(form) if is_packed(form) else form, declared, is_array=is_array)
+
+
+def _of_lists(form: Any, declared: list[Any], *, is_array: bool) -> Any:
+    np = numpy()
     shape: list[int] = []
     first: Any = form
     while is_array and issubclass(class_of(first), list):

@@ -27,6 +27,7 @@ from leveret._types.encoding import as_read, spelled, spelled_type, to_builtins
 from leveret._types.equality import changed_field, is_same
 from leveret._types.leaves import NAMES, built, leaf_type
 from leveret._types.objects import attributes, class_of, fields, has_own_code, is_model, is_object, origin_of, parts_of
+from leveret._types.packed import is_packed
 from leveret._types.shapes import ARRAYS, NOTHING, OPEN, PLAIN, Shape, shape_of, shape_of_class
 from leveret._types.type_tags import as_object, restore
 
@@ -37,7 +38,7 @@ __all__ = ["Describer", "describer_of"]
 
 _MISSING: Any = object()
 _TOO_DEEP = "it is nested too deeply for its types; send a flatter value"
-_has_words = re.compile(rb'"(?:NaN|-?Infinity)"').search
+_has_words = re.compile(rb'"(?:NaN|-?Infinity|leveret\.array)"').search
 _SHALLOW = 100
 """A type with fewer brackets is not too deep for a job."""
 
@@ -108,7 +109,7 @@ class Describer:
         walk = _Walk(data)
         try:
             found = walk.type_of(value, form, shape)
-            if found is not None and not shape.is_open:
+            if found is not None and not shape.is_open and not (kind is shape.kind and is_packed(form)):
                 _restored(form, found, shape)
         except _InvalidError:
             if _tried(form, shape) is _MISSING:
@@ -264,7 +265,7 @@ class _Walk:
     def _converted(self, value: Any, form: Any, member: Shape) -> Any:
         """Return the types of the parts of a value that the annotation makes something else of."""
         if arrays.is_numpy(type(value)):
-            if arrays.needs_type(value) and (value.dtype.kind != "f" or spelled(form)[1] is None):
+            if is_packed(form) or (arrays.needs_type(value) and (value.dtype.kind != "f" or spelled(form)[1] is None)):
                 raise _RefusedError("its elements can be sent only as NumPy's types; annotate it with one")
             return None
         found = self._of_converted_parts(value, form, member)

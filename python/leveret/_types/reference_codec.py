@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeGuard
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-MAX_LINE_BYTES: Final = 1 << 20
+MAX_LINE_BYTES: Final = 64 << 20
 MAX_NAME_BYTES: Final = 255
 MAX_DEPTH: Final = 128
 MAX_RETRY_COUNT: Final = 1_000_000
@@ -53,7 +53,7 @@ SIGNED_IF_THERE: Final = (
 )
 
 _MAX_REWRITTEN_BYTES: Final = MAX_LINE_BYTES + (32 << 10)
-_MAX_NOTICE_BYTES: Final = 8 << 20
+_MAX_NOTICE_BYTES: Final = 129 << 20
 _NOTICE: Final = re.compile(rb'(?:\{"id":[^,]*,|.)"task":"leveret\.ended",', re.DOTALL)
 _LOWEST: Final = -(1 << 63)
 _HIGHEST: Final = (1 << 64) - 1
@@ -180,7 +180,7 @@ def signature(  # noqa: PLR0913 - all that is signed
     fields = (
         b"leveret-message-1",
         id.encode(),
-        re.sub(r"(\.priority\.(high|low))?(\.with-permit)?(\.suspects)?$", "", queue).encode(),
+        re.sub(r"(\.priority\.(high|low))?(\.with-permit)?(\.suspects|\.over-1mib)?$", "", queue).encode(),
         reply.encode(),
         *(said.get(name, "").encode() for name in SIGNED_HEADERS),
         *([said[CLAIM_HEADER].encode()] if CLAIM_HEADER in said else []),

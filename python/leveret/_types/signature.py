@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 __all__ = [
+    "IS_BYTES",
     "KINDS",
     "Compiled",
     "any_signature",
@@ -38,6 +39,8 @@ _UNTYPED = describer_of(Any)
 
 # The exact types that need no further check, as bits for signature.hpp. For type checkers, an int is also a float.
 _MASKS: dict[object, int] = {int: 1, float: 2 | 1, str: 4, bool: 8, None: 16, type(None): 16}
+IS_BYTES = 64
+"""Not for a member of a union, because its JSON is a string."""
 KINDS = {
     inspect.Parameter.POSITIONAL_ONLY: "positional_only",
     inspect.Parameter.POSITIONAL_OR_KEYWORD: "positional",
@@ -97,7 +100,7 @@ def _checks(annotation: Any) -> tuple[int, _Check | None, Describer]:
     """Return the mask of exact types that fit, the check for other values, and what finds their types."""
     if annotation is Any or annotation is object or annotation is inspect.Parameter.empty:
         return 0, None, _UNTYPED
-    mask = 0
+    mask = IS_BYTES if annotation is bytes else 0
     for member in typing.get_args(annotation) if typing.get_origin(annotation) in UNIONS else (annotation,):
         # msgspec checks other members. They neither add nor remove an exact type.
         mask |= _MASKS.get(member, 0) if is_hashable(member) else 0

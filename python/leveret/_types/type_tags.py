@@ -31,9 +31,10 @@ from leveret._types.objects import (
     unchecked,
     with_attributes,
 )
+from leveret._types.packed import as_lists, has_packed, is_packed, with_numbers
 from leveret._types.shapes import ARRAYS, NOTHING, OPEN, Shape, shape_of, shape_of_class
 
-__all__ = ["as_object", "parse", "read", "restore", "restored"]
+__all__ = ["as_object", "parse", "read", "read_packed", "restore", "restored"]
 
 _log = logging.getLogger("leveret.worker")
 
@@ -64,6 +65,12 @@ def read(data: bytes, kind: Any, decode: Any) -> Any:
         if as_object(kind).get("is") != SPELLED:
             decode(data)  # if the JSON does not fit the annotation, this error has the path
         raise
+
+
+def read_packed(data: bytes, decode: Any) -> Any:
+    """As `read`, for a value without a type, which may have packed arrays. They are lists, unless it is an array."""
+    is_array = data.startswith(b"{") and has_packed(data) and arrays.is_numpy(_shape_of_decoder(decode.__self__).kind)
+    return decode(data if is_array else with_numbers(data))
 
 
 @functools.lru_cache(MOST_CLASSES)
@@ -101,7 +108,9 @@ def restore(form: Any, described: Any, shape: Shape) -> Any:  # noqa: PLR0911 - 
             return shape.read(_with_floats(form, said))
     if shape.is_open:
         return _of_own_type(form, said, shape, _class_of(said, shape))
-    if "dtype" in said and not arrays.is_numpy(shape.kind):
+    if "dtype" in said and not any(
+        arrays.is_numpy(each.kind) for each in (shape.members if is_packed(form) else [shape])
+    ):
         form = _with_floats(form, said)
     member = _member(form, said, shape)
     if member is None:
@@ -114,6 +123,8 @@ def restore(form: Any, described: Any, shape: Shape) -> Any:  # noqa: PLR0911 - 
 
 def _with_floats(form: Any, said: dict[str, Any]) -> Any:
     """Return a form with floats in place of the words for NumPy's NaN and infinities, for an annotation of `float`."""
+    if "dtype" in said and is_packed(form):
+        return as_lists(form)
     if str(said.get("dtype"))[1:2] == "f":
         return [_with_floats(each, said) for each in form] if issubclass(type(form), list) else float(form)
     if not (said and (parts := parts_of(form))):

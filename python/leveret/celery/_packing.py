@@ -1,7 +1,7 @@
 """Makes a tree fit to be the argument of the job that walks it.
 
 That job runs again after each step, so it must not decode the application's objects: their classes may read files that
-an earlier step has removed. And a job has at most 1 MiB, so the members of large groups travel in jobs of their own.
+an earlier step has removed. And each wait stores it again, so the members of large groups travel in jobs of their own.
 
 | node | keys in a packed tree |
 | --- | --- |

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from leveret._base.job_ids import split_id
-from leveret._jobs.step_values import LARGEST_VALUE
 from leveret._tasks.publishing import connection_of
 from leveret.celery._failures import End, end_of_value, marker
 
@@ -17,6 +16,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Report", "read", "reports", "say_without_record"]
 
+_LARGEST_STATE = 1 << 20
 _TOLD = "leveret.celery "
 """The start of a progress text with which a job says that it has started or is retried, if it has no record."""
 
@@ -53,8 +53,8 @@ class Report:
     def _told(self, end: End) -> str:
         told = {"end": marker(end), "retries": self.job.retry_count}
         body = _body(end.state, celery=told)
-        if len(body) > LARGEST_VALUE:
-            raise ValueError(f"it has {len(body):,} bytes as JSON; keep it below {LARGEST_VALUE:,}")
+        if len(body) > _LARGEST_STATE:
+            raise ValueError(f"it has {len(body):,} bytes as JSON; keep it below {_LARGEST_STATE:,}")
         return body
 
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 __all__ = ["Block", "JobFile"]
 
 _BLOCK = 1 << 20
-_LONGEST_LINE = 1 << 20
+_LONGEST_LINE = 64 << 20
 _ODD_START = re.compile(rb"\n[^{]")
 
 

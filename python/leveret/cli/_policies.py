@@ -48,7 +48,7 @@ _HARM_TO_STREAMS = {
 }
 """The streams whose old messages count. A policy's retention wins over a stream's own."""
 _FACTS_BYTES = 40_000_000
-_ENDINGS = ("", ".dead", ".suspects", ".shard.1", ".ordered.0", ".priority.high", ".with-permit")
+_ENDINGS = ("", ".dead", ".suspects", ".shard.1", ".ordered.0", ".priority.high", ".with-permit", ".over-1mib")
 """Of the queues that belong to one: an example of each kind."""
 _OF_QUEUES = {"all", "queues", "quorum_queues"}
 _OF_STREAMS = {"all", "queues", "streams"}
@@ -98,7 +98,8 @@ def policies(queues: Sequence[str], version: tuple[int, int], longest_job: float
     wanted = [Policy("leveret", r"^leveret\.", spread, queues=own)]
     for queue in queues:
         name = re.escape(queue).replace(r"\-", "-")
-        pattern = rf"^{name}(\.(shard|ordered)\.[0-9]+|\.priority\.(high|low)|\.with-permit)?(\.dead|\.suspects)?$"
+        parts = r"\.(shard|ordered)\.[0-9]+|\.priority\.(high|low)|\.with-permit"
+        pattern = rf"^{name}({parts})?(\.dead|\.suspects|\.over-1mib)?$"
         names = tuple(queue + ending for ending in _ENDINGS)
         wanted.append(Policy(f"leveret.{queue}", pattern, {**spread, **held}, queues=names))
     return wanted

@@ -108,7 +108,7 @@ def show(job: str, queue: str, url: str | None, as_json: bool) -> None:
     for number, attempt in enumerate(found.attempts, 1):
         head = _common.plain(f"attempt {number:<2}{attempt.time}  {attempt.worker}")
         print(f"{head}  {_common.plain_lines(attempt.error, _INDENT)}")
-    print(f"{'body':<9} {_common.plain(found.body.decode(errors='replace'))}")
+    print(f"{'body':<9} {_common.plain(found.shortened().body.decode(errors='replace'))}")
 
 
 def _chosen(jobs: tuple[str, ...], queue: str, meant: Filter, every: bool, url: str | None) -> tuple[Client, Selection]:

@@ -149,6 +149,9 @@ class Data:
 
     def _learned(self, client: Client, details: Details) -> dict[str, Any]:
         """Return what `Hiding` must know of a job with steps, as a field that it removes."""
+        job = details.job if isinstance(details.job, Job) else details.job.recorded
+        if self._hiding and job and job.is_cut:  # a hidden value may be in the part that is left out
+            return {LEARNED: None}
         if not self._hiding or details.gate is None:
             return {}
         return {LEARNED: learned_by(client, details.job.id, details.gate)}

@@ -81,7 +81,7 @@ class Hiding:
     def in_list(self, job: Job) -> dict[str, Any]:
         """Return the further fields that `answer` needs of a job whose steps have not been read."""
         quotes_child = any(_OF_CHILD.match(error) for error in (job.error, *(each.error for each in job.attempts)))
-        return {LEARNED: None} if self._names and (job.has_steps or quotes_child) else {}
+        return {LEARNED: None} if self._names and (job.has_steps or job.is_cut or quotes_child) else {}
 
     def _note_learned(self, job: dict[str, Any], secrets: set[str]) -> bool:
         """Note the hidden values that a job has learned. Returns False if they are not at hand."""

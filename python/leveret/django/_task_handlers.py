@@ -120,7 +120,7 @@ def _returned(value: Any) -> Any:
     size = len(_core.encode_result(value, None, to_builtins)) - len(b'{"result":}')
     if size > LARGEST_VALUE:
         raise ValueError(
-            f"cannot store the task's result: it has {size:,} bytes as JSON, and at most {LARGEST_VALUE:,} are kept; "
+            f"cannot store the task's result: it has {size:,} bytes as JSON, and at most 64 MiB are kept; "
             "store it elsewhere, and return where it is"
         )
     return value

@@ -293,6 +293,13 @@ browse_page read_dead_page(const rows& found, const std::string& queue, std::siz
   return page;
 }
 
+std::size_t dead_that_fit(session& db, const std::string& queue, std::int64_t after, std::size_t most,
+                          const std::vector<std::string>& ids) {
+  const std::optional<rows> found =
+      db.call_newer("v1_dead_that_fit", {word{queue}, after, rows_for(most), array(ids), std::int64_t{kDeadPageBytes}});
+  return !found || found->first().is_null(0) ? most : std::min<std::size_t>(most, found->first().count(0));
+}
+
 void browse_dead(requests& server, const std::string& queue, const std::string& cursor, std::size_t limit,
                  transport::reply<browse_page> then) {
   const std::string name(without_dead(queue));
@@ -301,7 +308,8 @@ void browse_dead(requests& server, const std::string& queue, const std::string& 
     need_queue(db, name, doing, server.at());
     std::string_view rest = cursor;
     const std::int64_t after = cursor.empty() ? 0 : cursor == "-" ? -INT64_MAX : take_number(rest, cursor, doing);
-    return read_dead_page(db.call("v1_dead", {word{name}, after, rows_for(limit)}), name, limit);
+    const std::size_t most = dead_that_fit(db, name, after, limit, {});
+    return read_dead_page(db.call("v1_dead", {word{name}, after, rows_for(most)}), name, most);
   });
 }
 

@@ -41,4 +41,8 @@ void find_dead(requests& server, const std::string& queue, const std::vector<std
 /// Throws not_found if the queue does not exist.
 void need_queue(session& db, const std::string& queue, const std::string& doing, const address& at);
 
+/// How many of `ids`, or else of the dead jobs behind `after`, a page has room for. At most `most`.
+[[nodiscard]] std::size_t dead_that_fit(session& db, const std::string& queue, std::int64_t after, std::size_t most,
+                                        const std::vector<std::string>& ids);
+
 }  // namespace leveret::core::postgresql

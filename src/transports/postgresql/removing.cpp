@@ -246,16 +246,16 @@ void revise_dead(requests& server, const std::string& queue, std::vector<std::st
                p = progress()](session& db) mutable {
     need_queue(db, queue, doing, server.at());
     if (p.up_to == 0) p.up_to = db.call("v1_last_number", {}).first().number(0);
-    const std::vector<std::string> some = part_of(ids, p.ids_done, kReviseStep);
-    browse_page page =
-        read_dead_page(ids.empty() ? db.call("v1_dead", {word{queue}, p.after, std::int64_t{kReviseStep}})
-                                   : db.call("v1_dead_by_id", {word{queue}, array(some)}),
-                       queue, SIZE_MAX);
+    const std::size_t most = dead_that_fit(db, queue, p.after, kReviseStep, part_of(ids, p.ids_done, kReviseStep));
+    const std::vector<std::string> some = part_of(ids, p.ids_done, most);
+    browse_page page = read_dead_page(ids.empty() ? db.call("v1_dead", {word{queue}, p.after, as_bigint(most)})
+                                                  : db.call("v1_dead_by_id", {word{queue}, array(some)}),
+                                      queue, SIZE_MAX);
     while (!page.entries.empty() && std::stoll(page.entries.back().cursor) > p.up_to) page.entries.pop_back();
     p.removed += revise_step(server, db, queue, page, decide);
     p.ids_done += some.size();
     if (!page.entries.empty()) p.after = std::stoll(page.entries.back().cursor);
-    const bool more = ids.empty() ? page.entries.size() == kReviseStep : p.ids_done < ids.size();
+    const bool more = ids.empty() ? page.entries.size() == most : p.ids_done < ids.size();
     return more ? std::nullopt : std::optional(p.removed);
   };
   server.ask<std::uint64_t>(doing, std::move(then), std::move(step));

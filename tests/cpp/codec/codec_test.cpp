@@ -315,7 +315,7 @@ TEST(Decode, ManyKeysCostNoMoreThanTheirSorting) {
   // 80,000 keys that share a long prefix, in a nested object: quadratic comparing would take minutes.
   std::string line = R"({"task":"t","retry_count":0,"kwargs":{)";
   std::size_t count = 0;
-  while (line.size() < kMaxLineBytes - 64) line += "\"" + std::to_string(100'000 + count++) + "\":0,";
+  while (line.size() < kSmallBytes - 64) line += "\"" + std::to_string(100'000 + count++) + "\":0,";
   const std::string unique = line + "\"last\":0}}";
   const std::string twice = line + "\"100000\":0}}";
   const std::clock_t start = std::clock();  // processor time: others may use the machine too
@@ -632,9 +632,9 @@ TEST(Rewrite, ALongErrorIsCutBetweenCharacters) {
   EXPECT_NE(line.find("\"error\":\"" + error.substr(0, 1023) + "\""), std::string::npos);
 }
 
-TEST(Rewrite, ErrorsGiveWayBeforeALineGetsTooLong) {
+TEST(Rewrite, ErrorsGiveWayBeforeASmallJobGetsLarge) {
   const std::string head = R"({"task":"w","retry_count":0,"args":[")";
-  const std::string line = head + std::string(kMaxLineBytes - head.size() - 2200, 'x') + "\"]}";
+  const std::string line = head + std::string(kSmallBytes - head.size() - 2200, 'x') + "\"]}";
   ASSERT_EQ(verdict(line), "accepted");
   std::string now = line;
   for (std::uint32_t i = 1; i < 6; ++i) {
@@ -669,18 +669,19 @@ TEST(DeadRecord, AnyBytesAreKept) {
             R"({"id":"","task":"","queue":"","reason":"","error":"","attempts":[],"body_base64":"/w=="})");
 }
 
-TEST(DeadRecord, OfALineThatNoBrokerWouldTakeKeepsItsBeginAndSaysSo) {
+TEST(DeadRecord, OfALineThatNoWorkerWouldRunKeepsItsBeginAndSaysSo) {
   for (const std::string& unit : {std::string("\\\""), std::string("\xc3\xa9\"\""), std::string("\xff\xff")}) {
     std::string line = "x";
-    while (line.size() < (15U << 20)) line += unit;
+    while (line.size() < kSmallBytes) line += unit;
+    line.append(kMaxLineBytes, 'x');
     const std::string record = dead_record("m/1", "", "q", kReasonTooLong, "too long", nullptr, line);
     EXPECT_LT(record.size(), 1U << 20);
     EXPECT_NE(record.find(R"("error":"too long; its first 64 KiB of )" + std::to_string(line.size())),
               std::string::npos);
     EXPECT_EQ(json::check_value(record, kMaxDepth), refusal::none);
   }
-  const std::string longest = std::string(kMaxLineBytes, '\x01');  // the longest record that a line of a job may have
-  EXPECT_GT(dead_record("m/1", "", "q", kReasonMalformed, "e", nullptr, longest).size(), 6 * kMaxLineBytes);
+  const std::string longest = std::string(2 * kSmallBytes, '\x01');
+  EXPECT_GT(dead_record("m/1", "", "q", kReasonMalformed, "e", nullptr, longest).size(), 12 * kSmallBytes);
 }
 
 TEST(DeadRecord, IsReplayedAsItsLineWithItsIdAndRetriesFromZero) {
@@ -734,6 +735,49 @@ TEST(EndedNotice, HasAJobThatIsTooDeepAsAString) {
   EXPECT_EQ(notice(job), R"({"task":"leveret.ended","args":[{"message":"m","jobs":[{"line":1,"cut":true,"job":)"
                          R"({"headers":{"tenant":"north"}},"whole":)" +
                              whole + R"(}]}],"retry_count":0})");
+}
+
+TEST(Values, AnArrayMayHaveMoreElementsThanTheParserCounts) {
+  constexpr std::size_t kElements = (1U << 24U) + 1;
+  std::string zeros = "0,";
+  while (zeros.size() < 2 * (kElements - 1)) zeros += zeros;
+  const body line(R"({"task":"t","retry_count":0,"args":[)" + zeros + "0]}");
+  line_codec codec;
+  decoded_job job;
+  refused_line why;
+  ASSERT_TRUE(codec.decode(line.view(), job, why));
+  std::size_t keywords = 0;
+  EXPECT_EQ(read_arguments(job, nullptr, 0, &keywords), kElements);
+}
+
+/// The first row of a packed array as JSON. "object" if it is not read as an array.
+std::string first_row(const std::string& dtype, const std::string& shape, const std::string& base64) {
+  const body line(R"({"task":"t","retry_count":0,"args":[{"leveret.array":")" + dtype + R"(","shape":)" + shape +
+                  R"(,"base64":")" + base64 + "\"}]}");
+  line_codec codec;
+  decoded_job job;
+  refused_line why;
+  leveret_value value{};
+  std::size_t keywords = 0;
+  if (!codec.decode(line.view(), job, why) || read_arguments(job, &value, 1, &keywords) != 1) return why.text;
+  leveret_host functions{};
+  set_value_functions(functions);
+  if (functions.kind(value) != LEVERET_ARRAY) return "object";
+  leveret_iterator at;
+  functions.begin(value, &at);
+  return functions.next(&at, nullptr, &value) != 0 ? to_json(value) : "none";
+}
+
+TEST(Values, APackedArrayIsReadOnlyIfItsShapeFitsItsBytes) {
+  EXPECT_EQ(first_row("<i2", "[2,2]", "AQD+/wMABAA="), "[1,-2]");
+  EXPECT_EQ(first_row("|u1", "[1,2,4]", "AQD+/wMABAA="), "[[1,0,254,255],[3,0,4,0]]");
+  EXPECT_EQ(first_row("<i2", "[2,2]", "AQD+?wMABAA="), "[1,null]");
+  for (const char* const shape : {"[]", "[5]", "[2,0]", "[-2,-2]", "[2.0,2]", "[[4]]", "[4,4611686018427387905]"}) {
+    EXPECT_EQ(first_row("<i2", shape, "AQD+/wMABAA="), "object") << shape;
+  }
+  for (const char* const dtype : {"", ">i2", "<f2", "|b2", "<i22"}) {
+    EXPECT_EQ(first_row(dtype, "[4]", "AQD+/wMABAA="), "object") << dtype;
+  }
 }
 
 TEST(Rewrite, TheLargestJobKeepsItsIdAndItsCrashes) {

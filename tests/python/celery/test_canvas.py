@@ -200,8 +200,8 @@ def test_a_job_that_cannot_be_sent_fails_its_chain(t, run):
 
 def test_mistakes_in_a_flow_are_raised_where_it_is_sent(t, start):
     engine = start()
-    with pytest.raises(ValueError, match="more than the 1048576"):
-        (t.same.s(1) | t.note.si("x" * (1 << 20)))()
+    with pytest.raises(ValueError, match="64 MiB"):
+        (t.same.s(1) | t.note.si("x" * (64 << 20)))()
     with pytest.raises(leveret.Unsupported, match="leveret_priorities"):
         (t.same.s(1) | t.same.s().set(priority=1))()
     with pytest.raises(TypeError, match="use a chord"):
@@ -393,8 +393,8 @@ def test_no_part_of_a_large_group_is_left_waiting(app, t, start, first):
 @pytest.mark.usefixtures("small")
 def test_no_member_runs_if_a_large_chord_cannot_be_sent(app, t, start):
     engine = start()
-    with pytest.raises(ValueError, match="more than the 1048576"):
-        chord([t.note.s(n) for n in range(30)], t.note.si("x" * (1 << 20)))()
+    with pytest.raises(ValueError, match="64 MiB"):
+        chord([t.note.s(n) for n in range(30)], t.note.si("x" * (64 << 20)))()
     parts = engine.sent()
     engine.advance(60)
     assert (t.calls, {app.leveret.job(job.id).state() for job in parts}) == ([], {"cancelled"})

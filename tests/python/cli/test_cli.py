@@ -204,11 +204,12 @@ def test_a_file_of_jobs_is_sent_whole(url: str, tmp_path: Path) -> None:
         (b"\n \r\n{", 20_003, "not_json"),
         (b"\xff", 20_001, "not_utf8"),
         (b"[" * 200, 20_001, "too_deep"),
-        (b'{"task":"x","retry_count":0,"args":["' + b"a" * (1 << 20) + b'"]}', 20_001, "too_long"),
+        (b'{"task":"x","retry_count":0,"args":["LONG"]}', 20_001, "too_long"),
     ],
 )
 def test_a_bad_line_is_named_and_nothing_is_sent(url: str, bad: bytes, number: int, code: str) -> None:
     good = b'{"task":"work","args":[1],"retry_count":0}\n' * 20_000
+    bad = bad.replace(b"LONG", b"a" * (64 << 20))
     done = run("send", "--from", "-", "--url", url, stdin=good + bad + b"\n" + good, expect=2)
     assert f"line {number}: {code}: " in done.stderr
     assert "nothing was sent" in done.stderr

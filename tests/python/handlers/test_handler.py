@@ -191,7 +191,7 @@ class Odd:
     [
         ({"a": [1, 10**4300]}, "result.a[1]: an integer with more digits"),
         ([Odd()], "Odd cannot be written as JSON"),
-        ("x" * (1 << 20), "result too large"),
+        pytest.param(["x" * (1 << 20)] * 64, "too large", id="large"),
     ],
 )
 def test_results_that_can_not_be_sent_are_dead_with_their_path(app: leveret.App, result: Any, text: str) -> None:

@@ -231,7 +231,7 @@ def test_what_cannot_be_sent_is_said_to_its_sender_alone(app: leveret.App) -> No
 
     async def send_all() -> None:
         outcomes = await asyncio.gather(
-            *(echo.send_async(n) for n in (1, object(), 2, 10**4300, "x" * (2 << 20), 3)), return_exceptions=True
+            *(echo.send_async(n) for n in (1, object(), 2, 10**4300, "x" * (65 << 20), 3)), return_exceptions=True
         )
         kinds = [type(outcome) for outcome in outcomes]
         assert kinds == [leveret.Job, TypeError, leveret.Job, ValueError, ValueError, leveret.Job]

@@ -129,7 +129,7 @@ def other_container() -> list[int]:
         (lambda: [10**4300], r"ValueError: .* value\[0\]"),
         (wrong_type, "TypeError: .* value: expected int, got str"),
         (other_container, "of type tuple, would come back as a different one, of type list"),
-        (lambda: "x" * ((1 << 20) - 1), "has 1,048,577 bytes as JSON, and at most 1,048,576"),
+        (lambda: "x" * ((64 << 20) - 1), "has 67,108,865 bytes as JSON, and at most 64 MiB"),
         (functools.partial(asyncio.sleep, 0), "its function is async; write: await job.step_async"),
         (7, "it needs a function, not int"),
     ],
@@ -178,11 +178,11 @@ def test_the_step_beyond_the_limit_does_not_run_and_earlier_runs_count(app, call
     assert calls["x"] == 9999
 
 
-@pytest.mark.long("64 MiB of steps")
+@pytest.mark.long("256 MiB of steps")
 def test_steps_have_a_size_in_all(app, calls):
     def large():
         calls["x"] += 1
-        return "x" * ((1 << 20) - 2)
+        return "x" * ((4 << 20) - 2)
 
     def flow():
         for number in range(70):
@@ -190,7 +190,7 @@ def test_steps_have_a_size_in_all(app, calls):
                 current_job().sleep("half", 1)
             current_job().step(f"step {number}", large)
 
-    assert "at most 64 MiB together" in rejection(app, flow)
+    assert "at most 256 MiB together" in rejection(app, flow)
     assert calls["x"] == 64
 
 
@@ -555,8 +555,8 @@ def test_what_cannot_be_told_is_refused(app):
         job = task.send()
         with pytest.raises(TypeError, match=r'cannot tell job .* "go": value'):
             job.tell("go", object())
-        with pytest.raises(ValueError, match="at most 1,048,576"):
-            job.tell("go", "x" * (1 << 20))
+        with pytest.raises(ValueError, match="at most 64 MiB"):
+            job.tell("go", "x" * (64 << 20))
         with pytest.raises(ValueError, match="control characters"):
             job.tell("g\no")
         assert client_of(app).read_gates(prefix="told ") == []

@@ -181,10 +181,10 @@ def test_what_contains_itself_is_refused(kind: str) -> None:
         WRITER.line((value,), {})
 
 
-def test_line_may_have_a_mebibyte_and_no_byte_more() -> None:
-    room = (1 << 20) - len(written(""))
-    assert len(written("a" * room)) == 1 << 20
-    with pytest.raises(ValueError, match=r"1048577 bytes of JSON, more than the 1048576"):
+def test_line_may_have_64_mebibytes_and_no_byte_more() -> None:
+    room = (64 << 20) - len(written(""))
+    assert len(written("a" * room)) == 64 << 20
+    with pytest.raises(ValueError, match=r"67108865 bytes of JSON, more than the 64 MiB"):
         WRITER.line(("a" * (room + 1),), {})
 
 

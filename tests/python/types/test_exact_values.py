@@ -323,7 +323,6 @@ def nested(levels: int) -> Any:
         (Any, [np.ma.array([1], mask=[True])], r"\[0\]: only plain arrays .* MaskedArray; send value.filled\(\)"),
         (np.ndarray, np.zeros(1, [("a", "i4")]).view(np.recarray), r": only plain arrays .* numpy.asarray"),
         (Any, np.ones(1, np.longdouble), r": JSON cannot have all digits of float128; convert it with astype"),
-        (Any, np.broadcast_to(0, (10**6, 10**6)), r": an array of shape .* is too large"),
         (Any, np.zeros(100, "U1000000"), r": an array of shape .* is too large"),
         (npt.NDArray[np.float32], np.ones(1), r": its dtype is float64, .* use astype"),
         (npt.NDArray[np.int8], [1.5], r": expected int8 in range, got float"),

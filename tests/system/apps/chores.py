@@ -163,4 +163,4 @@ def unencodable() -> object:
 @app.task(max_retries=0)
 def too_large() -> str:
     """Return more than a result may have."""
-    return "x" * (2 << 20)
+    return "x" * (64 << 20)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from typing import TYPE_CHECKING, Any
 
 import leveret
@@ -9,7 +10,7 @@ import numpy as np
 import numpy.typing as npt
 import pytest
 from support.compiled import compiled
-from support.paths import PLUGINS
+from support.paths import PLUGINS, ROOT
 from support.processes import leveret as command
 from support.sent_values import exactly
 
@@ -48,8 +49,43 @@ def test_an_array_comes_back_from_cpp_with_its_dtype(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("values", "text"),
-    [(np.array([1, np.nan]), r"args\[0\]\[1\]: NaN cannot be written"), (np.array([1j]), r"args\[0\]: .* complex")],
+    [
+        (np.array([1, np.nan]), r"args\[0\]\[1\]: NaN cannot be written"),
+        (np.array([1j]), r"args\[0\]: .* complex"),
+        (np.full(600_000, np.inf), "infinity cannot be written"),
+    ],
 )
 def test_what_cpp_cannot_get_is_refused(values: Any, text: str) -> None:
     with pytest.raises((TypeError, ValueError), match=text):
         declared("memory://arrays", "float64", np.ndarray).send(values)
+
+
+MANY = np.arange(540_000) - 1000
+LARGE = [
+    *((name, npt.NDArray[np.dtype(name).type], MANY.astype(name)) for name in ("float32", "int16", "uint8", "uint64")),
+    ("bool", npt.NDArray[np.bool_], MANY % 3 == 0),
+    ("float64", np.ndarray, MANY / 7),
+    ("float64", list[float], MANY / 8),
+    ("int16", npt.NDArray[np.int8], MANY.astype(np.int8)),
+    ("rows", npt.NDArray[np.float64], (MANY[:70_000] / 7).reshape(-1, 7)),
+]
+
+
+@pytest.mark.long("compiles a plugin")
+@pytest.mark.parametrize("release", [None, "eaf83f5"])
+def test_a_large_array_reaches_a_plugin_of_any_release_as_a_vector(tmp_path: Path, release: str | None) -> None:
+    url, plugin = f"sqlite:///{tmp_path}/jobs.db", tmp_path / "arrays.so"
+    if release is None:
+        plugin = compiled(PLUGINS / "arrays.cpp")
+    else:
+        words = ["c++", "-std=c++17", "-shared", "-fPIC", f"-I{ROOT}/tests/released/{release}/include"]
+        subprocess.run([*words, PLUGINS / "arrays.cpp", "-o", plugin], check=True)
+    jobs = [declared(url, name, annotation).send(values) for name, annotation, values in LARGE]
+    wrong = declared(url, "int16", np.ndarray).send(MANY)
+    command("worker", plugin, "--url", url, "--burst")
+    for job, (_, annotation, values) in zip(jobs, LARGE, strict=True):
+        result = job.result(60)
+        assert type(result) is (list if annotation == list[float] else np.ndarray)
+        np.testing.assert_array_equal(result, values[::-1], strict=True)
+    with pytest.raises(leveret.JobDead, match=r"args\[0\]\[33768\]: expected .* got 32768"):
+        wrong.result(60)

@@ -85,7 +85,7 @@ def test_what_can_never_work_is_dead_at_once_with_the_reason(broker: Broker, eff
         {"task": "spin", "args": [path, 1]},
         {"task": "gated", "args": [path, 1, "x", "y"]},
         {"task": "later", "args": [2**63]},
-        {"task": "large", "args": [2_000_000]},
+        {"task": "large", "args": [68_000_000]},
         {"task": "fail_until", "kwargs": {"path": path, "n": 1, "attempts": 0, "colour": 3}},
         {"task": "effect", "args": [path], "kwargs": {"n": 5}},
     )

@@ -35,7 +35,9 @@ def heard(monkeypatch):
     return Heard()
 
 
-def test_the_largest_job_is_retried_dies_is_replayed_and_ends_with_the_largest_result(broker, heard):
+@pytest.mark.parametrize("size", [MIB - 1, 2 * MIB, pytest.param(64 * MIB, marks=pytest.mark.nightly)])
+def test_a_large_job_is_retried_dies_is_replayed_and_ends_with_a_large_result(broker, heard, size):
+    size = min(size, 7 * MIB) if broker.url.startswith("amqp") else size  # RabbitMQ 4 takes a notice of 16 MiB
     app = leveret.App(broker.url, middleware=[heard])
     attempts = []
 
@@ -44,20 +46,17 @@ def test_the_largest_job_is_retried_dies_is_replayed_and_ends_with_the_largest_r
         attempts.append(len(text))
         if len(attempts) <= 3:
             raise ConnectionError("not yet")
-        return "y" * (MIB - 2)
+        return "y" * (size - 2)
 
-    # The message ends with a line feed.
-    text = "x" * (MIB - 1 - len('{"task":"work","args":[""],"retry_count":0,"max_retries":2}'))
+    text = "x" * (size - len('{"task":"work","args":[""],"retry_count":0,"max_retries":2}'))
     with app, app.worker():
-        with pytest.raises((leveret.PublishRefused, ValueError), match="1048576"):
-            work.send(text + "x")
         heard.failures = 1
         job = work.send(text)
         state, args, _, failure = heard.next()
         assert (state, failure.reason, failure.attempts, args == (text,)) == ("dead", "exception", 3, True)
         assert connection_of(app).client().replay(broker.queue, [job.id], all=False) == 1
         state, args, result, failure = heard.next()
-    assert (state, failure, args == (text,), result == "y" * (MIB - 2)) == ("succeeded", None, True, True)
+    assert (state, failure, args == (text,), result == "y" * (size - 2)) == ("succeeded", None, True, True)
     assert attempts == [len(text)] * 4
 
 

@@ -129,13 +129,13 @@ def test_a_key_is_free_after_its_window_or_when_the_job_has_started_or_ended(url
 
 def test_jobs_at_the_limits_run_and_are_retried(url, app):
     filler = (1 << 20) - len('{"task":"fail","args":[""],"retry_count":0,"max_retries":1}')
-    largest = send(url, "'fail', jsonb_build_array(repeat('x', %s)), max_retries => 1", filler)
-    with pytest.raises(psycopg.errors.InvalidParameterValue, match="1048577 bytes"):
-        send(url, "'fail', jsonb_build_array(repeat('x', %s)), max_retries => 1", filler + 1)
+    large = send(url, "'fail', jsonb_build_array(repeat('x', %s)), max_retries => 1", filler)
+    with pytest.raises(psycopg.errors.InvalidParameterValue, match="67108865 bytes"):
+        send(url, "'fail', jsonb_build_array(repeat('x', %s)), max_retries => 1", filler + (63 << 20) + 1)
     deepest = send(url, "'fail', %s", "[" * 127 + "1" + "]" * 127)
     widest = send(url, "'fail', jsonb_build_array(1e308 + 0.0, 1e-400)")
     with app.worker():
-        for job, attempts in [(largest, 2), (deepest, 1), (widest, 1)]:
+        for job, attempts in [(large, 2), (deepest, 1), (widest, 1)]:
             with pytest.raises(leveret.JobDead, match="the disk is full") as caught:
                 app.job(job).result(timeout=PATIENCE)
             assert caught.value.attempts == attempts

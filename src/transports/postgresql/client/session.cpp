@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "message/ids.hpp"
+#include "message/large.hpp"
 #include "transports/postgresql/client/schema.hpp"
 
 namespace leveret::core::postgresql {
@@ -89,7 +90,16 @@ void session::set_up() {
                      setup_script(to_.schema, {}));
 }
 
+void session::expect_bytes(std::size_t bytes) {
+  constexpr std::size_t kSlowestBytesPerMs = 1000;
+  if (owner_ == 0 || bytes <= 4 * kSmallBytes) return;
+  call_newer("v1_stay_alive", {owner_, static_cast<std::int64_t>(bytes / kSlowestBytesPerMs)});
+}
+
 rows session::call_once(const char* function, const std::vector<argument>& arguments) {
+  std::size_t bytes = 0;
+  for (const argument& each : arguments) bytes += each.bytes().size();
+  expect_bytes(bytes);
   std::string sql = "SELECT * FROM \"" + to_.schema + "\"." + function + "(";
   for (std::size_t i = 1; i <= arguments.size(); ++i) sql.append(i == 1 ? "$" : ", $").append(std::to_string(i));
   sql += ')';

@@ -27,6 +27,10 @@ class session {
   std::optional<rows> call_newer(const char* function, const std::vector<argument>& arguments);
   /// As `call`, but the server may be silent for `longer` than usual.
   rows call_slowly(const char* function, const std::vector<argument>& arguments, std::chrono::milliseconds longer);
+  /// Call this before a statement whose answer has so many bytes. Nothing else can use the connection meanwhile, so a
+  /// large statement first extends the heartbeat and the roles of the owner that `keep_alive` has named.
+  void expect_bytes(std::size_t bytes);
+  void keep_alive(std::int64_t owner) noexcept { owner_ = owner; }
   /// Asks the server only until it has found the queue, because queues are never removed.
   [[nodiscard]] bool has_queue(const std::string& name);
   void declare(const std::string& name);
@@ -60,6 +64,7 @@ class session {
   const address to_;
   connection connection_;
   const std::int64_t id_;
+  std::int64_t owner_ = 0;
   std::string process_;
   std::string sets_role_;  // the SQL for each transaction, or empty
   bool sets_isolation_ = false;

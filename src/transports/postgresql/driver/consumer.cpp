@@ -286,6 +286,7 @@ void consumer::look(session& db) {
   }
   looked_ = now;
   looked_in_ = db.id();
+  if (is_owner_) db.keep_alive(driver_.id());
   has_cancellations_ = false;
   for (const row& each : news) {
     if (each.is_null(0) || subs_by_queue_.count(each.text(0)) == 0) continue;
@@ -342,13 +343,16 @@ void consumer::read_cancelled(session& db) {
 void consumer::deliver(session& db) {
   array messages(array::of::numbers);
   std::size_t count = 0;
-  for (std::int64_t bytes = 0; count < unread_.size() && bytes < kBodyBytes; ++count) {
+  std::int64_t bytes = 0;
+  for (; count < unread_.size() && bytes < kBodyBytes; ++count) {
     const auto l = held_.find(unread_[count]);
     if (l == held_.end()) continue;
     messages.add(l->second.msg);
     bytes += l->second.bytes;
   }
   if (count == 0) return;
+  db.keep_alive(driver_.id());
+  db.expect_bytes(static_cast<std::size_t>(bytes));
   std::unordered_map<std::int64_t, message> bodies;
   for (const row& each : db.call("v1_bodies", {messages})) bodies.emplace(each.number(0), read_message(each));
   std::vector<std::pair<std::shared_ptr<subscriber>, delivery>> all;

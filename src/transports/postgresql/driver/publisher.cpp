@@ -103,7 +103,7 @@ void publisher::send(session& db) {
     for (const message& m : c->messages) {
       maybe_failure why = wrong_message(m, lim);
       if (!why && !db.has_queue(m.queue)) why = no_queue("publish to \"" + m.queue + "\"", driver_.at());
-      if (!why && priority_of(m.queue) != job_priority::normal) announce_again(db, m.queue);
+      if (!why && needs_fact(m.queue)) announce_again(db, m.queue);
       c->outcomes.push_back({why ? publish_status::refused : publish_status::accepted, why.value_or(failure{}), {}});
     }
   }

@@ -41,6 +41,7 @@ void requests::lead(const std::string& role, transport::reply<bool> then) {
   ask<bool>(doing, std::move(then), [this, role](session& db) {
     const time_point asked = driver_.now();
     roles_.insert(role);
+    db.keep_alive(driver_.id());
     const bool leads = db.call("v1_lead", {driver_.id(), role, std::int64_t{kLeadsFor.count()}}).first().flag(0);
     if (!leads) roles_.erase(role);
     return leads && driver_.now() < asked + kLeadAnswer;

@@ -30,7 +30,7 @@ CREATE OR REPLACE FUNCTION announce(queue text) RETURNS void LANGUAGE plpgsql AS
 DECLARE
   wanted bytea := convert_to('priority/' || queue, 'UTF8');
 BEGIN
-  IF queue ~ '[.]priority[.](high|low)$' AND NOT EXISTS (SELECT FROM fact WHERE name = wanted AND value IS NOT NULL) THEN
+  IF queue ~ '[.](priority[.](high|low)|over-1mib)$' AND NOT EXISTS (SELECT FROM fact WHERE name = wanted AND value IS NOT NULL) THEN
     PERFORM v1_set_facts(ARRAY[(wanted, false, '{}')::v1_fact]);
   END IF;
   PERFORM v1_declare(database_id(), queue);
@@ -68,6 +68,14 @@ BEGIN
   INSERT INTO leader AS old VALUES (wanted, me, now + keep_ms)
   ON CONFLICT (role) DO UPDATE SET owner = me, expires = now + keep_ms WHERE old.owner = me OR old.expires <= now;
   RETURN FOUND;
+END $$;
+
+-- Before a long statement: the caller keeps its messages and its roles for so much longer, or until it renews them.
+CREATE OR REPLACE FUNCTION v1_stay_alive(me bigint, longer_ms bigint) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+  PERFORM commit_quickly();
+  UPDATE owner SET beat = now_ms() + longer_ms, missed = NULL WHERE owner = me;
+  UPDATE leader SET expires = greatest(expires, now_ms() + longer_ms) WHERE owner = me AND expires > now_ms();
 END $$;
 
 CREATE OR REPLACE FUNCTION v1_stop_leading(me bigint, wanted bytea) RETURNS void LANGUAGE sql AS $$

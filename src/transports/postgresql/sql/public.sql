@@ -44,7 +44,8 @@ CREATE OR REPLACE FUNCTION shown_id(id text) RETURNS text LANGUAGE sql IMMUTABLE
 RETURN CASE WHEN right(id, 2) = '/1' AND id NOT LIKE '________-____-7___-____-____________%' THEN left(id, -2) ELSE id END;
 
 CREATE OR REPLACE FUNCTION main_queue(part text) RETURNS text LANGUAGE sql IMMUTABLE
-RETURN regexp_replace(part, '([.](shard[.][0-9]+|ordered([.][0-9*]+)?|priority[.](high|low)|suspects|with-permit))+$', '');
+RETURN regexp_replace(
+  part, '([.](shard[.][0-9]+|ordered([.][0-9*]+)?|priority[.](high|low)|suspects|with-permit|over-1mib))+$', '');
 
 -- Jobs that have not finished. The notices for `Middleware.ended` are not jobs of users.
 CREATE OR REPLACE VIEW jobs AS
@@ -57,7 +58,7 @@ SELECT shown_id(j.id) AS id, j.job ->> 'task' AS task, m.queue, m.priority, s.st
        CASE WHEN s.state = 'running' THEN m.worker END AS worker
 FROM (
   SELECT as_text(b.id) AS id, b.data, main_queue(b.queue) AS queue,
-         coalesce(substring(b.queue FROM '[.]priority[.](high|low)(?:[.]suspects)?$'), 'normal') AS priority,
+         coalesce(substring(b.queue FROM '[.]priority[.](high|low)(?:[.]suspects|[.]over-1mib)?$'), 'normal') AS priority,
          CASE WHEN l.owner IS NOT NULL THEN 'running'
               WHEN as_time(b.due) <= statement_timestamp() THEN 'queued'
               WHEN (SELECT parked FROM delayed WHERE due = b.due AND msg = b.msg) THEN 'parked' ELSE 'scheduled' END AS state,
@@ -152,7 +153,7 @@ RETURN set_byte(int4send(0), 0, length(name)) || name
 CREATE OR REPLACE FUNCTION outside_profile(job jsonb, bytes bigint) RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
   RETURN CASE
-    WHEN bytes > 1048576 THEN format('it has %s bytes, and the limit is 1048576; send the id of a row instead', bytes)
+    WHEN bytes > 64 << 20 THEN format('it has %s bytes, and the limit is 64 MiB; send the id of a row instead', bytes)
     WHEN job @? 'strict $.**{128} ? (@.type() == "array" || @.type() == "object")'
       THEN 'its JSON has more than 128 levels; send that value as text'
     WHEN EXISTS (
@@ -230,8 +231,8 @@ BEGIN
     RAISE 'cannot send a job of the task "%": %', left(task, 255), wrong USING ERRCODE = 'invalid_parameter_value';
   END IF;
 
-  IF priority <> 'normal' THEN
-    queue := queue || '.priority.' || priority;
+  IF priority <> 'normal' OR length(m.data) > 1 << 20 THEN
+    queue := concat(queue, '.priority.' || nullif(priority, 'normal'), CASE WHEN length(m.data) > 1 << 20 THEN '.over-1mib' END);
     INSERT INTO receipt SELECT 0, nextval('numbers'), 'priority/' || queue
     WHERE NOT EXISTS (SELECT FROM fact f WHERE f.name = convert_to('priority/' || queue, 'UTF8') AND f.value IS NOT NULL);
   END IF;

@@ -218,6 +218,20 @@ BEGIN
   END IF;
 END $$;
 
+-- After how many rows of v1_dead, or how many of `ids`, the records have `room` bytes. Null if they never do.
+CREATE OR REPLACE FUNCTION v1_dead_that_fit(wanted text, after bigint, most bigint, ids bytea[], room bigint)
+RETURNS bigint LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN (
+    SELECT min(place) FROM (
+      SELECT place, sum(bytes) OVER (ORDER BY place) AS total FROM (
+        SELECT d.ordinality AS place, length(d.its_record) AS bytes
+        FROM v1_dead(wanted, after, most) WITH ORDINALITY d WHERE cardinality(ids) = 0
+        UNION ALL
+        SELECT array_position(ids, d.its_id), length(d.its_record) FROM v1_dead_by_id(wanted, ids) d) sizes) totals
+    WHERE total >= room);
+END $$;
+
 CREATE OR REPLACE FUNCTION v1_dead_by_id(wanted text, ids bytea[])
 RETURNS TABLE (number bigint, its_id bytea, its_record bytea) LANGUAGE plpgsql AS $$
 BEGIN

@@ -8,7 +8,7 @@ CREATE OR REPLACE FUNCTION allow(role name, part text) RETURNS void LANGUAGE plp
 DECLARE
   functions text[] := '{v1_hello, v1_has_queue, v1_glance, v1_stats, v1_browse, v1_find, v1_bodies, v1_dead,
                         v1_dead_by_id, v1_fetch, v1_records, v1_facts, v1_reports, v1_gates, v1_entries, v1_parked,
-                        v1_job_stats, v1_find_message, v1_damage,
+                        v1_job_stats, v1_find_message, v1_damage, v1_dead_that_fit,
                         as_text, as_json, as_number, as_time, lines_of, shown_id, main_queue, never_due}';
   each regprocedure;
 BEGIN
@@ -23,7 +23,7 @@ BEGIN
   IF part = 'worker' THEN
     functions := functions || '{v1_join, v1_consume, v1_leave, v1_look, v1_round, v1_cancelled, v1_clean, v1_lead,
                                 v1_stop_leading, v1_report, v1_last_number, v1_purge, v1_revise_dead, v1_erase,
-                                v1_news, v1_pass_on, v1_keep_report}';
+                                v1_news, v1_pass_on, v1_keep_report, v1_stay_alive}';
   END IF;
   EXECUTE format('GRANT USAGE ON SCHEMA %I TO %I', current_schema(), role);
   EXECUTE format('GRANT SELECT ON jobs, dead_jobs, queues, workers TO %I', role);
@@ -43,7 +43,8 @@ BEGIN
     SELECT new.oid::regprocedure AS added, acl.grantee::regrole AS role
     FROM (VALUES ('v1_job_stats', 'v1_stats'), ('v1_find_message', 'v1_find'), ('v1_end_waiting', 'v1_cancel'),
                  ('v1_erase', 'v1_purge'), ('v1_damage', 'v1_hello'), ('v1_news', 'v1_look'),
-                 ('v1_pass_on', 'v1_look'), ('v1_keep_report', 'v1_look')) like_it (added, earlier),
+                 ('v1_pass_on', 'v1_look'), ('v1_keep_report', 'v1_look'), ('v1_stay_alive', 'v1_look'),
+                 ('v1_dead_that_fit', 'v1_dead')) like_it (added, earlier),
          pg_proc new, pg_proc old, aclexplode(old.proacl) acl
     WHERE new.oid = ANY (own) AND new.proname = added AND old.oid = ANY (own) AND old.proname = earlier
       AND acl.grantee <> 0

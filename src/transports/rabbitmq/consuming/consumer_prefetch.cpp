@@ -2,6 +2,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "message/queue_names.hpp"
 #include "transports/rabbitmq/amqp/link.hpp"
 #include "transports/rabbitmq/consuming/consumer_state.hpp"
 #include "transports/rabbitmq/operations/topology.hpp"
@@ -29,7 +30,9 @@ std::uint32_t consumers::wanted_prefetch(const subscription& s) const {
   } else {
     // The broker sends messages before the size of the first one is known. This limits them to twice the window's
     // bytes, even if all have the maximum size.
-    most = std::clamp<std::uint64_t>(2 * s.w.bytes / std::max<std::size_t>(limits_.max_message_bytes, 1), 1, most);
+    const std::size_t largest = is_large_queue(s.queue) ? kMaxValueBytes : kSmallBytes;
+    most = std::clamp<std::uint64_t>(2 * s.w.bytes / std::clamp<std::size_t>(limits_.max_message_bytes, 1, largest), 1,
+                                     most);
   }
   return static_cast<std::uint32_t>(most);
 }

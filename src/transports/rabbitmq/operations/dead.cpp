@@ -37,14 +37,18 @@ void browse_dead_queue(operations& ops, const std::string& queue, const std::str
   struct listing {
     browse_page page;
     bool behind_cursor = false;
+    std::size_t bytes = 0;
   };
+  // More than elsewhere, because each page reads all jobs in front of it.
+  constexpr std::size_t kPageBytes = 16 * kDeadPageBytes;
   const auto l = std::make_shared<listing>();
   dead_visitor visitor;
   visitor.start = [l, cursor] { *l = {{}, cursor.empty()}; };
   visitor.visit = [l, cursor, limit](const browse_entry& job) {
     if (job.cursor == cursor) {
       *l = {{}, true};
-    } else if (l->page.entries.size() < std::max<std::size_t>(limit, 1)) {
+    } else if (l->page.entries.size() < std::max<std::size_t>(limit, 1) && l->bytes < kPageBytes) {
+      l->bytes += job.record.size();
       l->page.entries.push_back(job);
     } else {
       l->page.more = true;

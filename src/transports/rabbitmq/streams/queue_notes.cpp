@@ -16,7 +16,9 @@ constexpr std::size_t kMaxNotes = 20'000;
 constexpr std::chrono::seconds kNotedIn{1};
 
 // Programs never look for the other queues.
-bool needs_note(const std::string& queue) { return has_dead_queue(queue) && retry_queue(queue) == queue; }
+bool needs_note(const std::string& queue) {
+  return has_dead_queue(queue) && (needs_fact(queue) || retry_queue(queue) == queue);
+}
 
 }  // namespace
 
@@ -28,8 +30,7 @@ queue_notes::queue_notes(reactor& r, operations& ops, sender& s, stream_facts& f
 }
 
 void queue_notes::note_created(const std::string& queue, std::function<void()> then) {
-  // The sender stores a fact for a queue of priority.
-  if (!needs_note(queue) || priority_of(queue) != job_priority::normal) return then();
+  if (!needs_note(queue) || needs_fact(queue)) return then();
   const auto once = [open = std::make_shared<std::function<void()>>(std::move(then))] {
     if (*open) std::exchange(*open, nullptr)();
   };
@@ -41,7 +42,7 @@ void queue_notes::note_read(const std::string& queue, found_queue found) {
   if (!needs_note(queue)) return;
   facts_.when_read([this, queue, found] {
     if (!std::exchange(began_, true)) note_usual_queues();
-    if (priority_of(queue) != job_priority::normal) return set(std::string(kPriorityFact) + queue, kExists);
+    if (needs_fact(queue)) return set(std::string(kPriorityFact) + queue, kExists);
     const bool noted = facts_.known().value(kQueueFact + queue).value_or(kMissing) != kMissing;
     if (noted || is_ordered(queue) || is_shard(queue)) return note_existing(queue, found);
     // A note on a queue says that its parts have notes too. The worker finds the other parts by itself.

@@ -87,7 +87,11 @@ bool store::revise_step(revise_state& r, const std::string& name, const std::vec
     page = dead_page(r.queue, name, r.after, kReviseRows);
   } else {
     const auto first = ids.begin() + r.after;
-    const auto last = first + std::min(ids.end() - first, static_cast<std::ptrdiff_t>(kReviseRows));
+    auto last = first;
+    statement size_of(db_, "SELECT sum(length(CAST(record AS BLOB))) FROM dead WHERE id = ?1");
+    for (std::size_t n = 0, bytes = 0; last != ids.end() && n < kReviseRows && bytes < kDeadPageBytes; ++n, ++last) {
+      if (rows size = size_of.query(*last); size.next()) bytes += static_cast<std::size_t>(size.integer(0));
+    }
     page = dead_with_ids(r.queue, name, {first, last});
     page.more = last != ids.end();
     r.after = last - ids.begin();

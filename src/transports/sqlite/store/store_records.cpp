@@ -160,8 +160,8 @@ browse_page store::dead_page(queue_key queue, const std::string& name, std::int6
     after = after == INT64_MIN ? INT64_MAX : -after;
   }
   rows r = (newest ? back : dead_).query(queue, after, static_cast<std::int64_t>(limit) + 1);
-  while (r.next()) {
-    if (page.entries.size() == limit) {
+  for (std::size_t bytes = 0; r.next(); bytes += page.entries.back().record.size()) {
+    if (page.entries.size() == limit || bytes >= kDeadPageBytes) {
       page.more = true;
       break;
     }
