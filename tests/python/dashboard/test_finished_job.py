@@ -62,3 +62,10 @@ def test_hidden_values_are_in_no_part_of_a_record(app, tmp_path, token):
     assert "marker" not in json.dumps(shown)
     assert (shown["id"], shown["arguments"]) == (job.id, ["ann", "(hidden)"])
     assert shown["result"] == {"greeting": "ann came with (hidden)", "token": "(hidden)"}
+
+
+def test_a_large_job_is_shown_by_its_start_and_hides_what_it_has_left_out(app, tmp_path):
+    token = "x" * 2000 + "\nmarker\n" + "y" * (1 << 20)
+    shown = page(app, tmp_path, token, [])[1]
+    assert (len(json.dumps(shown)) < 20_000, shown["arguments"][1][-20:]) == (True, "x… (1,050,588 bytes)")
+    assert "xxx" not in json.dumps(page(app, tmp_path, token, ["token"])[1])

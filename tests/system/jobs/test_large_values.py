@@ -119,15 +119,16 @@ def test_large_dead_jobs_are_listed_by_their_start_and_replayed_whole(app, broke
     page = {"text": PAGE * 4, "title": "Last words"}
     with app.worker():
         jobs = edit.send_many([("ann", page)] * 4)
-        until(lambda: all(job.state == "dead" for job in jobs), "their deaths")
+        until(lambda: all(job.state() == "dead" for job in jobs), "their deaths")
         client = connection_of(app).client()
-        assert len(client.dead(broker.queue, "", 100)[0]) == (4 if broker.url.startswith("amqp") else 2)
+        in_a_page = 4 if broker.url.startswith("amqp") else 2
+        until(lambda: len(client.dead(broker.queue, "", 100)[0]) == in_a_page, "their records, which follow results")
         assert shown("dead", "list", "--queue", broker.queue).count("OSError") == 4
         assert "(7,200,002 bytes)" in shown("dead", "show", jobs[0].id, "--queue", broker.queue)
         assert app.find_job(jobs[0].id).args == ("ann", page)
         mended.set()
         assert client.replay(broker.queue, [], all=True) == 4
-        until(lambda: all(app.job(job.id).state == "succeeded" for job in jobs), "their replays")
+        until(lambda: all(app.job(job.id).state() == "succeeded" for job in jobs), "their replays")
     assert digest(app.job(jobs[3].id).result(PATIENCE).encode()) == digest(page["text"].encode())
     text = shown("jobs", "show", jobs[0].id)
     assert (text.count("(7,200,002 bytes)"), "Last words" in text) == (2, True)

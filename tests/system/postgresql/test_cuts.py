@@ -7,6 +7,7 @@ import random
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from leveret._tasks.publishing import connection_of
 from support.postgresql_site import RESULTS, new_site
 from support.processes import PATIENCE, until
 from support.proxy import ProxyProcess
@@ -103,3 +104,29 @@ def test_a_send_whose_answer_is_lost_is_not_repeated_after_its_job_has_ended(sit
         assert sending.result(PATIENCE).result(PATIENCE) == 1
     assert site.count("body") == 0
     site.check_each_ended_once(range(2))
+
+
+@pytest.mark.long("a statement of 5 s")
+@pytest.mark.postgresql_in_ci
+def test_a_large_statement_on_a_slow_network_costs_no_role(site, proxy):
+    slow = site.new_app(proxy.port)
+    leader, rival = connection_of(slow).client(), connection_of(site.app).client()
+    slow.tasks["note"].send("x" * (2 << 20), 0)  # declares the queue
+    until(lambda: leader.lead("chief"), "it leads")
+    proxy.tell("delay 0.015 1")
+    with ThreadPoolExecutor() as pool:
+        sent = pool.submit(slow.tasks["note"].send, "x" * (20 << 20), 1)
+        until(lambda: rival.lead("chief") or sent.done(), "the job is stored")
+        assert sent.result().id
+        assert not rival.lead("chief")
+
+
+@pytest.mark.nightly("a statement that takes longer than a lease")
+def test_a_large_job_on_a_slow_network_stays_with_its_worker(site, proxy):
+    slow = site.worker(port=proxy.port)
+    proxy.tell("delay 0.045 1")
+    job = site.app.tasks["note"].options(headers={"load": "x" * (60 << 20)}).send(site.file, 1)
+    until(lambda: site.sql("SELECT msg FROM leased"), "the slow worker has it")
+    site.worker()
+    assert job.result(PATIENCE) == 1
+    assert (site.sql("SELECT * FROM crash"), slow.stop()["succeeded"]) == ([], 1)
