@@ -14,6 +14,9 @@ namespace leveret::core {
 namespace {
 
 constexpr std::string_view kEndedQueues = "leveret.ended.";
+/// Each worker of leveret.celery reads it, and a notice costs as much as a job. So it hears only of the jobs that name
+/// it, and not of their success.
+constexpr std::string_view kOfChains = "leveret.ended.leveret-celery";
 
 /// Removes digits from the front, and returns their value.
 std::int64_t take_number(std::string_view& text) {
@@ -184,6 +187,11 @@ void add_again(packer& lines, const message& m, std::string_view line) {
   lines.add(line);
 }
 
+std::string own_notice_queue(const std::vector<std::string>& queues) {
+  const auto found = std::find_if(queues.begin(), queues.end(), [](const auto& each) { return each != kOfChains; });
+  return found == queues.end() ? std::string() : *found;
+}
+
 void hear_of_ends(delivery& d, const std::string& own_queue) {
   std::vector<header>& headers = d.msg.headers;
   if (d.refused) {
@@ -202,8 +210,9 @@ void tell_own(std::vector<message>& notices, const std::vector<std::string>& own
   for (std::size_t i = 0, told = notices.size(); i < told; ++i) {
     if (std::find(own.begin(), own.end(), notices[i].queue) != own.end()) continue;
     message copy = notices[i];
+    copy.queue = own_notice_queue(own);
+    if (copy.queue.empty()) return;
     copy.id = make_message_id(now, random);
-    copy.queue = own.front();
     notices.push_back(std::move(copy));
   }
 }
@@ -249,6 +258,7 @@ void ended_jobs::add(const work& w, const std::vector<result_chunk>& results, co
     put(job);
   };
   for (const result_chunk& chunk : results) {
+    if (queue_ == kOfChains) break;
     const std::uint32_t own = chunk.id == m.id ? w.lines() : 0;
     const start_finder starts(chunk);
     ended_job job;

@@ -19,11 +19,14 @@ namespace leveret::core {
 /// Whether the jobs of this queue are notices, which users did not send.
 [[nodiscard]] bool is_notice_queue(std::string_view queue) noexcept;
 
+/// Of the queues of notices that a worker reads, the one that hears of all its jobs. Empty if there is none.
+[[nodiscard]] std::string own_notice_queue(const std::vector<std::string>& queues);
+
 /// Sets the worker's own queue for notices in a message that names none, unless the message itself contains notices.
 /// Removes the header from a refused message, because it cannot be trusted.
 void hear_of_ends(delivery& d, const std::string& own_queue);
 
-/// Copies notices for another application, which sent the jobs, to the first of this worker's own queues. So the
+/// Copies notices for another application, which sent the jobs, to this worker's `own_notice_queue`. So the
 /// application that ran the jobs gets them too.
 void tell_own(std::vector<message>& notices, const std::vector<std::string>& own, unix_ms now,
               const random_source& random);

@@ -269,7 +269,7 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   settings.settling.default_task = options.default_task;
   if (!options.nests) settings.tasks = &tasks;  // a send that runs its job cannot wait for a permit
   settings.longer_rest = {};
-  if (!options.ended_queues.empty()) settings.settling.ended_queue = options.ended_queues.front();
+  settings.settling.ended_queue = own_notice_queue(options.ended_queues);
   settings.first = options.ended_queues;
   checked.first_queues = std::move(options.ended_queues);
   if (options.nests) settings.most = {kAllMessages, kAllBytes};

@@ -26,6 +26,7 @@
 #include "pools/threads.hpp"
 #include "transports/default_url.hpp"
 #include "worker/cancellation_watch.hpp"
+#include "worker/ended_jobs.hpp"
 #include "worker/measures.hpp"
 #include "worker/pauses.hpp"
 #include "worker/tracker.hpp"
@@ -345,7 +346,7 @@ void worker::start() {
                                                   1);  // only one message is necessary
   }
   settings.settling.retries = s.options.retries;
-  settings.settling.ended_queue = s.options.ended_queue;
+  settings.settling.ended_queue = own_notice_queue(s.options.first_queues);
   settings.settling.default_task = s.options.default_task;
   settings.settling.measured = &s.measured;
   settings.settling.control = &s.jobs;

@@ -580,3 +580,15 @@ def test_a_retry_may_pass_arguments_in_the_other_way(app, run):
         return self.retry(**changes) if changes else x + y
 
     assert run(add.s(x=1, y=2)).get() == 30
+
+
+def test_only_a_walking_job_that_does_not_succeed_costs_a_notice(app, t, start):
+    engine = start()
+    with patch("leveret._handlers.ended_hooks.that_define", return_value=[]) as read_notice:
+        t.same.delay(), t.fail.delay(), (t.same.s() | t.same.s())()
+        engine.advance(60)
+        assert not read_notice.called
+        (t.same.s() | t.same.s())()
+        app.leveret.job(engine.sent()[-1].id).cancel()
+        engine.advance(60)
+        assert read_notice.called
