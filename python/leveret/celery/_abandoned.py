@@ -45,6 +45,8 @@ class Abandoned(leveret.Middleware):
         client, own = connection_of(native).client(), "{}/{}".format(*split_id(job.id))
         gate = steps_gate(client, own)
         done = {entry[0].removeprefix(STEP) for entry in (entries(client, gate.name, STEP) if gate else ())}
+        if "begun" in chain:
+            done.add("step 0")
         if done.isdisjoint({"moved", "skipped", "skipped others"}):
             left = [step for number, step in enumerate(chain["chain"]) if f"step {number}" not in done]
             self._leave_out(left, marker(end), process.flows or job.queue)
@@ -64,8 +66,7 @@ class Abandoned(leveret.Middleware):
                 sender.options(id=stored_id(task["id"])).send(result)
 
     def _call_back(self, steps: list[Node], root: str | None, end: End) -> None:
-        step, errbacks = errbacks_of(steps)
-        if errbacks:
+        for step, errbacks in errbacks_of(steps):
             _flows.call_errbacks(self._app, errbacks, _walking.request_of(self._app, step, (), root), end)
             for errback in _flows.sent_errbacks(self._app, errbacks):
                 _flows.launch(self._app, errback, (step["id"],))

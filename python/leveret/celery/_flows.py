@@ -9,7 +9,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import leveret
-from leveret.celery import _sending, _sentry
+from leveret.celery import _sending, _sentry, states
+from leveret.celery._failures import End, marker
 from leveret.celery._packing import is_packed, packed, queues, split, unpacked
 from leveret.celery._refusals import refusal
 from leveret.celery._routes import has_functions
@@ -20,7 +21,6 @@ from leveret.celery.result import GroupResult
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from leveret.celery._failures import End
     from leveret.celery._trees import Node
 
 __all__ = [
@@ -73,17 +73,29 @@ def _keep(task: Node, job: _sending.Prepared) -> None:
 def _unprepared(task: Node) -> leveret.Unsupported:
     return refusal(
         f'"{task["task"]}" in a chain, a chord or a link',
-        remedy="its apply_async has made no job, perhaps because of a lock; it must call that of Task immediately, "
-        "with the task_id that it was given",
+        remedy="its apply_async must call that of Task immediately, with the task_id that it was given",
     )
+
+
+def _stand_in(app: Any, task: Node, answer: Any) -> _sending.Prepared:
+    """Return a job that ends as after `Ignore`, for a task whose `apply_async` has declined because of a lock.
+
+    Its `answer` is then the result of an earlier job, or one without an id. Raises Unsupported for others.
+    """
+    other = getattr(answer, "id", task["id"])
+    if other == task["id"] or not isinstance(other, str | None) or getattr(answer, "is_of_send", False):
+        raise _unprepared(task)
+    _log.info('the chain ends at "%s", whose apply_async has sent no job', task["task"])
+    job = {"task": SKIP, "id": task["id"], "args": [marker(End(states.IGNORED))], "stands_in": True}
+    return {**job, "kwargs": {}, "options": {"queue": next(queues(app, task)), "headers": {_sending.HEADER: {}}}}
 
 
 def prepare(app: Any, node: Node, given: tuple[Any, ...], family: dict[str, Any]) -> list[_sending.Prepared]:
     """Prepare the jobs with which a tree begins, and return them."""
     for task in firsts(node):
-        job = task.get("job") or _sending.caught(task["id"], partial(_apply_async, app, task, given, family))
-        if job is None:
-            raise _unprepared(task)
+        if (job := task.get("job")) is None:
+            job, answer = _sending.caught(task["id"], partial(_apply_async, app, task, given, family))
+            job = job or _stand_in(app, task, answer)
         _keep(task, job)
     return [task["job"] for task in firsts(node)]
 
@@ -103,7 +115,7 @@ def _has_several_queues(app: Any, node: Node) -> bool:
 
 def _walker(app: Any, chain: Node, added: dict[str, Any] | None) -> Any:
     """Return the sender of the job that walks a packed chain. It is short, and must not wait behind a backlog."""
-    is_shared = process.flows and _has_several_queues(app, chain)
+    is_shared = process.flows and "moves" not in chain and _has_several_queues(app, chain)
     queue = process.flows if is_shared else next(queues(app, chain), app.conf.task_default_queue)
     app.broker.check_queue(queue)
     task = app.leveret.tasks[WALK_PACKED if "part" in chain or is_packed(chain) else WALK]
@@ -162,10 +174,11 @@ class Launch:
         asked = list(self._absent.values())
         if not asked:
             self._send()
-        for task in asked:
-            _apply_async(self._app, task, given, {"root_id": self._root, _sending.TAKER: self._take})
-        if 0 < len(self._absent) < len(asked):
-            raise _unprepared(next(iter(self._absent.values())))
+        more = {"root_id": self._root, _sending.TAKER: self._take}
+        answers = {task["id"]: _apply_async(self._app, task, given, more) for task in asked}
+        if len(self._absent) < len(asked):
+            for task in list(self._absent.values()):
+                self._take(_stand_in(self._app, task, answers[task["id"]]))
 
     def _take(self, job: _sending.Prepared) -> None:
         if job["id"] not in self._absent:
@@ -177,8 +190,9 @@ class Launch:
     def _send(self) -> None:
         """Send the parts first. They wait for the walking job, so either all tasks run or none."""
         app, chain = self._app, _as_chain(self._node)
-        if not (process.flows or self._start) and _has_several_queues(app, chain):
-            chain["moves"] = True  # only workers know which queue they share
+        # Only workers know which queue they share. In that of its first task, a chain keeps its place.
+        if not self._start and (not process.flows or "task" in chain["chain"][0]) and _has_several_queues(app, chain):
+            chain["moves"] = True
         added = next((_sending.added_headers(task["job"]) for task in firsts(self._node)), None)
         sent: list[leveret.Job[Any]] = []
         try:

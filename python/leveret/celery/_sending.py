@@ -230,7 +230,7 @@ def added_headers(job: Prepared) -> dict[str, Any]:
 
 def announce(job: Prepared) -> None:
     """Send `after_task_publish`."""
-    if signals.after_task_publish.has_listeners(job["task"]):
+    if "stands_in" not in job and signals.after_task_publish.has_listeners(job["task"]):
         _send_signal(signals.after_task_publish, job)
 
 
@@ -258,6 +258,7 @@ def call_of(app: Any, job: Prepared) -> leveret.Args[Any]:
 def result_of(app: Any, job: Prepared) -> AsyncResult:
     """Return the result of a job that is sent, or will be."""
     result = AsyncResult(job["id"], app=app)
+    result.is_of_send = True
     result.ignored = job["options"]["headers"][HEADER]["ignore_result"] and app.broker.keeps_results
     return result
 
@@ -283,12 +284,12 @@ def send(app: Any, job: Prepared, *, retry: bool) -> AsyncResult:
     return result
 
 
-def caught(job_id: str, apply_async: Callable[[], object]) -> Prepared | None:
-    """Call a task's own `apply_async`, and return the job with this id instead of sending it. None if it made none."""
+def caught(job_id: str, apply_async: Callable[[], object]) -> tuple[Prepared | None, object]:
+    """Call a task's own `apply_async`, and keep the job with this id from being sent. Return it, and the answer."""
     jobs: list[Prepared] = []
     with setting(_catching, (job_id, jobs)):
-        apply_async()
-    return jobs[-1] if jobs else None
+        answer = apply_async()
+    return jobs[-1] if jobs else None, answer
 
 
 def is_catching(job_id: object) -> bool:

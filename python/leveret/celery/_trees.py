@@ -58,11 +58,14 @@ def firsts(node: Node) -> Iterator[Node]:
         yield from firsts(each)
 
 
-def errbacks_of(steps: list[Node]) -> tuple[Node, list[Node]]:
-    """Return the step that fails with the first one, which for a header is its body, and their error callbacks."""
+def errbacks_of(steps: list[Node]) -> Iterator[tuple[Node, list[Node]]]:
+    """Yield the tasks that fail with the first step, if they have error callbacks. For a header, those of its body."""
     last = next((number for number, step in enumerate(steps) if "task" in step), len(steps) - 1)
-    found = {each["key"]: each for step in steps[: last + 1] for task in firsts(step) for each in task["errbacks"]}
-    return steps[last], list(found.values())
+    of_header = [each for step in steps[:last] for task in firsts(step) for each in task["errbacks"]]
+    for failed in list(firsts(steps[last])) or [steps[last]]:
+        if found := {each["key"]: each for each in of_header + failed.get("errbacks", [])}:
+            yield failed, list(found.values())
+        of_header = []
 
 
 def lasts(node: Node) -> Iterator[Node]:

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Any
 
 import leveret
 from leveret._jobs.states import UNFINISHED
-from leveret._jobs.steps_format import STEP
+from leveret._jobs.steps_format import STEP, entries, read_step
+from leveret._tasks.child_jobs import Group
 from leveret.celery import _flows, _sending, _sentry, states
 from leveret.celery._failures import End, end_of, end_of_value, marker, revoked
 from leveret.celery._packing import large_groups, unpacked
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
 __all__ = ["ORDER", "order_parts", "request_of", "walk"]
 
 _FOREVER = timedelta(days=3650)
+_LONGEST_PAUSE = 60
+"""Seconds."""
 ORDER = "order"
 """The name of what a part is told: to start its members, or to leave them out."""
 
@@ -46,15 +49,18 @@ class _Walk:
     def __init__(self, app: Any, chain: Node, root: str | None, parent: str | None) -> None:
         self._app = app
         self._job = leveret.current_job()
+        self._kept = self._job._steps  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - nothing public only asks
         self._chain = chain
         self._steps: list[Node] = chain["chain"]
         self._root = root
         self._parent = parent
         self._prepared: dict[str, _sending.Prepared] = {}
         """The jobs that this run has prepared and not yet announced, by id."""
+        self._has_made_all = False
+        """Whether `start` has accepted all jobs of `_calls`. After that, it refuses only their ids."""
 
     def _has_done(self, name: str) -> bool:
-        return self._job._steps.find(STEP + name) is not None  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - nothing public only asks
+        return self._kept.find(STEP + name) is not None
 
     def _is_passing(self, error: Exception) -> bool:
         """Tell whether a retry may help."""
@@ -74,18 +80,21 @@ class _Walk:
             for group in large_groups(node, only_first=True):
                 group.setdefault("given", encoded(given))
             yield _flows.walking(self._app, node, self._root, self._parent)
+        self._has_made_all = True
 
-    def _start(self, name: str, calls: Iterable[Any], own: list[str]) -> leveret.Children[Any]:
-        """Start children. `own` has the ids of those that are tasks."""
+    def _start(self, name: str, calls: Iterable[Any], own: list[str], *, waits: bool = False) -> leveret.Children[Any]:
+        """Start children. `own` has the ids of those that are tasks. With `waits`, retry while those are taken."""
         if self._has_done(name):
             children: leveret.Children[Any] = self._job.start(name, ())
             return children
         self._prepared = {}
         try:
             children = self._job.start(name, calls)
-        except ValueError as error:  # a revocation holds the id of a job that is not sent yet, for a moment
-            if not self._job.last_attempt and self._app.broker.cancelled(own):
-                raise leveret.RetryAfter(1) from error
+        except ValueError as error:
+            # A revocation holds an id for a moment. A chain that was sent twice holds it while that task runs.
+            is_taken = waits and self._has_made_all and len(set(own)) == len(own)
+            if not self._job.last_attempt and (is_taken or self._app.broker.cancelled(own)):
+                raise leveret.RetryAfter(min(2**self._job.retry_count, _LONGEST_PAUSE)) from error
             raise
         for job in self._app.broker.cancelled(own):
             self._app.leveret.job(job).cancel()
@@ -97,7 +106,8 @@ class _Walk:
         self, name: str, nodes: list[Node], given: tuple[Any, ...], *, alone: bool = False
     ) -> leveret.Children[Any]:
         own = [node["id"] for node in nodes if alone or _flows.is_plain(node)]
-        return self._start(name, self._calls(nodes, given, alone=alone), own)
+        self._has_made_all = False
+        return self._start(name, self._calls(nodes, given, alone=alone), own, waits=True)
 
     def _call_back(self, name: str, callbacks: list[Node], value: Any) -> None:
         """Start callbacks, and do not wait for them. One that cannot be sent does not stop the others."""
@@ -114,6 +124,8 @@ class _Walk:
     def _begin(self, number: int, given: tuple[Any, ...]) -> Any:
         """Start a step, or find it started. Return what `_end` needs."""
         step, name = self._steps[number], f"step {number}"
+        if number == 0 and "begun" in self._chain:
+            return leveret.Children[Any](Group(self._kept, name, read_step(self._chain["begun"]), is_new=False))
         if "parts" not in step:
             return self._send(name, parts(step), given, alone="task" in step)
         order = {"given": step.get("given") or encoded(given), "parent": self._parent, "walker": self._job.id}
@@ -167,11 +179,31 @@ class _Walk:
         return end
 
     def move(self) -> bool:
-        """Pass the chain on to the queue that all workers read, if its sender wants that. Tell whether it has moved."""
-        wanted = self._chain.pop("moves", False) and process.flows and not self._has_done("step 0")
-        if not (wanted or self._has_done("moved")):
+        """Pass the chain on to the queue that all workers read, if its sender wants that. Tell whether it has moved.
+
+        The first step starts here, in the order of its own queue. The new job waits for the same children. Their ends
+        stay only for a day after their parent's, so this job waits too.
+        """
+        is_wanted = self._chain.pop("moves", False) and process.flows
+        if self._has_done("moved"):
+            if self._has_done("step 0"):
+                self._begin(0, ()).ends(_FOREVER)
+            return True
+        if not is_wanted or self._has_done("step 0"):
             return False
+        first = None
+        if "parts" not in self._steps[0]:
+            try:
+                first = self._begin(0, ())
+            except Exception as error:  # whatever the application raises
+                if self._is_passing(error):
+                    raise
+                return False  # `run` meets it again, and ends the chain
+            _, kept, _, _ = next(entries(self._kept.client, self._kept.gate, f"{STEP}step 0"))
+            self._chain["begun"] = kept.decode()
         self._job.start("moved", [_flows.walking(self._app, self._chain, self._root, self._parent)])
+        if first is not None:
+            first.ends(_FOREVER)
         return True
 
     def run_part(self) -> None:
@@ -195,12 +227,12 @@ class _Walk:
     def _fail(self, left: int, end: End, failed: int, given: tuple[Any, ...]) -> End:
         """Call the error callbacks of the step that has `failed`, and end the steps from `left` on."""
         if failed < len(self._steps) and end.state == states.FAILURE:
-            step, errbacks = errbacks_of(self._steps[failed:])
-            if errbacks:
+            for number, (step, errbacks) in enumerate(errbacks_of(self._steps[failed:])):
+                which = f" of member {number}" if number else ""
                 given = given if step is self._steps[failed] else ()
                 self._parent, request = step["id"], request_of(self._app, step, given, self._root)
-                self._job.step("errbacks", _flows.call_errbacks, self._app, errbacks, request, end)
-                self._call_back("errback", _flows.sent_errbacks(self._app, errbacks), step["id"])
+                self._job.step(f"errbacks{which}", _flows.call_errbacks, self._app, errbacks, request, end)
+                self._call_back(f"errback{which}", _flows.sent_errbacks(self._app, errbacks), step["id"])
         self._leave_out(self._steps[left:], marker(end))
         return end
 

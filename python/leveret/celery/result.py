@@ -86,6 +86,8 @@ class AsyncResult(ResultBase):
     """The state and the result of a job, by its id. A job that the broker does not know is PENDING."""
 
     TimeoutError = exceptions.TimeoutError
+    is_of_send = False
+    """Whether `apply_async` has made it, for a new job."""
 
     def __init__(
         self,

@@ -322,6 +322,15 @@ def test_objects_are_not_decoded_again_after_their_jobs_have_run(app, t, run, sc
     assert run(flow).get() == [None, 2]
 
 
+def test_a_chain_that_cannot_begin_fails_without_moving(t, start, scans, monkeypatch):
+    engine = start("celery", "video")
+    monkeypatch.setattr(_state.process, "flows", "flows")
+    result = (t.same.si(scans[0]).set(queue="video") | t.note.s())()
+    scans[0].file.unlink()
+    engine.advance(60)
+    assert type(result.result) is FileNotFoundError
+
+
 def test_an_object_that_cannot_be_decoded_fails_its_step_and_calls_back(app, t, run, scans):
     consume = app.task(name="consume")(lambda scan: scan.file.unlink())
     errback = app.task(name="errback")(lambda request, error, _: t.calls.append((request.args, type(error))))
@@ -338,9 +347,70 @@ def test_a_walking_job_that_cannot_go_on_fails_the_results(t, start, error):
     assert (result.state, t.calls) == ("FAILURE", [result.id])
 
 
-def test_a_step_whose_id_another_job_has_fails_the_rest_of_its_chain(t, run):
-    run(t.same.s().set(task_id="taken", countdown=100_000))
-    assert "unfinished job" in str(run(t.same.s() | t.same.s().set(task_id="taken") | t.note.s()).result)
+def test_a_step_whose_id_another_job_keeps_for_hours_fails_the_rest_of_its_chain(t, start):
+    engine = start()
+    t.same.apply_async(task_id="taken", countdown=100_000)
+    result = (t.same.s() | t.same.s().set(task_id="taken") | t.note.s())()
+    engine.advance(3600)
+    assert result.state == "PENDING"
+    engine.advance(3600)
+    assert "unfinished job" in str(result.result)
+
+
+def test_members_with_the_same_id_fail_their_chord_immediately(t, run):
+    assert "two children" in str(run(t.same.s() | chord([t.same.s().set(task_id="twice")] * 2, t.note.s())).result)
+
+
+def test_a_frozen_chain_that_is_sent_twice_runs_twice(t, start):
+    engine = start()
+    flow = (t.note.si("a").set(countdown=5) | t.note.si("b")).on_error(t.note.s())
+    result = flow.freeze()
+    flow(), flow()
+    engine.advance(3600)
+    assert (sorted(t.calls), result.state) == (["a", "a", "b", "b"], "SUCCESS")
+
+
+def test_each_member_of_a_body_calls_back_if_the_header_fails(t, run):
+    body = group(t.same.s(), t.same.s().on_error(t.note.s()))
+    first, second = run(chord([t.fail.s()], body).on_error(t.details.s()))
+    assert t.calls == [(first.id, ChordError, True), (second.id, ChordError, True), second.id]
+
+
+def test_a_step_whose_apply_async_sends_it_under_another_id_fails(app, t, run):
+    class OwnId(Task):
+        def apply_async(self, args=None, kwargs=None, **_):
+            return super().apply_async(args, kwargs)
+
+    renamed = app.task(name="renamed", base=OwnId)(lambda: None)
+    assert type(run(t.same.s() | renamed.si() | t.note.s()).result) is leveret.Unsupported
+
+
+@pytest.mark.parametrize("sender_is_worker", [False, True])
+def test_chains_of_several_queues_begin_in_order_without_the_shared_queue(t, start, monkeypatch, sender_is_worker):
+    engine = start("celery", "video")
+    monkeypatch.setattr(_state.process, "flows", "flows" * sender_is_worker)
+    for number in range(3):
+        (t.note.si(number).set(queue="video") | t.same.si())()
+    monkeypatch.setattr(_state.process, "flows", "flows")
+    engine.advance(60)
+    assert t.calls == [0, 1, 2]
+
+
+@pytest.mark.parametrize("how", ["goes on", "fails", "cancelled"])
+def test_a_chain_that_has_moved_gets_the_end_of_a_first_step_that_takes_days(app, t, start, monkeypatch, how):
+    engine = start("celery", "video", "flows")
+    monkeypatch.setattr(_state.process, "flows", "flows")
+    first = (t.fail if how == "fails" else t.same).si(1).set(queue="video", countdown=3 * 86_400)
+    result = (first | t.note.s()).on_error(t.note.s())()
+    engine.advance(3 * 86_400 - 60)
+    if how == "cancelled":
+        purge(connection_of(app.leveret).client(), "flows")
+    engine.advance(120)
+    assert (result.parent.state, result.state, t.calls) == {
+        "goes on": ("SUCCESS", "SUCCESS", [1]),
+        "fails": ("FAILURE", "FAILURE", [result.parent.id]),
+        "cancelled": ("SUCCESS", "REVOKED", []),
+    }[how]
 
 
 @pytest.mark.parametrize(("second", "walks_in"), [("video", "video"), ("celery", "flows")])

@@ -264,9 +264,10 @@ def test_processes_are_replaced_and_an_application_can_set_up_its_own_logging(sh
 )
 def test_chords_retries_and_revocations_work_on_other_brokers(kind, url_on, tmp_path):
     shop = Shop(tmp_path, url_on(kind), url_on("postgresql"))
-    with shop.command("worker -c 1"):
+    with shop.command("worker -c 1 -Q celery,video"):
         shop.run("""
 from leveret.celery import chord
+(note.si("encode").set(queue="video") | note.si("notify"))().get()
 result = chord([note.s("a"), note.s("b") | note.si("c")], note.si("d"))()
 assert result.get() == app.AsyncResult(result.parent[1].id).get()
 assert sorted(notes()[-4:]) == list("abcd") and notes()[-1] == "d"

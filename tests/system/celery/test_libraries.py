@@ -182,6 +182,15 @@ with Engine(app.leveret) as engine:
     engine.advance(60)
     assert (first.get(), only.get()) == (1, 2)
     assert once.delay(1).id != first.id and single.delay(2).id != only.id
+
+    from leveret.celery import chord
+    single.apply_async((3,), countdown=1000), once.apply_async((3,), countdown=1000)
+    chains = [(single.si(4) | single.si(3))(), (single.si(5) | once.si(3).set(once={{"graceful": True}}))()]
+    chords = [chord([single.si(number), single.si(3)], single.s()) for number in (6, 7)]
+    chords = [chords[0](), (single.si(8) | chords[1])()]
+    engine.advance(60)
+    assert [each.state for each in chains + chords] == ["PENDING"] * 4
+    assert [each.parent[0].get() for each in chords] == [6, 7]
 """)
 
 

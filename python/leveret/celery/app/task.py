@@ -273,7 +273,7 @@ class Task:
             self.app.broker.check_steps()
             kept |= {"group_id": request.group, "group_index": request.group_index}
         options = {**kept, **changed, **times, "task_id": request.id, "retries": request.retries + 1}
-        job = _sending.caught(request.id, partial(self.apply_async, args, dict(kwargs or {}), **options))
+        job, _ = _sending.caught(request.id, partial(self.apply_async, args, dict(kwargs or {}), **options))
         return job and job | {"is_new": bool(changed)}
 
     def replace(self, sig: Any) -> Any:
