@@ -9,7 +9,6 @@ import sys
 import threading
 from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
-from functools import partial
 from os import environ, getpid
 from typing import TYPE_CHECKING, Any
 from uuid import NAMESPACE_OID, uuid5
@@ -255,10 +254,9 @@ class Broker:
 
     def _declare_own(self, native: leveret.App) -> None:
         """Declare the tasks of chains. They may always run again."""
-        walking = partial(_walking.walk, self._app)
 
         def walk(chain: Any, root: Any, parent: Any) -> Any:
-            return walking(chain, root, parent)
+            return _walking.walk(self._app, chain, root, parent)
 
         settings: dict[str, Any] = {"queue": self._app.conf.task_default_queue, "typed": False, "limit": []}
         settings |= {"max_retries": 100, "max_crashes": 100, "reject_on": (TypeError, ValueError, leveret.Unsupported)}

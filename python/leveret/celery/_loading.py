@@ -92,9 +92,7 @@ def _set_up_logging(conf: Any, level: int, file: str | None, log_format: str) ->
 def _warn(app: Any, native: leveret.App, given: dict[str, Any]) -> None:
     """Log what people should know at the start."""
     _log.disabled = False  # logging.config.dictConfig disables all loggers that it does not name
-    for text in other_integrations(app.conf):
-        _log.warning("%s", text)
-    for text in app.conf.misnamed():
+    for text in (*other_integrations(app.conf), *app.conf.misnamed()):
         _log.warning("%s", text)
     if ignored := app.conf.ignored():
         _log.info("these settings have no effect with Leveret: %s", ", ".join(ignored))

@@ -9,7 +9,7 @@ from leveret.errors import Unsupported
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["ATTRIBUTES", "REMEDIES", "MissingModules", "missing", "missing_in", "refusal"]
+__all__ = ["ATTRIBUTES", "REMEDIES", "MissingModules", "Refusing", "missing_in", "refusal"]
 
 _MANUAL = 'see "Moving from Celery" in the manual for what leveret.celery has'
 _BY_REMEDY = {
@@ -97,13 +97,17 @@ class _NoAttribute(Unsupported, AttributeError):  # noqa: N818 - as its base
     """Both, because programs ask with `hasattr` for attributes of their own, such as `connection`."""
 
 
-def missing(owner: object, name: str) -> object:
-    """Do the work of an object's `__getattr__`: raise with the remedy for a name."""
-    if hasattr(type(owner), name):  # a property has raised AttributeError, which Python has dropped
-        return object.__getattribute__(owner, name)
-    if name in ATTRIBUTES:
-        raise _NoAttribute(str(refusal(f"{type(owner).__name__}.{name}", name)))
-    raise AttributeError(f"{type(owner).__name__!r} object has no attribute {name!r}; {_MANUAL}")
+class Refusing:
+    """An object that raises with the remedy for an attribute that only Celery's has."""
+
+    if not TYPE_CHECKING:  # otherwise type checkers would accept every name
+
+        def __getattr__(self, name: str) -> object:
+            if hasattr(type(self), name):  # a property has raised AttributeError, which Python has dropped
+                return object.__getattribute__(self, name)
+            if name in ATTRIBUTES:
+                raise _NoAttribute(str(refusal(f"{type(self).__name__}.{name}", name)))
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}; {_MANUAL}")
 
 
 def missing_in(module: str) -> Callable[[str], object]:

@@ -16,7 +16,7 @@ from leveret._handlers.interrupts import limited
 from leveret.celery import _flows, _original, _replacing, _sending, _sentry, signals, states
 from leveret.celery._failures import Again, End, ExceptionInfo, end_of, marker, note_arguments, revoked
 from leveret.celery._progress import Report, reports, say_without_record
-from leveret.celery._refusals import missing, refusal
+from leveret.celery._refusals import Refusing, refusal
 from leveret.celery._settings import as_seconds
 from leveret.celery._state import joins_denied, process, running, setting, uuid
 from leveret.celery._trees import tree
@@ -51,7 +51,7 @@ _DERIVED: dict[str, Callable[[Context], Any]] = {
 _log = logging.getLogger("celery.app.trace")
 
 
-class Context:
+class Context(Refusing):
     """`self.request`: what a task knows of its job. Headers are attributes too."""
 
     id: Any = None
@@ -97,7 +97,7 @@ class Context:
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> object:
-            return _DERIVED[name](self) if name in _DERIVED else missing(self, name)
+            return _DERIVED[name](self) if name in _DERIVED else super().__getattr__(name)
 
 
 requests: ContextVar[tuple[tuple[Any, Context], ...]] = ContextVar("leveret.celery.requests", default=())

@@ -178,11 +178,8 @@ class _Reader(ast.NodeVisitor):
     def visit_BinOp(self, node: ast.BinOp) -> None:
         """Read `a | b` of signatures as a chain."""
         self.generic_visit(node)
-        try:
-            if isinstance(node.op, ast.BitOr) and issubclass(self._kind(node) or object, Signature):
-                self._check_steps()
-        except Unsupported as error:
-            self.found.append((node.lineno, str(error)))
+        if self._no_steps and isinstance(node.op, ast.BitOr) and issubclass(self._kind(node) or object, Signature):
+            self.found.append((node.lineno, str(self._no_steps)))
 
     def _value(self, node: ast.expr) -> Any:
         """Return a literal, or a constant of a loaded module. Otherwise return the node."""

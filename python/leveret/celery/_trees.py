@@ -110,8 +110,7 @@ def with_links(node: Node, options: dict[str, Any]) -> Node:
     links, errbacks = _callbacks(options.pop("link", None)), _callbacks(options.pop("link_error", None))
     if not (links or errbacks):
         return node
-    last = _steps(node)[-1:]
-    for step in last:
+    for step in _steps(node)[-1:]:
         if "group" in step:  # as in Celery, they follow its first member, and get no result
             for task in [task for link in links for task in firsts(link)]:
                 task["immutable"] = True
@@ -119,15 +118,13 @@ def with_links(node: Node, options: dict[str, Any]) -> Node:
             task["links"] = [*task["links"], *links]
             if any(map(_takes, links)):
                 pass_on(task)
-    # A failure in the header of a chord is one of its body, so the callbacks are called once.
-    for step in _steps(node):
-        for task in [step] if "task" in step else _errors_of(step) if step is last[0] else ():
-            task["errbacks"] = [*task["errbacks"], *errbacks]
+    for task in _errors_of(node):
+        task["errbacks"] = [*task["errbacks"], *errbacks]
     return node
 
 
 def _errors_of(node: Node) -> Iterator[Node]:
-    """Yield the tasks whose failure is one of this node, each failure once."""
+    """Yield the tasks whose failure is one of this node. That of a chord's header counts as one of its body."""
     if "task" in node:
         yield node
     steps = node.get("chain", ())

@@ -9,7 +9,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
 from leveret.celery import _flows, _trees
-from leveret.celery._refusals import missing, missing_in
+from leveret.celery._refusals import Refusing, missing_in
 from leveret.celery._routes import routed
 from leveret.celery._state import current_app, joins_denied, setting, uuid
 
@@ -38,7 +38,7 @@ def _item(key: str) -> Any:
     return property(lambda self: self[key], lambda self, value: self.__setitem__(key, value))
 
 
-class Signature(dict[str, Any]):
+class Signature(dict[str, Any], Refusing):
     """A task with arguments and options. It is a dict, so it can be an argument itself."""
 
     task = name = _item("task")
@@ -236,11 +236,6 @@ class Signature(dict[str, Any]):
             return f"{self.subtask_type}({', '.join(map(repr, self._members()))})"
         words = [*map(repr, self.args), *(f"{name}={value!r}" for name, value in self.kwargs.items())]
         return f"{self.task}({', '.join(words)})"
-
-    if not TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> object:
-            return missing(self, name)
 
 
 def _links(one: Signature) -> list[Signature]:

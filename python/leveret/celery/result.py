@@ -12,7 +12,7 @@ from leveret._jobs.states import FINISHED
 from leveret._tasks.publishing import connection_of
 from leveret.celery import _progress, exceptions, states
 from leveret.celery._failures import End, end_of, end_of_attempt
-from leveret.celery._refusals import missing, missing_in, refusal
+from leveret.celery._refusals import Refusing, missing_in, refusal
 from leveret.celery._state import current_app, joins_denied, setting, stored_id, successor_id
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ class _NoResultError(exceptions.TimeoutError, leveret.NotFound):
     """Raised when no result can come. Celery would wait for it until the timeout."""
 
 
-class ResultBase:
+class ResultBase(Refusing):
     """What results of jobs and of groups have in common."""
 
     id: Any
@@ -75,11 +75,6 @@ class ResultBase:
 
     def __bool__(self) -> bool:
         return True
-
-    if not TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> object:
-            return missing(self, name)
 
 
 class AsyncResult(ResultBase):

@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 import leveret
-from leveret.celery._refusals import missing, missing_in, refusal
+from leveret.celery._refusals import Refusing, missing_in, refusal
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -70,7 +70,7 @@ def _refuse_options(kind: type, options: dict[str, Any]) -> None:
             raise refusal(f"{kind.__name__}({name}=…)", name)
 
 
-class crontab:  # noqa: N801 - the name is Celery's
+class crontab(Refusing):  # noqa: N801 - the name is Celery's
     """Times of the clock. Day and weekday must both match, and a field that is left out is `*`."""
 
     def __init__(
@@ -117,11 +117,6 @@ class crontab:  # noqa: N801 - the name is Celery's
 
     def __repr__(self) -> str:
         return f"<crontab: {' '.join(self.fields.values())} (m/h/dM/MY/d)>"
-
-    if not TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> object:
-            return missing(self, name)
 
 
 class schedule:  # noqa: N801 - the name is Celery's

@@ -16,7 +16,7 @@ from leveret.celery import _flows, _original, _sending
 from leveret.celery._broker import Broker
 from leveret.celery._imports import by_name, import_if_there
 from leveret.celery._periodic import zone_of
-from leveret.celery._refusals import missing, refusal
+from leveret.celery._refusals import Refusing, refusal
 from leveret.celery._settings import Settings
 from leveret.celery._state import Proxy, apps, current_app, process, running, this_thread, uuid
 from leveret.celery._trees import tree
@@ -55,7 +55,7 @@ class _Tasks(dict[str, Any]):
         raise NotRegistered(name)
 
 
-class Celery:
+class Celery(Refusing):
     """An app with Celery's interface. It connects at the first send. `leveret` is the `leveret.App` below it."""
 
     def __init__(  # noqa: PLR0913 - the parameters are Celery's
@@ -229,10 +229,8 @@ class Celery:
 
     def _made(self, function: Any, options: dict[str, Any]) -> Any:
         """Make a class for a function, and add its object."""
-        own = {key: value for key, value in options.items() if key not in {"base", "bind", "lazy"}}
-        own = {
-            key: value for key, value in own.items() if value is not None or key == "max_retries" or not _is_set(key)
-        }
+        by_default = {key for key in vars(Task) if options.get(key) is None and key != "max_retries"}
+        own = {key: value for key, value in options.items() if key not in {"base", "bind", "lazy", *by_default}}
         run = function if options.get("bind") else staticmethod(function)
         own |= {"run": run, "__wrapped__": run, "is_bound": bool(options.get("bind")), "_app": self}
         own |= {"name": self.name_of(function, options), "__doc__": function.__doc__, "__module__": function.__module__}
@@ -395,16 +393,6 @@ class Celery:
 
     def __repr__(self) -> str:
         return f"<Celery {self.main or '__main__'}>"
-
-    if not TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> object:
-            return missing(self, name)
-
-
-def _is_set(option: str) -> bool:
-    """Tell whether `Task` has a default for an option, which None does not replace."""
-    return option in vars(Task)
 
 
 @overload

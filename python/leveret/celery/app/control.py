@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
-from leveret.celery._refusals import missing, refusal
+from leveret.celery._refusals import Refusing, refusal
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,7 +32,7 @@ def check_revocation(signal: Any, options: dict[str, Any]) -> None:
             raise refusal(f"revoke({name}=…)", remedy="a revocation holds for all workers; leave the option out")
 
 
-class Inspect:
+class Inspect(Refusing):
     """What workers have reported in the last seconds, by their names. Each method returns None if none runs."""
 
     def __init__(self, destination: Any = None, timeout: Any = None, app: Any = None, **options: Any) -> None:  # noqa: ARG002 - nothing waits
@@ -89,13 +89,8 @@ class Inspect:
             }
         )
 
-    if not TYPE_CHECKING:
 
-        def __getattr__(self, name: str) -> object:
-            return missing(self, name)
-
-
-class Control:
+class Control(Refusing):
     """Commands for the workers of an app."""
 
     def __init__(self, app: Any = None) -> None:
@@ -119,8 +114,3 @@ class Control:
     def terminate(self, task_id: Any, **options: Any) -> None:
         """Do what `revoke` does with `terminate`."""
         self.revoke(task_id, terminate=True, **options)
-
-    if not TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> object:
-            return missing(self, name)

@@ -17,7 +17,7 @@ from leveret.celery import _original, _replacing, _running, _sending, canvas, st
 from leveret.celery._failures import end_of_meta
 from leveret.celery._imports import by_name
 from leveret.celery._progress import reports
-from leveret.celery._refusals import missing, missing_in, refusal
+from leveret.celery._refusals import Refusing, missing_in, refusal
 from leveret.celery._routes import routed
 from leveret.celery._running import Context, requests
 from leveret.celery._state import current_app, joins_denied, running, setting
@@ -56,7 +56,7 @@ class _Setting:
         return None if task is None else task.app.conf.value(self._name)
 
 
-class Task:
+class Task(Refusing):
     """A task. `delay` calls `apply_async`; a worker calls the object, which calls `run`. All can be overridden."""
 
     name: Any = None
@@ -178,15 +178,11 @@ class Task:
 
     def delay_on_commit(self, /, *args: Any, **kwargs: Any) -> None:
         """Call `delay` when the transaction of Django's default database commits."""
-        self._on_commit(partial(self.delay, *args, **kwargs))
+        import_module("django.db.transaction").on_commit(partial(self.delay, *args, **kwargs))
 
     def apply_async_on_commit(self, *args: Any, **options: Any) -> None:
         """Call `apply_async` when the transaction of Django's default database commits."""
-        self._on_commit(partial(self.apply_async, *args, **options))
-
-    @staticmethod
-    def _on_commit(send: Callable[[], object]) -> None:
-        import_module("django.db.transaction").on_commit(send)
+        import_module("django.db.transaction").on_commit(partial(self.apply_async, *args, **options))
 
     def apply(self, args: Any = None, kwargs: Any = None, **options: Any) -> EagerResult:
         """Run the task in this thread, with its hooks, signals and retries. With `throw`, raise its exception."""
@@ -321,11 +317,6 @@ class Task:
 
     def __repr__(self) -> str:
         return f"<@task: {self.name}>"
-
-    if not TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> object:
-            return missing(self, name)
 
 
 BaseTask = Task
