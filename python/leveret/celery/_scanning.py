@@ -154,7 +154,7 @@ class _Reader(ast.NodeVisitor):
         """Check that the object has the attribute."""
         self.generic_visit(node)
         name, kind = node.attr, self._kind(node.value)
-        if kind is None:
+        if kind is None or (issubclass(kind, Celery) and name in vars(self._app)):
             return
         if kind is Context and name in FOLLOWERS:
             self.found.append((node.lineno, str(refusal(f"request.{name}", name))))

@@ -57,7 +57,9 @@ from .tasks import work
 
 def view(request):
     result = work.apply_async((), countdown=1, app_id="x")  # the option app_id
+    app.conf.update(timezone="UTC")
     asked = app.control.inspect()
+    asked.conf()  # in the manual
     asked.reserved()  # leveret jobs list
     GroupResult.restore(request.id)  # result_from_tuple
     return result.children  # steps and children
