@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from http import HTTPMethod
 from pathlib import Path
+from queue import SimpleQueue
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -662,3 +663,15 @@ def test_only_a_walking_job_that_does_not_succeed_costs_a_notice(app, t, start):
         app.leveret.job(engine.sent()[-1].id).cancel()
         engine.advance(60)
         assert read_notice.called
+
+
+def test_a_task_that_is_declared_late_hears_of_the_jobs_of_another_program(app):
+    class Hears(leveret.Middleware):
+        def ended(self, job):
+            heard.put(job.state)
+
+    heard = SimpleQueue()
+    app.leveret.task(name="late", queue="celery", middleware=[Hears()])(lambda: None)
+    with app.leveret.worker():
+        Celery("client", broker=app.conf.broker_url, set_as_current=False).send_task("late")
+        assert heard.get(timeout=60) == "succeeded"
