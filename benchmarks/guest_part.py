@@ -12,13 +12,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from environments import python_and_version
-from measure import Contender, NotMeasuredError, Row, compare, last_lines, running, sharing, wait_until
+from measure import Contender, NotMeasuredError, Row, compare, last_lines, medians, running, sharing, wait_until
 from postgresql_part import PEERS, Entry, Round
 from support.postgresql_server import PostgresServer
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+MARK = "<!-- idle workers by benchmarks/suite.py -->"
 WORKERS = 30
 SECONDS = 20
 """For the end of the workers' start, for the idle time, and for the jobs."""
@@ -81,6 +82,11 @@ def contenders(peer: str, server: PostgresServer, folder: Path) -> list[Contende
         for unit, title in titles.items()
     }
     return sharing(rows, run)
+
+
+def table(rows: list[Row]) -> str:
+    """Return the summary for the manual."""
+    return medians([row for row in rows if row.part == "guest"])
 
 
 def measure(_node: object, rounds: int, say: Callable[[str], None]) -> list[Row]:

@@ -35,7 +35,7 @@ class Row:
     `rates` has a figure for each round, in `unit`; `reference` is the name of the row of the same comparison that
     `ratio` divides by, round by round, and takes the median of. For plots: `x` is where it stands on its comparison's
     axis; `percentiles` are those of single figures, of all rounds; `points` is how its figure came about.
-    `targets` has a sentence for each of the row's targets, which says whether it was met.
+    `targets` has a sentence for each of the row's targets, which says whether it was met. Pages leave it out.
     """
 
     part: str
@@ -64,7 +64,7 @@ class Row:
     @property
     def less_is_better(self) -> bool:
         """Whether the figures are times, memory or load."""
-        return self.unit in {"µs", "MB", "queries/s", "queries/job", "bytes/s"}
+        return self.unit in {"µs", "ms", "MB", "MiB", "queries/s", "queries/job", "bytes/s"}
 
     @property
     def best(self) -> float:
@@ -154,6 +154,18 @@ def compare(
             ratio = statistics.median(mine / theirs for mine, theirs in zip(row.rates, other.rates, strict=True))
             row.ratio = round(ratio, 2)
     return rows
+
+
+def medians(rows: list[Row]) -> str:
+    """Return a table of Markdown with a line for each comparison, and a column for each contender."""
+    names = dict.fromkeys(row.name for row in rows)
+    cells: dict[str, list[str]] = {}
+    for row in rows:
+        cell = "not measured" if row.not_measured else f"{row.median:,.0f}"
+        cells.setdefault(f"{row.comparison}, {row.unit}", []).append(cell)
+    lines = [f"| | {' | '.join(names)} |", "| --- |" + " ---: |" * len(names)]
+    lines += [f"| {title} | {' | '.join(each)} |" for title, each in cells.items()]
+    return "\n".join(lines) + "\n"
 
 
 def machine() -> dict[str, object]:

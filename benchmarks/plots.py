@@ -171,7 +171,7 @@ def main() -> None:
     for row in rows:
         row.setdefault("unit", "jobs/s")  # older runs have no unit
     rows = [row for row in rows if row["part"] != "usual" or row["comparison"] == "4 sending processes"]
-    for part in dict.fromkeys(row["part"] for row in rows):
+    for part in {row["part"] for row in rows} - {"celery", "guest", "loading", "postgresql"}:  # only tables
         draw(part, [row for row in rows if row["part"] == part], folder)
 
 

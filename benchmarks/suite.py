@@ -1,8 +1,8 @@
 """The benchmark suite: compares Leveret with other task queues and with plain programs.
 
-    python benchmarks/suite.py [PART…] [--rounds 5] [--json] [--output FILE]     (make bench ARGS="…")
+    python benchmarks/suite.py [PART…] [--rounds 5] [--json] [--publish]     (make bench ARGS="…")
 
-usual       single-threaded processes that send one job at a time, on each broker and with other task queues
+usual       single-threaded processes that send one job at a time, with stored results, on each broker and task queue
 peers       other task queues
 publish     sending, compared with a pika loop
 plain       RabbitMQ, compared with plain rabbitmq-c
@@ -18,6 +18,7 @@ around      headers, results and `Middleware.ended`
 postgresql  other task queues on PostgreSQL
 guest       the load of 30 workers on PostgreSQL, idle and at five jobs a second
 celery      the same Celery program on Celery and on `leveret.celery`
+loading     the start and the memory of a worker of a large Django site, on the same two
 
 All programs of a comparison run in turn on one machine, with a private server or a new file, and durable settings. A
 result counts only if each job ran once and was acknowledged. Otherwise its row says "not measured", and why.
@@ -52,6 +53,7 @@ import celery_part  # noqa: E402 - the same
 import guest_part  # noqa: E402 - the same
 import latency_part  # noqa: E402 - the same
 import limits_part  # noqa: E402 - the same
+import loading_part  # noqa: E402 - the same
 import memory_part  # noqa: E402 - the same
 import page_part  # noqa: E402 - the same
 import peers_part  # noqa: E402 - the same
@@ -84,7 +86,16 @@ PARTS: dict[str, Callable[[RabbitNode, int, Callable[[str], None]], list[Row]]] 
     "postgresql": postgresql_part.measure,
     "guest": guest_part.measure,
     "celery": celery_part.measure,
+    "loading": loading_part.measure,
 }
+SUMMARIES = {
+    "usual": usual_part,
+    "postgresql": postgresql_part,
+    "guest": guest_part,
+    "celery": celery_part,
+    "loading": loading_part,
+}
+"""The parts that have a table in the manual."""
 
 
 def cells(row: Row) -> list[str]:
@@ -153,21 +164,20 @@ def write_page(page: Path, result: dict[str, Any], rows: list[Row], summary: Pat
     last = ""
     for part, comparison in dict.fromkeys((row.part, row.comparison) for row in rows):
         if (run := when_and_where(result.get("kept", {}).get(part, result))) != last:
-            parts.append(f"The following tables are of another run. {run}" if last else run)
+            parts.append(run)
             last = run
         members = [row for row in rows if (row.part, row.comparison) == (part, comparison)]
         lines = [f"| {' | '.join(HEADINGS)} |", "| --- | --- |" + " ---: |" * (len(HEADINGS) - 2)]
         lines += [f"| {' | '.join(cells(row))} |" for row in members]
         notes = [f"{row.name}: {row.note}." for row in members if row.note]
-        notes += [target for row in members for target in row.targets]
         parts.append(
             "\n".join([f"### {comparison}, {members[0].unit}\n", *lines, "", *([" ".join(notes), ""] if notes else [])])
         )
     put(page, MARK, "\n".join(parts))
     if budget.MARK in page.read_text():
         put(page, budget.MARK, budget.table(rows))
-    for part, module in (("usual", usual_part), ("postgresql", postgresql_part), ("celery", celery_part)):
-        if summary and any(row.part == part for row in rows):
+    for part, module in SUMMARIES.items():
+        if summary and part not in result.get("kept", {}) and any(row.part == part for row in rows):
             put(summary, module.MARK, module.table(rows))
 
 
@@ -191,8 +201,8 @@ def draw(results: Path, folder: Path) -> None:
     subprocess.run([python, str(ROOT / "benchmarks/plots.py"), str(results), str(folder)], check=True)
 
 
-def main() -> int:
-    """Measure and print."""
+def arguments() -> argparse.Namespace:
+    """Read the command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}; without: all")
     parser.add_argument("--rounds", type=int, default=5)
@@ -202,9 +212,19 @@ def main() -> int:
     parser.add_argument("--page", type=Path, metavar="FILE", help="with --output: put its tables into a page")
     parser.add_argument("--summary", type=Path, metavar="FILE", help="with --page: put summaries into a second page")
     parser.add_argument("--compare", type=Path, metavar="FILE", help="exit code 1 if a ratio is below 0.8 of its")
+    parser.add_argument("--publish", action="store_true", help="write the project's results, pages, plots and README")
     chosen = parser.parse_args()
+    if chosen.publish:
+        chosen.output, chosen.page = ROOT / "benchmarks/results.json", ROOT / "benchmarks/README.md"
+        chosen.summary, chosen.plots = ROOT / "docs/performance.md", ROOT / "docs/images"
     if unknown := [part for part in chosen.parts if part not in PARTS]:
         parser.error(f"no part is called {', '.join(unknown)}; there are {', '.join(PARTS)}")
+    return chosen
+
+
+def main() -> int:
+    """Measure and print."""
+    chosen = arguments()
     before = read(chosen.compare)["rows"] if chosen.compare else []
     earlier = read(chosen.output) if chosen.parts and chosen.output and chosen.output.exists() else None
     said = Console(stderr=True)
@@ -226,6 +246,8 @@ def main() -> int:
         chosen.output.write_text(json.dumps(whole, indent=1) + "\n")
         if chosen.page:
             write_page(chosen.page, whole, [Row.from_json(row) for row in whole["rows"]], chosen.summary)
+        if chosen.publish and any(row.part == "usual" for row in rows):
+            put(ROOT / "README.md", usual_part.MARK, usual_part.headline(rows))
         if chosen.plots:
             draw(chosen.output, chosen.plots)
     if chosen.json:

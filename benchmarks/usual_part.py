@@ -1,7 +1,7 @@
 """Part `usual`: single-threaded processes send one job at a time, while a worker with two processes runs the jobs.
 
 In a round, each entry gets a new queue and one worker, which serves all its figures. They are valid only if each job
-ran once. README.md has the method.
+ran once, and each sender can read its last job's result. README.md has the method.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import quote
 
 import peers_part
 import postgresql_part
@@ -58,26 +59,27 @@ class Entry:
     broker: str
     jobs: int
     note: str = ""
-    results: bool = False
+    results: bool = True
+    """Whether results are stored: in the broker, or next to RabbitMQ in the synced Redis."""
 
     @property
     def name(self) -> str:
         """The name of its rows."""
-        return f"{self.peer.name}, {self.broker}" + (", results kept" if self.results else "")
+        return f"{self.peer.name}, {self.broker}" + ("" if self.results else ", no results")
 
 
 NOT_DURABLE = "Redis as it comes, which is less durable: a crash takes accepted jobs"
 ENTRIES = (
     Entry(OURS, SQLITE, 3_200),
-    Entry(OURS, SQLITE, 2_000, "its defaults; no other row stores results", results=True),
+    Entry(OURS, SQLITE, 3_200, "ignore_result=True", results=False),
     Entry(HUEY, SQLITE, 1_600, "fsync=True; it deletes a job before it runs it, so a worker's crash loses the job"),
     Entry(DRAMATIQ, REDIS, 2_000, NOT_DURABLE),
     Entry(DRAMATIQ, SYNCED_REDIS, 1_280, "appendfsync always"),
     Entry(CELERY, REDIS, 640, NOT_DURABLE),
     Entry(CELERY, SYNCED_REDIS, 480, "appendfsync always"),
     Entry(OURS, POSTGRESQL, 1_600),
-    Entry(PGQUEUER, POSTGRESQL, 640, "two workers with batch_size=200, and one connection for each sender"),
-    Entry(PROCRASTINATE, POSTGRESQL, 192, "two workers"),
+    Entry(PGQUEUER, POSTGRESQL, 640, "two workers with batch_size=200, a connection for each sender", results=False),
+    Entry(PROCRASTINATE, POSTGRESQL, 192, "two workers", results=False),
     Entry(OURS, RABBITMQ, 1_600, "quorum queue, confirms"),
     Entry(DRAMATIQ, RABBITMQ, 800, f"{DRAMATIQ.note}; such a queue has no copies on other servers"),
     Entry(TASKIQ, RABBITMQ, 560, TASKIQ.note),
@@ -101,13 +103,19 @@ def megabytes(processes: list[int]) -> float:
 class Round(peers_part.Round):
     """One measurement of an entry, with its own queue, file or database."""
 
-    def __init__(self, entry: Entry, python: str, server: Server | None, folder: Path) -> None:
+    def __init__(self, entry: Entry, python: str, servers: Mapping[str, Server], folder: Path) -> None:
         super().__init__(entry.peer, python, peers_part.Servers(results=entry.results), folder)
-        self._jobs, self._server = entry.jobs, server
+        self._jobs = entry.jobs
+        self._server = server = servers.get(entry.broker)
+        self._store = servers[SYNCED_REDIS] if entry.broker == RABBITMQ else server
         self._sent = self._sum = 0
         self._database = self._queue.replace("-", "_")
         if server is not None:
             self._url = server.url_of("app", self._database) if isinstance(server, PostgresServer) else server.url
+        if isinstance(self._store, RedisServer):
+            self.environ["BENCH_RESULTS"] = self._store.url
+            if entry.peer is OURS:
+                self._url += f"?results={quote(self._store.url, safe='')}"
         self.environ |= {"BENCH_URL": self._url, "BENCH_VARIANT": "tuned" if entry.peer is PGQUEUER else ""}
 
     @contextlib.contextmanager
@@ -116,12 +124,14 @@ class Round(peers_part.Round):
             if isinstance(self._server, PostgresServer):
                 self._server.add_database(self._database)
                 cleanups.callback(self._server.sql, f"DROP DATABASE {self._database} WITH (FORCE)")
+            if isinstance(self._store, RedisServer):
+                cleanups.callback(self._store.cli, "FLUSHALL")
             yield
             if isinstance(self._server, RabbitNode):
-                publish.drop(self._url, self._queue, 0)
+                publish.drop(self._server.url, self._queue, 0)
 
     def _step(self, senders: subprocess.Popen[str], step: str, count: int, each: int) -> list[float]:
-        """Have `count` senders take a step of site_senders.py, and return their times."""
+        """Have `count` senders take a step of site_senders.py, and return their answers."""
         assert senders.stdin is not None  # noqa: S101 - for the type checker
         assert senders.stdout is not None  # noqa: S101 - the same
         print(step, count, each, file=senders.stdin, flush=True)
@@ -146,7 +156,7 @@ class Round(peers_part.Round):
             found[START] = (time.perf_counter() - began) * 1e6, 0.0
             found[CALM] = statistics.median(self._step(senders, "calm", 1, CALM_JOBS)), 0.0
             found[MEMORY] = megabytes(workers), 0.0
-            everybody = [*workers, senders.pid, *([self._server.pid] if self._server else [])]
+            everybody = [*workers, senders.pid, *(server.pid for server in (self._server, self._store) if server)]
             for count, comparison in RATES.items():
                 self._step(senders, "send", count, WARM_UP)
                 self._executed(self._sent)
@@ -156,10 +166,21 @@ class Round(peers_part.Round):
                 found[comparison] = len(sends) / (time.perf_counter() - began), processor_seconds(everybody) - used
                 if count == USUAL:
                     found |= {SEND: (percentile(sends, 50), 0.0), SLOW_SEND: (percentile(sends, 99), 0.0)}
+            if self._servers.results:
+                self._check_results(senders)
         count, total = self._effects.read()
         if (count, total) != (self._sent, self._sum):
             raise NotMeasuredError(f"of {self._sent:,} jobs {count:,} were executed, not all of them once")
         return found
+
+    def _check_results(self, senders: subprocess.Popen[str]) -> None:
+        count = max(RATES)
+        last = self._jobs // count
+        if (read := self._step(senders, "read", count, 0)) != [last] * count:
+            raise NotMeasuredError(f"the senders' last results are {read}, not {last}")
+        # RabbitMQ also pushes Leveret's results to their senders.
+        if isinstance(self._store, RedisServer) and (keys := int(self._store.cli("DBSIZE"))) < self._jobs:
+            raise NotMeasuredError(f"Redis has only {keys:,} keys for {self._sent:,} results")
 
 
 def contenders(entry: Entry, servers: Mapping[str, Server], folder: Path) -> list[Contender]:
@@ -170,7 +191,7 @@ def contenders(entry: Entry, servers: Mapping[str, Server], folder: Path) -> lis
     row = functools.partial(Row, "usual", name=entry.name, version=version, command="suite.py usual", jobs=entry.jobs)
     rows = {name: row(name, unit=unit, reference=REFERENCE, not_measured=failure) for name, unit in UNITS.items()}
     rows[RATES[1]].note = entry.note
-    return sharing(rows, lambda: Round(entry, python, servers.get(entry.broker), folder).figures())
+    return sharing(rows, lambda: Round(entry, python, servers, folder).figures())
 
 
 def measured(rows: list[Row], comparison: str) -> dict[str, Row]:
@@ -207,18 +228,24 @@ def judge(rows: list[Row]) -> None:
             note(mine, mine.median / theirs.median, target, f"the {what} of {REFERENCE}", at_most=mine.less_is_better)
 
 
-def table(rows: list[Row]) -> str:
-    """Return the summary for the manual: Leveret beside the fastest other task queue, and then all medians."""
-    lines = [f"| jobs a second, {RATES[USUAL]} | Leveret | the fastest other that is as durable | ratio |"]
+def headline(rows: list[Row]) -> str:
+    """Return the table for the README: Leveret next to the fastest other task queue."""
+    lines = [f"| jobs a second with stored results, {RATES[USUAL]} | Leveret | the fastest other that syncs | ratio |"]
     lines.append("| --- | ---: | ---: | ---: |")
     for broker in AS_DURABLE:
         for ours, others in rivals(rows, broker):
             best = max(others, key=lambda row: row.median)
             other = f"{best.median:,.0f} ({best.name})"
             lines.append(f"| {broker} | {ours.median:,.0f} | {other} | {ours.median / best.median:.1f} |")
+    return "\n".join(lines) + "\n"
+
+
+def table(rows: list[Row]) -> str:
+    """Return the summary for the manual: the headline, and then all medians."""
     headings = ["jobs/s, 1 sender", "4 senders", "16 senders", "processor µs a job", "send, median ms", "send, p99 ms"]
     headings += ["send to start, ms", "worker's start, ms", "idle MB"]
-    lines += ["", f"| | {' | '.join(headings)} |", "| --- |" + " ---: |" * len(headings)]
+    stored = "Next to RabbitMQ, results are in the synced Redis. Procrastinate and PgQueuer store none.\n"
+    lines = [headline(rows), stored, f"| | {' | '.join(headings)} |", "| --- |" + " ---: |" * len(headings)]
     found = {comparison: measured(rows, comparison) for comparison in UNITS}
     for name, usual in found[RATES[USUAL]].items():
         cells = [f"{found[comparison][name].median:,.0f}" for comparison in RATES.values()]

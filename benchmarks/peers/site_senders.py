@@ -6,6 +6,7 @@ list of the microseconds that each job took.
 
 send    one job after another; the time of each send
 calm    each job after a pause; the time from its send to its start
+read    sends nothing; in place of times, the result of the last job
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any
 
+from drive import PATIENCE
 from steps import start
 
 if TYPE_CHECKING:
@@ -28,10 +30,12 @@ LONGEST_PAUSE = 0.1
 
 def serve(peer: Any, orders: Connection) -> None:
     """Connect, and take steps until this process is ended."""
+    last = None
 
     def send(number: int) -> float:
+        nonlocal last
         began = time.perf_counter()
-        peer.send(number)
+        last = peer.send(number)
         return began
 
     def timed(number: int) -> float:
@@ -41,6 +45,9 @@ def serve(peer: Any, orders: Connection) -> None:
     getattr(peer, "open", lambda: None)()
     while True:
         step, jobs = orders.recv()
+        if step == "read":
+            orders.send(list(peer.results([last], PATIENCE)))
+            continue
         numbers = range(1, jobs + 1)
         orders.send([start(send, n, LONGEST_PAUSE * n / jobs) if step == "calm" else timed(n) for n in numbers])
 

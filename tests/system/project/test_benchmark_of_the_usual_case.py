@@ -26,10 +26,18 @@ def test_a_round_gives_a_figure_for_each_comparison(tmp_path):
 
 @pytest.mark.long("measures")
 def test_a_round_in_which_a_job_ran_twice_is_not_measured(tmp_path):
-    twice = part.Round(SMALL, measure.PYTHON, None, tmp_path)
+    twice = part.Round(SMALL, measure.PYTHON, {}, tmp_path)
     peers_part.Effects(twice.environ["BENCH_EFFECTS"]).ran(1_000)
     with pytest.raises(measure.NotMeasuredError, match="not all of them once"):
         twice.figures()
+
+
+@pytest.mark.nightly("measures")
+def test_a_round_with_a_wrong_result_is_not_measured(tmp_path):
+    wrong = part.Round(SMALL, measure.PYTHON, {}, tmp_path)
+    wrong.environ["BENCH_WRONG"] = "2"
+    with pytest.raises(measure.NotMeasuredError, match=r"last results are \[3, 3,"):
+        wrong.figures()
 
 
 def rows_with(rates):
@@ -45,9 +53,9 @@ def rows_with(rates):
     return rows
 
 
-def test_targets_are_judged_against_the_best_that_is_as_durable_and_written_into_the_manual(tmp_path):
+def test_targets_are_judged_against_the_best_that_is_as_durable_and_the_manual_gets_the_medians(tmp_path):
     rates = {"leveret, SQLite": 3_000, "dramatiq, Redis": 2_500, "celery, Redis synced": 1_500}
-    rows = rows_with(rates | {"taskiq, RabbitMQ": 1_250, "pgqueuer, PostgreSQL": None})
+    rows = rows_with(rates | {"taskiq, RabbitMQ": 1_250, "pgqueuer, PostgreSQL, no results": None})
     part.judge(rows)
     assert [target.removeprefix("Target ") for row in rows for target in row.targets] == [
         "met: leveret, SQLite has at least 2 times the rate of celery, Redis synced; measured 2.00.",

@@ -53,7 +53,7 @@ def row(comparison, name, *rates, **more):
     return measure.Row("postgresql", part.title(comparison), name, "1", "x", 1, rates=list(rates), **more)
 
 
-def test_targets_are_judged_by_medians_and_written_into_the_manual(tmp_path):
+def test_targets_are_judged_by_medians_and_left_out_of_the_manual(tmp_path):
     rows = [
         row("threads", "leveret", 1, 4_000, 9_000),
         row("threads", "procrastinate", 100),
@@ -70,7 +70,8 @@ def test_targets_are_judged_by_medians_and_written_into_the_manual(tmp_path):
     where = {"processor": "p", "cores": 2, "system": "s", "python": "3"}
     read_again = [measure.Row.from_json(each.as_json()) for each in rows]
     suite.write_page(page, {"machine": where, "date": "d", "rounds": 3}, read_again, summary)
-    assert [line for line in page.read_text().splitlines() if line.startswith("Target")] == [
+    assert "Target" not in page.read_text()
+    assert [target for each in rows for target in each.targets] == [
         "Target missed: at least 5 times the best other task queue; measured 4.0.",
         "Target met: at least 50 times procrastinate; measured 50.0.",
         "Target met: leveret within 30 ms; measured 30.0.",

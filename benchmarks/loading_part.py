@@ -1,38 +1,51 @@
-"""What it costs to start a worker of a large Django site with `-c 4`, on Celery and on `leveret.celery`.
+"""Part `loading`: the start and the memory of a large Django site's worker, on Celery and on `leveret.celery`.
 
-    python benchmarks/loading.py [--rounds 5] [--apps 60]
-
-The site is generated: each app has 8 models with forms, views and admin pages, and 4 tasks. The exit code is 1 if a
-figure misses its target.
+The site is generated: each app has 8 models with forms, views and admin pages, and 4 tasks.
 """
 
 from __future__ import annotations
 
-import argparse
 import os
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
-from statistics import median
+from typing import TYPE_CHECKING
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests"))
+from environments import version_in
+from measure import (
+    LEVERET,
+    PYTHON,
+    Contender,
+    NotMeasuredError,
+    Row,
+    compare,
+    last_lines,
+    medians,
+    processor_seconds,
+    running,
+    sharing,
+    tree,
+    wait_until,
+)
 
-from measure import LEVERET, PYTHON, NotMeasuredError, last_lines, processor_seconds, running, tree, wait_until
-from support.rabbitmq_node import RabbitNode
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
+    from support.rabbitmq_node import RabbitNode
+
+MARK = "<!-- large site by benchmarks/suite.py -->"
+APPS = 60
 PROCESSES = 4
 JOBS = 200
-REPLACEMENT_MS = 50
-FIGURES = (
-    "processor time to start, s",
-    "memory (PSS) after the start, MiB",
-    f"memory after {JOBS} jobs and a full collection in each process, MiB",
-    "from a kill to the replacement's first job, ms",
-    "processor time of that, ms",
-)
+UNITS = {
+    "processor time to start": "ms",
+    "memory (PSS) after the start": "MiB",
+    f"memory after {JOBS} jobs and a garbage collection": "MiB",
+    "from a killed process to its replacement's first job": "ms",
+    "processor time to replace a process": "ms",
+}
 COMMANDS = {"celery": [PYTHON, "-m", "celery"], "leveret.celery": [str(LEVERET), "celery"]}
 SETTINGS = """
 SECRET_KEY, ROOT_URLCONF, DEFAULT_AUTO_FIELD = "none", "urls", "django.db.models.BigAutoField"
@@ -143,7 +156,7 @@ def one_round(folder: Path, library: str, apps: int) -> list[float]:
     with running(command, folder / "log", {**os.environ, "OMP_NUM_THREADS": "1"}, folder) as worker:
         noted("ready", PROCESSES)
         noted("ran", 1)
-        figures = [processor_seconds([worker.pid]), memory(worker.pid)]
+        figures = [1000 * processor_seconds([worker.pid]), memory(worker.pid)]
         finds = f"[(f'part{{n % {apps}}}.tasks.find0', 'x') for n in range({JOBS})]"
         send(f"{finds} + [('shop.hold', n < {PROCESSES}) for n in range({PROCESSES + 1})]")
         victim = int(noted("holding", PROCESSES)[0])
@@ -156,27 +169,28 @@ def one_round(folder: Path, library: str, apps: int) -> list[float]:
     return figures
 
 
-def main() -> int:
-    """Print the table."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--apps", type=int, default=60)
-    given = parser.parse_args()
-    rounds: dict[str, list[list[float]]] = {library: [] for library in COMMANDS}
-    with RabbitNode() as node, tempfile.TemporaryDirectory() as folder:
-        for library in COMMANDS:
-            write_site(Path(folder, library), library, node.add_vhost(library), given.apps)
-        for library in [*COMMANDS] * given.rounds:
-            rounds[library].append(one_round(Path(folder, library), library, given.apps))
-    print("| median (least to most) | Celery | `leveret.celery` | ratio |\n| --- | ---: | ---: | ---: |")
-    theirs, ours = (list(zip(*each, strict=True)) for each in rounds.values())
-    ratios = [median(own) / median(other) for own, other in zip(ours, theirs, strict=True)]
-    for name, ratio, *both in zip(FIGURES, ratios, theirs, ours, strict=True):
-        form = ".2f" if name.endswith(" s") else ",.0f"
-        cells = (f"{median(each):{form}} ({min(each):{form}} to {max(each):{form}})" for each in both)
-        print(f"| {name}", *cells, f"{ratio:.2f} |", sep=" | ")
-    return int(max(ratios[:3]) > 1 or median(ours[3]) > REPLACEMENT_MS)
+def contenders(library: str, node: RabbitNode, folder: Path, apps: int) -> list[Contender]:
+    """Return the rows of a task queue."""
+    write_site(folder, library, node.add_vhost(library), apps)
+    version = version_in(PYTHON, library.partition(".")[0])
+    rows = {
+        name: Row("loading", name, library, version, "suite.py loading", JOBS, reference="celery", unit=unit)
+        for name, unit in UNITS.items()
+    }
+
+    def run() -> dict[str, tuple[float, float]]:
+        return {name: (figure, 0.0) for name, figure in zip(UNITS, one_round(folder, library, apps), strict=True)}
+
+    return sharing(rows, run)
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def table(rows: list[Row]) -> str:
+    """Return the summary for the manual."""
+    return medians([row for row in rows if row.part == "loading"])
+
+
+def measure(node: RabbitNode, rounds: int, say: Callable[[str], None], apps: int = APPS) -> list[Row]:
+    """Run the part."""
+    with tempfile.TemporaryDirectory(prefix="leveret-bench-") as folder:
+        both = [each for library in COMMANDS for each in contenders(library, node, Path(folder, library), apps)]
+        return compare(both, rounds, say)
