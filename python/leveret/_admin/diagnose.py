@@ -17,6 +17,7 @@ from leveret._admin.names import is_ordered, is_side_queue, main_queue, priority
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queues import known_queues, stats_of
 from leveret._admin.steps import group_at, name_of_wait, unfinished_child
+from leveret._admin.wording import counted, first_of, joined
 from leveret._admin.worker_command import worker_command
 from leveret._admin.workers import busy_readers, reported_job, workers
 from leveret._base.durations import duration
@@ -244,17 +245,15 @@ def _of_unseen(client: Client, queue: str | None, running: list[WorkerReport]) -
     shown = [name for name, messages in waiting.items() if messages or name in paused or queue]
     # Queues with a problem come first.
     shown.sort(key=lambda name: (name not in paused, consumers[name] > 0, -waiting[name]))
-    said = [
-        f'The queue "{name}" has {_many(waiting[name], "waiting message")}, and '
-        + (
-            _paused(name, paused[name])
-            if name in paused
-            else f"{_many(consumers[name], 'worker')} read{'s' * (consumers[name] == 1)} it."
-            if consumers[name]
-            else f"no worker reads it{_others(running)}. {_start(name)}"
-        )
-        for name in shown[:_NAMED]
-    ]
+    said: list[str] = []
+    for name in shown[:_NAMED]:
+        if name in paused:
+            state = _paused(name, paused[name])
+        elif consumers[name]:
+            state = f"{counted(consumers[name], 'worker')} read{'s' * (consumers[name] == 1)} it."
+        else:
+            state = f"no worker reads it{_others(running)}. {_start(name)}"
+        said.append(f'The queue "{name}" has {counted(waiting[name], "waiting message")}, and {state}')
     # RabbitMQ does not count the messages that a worker has received in advance.
     readers = {name: [worker for worker in running if name in worker.main_queues] for name in waiting}
     busy = next(filter(None, (_busy(each, f' of the queue "{name}"') for name, each in readers.items())), "")
@@ -304,7 +303,7 @@ def _of_delayed(job: Job, until: int) -> str:
     due = _moment(until)
     if job.errors:
         error = job.attempts[-1].error.partition("\n")[0]
-        return f"It waits for its next attempt, {due}, since {_many(len(job.errors), 'attempt')} failed: {error}"
+        return f"It waits for its next attempt, {due}, since {counted(len(job.errors), 'attempt')} failed: {error}"
     return f"It is due {due}."
 
 
@@ -352,7 +351,7 @@ def _of_limit(client: Client, message: Message, *, discreet: bool) -> str:
     if message.due < NEVER:
         return f"It waits for its limit: {rule}. It may start {_moment(message.due)}."
     before = message.jobs_before or 0
-    behind = f" behind {'more than ' * message.more_before}{_many(before, 'job')}" if before else ""
+    behind = f" behind {'more than ' * message.more_before}{counted(before, 'job')}" if before else ""
     said = f"It waits{behind} for its limit: {rule}."
     name = main_queue(message.queue)
     if pause := paused_queues(client).get(name):
@@ -384,7 +383,7 @@ def _of_permits(client: Client, oldest: list[Permit], held: int, running: list[W
         runs = job in reported or client.look_up(permit.job).state == "running"
         verb = " has run" if runs else " has had a permit"
         seconds = max(0.0, time.time() - reported.get(job, permit.since) / 1000)
-        parts.append(f"{job}{verb * (verb != last)} for {duration(seconds)}")
+        parts.append(f"{job}{'' if verb == last else verb} for {duration(seconds)}")
         last = verb
     more = f", and {held - len(parts):,} more" if held > len(parts) else ""
     return f" {', '.join(parts)}{more}." if parts else ""
@@ -416,14 +415,13 @@ def _of_place(look: _Look) -> str:
     if before:
         more = "more than " if look.message.more_before else ""
         also = f", and {urgent:,} of higher priority" if urgent else ""
-        return (
-            f'It waits behind {more}{_many(before, "other job")} in its queue "{look.name}"{also}.{_pace(look, before)}'
-        )
+        others = counted(before, "other job")
+        return f'It waits behind {more}{others} in its queue "{look.name}"{also}.{_pace(look, before)}'
     if urgent:
-        return f'It waits behind {_many(urgent, "job")} of higher priority in its queue "{look.name}".'
+        return f'It waits behind {counted(urgent, "job")} of higher priority in its queue "{look.name}".'
     if is_ordered(look.job.queue) and look.stats.running:
         return "It waits for its turn: jobs of its ordering key run one after another, and one of them still runs."
-    readers = _many(look.stats.consumers or 0, "worker")
+    readers = counted(look.stats.consumers or 0, "worker")
     return f"It is next in its queue: {readers} will take it as soon as a thread is free."
 
 
@@ -454,7 +452,7 @@ def _pace(look: _Look, before: int) -> str:
     if not seconds or not threads:
         return ""
     return (
-        f" {_many(threads, 'thread')} run{'s' * (threads == 1)} them, {_rounded(seconds)} each on average: about "
+        f" {counted(threads, 'thread')} run{'s' * (threads == 1)} them, {_rounded(seconds)} each on average: about "
         f"{duration(before * seconds / threads)} in all."
     )
 
@@ -473,7 +471,7 @@ def _others(running: list[WorkerReport]) -> str:
     if not running:
         return ": no worker is running"
     queues = sorted({queue for worker in running for queue in worker.main_queues})
-    return f": {_many(len(running), 'running worker')} read{'s' * (len(running) == 1)} {_list(queues)}"
+    return f": {counted(len(running), 'running worker')} read{'s' * (len(running) == 1)} {_list(queues)}"
 
 
 def _start(name: str) -> str:
@@ -482,13 +480,7 @@ def _start(name: str) -> str:
 
 
 def _list(names: Sequence[str]) -> str:
-    if len(names) > _NAMED:
-        return f"{', '.join(names[:_NAMED])} and {len(names) - _NAMED:,} more"
-    return " and ".join(filter(None, [", ".join(names[:-1]), names[-1]])) if names else "no queue"
-
-
-def _many(number: int, what: str) -> str:
-    return f"{number:,} {what}{'s' * (number != 1)}"
+    return first_of(names, _NAMED) if len(names) > _NAMED else joined(names) or "no queue"
 
 
 def _until(at: int) -> str:

@@ -13,6 +13,7 @@ from leveret._admin.lookup import has_place
 from leveret._admin.names import without_suspects
 from leveret._admin.queues import has_some, known_queues
 from leveret._admin.search import Filter, all_jobs, filter_of_arguments
+from leveret._admin.wording import first_of
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made, shown_id, split_id, uuid_as_text, with_slash
 from leveret._jobs.states import FINISHED, UNSEEN
@@ -68,8 +69,7 @@ class Erased(NamedTuple):
 
 
 def _named(ids: list[str]) -> str:
-    more = f" and {len(ids) - _NAMED:,} more" if len(ids) > _NAMED else ""
-    return f"the job{'s' * (len(ids) > 1)} {', '.join(map(shown_id, ids[:_NAMED]))}{more}"
+    return f"the job{'s' * (len(ids) > 1)} {first_of([shown_id(each) for each in ids], _NAMED)}"
 
 
 def choose(client: Client, meant: Filter, progress: Callable[[int], object] | None = None) -> Chosen:

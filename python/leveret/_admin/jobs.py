@@ -173,22 +173,15 @@ class DeadJob(NamedTuple):
 
     def job(self) -> Job:
         """Return it with what its line says."""
-        line = _core.shortened_line(self.written.get("body", "").encode())
-        fields, attempts = _fields(line), self.written["attempts"]
-        return Job(
+        line = self.written.get("body", "").encode()
+        attempts = self.written["attempts"]
+        return job_of(line, "", self.queue, "dead")._replace(
             id=self.id,
             task=self.task,
-            queue=self.queue,
-            state="dead",
-            retry_count=fields.get("retry_count"),
-            arguments=_arguments(fields),
-            headers=fields.get("headers") or {},
-            due=None,
             time=self.time,
             errors=attempts,
             reason=self.reason,
             error=self.error,
-            line=line,
             worker=attempts[-1].get("worker") if attempts else None,
             finished=self.time,
         )

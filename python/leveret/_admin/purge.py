@@ -31,12 +31,12 @@ def purge(client: Client, name: str) -> Purged:
     # Limited jobs go first. Otherwise the permits of deleted jobs would let them out, and workers would start them.
     parts = [name] if is_suspects(name) else [*side_queues(client, name), *family(client, name)]
     parts += [stats.name for part in parts if not is_suspects(part) for stats in maybe(client, suspects_queue(part))]
-    counts = [(0, 0)]
+    counts: list[Purged] = []
     for part in parts:
         with suppress(NotFound):
-            counts.append(client.purge_waiting(part))
+            counts.append(Purged(*client.purge_waiting(part)))
     note_purged(client, [name])
-    return Purged(*map(sum, zip(*counts, strict=True)))
+    return Purged(sum(each.messages for each in counts), sum(each.jobs for each in counts))
 
 
 def purge_dead(client: Client, name: str) -> int:

@@ -67,8 +67,8 @@ _missing: dict[tuple[str, str], tuple[float, int]] = {}
 """By broker and queue: when the queue was last found missing, and the revision of its note at that time."""
 
 
-_COUNTS = {field.name: field.name for field in fields(QueueStats)[1:-1]} | {"running_jobs": "held_jobs"}
-"""The fields that the broker gives, with its names for them."""
+_COUNTS = {field.name for field in fields(QueueStats)} - {"name", "running_jobs", "prefetched_jobs"}
+"""The fields that the broker gives under the same names."""
 
 
 @dataclass(frozen=True)
@@ -93,7 +93,9 @@ def stats_of(client: Client, name: str) -> list[QueueStats]:
 
 
 def _read(found: list[dict[str, Any]]) -> list[QueueStats]:
-    return [QueueStats(each["queue"], **{name: each[key] for name, key in _COUNTS.items()}) for each in found]
+    return [
+        QueueStats(each["queue"], running_jobs=each["held_jobs"], **{n: each[n] for n in _COUNTS}) for each in found
+    ]
 
 
 def queues_to_search(client: Client) -> list[QueueStats]:

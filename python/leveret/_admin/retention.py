@@ -5,13 +5,12 @@ from __future__ import annotations
 import logging
 import threading
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
-import msgspec
-
+from leveret import _core
 from leveret._admin.brokers import abilities
-from leveret._admin.jobs import page_for_all
+from leveret._admin.jobs import DeadJob, page_for_all
 from leveret._admin.names import ordered_queue
 from leveret._admin.queues import stats_of
 from leveret._admin.workers import reports
@@ -77,8 +76,6 @@ class OldDead:
         """Return the queues that may have some. Where the broker can't list them: the app's, and those of workers."""
         if abilities(self._client).lists_queues:
             return {stats.name for stats in stats_of(self._client, "") if stats.dead}
-        from leveret import _core
-
         found: set[str] = set()
         for settings in {task.queue: spec_of(task).settings for task in self._app.load().values()}.values():
             found.update(_core.shard_queue(settings.queue, shard) for shard in range(settings.shards))
@@ -97,33 +94,11 @@ class OldDead:
         cursor, more = "", True
         while more:
             entries, more = self._client.dead(queue, cursor, page_for_all(self._client) if cursor else _FIRST_PAGE)
-            records = [msgspec.json.decode(text, type=_Record) for _, text in entries]
-            old = max((place for place, each in enumerate(records, 1) if each.time < before), default=0)
+            records = [DeadJob.read(text) for _, text in entries]
+            times = enumerate((each.time for each in records), 1)
+            old = max((place for place, died in times if died is not None and died < before), default=0)
             for (at, _), each in zip(entries[:old], records, strict=False):
                 if each.task in tasks or each.queue in queues:
                     yield at, each.id
             more = more and old > 0
             cursor = entries[-1][0] if entries else ""
-
-
-class _Attempt(msgspec.Struct):
-    """A failed attempt of a dead job."""
-
-    time: datetime
-
-
-class _Record(msgspec.Struct):
-    """A dead job."""
-
-    id: str
-    task: str
-    queue: str
-    attempts: list[_Attempt] = []
-    died: int | None = None
-
-    @property
-    def time(self) -> float:
-        """When it died, in milliseconds since 1970; infinite if an older worker kept it that never ran it."""
-        if self.died is not None:
-            return self.died
-        return self.attempts[-1].time.timestamp() * 1000 if self.attempts else float("inf")

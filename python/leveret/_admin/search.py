@@ -24,6 +24,7 @@ from leveret._admin.lookup import has_place
 from leveret._admin.names import main_queue
 from leveret._admin.queues import has_some, known_queues
 from leveret._admin.read_ahead import ahead
+from leveret._admin.wording import joined
 from leveret._base.errors import Unsupported
 from leveret._jobs.states import FINAL
 
@@ -153,11 +154,13 @@ class Filter(NamedTuple):
         """Tell from its text alone whether a dead record may match. Parsing it costs much more."""
         if self.contains and not may_contain(text.encode(errors="replace"), self.contains):
             return False
-        return all(
-            any(_member(name, value) in text for value in values)
-            for name, values in (("id", self.spelled), ("task", self.tasks), ("reason", self.reasons))
-            if values
-        ) and (_member("", self.error)[4:-1].casefold() in text.casefold() if self.error else True)
+        for name, values in (("id", self.spelled), ("task", self.tasks), ("reason", self.reasons)):
+            if values and not any(_member(name, value) in text for value in values):
+                return False
+        if not self.error or not self.error.isprintable():
+            return True
+        escaped = json.dumps(self.error, ensure_ascii=False)[1:-1]
+        return escaped.casefold() in text.casefold()
 
     def may_fit_message(self, message: Message) -> bool:
         """Tell whether a message may contain a matching job. Its sender may have escaped any character."""
@@ -426,13 +429,13 @@ def _sources(
     client: Client, stats: list[QueueStats], states: Sequence[str], at: _Place | None
 ) -> Iterator[tuple[str, list[QueueStats]]]:
     """Yield each state with its queues in search order, starting with those of `at`."""
-    joined = abilities(client).numbers_dead_jobs
+    merged = abilities(client).numbers_dead_jobs
     found = [
         (state, queues)
         for state in _places(states)
-        for queues in ([stats] if joined and state == "dead" else [[one] for one in stats])
+        for queues in ([stats] if merged and state == "dead" else [[one] for one in stats])
     ]
-    names = [(state, "" if joined and state == "dead" else queues[0].name) for state, queues in found]
+    names = [(state, "" if merged and state == "dead" else queues[0].name) for state, queues in found]
     first = names.index((at.state, at.queue)) if at is not None and (at.state, at.queue) in names else 0
     yield from found[first:]
 
@@ -544,8 +547,8 @@ def unseen(client: Client, meant: Filter) -> list[str]:
     finished = meant.finished_states
     in_queues = not meant.states or set(meant.states) != set(finished)
     if not can.shows_waiting_jobs and in_queues:
-        shown = _shown_states(client) + ["finished"] * bool(finished and can.keeps_results)
-        said.append(f"RabbitMQ can show only {' and '.join(shown)} jobs.".replace(" and ", ", ", len(shown) - 2))
+        shown = _shown_states(client) + (["finished"] if finished and can.keeps_results else [])
+        said.append(f"RabbitMQ can show only {joined(shown)} jobs.")
     if finished and not can.keeps_results:
         said.append(f"{_NO_STORE}.")
     elif finished and not client.capabilities()["records"]:

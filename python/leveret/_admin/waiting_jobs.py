@@ -8,6 +8,7 @@ from leveret._admin.brokers import abilities
 from leveret._admin.jobs import Job
 from leveret._admin.lookup import has_place, look_up
 from leveret._admin.search import all_jobs
+from leveret._admin.wording import counted
 from leveret._base.errors import NotFound, Unsupported
 from leveret._jobs.states import FINAL, UNFINISHED
 from leveret._jobs.steps_format import WOKEN
@@ -80,7 +81,7 @@ def _pages(client: Client, meant: Filter, until: int) -> Iterator[tuple[Matches,
             placed = list(filter(has_place, page))
             states_now = client.job_states(placed, list(set(page.values())))
             kept = {id_: page[id_] for id_, now in zip(placed, states_now, strict=True) if now not in FINAL}
-            running = len(kept) * (state == "running")
+            running = len(kept) if state == "running" else 0
             yield Matches(len(kept) - running, running, len(page) - len(placed)), kept
 
 
@@ -122,7 +123,7 @@ def run_now(client: Client, id_: str, *, with_others: bool = False) -> int:
     job, message = delayed_message(client, id_)
     if (others := message.jobs - 1) and not with_others:
         raise ValueError(
-            f"cannot run the job {id_} now: it shares its delay with {others:,} other job{'s' * (others != 1)} in one "
+            f"cannot run the job {id_} now: it shares its delay with {counted(others, 'other job')} in one "
             "message; add --with-others to run them all now"
         )
     if job.state == "parked":

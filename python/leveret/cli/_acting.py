@@ -10,6 +10,7 @@ import click
 from leveret._admin import erasing, waiting_jobs
 from leveret._admin.search import unseen
 from leveret._admin.stacks import find_stack
+from leveret._admin.wording import counted
 from leveret._jobs.states import FINISHED, UNFINISHED
 from leveret.cli import _common, _search
 
@@ -20,7 +21,7 @@ __all__ = ["COMMANDS"]
 
 
 @click.command("stack", epilog="Example: leveret jobs stack 01936c7a-0000-7000-8000-000000000000/1")
-@click.argument("job", metavar="JOB", callback=_common.job_ids)
+@_common.job_argument
 @_common.url_option
 @_common.as_json
 def stack(job: str, url: str | None, as_json: bool) -> None:
@@ -28,9 +29,7 @@ def stack(job: str, url: str | None, as_json: bool) -> None:
 
     The job goes on. The values of variables are not shown.
     """
-    broker = _common.client(url, must_exist=True)
-    found = find_stack(broker, job)
-    broker.close(1.0)
+    found = find_stack(_common.existing_broker(url), job)
     if as_json:
         _common.emit({"url": _common.shown_url(url), "job": job, "worker": found.worker, "stack": found.stack})
     else:
@@ -38,19 +37,15 @@ def stack(job: str, url: str | None, as_json: bool) -> None:
 
 
 @click.command("run-now", epilog="Example: leveret jobs run-now 01936c7a-0000-7000-8000-000000000000/1")
-@click.argument("job", metavar="JOB", callback=_common.job_ids)
+@_common.job_argument
 @click.option("--with-others", is_flag=True, help="Also run the jobs that share the job's message and its delay.")
 @_common.url_option
 @_common.as_json
 def run_now(job: str, with_others: bool, url: str | None, as_json: bool) -> None:
     """End the delay of the job JOB, the wait for its next attempt, or its sleep. RabbitMQ can only end a sleep."""
-    broker = _common.client(url, must_exist=True)
-    queued = waiting_jobs.run_now(broker, job, with_others=with_others)
-    broker.close(5.0)
-    if as_json:
-        _common.emit({"url": _common.shown_url(url), "job": job, "queued": queued})
-    else:
-        print(_common.plain(f"{job}: queued{f', with {_jobs(queued - 1)} more' if queued > 1 else ''}"))
+    queued = waiting_jobs.run_now(_common.existing_broker(url, grace=5.0), job, with_others=with_others)
+    line = f"{job}: queued{f', with {_jobs(queued - 1)} more' if queued > 1 else ''}"
+    _common.report(url, {"job": job, "queued": queued}, line, as_json=as_json)
 
 
 @click.command("cancel-all", epilog="Example: leveret jobs cancel-all mails --task newsletter --newer 1h")
@@ -64,7 +59,7 @@ def run_now(job: str, with_others: bool, url: str | None, as_json: bool) -> None
     help="Only jobs in this state; can be repeated.",
 )
 @_search.filter_options
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@_common.yes_option
 @_common.as_json
 def cancel_all(
     names: tuple[str, ...],
@@ -83,7 +78,7 @@ def cancel_all(
     meant = meant._replace(queues=[*names, *queues], states=states)
     if meant.all and not meant.queues and not states:
         raise click.UsageError("Missing QUEUE: name one, or add a filter such as --task or --state.")
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url, grace=5.0)
     until = round(time.time() * 1000)
     if not yes:
         found = waiting_jobs.count_matching(broker, meant, until)
@@ -92,7 +87,6 @@ def cancel_all(
             running = f", of which {found.running:,} run" if found.running else ""
             _common.confirm(f"cancel {count}", f"Cancel {count} at {broker.where()}{running}?")
     done = waiting_jobs.cancel_matching(broker, meant, until)
-    broker.close(5.0)
     if as_json:
         counts = {"cancelled": done.waiting, "asked": done.running, "left": done.left}
         _common.emit({"url": _common.shown_url(url), **counts})
@@ -119,7 +113,7 @@ def cancel_all(
     "--state", "states", multiple=True, type=click.Choice(FINISHED), help="Only jobs in this state; can be repeated."
 )
 @_search.filter_options
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@_common.yes_option
 @_common.as_json
 def erase(
     jobs: tuple[str, ...],
@@ -141,18 +135,17 @@ def erase(
     if meant.all and not (jobs or queues or states):
         raise click.UsageError("Missing JOBs: name some, or add a filter such as --contains or --task.")
     meant = meant._replace(ids=jobs, queues=queues, states=states)
-    broker = _common.client(url, must_exist=True)
-    with _common.progress(shown=not (as_json or jobs)) as bars:
+    broker = _common.existing_broker(url, grace=5.0)
+    with _common.Progress(shown=not (as_json or jobs)) as bars:
         found = bars.report("finding")
         chosen = erasing.choose(broker, meant, lambda count: found(count, None))
         found(len(chosen.ids), len(chosen.ids))
     if chosen.ids and not yes:
         count = _jobs(len(chosen.ids))
         _common.confirm(f"erase {count}", f"Erase {count} at {broker.where()} for good?")
-    with _common.progress(shown=not (as_json or jobs)) as bars:
+    with _common.Progress(shown=not (as_json or jobs)) as bars:
         done = erasing.erase(broker, chosen, bars.report("erasing"))
-    where, notes = broker.where(), [] if jobs else unseen(broker, meant._replace(states=states or FINISHED))
-    broker.close(5.0)
+    notes = [] if jobs else unseen(broker, meant._replace(states=states or FINISHED))
     if as_json:
         left = {"unfinished": done.unfinished, "unknown": done.unknown, "notes": notes}
         _common.emit({"url": _common.shown_url(url), "erased": done.jobs, **left})
@@ -161,11 +154,11 @@ def erase(
         if done.unfinished and not jobs:
             print(f"left {_jobs(len(done.unfinished))} that had not finished: cancel them by leveret jobs cancel-all")
     if jobs:
-        done.check(where)
+        done.check(broker.where())
 
 
 def _jobs(number: int) -> str:
-    return f"{number:,} job{'s' * (number != 1)}"
+    return counted(number, "job")
 
 
 COMMANDS = (stack, run_now, cancel_all, erase)

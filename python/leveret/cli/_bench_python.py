@@ -17,7 +17,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator, Sequence
     from pathlib import Path
 
-    from leveret import NativeTask
     from leveret._admin.queues import QueueStats
     from leveret._core import Client
     from leveret.app import App
@@ -141,28 +140,12 @@ def run(
     }
 
 
-class _Tasks(NamedTuple):
-    """What is sent: the tasks of _bench_tasks.py, and one of the demo's plugin."""
-
-    add: NativeTask[[int, int], None]
-    nap: NativeTask[[], None]
-    noop: NativeTask[[], None]
+def _two_numbers(x: int, y: int) -> None:
+    """Declare a task of _bench_tasks.py."""
 
 
-def _declare(app: App) -> _Tasks:
-    @app.native(name="bench_add", queue=QUEUE, ignore_result=True)
-    def add(x: int, y: int) -> None:
-        raise NotImplementedError
-
-    @app.native(name="bench_nap", queue=QUEUE, ignore_result=True)
-    def nap() -> None:
-        raise NotImplementedError
-
-    @app.native(queue=QUEUE, ignore_result=True)
-    def noop() -> None:
-        raise NotImplementedError
-
-    return _Tasks(add, nap, noop)
+def _no_arguments() -> None:
+    """Declare its other task, and one of the demo's plugin."""
 
 
 class _Bench:
@@ -171,7 +154,9 @@ class _Bench:
     def __init__(self, app: App, url: str, jobs: int, threads: int) -> None:
         self._url = url
         self._threads = threads
-        self._tasks = _declare(app)
+        self._add = app.native(name="bench_add", queue=QUEUE, ignore_result=True)(_two_numbers)
+        self._nap = app.native(name="bench_nap", queue=QUEUE, ignore_result=True)(_no_arguments)
+        self._noop = app.native(name="noop", queue=QUEUE, ignore_result=True)(_no_arguments)
         self._broker = connection_of(app).client()
         path = file_of(url)
         self.folder = None if path is None else path.absolute().parent
@@ -191,11 +176,10 @@ class _Bench:
             Row("import", "import leveret", "ms"),
             Row("help", "leveret --help", "ms"),
         ]
-        if self.folder is None:  # sends do not wait for a disk of this machine
-            found = [row for row in found if not row.name.startswith("fsync")]
-            next(row for row in found if row.name == "send").goal = None
-            next(row for row in found if row.name == "send").against = None
         self.rows = {row.name: row for row in found}
+        if self.folder is None:  # sends do not wait for a disk of this machine
+            del self.rows["fsync"], self.rows["fsync_in_place"]
+            self.rows["send"].goal = self.rows["send"].against = None
 
     def steps(self, rounds: int) -> Iterator[tuple[tuple[str, ...], Callable[[str], float]]]:
         """Yield the steps of a round: rows that belong together, and the function that measures one of them."""
@@ -231,9 +215,9 @@ class _Bench:
 
         with _queue(self._broker):
             if name == "python":
-                self._tasks.add.send_many((i, i) for i in range(number))
+                self._add.send_many((i, i) for i in range(number))
             else:
-                self._tasks.nap.send_many(() for _ in range(number))
+                self._nap.send_many(() for _ in range(number))
             return self._drain(number, TASKS, "--threads", "1", "--concurrency", str(CONCURRENCY))
 
     def _pool(self, name: str) -> float:
@@ -245,7 +229,7 @@ class _Bench:
         number = self._jobs(name)
 
         with _queue(self._broker):
-            self._tasks.noop.send_many(() for _ in range(number))
+            self._noop.send_many(() for _ in range(number))
             pool = name.removeprefix("native_")
             return self._drain(number, plugin, "--threads", str(self._threads), "--pool", pool)
 
@@ -257,27 +241,18 @@ class _Bench:
         own = ["--queue", QUEUE, "--processes", "1", "--burst", "--quiet", "--json", "--log-level", "warning"]
         kept = {name: value for name, value in os.environ.items() if not name.startswith("LEVERET_")}
         patience = 60 + number / 1_000
-        process = subprocess.Popen(  # noqa: S603 - this program itself
-            [sys.executable, "-m", "leveret", "worker", target, *own, *words],
-            # All users can see a command line, so the URL with its password goes through the environment.
-            env={**kept, "LEVERET_URL": self._url},
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-        )
+        command = [sys.executable, "-m", "leveret", "worker", target, *own, *words]
+        kept["LEVERET_URL"] = self._url  # not on the command line, where all users could see its password
         try:
-            out, err = process.communicate(timeout=patience)
+            process = subprocess.run(  # noqa: S603 - this program itself
+                command, env=kept, input="", capture_output=True, text=True, timeout=patience, check=False
+            )
         except subprocess.TimeoutExpired:
             raise NotMeasured(f"the worker did not drain {QUEUE} within {patience:,.0f} s") from None
-        finally:
-            if process.poll() is None:
-                process.kill()
-                process.communicate()
         if process.returncode != 0:
-            last = (err.strip().splitlines() or ["it said nothing"])[-1]
+            last = (process.stderr.strip().splitlines() or ["it said nothing"])[-1]
             raise NotMeasured(f"the worker ended with exit code {process.returncode}: {last}")
-        counts: dict[str, Any] = json.loads(out.strip().splitlines()[-1])
+        counts: dict[str, Any] = json.loads(process.stdout.strip().splitlines()[-1])
         wrong = problem(counts, stats_of(self._broker, QUEUE)[0], number)
         if wrong is not None:
             raise NotMeasured(wrong)
@@ -293,7 +268,7 @@ class _Bench:
 
         def send(some: int) -> None:
             for i in range(some):
-                self._tasks.add.send(i, i)
+                self._add.send(i, i)
 
         with _queue(self._broker):
             if name == "send":

@@ -30,6 +30,7 @@ else:
 
 __all__ = [
     "Names",
+    "Progress",
     "Seconds",
     "SqliteFile",
     "Word",
@@ -38,10 +39,13 @@ __all__ = [
     "confirm",
     "count",
     "emit",
+    "existing_broker",
     "first_line",
     "in_table",
+    "job_argument",
     "job_ids",
     "json_text",
+    "limit_option",
     "names",
     "package_folder",
     "pause_text",
@@ -50,13 +54,14 @@ __all__ = [
     "plain_url_option",
     "point_in_time",
     "print_table",
-    "progress",
     "queue_options",
     "refuse_blanks",
+    "report",
     "short_name",
     "size",
     "url_given",
     "url_option",
+    "yes_option",
 ]
 
 F = TypeVar("F", bound="Callable[..., Any]")
@@ -110,7 +115,13 @@ _url_option = partial(
 url_option = _url_option(callback=_given_or_of_app)
 plain_url_option = _url_option()
 """For commands that ask their apps themselves."""
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
+
+
+def limit_option(default: int, text: str) -> Callable[[F], F]:
+    """Return --limit, with its help text."""
+    return click.option("--limit", type=count(1_000_000), default=default, show_default=True, help=text)
 
 
 def size(name: str) -> Callable[[str | int], int]:
@@ -228,11 +239,6 @@ def shown_url(url: str | None) -> str:
     return _core.display_url(broker_url(url))
 
 
-def new_sibling(path: Path, word: str) -> Path:
-    """Return a name for a file made from another: `jobs.db` and `recovered` give `jobs-recovered.db`."""
-    return path.with_name(f"{path.stem}-{word}{path.suffix}")
-
-
 def shared_url(url: str | None) -> str:
     """Return the url of a broker that other processes can reach. Raises ValueError for memory://."""
     url = broker_url(url)
@@ -262,6 +268,14 @@ def client(url: str | None, *, must_exist: bool = False) -> Client:
     return _core.Client(url, PUBLISH_DEADLINE, BATCH_BYTES)
 
 
+def existing_broker(url: str | None, grace: float = 1.0) -> Client:
+    """Open a broker until the command ends. Closing may take `grace` seconds. A missing SQLite file is refused."""
+    broker = client(url, must_exist=True)
+    # After an error or Ctrl-C, the broker may never answer.
+    click.get_current_context().call_on_close(lambda: broker.close(0 if sys.exception() else grace))
+    return broker
+
+
 def pause_text(queue: Queue) -> str:
     """Return what a table shows of a queue's pause."""
     from datetime import datetime
@@ -277,6 +291,9 @@ def job_ids(_context: click.Context, _parameter: click.Parameter, value: Any) ->
     from leveret._base.job_ids import with_slash
 
     return with_slash(value) if isinstance(value, str) else tuple(map(with_slash, value))
+
+
+job_argument = click.argument("job", metavar="JOB", callback=job_ids)
 
 
 def refuse_blanks(*parameters: str) -> None:
@@ -321,6 +338,11 @@ def json_text(value: Any) -> str:
 def emit(value: dict[str, Any]) -> None:
     """Print one JSON object on one line."""
     print(json_text(value))
+
+
+def report(url: str | None, facts: dict[str, Any], line: str, *, as_json: bool) -> None:
+    """Print what a command has done at a broker: the facts as JSON, or a line for people."""
+    print(json_text({"url": shown_url(url), **facts}) if as_json else plain(line))
 
 
 def short_name(worker: str) -> str:
@@ -377,18 +399,8 @@ class Progress:
             self._bars.stop()
 
     def over(self, items: Iterator[Any], total: int, what: str) -> Iterator[Any]:
-        """Yield the items, and advance a bar."""
-        if self._bars is None:
-            yield from items
-            return
-        bar = self._bars.add_task(what, total=total)
-        step = max(1, total // 200)
-        done = 0
-        for done, item in enumerate(items, 1):
-            yield item
-            if done % step == 0:
-                self._bars.update(bar, completed=done)
-        self._bars.update(bar, completed=done)
+        """Return the items. Taking them advances a bar."""
+        return items if self._bars is None else iter(self._bars.track(items, total, description=what))
 
     def report(self, what: str) -> Callable[[int, int | None], None]:
         """Return a function that updates a bar. It takes the completed amount, and the total if that is known."""
@@ -397,8 +409,3 @@ class Progress:
         bars = self._bars
         bar = bars.add_task(what, total=None)
         return lambda done, total: bars.update(bar, completed=done, total=total)
-
-
-def progress(*, shown: bool) -> Progress:
-    """Return progress bars for a `with` block."""
-    return Progress(shown=shown)

@@ -6,13 +6,12 @@ import time
 from typing import TYPE_CHECKING
 
 from leveret._admin.permits import is_lost, permits, uses_gates
+from leveret._admin.wording import first_of
 from leveret._admin.workers import workers
 from leveret._base.job_ids import shown_id
 from leveret.cli import _common
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from leveret._core import Client
 
 __all__ = ["status"]
@@ -35,13 +34,13 @@ def status(url: str) -> tuple[str, str]:
     wrong: list[str] = []
     if lost:
         wrong.append(
-            f"these jobs have a permit and are nowhere, so others may wait forever: {_some(lost)}; "
+            f"these jobs have a permit and are nowhere, so others may wait forever: {first_of(lost, _NAMED)}; "
             "leveret limits release --lost frees their permits"
         )
     if older:
         wrong.append(
             f"these workers are of an older release, which applies no limits and does not wake parents: "
-            f"{_some(older)}; upgrade them"
+            f"{first_of(older, _NAMED)}; upgrade them"
         )
     return ("warning", "; ".join(wrong)) if wrong else ("ok", checked)
 
@@ -56,7 +55,3 @@ def _lost(client: Client) -> tuple[list[str], str]:
         if is_lost(client, permit):
             lost.append(f"{shown_id(permit.job)} ({limit.name}{'' if limit.key is None else f', key {limit.key}'})")
     return lost, "no permit is known to be lost"
-
-
-def _some(names: Sequence[str]) -> str:
-    return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED:,} more" if len(names) > _NAMED else "")

@@ -161,7 +161,8 @@ class _Supervisor:
                     self._stop(self._worker)
 
     def _supervise(self) -> int:
-        self._tell("reload_watching", f"watching {', '.join(map(str, self._watched()))}")
+        watched = [*self._sources.folders, *sorted(self._sources.plugins)]
+        self._tell("reload_watching", f"watching {', '.join(map(str, watched))}")
         first = True
         while True:
             worker = self._start()
@@ -296,9 +297,6 @@ class _Supervisor:
                 signal.signal(number, handler)
 
     # ---- telling ----
-
-    def _watched(self) -> list[Any]:
-        return [*self._sources.folders, *sorted(self._sources.plugins)]
 
     def _names(self, changed: Sequence[str]) -> str:
         more = f" and {len(changed) - _SHOWN} more" if len(changed) > _SHOWN else ""

@@ -9,6 +9,7 @@ from leveret._admin.brokers import abilities
 from leveret._admin.names import is_notice, main_queue
 from leveret._admin.queue_notes import notes_of
 from leveret._admin.queues import known_queues, maybe, with_pauses
+from leveret._admin.wording import first_of
 from leveret._admin.worker_command import worker_command
 from leveret._admin.workers import workers
 from leveret._base.errors import Error
@@ -44,9 +45,8 @@ def status(url: str, named: Sequence[str]) -> tuple[str, str]:
     if not unread:
         return "ok", f"no jobs wait without a worker{rest}"
     names = sorted(unread)
-    more = f" and {len(names) - _NAMED:,} more" if len(names) > _NAMED else ""
     return "warning", (
-        f"jobs wait in {', '.join(names[:_NAMED])}{more}, which no worker reads; start one by "
+        f"jobs wait in {first_of(names, _NAMED)}, which no worker reads; start one by "
         f"{worker_command('--queue', names[0])}, and see that the app imports the module of their tasks{rest}"
     )
 

@@ -23,7 +23,7 @@ def command(file: Path, new: Path, as_json: bool) -> None:
     """
     from leveret import _core
 
-    with _common.progress(shown=not as_json) as bars:
+    with _common.Progress(shown=not as_json) as bars:
         _core.back_up_sqlite(str(file), str(new), bars.report("copying"))
     size = new.stat().st_size
     if as_json:

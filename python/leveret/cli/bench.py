@@ -10,7 +10,7 @@ import click
 from leveret._admin.purge import reset
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _common
-from leveret.cli.demo import demo_plugin, rate, throwaway_url
+from leveret.cli.demo import demo_plugin, print_rates, rate, throwaway_url
 
 __all__ = ["command"]
 
@@ -71,17 +71,10 @@ def command(
     if as_json:
         _common.emit(report)
     else:
-        rows = [
-            [name, report[name]["jobs"], f"{report[name]['seconds']:.3f}", report[name]["jobs_per_s"]]
-            for name in STAGES
-        ]
         spread = f", {shards} shards" if shards > 1 else ""
         title = f"{report['url']}, {threads} threads, results {results}{spread}"
-        _common.print_table(["", "jobs", "seconds", "jobs/s"], rows, title=title)
+        print_rates(report, ["publish", "drain"], title)
     return 0
-
-
-STAGES = ("publish", "drain")
 
 
 def _python(url: str | None, jobs: int, rounds: int, threads: int, results: str, *, as_json: bool) -> int:
@@ -91,7 +84,7 @@ def _python(url: str | None, jobs: int, rounds: int, threads: int, results: str,
         raise ValueError("--python cannot be combined with --results on: its jobs have no results")
     if url is not None:
         url = _common.shared_url(url)
-    with throwaway_url(url, "leveret-bench-") as broker, _common.progress(shown=not as_json) as bars:
+    with throwaway_url(url, "leveret-bench-") as broker, _common.Progress(shown=not as_json) as bars:
         report = _bench_python.run(broker, jobs, rounds, threads, bars, named=url is not None)
     if as_json:
         _common.emit(report)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shlex
 import shutil
@@ -13,6 +12,7 @@ from typing import Any
 import click
 
 from leveret.cli import _common, config
+from leveret.cli._describe import tasks_of_plugins
 
 __all__ = ["command"]
 
@@ -107,21 +107,10 @@ def compiler() -> list[str]:
 
 def tasks_of(plugin: Path) -> list[dict[str, Any]]:
     """Return the tasks of a plugin: proof that a worker can load it."""
-    from leveret import _core
-
     try:
-        tasks = _core.load_plugins([str(plugin.absolute())])
+        return tasks_of_plugins([str(plugin.absolute())])
     except ValueError as error:
         raise click.ClickException(f"{plugin} was compiled, but a worker cannot load it: {error}") from None
-    return [
-        {
-            "task": task["name"],
-            "queue": task["queue"],
-            "max_retries": task["max_retries"] if task["max_retries"] >= 0 else None,
-            "signature": json.loads(task["signature"]) if task["signature"] else None,
-        }
-        for task in tasks
-    ]
 
 
 def signature_text(task: dict[str, Any]) -> str:

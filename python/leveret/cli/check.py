@@ -9,6 +9,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from leveret._tasks.spec import spec_of
+from leveret._tasks.task import Task
+from leveret._types.annotations import signature_of
+from leveret._types.compatibility import misfits
+from leveret._types.names import type_words
+from leveret._types.signature import hints_of
 from leveret.cli import _common
 
 if TYPE_CHECKING:
@@ -23,7 +28,6 @@ __all__ = ["command"]
 class _Parameter(NamedTuple):
     name: str
     words: str
-    required: bool
     by_name: bool
     """Sent in `kwargs`: a keyword-only parameter."""
 
@@ -58,16 +62,11 @@ def command(targets: tuple[str, ...], as_json: bool) -> int:
 
 def _problems(app: App, registered: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Give (task, what is wrong) of an app's tasks."""
-    from leveret._tasks.task import Task
-
     for name, task in sorted(app.load().items()):
         native, place = registered.get(name), spec_of(task).place
         if isinstance(task, Task):
             if native is not None:
-                yield (
-                    name,
-                    f"both Python ({place}) and {native['source']} have a task of this name: rename one",
-                )
+                yield name, f"both Python ({place}) and {native['source']} have a task of this name: rename one"
         elif native is None:
             known = ", ".join(sorted(registered)) or "none"
             yield name, f"no plugin has this task ({place}); they have: {known}"
@@ -77,10 +76,6 @@ def _problems(app: App, registered: Mapping[str, Any]) -> Iterator[tuple[str, st
 
 def _differences(task: NativeTask[..., Any], native: Mapping[str, Any]) -> Iterator[str]:
     """Give what is different between a declaration and its C++ function."""
-    from leveret._types.compatibility import misfits
-    from leveret._types.names import type_words
-    from leveret._types.signature import hints_of
-
     if task.queue != native["queue"]:
         yield f'Python sends it to the queue "{task.queue}", but its worker reads "{native["queue"]}" by default'
     signature = json.loads(native["signature"]) if native["signature"] else None
@@ -102,8 +97,6 @@ def _differences(task: NativeTask[..., Any], native: Mapping[str, Any]) -> Itera
 
 
 def _differences_of_arguments(given: Sequence[_Parameter], taken: Sequence[dict[str, Any]]) -> Iterator[str]:
-    from leveret._types.compatibility import misfits
-
     positional = [each for each in given if not each.by_name]
     if len(positional) > len(taken):
         yield f"Python sends {len(positional)} arguments, C++ takes {len(taken)}"
@@ -122,12 +115,8 @@ def _differences_of_arguments(given: Sequence[_Parameter], taken: Sequence[dict[
 
 
 def _parameters(task: NativeTask[..., Any], hints: Mapping[str, Any]) -> Iterator[_Parameter]:
-    from leveret._types.annotations import signature_of
-    from leveret._types.names import type_words
-
     for name, parameter in signature_of(spec_of(task).function).parameters.items():
         if parameter.kind in {inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD}:
             continue
-        required = parameter.default is inspect.Parameter.empty
         by_name = parameter.kind is inspect.Parameter.KEYWORD_ONLY
-        yield _Parameter(name, type_words(hints.get(name, Any)), required, by_name)
+        yield _Parameter(name, type_words(hints.get(name, Any)), by_name)

@@ -13,14 +13,15 @@ from leveret._admin.dead_jobs import Selection, dead_with_id, list_dead
 from leveret._admin.losses import lost_dead_jobs
 from leveret._admin.queues import check_name
 from leveret._admin.search import Filter, Search
+from leveret._admin.wording import counted
 from leveret._base.config import KEYS
 from leveret._base.job_ids import shown_id
 from leveret.cli import _common, _search
+from leveret.errors import NotFound
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from leveret._core import Client
 
 __all__ = ["command", "replayed"]
 
@@ -42,9 +43,7 @@ _reason_option = click.option(
 @_reason_option
 @_search.filter_options
 @_common.url_option
-@click.option(
-    "--limit", type=click.IntRange(1, 1_000_000), default=1000, show_default=True, help="Jobs of each queue to list."
-)
+@_common.limit_option(1000, "Jobs of each queue to list.")
 @_search.patience_option
 @_common.as_json
 def show_all(
@@ -61,7 +60,7 @@ def show_all(
 
     Without names, it lists those of all queues that `leveret queues` shows.
     """
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url)
     meant = meant._replace(queues=[*names, *queues], reasons=reasons)
     search = Search(patience)
     jobs = list_dead(broker, meant, limit, search)
@@ -79,7 +78,6 @@ def show_all(
         _search.say(search, limit)
     for text in lost_dead_jobs(broker, meant.queues):
         print(f"warning: {text}", file=sys.stderr)
-    broker.close(1.0)
 
 
 @command.command("show", epilog="Example: leveret dead show 01936c7a-0000-7000-8000-000000000000/1 --queue native")
@@ -89,15 +87,12 @@ def show_all(
 @_common.as_json
 def show(job: str, queue: str, url: str | None, as_json: bool) -> None:
     """Show a dead job with all its attempts."""
-    from leveret.errors import NotFound
-
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url)
     found = next(dead_with_id(broker, job, queue), None)
-    where = broker.where()
-    broker.close(1.0)
     if found is None:
         raise NotFound(
-            f'cannot find the job "{job}" among the dead jobs of {queue} at {where}: see leveret dead list {queue}'
+            f'cannot find the job "{job}" among the dead jobs of {queue} at {broker.where()}: '
+            f"see leveret dead list {queue}"
         )
     if as_json:
         _common.emit({"url": _common.shown_url(url), "job": found.as_json()})
@@ -111,40 +106,45 @@ def show(job: str, queue: str, url: str | None, as_json: bool) -> None:
     print(f"{'body':<9} {_common.plain(found.shortened().body.decode(errors='replace'))}")
 
 
-def _chosen(jobs: tuple[str, ...], queue: str, meant: Filter, every: bool, url: str | None) -> tuple[Client, Selection]:
-    """Check what chooses dead jobs, and open the broker. The jobs are not read yet."""
-    _search.refuse_blanks()
-    check_name(queue)
-    meant = meant._replace(ids=jobs, queues=[queue])
-    if every and not meant.all:
-        raise click.UsageError("--all cannot be combined with JOBs or filters.")
-    if not every and meant.all:
-        raise click.UsageError("Missing JOBs: name some, add a filter such as --task, or add --all.")
-    broker = _common.client(url, must_exist=True)
-    return broker, Selection(broker, meant, every=every)
+class _Chosen(Selection):
+    """The dead jobs that `replay`, `drop` or `done` is to change."""
 
+    def __init__(self, given: dict[str, Any]) -> None:
+        """Check the options of `_changes`, and open the broker. The jobs are not read yet."""
+        self._given = given
+        self.queue: str = given["queue"]
+        self.named = len(set(given["jobs"]))
+        """How many were chosen by their ids."""
+        _search.refuse_blanks()
+        check_name(self.queue)
+        meant: Filter = given["meant"]._replace(ids=given["jobs"], queues=[self.queue], reasons=given["reasons"])
+        if given["every"] and not meant.all:
+            raise click.UsageError("--all cannot be combined with JOBs or filters.")
+        if not given["every"] and meant.all:
+            raise click.UsageError("Missing JOBs: name some, add a filter such as --task, or add --all.")
+        super().__init__(_common.existing_broker(given["url"], grace=5.0), meant, every=given["every"])
 
-def _check_named(broker: Client, found: Selection, jobs: tuple[str, ...], queue: str) -> None:
-    """Read the jobs. Raises NotFound unless all that are named are among them."""
-    from leveret.errors import NotFound
+    def check_named(self) -> None:
+        """Read the jobs. Raises NotFound unless all that are named are among them."""
+        if missing := self.missing:
+            raise NotFound(
+                f"cannot find {len(missing)} of the {self.named} jobs among the dead jobs of {self.queue} at "
+                f"{self._client.where()} that fit the filters: see leveret dead list {self.queue}"
+            )
 
-    if missing := found.missing:
-        raise NotFound(
-            f"cannot find {len(missing)} of the {len(set(jobs))} jobs among the dead jobs of {queue} at "
-            f"{broker.where()} that fit the filters: see leveret dead list {queue}"
-        )
+    def confirm(self, verb: str, then: str = "") -> None:
+        if self.count and not self._given["yes"]:
+            jobs = f"{counted(self.count, 'dead job')} of {self.queue}{then}"
+            _common.confirm(f"{verb} {jobs}", f"{verb.capitalize()} {jobs} at {self._client.where()}?")
 
-
-def _confirm(broker: Client, found: Selection, queue: str, verb: str, then: str = "") -> None:
-    if found.count:
-        jobs = f"{found.count:,} dead job{'s' * (found.count != 1)} of {queue}{then}"
-        _common.confirm(f"{verb} {jobs}", f"{verb.capitalize()} {jobs} at {broker.where()}?")
+    def report(self, line: str, **counts: int) -> None:
+        _common.report(self._given["url"], {"queue": self.queue, **counts}, line, as_json=self._given["as_json"])
 
 
 def replayed(queue: str, count: int, had_succeeded: int) -> str:
     """Return the line that reports a replay."""
     left_out = f"; left out {had_succeeded:,} that had succeeded" if had_succeeded else ""
-    return f"{queue}: {count:,} job{'s' * (count != 1)} will run again{left_out}"
+    return f"{queue}: {counted(count, 'job')} will run again{left_out}"
 
 
 def _staying(count: int) -> str:
@@ -156,7 +156,7 @@ def _changes(function: Callable[..., None]) -> Callable[..., None]:
     for option in (
         _common.as_json,
         _common.url_option,
-        click.option("--yes", is_flag=True, help="Do not ask for confirmation."),
+        _common.yes_option,
         click.option("--all", "every", is_flag=True, help="All dead jobs of the queue."),
         _reason_option,
         _search.filter_options,
@@ -169,26 +169,17 @@ def _changes(function: Callable[..., None]) -> Callable[..., None]:
 
 @command.command("replay", epilog="Example: leveret dead replay --queue native --reason exception --newer 1h --yes")
 @_changes
-def replay(
-    jobs: tuple[str, ...],
-    queue: str,
-    meant: Filter,
-    reasons: tuple[str, ...],
-    every: bool,
-    yes: bool,
-    url: str | None,
-    as_json: bool,
-) -> None:
+def replay(**given: Any) -> None:
     """Run dead JOBs again, with all their retries. Their expiry does not count.
 
     It shows the number of jobs and asks first. A job whose success is stored is left out. Malformed jobs stay dead.
     """
-    broker, found = _chosen(jobs, queue, meant._replace(reasons=reasons), every, url)
+    found = _Chosen(given)
     # With nothing to check or to ask first, RabbitMQ saves a pass through the dead jobs.
-    done = Selection.replay(found) if yes and len(set(jobs)) == 1 else 0
+    done = found.replay() if given["yes"] and found.named == 1 else 0
     count = done + len(found.had_succeeded)
     if not count:
-        _check_named(broker, found, jobs, queue)
+        found.check_named()
         keys = KEYS["signing_keys"].variable
         if found.reasons & {"unsigned", "bad_signature"} and not os.environ.get(keys):
             print(
@@ -202,16 +193,11 @@ def replay(
                 "undo what they do. To leave them out, choose jobs by --task or by id",
                 file=sys.stderr,
             )
-        if not yes:
-            _confirm(broker, found, queue, "replay")
-        count, done = found.count, Selection.replay(found)
+        found.confirm("replay")
+        count, done = found.count, found.replay()
     left_out = len(found.had_succeeded)
-    broker.close(5.0)
-    if as_json:
-        counts = {"matched": count, "replayed": done, "succeeded": left_out}
-        _common.emit({"url": _common.shown_url(url), "queue": queue, **counts})
-    else:
-        print(replayed(queue, done, left_out) + _staying(count - done - left_out))
+    line = replayed(found.queue, done, left_out) + _staying(count - done - left_out)
+    found.report(line, matched=count, replayed=done, succeeded=left_out)
 
 
 @command.command("done", epilog="Example: leveret dead done order-17 --queue payments --result '\"paid\"'")
@@ -224,18 +210,7 @@ def replay(
     metavar="MODULE:NAME",
     help="The app whose tasks the result must fit. Default: tasks:app, if there is a tasks.py here.",
 )
-def mark_done(
-    jobs: tuple[str, ...],
-    queue: str,
-    meant: Filter,
-    reasons: tuple[str, ...],
-    every: bool,
-    yes: bool,
-    url: str | None,
-    as_json: bool,
-    result: str,
-    target: str | None,
-) -> None:
+def mark_done(result: str, target: str | None, **given: Any) -> None:
     """Mark dead JOBs as done: they count as succeeded, and do not run again.
 
     Use it for work that was finished in another way, such as a payment that did go through. Their senders get the
@@ -245,45 +220,27 @@ def mark_done(
     from leveret._admin.marking import result_from_json
     from leveret._programs.loading import default_app, load_app
 
-    broker, found = _chosen(jobs, queue, meant._replace(reasons=reasons), every, url)
-    _check_named(broker, found, jobs, queue)
+    found = _Chosen(given)
+    found.check_named()
     target = target or default_app()
     tasks: dict[str, Any] = {} if target is None else load_app(target).load()
     checked = result_from_json(result, found.tasks, tasks)
     if unknown := ", ".join(sorted(filter(None, found.tasks.difference(tasks)))):
         print(_common.plain(f"warning: cannot check the result for {unknown}: name its app by --app"), file=sys.stderr)
-    if not yes:
-        _confirm(broker, found, queue, "mark", " as done")
+    found.confirm("mark", " as done")
     done = found.mark_done(checked)
-    broker.close(5.0)
-    if as_json:
-        _common.emit({"url": _common.shown_url(url), "queue": queue, "matched": found.count, "done": done})
-    else:
-        print(f"{queue}: marked {done:,} job{'s' * (done != 1)} as done{_staying(found.count - done)}")
+    line = f"{found.queue}: marked {counted(done, 'job')} as done{_staying(found.count - done)}"
+    found.report(line, matched=found.count, done=done)
 
 
 @command.command("drop", epilog="Example: leveret dead drop --queue native --older 30d --yes")
 @_changes
-def drop(
-    jobs: tuple[str, ...],
-    queue: str,
-    meant: Filter,
-    reasons: tuple[str, ...],
-    every: bool,
-    yes: bool,
-    url: str | None,
-    as_json: bool,
-) -> None:
+def drop(**given: Any) -> None:
     """Delete dead JOBs. This cannot be undone. It shows the number of jobs and asks first."""
-    broker, found = _chosen(jobs, queue, meant._replace(reasons=reasons), every, url)
-    count = done = Selection.drop(found) if yes and (every or len(set(jobs)) == 1) else 0  # as in `replay`
+    found = _Chosen(given)
+    count = done = found.drop() if given["yes"] and (given["every"] or found.named == 1) else 0  # as in `replay`
     if not done:
-        _check_named(broker, found, jobs, queue)
-        if not yes:
-            _confirm(broker, found, queue, "drop")
-        count, done = found.count, Selection.drop(found)
-    broker.close(5.0)
-    if as_json:
-        _common.emit({"url": _common.shown_url(url), "queue": queue, "matched": count, "dropped": done})
-    else:
-        print(f"{queue}: deleted {done:,} dead job{'s' * (done != 1)}")
+        found.check_named()
+        found.confirm("drop")
+        count, done = found.count, found.drop()
+    found.report(f"{found.queue}: deleted {counted(done, 'dead job')}", matched=count, dropped=done)

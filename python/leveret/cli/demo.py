@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import json
 import os
-import signal
 import subprocess
 import sys
 import tempfile
 import threading
 import time
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
     from leveret._jobs.job import Jobs
     from leveret.app import App
 
-__all__ = ["command", "demo_plugin", "reference", "throwaway_url"]
+__all__ = ["command", "demo_plugin", "print_rates", "rate", "reference", "throwaway_url"]
 
 QUEUE = "leveret-demo"
 VALUES = 25
@@ -89,14 +88,6 @@ def reference(value: int) -> int:
     return x
 
 
-class _Worker(Protocol):
-    """A worker, wherever it runs."""
-
-    def stop(self) -> dict[str, Any]:
-        """End it, and return its counts: succeeded, retried, dead, seconds."""
-        ...
-
-
 class _Thread:
     """A worker in this process, for memory://."""
 
@@ -118,7 +109,6 @@ class _Process:
         words = ["--queue", QUEUE, "--threads", str(threads), "--quiet", "--json", "--log-level", "warning"]
         self._app = app
         self._stopping = False
-        self.ended_early = False
         # All users can see a command line, so the URL with its password goes through the environment.
         self._process = subprocess.Popen(  # noqa: S603 - this program itself
             [sys.executable, "-m", "leveret", "worker", str(plugin), *words],
@@ -135,14 +125,12 @@ class _Process:
     def _wait(self) -> None:
         self._output = self._process.communicate()
         if not self._stopping:
-            self.ended_early = True
             self._app.close()
 
     def stop(self) -> dict[str, Any]:
         """End it, and return its counts."""
         self._stopping = True
-        if self._process.poll() is None:
-            self._process.send_signal(signal.SIGTERM)
+        self._process.terminate()
         self._watch.join(STOP_GRACE + 10)
         if self._watch.is_alive():
             self._process.kill()
@@ -160,7 +148,7 @@ def run(url: str, plugin: Path, number: int, threads: int, *, as_json: bool) -> 
     import leveret
 
     app = leveret.App(url)
-    with app, _common.progress(shown=not as_json) as bars:
+    with app, _common.Progress(shown=not as_json) as bars:
 
         @app.native(queue=QUEUE)
         def work(id: int, value: int = 3) -> int:  # noqa: A002 - the quickstart's own names
@@ -172,16 +160,13 @@ def run(url: str, plugin: Path, number: int, threads: int, *, as_json: bool) -> 
         jobs = work.send_many(bars.over(((i, i % VALUES) for i in range(number)), number, "published"))
         published = time.perf_counter() - began
 
-        worker: _Worker = _Thread(url, plugin, threads) if is_in_process(url) else _Process(url, plugin, threads, app)
+        worker = _Thread(url, plugin, threads) if is_in_process(url) else _Process(url, plugin, threads, app)
         try:
             checked, dead, wrong = check(jobs, bars)
         except leveret.Closed:
-            worker.stop()
             raise click.ClickException("the worker exited before all jobs had run") from None
-        except BaseException:
-            worker.stop()
-            raise
-        counts = worker.stop()
+        finally:
+            counts = worker.stop()
         reset(broker, QUEUE)
 
     executed = counts["succeeded"] + counts["dead"]
@@ -232,13 +217,15 @@ def rate(jobs: int, seconds: float) -> dict[str, Any]:
     return {"jobs": jobs, "seconds": round(seconds, 6), "jobs_per_s": round(jobs / seconds) if seconds > 0 else 0}
 
 
+def print_rates(report: dict[str, Any], stages: list[str], title: str) -> None:
+    """Print a table of the report's entries that `rate` has made."""
+    rows = [[n, report[n]["jobs"], f"{report[n]['seconds']:.3f}", report[n]["jobs_per_s"]] for n in stages]
+    _common.print_table(["", "jobs", "seconds", "jobs/s"], rows, title=title)
+
+
 def show(report: dict[str, Any]) -> None:
     """Print the report for people."""
-    rows = [
-        [name, report[name]["jobs"], f"{report[name]['seconds']:.3f}", report[name]["jobs_per_s"]]
-        for name in ("published", "executed")
-    ]
-    _common.print_table(["", "jobs", "seconds", "jobs/s"], rows, title=report["url"])
+    print_rates(report, ["published", "executed"], report["url"])
     print(
         f"succeeded {report['succeeded']:,}, retried {report['retried']:,}, dead {report['dead']:,}; "
         f"{report['results_checked']:,} of {report['jobs']:,} results are correct"

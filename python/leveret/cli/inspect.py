@@ -26,15 +26,13 @@ def show_workers(url: str | None, as_json: bool) -> None:
 
     Workers report every 5 seconds. A worker that has crashed disappears after 15 seconds.
     """
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url)
     found = workers(broker)
-    where = broker.where()
-    broker.close(1.0)
     if as_json:
         _common.emit({"url": _common.shown_url(url), "workers": [worker.as_json() for worker in found]})
         return
     if not found:
-        print(f"no workers are running at {where}: start one by leveret worker")
+        print(f"no workers are running at {broker.where()}: start one by leveret worker")
         return
     now = time.time()
     rows = [
@@ -51,7 +49,7 @@ def show_workers(url: str | None, as_json: bool) -> None:
         for worker in found
     ]
     _common.print_table(
-        ["worker", "state", "queues", "threads", "up", "succeeded", "dead", "running"], rows, title=where
+        ["worker", "state", "queues", "threads", "up", "succeeded", "dead", "running"], rows, title=broker.where()
     )
     jobs = [
         [_common.short_name(worker.name), job.task, job.id, duration(now - job.since / 1000)]

@@ -9,6 +9,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import click
+import msgspec
 from click.core import ParameterSource
 
 from leveret._admin import lookup
@@ -17,10 +18,12 @@ from leveret._admin.jobs import STATES
 from leveret._admin.queues import check_name
 from leveret._admin.search import Filter, Search, finished_jobs, list_jobs, unseen
 from leveret._admin.steps import children_of, steps_of
+from leveret._admin.wording import shortened
 from leveret._base.job_ids import shown_id
 from leveret._jobs.states import FINAL
 from leveret.cli import _acting, _common, _search
 from leveret.cli.dead import replayed
+from leveret.errors import NotFound
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -57,9 +60,7 @@ for _each in _acting.COMMANDS:
     help="Only jobs in this state; can be repeated.",
 )
 @_search.filter_options
-@click.option(
-    "--limit", type=click.IntRange(1, 1_000_000), default=100, show_default=True, help="Jobs of each queue to list."
-)
+@_common.limit_option(100, "Jobs of each queue to list.")
 @_search.patience_option
 @_common.as_json
 def show_jobs(
@@ -79,7 +80,7 @@ def show_jobs(
 
     RabbitMQ can list only dead jobs, and parked and finished ones if it has a store.
     """
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url)
     is_default = click.get_current_context().get_parameter_source("patience") is ParameterSource.DEFAULT
     search = Search(math.inf if meant.contains and is_default else patience)
     meant = meant._replace(queues=[*names, *queues], states=states)
@@ -97,7 +98,6 @@ def show_jobs(
         _search.say(search, limit)
         for note in unseen(broker, meant) if meant.contains else ():
             print(note)
-    broker.close(1.0)
 
 
 def _print_jobs(jobs: list[Job], title: str | None, *, with_time: bool) -> None:
@@ -130,26 +130,19 @@ def _batches(broker: Client, meant: Filter, limit: int, search: Search) -> Itera
 
 
 @command.command("show", epilog="Example: leveret jobs show 01936c7a-0000-7000-8000-000000000000/1 --json")
-@click.argument("job", metavar="JOB", callback=_common.job_ids)
+@_common.job_argument
 @_common.url_option
-@click.option(
-    "--limit",
-    type=click.IntRange(1, 1_000_000),
-    default=20,
-    show_default=True,
-    help="Show so many of the last steps, and of the first children of each.",
-)
+@_common.limit_option(20, "Show so many of the last steps, and of the first children of each.")
 @_common.as_json
 def show(job: str, url: str | None, limit: int, as_json: bool) -> None:
     """Show the state, arguments, times, result, progress, errors, steps and children of the job with the id JOB.
 
     On RabbitMQ it finds dead jobs only in the queues `default` and `native`.
     """
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url)
     details = lookup.find_job(broker, job)
     found = details.as_json()
     steps = {} if details.gate is None else _steps(broker, details.gate, limit)
-    broker.close(1.0)
     if as_json:
         _common.emit({"url": _common.shown_url(url), "job": found | steps})
         return
@@ -219,7 +212,7 @@ def _readable(job: dict[str, Any], name: str, value: Any) -> Iterator[tuple[str,
 
 
 @command.command("why", epilog="Example: leveret jobs why 01936c7a-0000-7000-8000-000000000000/1")
-@click.argument("job", metavar="JOB", callback=_common.job_ids)
+@_common.job_argument
 @click.option("--queue", metavar="QUEUE", help="The queue of the job. RabbitMQ can tell more about it then.")
 @_common.url_option
 @_common.as_json
@@ -227,13 +220,8 @@ def tell_why(job: str, queue: str | None, url: str | None, as_json: bool) -> Non
     """Say why the job with the id JOB waits or did not run, and what to do about it."""
     from leveret._admin.diagnose import why
 
-    broker = _common.client(url, must_exist=True)
-    reason = why(broker, job, queue)
-    broker.close(1.0)
-    if as_json:
-        _common.emit({"url": _common.shown_url(url), "job": job, "why": reason})
-    else:
-        print(_common.plain(reason or "It has succeeded."))
+    reason = why(_common.existing_broker(url), job, queue)
+    _common.report(url, {"job": job, "why": reason}, reason or "It has succeeded.", as_json=as_json)
 
 
 @command.command("cancel", epilog="Example: leveret jobs cancel 01936c7a-0000-7000-8000-000000000000/1")
@@ -250,7 +238,7 @@ def cancel(jobs: tuple[str, ...], terminate: bool, url: str | None, as_json: boo
     On RabbitMQ without a results store, add /1 to an id that your application chose: order-17/1.
     """
     _search.refuse_blanks()
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url, grace=5.0)
     ended = lookup.cancel(broker, jobs, terminate=terminate)
     outcomes = {
         job: "cancelled" if now else lookup.final_state(broker, job) or "asked"
@@ -261,11 +249,10 @@ def cancel(jobs: tuple[str, ...], terminate: bool, url: str | None, as_json: boo
     else:
         for job, outcome in outcomes.items():
             print(_common.plain(f"{job}: {_FATES.get(outcome, f'not cancelled, it has finished: {outcome}')}"))
-    broker.close(5.0)
 
 
 @command.command("tell", epilog="Example: leveret jobs tell split-17 approved true")
-@click.argument("job", metavar="JOB", callback=_common.job_ids)
+@_common.job_argument
 @click.argument("name", metavar="NAME")
 @click.argument("value", metavar="VALUE")
 @_common.url_option
@@ -275,10 +262,7 @@ def tell(job: str, name: str, value: str, url: str | None, as_json: bool) -> Non
 
     VALUE is JSON: true, 17, '"yes"'. It is kept if the job does not wait yet. The first value of a name wins.
     """
-    import msgspec
-
     from leveret.app import App
-    from leveret.errors import NotFound
 
     try:
         told = msgspec.json.decode(value)
@@ -288,10 +272,7 @@ def tell(job: str, name: str, value: str, url: str | None, as_json: bool) -> Non
     with App(_common.shared_url(url)) as app:
         if not app.job(job).tell(name, told):
             raise NotFound(f"cannot tell the job {job}: it has finished; see leveret jobs show {job}")
-    if as_json:
-        _common.emit({"url": _common.shown_url(url), "job": job, "name": name})
-    else:
-        print(_common.plain(f"{job}: told {name}"))
+    _common.report(url, {"job": job, "name": name}, f"{job}: told {name}", as_json=as_json)
 
 
 @command.command("retry", hidden=True, epilog="Example: leveret jobs retry --queue native --all")
@@ -302,32 +283,25 @@ def tell(job: str, name: str, value: str, url: str | None, as_json: bool) -> Non
 @_common.as_json
 def retry(jobs: tuple[str, ...], queue: str, every: bool, url: str | None, as_json: bool) -> None:
     """Replay the dead jobs with the ids JOB, as `leveret dead replay --yes` does."""
-    from leveret.errors import NotFound
-
     _search.refuse_blanks()
     check_name(queue)
     if jobs and every:
         raise click.UsageError("--all cannot be combined with JOBs.")
     if not jobs and not every:
         raise click.UsageError("Missing JOBs: name some, or add --all.")
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url, grace=5.0)
     wanted = set(jobs)
     found = Selection(broker, Filter(queues=[queue], ids=jobs), every=every)
-    number, left_out = Selection.replay(found), len(found.had_succeeded)
-    where = broker.where()
-    broker.close(5.0)
-    if as_json:
-        _common.emit({"url": _common.shown_url(url), "queue": queue, "retried": number, "succeeded": left_out})
-    else:
-        print(replayed(queue, number, left_out))
+    number, left_out = found.replay(), len(found.had_succeeded)
+    line = replayed(queue, number, left_out)
+    _common.report(url, {"queue": queue, "retried": number, "succeeded": left_out}, line, as_json=as_json)
     if number + left_out < len(wanted):
         raise NotFound(
             f"cannot find {len(wanted) - number - left_out} of the {len(wanted)} jobs among the dead jobs of {queue} "
-            f"at {where} that can run again: see leveret dead list {queue}"
+            f"at {broker.where()} that can run again: see leveret dead list {queue}"
         )
 
 
 def _short(arguments: Any) -> str:
     """Return arguments for a table."""
-    text = json.dumps(arguments, ensure_ascii=False)
-    return text if len(text) <= _SHOWN else text[: _SHOWN - 1] + "…"
+    return shortened(json.dumps(arguments, ensure_ascii=False), _SHOWN)

@@ -9,6 +9,7 @@ import click
 
 from leveret._admin import permits
 from leveret._admin.limits import find_limits, span
+from leveret._admin.wording import counted
 from leveret._base.durations import duration
 from leveret._base.job_ids import shown_id
 from leveret.cli import _common, _search
@@ -28,9 +29,7 @@ _key_option = click.option("--key", metavar="KEY", help="Only this key, as the t
 )
 @_key_option
 @click.option("--parked", "--waiting", "waiting", is_flag=True, help="Only keys for which jobs are parked.")
-@click.option(
-    "--limit", type=click.IntRange(1, 1_000_000), default=100, show_default=True, help="Keys of each limit to list."
-)
+@_common.limit_option(100, "Keys of each limit to list.")
 @_search.patience_option
 @_common.as_json
 @click.pass_context
@@ -53,19 +52,18 @@ def command(
         if any(ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE for name in ctx.params):
             raise click.UsageError(f"Write the options after {ctx.invoked_subcommand}.")
         return
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url)
     found, left_out = find_limits(broker, names=names, key=key, waiting=waiting, most=limit, patience=patience)
-    where = broker.where()
-    broker.close(1.0)
     if as_json:
         limits, cut = [each.as_json() for each in found], [left._asdict() for left in left_out]
         _common.emit({"url": _common.shown_url(url), "limits": limits, "left_out": cut})
         return
     if found:
         header = ["limit", "at most", "by", "key", "running", "parked", "job", "its permit begins"]
-        _common.print_table(header, [_row(each) for each in found], title=where)
+        _common.print_table(header, [_row(each) for each in found], title=broker.where())
     else:
-        print(f"no jobs {'run or ' * (not waiting)}are parked under {'such ' * bool(names or key)}a limit at {where}")
+        which = "such a limit" if names or key else "a limit"
+        print(f"no jobs {'' if waiting else 'run or '}are parked under {which} at {broker.where()}")
     for name, reason, looked_at in left_out:
         print(
             f"{_common.plain(name)} has more than these {limit:,} keys: --limit shows more, --key and --parked choose"
@@ -94,7 +92,7 @@ def _row(key: Key) -> list[Any]:
 @click.option(
     "--job", "jobs", multiple=True, metavar="JOB", callback=_common.job_ids, help="Only its permits; can be repeated."
 )
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@_common.yes_option
 @_common.as_json
 def release(
     url: str | None, lost: bool, name: str | None, key: str | None, jobs: tuple[str, ...], yes: bool, as_json: bool
@@ -107,20 +105,16 @@ def release(
     _common.refuse_blanks("name", "jobs")
     if not (lost or name or jobs):
         raise click.UsageError("Missing --lost, --name or --job: say which permits.")
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url, grace=5.0)
     wanted = set(map(shown_id, jobs))
     found = [
         permit
         for _, permit in permits.permits(broker, name or None, key)
         if (not wanted or shown_id(permit.job) in wanted) and (not lost or permits.is_lost(broker, permit))
     ]
-    what = f"{len(found):,} permit{'s' * (len(found) != 1)}"
+    what = counted(len(found), "permit")
     if found and not yes:
         question = f"Free {what} at {broker.where()}? Jobs that still exist then run beyond their limit."
         _common.confirm(f"free {what}", question)
     permits.release(broker, found)
-    broker.close(5.0)
-    if as_json:
-        _common.emit({"url": _common.shown_url(url), "released": len(found)})
-    else:
-        print(f"freed {what}")
+    _common.report(url, {"released": len(found)}, f"freed {what}", as_json=as_json)

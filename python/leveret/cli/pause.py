@@ -7,6 +7,7 @@ import sys
 import click
 
 from leveret.cli import _common
+from leveret.errors import NotFound
 
 __all__ = ["command"]
 
@@ -20,19 +21,13 @@ def command(queue: str, until: str | None, url: str | None, as_json: bool) -> No
     """Have all workers stop taking jobs from QUEUE, within a second. Sends go on, and running jobs finish."""
     from leveret._admin.pauses import pause
     from leveret._admin.queues import check_exists
-    from leveret.errors import NotFound
 
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url)
     end = None if until is None else _common.point_in_time(until)
     pause(broker, queue, end)
     try:
         check_exists(broker, queue)
     except NotFound as error:  # perhaps a typo
         print(f"leveret pause: the pause holds for jobs to come: {error}", file=sys.stderr)
-    if as_json:
-        _common.emit({"url": _common.shown_url(url), "paused": queue, "until": end and end.isoformat()})
-    else:
-        print(
-            f"{queue} is paused" + (f" until {end:%Y-%m-%d %H:%M %Z}" if end else f"; to go on: leveret resume {queue}")
-        )
-    broker.close(1.0)
+    line = f"{queue} is paused" + (f" until {end:%Y-%m-%d %H:%M %Z}" if end else f"; to go on: leveret resume {queue}")
+    _common.report(url, {"paused": queue, "until": end and end.isoformat()}, line, as_json=as_json)

@@ -6,6 +6,7 @@ import click
 
 from leveret._admin.purge import purge, purge_dead
 from leveret._admin.queues import check_exists
+from leveret._admin.wording import counted
 from leveret.cli import _common
 
 __all__ = ["command"]
@@ -15,7 +16,7 @@ __all__ = ["command"]
 @_common.queue_options
 @_common.url_option
 @click.option("--dead", is_flag=True, help="Delete the dead jobs instead.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@_common.yes_option
 @_common.as_json
 def command(
     names: tuple[str, ...],
@@ -30,7 +31,7 @@ def command(
     wanted = list(dict.fromkeys([*names, *queues]))
     if not wanted:
         raise click.UsageError("Missing QUEUE: name at least one.")
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url)
     for name in wanted:
         check_exists(broker, name)
     what = f"{'the dead jobs' if dead else 'all queued, scheduled and parked jobs'} of {', '.join(wanted)}"
@@ -39,10 +40,12 @@ def command(
     removed: dict[str, int] = {}
     jobs: dict[str, int] = {}
     for name in wanted:
-        removed[name], jobs[name] = (purge_dead(broker, name),) * 2 if dead else purge(broker, name)
+        if dead:
+            removed[name] = jobs[name] = purge_dead(broker, name)
+        else:
+            removed[name], jobs[name] = purge(broker, name)
     if as_json:
         _common.emit({"url": _common.shown_url(url), "dead": dead, "removed": removed, "jobs": jobs})
     else:
         for name, number in jobs.items():
-            print(f"{name}: deleted {number:,} {'dead ' * dead}job{'s' * (number != 1)}")
-    broker.close(1.0)
+            print(f"{name}: deleted {counted(number, 'dead job' if dead else 'job')}")

@@ -83,7 +83,7 @@ def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, se
     if serve:
         _serve_metrics(serve, _common.shared_url(url), [*names, *queues] or ["default", "native"])
         return
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url)
     found = list_queues(broker, [*names, *queues])
     if outage := store_outage(broker):
         print(f"leveret queues: parked jobs are not counted, because {_common.plain(outage)}", file=sys.stderr)
@@ -94,4 +94,3 @@ def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, se
     else:
         columns = queue_columns(list(filter(_common.in_table, found)))
         _common.print_table(list(columns), list(zip(*columns.values(), strict=True)), title=broker.where())
-    broker.close(1.0)

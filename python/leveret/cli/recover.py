@@ -27,8 +27,8 @@ def command(file: Path, new: Path | None, as_json: bool) -> int:
     """
     from leveret import _core
 
-    new = new or _common.new_sibling(file, "recovered")
-    with _common.progress(shown=not as_json) as bars:
+    new = new or file.with_stem(f"{file.stem}-recovered")
+    with _common.Progress(shown=not as_json) as bars:
         saved = _core.recover_sqlite(str(file), str(new), bars.report("reading"))
     if as_json:
         _common.emit({"file": str(file), "to": str(new), **saved})

@@ -17,11 +17,8 @@ def command(queue: str, url: str | None, as_json: bool) -> None:
     """Have workers take jobs from a paused QUEUE again."""
     from leveret._admin.pauses import paused_queues, resume
 
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url)
     was_paused = queue in paused_queues(broker)
     resume(broker, queue)
-    if as_json:
-        _common.emit({"url": _common.shown_url(url), "resumed": queue})
-    else:
-        print(f"{queue} goes on" if was_paused else f"{queue} was not paused")
-    broker.close(1.0)
+    line = f"{queue} goes on" if was_paused else f"{queue} was not paused"
+    _common.report(url, {"resumed": queue}, line, as_json=as_json)

@@ -7,16 +7,23 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import click
+import msgspec
 
+from leveret import _core
 from leveret._base.durations import seconds_of
+from leveret._tasks.cron import cron, every
+from leveret._tasks.publishing import connection_of
+from leveret._tasks.schedule import define, define_line
+from leveret.app import App
 from leveret.cli import _common
+from leveret.schedules.control import schedule_as_json, store
+from leveret.schedules.troubles import troubles
 
 if TYPE_CHECKING:
     from collections.abc import Generator
     from datetime import datetime
 
     from leveret._tasks.cron import When
-    from leveret.app import App
     from leveret.schedules.control import Schedule
 
 __all__ = ["command"]
@@ -29,8 +36,6 @@ _LEAST_WORDS = 4
 
 @contextmanager
 def _app(url: str | None) -> Generator[App]:
-    from leveret.app import App
-
     _common.client(url, must_exist=True).close(0)
     with App(_common.shared_url(url)) as app:
         yield app
@@ -50,14 +55,11 @@ def _list(text: str, url: str | None, as_json: bool) -> None:
 
     With TEXT only those whose names contain it.
     """
-    from leveret._tasks.publishing import connection_of
-    from leveret.schedules.troubles import troubles
-
     with _app(url) as app:
         wrong = troubles(connection_of(app).client())
         found = [each for each in app.schedules.list() if text in each.name]
         if as_json:
-            _common.emit({"url": app.url, "schedules": [_as_json(each) for each in found], "troubles": wrong})
+            _common.emit({"url": app.url, "schedules": [schedule_as_json(each) for each in found], "troubles": wrong})
             return
         if not found and text:
             print(_common.plain(f"no schedule has {text} in its name"))
@@ -78,15 +80,6 @@ def _print_quickly(header: list[str], rows: list[list[str | None]], *, title: st
     print(title)
     for line in lines:
         print("  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip())
-
-
-def _as_json(schedule: Schedule) -> dict[str, Any]:
-    fields = schedule._asdict()
-    for name, value in fields.items():
-        if hasattr(value, "isoformat"):
-            fields[name] = value.isoformat()
-    when = schedule.when
-    return fields | {"when": str(when), "missed": when.missed and when.missed / 1000, "overlap": when.overlap}
 
 
 def _row(schedule: Schedule) -> list[str | None]:
@@ -110,8 +103,6 @@ def _row(schedule: Schedule) -> list[str | None]:
 
 def _when(text: str, tz: str | None) -> When:
     """Read WHEN: a cron expression, or a time such as 20s."""
-    from leveret._tasks.cron import cron, every
-
     text = text.strip()
     # A number alone may be meant as an hour, or as a field of a cron expression.
     found = seconds_of(text.removeprefix("every ")) if text[-1:].isalpha() else None
@@ -163,15 +154,8 @@ def _add(
 
     WHEN is a cron expression, a time of day such as 9:00, or the time between two runs: 20s, 5min, 2h, 1d.
     """
-    import msgspec
-
-    from leveret import _core
-    from leveret._tasks.publishing import connection_of
-    from leveret._tasks.schedule import define, define_line
-    from leveret.app import App
     from leveret.cli._destination import app_of, queues_of
     from leveret.cli.send import job_line
-    from leveret.schedules.control import store
 
     due = _when(when, tz)
     line = job_line(task, arguments, None, kwargs)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Any
 
 import click
@@ -40,7 +39,7 @@ __all__ = ["command"]
 @click.option("--sender", multiple=True, metavar="ROLE", help="Let it also send and cancel jobs, and read results.")
 @click.option("--worker", multiple=True, metavar="ROLE", help="Let it also run workers, and change dead jobs.")
 @click.option("--sql", is_flag=True, help="Print the SQL for PostgreSQL, without connecting.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@_common.yes_option
 @_common.as_json
 def command(
     address: str | None,
@@ -125,23 +124,16 @@ def _set_up_rabbitmq(
             for policy in wanted
         ]
         _common.print_table(["policy", "pattern", "definition", "priority", "found"], rows)
-    _ask(yes=yes)
+    if not yes:
+        _common.confirm("create these", "Create them?")
     _declare(chosen, names)
     commands = [_policies.set_command(policy, _policies.vhost_of(chosen)) for policy in wanted] if absent else []
-    _make([] if absent else [policy for policy in wanted if states[policy.name] != "as it should be"], plugin)
+    for policy in wanted:
+        if not absent and states[policy.name] != "as it should be":
+            plugin.make(policy)
     if not as_json:
         _report(commands, absent, version)
     return {"server": server, "queues": names, "policies": states, "commands": commands}
-
-
-def _ask(*, yes: bool) -> None:
-    if yes:
-        return
-    if not sys.stdin.isatty():
-        raise click.UsageError(
-            "Cannot create these without confirmation, since standard input is not a terminal: add --yes."
-        )
-    click.confirm("Create them?", abort=True, err=True)
 
 
 def _declare(url: str, names: list[str]) -> None:
@@ -151,11 +143,6 @@ def _declare(url: str, names: list[str]) -> None:
             declare(broker, name)
     finally:
         broker.close(1.0)
-
-
-def _make(wanted: list[_policies.Policy], plugin: _policies.Management) -> None:
-    for policy in wanted:
-        plugin.make(policy)
 
 
 def _report(commands: list[str], absent: str, version: tuple[int, int]) -> None:

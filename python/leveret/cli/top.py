@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from leveret._admin.queues import list_queues, oldest_wait
+from leveret._admin.wording import counted
 from leveret._admin.workers import workers
 from leveret._base.durations import duration
 from leveret.cli import _common
@@ -60,7 +61,7 @@ def command(
         raise click.UsageError("--json needs --once.")
     if not once and not sys.stdout.isatty():
         raise click.UsageError("Cannot update the view, since standard output is not a terminal: add --once.")
-    broker = _common.client(url, must_exist=True)
+    broker = _common.existing_broker(url)
     try:
         view = _View(broker, [*names, *queues], _common.shown_url(url))
         if once:
@@ -75,8 +76,6 @@ def command(
         _live(view, interval)
     except KeyboardInterrupt:
         pass
-    finally:
-        broker.close(1.0)
     return 0
 
 
@@ -210,7 +209,7 @@ def _sum(facts: _Facts) -> str:
         return "no workers are running: start one by leveret worker"
     threads, running = sum(w.worker.threads for w in found), sum(len(w.worker.running) for w in found)
     jobs, failures = sum(w.jobs_per_s for w in found), sum(w.failures_per_s for w in found)
-    many = f"{len(found):,} worker{'s' * (len(found) != 1)}"
+    many = counted(len(found), "worker")
     return f"{many}, {running:,} jobs on {threads:,} threads, {jobs:,.1f} jobs/s, {failures:,.1f} failures/s"
 
 

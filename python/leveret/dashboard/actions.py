@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -15,13 +16,14 @@ from leveret._admin.marking import result_from_json
 from leveret._admin.pauses import pause, resume
 from leveret._admin.stacks import PATIENCE, find_stack
 from leveret._admin.waiting_jobs import cancel_matching, count_matching, delayed_message, run_now
+from leveret._admin.wording import counted, first_of
 from leveret._base.controls import plain
 from leveret._base.job_ids import with_slash
 from leveret.dashboard.filters import filter_of
 from leveret.dashboard.history import now_ms
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Generator, Iterable
 
     from leveret._admin.search import Filter
     from leveret.dashboard.broker import Broker
@@ -88,13 +90,9 @@ class Actions:
         self, what: str, do: Callable[[Selection], dict[str, int]], body: dict[str, Any], who: str
     ) -> dict[str, Any]:
         meant = _dead(body, _until(body, "died"), self._hiding)
-        try:
+        with _noting_failure(f"{who} {what} a part of the dead jobs", _words(meant)):
             answer = self._broker.ask_apart(lambda client: do(Selection(client, meant)), _LONG)
-        except Exception as error:
-            _note("%s %s a part of the dead jobs at most: %s; then it failed: %s", who, what, _words(meant), error)
-            raise
-        done = answer["done"]
-        _note("%s %s %s: %s", who, what, f"{done:,} dead job{'s' * (done != 1)}", _words(meant))
+        _note("%s %s %s: %s", who, what, counted(answer["done"], "dead job"), _words(meant))
         return answer
 
     def _mark_done(self, body: dict[str, Any], who: str) -> dict[str, Any]:
@@ -112,12 +110,9 @@ class Actions:
         # The log must not keep the text that is to be erased.
         texts = meant._replace(contains=meant.contains and "…", error=meant.error and "…", cause=meant.cause and "…")
         which = _words(texts)
-        try:
+        with _noting_failure(f"{who} erased a part of the jobs", which):
             done = self._broker.ask_apart(lambda client: erase(client, choose(client, meant)), _LONG)
-        except Exception as error:
-            _note("%s erased a part of the jobs at most: %s; then it failed: %s", who, which, error)
-            raise
-        _note("%s erased %s: %s", who, f"{done.jobs:,} job{'s' * (done.jobs != 1)}", which)
+        _note("%s erased %s: %s", who, counted(done.jobs, "job"), which)
         self._scrubber.look()
         if meant.ids:
             done.check(self._broker.app.url)
@@ -135,13 +130,10 @@ class Actions:
         until = _until(body, "were sent")
         meant = _unfinished(body, until, self._hiding)
         which = f"{_words(meant)} ({', '.join(meant.states) or 'unfinished'})"
-        try:
+        with _noting_failure(f"{who} cancelled a part of the jobs", which):
             done = self._broker.ask_apart(lambda client: cancel_matching(client, meant, until), _LONG)
-        except Exception as error:
-            _note("%s cancelled a part of the jobs at most: %s; then it failed: %s", who, which, error)
-            raise
         count = done.waiting + done.running
-        _note("%s cancelled %s: %s", who, f"{count:,} job{'s' * (count != 1)}", which)
+        _note("%s cancelled %s: %s", who, counted(count, "job"), which)
         return done._asdict()
 
     def _run_now(self, body: dict[str, Any], who: str) -> dict[str, Any]:
@@ -185,7 +177,7 @@ class Actions:
 
 
 def _replay(found: Selection) -> dict[str, int]:
-    done, left_out = Selection.replay(found), len(found.had_succeeded)
+    done, left_out = found.replay(), len(found.had_succeeded)
     return {"done": done, **({"succeeded": left_out} if left_out else {})}
 
 
@@ -255,10 +247,17 @@ def _note(text: str, *values: object) -> None:
     _log.warning(text, *(plain(str(value)) for value in values))
 
 
+@contextmanager
+def _noting_failure(did: str, which: str) -> Generator[None]:
+    try:
+        yield
+    except Exception as error:
+        _note("%s at most: %s; then it failed: %s", did, which, error)
+        raise
+
+
 def _words(meant: Filter) -> str:
     """Describe a filter for the log."""
-    ids = list(meant.ids)
-    chosen = ", ".join(ids[:_LOGGED]) + (f" and {len(ids) - _LOGGED:,} more" if len(ids) > _LOGGED else "")
     fields = {
         "queue": ", ".join(meant.queues),
         "task": ", ".join(meant.tasks),
@@ -267,7 +266,7 @@ def _words(meant: Filter) -> str:
         "cause": meant.cause,
         "arguments with": meant.contains,
         "newer than": meant.newer and f"{datetime.fromtimestamp(meant.newer / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC",
-        "id": chosen,
+        "id": first_of(meant.ids, _LOGGED),
     }
     return ", ".join(f"{name} {value}" for name, value in fields.items() if value) or "all"
 

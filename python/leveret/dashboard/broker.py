@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import threading
 import time
-from typing import TYPE_CHECKING, Any, TypeVar
+from concurrent.futures import Future, wait
+from typing import TYPE_CHECKING, TypeVar
 
+from leveret import _core
 from leveret._admin.brokers import abilities, is_in_process, store_outage
 from leveret._tasks.publishing import connection_of
 from leveret.dashboard.errors import Refused
@@ -67,30 +69,24 @@ class Broker:
         deadline = time.monotonic() + limit
         if not places.acquire(timeout=limit):
             raise self._too_long(limit, searching=places is self._searches)
-        done = threading.Event()
-        found: list[Any] = []
-        failed: list[BaseException] = []
+        answer: Future[T] = Future()
 
         def run() -> None:
             try:
-                found.append(question(self._connection.client()))
+                answer.set_result(question(self._connection.client()))
             except BaseException as error:  # noqa: BLE001 - raised below
-                failed.append(error)
+                answer.set_exception(error)
             finally:
                 self._threads.discard(thread)
                 places.release()
-                done.set()
 
         # Not a pool thread, because Python waits for those at exit.
         thread = threading.Thread(target=run, name="leveret-dashboard-question", daemon=True)
         self._threads.add(thread)
         thread.start()
-        if not done.wait(max(0.0, deadline - time.monotonic())):
+        if not wait([answer], max(0.0, deadline - time.monotonic())).done:
             raise self._too_long(limit, searching=places is self._searches)
-        if failed:
-            raise failed[0]
-        answer: T = found[0]
-        return answer
+        return answer.result()
 
     def ask_apart(self, question: Callable[[Client], T], patience: float) -> T:
         """Like `ask`, but on a separate connection, so that a slow request does not delay the others."""
@@ -99,8 +95,6 @@ class Broker:
             return self.ask(question, patience)
 
         def ask(_: Client) -> T:
-            from leveret import _core
-
             client = _core.Client(url, _DEADLINE, _BATCH)
             self._apart.add(client)
             try:

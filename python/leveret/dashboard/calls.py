@@ -7,6 +7,7 @@ import re
 from typing import Any, cast
 
 from leveret._admin.calls import named
+from leveret._admin.wording import shortened
 
 __all__ = ["with_texts"]
 
@@ -22,7 +23,7 @@ def with_texts(answer: dict[str, Any], trace_url: str | None) -> dict[str, Any]:
     for job in answer["jobs"] if "searched" in answer else ():
         pairs = named(job["arguments"], job["parameters"])
         call = ", ".join(("" if name is None else f"{name}=") + _json(value) for name, value in pairs)
-        job["call"], job["arguments"] = _short(call), _short(_json(job["arguments"]))
+        job["call"], job["arguments"] = shortened(call, _SHORT), shortened(_json(job["arguments"]), _SHORT)
         del job["headers"], job["parameters"]
     if "has_steps" in answer:  # one job
         texts = {"result": _readable(answer["result"])} if "result" in answer else {}
@@ -50,7 +51,3 @@ def _json(value: object) -> str:
 def _readable(value: object) -> str:
     line = _json(value)
     return line if len(line) <= _LINE else json.dumps(value, ensure_ascii=False, indent=2)
-
-
-def _short(text: str) -> str:
-    return text if len(text) <= _SHORT else text[: _SHORT - 1] + "…"

@@ -18,11 +18,12 @@ from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, with_slash
 from leveret.dashboard import job_lists
 from leveret.dashboard.errors import status_of
-from leveret.dashboard.filters import STATES
+from leveret.dashboard.filters import ON_PAGE
 from leveret.dashboard.health import health
 from leveret.dashboard.history import SPANS, now_ms
 from leveret.dashboard.rates import PerSecond
 from leveret.dashboard.redaction import LEARNED
+from leveret.schedules.control import schedule_as_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -35,7 +36,6 @@ if TYPE_CHECKING:
     from leveret.dashboard.history import History
     from leveret.dashboard.poller import Seen, Watch
     from leveret.dashboard.redaction import Hiding
-    from leveret.schedules.control import Schedule
 
 __all__ = ["Data"]
 
@@ -49,7 +49,6 @@ _LONG_RESULT = 16 << 10
 """Bytes of a step's result beyond which only its size is shown."""
 _KEYS = 100
 """Keys of each limit."""
-_SHOWN = {name: state for state, name in STATES.items()}
 _FAILURES = 20
 """Rows of the overview's table of failures."""
 
@@ -135,7 +134,7 @@ class Data:
         job = details.job
         shown: dict[str, Any] = self._with_parameters(details) | {
             "id": shown_id(job.id),
-            "state": _SHOWN.get(job.state, job.state),
+            "state": ON_PAGE.get(job.state, job.state),
             "why": reason,
             "sent": sent(job.id),
             "attempts": [],
@@ -187,7 +186,7 @@ class Data:
                     "id": shown_id(child.id),
                     "task": child.task,
                     "queue": main_queue(child.queue),
-                    "state": _SHOWN.get(child.state, child.state),
+                    "state": ON_PAGE.get(child.state, child.state),
                     "has_steps": steps_gate(client, child.id) is not None,
                 }
                 for child in page.children
@@ -209,7 +208,7 @@ class Data:
 
     def _schedules(self, _query: dict[str, str]) -> dict[str, Any]:
         found = self._broker.ask(lambda _: self._broker.app.schedules.list())
-        return {"schedules": [_schedule(each) for each in found]}
+        return {"schedules": [schedule_as_json(each) for each in found]}
 
 
 def _job_of(query: dict[str, str], name: str) -> tuple[str, str | None]:
@@ -251,11 +250,3 @@ def _attempt(failed: Attempt) -> dict[str, Any]:
         "error": error,
         "traceback": traceback.strip("\n") or None,
     }
-
-
-def _schedule(schedule: Schedule) -> dict[str, Any]:
-    fields = {
-        name: value.isoformat() if isinstance(value, datetime) else value for name, value in schedule._asdict().items()
-    }
-    when = schedule.when
-    return fields | {"when": str(when), "missed": when.missed and when.missed / 1000, "overlap": when.overlap}

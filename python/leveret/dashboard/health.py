@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from leveret._admin.wording import counted, joined
+from leveret._base.durations import duration
+
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
 
@@ -70,7 +73,7 @@ def health(  # noqa: PLR0913 - all that the page knows
     active = [queue for queue in queues if not queue.paused]
     bad = list(_without_consumers([queue for queue in active if queue.name not in awaited], workers, awaited))
     hung = min((job for worker in workers for job in _hung(worker)), key=lambda job: job.since, default=None)
-    warnings = [f"A job of {hung.task} has run for {_duration((now - hung.since) / 1000)}."] if hung else []
+    warnings = [f"A job of {hung.task} has run for {duration((now - hung.since) / 1000)}."] if hung else []
     warnings += [*_slow(active, stalls), *_failing(recent), *_late(late, now)]
     if awaited and (not workers or any(queue.consumers == 0 and queue.name in awaited for queue in active)):
         warnings.insert(0, "The broker was away. Workers connect again within a minute.")
@@ -83,9 +86,9 @@ def health(  # noqa: PLR0913 - all that the page knows
         return {"level": "bad" if bad else "warning", "text": " ".join([*texts[:_SAID], *more]), **job}
     ran = sum(each.attempts + each.attempts_before - each.failed - each.failed_before for each in recent)
     failed = sum(each.failed + each.failed_before for each in recent)
-    failures = f", {_count(failed, 'attempt')} failed" if failed else ""
+    failures = f", {counted(failed, 'attempt')} failed" if failed else ""
     paused = [queue.name for queue in queues if queue.paused]
-    text = f"All is well: {_count(ran, 'job')} succeeded in the last hour{failures}, and {_waiting(active)}."
+    text = f"All is well: {counted(ran, 'job')} succeeded in the last hour{failures}, and {_waiting(active)}."
     return {"level": "ok", "text": text + (f" Paused: {', '.join(paused)}." if paused else "")}
 
 
@@ -113,7 +116,7 @@ def _slow(queues: list[QueueTotal], stalls: Mapping[str, float]) -> Iterator[str
         if queue.consumers == 0:
             continue
         if (stall := stalls.get(queue.name, 0.0)) > _LONG_WAIT:
-            yield f"No job has started for {_duration(stall)} in the queue {queue.name}, where {_waiting([queue])}."
+            yield f"No job has started for {duration(stall)} in the queue {queue.name}, where {_waiting([queue])}."
         elif (queue.oldest_s or 0) > _LONG_WAIT:
             yield f"Jobs are late in the queue {queue.name}, where {_waiting([queue])}."
 
@@ -130,36 +133,20 @@ def _failing(recent: list[Recent]) -> Iterator[str]:
     found.sort(key=lambda each: -each.failed)
     parts = [f"{each.task} {each.failed:,} of {each.attempts:,}" for each in found[:_SAID]]
     if len(found) > _SAID:
-        parts.append(f"{_count(len(found) - _SAID, 'other task')}")
-    yield f"Many attempts failed in the last ten minutes: {_list(parts)}."
+        parts.append(counted(len(found) - _SAID, "other task"))
+    yield f"Many attempts failed in the last ten minutes: {joined(parts)}."
 
 
 def _late(late: list[Late], now: int) -> Iterator[str]:
     for each in late:
         if now - each.due > _LATE:
-            since = _duration((now - each.due) / 1000)
+            since = duration((now - each.due) / 1000)
             yield f"The schedule {each.name} was due {since} ago and has not run."
 
 
 def _waiting(queues: list[QueueTotal]) -> str:
     number = sum(queue.waiting for queue in queues)
     oldest = max((queue.oldest_s or 0.0 for queue in queues), default=0.0)
-    since = f", the oldest for {_duration(oldest)}" if number and oldest >= 1 else ""
+    since = f", the oldest for {duration(oldest)}" if number and oldest >= 1 else ""
     least = "at least " if any(queue.ready and queue.ready_jobs is None for queue in queues) else ""
-    return f"{least}{_count(number, 'job')} {'is' if number == 1 else 'are'} queued{since}"
-
-
-def _list(parts: list[str]) -> str:
-    return " and ".join(filter(None, [", ".join(parts[:-1]), parts[-1]]))
-
-
-def _count(number: int, what: str) -> str:
-    return f"{number:,} {what}{'s' * (number != 1)}"
-
-
-def _duration(seconds: float) -> str:
-    """Return a duration for people: 4 s, 3 min, 2 h, 5 d."""
-    for limit, unit, size in ((120, "s", 1), (7200, "min", 60), (172_800, "h", 3600)):
-        if seconds < limit:
-            return f"{seconds / size:.0f} {unit}"
-    return f"{seconds / 86_400:.0f} d"
+    return f"{least}{counted(number, 'job')} {'is' if number == 1 else 'are'} queued{since}"

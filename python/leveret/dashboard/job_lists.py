@@ -10,7 +10,7 @@ from leveret._admin.lookup import look_up
 from leveret._admin.names import main_queue
 from leveret._admin.search import find_jobs
 from leveret._base.job_ids import shown_id, split_id
-from leveret.dashboard.filters import STATES, filter_of
+from leveret.dashboard.filters import ON_PAGE, filter_of
 from leveret.dashboard.history import now_ms
 
 if TYPE_CHECKING:
@@ -30,7 +30,6 @@ _SLICE = 0.3
 _GROUPS = 20
 _LONG = 600.0
 """Seconds that counting millions of dead jobs may take."""
-_SHOWN = {name: state for state, name in STATES.items()}
 
 
 def jobs(broker: Broker, hiding: Hiding, query: dict[str, str]) -> dict[str, Any]:
@@ -78,7 +77,7 @@ def _row(job: Job) -> dict[str, Any]:
         "id": shown_id(job.id),
         "task": job.task,
         "queue": main_queue(job.queue),
-        "state": _SHOWN[job.state],
+        "state": ON_PAGE[job.state],
         "due": job.due,
         "time": job.time,
         "attempts": len(attempts),

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import parse_qsl
 
+from leveret import _core
 from leveret._admin.brokers import abilities
 from leveret._base.controls import plain
 from leveret.dashboard.actions import Actions
@@ -206,8 +207,6 @@ class Site:
         return json.dumps(shown, ensure_ascii=False, separators=(",", ":")).encode(errors="replace")
 
     def _about(self, user: str) -> dict[str, Any]:
-        from leveret import _core
-
         return {
             "broker": self._app.url,
             "version": _core.version,

@@ -88,7 +88,8 @@ class SiteConnection(SendingConnection):
         rest = url.removeprefix(self._url_of_setting)  # a store for results
         if rest and not rest[1:].startswith("results="):
             return url
-        return asked + (rest and "?&"["?" in asked] + rest[1:])
+        separator = "&" if "?" in asked else "?"
+        return asked + separator + rest[1:] if rest else asked
 
     def send_to(self, url: str) -> None:
         """Send to another broker from now on."""

@@ -128,7 +128,7 @@ def _returned(value: Any) -> Any:
 
 def _names_of(task: Task[..., Any]) -> inspect.Signature:
     """Return a signature that names the arguments, for `hide` and limits. Like Django, it leaves checks to the call."""
-    given = list(signature_of(task.func).parameters.values())[task.takes_context :]
+    given = list(signature_of(task.func).parameters.values())[1 if task.takes_context else 0 :]
     kinds = {each.kind for each in given}
     rest = {Parameter.VAR_POSITIONAL: "_more_args", Parameter.VAR_KEYWORD: "_more_kwargs"}
     optional = [

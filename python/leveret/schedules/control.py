@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from leveret._tasks.task import Args
     from leveret.schedules.facts import Change
 
-__all__ = ["Schedule", "Schedules", "store"]
+__all__ = ["Schedule", "Schedules", "schedule_as_json", "store"]
 
 _MOST_LOOKS = 100
 
@@ -269,6 +269,13 @@ def store(app: AnyApp, definition: Definition) -> None:
     for worker in list(running_workers.values()):
         if worker.connection is connection:
             worker.look_for_schedules()
+
+
+def schedule_as_json(schedule: Schedule) -> dict[str, Any]:
+    """Return a schedule as `leveret schedules list --json` prints it."""
+    fields, when = schedule._asdict(), schedule.when
+    fields |= {name: value.isoformat() for name, value in fields.items() if isinstance(value, datetime)}
+    return fields | {"when": str(when), "missed": when.missed and when.missed / 1000, "overlap": when.overlap}
 
 
 def _time(ms: int) -> datetime:

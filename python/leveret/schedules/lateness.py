@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 __all__ = ["LateSchedules"]
 
 _MOST_LOOKS = 100
-"""How many messages are looked up at the broker at a time, since each takes several requests."""
+"""How many messages are looked up at the broker at a time."""
 
 
 class LateSchedules:
@@ -76,7 +76,6 @@ class LateSchedules:
         asked = [job for job in last if job not in self._began]
         ended = ends_of(self.client, asked) if asked else {}
         self._began |= ended.keys()
-        queues = {job: schedules[last[job]][0].queue for job in asked if job not in ended}
-        places = places_of(self.client, queues, _MOST_LOOKS)
+        places = places_of(self.client, [job for job in asked if job not in ended], _MOST_LOOKS)
         self._began |= {job for job, place in places.items() if place != "queued"}
         return {last[job] for job, place in places.items() if place == "queued"}

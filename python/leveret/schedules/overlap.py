@@ -144,8 +144,8 @@ class LastJobs:
         if not 0 <= now - self._reported_at < _SECOND:
             workers = reports(client)
             self._reported = {shown_id(each.id) for worker in workers if not worker.stopped for each in worker.running}
-            self._stopped_at = max((each.reported for each in workers if each.stopped), default=0)
-            self._stopped_at *= self._stopped_at < now + _REPORTED_IN  # unless its clock is wrong
+            stopped = max((each.reported for each in workers if each.stopped), default=0)
+            self._stopped_at = stopped if stopped < now + _REPORTED_IN else 0  # unless its clock is wrong
             self._reported_at = now
         return shown_id(job) in self._reported
 

@@ -18,12 +18,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from leveret._admin.wording import first_of
 from leveret._base.job_ids import shown_id
 from leveret._base.tick_ids import message_id, shift_of
 from leveret.errors import BrokerUnavailable, PublishUnknown
 from leveret.schedules.batches import Entry, Packet, Sending, by_name, pack
 from leveret.schedules.facts import PART, Facts, split
-from leveret.schedules.outcomes import ends_of, places_of
+from leveret.schedules.outcomes import ends_of
 from leveret.schedules.overlap import UNDECIDED, LastJobs
 from leveret.schedules.run_now import answer
 from leveret.schedules.state import BURSTS, FORGOTTEN, KNOWN, PAUSES, SEED, STATES, TICKS, Bursts, Known, State, States
@@ -212,7 +213,7 @@ class Scheduler:
             if stored.done < entry.state.done:
                 self._unsaved.add(name)
             elif stored.when == entry.state.when and stored.next != NEVER:
-                entry.asked *= stored.job == entry.state.job
+                entry.asked = entry.asked if stored.job == entry.state.job else 0
                 entry.state, entry.runs = stored, stored.last > 0 and not stored.ended
                 self._wait(entry)
         if not recorded and any(map(self._has_own_states, self._facts.removed)):
@@ -430,8 +431,7 @@ class Scheduler:
             if entry.definition.once is None:
                 new.append(each)
             elif state.trying == each.tick and (
-                ends_of(client, [state.tried])
-                or places_of(client, {state.tried: entry.definition.queue}, 1)[state.tried] != "unknown"
+                ends_of(client, [state.tried]) or client.job_states([state.tried]) != ["unknown"]
             ):
                 self._sent(each, state.tried)
             else:
@@ -506,9 +506,8 @@ class Scheduler:
 
     def _failed(self, jobs: list[Sending], error: Exception) -> None:
         """Note that jobs could not be sent."""
-        names = ", ".join(f'"{each.entry.definition.name}"' for each in jobs[:_MOST_NAMES])
-        more = f" and {len(jobs) - _MOST_NAMES:,} more" if len(jobs) > _MOST_NAMES else ""
-        _log.error("cannot send the job of the schedule %s%s: %s", names, more, error)
+        names = first_of([f'"{each.entry.definition.name}"' for each in jobs], _MOST_NAMES)
+        _log.error("cannot send the job of the schedule %s: %s", names, error)
         for each in jobs:
             self._leave_out(each.entry, each.tick, "failed", f"failed: {error}")
 
