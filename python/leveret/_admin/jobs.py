@@ -93,7 +93,7 @@ class Job(NamedTuple):
     @property
     def sent(self) -> int | None:
         """When it was sent, if its id or its line says that."""
-        return sent(self.id) or _time_in(self.line, "first_since") or self.since or None
+        return _first_sent(self.id, self.line)
 
     @property
     def since(self) -> int:
@@ -266,7 +266,7 @@ def job_of(line: bytes, id_: str, queue: str, state: str) -> Job:
         arguments=_arguments(fields),
         headers=fields.get("headers") or {},
         due=None,
-        time=sent(id_),
+        time=_first_sent(id_, line),
         errors=fields.get("errors", []),
         line=line,
     )
@@ -310,6 +310,11 @@ def records(client: Client, queue: str, cursor: str = "", page: int = RECORDS) -
 def sent(id_: str) -> int | None:
     """Return when a job was sent, by the time in its id; None if another program or the application chose that."""
     return int(id_.replace("-", "")[:12], 16) if is_made(id_) else None
+
+
+def _first_sent(id_: str, line: bytes) -> int | None:
+    time = sent(id_) or _time_in(line, "first_since") or _time_in(line, "id_since")
+    return time if 0 < time < NEVER else None  # another program may have written any number
 
 
 def _attempts(errors: list[dict[str, Any]]) -> list[Attempt]:

@@ -202,7 +202,7 @@ def _usage_text(name: str, error: click.ClickException) -> str:
         words = context.command.list_commands(context)
         return f"missing command: use one of {', '.join(words)}; see {name} --help"
     if isinstance(error, click.UsageError):
-        return f"{error.format_message()} See {name} --help"
+        return f"{error.format_message()} See {error.ctx.command_path if error.ctx else name} --help"
     return error.format_message()
 
 

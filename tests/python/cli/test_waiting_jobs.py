@@ -457,3 +457,19 @@ def test_a_replay_warns_of_children_whose_parent_has_gone_on(app, url, capsys):
     with pytest.raises(SystemExit):
         main(["dead", "replay", "--queue", "default", "--all", "--yes", "--url", url])
     assert "for 2 of these jobs, the parent has gone on" in capsys.readouterr().err
+
+
+def test_a_job_with_a_chosen_id_keeps_the_time_of_its_send_when_it_is_parked(app, cli):
+    @app.task
+    def waits():
+        leveret.current_job().receive("go")
+
+    waits.options(id="order-1").send()
+    sent = round(app.find_job("order-1").sent.timestamp() * 1000)
+    app.worker().run_until_idle()
+    shown, (listed,) = cli("jobs", "show", "order-1", "--json")["job"], cli("jobs", "list", "--json")["jobs"]
+    assert (shown["state"], shown["time"], listed["time"]) == ("parked", sent, sent)
+
+
+def test_a_usage_error_names_the_help_of_its_subcommand(cli):
+    assert cli("dead", "replay", expect=2).endswith("See leveret dead replay --help\n")
