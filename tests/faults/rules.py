@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from faults.lives import Life, Run
 
 RULES = {
-    1: "Without a fault, each job runs as often as its retries say: none twice, none dead as crashed, none in "
+    1: "Without a fault, each job runs as often as its retries say: none extra, none dead as crashed, none in "
     "quarantine. What operators do is not a fault, but a stop that outlasts its grace period is.",
     2: "A fault repeats only jobs that ran at that moment, or had finished in about the second before it. A worker "
-    "never runs one job twice at the same time. A job that may start again is not dead because another job crashes.",
+    "never runs one job twice at the same time. One job's crash makes no other job dead that may start again.",
     3: "A job has one end. Once a sender, `ended` or a parent has seen it, the job does not run again or get another "
     "end, unless an operator replays a dead job or marks it as done.",
     4: "A job with `max_crashes=1` starts at most once, and is dead as crashed only if it may have begun.",
