@@ -12,15 +12,13 @@ from typing import TYPE_CHECKING, Any
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
-from leveret import _core
 from leveret._admin.records import note_start
 from leveret._base.errors import Error, Reject, RetryAfter
 from leveret._base.waiting import is_final, is_wait
-from leveret._jobs.step_values import LARGEST_VALUE
+from leveret._jobs.step_values import codec_of
 from leveret._tasks.current_job import current_job
 from leveret._tasks.spec import spec_of
 from leveret._types.annotations import signature_of
-from leveret._types.encoding import to_builtins
 from leveret.django._framework import TaskContext, TaskError, TaskResultStatus, signals
 from leveret.django._site import site_app
 from leveret.django._task_results import plain, result_of, waiting_job
@@ -117,12 +115,7 @@ def handler_of(task: Task[..., Any], sender: type) -> Callable[..., Any]:
 def _returned(value: Any) -> Any:
     """Return a task's result as JSON has it. Raise here if the worker would refuse it, or `task_finished` would lie."""
     value = plain(value)
-    size = len(_core.encode_result(value, None, to_builtins)) - len(b'{"result":}')
-    if size > LARGEST_VALUE:
-        raise ValueError(
-            f"cannot store the task's result: it has {size:,} bytes as JSON, and at most 64 MiB are kept; "
-            "store it elsewhere, and return where it is"
-        )
+    codec_of(Any).write(value)
     return value
 
 

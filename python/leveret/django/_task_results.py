@@ -39,7 +39,7 @@ _NEVER_FINISHED = {
 
 def plain(value: Any) -> Any:
     """Return a value as it comes back from JSON. Raises TypeError or ValueError if Django would not store it."""
-    return json.loads(json.dumps(normalize_json(value), allow_nan=False))
+    return json.loads(json.dumps(normalize_json(value)))
 
 
 def mark_of(name: str) -> str:

@@ -47,9 +47,9 @@ def broken(how):
     if how == "result":
         return {1, 2}
     if how == "large":
-        return "x" * (2**20 - 1)
+        return "x" * (2**26 - 1)
     if how == "number":
-        return 2**64
+        return 10**5000
     if how == "caused":
         raise Odd("outer") from KeyError("inner")
     raise LookupError(how)
@@ -206,7 +206,8 @@ with Engine(app) as engine:
     sent = echo.enqueue((1,), b"a", mark_safe("b"), task={{1: 2}})
     assert ran(sent).return_value == [[[1], "a", "b"], {{"task": {{"1": 2}}}}]
     assert sent.enqueued_at.tzinfo is None
-    for wrong in (datetime.date.today(), {{1}}, float("nan")):
+    assert str(ran(echo.enqueue(float("nan"), 2**64)).return_value[0]) == "[nan, 18446744073709551616]"
+    for wrong in (datetime.date.today(), {{1}}):
         pytest.raises((TypeError, ValueError), echo.enqueue, wrong)
     for wrong in (broken.enqueue("result"), total.enqueue(), total.enqueue([], 1, 2, more=3)):
         assert [each.exception_class for each in ran(wrong).errors] == [TypeError]
