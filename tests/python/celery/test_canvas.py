@@ -465,7 +465,7 @@ def test_no_part_of_a_large_group_is_left_waiting(app, t, start, first):
 def test_no_member_runs_if_a_large_chord_cannot_be_sent(app, t, start):
     engine = start()
     with pytest.raises(ValueError, match="64 MiB"):
-        chord([t.note.s(n) for n in range(30)], t.note.si("x" * (64 << 20)))()
+        chord([t.note.s(n) for n in range(30)], t.note.si('"' * (17 << 20)))()
     parts = engine.sent()
     engine.advance(60)
     assert (t.calls, {app.leveret.job(job.id).state() for job in parts}) == ([], {"cancelled"})

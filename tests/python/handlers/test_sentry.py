@@ -132,7 +132,7 @@ def test_events_are_not_marked_as_handled(events: list[dict[str, Any]], app: lev
 
 
 def test_bad_arguments_and_bad_results_are_captured(events: list[dict[str, Any]], app: leveret.App) -> None:
-    results = {"object": object(), "large": "x" * (1 << 20)}
+    results = {"object": object(), "large": "x" * ((64 << 20) - 1)}
 
     @app.task
     def plain(kind: str) -> Any:
