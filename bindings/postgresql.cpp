@@ -16,7 +16,7 @@
 #include "gil.hpp"
 #include "transports/postgresql/client/schema.hpp"
 #include "transports/postgresql/client/session.hpp"
-#include "transports/results_store.hpp"
+#include "transports/with_store/results_store.hpp"
 
 namespace leveret::bindings {
 

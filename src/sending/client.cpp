@@ -17,7 +17,7 @@
 #include "sending/client_state.hpp"
 #include "sending/ordered_publisher.hpp"
 #include "sending/window_publisher.hpp"
-#include "transports/results_store.hpp"
+#include "transports/with_store/results_store.hpp"
 
 namespace leveret::core {
 

@@ -7,10 +7,10 @@
 
 #include "base/typed_text.hpp"
 #include "transports/postgresql/client/url.hpp"
-#include "transports/results_store.hpp"
 #include "transports/signing.hpp"
-#include "transports/store_gates.hpp"
 #include "transports/transport.hpp"
+#include "transports/with_store/results_store.hpp"
+#include "transports/with_store/store_gates.hpp"
 
 namespace leveret::core {
 namespace {

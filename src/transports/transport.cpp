@@ -9,7 +9,7 @@
 
 #include "base/typed_text.hpp"
 #include "transports/postgresql/client/url.hpp"
-#include "transports/results_store.hpp"
+#include "transports/with_store/results_store.hpp"
 
 namespace leveret::core {
 namespace {

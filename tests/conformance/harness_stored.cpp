@@ -5,7 +5,7 @@
 #include "conformance/side.hpp"
 #include "cpp/support/folder.hpp"
 #include "cpp/support/program.hpp"
-#include "transports/store_gates.hpp"
+#include "transports/with_store/store_gates.hpp"
 
 namespace leveret::conformance {
 namespace {

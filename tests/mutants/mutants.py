@@ -349,7 +349,7 @@ MUTANTS = (
     ),
     Mutant(
         "a key taken over from a sender that lives",
-        "src/transports/store_claims.cpp",
+        "src/transports/with_store/store_claims.cpp",
         "  if (now - a->since >= lease_) {\n    take_over",
         "  if (now >= a->since) {\n    take_over",
         "conformance_test",

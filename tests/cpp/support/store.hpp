@@ -11,7 +11,7 @@
 #include <vector>
 
 #include "base/thread_loop.hpp"
-#include "transports/results_store.hpp"
+#include "transports/with_store/results_store.hpp"
 
 namespace leveret::test {
 

@@ -15,9 +15,9 @@
 #include "cpp/support/folder.hpp"
 #include "cpp/support/program.hpp"
 #include "cpp/support/store.hpp"
-#include "transports/results_store.hpp"
 #include "transports/stores/redis/explain.hpp"
 #include "transports/stores/redis/url.hpp"
+#include "transports/with_store/results_store.hpp"
 
 namespace leveret::core::redis_test {
 namespace {

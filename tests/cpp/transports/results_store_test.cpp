@@ -1,5 +1,5 @@
 /// Results kept beside a broker: the url's parameter, what every store does, and what is stored before what is settled.
-#include "transports/results_store.hpp"
+#include "transports/with_store/results_store.hpp"
 
 #include <gtest/gtest.h>
 

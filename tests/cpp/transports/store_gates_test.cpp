@@ -1,6 +1,6 @@
 // The order of steps between a broker and its store of gates, with memory for both. tests/conformance and
 // tests/system/jobs/test_gates_on_rabbitmq.py use real ones.
-#include "transports/store_gates.hpp"
+#include "transports/with_store/store_gates.hpp"
 
 #include <gtest/gtest.h>
 

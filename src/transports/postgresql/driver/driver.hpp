@@ -12,8 +12,8 @@
 
 #include "base/loop.hpp"
 #include "transports/postgresql/client/session.hpp"
-#include "transports/results_store.hpp"
 #include "transports/transport.hpp"
+#include "transports/with_store/results_store.hpp"
 
 namespace leveret::core::postgresql {
 

@@ -6,7 +6,7 @@ R"sql(
 
 CREATE OR REPLACE FUNCTION never_due() RETURNS bigint LANGUAGE sql IMMUTABLE RETURN 253402300799000;
 
--- Whether a key's value names this job. Next to RabbitMQ it has a mark: see src/transports/store_claims.hpp.
+-- Whether a key's value names this job. Next to RabbitMQ it has a mark: see src/transports/with_store/store_claims.hpp.
 CREATE OR REPLACE FUNCTION names_job(value bytea, job bytea) RETURNS boolean LANGUAGE sql IMMUTABLE
 RETURN value IN (job, '!'::bytea || job) OR position('?'::bytea || job || ' '::bytea IN value) = 1;
 

@@ -9,8 +9,8 @@
 
 #include "net/reactor.hpp"
 #include "transports/replayed.hpp"
-#include "transports/results_store.hpp"
 #include "transports/stores/redis/resp.hpp"
+#include "transports/with_store/results_store.hpp"
 
 namespace leveret::core::redis {
 

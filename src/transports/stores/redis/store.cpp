@@ -15,9 +15,9 @@
 #include <utility>
 
 #include "message/ids.hpp"
-#include "transports/results_store.hpp"
 #include "transports/stores/redis/connection.hpp"
 #include "transports/stores/redis/operation.hpp"
+#include "transports/with_store/results_store.hpp"
 
 namespace leveret::core {
 namespace redis {

@@ -1,4 +1,4 @@
-#include "transports/results_store.hpp"
+#include "transports/with_store/results_store.hpp"
 
 #include <algorithm>
 #include <atomic>
@@ -19,9 +19,9 @@
 #include "transports/forwarding_transport.hpp"
 #include "transports/postgresql/client/url.hpp"
 #include "transports/replayed.hpp"
-#include "transports/store_claims.hpp"
-#include "transports/store_progress.hpp"
 #include "transports/stores/redis/url.hpp"
+#include "transports/with_store/store_claims.hpp"
+#include "transports/with_store/store_progress.hpp"
 
 namespace leveret::core {
 namespace {

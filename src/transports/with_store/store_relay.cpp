@@ -1,4 +1,4 @@
-#include "transports/store_relay.hpp"
+#include "transports/with_store/store_relay.hpp"
 
 #include <algorithm>
 #include <chrono>

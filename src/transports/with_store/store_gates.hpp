@@ -7,9 +7,9 @@
 #include <memory>
 #include <string>
 
-#include "transports/results_store.hpp"
 #include "transports/signing.hpp"
 #include "transports/transport.hpp"
+#include "transports/with_store/results_store.hpp"
 
 namespace leveret::core {
 

@@ -1,4 +1,4 @@
-#include "transports/gate_leavers.hpp"
+#include "transports/with_store/gate_leavers.hpp"
 
 #include <algorithm>
 #include <utility>

@@ -19,7 +19,7 @@
 #include "base/loop.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
-#include "transports/results_store.hpp"
+#include "transports/with_store/results_store.hpp"
 
 namespace leveret::core {
 

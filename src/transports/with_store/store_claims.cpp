@@ -1,4 +1,4 @@
-#include "transports/store_claims.hpp"
+#include "transports/with_store/store_claims.hpp"
 
 #include <algorithm>
 #include <string_view>

@@ -8,7 +8,7 @@
 #include <utility>
 #include <vector>
 
-#include "transports/results_store.hpp"
+#include "transports/with_store/results_store.hpp"
 
 namespace leveret::core {
 

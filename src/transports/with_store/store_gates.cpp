@@ -1,4 +1,4 @@
-#include "transports/store_gates.hpp"
+#include "transports/with_store/store_gates.hpp"
 
 #include <algorithm>
 #include <atomic>
@@ -15,10 +15,10 @@
 #include "message/queue_names.hpp"
 #include "transports/consuming_purge.hpp"
 #include "transports/forwarding_transport.hpp"
-#include "transports/gate_leavers.hpp"
-#include "transports/results_store.hpp"
-#include "transports/store_claims.hpp"
-#include "transports/store_relay.hpp"
+#include "transports/with_store/gate_leavers.hpp"
+#include "transports/with_store/results_store.hpp"
+#include "transports/with_store/store_claims.hpp"
+#include "transports/with_store/store_relay.hpp"
 
 namespace leveret::core {
 namespace {
