@@ -150,7 +150,7 @@ struct gate_condition {
 
 /// Parks a message with a single job, and creates its queue if necessary.
 ///
-/// It leaves immediately, and without a permit, if its job was cancelled at `since` or later. `transport::cancel` does
+/// It leaves immediately, and without a permit, if its job was cancelled at `since` or later. `control::cancel` does
 /// the same to a job that is parked already. Its idempotency key, unless that is held for a window, stays for a day
 /// beyond its due time, or beyond a year from now if that is earlier.
 ///

@@ -65,7 +65,7 @@ struct delivery {
   message msg;
   std::optional<refused_delivery> refused;  ///< if set, do not trust the content; see signing.hpp
   /// How often this message was delivered before without being settled or released. -1: the broker does not count. With
-  /// `capabilities::release_counts_as_return`, a release counts too.
+  /// `broker_behaviour::release_counts_as_return`, a release counts too.
   std::int32_t returns = 0;
   bool redelivered = false;
   /// Changes when the broker may have lost its last commits, as in a failover or a restore. A message that was settled
@@ -99,7 +99,7 @@ struct result_chunk {
 /// no program watches. So a store finds its oldest records without a further index.
 inline constexpr std::string_view kRecordAddress = "leveret.records";
 
-/// The id with which `transport::fetch` finds the records of a message's jobs.
+/// The id with which `result_store::fetch` finds the records of a message's jobs.
 [[nodiscard]] inline std::string record_id(std::string_view message_id) { return "record\t" + std::string(message_id); }
 [[nodiscard]] inline result_chunk record_chunk(std::string_view message_id, std::uint32_t first_line,
                                                std::uint32_t last_line, std::string data) {
@@ -143,7 +143,7 @@ struct settlement {
   std::function<void(message&)> sign_notice;
   /// Done in the same transaction, also if the settlement is not final. Null: none. Copies of a settlement share them.
   std::shared_ptr<const gate_changes> gates;
-  std::vector<result_chunk> records;  ///< from `record_chunk`; stored like `results`. Needs `capabilities::records`
+  std::vector<result_chunk> records;  ///< from `record_chunk`; stored like `results`. Needs `wants_records`
 
   /// `gates` for changing them, without changing those of a copy.
   [[nodiscard]] gate_changes& changed_gates();

@@ -23,16 +23,25 @@ namespace leveret::core {
 
 client::client(const std::string& url, client_options options) : state_(std::make_unique<state>(std::move(options))) {
   state_->broker = open_transport(url, state_->events, state_->options.lim, store_need::later);
-  const capabilities can = state_->broker->get_capabilities();
-  state_->keeps_results = can.fetch;
-  state_->makes_queue = can.reply_queues;
+  state_->keeps_results = state_->broker->results() != nullptr;
+  state_->makes_queue = state_->broker->behaviour().reply_queues;
 }
 
 client::~client() { close(std::chrono::milliseconds(0)); }
 
 std::string client::where() const { return state_->broker->where(); }
-capabilities client::get_capabilities() const { return state_->broker->get_capabilities(); }
 health client::how_it_is() const { return state_->broker->how_it_is(); }
+
+capabilities client::get_capabilities() const {
+  transport& t = *state_->broker;
+  capabilities can{t.behaviour()};
+  can.list_queues = can.browse_live = can.job_reports = can.exactly_one_end = can.is_database;
+  can.fetch = can.claims = t.results() != nullptr;
+  can.records = can.fetch && t.results()->wants_records();
+  can.transactions = t.transactions() != nullptr;
+  can.gates = t.gates() != nullptr;
+  return can;
+}
 
 published client::publish(const envelope& e, std::string_view lines, std::uint32_t jobs) {
   if (e.is_too_small_for(lines)) return publish(e.for_large(), lines, jobs);
@@ -97,7 +106,7 @@ void client::state::hand_over(const envelope& e, std::string_view group, std::st
   check_open();
   if (!e.once.key.empty()) check_claims();
   // Two calls, because a single call with a condition inside would copy the envelope of each job.
-  const bool claims_id = !e.chosen_id.empty() && e.once.key.empty() && broker->get_capabilities().claims;
+  const bool claims_id = !e.chosen_id.empty() && e.once.key.empty() && keeps_results;
   const bool taken = claims_id ? one_by_one.send(claiming_id(e), group, line, std::move(then))
                                : one_by_one.send(e, group, line, std::move(then));
   if (!taken) {

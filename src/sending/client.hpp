@@ -35,6 +35,21 @@ struct client_options {
   std::function<void(const message&)> on_publish;
 };
 
+/// What a client can do with its broker. It follows from the transport's parts and behaviour.
+struct capabilities : broker_behaviour {
+  bool delivery_count = true;  ///< `delivery::returns` is set
+  bool fetch = false;          ///< any process can look up results by message id
+  bool list_queues = false;
+  bool browse_live = false;      ///< ready and delayed messages can be listed without consuming them
+  bool job_reports = false;      ///< any process can read the progress of jobs with `known`
+  bool exactly_one_end = false;  ///< a late settlement is rejected as fenced
+  bool claims = false;           ///< messages can claim keys (claim.hpp)
+  bool facts = true;             ///< facts are stored, and each role has one leader
+  bool transactions = false;     ///< messages can be stored in a transaction of the caller: see `query_to_publish`
+  bool gates = false;            ///< jobs can be parked, and can keep steps (message/gates.hpp)
+  bool records = false;          ///< records of finished jobs are wanted: see `limits::keep_finished`
+};
+
 /// Where a job is that was sent alone. Its message may have other jobs too.
 struct sent_job {
   published message;
@@ -102,7 +117,7 @@ class client {
   /// Returns the query that stores jobs in a transaction of the caller. Jobs of one queue share messages, so their
   /// envelopes may differ only in claims and chosen ids. The client keeps nothing of them, because they may be rolled
   /// back: use `fetch_results`. Declares queues at first use, and returns nothing then unless it may `wait`. Throws as
-  /// `publish`, and as transport::query_to_publish.
+  /// `publish`, and as transaction_sender::query_to_publish.
   [[nodiscard]] std::optional<sending_query> query_to_send(const std::vector<unsent_job>& jobs, bool wait);
 
   /// The result chunks of these messages that have come since the last call. Waits for the first one until `deadline`.
@@ -124,7 +139,7 @@ class client {
   [[nodiscard]] std::vector<queue_stats> stats(const std::string& queue);
   [[nodiscard]] std::vector<queue_stats> glance(const std::string& queue);
   [[nodiscard]] browse_page dead(const std::string& queue, const std::string& cursor, std::size_t limit);
-  /// As transport::find_dead.
+  /// As dead_jobs::find_dead.
   [[nodiscard]] browse_page find_dead(const std::string& queue, const std::vector<std::string>& ids,
                                       std::size_t enough);
   /// Removes the waiting messages of a queue, and returns their number. Their jobs end as cancelled, without a record.
@@ -134,7 +149,7 @@ class client {
   void check_access(const std::string& queue);
   /// Waiting and running messages. Throws unsupported, not_found.
   [[nodiscard]] message_page browse(const browse_query& query);
-  /// As in `transport`, like the next one.
+  /// As in transports/parts/, like the next one. A broker without an index finds nothing.
   [[nodiscard]] found_messages find_message(const message_search& search);
   [[nodiscard]] record_page read_records(const std::string& part, const std::string& cursor);
   /// Returns dead jobs to `queue`: all of them, or those in `ids`. Each keeps its id, starts again with all its
@@ -164,7 +179,7 @@ class client {
   /// `message_ids` must name that message. Throws std::invalid_argument for an invalid id, and unsupported.
   [[nodiscard]] std::vector<bool> cancel(const std::vector<std::string>& job_ids, bool terminate = false,
                                          const std::vector<std::string>& message_ids = {});
-  /// As `transport::end_delay`.
+  /// As `message_index::end_delay`.
   [[nodiscard]] bool end_delay(const std::string& queue, const std::string& message_id);
   /// The latest progress of a job, as a JSON object. Empty if unknown. On brokers that do not store reports, it is
   /// known only for jobs that this client sent, as far as it has arrived.
@@ -172,7 +187,7 @@ class client {
   /// The reports of a kind. An empty `id` means all.
   [[nodiscard]] std::vector<report> known(const std::string& kind, const std::string& id);
 
-  // Gates: see transport.hpp. They throw the error in the transport's answer.
+  // Gates: see gate_store.hpp. They throw the error in the transport's answer.
   /// Tries again until the deadline for publishing while the store is unavailable.
   gate_answer change_gates(const gate_changes& changes);
   [[nodiscard]] std::vector<gate_info> read_gates(const gate_query& query);
@@ -181,7 +196,7 @@ class client {
   /// 15 digits. The job takes the first entry of that name whose time is not before its `first_since`.
   void tell(const std::string& job_id, const std::string& name, std::string value);
 
-  // Facts and leaders: see transport.hpp. They throw the error in the transport's answer.
+  // Facts and leaders: see fact_store.hpp. They throw the error in the transport's answer.
   void set_facts(std::vector<fact> changes);
   [[nodiscard]] changed_facts facts(std::int64_t after);
   [[nodiscard]] bool lead(const std::string& role);

@@ -3,8 +3,6 @@
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
-#include <functional>
-#include <future>
 #include <memory>
 #include <optional>
 #include <stdexcept>
@@ -18,7 +16,6 @@
 #include "codec/id_since.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
-#include "sending/answer.hpp"
 #include "sending/client.hpp"
 #include "sending/client_state.hpp"
 #include "sending/early_ender.hpp"
@@ -27,13 +24,6 @@
 namespace leveret::core {
 
 namespace {
-
-/// Waits until the operation that `ask` starts is done.
-void wait_done(const std::function<void(const transport::done&)>& ask) {
-  std::promise<maybe_failure> told;
-  ask([&told](maybe_failure why) { told.set_value(std::move(why)); });
-  if (const maybe_failure why = told.get_future().get()) throw_error(why->code, why->text);
-}
 
 /// Cancellations and `id_since` have times in milliseconds. After this call, times are later than all before it.
 void wait_for_next_millisecond() { std::this_thread::sleep_for(std::chrono::milliseconds(1)); }
@@ -50,27 +40,21 @@ void client::declare(const std::string& queue) {
 }
 
 std::vector<queue_stats> client::stats(const std::string& queue) {
-  const auto wait = answer<std::vector<queue_stats>>::make();
-  state_->ask([&](transport& t) { t.stats(queue, wait->callback(wait)); });
-  return wait->get();
+  return state_->wait_for<std::vector<queue_stats>>([&](transport& t, const auto& then) { t.stats(queue, then); });
 }
 
 std::vector<queue_stats> client::glance(const std::string& queue) {
-  const auto wait = answer<std::vector<queue_stats>>::make();
-  state_->ask([&](transport& t) { t.glance(queue, wait->callback(wait)); });
-  return wait->get();
+  return state_->wait_for<std::vector<queue_stats>>([&](transport& t, const auto& then) { t.glance(queue, then); });
 }
 
 browse_page client::dead(const std::string& queue, const std::string& cursor, std::size_t limit) {
-  const auto wait = answer<browse_page>::make();
-  state_->ask([&](transport& t) { t.browse_dead(queue, cursor, limit, wait->callback(wait)); });
-  return wait->get();
+  return state_->wait_for<browse_page>(
+      [&](transport& t, const auto& then) { t.dead().browse_dead(queue, cursor, limit, then); });
 }
 
 browse_page client::find_dead(const std::string& queue, const std::vector<std::string>& ids, std::size_t enough) {
-  const auto wait = answer<browse_page>::make();
-  state_->ask([&](transport& t) { t.find_dead(queue, ids, enough, wait->callback(wait)); });
-  return wait->get();
+  return state_->wait_for<browse_page>(
+      [&](transport& t, const auto& then) { t.dead().find_dead(queue, ids, enough, then); });
 }
 
 std::uint64_t client::purge(const std::string& queue) {
@@ -81,21 +65,28 @@ std::uint64_t client::purge(const std::string& queue) {
 }
 
 void client::check_access(const std::string& queue) {
-  wait_done([&](const transport::done& then) { state_->ask([&](transport& t) { t.check_access(queue, then); }); });
+  state_->wait_done([&](transport& t, const auto& then) { t.check_access(queue, then); });
 }
 
 message_page client::browse(const browse_query& query) {
-  const auto wait = answer<message_page>::make();
-  state_->ask([&](transport& t) { t.browse(query, wait->callback(wait)); });
-  return wait->get();
+  return state_->wait_for<message_page>([&](transport& t, const auto& then) {
+    if (t.behaviour().is_database) return t.index()->browse(query, then);
+    if (t.index() == nullptr || (!query.in_store && query.state != message_state::parked)) {
+      throw unsupported("cannot list the jobs of \"" + query.queue +
+                        "\": RabbitMQ hands messages out and does not show them; count them with leveret queues, see "
+                        "the dead ones with leveret dead list, or look with the broker's own management page");
+    }
+    // The store next to a broker has a queue only after a job has waited for it.
+    t.index()->browse(query, [then](message_page page, const maybe_failure& why) {
+      then(std::move(page), why && why->code == errc::not_found ? std::nullopt : why);
+    });
+  });
 }
 
 found_messages client::find_message(const message_search& search) {
-  return state_->wait_for<found_messages>([&](transport& t, const auto& then) { t.find_message(search, then); });
-}
-
-record_page client::read_records(const std::string& part, const std::string& cursor) {
-  return state_->wait_for<record_page>([&](transport& t, const auto& then) { t.read_records(part, cursor, then); });
+  return state_->wait_for<found_messages>([&](transport& t, const auto& then) {
+    t.index() != nullptr ? t.index()->find_message(search, then) : then({}, {});
+  });
 }
 
 std::vector<erase_outcome> client::erase(const std::vector<std::string>& job_ids,
@@ -105,14 +96,12 @@ std::vector<erase_outcome> client::erase(const std::vector<std::string>& job_ids
 
 std::vector<result_chunk> client::state::stored_chunks(const std::vector<std::string>& ids) {
   if (!keeps_results || ids.empty()) return {};
-  return wait_for<std::vector<result_chunk>>([&](transport& t, const auto& then) { t.fetch(ids, then); });
+  return wait_for<std::vector<result_chunk>>([&](transport& t, const auto& then) { t.results()->fetch(ids, then); });
 }
 
-void client::state::push_results(std::vector<result_chunk> results) {
+void client::state::push_results(const std::vector<result_chunk>& results) {
   if (!makes_queue || results.empty()) return;
-  std::promise<void> pushed;
-  ask([&](transport& t) { t.push_results(std::move(results), [&pushed] { pushed.set_value(); }); });
-  pushed.get_future().wait();
+  wait_done([&](transport& t, const auto& then) { t.push_results(results, [then] { then({}); }); });
 }
 
 // The sender's clock may be ahead of this one. The store has its time in the note of the send.
@@ -155,36 +144,31 @@ std::vector<bool> client::cancel_only(const std::vector<std::string>& job_ids, b
 }
 
 bool client::end_delay(const std::string& queue, const std::string& message_id) {
-  const auto wait = answer<bool>::make();
-  state_->ask([&](transport& t) { t.end_delay(queue, message_id, wait->callback(wait)); });
-  return wait->get();
+  return state_->wait_for<bool>([&](transport& t, const auto& then) {
+    if (!t.behaviour().is_database) return then(false, ends_no_delay(t.where_broker()));
+    t.index()->end_delay(queue, message_id, then);
+  });
 }
 
 std::vector<report> client::known(const std::string& kind, const std::string& id) {
-  const auto wait = answer<std::vector<report>>::make();
-  state_->ask([&](transport& t) { t.known(kind, id, wait->callback(wait)); });
-  return wait->get();
+  return state_->wait_for<std::vector<report>>(
+      [&](transport& t, const auto& then) { t.control().known(kind, id, then); });
 }
 
 void client::set_facts(std::vector<fact> changes) {
-  wait_done(
-      [&](const transport::done& then) { state_->ask([&](transport& t) { t.set_facts(std::move(changes), then); }); });
+  state_->wait_done([&](transport& t, const auto& then) { t.facts().set_facts(std::move(changes), then); });
 }
 
 changed_facts client::facts(std::int64_t after) {
-  const auto wait = answer<changed_facts>::make();
-  state_->ask([&](transport& t) { t.facts(after, wait->callback(wait)); });
-  return wait->get();
+  return state_->wait_for<changed_facts>([&](transport& t, const auto& then) { t.facts().read_facts(after, then); });
 }
 
 bool client::lead(const std::string& role) {
-  const auto wait = answer<bool>::make();
-  state_->ask([&](transport& t) { t.lead(role, wait->callback(wait)); });
-  return wait->get();
+  return state_->wait_for<bool>([&](transport& t, const auto& then) { t.facts().lead(role, then); });
 }
 
 void client::stop_leading(const std::string& role) {
-  wait_done([&](const transport::done& then) { state_->ask([&](transport& t) { t.stop_leading(role, then); }); });
+  state_->wait_done([&](transport& t, const auto& then) { t.facts().stop_leading(role, then); });
 }
 
 }  // namespace leveret::core

@@ -128,7 +128,7 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
     return fate;
   };
   const auto pass = [&](const std::vector<std::string>& only) {
-    return s.wait_for<std::uint64_t>([&](transport& t, const auto& then) { t.revise_dead(queue, only, decide, then); });
+    return s.wait_for<std::uint64_t>([&](transport& t, const auto& then) { t.dead().revise_dead(queue, only, decide, then); });
   };
   std::uint64_t removed = pass(all ? std::vector<std::string>() : ids);
   if (const std::vector<std::string> large = put_off->take(); !large.empty()) {
@@ -151,7 +151,7 @@ std::uint64_t client::drop_dead(const std::string& queue, const std::vector<std:
     return fate;
   };
   const auto removed = state_->wait_for<std::uint64_t>([&](transport& t, const auto& then) {
-    t.revise_dead(queue, all ? std::vector<std::string>() : ids, decide, then);
+    t.dead().revise_dead(queue, all ? std::vector<std::string>() : ids, decide, then);
   });
   job_eraser(*this).clear_dropped(dropped->take());
   return removed;
@@ -196,8 +196,8 @@ std::uint64_t client::mark_done(const std::string& queue, const std::vector<std:
     fate.result = std::move(end);
     return fate;
   };
-  const auto removed =
-      state_->wait_for<std::uint64_t>([&](transport& t, const auto& then) { t.revise_dead(queue, ids, decide, then); });
+  const auto removed = state_->wait_for<std::uint64_t>(
+      [&](transport& t, const auto& then) { t.dead().revise_dead(queue, ids, decide, then); });
   std::vector<result_chunk> results;
   std::vector<result_chunk> records;
   gate_changes gates;
@@ -208,12 +208,10 @@ std::uint64_t client::mark_done(const std::string& queue, const std::vector<std:
     results.push_back(std::move(job.result));
     if (job.record && get_capabilities().records) records.push_back(std::move(*job.record));
   }
-  state_->push_results(std::move(results));
+  state_->push_results(results);
   if (get_capabilities().gates && !gates.finished.empty()) static_cast<void>(change_gates(gates));
   if (records.empty()) return removed;
-  static_cast<void>(state_->wait_for<bool>([&](transport& t, const auto& then) {
-    t.keep_results(std::move(records), [then](const maybe_failure& why) { then(true, why); });
-  }));
+  state_->wait_done([&](transport& t, const auto& then) { t.results()->keep_results(std::move(records), then); });
   return removed;
 }
 

@@ -7,7 +7,6 @@
 #include <utility>
 #include <vector>
 
-#include "sending/answer.hpp"
 #include "sending/client.hpp"
 #include "sending/client_state.hpp"
 
@@ -16,6 +15,11 @@ namespace {
 
 constexpr std::size_t kChildrenAtOnce = 1000;
 constexpr std::size_t kTimeDigits = 15;
+
+parts::gate_store& gates_of(transport& t, const char* doing) {
+  if (t.gates() != nullptr) return *t.gates();
+  throw unsupported(keeps_no_gates(t.where_broker(), doing).text);
+}
 
 /// Every change of gates may be repeated. A step whose result cannot be kept would have to run again.
 template <class Call>
@@ -53,22 +57,20 @@ std::vector<std::string> open_groups(const std::vector<gate_info>& gates) {
 
 gate_answer client::change_gates(const gate_changes& changes) {
   return through_outage(state_->publish_deadline(), [&] {
-    const auto wait = answer<gate_answer>::make();
-    state_->ask([&](transport& t) { t.change_gates(changes, wait->callback(wait)); });
-    return wait->get();
+    return state_->wait_for<gate_answer>([&](transport& t, const auto& then) {
+      gates_of(t, "keep steps, children or messages for a job").change_gates(changes, then);
+    });
   });
 }
 
 std::vector<gate_info> client::read_gates(const gate_query& query) {
-  const auto wait = answer<std::vector<gate_info>>::make();
-  state_->ask([&](transport& t) { t.read_gates(query, wait->callback(wait)); });
-  return wait->get();
+  return state_->wait_for<std::vector<gate_info>>(
+      [&](transport& t, const auto& then) { gates_of(t, "read steps, children or limits").read_gates(query, then); });
 }
 
 entry_page client::read_entries(const entry_query& query) {
-  const auto wait = answer<entry_page>::make();
-  state_->ask([&](transport& t) { t.read_entries(query, wait->callback(wait)); });
-  return wait->get();
+  return state_->wait_for<entry_page>(
+      [&](transport& t, const auto& then) { gates_of(t, "read steps or children").read_entries(query, then); });
 }
 
 void client::tell(const std::string& job_id, const std::string& name, std::string value) {

@@ -36,7 +36,8 @@ bool client::state::declare(const std::string& queue, const std::function<void(m
           if (why || !needs_fact(queue)) {
             done(std::move(why));
           } else {
-            t.set_facts({fact{std::string(kPriorityFact) + queue, "{}"}}, done);  // workers find the queue by this fact
+            // Workers find the queue by this fact.
+            t.facts().set_facts({fact{std::string(kPriorityFact) + queue, "{}"}}, done);
           }
         });
       },

@@ -14,7 +14,6 @@
 #include "codec/id_since.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
-#include "sending/answer.hpp"
 #include "sending/client.hpp"
 #include "sending/client_state.hpp"
 
@@ -26,6 +25,14 @@ constexpr std::chrono::minutes kShortLife{1};
 /// How many finished jobs with chosen ids keep their last progress. Unfinished ones always do.
 constexpr std::size_t kFinishedWithProgress = 10'000;
 constexpr std::string_view kCancelledAlone = "{\"line\":1,\"state\":\"cancelled\"}\n";
+
+parts::result_store& results_of(transport& t, const std::string& doing) {
+  if (t.results() != nullptr) return *t.results();
+  throw unsupported(
+      "cannot " + doing + " on " + t.where() +
+      ": RabbitMQ keeps no results that can be looked up by job id; results reach the process that sent the "
+      "job, or name a store with results=\"redis://…\" or results=\"sqlite:///…\"");
+}
 
 }  // namespace
 
@@ -57,9 +64,8 @@ void client::forget_results(const std::vector<std::string>& message_ids) {
 }
 
 std::vector<result_chunk> client::fetch_results(const std::vector<std::string>& message_ids) {
-  const auto wait = answer<std::vector<result_chunk>>::make();
-  state_->ask([&](transport& t) { t.fetch(message_ids, wait->callback(wait)); });
-  std::vector<result_chunk> results = wait->get();
+  std::vector<result_chunk> results = state_->wait_for<std::vector<result_chunk>>(
+      [&](transport& t, const auto& then) { results_of(t, "look up results by job id").fetch(message_ids, then); });
   drop_earlier_ends(results);
   // A job may wait for longer than the note of its send is kept. If it holds the id, a cancelled job was an earlier
   // one.
@@ -70,22 +76,25 @@ std::vector<result_chunk> client::fetch_results(const std::vector<std::string>& 
   return results;
 }
 
-void client::keep_record(result_chunk record) {
-  const auto wait = answer<bool>::make();
-  state_->ask([&](transport& t) {
-    t.keep_results({std::move(record)},
-                   [then = wait->callback(wait)](maybe_failure why) { then(true, std::move(why)); });
+record_page client::read_records(const std::string& part, const std::string& cursor) {
+  return state_->wait_for<record_page>([&](transport& t, const auto& then) {
+    results_of(t, "read the records of jobs").read_records(part, cursor, then);
   });
-  static_cast<void>(wait->get());
+}
+
+void client::keep_record(result_chunk record) {
+  state_->wait_done(
+      [&](transport& t, const auto& then) { results_of(t, "store results").keep_results({std::move(record)}, then); });
 }
 
 std::optional<bool> client::is_id_held(const std::string& chosen_id) {
-  const auto holder = answer<std::string>::make();
-  state_->ask([&](transport& t) { t.exchange({key_of_id(chosen_id), {}, {}, {}}, holder->callback(holder)); });
+  const auto read_key = [&](transport& t, const auto& then) {
+    results_of(t, "look up an id").exchange({key_of_id(chosen_id), {}, {}, {}}, then);
+  };
   try {
-    return !holder->get().empty();
+    return !state_->wait_for<std::string>(read_key).empty();
   } catch (const leveret::unsupported&) {
-    return std::nullopt;  // the memory transport
+    return std::nullopt;  // the memory transport, or RabbitMQ alone
   }
 }
 

@@ -24,7 +24,6 @@
 #include "base/thread_loop.hpp"
 #include "message/ids.hpp"
 #include "message/shards.hpp"
-#include "sending/answer.hpp"
 #include "sending/chosen_id.hpp"
 #include "sending/client.hpp"
 #include "sending/staggered_wakeup.hpp"
@@ -88,7 +87,7 @@ struct client::state final : message_publisher {
   }
 
   void check_claims() const {
-    if (broker->get_capabilities().claims) return;
+    if (keeps_results) return;
     throw unsupported("cannot prevent duplicates of this job: " + broker->where() +
                       " cannot store idempotency keys; add ?results=redis://… or ?results=sqlite:///… to the URL, "
                       "for workers too");
@@ -105,14 +104,26 @@ struct client::state final : message_publisher {
   /// As `ask`, and waits for the answer. `call` gets the transport and the callback. Throws the answer's failure.
   template <class T, class Call>
   T wait_for(const Call& call) {
-    const auto wait = answer<T>::make();
-    ask([&](transport& t) { call(t, wait->callback(wait)); });
-    return wait->get();
+    // Shared, because the callback may still be in `set_value` when this thread wakes.
+    const auto answer = std::make_shared<std::promise<std::pair<T, maybe_failure>>>();
+    const transport::reply<T> then = [answer](T value, maybe_failure why) {
+      answer->set_value({std::move(value), std::move(why)});
+    };
+    ask([&](transport& t) { call(t, then); });
+    auto [value, why] = answer->get_future().get();
+    if (why) throw_error(why->code, why->text);
+    return std::move(value);
+  }
+  /// The same for a call without a result.
+  template <class Call>
+  void wait_done(const Call& call) {
+    wait_for<bool>(
+        [&](transport& t, const auto& then) { call(t, [then](const maybe_failure& why) { then(true, why); }); });
   }
   /// Results and records as they are stored, with their marks (id_since.hpp). Blocks, like the next one.
   [[nodiscard]] std::vector<result_chunk> stored_chunks(const std::vector<std::string>& ids);
   /// As transport::push_results.
-  void push_results(std::vector<result_chunk> results);
+  void push_results(const std::vector<result_chunk>& results);
 
   /// As `ask`, but after `close` it calls `failed`. If called on the loop, it does so later, because the caller may
   /// have the coalescer's lock. Otherwise it does so immediately, because a loop that has ended runs nothing.

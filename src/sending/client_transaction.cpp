@@ -93,7 +93,13 @@ std::optional<sending_query> client::query_to_send(const std::vector<unsent_job>
     messages.push_back(s.compose(e, shard, each.lines, each.jobs));
     out.messages.push_back({e.chosen_id.empty() ? messages.back().id : e.chosen_id, each.jobs});
   }
-  s.ask([&](transport& t) { out.query = t.query_to_publish(std::move(messages)); });
+  s.ask([&](transport& t) {
+    if (t.transactions() == nullptr) {
+      throw unsupported("cannot send in a transaction: " + t.where_broker() +
+                        " is not a PostgreSQL broker; use a postgresql:// URL, or send after the commit");
+    }
+    out.query = t.transactions()->query_to_publish(std::move(messages));
+  });
   return out;
 }
 

@@ -37,8 +37,8 @@ std::vector<bool> early_ender::make(std::vector<early_end> ends) {
     if (!can_.signs && end.change.seen.find_header(kHeaderSignature) != nullptr) end.change.notices.clear();
     changes.push_back(can_.reply_queues ? end.change : std::move(end.change));
   }
-  auto made =
-      s.wait_for<std::vector<bool>>([&](transport& t, const auto& then) { t.end_waiting(std::move(changes), then); });
+  auto made = s.wait_for<std::vector<bool>>(
+      [&](transport& t, const auto& then) { t.index()->end_waiting(std::move(changes), then); });
   gate_changes gates;
   std::vector<result_chunk> results;
   for (std::size_t i = 0; i < ends.size(); ++i) {
@@ -46,7 +46,7 @@ std::vector<bool> early_ender::make(std::vector<early_end> ends) {
     gates.finished.insert(gates.finished.end(), ends[i].finished.begin(), ends[i].finished.end());
     if (can_.reply_queues) results.insert(results.end(), ends[i].change.results.begin(), ends[i].change.results.end());
   }
-  s.push_results(std::move(results));
+  s.push_results(results);
   if (!gates.finished.empty()) static_cast<void>(client_.change_gates(gates));
   return made;
 }
@@ -122,8 +122,8 @@ std::vector<bool> early_ender::cancel(const std::vector<cancellation>& jobs,
   std::copy_if(jobs.begin(), jobs.end(), std::back_inserter(others),
                [this](const cancellation& job) { return ended_.count(job.id) == 0 || seen_.count(job.id) != 0; });
   if (!others.empty()) {
-    const auto outcomes =
-        s.wait_for<std::vector<cancel_outcome>>([&](transport& t, const auto& then) { t.cancel(others, then); });
+    const auto outcomes = s.wait_for<std::vector<cancel_outcome>>(
+        [&](transport& t, const auto& then) { t.control().cancel(others, then); });
     for (std::size_t i = 0; i < others.size(); ++i) {
       if (outcomes[i] == cancel_outcome::ended) ended_.insert(others[i].id);
     }
@@ -187,9 +187,7 @@ void early_ender::end_lost_children(const job_places& jobs) {
       append_cancelled_result(results.emplace_back(result_chunk{root, reply, line, line, {}}).data, line);
     }
     if (results.empty()) continue;
-    s.wait_for<bool>([&](transport& t, const auto& then) {
-      t.keep_results(results, [then](const maybe_failure& why) { then(true, why); });
-    });
+    s.wait_done([&](transport& t, const auto& then) { t.results()->keep_results(results, then); });
     ended_.insert(lost.begin(), lost.end());
   }
 }

@@ -82,7 +82,7 @@ std::set<std::string> job_eraser::remove_dead(const std::set<std::string>& queue
   for (auto queue = queues.begin(); queue != queues.end() && !ids.empty(); ++queue) {
     try {
       client_.state_->wait_for<std::uint64_t>(
-          [&](transport& t, const auto& then) { t.revise_dead(*queue, ids, decide, then); });
+          [&](transport& t, const auto& then) { t.dead().revise_dead(*queue, ids, decide, then); });
     } catch (const not_found&) {  // NOLINT(bugprone-empty-catch): a queue that does not exist has no dead jobs
     }
   }
@@ -120,9 +120,7 @@ void job_eraser::clear(const std::map<std::string, unix_ms>& jobs, bool with_res
         if (instead != chunk.data) what.chunks.push_back({chunk.id, std::move(chunk.data), std::move(instead)});
       }
       if (!is_first && what.chunks.empty()) return;
-      client_.state_->wait_for<bool>([&](transport& t, const auto& then) {
-        t.erase(what, [then](const maybe_failure& why) { then(true, why); });
-      });
+      client_.state_->wait_done([&](transport& t, const auto& then) { t.results()->erase(what, then); });
     }
   });
 }
@@ -148,8 +146,7 @@ std::vector<erase_outcome> job_eraser::erase(const std::vector<std::string>& job
   }
   const unix_ms now = client_.state_->time_for_chosen(chosen);
   if (can_.transactions) {  // fails before anything is removed if the role or the schema cannot do it
-    client_.state_->wait_for<bool>(
-        [](transport& t, const auto& then) { t.erase({}, [then](const maybe_failure& why) { then(true, why); }); });
+    client_.state_->wait_done([](transport& t, const auto& then) { t.results()->erase({}, then); });
   }
 
   std::vector<std::string> may_be_dead;

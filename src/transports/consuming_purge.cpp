@@ -58,12 +58,12 @@ class consuming_purge : public std::enable_shared_from_this<consuming_purge> {
   void look_up(const std::vector<delivery>& batch) {
     std::vector<std::string> ids;
     for (const delivery& d : batch) {
-      if (!d.redelivered || d.refused || !broker_.get_capabilities().fetch) continue;
+      if (!d.redelivered || d.refused || broker_.results() == nullptr) continue;
       for (std::string& id : ids_of_ends(d.msg)) ids.push_back(std::move(id));
     }
     if (ids.empty()) return end_all(batch, {});
-    broker_.fetch(std::move(ids), [self = shared_from_this(), batch](const std::vector<result_chunk>& stored,
-                                                                     const maybe_failure& why) {
+    broker_.results()->fetch(std::move(ids), [self = shared_from_this(), batch](const std::vector<result_chunk>& stored,
+                                                                                const maybe_failure& why) {
       if (!why) return self->end_all(batch, stored);
       std::vector<delivery_token> tokens;
       tokens.reserve(batch.size());
@@ -86,12 +86,12 @@ class consuming_purge : public std::enable_shared_from_this<consuming_purge> {
     early_end end = end_purged(m, loop_.wall(), stored);
     s.results = std::move(end.change.results);
     s.notices = std::move(end.change.notices);
-    const capabilities can = broker_.get_capabilities();
-    if (const std::optional<claim> key = claim_of(m); key && key->until != held_until::window && can.claims) {
+    const bool has_keys = broker_.results() != nullptr;
+    if (const std::optional<claim> key = claim_of(m); key && key->until != held_until::window && has_keys) {
       s.released.push_back({key->key, key->job});
     }
     const std::optional<permits> held = permits_of(m);
-    if (!can.gates || (!held && end.finished.empty())) return;
+    if (broker_.gates() == nullptr || (!held && end.finished.empty())) return;
     gate_changes& gates = s.changed_gates();
     gates.finished = std::move(end.finished);
     if (!held) return;

@@ -23,7 +23,7 @@ class fact_map {
 
   /// Applies changes that were made in one step. Afterwards the facts are at `revision`, which grows with every step.
   void set(std::vector<fact> changes, std::int64_t revision);
-  /// As transport::facts, in the order in which they were set.
+  /// As fact_store::read_facts, in the order in which they were set.
   [[nodiscard]] changed_facts after(std::int64_t revision) const;
   /// Returns nullopt if there is no such fact.
   [[nodiscard]] std::optional<std::string_view> value(std::string_view name) const;

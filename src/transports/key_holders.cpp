@@ -1,7 +1,7 @@
 // Separate from transport.cpp, so that its fuzzer need not link the transports.
 #include <charconv>
 
-#include "transports/transport.hpp"
+#include "transports/parts/transaction_sender.hpp"
 
 namespace leveret::core {
 

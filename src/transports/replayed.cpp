@@ -33,7 +33,7 @@ bool has_succeeded(const browse_entry& dead, std::vector<result_chunk> ends) {
   });
 }
 
-void note_replay(transport& store, const browse_entry& dead, const result_chunk& note,
+void note_replay(parts::result_store& store, const browse_entry& dead, const result_chunk& note,
                  const std::function<void()>& if_succeeded, const std::function<void(bool, maybe_failure)>& then) {
   store.fetch({note.id}, [&store, dead, note, if_succeeded, then](std::vector<result_chunk> ends, maybe_failure why) {
     if (why) return then(false, std::move(why));
@@ -72,7 +72,7 @@ dead_fate decide_with_reply(const dead_decision& decide, browse_entry entry,
 }
 
 // The note comes before the replay, because it would hide an end that came in between.
-dead_decision noting_in(transport& store, dead_decision decide) {
+dead_decision noting_in(parts::result_store& store, dead_decision decide) {
   return [&store, decide = std::move(decide)](const browse_entry& dead) {
     dead_fate fate = decide(dead);
     if (fate.result) {

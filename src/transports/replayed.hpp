@@ -20,7 +20,7 @@ namespace leveret::core {
 
 /// For a broker that has no results itself: lets each fate of `decide` look at `store` and change it, as a broker with
 /// results does in its transaction. `store` must outlive the decision.
-[[nodiscard]] dead_decision noting_in(transport& store, dead_decision decide);
+[[nodiscard]] dead_decision noting_in(parts::result_store& store, dead_decision decide);
 
 /// What to store when `dead` runs again in the message `again`, so that its earlier end is no longer valid. Returns
 /// nullopt for a job with a chosen id, whose results are not kept.

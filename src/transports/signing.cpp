@@ -51,24 +51,33 @@ void append_field(std::string& to, std::string_view field) {
   to.append(field);
 }
 
-class signed_transport final : public forwarding_transport {
+/// Stands in front of each part that stores messages.
+class signed_transport final : public forwarding_transport,
+                               parts::gate_store,
+                               parts::message_index,
+                               parts::transaction_sender {
  public:
   signed_transport(std::unique_ptr<transport> broker, std::shared_ptr<const signing_keys> keys)
       : forwarding_transport(std::move(broker)), keys_(std::move(keys)) {}
 
-  [[nodiscard]] capabilities get_capabilities() const override {
-    capabilities can = broker_->get_capabilities();
-    can.signs = true;
-    return can;
+  parts::dead_jobs& dead() override { return dead_; }
+  parts::gate_store* gates() override { return broker_->gates() != nullptr ? this : nullptr; }
+  parts::message_index* index() override { return broker_->index() != nullptr ? this : nullptr; }
+  parts::transaction_sender* transactions() override { return broker_->transactions() != nullptr ? this : nullptr; }
+
+  [[nodiscard]] broker_behaviour behaviour() const override {
+    broker_behaviour how = broker_->behaviour();
+    how.signs = true;
+    return how;
   }
   void publish(std::vector<message> messages, loop::clock::time_point deadline,
                std::function<void(std::vector<publish_outcome>)> then) override {
     for (message& m : messages) keys_->sign(m);
-    forwarding_transport::publish(std::move(messages), deadline, std::move(then));
+    broker_->publish(std::move(messages), deadline, std::move(then));
   }
   [[nodiscard]] publish_query query_to_publish(std::vector<message> messages) override {
     for (message& m : messages) keys_->sign(m);
-    return forwarding_transport::query_to_publish(std::move(messages));
+    return broker_->transactions()->query_to_publish(std::move(messages));
   }
   void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) override {
     for (settlement& s : settlements) {
@@ -77,23 +86,11 @@ class signed_transport final : public forwarding_transport {
       if (!s.notices.empty()) s.sign_notice = [keys = keys_](message& m) { keys->sign(m); };
       if (s.gates && !s.gates->parked.empty()) sign_all(s.changed_gates());
     }
-    forwarding_transport::settle(std::move(settlements), std::move(then));
+    broker_->settle(std::move(settlements), std::move(then));
   }
   void change_gates(gate_changes changes, reply<gate_answer> then) override {
     sign_all(changes);
-    forwarding_transport::change_gates(std::move(changes), std::move(then));
-  }
-  void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
-                   reply<std::uint64_t> then) override {
-    forwarding_transport::revise_dead(
-        queue, std::move(ids),
-        [keys = keys_, decide = std::move(decide)](const browse_entry& e) {
-          dead_fate fate = decide(e);
-          if (fate.publish) keys->sign(*fate.publish);
-          if (fate.notice) keys->sign(*fate.notice);
-          return fate;
-        },
-        std::move(then));
+    broker_->gates()->change_gates(std::move(changes), std::move(then));
   }
   // Nothing from a message without a valid signature gets one: its rest keeps the old one, and workers refuse it.
   void end_waiting(std::vector<waiting_change> changes, reply<std::vector<bool>> then) override {
@@ -106,7 +103,7 @@ class signed_transport final : public forwarding_transport {
       if (change.rest) keys_->sign(*change.rest);
       for (message& m : change.notices) keys_->sign(m);
     }
-    forwarding_transport::end_waiting(std::move(changes), std::move(then));
+    broker_->index()->end_waiting(std::move(changes), std::move(then));
   }
   subscription_id subscribe(const std::string& queue, window w, subscriber events) override {
     events.on_delivery = [keys = keys_, next = std::move(events.on_delivery)](delivery d) {
@@ -114,16 +111,42 @@ class signed_transport final : public forwarding_transport {
       if (found.reason != nullptr) d.refused = refused_delivery{found.reason, std::move(found.text)};
       next(std::move(d));
     };
-    return forwarding_transport::subscribe(queue, w, std::move(events));
+    return broker_->subscribe(queue, w, std::move(events));
+  }
+
+  // These store no messages.
+  void read_gates(gate_query query, reply<std::vector<gate_info>> then) override {
+    broker_->gates()->read_gates(std::move(query), std::move(then));
+  }
+  void read_entries(entry_query query, reply<entry_page> then) override {
+    broker_->gates()->read_entries(std::move(query), std::move(then));
+  }
+  void browse(browse_query query, reply<message_page> then) override {
+    broker_->index()->browse(std::move(query), std::move(then));
+  }
+  void find_message(message_search search, reply<found_messages> then) override {
+    broker_->index()->find_message(std::move(search), std::move(then));
+  }
+  void end_delay(const std::string& queue, const std::string& message_id, reply<bool> then) override {
+    broker_->index()->end_delay(queue, message_id, std::move(then));
   }
 
  private:
+  [[nodiscard]] dead_decision signing(dead_decision decide) const {
+    return [keys = keys_, decide = std::move(decide)](const browse_entry& e) {
+      dead_fate fate = decide(e);
+      if (fate.publish) keys->sign(*fate.publish);
+      if (fate.notice) keys->sign(*fate.notice);
+      return fate;
+    };
+  }
   void sign_all(gate_changes& changes) const {
     for (staged_message& each : changes.staged) keys_->sign(each.msg);
     for (parked_message& each : changes.parked) keys_->sign(each.msg);
   }
 
   std::shared_ptr<const signing_keys> keys_;
+  wrapped_dead_jobs dead_{broker_->dead(), [this](dead_decision decide) { return signing(std::move(decide)); }};
 };
 
 }  // namespace

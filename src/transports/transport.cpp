@@ -49,18 +49,6 @@ void refuse_list(std::string_view rest) {
 
 }  // namespace
 
-// NOLINTNEXTLINE(performance-unnecessary-value-param): those that do it take both along
-void transport::exchange(exchanged_value what, reply<std::string> then) {
-  then({},
-       failure{errc::unsupported, "cannot change the key " + what.key + ": " + where() + " is not a results store"});
-}
-
-// NOLINTNEXTLINE(performance-unnecessary-value-param): those that do it take them along
-publish_query transport::query_to_publish(std::vector<message> /*messages*/) {
-  throw unsupported("cannot send in a transaction: " + where() +
-                    " is not a PostgreSQL broker; use a postgresql:// URL, or send after the commit");
-}
-
 maybe_failure wrong_facts(const std::vector<fact>& changes, const limits& lim) {
   for (const fact& f : changes) {
     const auto wrong = [&f](const std::string& why) {
@@ -78,56 +66,13 @@ maybe_failure wrong_facts(const std::vector<fact>& changes, const limits& lim) {
   return std::nullopt;
 }
 
-namespace {
-
-failure keeps_no_facts(const transport& t, const std::string& doing) {
-  return {errc::unsupported, "cannot " + doing + ": " + t.where() + " keeps no facts"};
-}
-
-}  // namespace
-
-// NOLINTBEGIN(performance-unnecessary-value-param): those that do it take them along
-void transport::set_facts(std::vector<fact> /*changes*/, done then) { then(keeps_no_facts(*this, "set facts")); }
-void transport::facts(std::int64_t /*after*/, reply<changed_facts> then) {
-  then({}, keeps_no_facts(*this, "read facts"));
-}
-void transport::lead(const std::string& role, reply<bool> then) {
-  then(false, keeps_no_facts(*this, "lead in \"" + role + "\""));
-}
-void transport::stop_leading(const std::string& /*role*/, done then) { then(std::nullopt); }
-void transport::change_gates(gate_changes /*changes*/, reply<gate_answer> then) {
-  then({}, keeps_no_gates(*this, "keep steps, children or messages for a job"));
-}
-void transport::read_gates(gate_query /*query*/, reply<std::vector<gate_info>> then) {
-  then({}, keeps_no_gates(*this, "read steps, children or limits"));
-}
-void transport::read_entries(entry_query /*query*/, reply<entry_page> then) {
-  then({}, keeps_no_gates(*this, "read steps or children"));
-}
-void transport::push_results(std::vector<result_chunk> /*results*/, std::function<void()> then) { then(); }
-void transport::find_message(message_search /*search*/, reply<found_messages> then) { then({}, std::nullopt); }
-void transport::end_waiting(std::vector<waiting_change> /*changes*/, reply<std::vector<bool>> then) {
-  then({}, failure{errc::unsupported, "cannot end waiting jobs: " + where() + " cannot reach them; cancel them"});
-}
-void transport::read_records(const std::string& /*part*/, const std::string& /*cursor*/, reply<record_page> then) {
-  then({}, keeps_no_results(*this, "read the records of jobs"));
-}
-void transport::erase(erasure /*what*/, done then) { then(keeps_no_results(*this, "erase results")); }
-void transport::end_delay(const std::string& /*queue*/, const std::string& /*message_id*/, reply<bool> then) {
-  then(false, failure{errc::unsupported, "cannot end a delay: " + where() +
-                                             " cannot reach a delayed message; cancel the job, and send it again"});
-}
-// NOLINTEND(performance-unnecessary-value-param)
-
-failure keeps_no_results(const transport& t, const std::string& doing) {
+failure ends_no_delay(const std::string& where) {
   return {errc::unsupported,
-          "cannot " + doing + " on " + t.where() +
-              ": RabbitMQ keeps no results that can be looked up by job id; results reach the process that sent the "
-              "job, or name a store with results=\"redis://…\" or results=\"sqlite:///…\""};
+          "cannot end a delay: " + where + " cannot reach a delayed message; cancel the job, and send it again"};
 }
 
-failure keeps_no_gates(const transport& t, const std::string& doing) {
-  return {errc::unsupported, "cannot " + doing + ": " + t.where() +
+failure keeps_no_gates(const std::string& where, const std::string& doing) {
+  return {errc::unsupported, "cannot " + doing + ": " + where +
                                  " has no store for jobs that wait; add ?results=postgresql://… or "
                                  "?results=sqlite:///… to the URL of all workers and senders (Redis may forget jobs)"};
 }

@@ -21,7 +21,7 @@ class cancellation_watch {
   /// A reading during which the loop stood still is repeated. Not forever, or a starved loop would stop all jobs.
   static constexpr int kMostReadings = 3;
 
-  /// `now` is `coarse_wall_now`. `read` calls `transport::watch_cancelled`.
+  /// `now` is `coarse_wall_now`. `read` calls `control::watch_cancelled`.
   cancellation_watch(loop& l, log_sink& log, std::function<unix_ms()> now, std::function<void(transport::done)> read,
                      std::function<void(unix_ms)> set_known_at)
       : loop_(l), log_(log), now_(std::move(now)), read_(std::move(read)), set_known_at_(std::move(set_known_at)) {}

@@ -150,10 +150,10 @@ void checkpoints::on_answer(pending_settlement&& p, const settle_outcome& outcom
 void checkpoints::add_records(settlement& s, held_delivery& a) {
   const work& w = *a.running;
   if (w.what().msg.reply.empty()) return;
-  if (!c_.can.records) return s.records.clear();
+  if (!c_.keeps_records) return s.records.clear();
   const unix_ms now = c_.events.wall();
   record_ends(s, w, a.recorded, c_.settings.worker, now, c_.returner);
-  record_moves(s, w.what().msg, !c_.can.browse_live, now, c_.returner);
+  record_moves(s, w.what().msg, !c_.can.is_database, now, c_.returner);
 }
 
 std::uint32_t checkpoints::jobs_per_part(const held_delivery& a) const {

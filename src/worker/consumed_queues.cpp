@@ -94,12 +94,12 @@ void consumed_queues::add_priorities() {
 // A remote broker keeps the facts apart from the queues, so it may have lost them.
 void consumed_queues::look_for_priorities(const consumed_queue& queue, const std::function<void()>& then) {
   std::vector<std::string> names;
-  if (!c_.can.list_queues && queue.priority == job_priority::normal && queue.may_have_shards()) {
+  if (!c_.can.is_database && queue.priority == job_priority::normal && queue.may_have_shards()) {
     try {
       for (const char* const priority : {"low", "high"}) names.push_back(priority_queue(queue.name, priority));
     } catch (const std::invalid_argument&) {  // NOLINT(bugprone-empty-catch): no sender can use so long a name either
     }
-    if (c_.can.gates) names.push_back(permit_queue(queue.name));
+    if (c_.broker.gates() != nullptr) names.push_back(permit_queue(queue.name));
     for (std::size_t i = 0, small = names.size(); i < small; ++i) names.push_back(large_queue(names[i]));
     names.push_back(large_queue(queue.name));
   }
@@ -241,7 +241,7 @@ consumed_queue* consumed_queues::subscribe_declared(consumed_queue& queue, const
   if (queue.shard_of != nullptr) queue.isolate = is.ours && queue.shard_of->isolate;  // with the suspects of that queue
   // A queue that was declared by others has no suspects queue. If the broker does not count deliveries, there is no
   // need for one.
-  if (is.ours && !queue.isolate && queue.may_have_shards() && c_.can.delivery_count) {
+  if (is.ours && !queue.isolate && queue.may_have_shards()) {
     queue.isolate = true;
     suspects = &add_queue(suspects_queue(base_queue(queue.name)), nullptr, true);
   }
@@ -363,11 +363,11 @@ void consumed_queues::announce(const std::string& name, const transport::done& t
   c_.broker.declare(name, [this, name, done](const transport::declared&, const maybe_failure& why) {
     if (why) return done(why);
     const auto tell = [this, name, done] {
-      c_.broker.set_facts({fact{std::string(kPriorityFact) + name, "{}"}}, done);
+      c_.broker.facts().set_facts({fact{std::string(kPriorityFact) + name, "{}"}}, done);
     };
     // Several workers declare it at once. RabbitMQ answers all but the first before the queue runs, and closes the
     // connection of a client that consumes it too early.
-    c_.can.list_queues ? tell() : static_cast<void>(c_.events.after(std::chrono::seconds(1), tell));
+    c_.can.is_database ? tell() : static_cast<void>(c_.events.after(std::chrono::seconds(1), tell));
   });
 }
 

@@ -222,7 +222,7 @@ struct inline_worker::state {
     explicit jobs_of_test(state& of) : of_(of) {}
     [[nodiscard]] unix_ms cancelled_at(std::string_view job_id) const override { return cancelled.time_of(job_id); }
     void progress(std::string_view job_id, std::string_view reply, std::string_view body) override {
-      of_.broker->publish_report(
+      of_.broker->control().publish_report(
           {kReportProgress, std::string(job_id), std::string(body), std::string(reply), 0, kProgressKept},
           [](const maybe_failure&) {});
     }
@@ -282,7 +282,7 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   s.paused = std::make_unique<pauses>(*s.broker, s.events,
                                       [&s](const std::set<std::string>& queues) { s.decisions->set_paused(queues); });
   s.paused->on_priorities([&s](std::set<std::string> queues) { s.decisions->find_priorities(std::move(queues)); });
-  s.broker->watch_cancelled(
+  s.broker->control().watch_cancelled(
       [&s](cancelled_job job) { s.jobs.cancelled.add(std::move(job.id), job.time, job.terminate); },
       [](const maybe_failure&) {});
   std::optional<maybe_failure> ready;

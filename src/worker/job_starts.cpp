@@ -25,13 +25,13 @@ std::shared_ptr<work> job_starts::start(const consumed_queue& queue, delivery&& 
 std::optional<claimed_key> job_starts::key_of(const message& m) {
   const std::optional<claim> claimed = claim_of(m);
   if (!claimed || claimed->until == held_until::window) return std::nullopt;
-  if (!c_.can.claims && !std::exchange(keys_stay_logged_, true)) {
+  if (c_.broker.results() == nullptr && !std::exchange(keys_stay_logged_, true)) {
     c_.log.log(
         LEVERET_WARNING, "keys_stay", claimed->job,
         "a job that is unique until it starts or ends came from a sender with a store, and this worker has none: "
         "keys stay until their windows end; give the worker the sender's results= too");
   }
-  if (!c_.can.claims || claimed->until != held_until::start) return std::nullopt;
+  if (c_.broker.results() == nullptr || claimed->until != held_until::start) return std::nullopt;
   return claimed_key{claimed->key, claimed->job};
 }
 

@@ -26,8 +26,8 @@ bool rests(const returned_permit& permit) { return permit.rest.count() > 0; }
 
 maybe_failure limited_jobs::unsupported() const {
   const registered_task* const task = limits_.any();
-  if (task == nullptr || c_.can.gates) return std::nullopt;
-  return keeps_no_gates(c_.broker, "apply the limit of \"" + task->name + "\"");
+  if (task == nullptr || c_.broker.gates() != nullptr) return std::nullopt;
+  return keeps_no_gates(c_.broker.where(), "apply the limit of \"" + task->name + "\"");
 }
 
 void limited_jobs::note_permits(const delivery& d) {
@@ -59,8 +59,8 @@ void limited_jobs::report_starts() {
   }
   unreported_ = std::move(waiting);
   if (!unreported_.empty()) c_.events.after(kReportStartsEvery, [this] { report_starts(); });
-  if (!started.returned.empty()) {
-    c_.broker.change_gates(std::move(started), [](const gate_answer&, const maybe_failure&) {});
+  if (!started.returned.empty() && c_.broker.gates() != nullptr) {
+    c_.broker.gates()->change_gates(std::move(started), [](const gate_answer&, const maybe_failure&) {});
   }
 }
 

@@ -25,17 +25,14 @@ std::optional<unix_ms> until_of(std::string_view json) {
 }  // namespace
 
 void pauses::look(std::function<void(maybe_failure)> then) {
-  if (!transport_.get_capabilities().facts) {
-    then({});
-    return;
-  }
-  transport_.facts(revision_, [this, then = std::move(then)](const changed_facts& found, maybe_failure why) {
+  auto on_facts = [this, then = std::move(then)](const changed_facts& found, maybe_failure why) {
     if (stopped_) return;
     if (!why) take(found);
     if (held_ && !why && transport_.how_it_is().state != health_state::connecting) held_ = false;
     apply();
     then(std::move(why));
-  });
+  };
+  transport_.facts().read_facts(revision_, std::move(on_facts));
 }
 
 void pauses::follow(std::chrono::milliseconds pause) {

@@ -38,7 +38,7 @@ void find_ready(tracker_context& c, std::vector<consumed_queue*> queues,
   const auto search = std::make_shared<ready_search>(ready_search{std::move(queues), std::move(then)});
   if (search->queues.empty()) {
     c.events.post([search] { search->then({}); });
-  } else if (c.can.list_queues && search->queues.size() > kOpenQuestions) {
+  } else if (c.can.is_database && search->queues.size() > kOpenQuestions) {
     c.broker.glance("", [search](const std::vector<queue_stats>& all, const maybe_failure&) {
       std::unordered_set<std::string_view> empty;
       for (const queue_stats& each : all) {

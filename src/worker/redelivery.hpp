@@ -40,7 +40,7 @@ bool forgive_crashes(delivery& d, bool suspects, std::uint64_t entries);
 
 /// `suspects`: the delivery came from a suspects queue. `isolate`: the queue has one, because Leveret declared it.
 /// `max_crashes`: the worker's limit, which a message can override. `marks_begin`: workers mark a message when its
-/// job begins, which needs `capabilities::replaces_in_place`.
+/// job begins, which needs `broker_behaviour::replaces_in_place`.
 [[nodiscard]] redelivery_action on_return(const delivery& d, bool suspects, bool isolate, std::int32_t max_crashes,
                                           bool marks_begin = true);
 

@@ -208,8 +208,8 @@ bool settler::give_back(consumed_queue& queue, const delivery& d, bool republish
 }
 
 void settler::move_on(consumed_queue& queue, const delivery& d, planned plan) {
-  if (c_.can.records && !d.msg.reply.empty()) {
-    record_moves(plan.what, d.msg, !c_.can.browse_live, c_.events.wall(), c_.returner);
+  if (c_.keeps_records && !d.msg.reply.empty()) {
+    record_moves(plan.what, d.msg, !c_.can.is_database, c_.events.wall(), c_.returner);
   }
   settle({std::move(plan), &queue, d.msg.id, same_as(queue, d)});
 }

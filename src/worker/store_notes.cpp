@@ -51,9 +51,9 @@ bool all_note_begins(const std::vector<report>& workers, const consumed_queue& q
 }
 
 /// Whether the crashes of a delivery are about to count against its only job, and a new step would excuse them.
-bool may_be_forgiven(const capabilities& can, const consumed_queue& queue, const delivery& d) {
+bool may_be_forgiven(transport& broker, const consumed_queue& queue, const delivery& d) {
   const bool counts = queue.suspects ? crashes_of(d) > 0 : queue.isolate && crashes_of(d) > kReturnsInPlace;
-  return can.gates && counts && !starts_once(d.msg) && lines_in(d.msg).size() == 1;
+  return broker.gates() != nullptr && counts && !starts_once(d.msg) && lines_in(d.msg).size() == 1;
 }
 
 /// Removes the jobs that have left the message. Returns false if no job remains.
@@ -160,12 +160,12 @@ std::string ids_of(const work& w, const std::vector<std::uint32_t>& lines, line_
 
 void store_notes::note_ended(const message& m, std::string ids) {
   if (ids.empty() || !is_unique_id(m.id)) return;
-  c_.broker.keep_results({{name_of_note("ended", m), kNotesAddress, 1, 1, std::move(ids)}},
-                         [this, id = m.id](const maybe_failure& why) {
-                           if (!why) return;
-                           c_.log.log(LEVERET_WARNING, "ends_not_noted", id,
-                                      why->text + "; its finished jobs may run again if this worker is killed");
-                         });
+  c_.broker.results()->keep_results(
+      {{name_of_note("ended", m), kNotesAddress, 1, 1, std::move(ids)}}, [this, id = m.id](const maybe_failure& why) {
+        if (!why) return;
+        c_.log.log(LEVERET_WARNING, "ends_not_noted", id,
+                   why->text + "; its finished jobs may run again if this worker is killed");
+      });
 }
 
 // A key, because results may be dropped early, and because only one of two copies of a message gets it.
@@ -173,7 +173,7 @@ void store_notes::note_begin(const delivery& d, const transport::reply<bool>& th
   if (!is_unique_id(d.msg.id)) return c_.events.post([then] { then(true, {}); });
   if (mark_.empty()) mark_ = make_message_id(c_.events.wall(), c_.random);
   const std::string mark = make_job_id(mark_, static_cast<std::uint32_t>(d.token));
-  c_.broker.exchange(
+  c_.broker.results()->exchange(
       {name_of_note("begun", d.msg), {}, mark, kBeginKept},
       [mark, then](const std::string& value, maybe_failure why) { then(value == mark, std::move(why)); });
 }
@@ -192,17 +192,17 @@ void store_notes::prevent_retry(returned& one, const std::shared_ptr<answers>& a
   const auto note = std::find_if(all->chunks.begin(), all->chunks.end(), [&](const auto& c) { return c.id == name; });
   if (note == all->chunks.end()) return;
   ++all->open;
-  c_.broker.exchange({note->data, {}, one.what.msg.id, kBeginKept},
-                     [this, all, &one](const std::string& value, const maybe_failure& why) {
-                       one.begun = true;
-                       one.retry_has_begun = !why && value != one.what.msg.id;
-                       on_answer(all, why);
-                     });
+  c_.broker.results()->exchange({note->data, {}, one.what.msg.id, kBeginKept},
+                                [this, all, &one](const std::string& value, const maybe_failure& why) {
+                                  one.begun = true;
+                                  one.retry_has_begun = !why && value != one.what.msg.id;
+                                  on_answer(all, why);
+                                });
 }
 
 bool store_notes::check(consumed_queue& queue, delivery& d) {
   if (!d.redelivered && d.returns <= 0 && (d.msg.headers.empty() || crashes_of(d) == 0)) return false;
-  if (!c_.notes_ends && !may_be_forgiven(c_.can, queue, d)) return false;
+  if (!c_.notes_ends && !may_be_forgiven(c_.broker, queue, d)) return false;
   waiting_.push_back({&queue, std::move(d)});
   if (checking_.empty() && waiting_.size() == 1) c_.events.post([this] { check_waiting(); });
   return true;
@@ -225,13 +225,13 @@ void store_notes::check_waiting() {
   bool any_once = false;
   for (returned& each : checking_) {  // it stays as it is until all answers are there
     const message& m = each.what.msg;
-    if (may_be_forgiven(c_.can, *each.queue, each.what)) {
+    if (may_be_forgiven(c_.broker, *each.queue, each.what)) {
       const std::string_view line = lines_in(m).front();
       const std::string_view job = c_.returner.identify(m, line, 0).id;
       gate_query steps;
       steps.names.push_back(steps_gate(job, first_since(job, line)));
       ++all->open;
-      c_.broker.read_gates(std::move(steps), [this, all, one = &each](const auto& gates, const maybe_failure& why) {
+      c_.broker.gates()->read_gates(std::move(steps), [this, all, one = &each](const auto& gates, const auto& why) {
         if (!gates.empty()) one->entries = gates.front().entries;
         on_answer(all, why);
       });
@@ -242,22 +242,22 @@ void store_notes::check_waiting() {
     ids.insert(name_of_note("retried", m));
     ++all->open;
     // No note has this value, so it only reads.
-    c_.broker.exchange({name_of_note("begun", m), "-", "-", kBeginKept},
-                       [this, all, one = &each](const std::string& value, const maybe_failure& why) {
-                         one->begun = one->begun || !value.empty();
-                         on_answer(all, why);
-                       });
+    c_.broker.results()->exchange({name_of_note("begun", m), "-", "-", kBeginKept},
+                                  [this, all, one = &each](const std::string& value, const maybe_failure& why) {
+                                    one->begun = one->begun || !value.empty();
+                                    on_answer(all, why);
+                                  });
   }
   if (any_once) {
     ++all->open;
-    c_.broker.known(kReportPastWorker, "", [this, all](std::vector<report> workers, const maybe_failure& why) {
+    c_.broker.control().known(kReportPastWorker, "", [this, all](std::vector<report> workers, const auto& why) {
       all->workers = std::move(workers);
       all->knows_workers = !why;
       on_answer(all, {});
     });
   }
   if (!c_.notes_ends) return on_answer(all, {});
-  c_.broker.fetch({ids.begin(), ids.end()}, [this, all](std::vector<result_chunk> chunks, const maybe_failure& why) {
+  c_.broker.results()->fetch({ids.begin(), ids.end()}, [this, all](std::vector<result_chunk> chunks, const auto& why) {
     all->chunks = std::move(chunks);
     for (returned& each : checking_) {
       if (starts_once(each.what.msg)) prevent_retry(each, all);

@@ -201,7 +201,7 @@ void tracker::on_settled(const pending_settlement& p, bool stored, std::uint32_t
 
 void tracker::ask_for_tasks() {
   if (std::exchange(tasks_asked_, true)) return;
-  c_.broker.known(kReportWorker, "", [this](const std::vector<report>& workers, const maybe_failure& why) {
+  c_.broker.control().known(kReportWorker, "", [this](const std::vector<report>& workers, const maybe_failure& why) {
     c_.events.after(c_.settings.ask_again, [this] { tasks_asked_ = false; });
     if (why) return;
     std::string tasks;

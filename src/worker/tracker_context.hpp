@@ -55,11 +55,12 @@ struct tracker_context {
   random_source random;
   log_sink& log;
 
-  const capabilities can = broker.get_capabilities();
+  const broker_behaviour can = broker.behaviour();
+  const bool keeps_records = broker.results() != nullptr && broker.results()->wants_records();
   const std::chrono::milliseconds patience = can.remote ? settings.remote_patience : settings.patience;
   /// What the broker cannot change in a message is noted in the store next to it (store_notes.hpp).
-  const bool notes_ends = !can.replaces_in_place && can.fetch;
-  const bool notes_begins = !can.replaces_in_place && can.gates;
+  const bool notes_ends = !can.replaces_in_place && broker.results() != nullptr;
+  const bool notes_begins = !can.replaces_in_place && broker.gates() != nullptr;
   line_returner returner{};
   bool stopping = false;
 };

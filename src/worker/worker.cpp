@@ -205,10 +205,10 @@ struct worker::state {
     for (const running_job& job : decisions->running(SIZE_MAX)) {
       if (job.id != id && job.id != id + "/1") continue;
       handlers->find_stack(job.id, [this, request, id](const std::optional<std::string>& stack) {
-        broker->set_facts({{std::string(kStackAnswerFact) + request, stack_answer(report_name, stack)}},
-                          [this, id](const maybe_failure& why) {
-                            if (why) log.log(LEVERET_WARNING, "stack_lost", id, why->text);
-                          });
+        broker->facts().set_facts({{std::string(kStackAnswerFact) + request, stack_answer(report_name, stack)}},
+                                  [this, id](const maybe_failure& why) {
+                                    if (why) log.log(LEVERET_WARNING, "stack_lost", id, why->text);
+                                  });
       });
       return;
     }
@@ -235,7 +235,7 @@ struct worker::state {
   void report_itself() {
     if (reports_ended) return;
     report r{kReportWorker, report_id, worker_report(facts()), {}, 0, kReportTtl};
-    broker->publish_report(std::move(r), [this](const maybe_failure& why) {
+    broker->control().publish_report(std::move(r), [this](const maybe_failure& why) {
       if (why && !report_failed) log.log(LEVERET_WARNING, "report_failed", {}, why->text);
       report_failed = why.has_value();
     });
@@ -254,10 +254,11 @@ struct worker::state {
   /// Runs on the loop.
   void tell_progress() {
     for (auto& [id, note] : jobs.box.take()) {
-      broker->publish_report({kReportProgress, id, std::move(note.body), std::move(note.reply), 0, kProgressTtl},
-                             [this, id = id](const maybe_failure& why) {
-                               if (why) log.log(LEVERET_DEBUG, "progress_lost", id, why->text);
-                             });
+      broker->control().publish_report(
+          {kReportProgress, id, std::move(note.body), std::move(note.reply), 0, kProgressTtl},
+          [this, id = id](const maybe_failure& why) {
+            if (why) log.log(LEVERET_DEBUG, "progress_lost", id, why->text);
+          });
     }
   }
 
@@ -267,7 +268,7 @@ struct worker::state {
     worker_facts last = facts();
     last.stopped = true;
     report r{kReportWorker, report_id, worker_report(last), {}, 0, kReportTtl};
-    broker->publish_report(std::move(r), [](const maybe_failure&) {});
+    broker->control().publish_report(std::move(r), [](const maybe_failure&) {});
   }
 
   [[nodiscard]] worker_summary read_summary() {
@@ -370,7 +371,7 @@ void worker::start() {
   s.cancellations = std::make_unique<cancellation_watch>(
       s.events, s.log, coarse_wall_now,
       [&s](transport::done then) {
-        s.broker->watch_cancelled([&s](const cancelled_job& job) { s.take_cancelled(job); }, std::move(then));
+        s.broker->control().watch_cancelled([&s](const cancelled_job& job) { s.take_cancelled(job); }, std::move(then));
       },
       [&s](unix_ms time) {
         s.jobs.known_at.store(time, std::memory_order_release);

@@ -60,7 +60,7 @@ class claims : public conformance {};
 
 TEST_P(claims, the_capability_is_told) {
   side s(broker());
-  EXPECT_TRUE(s.transport().get_capabilities().claims);
+  EXPECT_TRUE(s.transport().results() != nullptr);
 }
 
 TEST_P(claims, a_second_message_of_a_key_is_not_stored_and_names_the_first_ones_job) {
@@ -153,7 +153,7 @@ TEST_P(claims, a_job_with_a_chosen_id_is_there_once_until_it_ends_and_then_anew)
   };
   const auto results = [&] {
     auto [then, answered] = s.once<std::vector<core::result_chunk>, core::maybe_failure>("fetch");
-    s.transport().fetch({root}, std::move(then));
+    s.transport().results()->fetch({root}, std::move(then));
     const auto [chunks, why] = answered.get();
     EXPECT_FALSE(why) << why->text;
     return chunks;
@@ -289,7 +289,7 @@ TEST_P(claims, threads_that_send_the_same_keys_at_once_get_one_job_for_each) {
 // A message that waits and is taken away has no job that could let its key go. RabbitMQ shows nobody what it removes.
 TEST_P(claims, a_purged_or_cancelled_job_holds_no_key_but_a_windows_stays) {
   side s(broker());
-  if (!s.transport().get_capabilities().browse_live) return;
+  if (!s.transport().behaviour().is_database) return;
   const std::string queue = declared(s);
   for (const bool purge : {true, false}) {
     for (const core::unix_ms delay : {core::unix_ms{0}, kDay}) {
@@ -306,8 +306,8 @@ TEST_P(claims, a_purged_or_cancelled_job_holds_no_key_but_a_windows_stays) {
       } else {
         for (const message* m : {&until_end, &window}) {
           auto [then, answered] = s.once<std::vector<core::cancel_outcome>, core::maybe_failure>("cancel");
-          s.transport().cancel({{job_of(*m), m->id, 1, "{\"line\":1,\"state\":\"cancelled\"}\n", false}},
-                               std::move(then));
+          s.transport().control().cancel({{job_of(*m), m->id, 1, "{\"line\":1,\"state\":\"cancelled\"}\n", false}},
+                                         std::move(then));
           EXPECT_EQ(std::get<0>(answered.get()), std::vector<core::cancel_outcome>{core::cancel_outcome::ended});
         }
       }
@@ -340,7 +340,7 @@ TEST_P(claims, a_replayed_job_is_stored_whoever_has_its_key) {
     message again = make_message(queue, "again\n");
     again.headers = first.headers;
     auto [then, answered] = s.once<std::uint64_t, core::maybe_failure>("revise_dead");
-    s.transport().revise_dead(
+    s.transport().dead().revise_dead(
         queue, {}, [again](const core::browse_entry&) { return core::dead_fate{false, again}; }, std::move(then));
     EXPECT_EQ(std::get<0>(answered.get()), 1u);
     EXPECT_EQ(c.next().msg.id, again.id);
@@ -359,7 +359,7 @@ TEST_P(claims, a_replayed_job_is_stored_whoever_has_its_key) {
 /// The key's value in the store, changed from `expected`.
 std::string exchanged(side& s, const std::string& key, const std::string& expected, const std::string& value) {
   auto [then, answered] = s.once<std::string, core::maybe_failure>("exchange");
-  s.transport().exchange({key, expected, value, std::chrono::milliseconds(kDay)}, std::move(then));
+  s.transport().results()->exchange({key, expected, value, std::chrono::milliseconds(kDay)}, std::move(then));
   const auto [found, why] = answered.get();
   EXPECT_FALSE(why) << why->text;
   return found;

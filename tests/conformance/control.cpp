@@ -26,7 +26,7 @@ using core::settlement;
 
 std::pair<message_page, maybe_failure> browse(side& s, browse_query query) {
   auto [then, answered] = s.once<message_page, maybe_failure>("browse");
-  s.transport().browse(std::move(query), std::move(then));
+  s.transport().index()->browse(std::move(query), std::move(then));
   auto [page, why] = answered.get();
   return {page, why};
 }
@@ -34,14 +34,14 @@ std::pair<message_page, maybe_failure> browse(side& s, browse_query query) {
 std::pair<std::uint64_t, maybe_failure> revise(side& s, const std::string& queue, dead_decision decide,
                                                std::vector<std::string> ids = {}) {
   auto [then, answered] = s.once<std::uint64_t, maybe_failure>("revise_dead");
-  s.transport().revise_dead(queue, std::move(ids), std::move(decide), std::move(then));
+  s.transport().dead().revise_dead(queue, std::move(ids), std::move(decide), std::move(then));
   const auto [left, why] = answered.get();
   return {left, why};
 }
 
 std::vector<cancel_outcome> must_cancel(side& s, const std::vector<cancellation>& jobs) {
   auto [then, answered] = s.once<std::vector<cancel_outcome>, maybe_failure>("cancel");
-  s.transport().cancel(jobs, std::move(then));
+  s.transport().control().cancel(jobs, std::move(then));
   const auto [outcomes, why] = answered.get();
   EXPECT_FALSE(why) << why->text;
   return outcomes;
@@ -49,14 +49,14 @@ std::vector<cancel_outcome> must_cancel(side& s, const std::vector<cancellation>
 
 void must_make_known(side& s, report r) {
   auto [then, answered] = s.once<maybe_failure>("publish_report");
-  s.transport().publish_report(std::move(r), std::move(then));
+  s.transport().control().publish_report(std::move(r), std::move(then));
   const auto [why] = answered.get();
   EXPECT_FALSE(why) << why->text;
 }
 
 std::vector<report> must_know(side& s, const std::string& kind, const std::string& id) {
   auto [then, answered] = s.once<std::vector<report>, maybe_failure>("known");
-  s.transport().known(kind, id, std::move(then));
+  s.transport().control().known(kind, id, std::move(then));
   const auto [found, why] = answered.get();
   EXPECT_FALSE(why) << why->text;
   return found;
@@ -74,7 +74,7 @@ class cancel_watch {
   explicit cancel_watch(side& s) : record_(s.many("on_cancelled")) { catch_up(s); }
   void catch_up(side& s) {
     auto [then, answered] = s.once<maybe_failure>("watch_cancelled");
-    s.transport().watch_cancelled(
+    s.transport().control().watch_cancelled(
         [st = state_, record = record_, &l = s.loop()](const core::cancelled_job& job) {
           if (!l.on_loop()) ++record->off_loop;
           const std::lock_guard lock(st->mutex);
@@ -137,7 +137,7 @@ TEST_P(conformance, dead_jobs_are_found_and_revised_by_their_ids) {
   const std::string queue = declared(s);
   make_three_dead(s, queue);
   auto [then, answered] = s.once<core::browse_page, maybe_failure>("find_dead");
-  s.transport().find_dead(queue, {"job/2", "unknown/1", "job/0", "job/2"}, 3, std::move(then));
+  s.transport().dead().find_dead(queue, {"job/2", "unknown/1", "job/0", "job/2"}, 3, std::move(then));
   const auto [found, why] = answered.get();
   ASSERT_FALSE(why) << why->text;
   const core::browse_page all = s.browse_dead(queue, "", 100).first;
@@ -156,11 +156,8 @@ TEST_P(conformance, waiting_and_running_messages_are_listed_in_pages_or_unsuppor
   message later = make_message(queue, "later\n");
   later.due = s.loop().wall() + 86'400'000;
   s.must_publish(messages);
-  if (!s.transport().get_capabilities().browse_live) {
-    const auto [page, why] = browse(s, {queue, message_state::ready, "", "", 2});
-    ASSERT_TRUE(why);
-    EXPECT_EQ(why->code, errc::unsupported);
-    EXPECT_NE(why->text.find("leveret queues"), std::string::npos) << "names no remedy: " << why->text;
+  if (!s.transport().behaviour().is_database) {
+    EXPECT_EQ(s.transport().index(), nullptr);
     return;
   }
   s.must_publish({later});
@@ -245,7 +242,7 @@ TEST_P(conformance, a_waiting_job_that_is_cancelled_ends_or_its_workers_are_aske
   s.must_publish({now, later});
   const std::vector<cancel_outcome> outcomes = must_cancel(s, {job_of(now, 1), job_of(later, 1)});
   ASSERT_EQ(outcomes.size(), 2u);
-  if (!s.transport().get_capabilities().browse_live) {
+  if (!s.transport().behaviour().is_database) {
     EXPECT_EQ(outcomes, (std::vector<cancel_outcome>(2, cancel_outcome::asked)));
     cancel_watch told(s);
     EXPECT_TRUE(told.knows(now.id + "/1"));
@@ -336,7 +333,7 @@ TEST_P(conformance, a_jobs_progress_is_known_or_reaches_its_sender) {
   side s(broker());
   const std::string reply = s.must_make_reply();
   const report half{core::kReportProgress, "message/7", R"({"progress":0.5})", reply, 0, std::chrono::minutes(1)};
-  if (s.transport().get_capabilities().fetch) {
+  if (s.transport().results() != nullptr) {
     must_make_known(s, half);
     const std::vector<report> found = must_know(s, core::kReportProgress, "message/7");
     ASSERT_EQ(found.size(), 1u);

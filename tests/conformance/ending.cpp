@@ -26,8 +26,8 @@ TEST_P(conformance, what_is_held_at_close_goes_back_in_order) {
   const std::vector<delivery> got = c.next(7);
   const std::vector<std::string> ids = ids_of(sent);
   EXPECT_EQ(ids_of(got), std::vector<std::string>(ids.begin() + 1, ids.end()));
-  EXPECT_EQ(got.front().returns, counted(s, promises().release_is_uncharged ? 0 : 1));
-  EXPECT_EQ(got.back().returns, counted(s, 0));
+  EXPECT_EQ(got.front().returns, promises().release_is_uncharged ? 0 : 1);
+  EXPECT_EQ(got.back().returns, 0);
 }
 
 TEST_P(conformance, closing_while_messages_come_loses_none_and_calls_everything_back_once) {

@@ -22,7 +22,7 @@ maybe_failure set(side& s, const std::vector<change>& changes) {
   std::vector<fact> facts;
   for (const auto& [name, value] : changes) facts.push_back({name, value, 0});
   auto [then, answered] = s.once<maybe_failure>("set_facts");
-  s.transport().set_facts(std::move(facts), std::move(then));
+  s.transport().facts().set_facts(std::move(facts), std::move(then));
   return std::get<0>(answered.get());
 }
 
@@ -34,7 +34,7 @@ void must_set(side& s, const std::vector<change>& changes) {
 /// Those of `with` in their names: tests may share a broker.
 changed_facts read(side& s, std::int64_t after, const std::string& with) {
   auto [then, answered] = s.once<changed_facts, maybe_failure>("facts");
-  s.transport().facts(after, std::move(then));
+  s.transport().facts().read_facts(after, std::move(then));
   auto [found, why] = answered.get();
   EXPECT_FALSE(why) << why->text;
   std::vector<fact>& all = found.facts;
@@ -53,7 +53,7 @@ std::vector<change> sorted(const changed_facts& found) {
 
 bool leads(side& s, const std::string& role) {
   auto [then, answered] = s.once<bool, maybe_failure>("lead");
-  s.transport().lead(role, std::move(then));
+  s.transport().facts().lead(role, std::move(then));
   const auto [leads, why] = answered.get();
   EXPECT_FALSE(why) << why->text;
   return leads;
@@ -185,7 +185,7 @@ TEST_P(conformance, one_leads_until_it_stops) {
   expect_leads_alone(one, other, role);
   wait_leads(other, broker().unique("another-role"));
   auto [then, answered] = one.once<maybe_failure>("stop_leading");
-  one.transport().stop_leading(role, std::move(then));
+  one.transport().facts().stop_leading(role, std::move(then));
   EXPECT_FALSE(std::get<0>(answered.get()));
   expect_leads_alone(other, one, role);
   other.close();

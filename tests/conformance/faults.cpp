@@ -21,7 +21,7 @@ TEST_P(conformance, what_a_vanished_consumer_held_comes_again_counted_and_in_ord
   const std::vector<delivery> got = c.next(5);
   EXPECT_EQ(ids_of(got), ids_of(sent));
   for (std::size_t i = 0; i < 5; ++i) {
-    EXPECT_EQ(got[i].returns, counted(s, i < 3 ? 1 : 0)) << i;
+    EXPECT_EQ(got[i].returns, i < 3 ? 1 : 0) << i;
     EXPECT_EQ(got[i].redelivered, i < 3) << i;
     EXPECT_EQ(got[i].msg.data.view(), sent[i].data.view());
     c.settle(got[i]);
@@ -40,7 +40,7 @@ TEST_P(conformance, every_unclean_end_is_counted) {
   }
   consumer c(s, queue, {});
   const delivery d = c.next();
-  EXPECT_EQ(d.returns, counted(s, 3));
+  EXPECT_EQ(d.returns, 3);
   c.settle(d);
 }
 
@@ -73,7 +73,7 @@ TEST_P(conformance, a_late_settlement_after_a_loss_is_fenced) {
   consumer c(s, queue, {});
   const delivery d = c.next();
   EXPECT_EQ(d.msg.id, sent[0].id);
-  EXPECT_EQ(d.returns, counted(s, 1));
+  EXPECT_EQ(d.returns, 1);
   const std::vector<settle_status> late = losing->settle_late(reply);
   EXPECT_EQ(late, std::vector<settle_status>{settle_status::fenced});
   core::settlement mine;
@@ -82,7 +82,7 @@ TEST_P(conformance, a_late_settlement_after_a_loss_is_fenced) {
   s.must_settle(mine);
   const auto chunks = results.wait(1);
   EXPECT_EQ(chunks.back().data, mine.results[0].data);
-  if (s.transport().get_capabilities().exactly_one_end) {
+  if (s.transport().behaviour().is_database) {
     EXPECT_EQ(results.count(), 1u) << "a fenced settlement stored its results";
   }
   EXPECT_TRUE(

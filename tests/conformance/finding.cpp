@@ -28,11 +28,11 @@ states states_of(const found_messages& found) {
 }
 
 found_messages find(side& s, message_search search) {
-  return must_call(s, &transport::find_message, std::move(search));
+  return must_call(s, *s.transport().index(), &core::parts::message_index::find_message, std::move(search));
 }
 
 std::vector<bool> end_waiting(side& s, std::vector<waiting_change> changes) {
-  return must_call(s, &transport::end_waiting, std::move(changes));
+  return must_call(s, *s.transport().index(), &core::parts::message_index::end_waiting, std::move(changes));
 }
 
 message delayed(const std::string& queue, const std::string& lines) {
@@ -50,14 +50,15 @@ waiting_change leaving(const message& m, const std::string& lines) {
 
 texts fetched(side& s, const texts& ids) {
   texts all;
-  for (const result_chunk& chunk : must_call(s, &transport::fetch, ids)) all.push_back(chunk.data);
+  for (const result_chunk& chunk : must_call(s, *s.transport().results(), &core::parts::result_store::fetch, ids))
+    all.push_back(chunk.data);
   return all;
 }
 
 template <class Argument>
-void must_do(side& s, void (transport::*call)(Argument, transport::done), Argument argument) {
+void must_do(side& s, void (core::parts::result_store::*call)(Argument, transport::done), Argument argument) {
   auto [then, answered] = s.once<maybe_failure>("a change of results");
-  (s.transport().*call)(std::move(argument), std::move(then));
+  (s.transport().results()->*call)(std::move(argument), std::move(then));
   const auto [why] = answered.get();
   EXPECT_FALSE(why) << why->text;
 }
@@ -192,21 +193,21 @@ TEST_P(erasing, a_chunk_that_gets_other_data_keeps_its_place) {
   side s(broker());
   const std::string id = fresh_id();
   const std::vector<result_chunk> chunks{make_chunk(id, "sender", 1, "1"), make_chunk(id, "sender", 2, "2")};
-  must_do(s, &transport::keep_results, chunks);
-  must_do(s, &transport::erase,
+  must_do(s, &core::parts::result_store::keep_results, chunks);
+  must_do(s, &core::parts::result_store::erase,
           core::erasure{{{id, chunks[0].data, "erased\n"}, {id, "changed meanwhile\n", "x\n"}}, {}, {}});
-  must_do(s, &transport::keep_results, {make_chunk(id, "sender", 3, "3")});
+  must_do(s, &core::parts::result_store::keep_results, {make_chunk(id, "sender", 3, "3")});
   EXPECT_EQ(fetched(s, {id}), (texts{"erased\n", chunks[1].data, make_chunk(id, "sender", 3, "3").data}));
 }
 
 TEST_P(erasing, the_pages_of_records_have_each_record_with_a_text) {
   side s(broker());
   const std::string id = fresh_id();
-  must_do(s, &transport::keep_results, {core::record_chunk(id, 1, 1, "{}\n[\"Needle" + id + "\"]\n")});
+  must_do(s, &core::parts::result_store::keep_results, {core::record_chunk(id, 1, 1, "{}\n[\"Needle" + id + "\"]\n")});
   int times_found = 0;
   for (std::optional<std::string> cursor = ""; cursor;) {
     auto [then, answered] = s.once<core::record_page, maybe_failure>("read_records");
-    s.transport().read_records("needle" + id, *cursor, std::move(then));
+    s.transport().results()->read_records("needle" + id, *cursor, std::move(then));
     const auto [page, why] = answered.get();
     ASSERT_FALSE(why) << why->text;
     for (const core::record_page::entry& each : page.entries) times_found += each.message_id == id ? 1 : 0;

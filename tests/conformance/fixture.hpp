@@ -22,10 +22,6 @@ class conformance : public testing::TestWithParam<kind> {
     s.must_declare(queue);
     return queue;
   }
-  /// What `returns` is after `returns` unclean ends.
-  [[nodiscard]] static std::int32_t counted(side& s, std::int32_t returns) {
-    return s.transport().get_capabilities().delivery_count ? returns : -1;
-  }
 
  private:
   const std::unique_ptr<harness> harness_ = GetParam().make();

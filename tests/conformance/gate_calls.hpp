@@ -22,18 +22,18 @@ using texts = std::vector<std::string>;
 inline std::string fresh_id() { return make_message("", "").id; }
 inline std::string fresh_job() { return core::make_job_id(fresh_id(), 1); }
 
-/// Calls a function of the transport that answers with a `T`, and expects no failure.
-template <class T, class Argument>
-T must_call(side& s, void (core::transport::*call)(Argument, core::transport::reply<T>), Argument argument) {
+/// Calls a function of a part that answers with a `T`, and expects no failure.
+template <class T, class Part, class Argument>
+T must_call(side& s, Part& part, void (Part::*call)(Argument, core::transport::reply<T>), Argument argument) {
   auto [then, answered] = s.once<T, core::maybe_failure>("a call about gates");
-  (s.transport().*call)(std::move(argument), std::move(then));
+  (part.*call)(std::move(argument), std::move(then));
   auto [value, why] = answered.get();
   EXPECT_FALSE(why) << why->text;
   return value;
 }
 
 inline core::gate_answer change_gates(side& s, core::gate_changes changes) {
-  return must_call(s, &core::transport::change_gates, std::move(changes));
+  return must_call(s, *s.transport().gates(), &core::parts::gate_store::change_gates, std::move(changes));
 }
 
 /// Makes changes of one kind: `change_gates(s, &gate_changes::sealed, {gate})`.
@@ -64,7 +64,7 @@ inline std::string kept_steps(side& s, const std::string& job = fresh_job()) {
 }
 
 inline std::vector<core::gate_info> read_gates(side& s, core::gate_query query) {
-  return must_call(s, &core::transport::read_gates, std::move(query));
+  return must_call(s, *s.transport().gates(), &core::parts::gate_store::read_gates, std::move(query));
 }
 
 inline texts gate_names(side& s, core::gate_query query) {
@@ -82,7 +82,7 @@ inline core::gate_info gate_named(side& s, const std::string& name) {
 }
 
 inline core::entry_page read_entries(side& s, core::entry_query query) {
-  return must_call(s, &core::transport::read_entries, std::move(query));
+  return must_call(s, *s.transport().gates(), &core::parts::gate_store::read_entries, std::move(query));
 }
 
 /// `key=value`, with `!` behind a failed one.
@@ -96,7 +96,7 @@ inline texts entry_texts(side& s, core::entry_query query) {
 
 inline core::message_page browse_parked(side& s, const std::string& queue, const std::string& job = {},
                                         const std::string& cursor = {}, std::size_t limit = 1000) {
-  return must_call(s, &core::transport::browse,
+  return must_call(s, *s.transport().index(), &core::parts::message_index::browse,
                    core::browse_query{queue, core::message_state::parked, job, cursor, limit});
 }
 
@@ -147,12 +147,13 @@ inline core::cancellation cancellation_of(const std::string& job) {
 }
 
 inline core::cancel_outcome cancel_job(side& s, const core::cancellation& job) {
-  return must_call(s, &core::transport::cancel, std::vector<core::cancellation>{job}).at(0);
+  return must_call(s, s.transport().control(), &core::parts::control::cancel, std::vector<core::cancellation>{job})
+      .at(0);
 }
 
 inline void keep_results(side& s, std::vector<core::result_chunk> results) {
   auto [then, answered] = s.once<core::maybe_failure>("keep_results");
-  s.transport().keep_results(std::move(results), std::move(then));
+  s.transport().results()->keep_results(std::move(results), std::move(then));
   const auto [why] = answered.get();
   EXPECT_FALSE(why) << why->text;
 }

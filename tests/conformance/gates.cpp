@@ -24,7 +24,7 @@ message with_id(const std::string& queue, const std::string& id, core::unix_ms w
 
 TEST_P(gates, the_first_value_wins_unless_it_has_failed_and_the_gate_is_not_sealed) {
   side s(broker());
-  EXPECT_TRUE(s.transport().get_capabilities().gates);
+  EXPECT_TRUE(s.transport().gates() != nullptr);
   const std::string missing = core::told_gate(fresh_job());
   EXPECT_EQ(gate_named(s, missing).gate, "");
   EXPECT_EQ(entry_texts(s, {missing}), texts{});
@@ -158,14 +158,14 @@ TEST_P(gates, parked_messages_are_counted_and_listed_apart_from_delayed_ones) {
   const core::queue_stats stats = s.must_stats(queue);
   EXPECT_EQ(stats.parked, 4u);
   EXPECT_EQ(stats.delayed.value_or(0), 0u);
-  if (s.transport().get_capabilities().browse_live) {
+  if (s.transport().behaviour().is_database) {
     message delayed = make_message(queue, "1\n");
     delayed.due = asleep.msg.due + 1;
     s.must_publish({delayed});
     EXPECT_EQ(s.must_stats(queue).delayed, 1u);
     const auto delayed_ids = [&](const std::string& id) {
-      return browsed_ids(
-          must_call(s, &core::transport::browse, core::browse_query{queue, core::message_state::delayed, id, {}, 1}));
+      return browsed_ids(must_call(s, *s.transport().index(), &core::parts::message_index::browse,
+                                   core::browse_query{queue, core::message_state::delayed, id, {}, 1}));
     };
     EXPECT_EQ(delayed_ids({}), texts{delayed.id});
     for (const std::string& id : {asleep.job, asleep.msg.id, limited[1].job}) EXPECT_EQ(delayed_ids(id), texts{});

@@ -81,7 +81,7 @@ TEST_P(conformance, stats_of_all_queues_or_unsupported) {
   auto [then, answered] = s.once<std::vector<queue_stats>, maybe_failure>("stats");
   s.transport().stats("", std::move(then));
   const auto [stats, why] = answered.get();
-  if (!s.transport().get_capabilities().list_queues) {
+  if (!s.transport().behaviour().is_database) {
     ASSERT_TRUE(why);
     EXPECT_EQ(why->code, errc::unsupported);
     return;

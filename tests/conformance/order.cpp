@@ -85,7 +85,7 @@ TEST_P(conformance, an_ordered_queue_begins_again_with_what_a_killed_consumer_he
   std::vector<std::string> sent;
   for (int i = 0; i < 10; ++i) sent.push_back(std::to_string(i) + "\n");
   EXPECT_EQ(bodies(got), sent);
-  EXPECT_EQ(got.front().returns, counted(s, 1));
+  EXPECT_EQ(got.front().returns, 1);
 }
 
 TEST_P(conformance, what_a_consumer_of_an_ordered_queue_gives_back_comes_first_again) {

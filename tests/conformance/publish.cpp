@@ -30,7 +30,7 @@ TEST_P(conformance, a_published_message_is_delivered) {
   EXPECT_EQ(got.msg.due, 0);
   EXPECT_EQ(got.msg.reply, "");
   EXPECT_TRUE(got.msg.headers.empty());
-  EXPECT_EQ(got.returns, counted(s, 0));
+  EXPECT_EQ(got.returns, 0);
   EXPECT_FALSE(got.redelivered);
   c.settle(got);
 }
@@ -263,7 +263,7 @@ TEST_P(conformance, a_message_is_not_handed_out_before_it_is_due) {
     const delivery got = c.next();
     came[got.msg.id] = s.loop().wall();
     EXPECT_EQ(got.msg.due, got.msg.id == late.id ? late.due : got.msg.id == soon.id ? soon.due : 0);
-    EXPECT_EQ(got.returns, counted(s, 0));
+    EXPECT_EQ(got.returns, 0);
     c.settle(got);
   }
   ASSERT_EQ(came.size(), 3u);

@@ -56,7 +56,7 @@ TEST_P(conformance, released_messages_come_again_before_later_ones_in_their_old_
   const std::vector<delivery> again = c.next(3);
   EXPECT_EQ(ids_of(again), slice(ids, 1, 4));
   for (const delivery& d : again) {
-    EXPECT_EQ(d.returns, counted(s, promises().release_is_uncharged ? 0 : 1));
+    EXPECT_EQ(d.returns, promises().release_is_uncharged ? 0 : 1);
     EXPECT_NE(d.token, first[1].token);
   }
   c.settle(first[0]);
@@ -76,8 +76,8 @@ TEST_P(conformance, what_a_consumer_gives_back_another_gets_in_queue_order) {
   consumer second(s, queue, {});
   const std::vector<delivery> got = second.next(10);
   EXPECT_EQ(ids_of(got), ids_of(sent));
-  EXPECT_EQ(got[0].returns, counted(s, promises().release_is_uncharged ? 0 : 1));
-  EXPECT_EQ(got[9].returns, counted(s, 0));
+  EXPECT_EQ(got[0].returns, promises().release_is_uncharged ? 0 : 1);
+  EXPECT_EQ(got[9].returns, 0);
 }
 
 TEST_P(conformance, releasing_again_and_again_charges_nothing) {
@@ -87,7 +87,7 @@ TEST_P(conformance, releasing_again_and_again_charges_nothing) {
   consumer c(s, queue, {});
   for (int i = 0; i < 5; ++i) {
     const delivery d = c.next();
-    EXPECT_EQ(d.returns, counted(s, promises().release_is_uncharged ? 0 : i));
+    EXPECT_EQ(d.returns, promises().release_is_uncharged ? 0 : i);
     c.release({d});
   }
   c.settle(c.next());

@@ -125,15 +125,13 @@ TEST_P(conformance, results_are_looked_up_by_message_or_that_is_unsupported) {
   w.store(make_chunk("m2", reply, 1, "2"));
   w.store(make_chunk("m1", reply, 2, "3"));
   side other(broker());
-  auto [then, answered] = other.once<std::vector<result_chunk>, core::maybe_failure>("fetch");
-  other.transport().fetch({"m1", "unknown"}, std::move(then));
-  const auto [chunks, why] = answered.get();
-  if (!other.transport().get_capabilities().fetch) {
-    ASSERT_TRUE(why);
-    EXPECT_EQ(why->code, errc::unsupported);
-    EXPECT_NE(why->text.find("results="), std::string::npos) << "names no remedy: " << why->text;
+  if (other.transport().results() == nullptr) {
+    EXPECT_FALSE(other.transport().behaviour().is_database);
     return;
   }
+  auto [then, answered] = other.once<std::vector<result_chunk>, core::maybe_failure>("fetch");
+  other.transport().results()->fetch({"m1", "unknown"}, std::move(then));
+  const auto [chunks, why] = answered.get();
   EXPECT_FALSE(why) << why->text;
   ASSERT_EQ(chunks.size(), 2u);
   EXPECT_EQ(chunks[0].data, "{\"line\":1,\"result\":1}\n");
@@ -147,9 +145,9 @@ TEST_P(conformance, results_are_looked_up_by_message_or_that_is_unsupported) {
 
 TEST_P(conformance, records_are_stored_with_a_settlement_and_looked_up_apart_from_results) {
   side s(broker());
-  const core::capabilities can = s.transport().get_capabilities();
-  if (!can.records) {
-    EXPECT_FALSE(can.gates) << "every database keeps records";
+  const core::parts::result_store* const store = s.transport().results();
+  if (store == nullptr || !store->wants_records()) {
+    EXPECT_EQ(s.transport().gates(), nullptr) << "every database keeps records";
     return;
   }
   const std::string queue = declared(s);
@@ -169,7 +167,7 @@ TEST_P(conformance, records_are_stored_with_a_settlement_and_looked_up_apart_fro
   side other(broker());
   const auto data_of = [&other](const std::string& id) {
     auto [then, answered] = other.once<std::vector<result_chunk>, core::maybe_failure>("fetch");
-    other.transport().fetch({id}, std::move(then));
+    other.transport().results()->fetch({id}, std::move(then));
     const auto [chunks, why] = answered.get();
     std::string all = why ? why->text : "";
     for (const result_chunk& chunk : chunks) all += std::to_string(chunk.last_line) + ":" + chunk.data;
@@ -181,19 +179,18 @@ TEST_P(conformance, records_are_stored_with_a_settlement_and_looked_up_apart_fro
 
 TEST_P(conformance, results_can_be_kept_for_looking_up_alone) {
   side s(broker());
-  auto [kept, was_kept] = s.once<core::maybe_failure>("keep_results");
-  s.transport().keep_results({make_chunk("m1", "elsewhere", 1, "1"), make_chunk("m2", "elsewhere", 1, "2")},
-                             std::move(kept));
-  const auto [why] = was_kept.get();
-  if (!s.transport().get_capabilities().fetch) {
-    ASSERT_TRUE(why);
-    EXPECT_EQ(why->code, errc::unsupported);
+  if (s.transport().results() == nullptr) {
+    EXPECT_FALSE(s.transport().behaviour().is_database);
     return;
   }
+  auto [kept, was_kept] = s.once<core::maybe_failure>("keep_results");
+  s.transport().results()->keep_results({make_chunk("m1", "elsewhere", 1, "1"), make_chunk("m2", "elsewhere", 1, "2")},
+                                        std::move(kept));
+  const auto [why] = was_kept.get();
   EXPECT_FALSE(why) << why->text;
   side other(broker());
   auto [then, answered] = other.once<std::vector<result_chunk>, core::maybe_failure>("fetch");
-  other.transport().fetch({"m2"}, std::move(then));
+  other.transport().results()->fetch({"m2"}, std::move(then));
   const auto [chunks, none] = answered.get();
   EXPECT_FALSE(none);
   ASSERT_EQ(chunks.size(), 1u);

@@ -90,7 +90,7 @@ TEST_P(conformance, a_retry_with_a_due_time_waits_for_it) {
   const delivery got = c.next();
   EXPECT_GE(s.loop().wall(), retry.due);
   EXPECT_EQ(got.msg.id, retry.id);
-  EXPECT_EQ(got.returns, counted(s, 0));
+  EXPECT_EQ(got.returns, 0);
   c.settle(got);
 }
 

@@ -123,7 +123,7 @@ std::string side::must_make_reply() {
 std::pair<core::browse_page, maybe_failure> side::browse_dead(const std::string& queue, const std::string& cursor,
                                                               std::size_t limit) {
   auto [then, answered] = once<core::browse_page, maybe_failure>("browse_dead");
-  transport_->browse_dead(queue, cursor, limit, std::move(then));
+  transport_->dead().browse_dead(queue, cursor, limit, std::move(then));
   auto [page, why] = answered.get();
   return {std::move(page), std::move(why)};
 }

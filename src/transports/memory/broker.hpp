@@ -216,7 +216,7 @@ void make_due_ready(broker& b, queue& q, unix_ms now);
 [[nodiscard]] browse_page dead_page(const std::deque<dead_entry>& list, bool newest, std::uint64_t after,
                                     std::size_t limit);
 [[nodiscard]] browse_page dead_with_ids(const broker& b, const std::string& name, const std::vector<std::string>& ids);
-// As transport::revise_dead. Adds the queues that got messages.
+// As dead_jobs::revise_dead. Adds the queues that got messages.
 std::uint64_t revise_dead(connection& c, const std::string& name, const std::vector<std::string>& ids,
                           const dead_decision& decide, unix_ms now, touched_queues& touched);
 [[nodiscard]] cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touched_queues& touched);

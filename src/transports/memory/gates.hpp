@@ -69,7 +69,7 @@ gate_answer change_gates(connection& c, gate_changes changes, unix_ms now, touch
 void note_ends(connection& c, const result_chunk& chunk, unix_ms now, touched_queues& touched);
 [[nodiscard]] std::vector<gate_info> read_gates(broker& b, const gate_query& query, unix_ms now);
 [[nodiscard]] entry_page read_entries(broker& b, const entry_query& query, unix_ms now);
-/// As transport::browse for parked messages. Of all queues if `in` is null.
+/// As message_index::browse for parked messages. Of all queues if `in` is null.
 [[nodiscard]] message_page browse_parked(broker& b, const queue* in, const browse_query& query, std::uint64_t after,
                                          unix_ms now);
 

@@ -20,27 +20,32 @@ namespace leveret::core {
 namespace memory {
 namespace {
 
-class memory_transport final : public transport {
+/// Where a page starts. A cursor that goes `backwards` has a sign in front of its number.
+std::uint64_t number_of_cursor(const std::string& cursor, bool backwards, const std::string& doing,
+                               const std::string& name) {
+  std::uint64_t after = backwards ? UINT64_MAX : 0;
+  const char* const place = cursor.c_str() + (backwards ? 1 : 0);
+  const char* const end = cursor.c_str() + cursor.size();
+  const auto [parsed, wrong] = std::from_chars(place, end, after);
+  if (place == end || (wrong == std::errc() && parsed == end)) return after;
+  throw error{errc::invalid_argument, "cannot " + doing + " \"" + name + "\" after \"" + cursor +
+                                          "\": that is not a cursor; pass one of an earlier page, or none"};
+}
+
+class memory_transport final : public database_transport {
  public:
   memory_transport(const std::string& url, loop& l, const limits& lim)
       : broker_(join_broker(url)), c_(std::make_shared<connection>(broker_, l, lim)) {}
 
   ~memory_transport() override { end(fate::closed); }
 
-  [[nodiscard]] capabilities get_capabilities() const override {
-    capabilities can;
-    can.fetch = true;
-    can.records = c_->lim.keep_records().count() > 0;
-    can.list_queues = true;
-    can.browse_live = true;
-    can.job_reports = true;
-    can.exactly_one_end = true;
-    can.claims = true;
-    can.facts = true;
-    can.gates = true;
-    can.replaces_in_place = true;
-    return can;
+  [[nodiscard]] broker_behaviour behaviour() const override {
+    broker_behaviour how;
+    how.is_database = true;
+    how.replaces_in_place = true;
+    return how;
   }
+  [[nodiscard]] bool wants_records() const override { return c_->lim.keep_records().count() > 0; }
 
   [[nodiscard]] health how_it_is() const override {
     const std::lock_guard lock(broker_->mutex);
@@ -51,99 +56,48 @@ class memory_transport final : public transport {
   [[nodiscard]] std::string where() const override { return broker_->url; }
 
   void declare(const std::string& name, reply<declared> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    maybe_failure why;
-    if (!c_->open) {
-      why = is_closed(*broker_, "declare \"" + name + "\"");
-    } else if (name.empty() || is_dead_queue(name)) {
-      why = failure{
-          errc::invalid_argument,
-          "cannot declare queue \"" + name + "\": " +
-              (name.empty() ? "it has no name; give one" : "names that end in '.dead' are dead lists; take another")};
-    } else {
+    ask("declare \"" + name + "\"", std::move(then), [&](unix_ms, auto&) {
+      if (name.empty() || is_dead_queue(name)) {
+        const char* why =
+            name.empty() ? "it has no name; give one" : "names that end in '.dead' are dead lists; take another";
+        throw error{errc::invalid_argument, "cannot declare queue \"" + name + "\": " + why};
+      }
       make_queue(*broker_, name);
-    }
-    answer(std::move(then), declared{}, std::move(why));
+      return declared{};
+    });
   }
 
   void stats(const std::string& name, reply<std::vector<queue_stats>> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    std::vector<queue_stats> all;
-    maybe_failure why;
-    const unix_ms now = c_->l.wall();
-    if (!c_->open) {
-      why = is_closed(*broker_, "look at queues");
-    } else if (name.empty()) {
+    ask("look at queues", std::move(then), [&](unix_ms now, auto&) {
+      if (!name.empty()) return std::vector{stats_of(*broker_, need_queue("look at queue", name), now)};
+      std::vector<queue_stats> all;
       for (auto& each : broker_->queues) all.push_back(stats_of(*broker_, each.second, now));
-    } else if (queue* q = find_queue(*broker_, name)) {
-      all.push_back(stats_of(*broker_, *q, now));
-    } else {
-      why = no_such_queue(*broker_, "look at queue", name);
-    }
-    answer(std::move(then), std::move(all), std::move(why));
+      return all;
+    });
   }
 
   void browse_dead(const std::string& name, const std::string& cursor, std::size_t limit,
                    reply<browse_page> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    browse_page page;
-    const bool newest = cursor.rfind('-', 0) == 0;  // newest first; the sign is in front of the number
-    std::uint64_t after = newest ? UINT64_MAX : 0;
-    const char* const place = cursor.c_str() + (newest ? 1 : 0);
-    const char* const end = cursor.c_str() + cursor.size();
-    const auto [parsed, wrong] = std::from_chars(place, end, after);
-    if (!c_->open) {
-      answer(std::move(then), std::move(page), is_closed(*broker_, "list dead jobs"));
-      return;
-    }
-    if (place != end && (wrong != std::errc() || parsed != end)) {
-      answer(std::move(then), std::move(page),
-             failure{errc::invalid_argument, "cannot list dead jobs of \"" + name + "\" after \"" + cursor +
-                                                 "\": that is not a cursor; pass one of an earlier page, or none"});
-      return;
-    }
-    const auto found = broker_->dead.find(name);
-    if (found == broker_->dead.end()) {
-      maybe_failure why;
-      if (find_queue(*broker_, name) == nullptr) why = no_such_queue(*broker_, "list dead jobs of", name);
-      answer(std::move(then), std::move(page), std::move(why));
-      return;
-    }
-    answer(std::move(then), dead_page(found->second, newest, after, limit), std::nullopt);
+    ask("list dead jobs", std::move(then), [&](unix_ms, auto&) {
+      const bool newest = cursor.rfind('-', 0) == 0;  // newest first
+      const std::uint64_t after = number_of_cursor(cursor, newest, "list dead jobs of", name);
+      if (!has_dead("list dead jobs of", name)) return browse_page{};
+      return dead_page(broker_->dead.at(name), newest, after, limit);
+    });
   }
 
   void find_dead(const std::string& name, std::vector<std::string> ids, std::size_t, reply<browse_page> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    maybe_failure why;
-    if (!c_->open) {
-      why = is_closed(*broker_, "find dead jobs");
-    } else if (broker_->dead.count(name) == 0 && find_queue(*broker_, name) == nullptr) {
-      why = no_such_queue(*broker_, "find dead jobs of", name);
-    }
-    answer(std::move(then), why ? browse_page{} : dead_with_ids(*broker_, name, ids), why);
+    ask("find dead jobs", std::move(then), [&](unix_ms, auto&) {
+      return has_dead("find dead jobs of", name) ? dead_with_ids(*broker_, name, ids) : browse_page{};
+    });
   }
 
   void purge(const std::string& name, reply<std::uint64_t> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    std::uint64_t removed = 0;
-    maybe_failure why;
-    if (!c_->open) {
-      why = is_closed(*broker_, "purge \"" + name + "\"");
-    } else if (is_dead_queue(name)) {
+    ask("purge \"" + name + "\"", std::move(then), [&](unix_ms now, auto&) -> std::uint64_t {
+      if (!is_dead_queue(name)) return memory::purge(*broker_, need_queue("purge queue", name), now);
       const std::string base(without_dead(name));
-      const auto found = broker_->dead.find(base);
-      if (found != broker_->dead.end()) {
-        removed = found->second.size();
-        broker_->dead.erase(found);
-      } else if (find_queue(*broker_, base) == nullptr) {
-        why = no_such_queue(*broker_, "purge the dead jobs of", base);
-      }
-    } else if (queue* q = find_queue(*broker_, name)) {
-      removed = memory::purge(*broker_, *q, c_->l.wall());
-    } else {
-      why = no_such_queue(*broker_, "purge queue", name);
-    }
-    answer(std::move(then), removed, std::move(why));
+      return has_dead("purge the dead jobs of", base) ? broker_->dead.extract(base).mapped().size() : 0;
+    });
   }
 
   void publish(std::vector<message> messages, loop::clock::time_point /*deadline: answered at once*/,
@@ -228,16 +182,12 @@ class memory_transport final : public transport {
   }
 
   void release(std::vector<delivery_token> tokens, done then) override {
-    const std::lock_guard lock(broker_->mutex);
-    touched_queues touched;
-    for (const delivery_token token : tokens) {
-      const auto found = c_->leases.find(token);
-      if (found != c_->leases.end()) touched.add(give_back(*c_, found, false));
-    }
-    maybe_failure why;
-    if (!c_->open) why = is_closed(*broker_, "release deliveries");
-    c_->call([then = std::move(then), why = std::move(why)] { then(why); });
-    hand_out(*broker_, touched, c_->l.wall());
+    tell("release deliveries", std::move(then), [&](unix_ms, auto& touched) {
+      for (const delivery_token token : tokens) {
+        const auto found = c_->leases.find(token);
+        if (found != c_->leases.end()) touched.add(give_back(*c_, found, false));
+      }
+    });
   }
 
   void watch(const std::string& address, std::function<void(result_chunk)> on_result, done then) override {
@@ -273,10 +223,8 @@ class memory_transport final : public transport {
 
   void make_reply(reply<std::string> then) override {
     static std::atomic<std::uint64_t> last{0};  // this process never uses an address again
-    const std::lock_guard lock(broker_->mutex);
-    maybe_failure why;
-    if (!c_->open) why = is_closed(*broker_, "make a reply address");
-    answer(std::move(then), "memory-reply-" + std::to_string(++last), std::move(why));
+    ask("make a reply address", std::move(then),
+        [](unix_ms, auto&) { return "memory-reply-" + std::to_string(++last); });
   }
 
   void fetch(std::vector<std::string> message_ids, reply<std::vector<result_chunk>> then) override {
@@ -291,45 +239,22 @@ class memory_transport final : public transport {
   }
 
   void keep_results(std::vector<result_chunk> results, done then) override {
-    const std::lock_guard lock(broker_->mutex);
-    maybe_failure why;
-    if (!c_->open) {
-      why = is_closed(*broker_, "store results");
-    } else {
-      const unix_ms now = c_->l.wall();
-      touched_queues touched;
+    tell("store results", std::move(then), [&](unix_ms now, auto& touched) {
       for (result_chunk& chunk : results) {
         note_ends(*c_, chunk, now, touched);
         store_result(*c_, std::move(chunk), now);
       }
-      hand_out(*broker_, touched, now);
-    }
-    c_->call([then = std::move(then), why = std::move(why)] { then(why); });
+    });
   }
 
   void browse(browse_query query, reply<message_page> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    message_page page;
-    std::uint64_t after = 0;
-    const char* end = query.cursor.data() + query.cursor.size();
-    const auto [parsed, wrong] = std::from_chars(query.cursor.data(), end, after);
     const std::string what = "list the jobs of";
-    const bool parked = query.state == message_state::parked;
-    queue* const q = find_queue(*broker_, query.queue);
-    maybe_failure why;
-    if (!c_->open) {
-      why = is_closed(*broker_, what + " \"" + query.queue + "\"");
-    } else if (q == nullptr && (!parked || !query.queue.empty())) {
-      why = no_such_queue(*broker_, what, query.queue);
-    } else if (!query.cursor.empty() && (wrong != std::errc() || parsed != end)) {
-      why = failure{errc::invalid_argument, "cannot " + what + " \"" + query.queue + "\" after \"" + query.cursor +
-                                                "\": that is not a cursor; pass one of an earlier page, or none"};
-    } else if (parked) {
-      page = browse_parked(*broker_, q, query, after, c_->l.wall());
-    } else {
-      page = memory::browse(*broker_, *q, query, after, c_->l.wall());
-    }
-    answer(std::move(then), std::move(page), std::move(why));
+    ask(what + " \"" + query.queue + "\"", std::move(then), [&](unix_ms now, auto&) {
+      const bool parked = query.state == message_state::parked;
+      queue* const q = parked && query.queue.empty() ? nullptr : &need_queue(what, query.queue);
+      const std::uint64_t after = number_of_cursor(query.cursor, false, what, query.queue);
+      return parked ? browse_parked(*broker_, q, query, after, now) : memory::browse(*broker_, *q, query, after, now);
+    });
   }
 
   void find_message(message_search search, reply<found_messages> then) override {
@@ -341,6 +266,15 @@ class memory_transport final : public transport {
         [&](unix_ms now, auto& touched) { return memory::end_waiting(*c_, std::move(changes), now, touched); });
   }
 
+  void end_delay(const std::string&, const std::string&, reply<bool> then) override {
+    then(false, ends_no_delay(where()));
+  }
+
+  void exchange(exchanged_value what, reply<std::string> then) override {
+    then({},
+         failure{errc::unsupported, "cannot change the key " + what.key + ": " + where() + " is not a results store"});
+  }
+
   void read_records(const std::string& part, const std::string& cursor, reply<record_page> then) override {
     ask("read records", std::move(then), [&](unix_ms now, auto&) {
       broker_->results.expire(now);
@@ -349,32 +283,18 @@ class memory_transport final : public transport {
   }
 
   void erase(erasure what, done then) override {
-    ask<bool>(
-        "erase jobs", [then](bool, const maybe_failure& why) { then(why); },
-        [&](unix_ms, auto&) {
-          for (const erasure::chunk& chunk : what.chunks) broker_->results.erase(chunk);
-          for (const std::string& job : what.progress) broker_->reports.erase({kReportProgress, job});
-          erase_gates(*broker_, what.gates);
-          return true;
-        });
+    tell("erase jobs", std::move(then), [&](unix_ms, auto&) {
+      for (const erasure::chunk& chunk : what.chunks) broker_->results.erase(chunk);
+      for (const std::string& job : what.progress) broker_->reports.erase({kReportProgress, job});
+      erase_gates(*broker_, what.gates);
+    });
   }
 
   void revise_dead(const std::string& name, std::vector<std::string> ids, dead_decision decide,
                    reply<std::uint64_t> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    std::uint64_t left = 0;
-    maybe_failure why;
-    touched_queues touched;
-    const unix_ms now = c_->l.wall();
-    if (!c_->open) {
-      why = is_closed(*broker_, "change the dead jobs of \"" + name + "\"");
-    } else if (broker_->dead.count(name) == 0 && find_queue(*broker_, name) == nullptr) {
-      why = no_such_queue(*broker_, "change the dead jobs of", name);
-    } else {
-      left = memory::revise_dead(*c_, name, ids, decide, now, touched);
-    }
-    answer(std::move(then), left, std::move(why));
-    hand_out(*broker_, touched, now);
+    ask("change the dead jobs of \"" + name + "\"", std::move(then), [&](unix_ms now, auto& touched) {
+      return has_dead("change the dead jobs of", name) ? memory::revise_dead(*c_, name, ids, decide, now, touched) : 0;
+    });
   }
 
   void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
@@ -387,35 +307,25 @@ class memory_transport final : public transport {
   }
 
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
-    const std::lock_guard lock(broker_->mutex);
-    maybe_failure why;
-    const auto to = std::make_shared<std::function<void(cancelled_job)>>(std::move(on_cancelled));
-    if (!c_->open) {
-      why = is_closed(*broker_, "watch for cancelled jobs");
-    } else if (std::none_of(broker_->listeners.begin(), broker_->listeners.end(),
-                            [this](const listener& l) { return l.owner == c_.get(); })) {
+    tell("watch for cancelled jobs", std::move(then), [&](unix_ms, auto&) {
+      const auto is_own = [this](const listener& l) { return l.owner == c_.get(); };
+      if (std::any_of(broker_->listeners.begin(), broker_->listeners.end(), is_own)) return;
+      const auto to = std::make_shared<std::function<void(cancelled_job)>>(std::move(on_cancelled));
       c_->call([to, jobs = broker_->cancelled] {
         for (const cancelled_job& job : jobs) (*to)(job);
       });
       broker_->listeners.push_back({c_.get(), to});
-    }
-    c_->call([then = std::move(then), why = std::move(why)] { then(why); });
+    });
   }
 
   void publish_report(report r, done then) override {
-    const std::lock_guard lock(broker_->mutex);
-    maybe_failure why;
-    if (!c_->open) {
-      why = is_closed(*broker_, "make a report known");
-    } else {
-      const unix_ms now = c_->l.wall();
+    tell("make a report known", std::move(then), [&](unix_ms now, auto&) {
       drop_reports(*broker_, now);
       r.time = now;
       const unix_ms expires = now + r.ttl.count();
       auto place = std::make_pair(r.kind, r.id);
       broker_->reports[std::move(place)] = {std::move(r), expires};
-    }
-    c_->call([then = std::move(then), why = std::move(why)] { then(why); });
+    });
   }
 
   void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
@@ -443,25 +353,18 @@ class memory_transport final : public transport {
   }
 
   void set_facts(std::vector<fact> changes, done then) override {
-    const std::lock_guard lock(broker_->mutex);
-    maybe_failure why = wrong_facts(changes, c_->lim);
-    if (!c_->open) why = is_closed(*broker_, "set facts");
-    if (!why) broker_->facts.set(std::move(changes), broker_->facts.revision() + 1);
-    c_->call([then = std::move(then), why = std::move(why)] { then(why); });
+    tell("set facts", std::move(then), [&](unix_ms, auto&) {
+      if (const maybe_failure why = wrong_facts(changes, c_->lim)) throw error{why->code, why->text};
+      broker_->facts.set(std::move(changes), broker_->facts.revision() + 1);
+    });
   }
 
-  void facts(std::int64_t after, reply<changed_facts> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    maybe_failure why;
-    if (!c_->open) why = is_closed(*broker_, "read facts");
-    answer(std::move(then), why ? changed_facts{} : broker_->facts.after(after), why);
+  void read_facts(std::int64_t after, reply<changed_facts> then) override {
+    ask("read facts", std::move(then), [&](unix_ms, auto&) { return broker_->facts.after(after); });
   }
 
   void lead(const std::string& role, reply<bool> then) override {
-    const std::lock_guard lock(broker_->mutex);
-    maybe_failure why;
-    if (!c_->open) why = is_closed(*broker_, "lead in \"" + role + "\"");
-    answer(std::move(then), !why && memory::lead(*c_, role), why);
+    ask("lead in \"" + role + "\"", std::move(then), [&](unix_ms, auto&) { return memory::lead(*c_, role); });
   }
 
   void stop_leading(const std::string& role, done then) override {
@@ -500,22 +403,45 @@ class memory_transport final : public transport {
  private:
   enum class fate { closed, killed };
 
-  template <class T>
-  void answer(reply<T> then, T value, maybe_failure why) {
-    c_->call([then = std::move(then), value = std::move(value), why = std::move(why)]() mutable {
-      then(std::move(value), std::move(why));
-    });
-  }
-
-  /// Answers with what `work` returns. It gets the time and the `touched_queues`, under the broker's mutex.
+  /// Answers with what `work` returns, or with the `error` that it throws. It gets the time and the `touched_queues`,
+  /// under the broker's mutex.
   template <class T, class Work>
   void ask(const std::string& doing, reply<T> then, const Work& work) {
     const std::lock_guard lock(broker_->mutex);
-    if (!c_->open) return answer(std::move(then), T{}, is_closed(*broker_, doing));
     touched_queues touched;
     const unix_ms now = c_->l.wall();
-    answer(std::move(then), work(now, touched), std::nullopt);
+    T value{};
+    maybe_failure why;
+    try {
+      if (!c_->open) throw closed(is_closed(*broker_, doing).text);
+      value = work(now, touched);
+    } catch (const error& e) {
+      why = failure{e.code(), e.what()};
+    }
+    c_->call([then = std::move(then), value = std::move(value), why]() mutable { then(std::move(value), why); });
     hand_out(*broker_, touched, now);
+  }
+
+  /// The same for a call without a result.
+  template <class Work>
+  void tell(const std::string& doing, done then, const Work& work) {
+    reply<bool> answer = [then = std::move(then)](bool, const maybe_failure& why) { then(why); };
+    ask(doing, std::move(answer), [&work](unix_ms now, touched_queues& touched) {
+      work(now, touched);
+      return true;
+    });
+  }
+
+  queue& need_queue(const std::string& doing, const std::string& name) {
+    if (queue* const found = find_queue(*broker_, name)) return *found;
+    throw not_found(no_such_queue(*broker_, doing, name).text);
+  }
+
+  /// Whether a queue has a list of dead jobs. Throws not_found if neither of them exists.
+  bool has_dead(const std::string& doing, const std::string& name) {
+    if (broker_->dead.count(name) != 0) return true;
+    need_queue(doing, name);
+    return false;
   }
 
   void ended(subscription_ptr s, failure why) {

@@ -27,7 +27,7 @@ class result_store {
   [[nodiscard]] std::vector<result_chunk> take(const std::string& reply);
   /// All chunks of a message.
   [[nodiscard]] std::vector<result_chunk> find(const std::string& id) const;
-  /// As transport::read_records.
+  /// As result_store::read_records.
   [[nodiscard]] record_page records(const std::string& part, const std::string& cursor) const;
   void erase(const erasure::chunk& what);
   void expire(unix_ms now);

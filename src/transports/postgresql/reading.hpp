@@ -1,4 +1,4 @@
-/// Counts and lists queues, messages and dead jobs: the functions of transport.hpp with the same names.
+/// Counts and lists queues, messages and dead jobs: the transport's functions with the same names.
 #pragma once
 
 #include <cstddef>

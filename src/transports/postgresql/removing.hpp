@@ -1,4 +1,4 @@
-/// Cancels jobs, purges queues and revises dead jobs: the functions of transport.hpp with the same names. Each works in
+/// Cancels jobs, purges queues and revises dead jobs: the transport's functions with the same names. Each works in
 /// steps of limited size, and other work runs in between.
 #pragma once
 

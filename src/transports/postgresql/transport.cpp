@@ -19,7 +19,7 @@ namespace leveret::core {
 namespace postgresql {
 namespace {
 
-class postgresql_transport final : public transport {
+class postgresql_transport final : public database_transport, parts::transaction_sender {
  public:
   postgresql_transport(const address& to, loop& l, const limits& lim, store_need need)
       : driver_(to, l, lim, need),
@@ -31,22 +31,15 @@ class postgresql_transport final : public transport {
   }
   ~postgresql_transport() override { driver_.close(driver_.now()); }
 
-  [[nodiscard]] capabilities get_capabilities() const override {
-    capabilities c;
-    c.fetch = true;
-    c.records = driver_.lim().keep_records().count() > 0;
-    c.list_queues = true;
-    c.browse_live = true;
-    c.job_reports = true;
-    c.exactly_one_end = true;
-    c.claims = true;
-    c.facts = true;
-    c.transactions = true;
-    c.gates = true;
-    c.remote = true;
-    c.replaces_in_place = true;
-    return c;
+  parts::transaction_sender* transactions() override { return this; }
+  [[nodiscard]] broker_behaviour behaviour() const override {
+    broker_behaviour how;
+    how.is_database = true;
+    how.remote = true;
+    how.replaces_in_place = true;
+    return how;
   }
+  [[nodiscard]] bool wants_records() const override { return driver_.lim().keep_records().count() > 0; }
   [[nodiscard]] health how_it_is() const override { return driver_.how_it_is(); }
   [[nodiscard]] std::string where() const override { return driver_.at().shown; }
 
@@ -224,7 +217,7 @@ class postgresql_transport final : public transport {
       db.call("v1_set_facts", {all});
     });
   }
-  void facts(std::int64_t after, reply<changed_facts> then) override {
+  void read_facts(std::int64_t after, reply<changed_facts> then) override {
     requests_.ask<changed_facts>("read facts", std::move(then), [this, after](session& db) {
       // After a failover, the same revision may stand for other facts. A revision that is too high gives all of them.
       const bool may_differ = after != 0 && facts_read_in_ != 0 && facts_read_in_ != db.id();
@@ -255,7 +248,7 @@ class postgresql_transport final : public transport {
   // Facts are never older than counts that were read before them: a burst ends by both.
   std::atomic<bool> must_read_facts_{false};
   driver driver_;
-  results results_;
+  postgresql::results results_;
   consumer consumer_;
   publisher publisher_;
   requests requests_;

@@ -16,9 +16,9 @@
 
 #include <algorithm>
 #include <atomic>
-#include <condition_variable>
 #include <future>
 #include <mutex>
+#include <tuple>
 #include <utility>
 
 #include "message/queue_names.hpp"
@@ -55,7 +55,7 @@ limits with_heartbeat(limits lim, const std::vector<endpoint>& servers) {
   return lim;
 }
 
-class rabbitmq_transport final : public transport {
+class rabbitmq_transport final : public transport, parts::dead_jobs, parts::control, parts::fact_store {
  public:
   rabbitmq_transport(const std::string& url, loop& l, const limits& lim)
       : servers_(parse_url(url)),
@@ -111,15 +111,18 @@ class rabbitmq_transport final : public transport {
     throw broker_unavailable("cannot connect to RabbitMQ at " + why->text);
   }
 
-  [[nodiscard]] capabilities get_capabilities() const override {
-    capabilities can;
-    can.facts = true;
-    can.remote = true;
-    can.pushes_messages = true;
-    can.release_counts_as_return = true;
-    can.delivery_timeout = true;
-    can.reply_queues = true;
-    return can;
+  parts::dead_jobs& dead() override { return *this; }
+  parts::control& control() override { return *this; }
+  parts::fact_store& facts() override { return *this; }
+
+  [[nodiscard]] broker_behaviour behaviour() const override {
+    broker_behaviour how;
+    how.remote = true;
+    how.pushes_messages = true;
+    how.release_counts_as_return = true;
+    how.delivery_timeout = true;
+    how.reply_queues = true;
+    return how;
   }
   [[nodiscard]] std::string where() const override { return where_; }
   [[nodiscard]] health how_it_is() const override {
@@ -128,21 +131,17 @@ class rabbitmq_transport final : public transport {
   }
 
   void declare(const std::string& queue, reply<declared> then) override {
-    run([this, queue, then](bool open) {
-      if (!open) return answer(then, declared{}, closed_failure("declare queue \"" + queue + "\""));
+    ask("declare queue \"" + queue + "\"", std::move(then), [this, queue](const auto& answer) {
       if (queue.empty() || queue.size() > 200 || is_dead_queue(queue)) {
-        return answer(
-            then, declared{},
-            failure{errc::invalid_argument,
-                    "cannot declare queue \"" + queue + "\": " +
-                        (is_dead_queue(queue) ? "names that end in '.dead' are Leveret's own; take another ending"
-                                              : "a queue's name has 1 to 200 bytes")});
+        const char* why = is_dead_queue(queue) ? "names that end in '.dead' are Leveret's own; take another ending"
+                                               : "a queue's name has 1 to 200 bytes";
+        return answer({}, failure{errc::invalid_argument, "cannot declare queue \"" + queue + "\": " + why});
       }
-      consumers_.make_members(queue, [this, queue, then] {
-        declare_queue(operations_, queue, expires(), true, [this, queue, then](found_queue found, maybe_failure why) {
-          if (why) return answer(then, declared{found.ours}, std::move(why));
+      consumers_.make_members(queue, [this, queue, answer] {
+        declare_queue(operations_, queue, expires(), true, [this, queue, answer](found_queue found, maybe_failure why) {
+          if (why) return answer(declared{found.ours}, std::move(why));
           consumers_.note(queue, found);
-          const auto tell = [this, then, found] { answer(then, declared{found.ours}, {}); };
+          const auto tell = [answer, found] { answer(declared{found.ours}, {}); };
           if (cancellations_.watched()) notes_.note_read(queue, found);
           found.created && !cancellations_.watched() ? notes_.note_created(queue, tell) : tell();
         });
@@ -151,49 +150,39 @@ class rabbitmq_transport final : public transport {
   }
 
   void stats(const std::string& queue, reply<std::vector<queue_stats>> then) override {
-    run([this, queue, then](bool open) {
-      if (!open) return answer(then, std::vector<queue_stats>{}, closed_failure("count queues"));
+    ask("count queues", std::move(then), [this, queue](const auto& answer) {
       if (queue.empty()) {
-        return answer(
-            then, std::vector<queue_stats>{},
-            failure{errc::unsupported, "RabbitMQ cannot list its queues over AMQP: name the queues you want to see"});
+        return answer({}, failure{errc::unsupported,
+                                  "RabbitMQ cannot list its queues over AMQP: name the queues you want to see"});
       }
-      count_queue(operations_, queue, [this, then](queue_stats s, maybe_failure why) {
-        std::vector<queue_stats> all;
-        if (!why) all.push_back(std::move(s));
-        answer(then, std::move(all), std::move(why));
+      count_queue(operations_, queue, [answer](const queue_stats& s, const maybe_failure& why) {
+        why ? answer({}, why) : answer({s}, {});
       });
     });
   }
 
   void browse_dead(const std::string& queue, const std::string& cursor, std::size_t limit,
                    reply<browse_page> then) override {
-    run([this, queue, cursor, limit, then](bool open) {
-      if (!open) return answer(then, browse_page{}, closed_failure("list dead jobs"));
-      browse_dead_queue(operations_, queue, cursor, limit, replacing_dead(), answering(then));
+    ask("list dead jobs", std::move(then), [this, queue, cursor, limit](const auto& answer) {
+      browse_dead_queue(operations_, queue, cursor, limit, replacing_dead(), answer);
     });
   }
 
   void find_dead(const std::string& queue, std::vector<std::string> ids, std::size_t enough,
                  reply<browse_page> then) override {
-    run([this, queue, ids = std::move(ids), enough, then](bool open) {
-      if (!open) return answer(then, browse_page{}, closed_failure("find dead jobs"));
-      find_in_dead_queue(operations_, queue, ids, enough, replacing_dead(), answering(then));
+    ask("find dead jobs", std::move(then), [this, queue, ids = std::move(ids), enough](const auto& answer) {
+      find_in_dead_queue(operations_, queue, ids, enough, replacing_dead(), answer);
     });
   }
 
   void purge(const std::string& queue, reply<std::uint64_t> then) override {
-    run([this, queue, then](bool open) {
-      if (!open) return answer(then, std::uint64_t{0}, closed_failure("purge queue \"" + queue + "\""));
-      purge_queue(operations_, queue, answering(then));
-    });
+    ask("purge queue \"" + queue + "\"", std::move(then),
+        [this, queue](const auto& answer) { purge_queue(operations_, queue, answer); });
   }
 
   void check_access(const std::string& queue, done then) override {
-    run([this, queue, then](bool open) {
-      const auto tell = [this, then](const maybe_failure& why) { loop_.post([then, why] { then(why); }); };
-      if (!open) return tell(closed_failure("try what this user may do"));
-      check_queue_access(operations_, queue, ".leveret-doctor-" + std::to_string(random_()), tell);
+    ask("try what this user may do", std::move(then), [this, queue](const auto& answer) {
+      check_queue_access(operations_, queue, ".leveret-doctor-" + std::to_string(random_()), answer);
     });
   }
 
@@ -202,10 +191,7 @@ class rabbitmq_transport final : public transport {
     // The loop's clock may belong to a test, and the I/O thread uses a real one.
     const auto until = reactor::clock::now() + (deadline - loop_.now());
     const auto shared = std::make_shared<std::vector<message>>(std::move(messages));
-    run([this, shared, until, then = std::move(then)](bool open) {
-      const auto tell = [this, then](std::vector<publish_outcome> outcomes) {
-        loop_.post([then, outcomes = std::move(outcomes)] { then(outcomes); });
-      };
+    run([this, shared, until, tell = on_loop(std::move(then))](bool open) {
       if (open) return sender_.publish(std::move(*shared), until, tell);
       publish_outcome never{publish_status::refused, closed_failure("publish"), {}};
       tell(std::vector<publish_outcome>(shared->size(), never));
@@ -238,20 +224,14 @@ class rabbitmq_transport final : public transport {
           then({});
         });
       };
-      if (open) {
-        consumers_.unsubscribe(id, tell);
-      } else {
-        tell();  // there are no subscriptions any more
-      }
+      if (open) return consumers_.unsubscribe(id, tell);
+      tell();  // there are no subscriptions any more
     });
   }
 
   void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) override {
     const auto shared = std::make_shared<std::vector<settlement>>(std::move(settlements));
-    run([this, shared, then = std::move(then)](bool open) {
-      const auto tell = [this, then](std::vector<settle_outcome> outcomes) {
-        loop_.post([then, outcomes = std::move(outcomes)] { then(outcomes); });
-      };
+    run([this, shared, tell = on_loop(std::move(then))](bool open) {
       if (open) return dead_losses_.settle(std::move(*shared), tell);
       settle_outcome never{settle_status::failed, closed_failure("settle a delivery").text};
       tell(std::vector<settle_outcome>(shared->size(), never));
@@ -261,142 +241,86 @@ class rabbitmq_transport final : public transport {
   void release(std::vector<delivery_token> tokens, done then) override {
     run([this, tokens = std::move(tokens), then](bool open) {
       const auto tell = [this, then] { loop_.post([then] { then({}); }); };
-      if (open) {
-        consumers_.release(tokens, tell);
-      } else {
-        tell();  // they have already returned
-      }
+      if (open) return consumers_.release(tokens, tell);
+      tell();  // they have already returned
     });
   }
 
   void watch(const std::string& reply_address, std::function<void(result_chunk)> on_result, done then) override {
-    run([this, reply_address, on_result = std::move(on_result), then](bool open) {
-      const auto tell = [this, then](const maybe_failure& why) { loop_.post([then, why] { then(why); }); };
-      if (!open) return tell(closed_failure("watch results"));
-      replies_.watch(reply_address, on_result, tell);
+    ask("watch results", std::move(then), [this, reply_address, on_result = std::move(on_result)](const auto& answer) {
+      replies_.watch(reply_address, on_result, answer);
     });
   }
 
   void unwatch(const std::string& reply_address, done then) override {
-    run([this, reply_address, then](bool open) {
-      const auto tell = [this, then](const maybe_failure& why) { loop_.post([then, why] { then(why); }); };
-      if (!open) return tell({});
-      replies_.unwatch(reply_address, tell);
+    run([this, reply_address, tell = on_loop(std::move(then))](bool open) {
+      open ? replies_.unwatch(reply_address, tell) : tell({});
     });
   }
 
   void make_reply(reply<std::string> then) override {
-    run([this, then](bool open) {
-      if (!open) return answer(then, std::string(), closed_failure("make a reply address"));
-      replies_.make(
-          [this, then](std::string name, maybe_failure why) { answer(then, std::move(name), std::move(why)); });
-    });
+    ask("make a reply address", std::move(then), [this](const auto& answer) { replies_.make(answer); });
   }
 
-  void fetch(std::vector<std::string>, reply<std::vector<result_chunk>> then) override {
-    answer(then, std::vector<result_chunk>(), keeps_no_results(*this, "look up results by job id"));
-  }
-
-  void keep_results(std::vector<result_chunk>, done then) override {
-    loop_.post([then, why = keeps_no_results(*this, "store results")] { then(why); });
-  }
-
-  void push_results(std::vector<result_chunk> results, std::function<void()> then) override {
-    const auto tell = [this, then] { loop_.post(then); };
-    run([this, results = std::move(results), tell](bool open) { open ? reports_.push(results, tell) : tell(); });
-  }
-
-  void browse(browse_query query, reply<message_page> then) override {
-    loop_.post([then, queue = std::move(query.queue)] {
-      then({},
-           failure{errc::unsupported,
-                   "cannot list the jobs of \"" + queue +
-                       "\": RabbitMQ hands messages out and does not show them; count them with leveret queues, see "
-                       "the dead ones with leveret dead list, or look with the broker's own management page"});
-    });
+  void push_results(const std::vector<result_chunk>& results, const std::function<void()>& then) override {
+    run([this, results, tell = on_loop(then)](bool open) { open ? reports_.push(results, tell) : tell(); });
   }
 
   void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
                    reply<std::uint64_t> then) override {
-    run([this, queue, ids = std::move(ids), decide = std::move(decide), then](bool open) {
-      if (!open) return answer(then, std::uint64_t{0}, closed_failure("change dead jobs"));
-      revise_dead_queue(operations_, queue, ids, decide, replacing_dead(), answering(then));
-    });
+    ask("change dead jobs", std::move(then),
+        [this, queue, ids = std::move(ids), decide = std::move(decide)](const auto& answer) {
+          revise_dead_queue(operations_, queue, ids, decide, replacing_dead(), answer);
+        });
   }
 
   void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
-    const auto shared = std::make_shared<std::vector<cancellation>>(std::move(jobs));
-    run([this, shared, then](bool open) {
-      if (!open) return answer(then, std::vector<cancel_outcome>{}, closed_failure("cancel jobs"));
-      const std::size_t count = shared->size();
-      cancellations_.cancel(*shared, [this, then, count](maybe_failure why) {
-        answer(then, std::vector<cancel_outcome>(why ? 0 : count, cancel_outcome::asked), std::move(why));
+    ask("cancel jobs", std::move(then), [this, jobs = std::move(jobs)](const auto& answer) {
+      cancellations_.cancel(jobs, [answer, count = jobs.size()](const maybe_failure& why) {
+        answer(std::vector<cancel_outcome>(why ? 0 : count, cancel_outcome::asked), why);
       });
     });
   }
 
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
-    run([this, on_cancelled = std::move(on_cancelled), then](bool open) {
-      const auto tell = [this, then](const maybe_failure& why) { loop_.post([then, why] { then(why); }); };
-      if (!open) return tell(closed_failure("watch for cancelled jobs"));
-      if (!cancellations_.watched()) control_.warn_of_host(servers_.front().host);
-      cancellations_.watch(on_cancelled, tell);
-    });
+    ask("watch for cancelled jobs", std::move(then),
+        [this, on_cancelled = std::move(on_cancelled)](const auto& answer) {
+          if (!cancellations_.watched()) control_.warn_of_host(servers_.front().host);
+          cancellations_.watch(on_cancelled, answer);
+        });
   }
 
   void publish_report(report r, done then) override {
-    const auto shared = std::make_shared<report>(std::move(r));
-    run([this, shared, then](bool open) {
-      const auto tell = [this, then](const maybe_failure& why) { loop_.post([then, why] { then(why); }); };
-      if (!open) return tell(closed_failure("make a report known"));
-      reports_.publish(*shared, tell);
-    });
+    ask("make a report known", std::move(then),
+        [this, r = std::move(r)](const auto& answer) { reports_.publish(r, answer); });
   }
 
   void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
-    run([this, kind, id, then](bool open) {
-      if (!open) return answer(then, std::vector<report>{}, closed_failure("read reports"));
-      if (kind != kReportWorker && kind != kReportPastWorker) {
-        return answer(then, std::vector<report>{},
-                      failure{errc::unsupported,
-                              "RabbitMQ keeps no reports of jobs: their progress reaches the process that sent them"});
-      }
-      reports_.read(id, kind == kReportPastWorker, [this, then](std::vector<report> found, maybe_failure why) {
-        answer(then, std::move(found), std::move(why));
-      });
+    ask("read reports", std::move(then), [this, kind, id](const auto& answer) {
+      if (kind == kReportWorker || kind == kReportPastWorker)
+        return reports_.read(id, kind == kReportPastWorker, answer);
+      answer({}, failure{errc::unsupported,
+                         "RabbitMQ keeps no reports of jobs: their progress reaches the process that sent them"});
     });
   }
 
   void set_facts(std::vector<fact> changes, done then) override {
-    run([this, changes = std::move(changes), then](bool open) {
-      const auto tell = [this, then](const maybe_failure& why) { loop_.post([then, why] { then(why); }); };
-      if (!open) return tell(closed_failure("set facts"));
-      if (const maybe_failure wrong = wrong_facts(changes, limits_)) return tell(wrong);
-      facts_.set(changes, tell);
+    ask("set facts", std::move(then), [this, changes = std::move(changes)](const auto& answer) {
+      if (const maybe_failure wrong = wrong_facts(changes, limits_)) return answer(wrong);
+      facts_.set(changes, answer);
     });
   }
 
-  void facts(std::int64_t after, reply<changed_facts> then) override {
-    run([this, after, then](bool open) {
-      if (!open) return answer(then, changed_facts{}, closed_failure("read facts"));
-      facts_.read(after, [this, then](changed_facts found, maybe_failure why) {
-        answer(then, std::move(found), std::move(why));
-      });
-    });
+  void read_facts(std::int64_t after, reply<changed_facts> then) override {
+    ask("read facts", std::move(then), [this, after](const auto& answer) { facts_.read(after, answer); });
   }
 
   void lead(const std::string& role, reply<bool> then) override {
-    run([this, role, then](bool open) {
-      if (!open) return answer(then, false, closed_failure("lead in \"" + role + "\""));
-      leaders_.lead(role, [this, then](bool leads, maybe_failure why) { answer(then, leads, std::move(why)); });
-    });
+    ask("lead in \"" + role + "\"", std::move(then), [this, role](const auto& answer) { leaders_.lead(role, answer); });
   }
 
   void stop_leading(const std::string& role, done then) override {
-    run([this, role, then](bool open) {
-      const auto tell = [this, then](const maybe_failure& why) { loop_.post([then, why] { then(why); }); };
-      open ? leaders_.stop(role, tell) : tell({});
-    });
+    run([this, role, tell = on_loop(std::move(then))](bool open) { open ? leaders_.stop(role, tell) : tell({}); });
   }
 
   void close(loop::clock::time_point deadline) override {
@@ -404,11 +328,9 @@ class rabbitmq_transport final : public transport {
     if (ended_) return;
     ended_ = true;
     const auto until = reactor::clock::now() + std::max(loop::clock::duration::zero(), deadline - loop_.now());
+    const std::future<void> closed = closed_.get_future();
     reactor_.post([this, until] { begin_close(until); });
-    {
-      std::unique_lock closed_lock(closed_mutex_);
-      closed_told_.wait(closed_lock, [this] { return closed_; });
-    }
+    closed.wait();
     reactor_.stop();
     drop_late_calls();
   }
@@ -457,14 +379,20 @@ class rabbitmq_transport final : public transport {
     for (const auto& call : calls) call(false);
   }
 
-  template <class T, class V>
-  void answer(const reply<T>& then, V value, maybe_failure why) {
-    loop_.post([then, value = T(std::move(value)), why = std::move(why)]() mutable { then(std::move(value), why); });
+  /// Returns a callback for any thread, which calls `then` on the loop.
+  template <class... T>
+  [[nodiscard]] std::function<void(T...)> on_loop(std::function<void(T...)> then) {
+    return [this, then = std::move(then)](T... values) {
+      loop_.post([then, all = std::make_tuple(std::move(values)...)]() mutable { std::apply(then, std::move(all)); });
+    };
   }
 
-  template <class T>
-  [[nodiscard]] reply<T> answering(const reply<T>& then) {
-    return [this, then](T value, maybe_failure why) { answer(then, std::move(value), std::move(why)); };
+  /// Runs `work` on the I/O thread, with a callback that answers `then`. Fails if the transport is closing.
+  template <class Then, class Work>
+  void ask(std::string doing, Then then, Work work) {
+    run([doing = std::move(doing), answer = on_loop(std::move(then)), work = std::move(work)](bool open) {
+      open ? work(answer) : answer_failure(answer, closed_failure(doing));
+    });
   }
 
   [[nodiscard]] std::int64_t expires() const { return std::chrono::milliseconds(limits_.result_ttl).count(); }
@@ -543,9 +471,7 @@ class rabbitmq_transport final : public transport {
     for (link* each : {&publishing_, &consuming_}) each->cut();
     control_.cut();
     update_health();
-    const std::lock_guard lock(closed_mutex_);
-    closed_ = true;
-    closed_told_.notify_all();
+    closed_.set_value();
   }
 
   const std::vector<endpoint> servers_;
@@ -563,7 +489,7 @@ class rabbitmq_transport final : public transport {
   consumers consumers_;
   replies replies_;
   sender sender_;
-  control control_;
+  rabbitmq::control control_;
   cancellations cancellations_;
   stream_reports reports_;
   stream_facts facts_;
@@ -583,9 +509,7 @@ class rabbitmq_transport final : public transport {
 
   std::mutex close_mutex_;  // one `close` at a time; guards ended_
   bool ended_ = false;
-  std::mutex closed_mutex_;  // guards closed_
-  std::condition_variable closed_told_;
-  bool closed_ = false;
+  std::promise<void> closed_;
 };
 
 }  // namespace

@@ -19,26 +19,18 @@ namespace {
 
 using namespace sqlite;
 
-class sqlite_transport final : public transport {
+class sqlite_transport final : public database_transport {
  public:
   sqlite_transport(const location& at, loop& l, const limits& lim)
       : at_(at), loop_(l), limits_(lim), writer_(at, l, lim) {}
 
-  [[nodiscard]] capabilities get_capabilities() const override {
-    capabilities c;
-    c.delivery_count = true;
-    c.fetch = true;
-    c.list_queues = true;
-    c.browse_live = true;
-    c.job_reports = true;
-    c.exactly_one_end = true;
-    c.claims = true;
-    c.facts = true;
-    c.gates = true;
-    c.records = limits_.keep_records().count() > 0;
-    c.replaces_in_place = true;
-    return c;
+  [[nodiscard]] broker_behaviour behaviour() const override {
+    broker_behaviour how;
+    how.is_database = true;
+    how.replaces_in_place = true;
+    return how;
   }
+  [[nodiscard]] bool wants_records() const override { return limits_.keep_records().count() > 0; }
   [[nodiscard]] health how_it_is() const override { return writer_.how_it_is(); }
   [[nodiscard]] std::string where() const override { return at_.path; }
 
@@ -51,34 +43,29 @@ class sqlite_transport final : public transport {
       });
       return;
     }
-    declare_op op{queue, then};
-    if (writer_.hand_in(write_op(std::move(op)))) return;
-    answer_closed("declare \"" + queue + "\"", [then](const failure& why) { then({}, why); });
+    pass<write_op>("declare \"" + queue + "\"", declare_op{queue, then});
   }
 
   void stats(const std::string& queue, reply<std::vector<queue_stats>> then) override {
-    if (writer_.hand_in(other_op(stats_op{queue, then}))) return;
-    answer_closed("look at \"" + queue + "\"", [then](const failure& why) { then({}, why); });
+    pass<other_op>("look at \"" + queue + "\"", stats_op{queue, then});
   }
 
   void browse_dead(const std::string& queue, const std::string& cursor, std::size_t limit,
                    reply<browse_page> then) override {
-    if (writer_.hand_in(other_op(browse_op{queue, cursor, limit, then}))) return;
-    answer_closed("list the dead jobs of \"" + queue + "\"", [then](const failure& why) { then({}, why); });
+    pass<other_op>("list the dead jobs of \"" + queue + "\"", browse_op{queue, cursor, limit, then});
   }
 
   void find_dead(const std::string& queue, std::vector<std::string> ids, std::size_t,
                  reply<browse_page> then) override {
-    if (writer_.hand_in(other_op(browse_op{queue, {}, 0, then, std::set<std::string>(ids.begin(), ids.end())}))) return;
-    answer_closed("find dead jobs of \"" + queue + "\"", [then](const failure& why) { then({}, why); });
+    pass<other_op>("find dead jobs of \"" + queue + "\"",
+                   browse_op{queue, {}, 0, then, std::set<std::string>(ids.begin(), ids.end())});
   }
 
   void purge(const std::string& queue, reply<std::uint64_t> then) override {
     purge_op op;
     op.queue = queue;
     op.then = then;
-    if (writer_.hand_in(write_op(std::move(op)))) return;
-    answer_closed("purge \"" + queue + "\"", [then](const failure& why) { then(0, why); });
+    pass<write_op>("purge \"" + queue + "\"", std::move(op));
   }
 
   // A user who can open the file may do everything.
@@ -116,10 +103,7 @@ class sqlite_transport final : public transport {
     static_cast<void>(writer_.hand_in(other_op(resize_op{id, w})));
   }
 
-  void unsubscribe(subscription_id id, done then) override {
-    if (writer_.hand_in(other_op(unsubscribe_op{id, then}))) return;
-    answer_closed("unsubscribe", then);
-  }
+  void unsubscribe(subscription_id id, done then) override { pass<other_op>("unsubscribe", unsubscribe_op{id, then}); }
 
   void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) override {
     settle_op op;
@@ -133,18 +117,15 @@ class sqlite_transport final : public transport {
   }
 
   void release(std::vector<delivery_token> tokens, done then) override {
-    if (writer_.hand_in(write_op(release_op{std::move(tokens), then}))) return;
-    answer_closed("release deliveries", then);
+    pass<write_op>("release deliveries", release_op{std::move(tokens), then});
   }
 
   void watch(const std::string& reply, std::function<void(result_chunk)> on_result, done then) override {
-    if (writer_.hand_in(other_op(watch_op{reply, std::move(on_result), then}))) return;
-    answer_closed("watch results", then);
+    pass<other_op>("watch results", watch_op{reply, std::move(on_result), then});
   }
 
   void unwatch(const std::string& reply, done then) override {
-    if (writer_.hand_in(other_op(unwatch_op{reply, then}))) return;
-    answer_closed("unwatch results", then);
+    pass<other_op>("unwatch results", unwatch_op{reply, then});
   }
 
   void make_reply(reply<std::string> then) override {
@@ -166,14 +147,12 @@ class sqlite_transport final : public transport {
   }
 
   void fetch(std::vector<std::string> message_ids, reply<std::vector<result_chunk>> then) override {
-    if (writer_.hand_in(other_op(fetch_op{std::move(message_ids), then}))) return;
-    answer_closed("fetch results", [then](const failure& why) { then({}, why); });
+    pass<other_op>("fetch results", fetch_op{std::move(message_ids), then});
   }
 
   void browse(browse_query query, reply<message_page> then) override {
     const std::string queue = query.queue;
-    if (writer_.hand_in(other_op(browse_messages_op{std::move(query), then}))) return;
-    answer_closed("list the jobs of \"" + queue + "\"", [then](const failure& why) { then({}, why); });
+    pass<other_op>("list the jobs of \"" + queue + "\"", browse_messages_op{std::move(query), then});
   }
 
   void find_message(message_search search, reply<found_messages> then) override {
@@ -195,7 +174,7 @@ class sqlite_transport final : public transport {
 
   void erase(erasure what, done then) override {
     const auto run = [what = std::move(what)](store& s, const seat&, unix_ms) { s.erase(what); };
-    if (!writer_.hand_in(write_op(change_op{{run, then}}))) answer_closed("erase jobs", then);
+    pass<write_op>("erase jobs", change_op{{run, then}});
   }
 
   void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
@@ -205,62 +184,51 @@ class sqlite_transport final : public transport {
     op.ids = std::move(ids);
     op.decide = std::move(decide);
     op.then = then;
-    if (writer_.hand_in(write_op(std::move(op)))) return;
-    answer_closed("change the dead jobs of \"" + queue + "\"", [then](const failure& why) { then(0, why); });
+    pass<write_op>("change the dead jobs of \"" + queue + "\"", std::move(op));
   }
 
   void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
-    if (writer_.hand_in(write_op(cancel_op{std::move(jobs), then, {}}))) return;
-    answer_closed("cancel jobs", [then](const failure& why) { then({}, why); });
+    pass<write_op>("cancel jobs", cancel_op{std::move(jobs), then, {}});
   }
 
   void end_delay(const std::string& queue, const std::string& message_id, reply<bool> then) override {
-    if (writer_.hand_in(write_op(end_delay_op{queue, message_id, then}))) return;
-    answer_closed("end a delay", [then](const failure& why) { then(false, why); });
+    pass<write_op>("end a delay", end_delay_op{queue, message_id, then});
   }
 
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
-    if (writer_.hand_in(other_op(watch_cancelled_op{std::move(on_cancelled), then}))) return;
-    answer_closed("watch for cancelled jobs", then);
+    pass<other_op>("watch for cancelled jobs", watch_cancelled_op{std::move(on_cancelled), then});
   }
 
   void keep_results(std::vector<result_chunk> results, done then) override {
-    if (writer_.hand_in(write_op(keep_op{std::move(results), then}))) return;
-    answer_closed("store results", then);
+    pass<write_op>("store results", keep_op{std::move(results), then});
   }
 
   void publish_report(report r, done then) override {
-    if (writer_.hand_in(write_op(report_op{std::move(r), then}))) return;
-    answer_closed("make a report known", then);
+    pass<write_op>("make a report known", report_op{std::move(r), then});
   }
 
   void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
-    if (writer_.hand_in(other_op(known_op{kind, id, then}))) return;
-    answer_closed("read reports", [then](const failure& why) { then({}, why); });
+    pass<other_op>("read reports", known_op{kind, id, then});
   }
 
   void exchange(exchanged_value what, reply<std::string> then) override {
     const std::string doing = "change the key " + what.key;
-    if (writer_.hand_in(write_op(exchange_op{std::move(what), then, {}}))) return;
-    answer_closed(doing, [then](const failure& why) { then({}, why); });
+    pass<write_op>(doing, exchange_op{std::move(what), then, {}});
   }
 
   void change_gates(gate_changes changes, reply<gate_answer> then) override {
     std::size_t bytes = 0;
     for (const gate_entry& entry : changes.entries) bytes += entry.key.size() + entry.value.size();
     for (const staged_message& one : changes.staged) bytes += one.msg.data.size();
-    if (writer_.hand_in(write_op(change_gates_op{std::move(changes), then, bytes}))) return;
-    answer_closed("change gates", [then](const failure& why) { then({}, why); });
+    pass<write_op>("change gates", change_gates_op{std::move(changes), then, bytes});
   }
 
   void read_gates(gate_query query, reply<std::vector<gate_info>> then) override {
-    if (writer_.hand_in(other_op(read_gates_op{std::move(query), then}))) return;
-    answer_closed("read gates", [then](const failure& why) { then({}, why); });
+    pass<other_op>("read gates", read_gates_op{std::move(query), then});
   }
 
   void read_entries(entry_query query, reply<entry_page> then) override {
-    if (writer_.hand_in(other_op(read_entries_op{std::move(query), then}))) return;
-    answer_closed("read gates", [then](const failure& why) { then({}, why); });
+    pass<other_op>("read gates", read_entries_op{std::move(query), then});
   }
 
   void set_facts(std::vector<fact> changes, done then) override {
@@ -268,29 +236,33 @@ class sqlite_transport final : public transport {
       loop_.post([then = std::move(then), wrong = std::move(wrong)] { then(wrong); });
       return;
     }
-    if (writer_.hand_in(write_op(set_facts_op{std::move(changes), then}))) return;
-    answer_closed("set facts", then);
+    pass<write_op>("set facts", set_facts_op{std::move(changes), then});
   }
 
-  void facts(std::int64_t after, reply<changed_facts> then) override {
-    if (writer_.hand_in(other_op(facts_op{after, then}))) return;
-    answer_closed("read facts", [then](const failure& why) { then({}, why); });
+  void read_facts(std::int64_t after, reply<changed_facts> then) override {
+    pass<other_op>("read facts", facts_op{after, then});
   }
 
   void lead(const std::string& role, reply<bool> then) override {
-    if (writer_.hand_in(other_op(lead_op{role, then}))) return;
-    answer_closed("lead in \"" + role + "\"", [then](const failure& why) { then(false, why); });
+    pass<other_op>("lead in \"" + role + "\"", lead_op{role, then});
   }
 
   void stop_leading(const std::string& role, done then) override {
-    if (writer_.hand_in(write_op(stop_leading_op{role, then}))) return;
-    answer_closed("stop leading in \"" + role + "\"", then);
+    pass<write_op>("stop leading in \"" + role + "\"", stop_leading_op{role, then});
   }
 
   void close(loop::clock::time_point deadline) override { writer_.close(deadline); }
 
  private:
-  /// Answers with what `work` returns. `Call` is an alternative of `Kind`, and says whether it writes.
+  /// Passes an operation to the writer, or answers it if that is closed. `Kind` says whether it writes.
+  template <class Kind, class Op>
+  void pass(std::string_view doing, Op op) {
+    const auto then = op.then;
+    if (writer_.hand_in(Kind(std::move(op)))) return;
+    answer_closed(std::string(doing), [then](const failure& why) { answer_failure(then, why); });
+  }
+
+  /// Answers with what `work` returns. `Call` is an alternative of `Kind`.
   template <class Kind, class Call, class T, class Work>
   void ask(const std::string& doing, reply<T> then, Work work) {
     const auto found = std::make_shared<T>();
@@ -300,7 +272,7 @@ class sqlite_transport final : public transport {
     auto run = [found, work = std::move(work)](store& s, const seat& here, unix_ms now) {
       *found = work(s, here, now);
     };
-    if (!writer_.hand_in(Kind(Call{{std::move(run), answer}}))) answer_closed(doing, answer);
+    pass<Kind>(doing, Call{{std::move(run), answer}});
   }
 
   template <class F>

@@ -16,11 +16,12 @@ void gate_leavers::deliver(const receiver& to, delivery d) {
 void gate_leavers::read() {
   if (reading_ || held_.empty() || store_ == nullptr) return;
   reading_ = true;
-  store_->watch_cancelled(on_cancelled_, [self = shared_from_this(), done = ++readings_](const maybe_failure&) {
-    self->reading_ = false;
-    self->pass_on([done](const held& each) { return each.reading <= done; });
-    self->read();
-  });
+  store_->control().watch_cancelled(on_cancelled_,
+                                    [self = shared_from_this(), done = ++readings_](const maybe_failure&) {
+                                      self->reading_ = false;
+                                      self->pass_on([done](const held& each) { return each.reading <= done; });
+                                      self->read();
+                                    });
 }
 
 void gate_leavers::pass_on(const std::function<bool(const held&)>& may_go) {

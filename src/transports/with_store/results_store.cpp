@@ -50,18 +50,15 @@ std::string decoded(std::string_view text) {
 
 constexpr std::chrono::seconds kLoopPatience{5};  // for a loop that has ended and runs nothing
 
-class storing_transport final : public forwarding_transport {
+class storing_transport final : public forwarding_transport, parts::result_store, parts::control {
  public:
-  storing_transport(std::unique_ptr<transport> broker, std::unique_ptr<results_store> store, loop& l, const limits& lim)
-      : forwarding_transport(std::move(broker)), loop_(l), store_(std::move(store)), claims_(*store_, l, lim) {}
+  storing_transport(std::unique_ptr<transport> broker, std::unique_ptr<backend> store, loop& l, const limits& lim)
+      : forwarding_transport(std::move(broker)), loop_(l), store_(std::move(store)), claims_(results_, l, lim) {}
 
-  [[nodiscard]] capabilities get_capabilities() const override {
-    capabilities can = broker_->get_capabilities();
-    can.fetch = true;
-    can.claims = true;
-    can.records = store_->wants_records();
-    return can;
-  }
+  parts::result_store* results() override { return this; }
+  parts::dead_jobs& dead() override { return dead_; }
+  parts::control& control() override { return *this; }
+
   [[nodiscard]] health how_it_is() const override {
     health broker = broker_->how_it_is();
     if (broker.state != health_state::connected) return broker;
@@ -91,9 +88,9 @@ class storing_transport final : public forwarding_transport {
       broker_->settle({}, std::move(then));
       return;
     }
-    const auto all = std::make_shared<parts>(settlements.size(), std::move(then));
-    part without;
-    part with;
+    const auto all = std::make_shared<settling>(settlements.size(), std::move(then));
+    portion without;
+    portion with;
     for (std::size_t i = 0; i < settlements.size(); ++i) {
       settlement& s = settlements[i];
       (s.results.empty() && s.records.empty() && s.released.empty() ? without : with).add(i, std::move(s));
@@ -117,7 +114,7 @@ class storing_transport final : public forwarding_transport {
       if (why) all->why = std::move(why);
       if (--all->open > 0) return;
       if (all->why) return all->then({}, all->why);
-      broker_->cancel(std::move(all->jobs), std::move(all->then));
+      broker_->control().cancel(std::move(all->jobs), std::move(all->then));
     };
     loop_.post([this, all, freed] {
       for (const cancellation& job : all->jobs) {
@@ -128,17 +125,18 @@ class storing_transport final : public forwarding_transport {
       freed({});
     });
   }
+  void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
+    broker_->control().watch_cancelled(std::move(on_cancelled), std::move(then));
+  }
+  [[nodiscard]] bool wants_records() const override { return results_.wants_records(); }
   void fetch(std::vector<std::string> message_ids, reply<std::vector<result_chunk>> then) override {
-    store_->fetch(std::move(message_ids), std::move(then));
+    results_.fetch(std::move(message_ids), std::move(then));
   }
   void keep_results(std::vector<result_chunk> results, done then) override {
-    store_->keep(std::move(results), [then = std::move(then)](const std::vector<maybe_failure>& kept) {
-      const auto failed = std::find_if(kept.begin(), kept.end(), [](const maybe_failure& why) { return !!why; });
-      then(failed == kept.end() ? maybe_failure() : *failed);
-    });
+    results_.keep_results(std::move(results), std::move(then));
   }
   void read_records(const std::string& part, const std::string& cursor, reply<record_page> then) override {
-    store_->read_records(part, cursor, std::move(then));
+    results_.read_records(part, cursor, std::move(then));
   }
   void erase(erasure what, done then) override {
     const auto left = std::make_shared<std::pair<std::size_t, maybe_failure>>(what.progress.size() + 1, std::nullopt);
@@ -149,26 +147,22 @@ class storing_transport final : public forwarding_transport {
     loop_.post([kept = progress_, jobs = what.progress, one] {
       for (const std::string& job : jobs) kept->set(job, {}, one);
     });
-    store_->erase(std::move(what), one);
+    results_.erase(std::move(what), one);
   }
   void publish_report(report r, done then) override {
     if (store_progress::is_wanted(r)) loop_.post([kept = progress_, r] { kept->set(r.id, r.body, {}); });
-    broker_->publish_report(std::move(r), std::move(then));
+    broker_->control().publish_report(std::move(r), std::move(then));
   }
   void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
-    if (kind != kReportProgress) return broker_->known(kind, id, std::move(then));
-    store_->exchange({store_progress::key_of(id), {}, {}, {}}, [id, then](std::string body, maybe_failure why) {
+    if (kind != kReportProgress) return broker_->control().known(kind, id, std::move(then));
+    results_.exchange({store_progress::key_of(id), {}, {}, {}}, [id, then](std::string body, maybe_failure why) {
       std::vector<report> found;
       if (!body.empty()) found.push_back({kReportProgress, id, std::move(body), {}});
       then(std::move(found), std::move(why));
     });
   }
-  void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
-                   reply<std::uint64_t> then) override {
-    broker_->revise_dead(queue, std::move(ids), noting_in(*this, std::move(decide)), std::move(then));
-  }
   void exchange(exchanged_value what, reply<std::string> then) override {
-    store_->exchange(std::move(what), std::move(then));
+    results_.exchange(std::move(what), std::move(then));
   }
   void close(loop::clock::time_point deadline) override {
     // Waits for the task, because the loop may run it after this object is destroyed.
@@ -211,8 +205,8 @@ class storing_transport final : public forwarding_transport {
   };
   using sending_ptr = std::shared_ptr<sending>;
   // The settlements of one call take different ways, and are answered together.
-  struct parts {
-    parts(std::size_t size, std::function<void(std::vector<settle_outcome>)> answer)
+  struct settling {
+    settling(std::size_t size, std::function<void(std::vector<settle_outcome>)> answer)
         : outcomes(size), then(std::move(answer)) {}
     void end() {
       if (--open == 0) then(std::move(outcomes));
@@ -222,7 +216,7 @@ class storing_transport final : public forwarding_transport {
     std::function<void(std::vector<settle_outcome>)> then;
     int open = 0;
   };
-  struct part {
+  struct portion {
     void add(std::size_t place, settlement s) {
       places.push_back(place);
       settlements.push_back(std::move(s));
@@ -247,7 +241,7 @@ class storing_transport final : public forwarding_transport {
               r.publish ? restarted_chunk(all->messages[place]) : std::optional<result_chunk>();
           has_reserved(*all, place, std::move(r));
           if (again) {
-            store_->keep({*again}, [this, all](const std::vector<maybe_failure>&) { reserve_next(all); });
+            results_.keep_each({*again}, [this, all](const std::vector<maybe_failure>&) { reserve_next(all); });
           } else {
             reserve_next(all);
           }
@@ -316,12 +310,12 @@ class storing_transport final : public forwarding_transport {
   // Keys are released before results are stored, so that the key is free when a result is visible. They are released
   // before the acknowledgement too: if a worker dies in between, the job runs again without a key, and no key is left
   // without a job.
-  void release_key(part what, const std::shared_ptr<parts>& all) {
+  void release_key(portion what, const std::shared_ptr<settling>& all) {
     std::vector<claimed_key> keys;
     for (const settlement& s : what.settlements) keys.insert(keys.end(), s.released.begin(), s.released.end());
-    auto waiting = std::make_shared<part>(std::move(what));
+    auto waiting = std::make_shared<portion>(std::move(what));
     claims_.release_key(keys, [this, waiting, all](const maybe_failure& why) {
-      part free;
+      portion free;
       for (std::size_t i = 0; i < waiting->places.size(); ++i) {
         if (why && !waiting->settlements[i].released.empty()) {
           all->outcomes[waiting->places[i]] = {settle_status::failed, why->text};
@@ -334,7 +328,7 @@ class storing_transport final : public forwarding_transport {
   }
 
   // The store comes before the broker: a delivery whose results could not be stored is not settled, and is tried again.
-  void keep(part what, const std::shared_ptr<parts>& all) {
+  void keep(portion what, const std::shared_ptr<settling>& all) {
     std::vector<result_chunk> results;
     for (settlement& s : what.settlements) {
       // Records come first, so that a program that has seen a result finds the record too.
@@ -345,16 +339,16 @@ class storing_transport final : public forwarding_transport {
       settle_at_broker(std::move(what), all);
       return;
     }
-    auto waiting = std::make_shared<part>(std::move(what));
-    store_->keep(std::move(results), [this, waiting, all](const std::vector<maybe_failure>& kept) {
+    auto waiting = std::make_shared<portion>(std::move(what));
+    results_.keep_each(std::move(results), [this, waiting, all](const std::vector<maybe_failure>& kept) {
       settle_at_broker(stored_of(std::move(*waiting), kept, *all), all);
     });
   }
 
   // The settlements whose results are all stored; the others have failed. A problem with the key of one message must
   // not delay other messages.
-  static part stored_of(part waiting, const std::vector<maybe_failure>& kept, parts& all) {
-    part stored;
+  static portion stored_of(portion waiting, const std::vector<maybe_failure>& kept, settling& all) {
+    portion stored;
     std::size_t chunk = 0;
     for (std::size_t i = 0; i < waiting.places.size(); ++i) {
       const failure* failed = nullptr;
@@ -372,7 +366,7 @@ class storing_transport final : public forwarding_transport {
     return stored;
   }
 
-  void settle_at_broker(part what, const std::shared_ptr<parts>& all) {
+  void settle_at_broker(portion what, const std::shared_ptr<settling>& all) {
     if (what.places.empty()) {
       all->end();
       return;
@@ -385,42 +379,16 @@ class storing_transport final : public forwarding_transport {
   }
 
   loop& loop_;
-  std::unique_ptr<results_store> store_;
+  std::unique_ptr<backend> store_;
+  parts::result_store& results_ = *store_->results();
+  wrapped_dead_jobs dead_{broker_->dead(),
+                          [this](dead_decision decide) { return noting_in(results_, std::move(decide)); }};
   store_claims claims_;
-  std::shared_ptr<store_progress> progress_ = std::make_shared<store_progress>(*store_);
+  std::shared_ptr<store_progress> progress_ = std::make_shared<store_progress>(results_);
   std::atomic<bool> closing_{false};
   std::mutex sending_mutex_;  // a leaf; guards the next
   std::size_t sending_ = 0;   // calls of `publish` with claims that are not answered yet
   std::condition_variable none_sending_;
-};
-
-class results_in_transport final : public results_store {
- public:
-  explicit results_in_transport(std::unique_ptr<transport> store) : store_(std::move(store)) {}
-
-  void keep(std::vector<result_chunk> results, kept then) override {
-    const std::size_t count = results.size();
-    store_->keep_results(std::move(results), [count, then = std::move(then)](const maybe_failure& why) {
-      then(std::vector<maybe_failure>(count, why));  // all of them are in one transaction
-    });
-  }
-  void fetch(std::vector<std::string> message_ids, transport::reply<std::vector<result_chunk>> then) override {
-    store_->fetch(std::move(message_ids), std::move(then));
-  }
-  void read_records(const std::string& part, const std::string& cursor, transport::reply<record_page> then) override {
-    store_->read_records(part, cursor, std::move(then));
-  }
-  void erase(erasure what, transport::done then) override { store_->erase(std::move(what), std::move(then)); }
-  void exchange(exchanged_value what, transport::reply<std::string> then) override {
-    store_->exchange(std::move(what), std::move(then));
-  }
-  [[nodiscard]] bool wants_records() const override { return store_->get_capabilities().records; }
-  [[nodiscard]] health how_it_is() const override { return store_->how_it_is(); }
-  [[nodiscard]] std::string where() const override { return store_->where(); }
-  void close(loop::clock::time_point deadline) override { store_->close(deadline); }
-
- private:
-  std::unique_ptr<transport> store_;
 };
 
 }  // namespace
@@ -469,13 +437,9 @@ std::string display_results_url(const std::string& url) {
       "results=redis://user:password@host:port/db");
 }
 
-std::unique_ptr<transport> with_results(std::unique_ptr<transport> broker, std::unique_ptr<results_store> store,
-                                        loop& l, const limits& lim) {
+std::unique_ptr<transport> with_results(std::unique_ptr<transport> broker, std::unique_ptr<backend> store, loop& l,
+                                        const limits& lim) {
   return std::make_unique<storing_transport>(std::move(broker), std::move(store), l, lim);
-}
-
-std::unique_ptr<results_store> results_in(std::unique_ptr<transport> store) {
-  return std::make_unique<results_in_transport>(std::move(store));
 }
 
 }  // namespace leveret::core

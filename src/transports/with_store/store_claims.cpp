@@ -41,7 +41,7 @@ struct store_claims::attempt {
   bool waits = false;
 };
 
-store_claims::store_claims(results_store& store, loop& l, const limits& lim)
+store_claims::store_claims(parts::result_store& store, loop& l, const limits& lim)
     : store_(store),
       loop_(l),
       lease_(lim.sending_lease),

@@ -19,7 +19,7 @@
 #include "base/loop.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
-#include "transports/with_store/results_store.hpp"
+#include "transports/transport.hpp"
 
 namespace leveret::core {
 
@@ -29,7 +29,7 @@ class store_claims {
   /// In front of the job's id in the value of a key whose message is stored.
   static constexpr char kSent = '!';
 
-  store_claims(results_store& store, loop& l, const limits& lim);
+  store_claims(parts::result_store& store, loop& l, const limits& lim);
 
   /// The reservation for a message.
   struct reserved {
@@ -64,7 +64,7 @@ class store_claims {
   void release_one(const claimed_key& key, const std::string& expected, const std::function<void(maybe_failure)>& then);
   [[nodiscard]] std::string new_value(const std::string& job);
 
-  results_store& store_;
+  parts::result_store& store_;
   loop& loop_;
   const std::chrono::milliseconds lease_;
   const random_source random_;

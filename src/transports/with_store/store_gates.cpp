@@ -48,7 +48,7 @@ void add_stored(queue_stats& to, const queue_stats& stored) {
   to.approximate = to.approximate || stored.approximate;
 }
 
-class gated_transport final : public forwarding_transport {
+class gated_transport final : public forwarding_transport, parts::gate_store, parts::control {
  public:
   /// `storing` owns `store`, and the broker of `relay`.
   gated_transport(std::unique_ptr<transport> storing, transport& store, std::shared_ptr<store_relay> relay, loop& l)
@@ -59,18 +59,16 @@ class gated_transport final : public forwarding_transport {
         leavers_(std::make_shared<gate_leavers>(store)) {}
   ~gated_transport() override { end_relay(loop_.now()); }
 
-  [[nodiscard]] capabilities get_capabilities() const override {
-    capabilities can = broker_->get_capabilities();
-    can.gates = true;
-    return can;
-  }
+  parts::gate_store* gates() override { return this; }
+  parts::message_index* index() override { return store_.index(); }
+  parts::control& control() override { return *this; }
 
   void change_gates(gate_changes changes, reply<gate_answer> then) override {
     if (changes.opening) changes.opening->claim_prefix = std::string(1, store_claims::kSent);
     std::unordered_set<std::string> queues;
     for (const parked_message& each : changes.parked) queues.insert(each.msg.queue);
-    store_.change_gates(std::move(changes), [relay = relay_, queues = std::move(queues), then = std::move(then)](
-                                                gate_answer answer, maybe_failure why) {
+    store_.gates()->change_gates(std::move(changes), [relay = relay_, queues = std::move(queues),
+                                                      then = std::move(then)](gate_answer answer, maybe_failure why) {
       if (!why) {
         for (const std::string& queue : queues) relay->found(queue);
       }
@@ -78,10 +76,10 @@ class gated_transport final : public forwarding_transport {
     });
   }
   void read_gates(gate_query query, reply<std::vector<gate_info>> then) override {
-    store_.read_gates(std::move(query), std::move(then));
+    store_.gates()->read_gates(std::move(query), std::move(then));
   }
   void read_entries(entry_query query, reply<entry_page> then) override {
-    store_.read_entries(std::move(query), std::move(then));
+    store_.gates()->read_entries(std::move(query), std::move(then));
   }
 
   void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) override {
@@ -134,14 +132,20 @@ class gated_transport final : public forwarding_transport {
   void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
     std::vector<cancellation> copies = jobs;
     for (cancellation& copy : copies) copy.is_copy = true;
-    broker_->cancel(std::move(jobs), [this, copies = std::move(copies), then = std::move(then)](
-                                         const std::vector<cancel_outcome>&, const maybe_failure& why) {
-      why ? then({}, why) : store_.cancel(copies, then);
+    broker_->control().cancel(std::move(jobs), [this, copies = std::move(copies), then = std::move(then)](
+                                                   const std::vector<cancel_outcome>&, const maybe_failure& why) {
+      why ? then({}, why) : store_.control().cancel(copies, then);
     });
   }
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
     on_loop([leavers = leavers_, on_cancelled] { leavers->tell(on_cancelled); });
-    broker_->watch_cancelled(std::move(on_cancelled), std::move(then));
+    broker_->control().watch_cancelled(std::move(on_cancelled), std::move(then));
+  }
+  void publish_report(report r, done then) override {
+    broker_->control().publish_report(std::move(r), std::move(then));
+  }
+  void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
+    broker_->control().known(kind, id, std::move(then));
   }
 
   void stats(const std::string& queue, reply<std::vector<queue_stats>> then) override {
@@ -149,19 +153,6 @@ class gated_transport final : public forwarding_transport {
   }
   void glance(const std::string& queue, reply<std::vector<queue_stats>> then) override {
     broker_->glance(queue, adding_stored(queue, true, std::move(then)));
-  }
-  void browse(browse_query query, reply<message_page> then) override {
-    const bool is_stored = query.in_store || query.state == message_state::parked;
-    if (!is_stored) return broker_->browse(std::move(query), std::move(then));
-    store_.browse(std::move(query), [then = std::move(then)](message_page page, const maybe_failure& why) {
-      then(std::move(page), is_missing(why) ? std::nullopt : why);
-    });
-  }
-  void find_message(message_search search, reply<found_messages> then) override {
-    store_.find_message(std::move(search), std::move(then));
-  }
-  void end_waiting(std::vector<waiting_change> changes, reply<std::vector<bool>> then) override {
-    store_.end_waiting(std::move(changes), std::move(then));
   }
   // The store comes first. Otherwise the permits of the broker's messages would let its parked jobs out.
   void purge(const std::string& queue, reply<std::uint64_t> then) override {
@@ -316,7 +307,7 @@ std::unique_ptr<transport> with_gates(std::unique_ptr<transport> broker, std::un
     store = with_signatures(std::move(store), std::move(keys));
   }
   transport& gates = *store;
-  return std::make_unique<gated_transport>(with_results(std::move(broker), results_in(std::move(store)), l, lim), gates,
+  return std::make_unique<gated_transport>(with_results(std::move(broker), std::move(store), l, lim), gates,
                                            std::move(relay), l);
 }
 

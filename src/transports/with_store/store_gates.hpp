@@ -13,7 +13,7 @@
 
 namespace leveret::core {
 
-/// As `with_results`, for a `store` with the capability `gates`. It adds the signatures itself, because the relay needs
+/// As `with_results`, for a `store` that has gates. It adds the signatures itself, because the relay needs
 /// the broker without them. `keys` may be null.
 [[nodiscard]] std::unique_ptr<transport> with_gates(std::unique_ptr<transport> broker, std::unique_ptr<transport> store,
                                                     std::shared_ptr<const signing_keys> keys, loop& l,

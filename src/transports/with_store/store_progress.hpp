@@ -8,14 +8,14 @@
 #include <utility>
 #include <vector>
 
-#include "transports/with_store/results_store.hpp"
+#include "transports/transport.hpp"
 
 namespace leveret::core {
 
 /// Use it on the loop. It is shared, because the loop may get an answer after the store was destroyed.
 class store_progress : public std::enable_shared_from_this<store_progress> {
  public:
-  explicit store_progress(results_store& store) : store_(&store) {}
+  explicit store_progress(parts::result_store& store) : store_(&store) {}
 
   /// Each write is a commit, so a report must ask for it.
   [[nodiscard]] static bool is_wanted(const report& r) {
@@ -51,7 +51,7 @@ class store_progress : public std::enable_shared_from_this<store_progress> {
     for (const transport::done& then : ended.mapped().waiting) then(why);
   }
 
-  results_store* store_;
+  parts::result_store* store_;
   std::map<std::string, wanted> writes_;
 };
 

@@ -121,7 +121,7 @@ class stage {
   }
   core::maybe_failure change_gates(const core::gate_changes& changes) {
     return std::get<1>(session_->wait<core::gate_answer, core::maybe_failure>(
-        [&](auto then) { session_->transport().change_gates(changes, then); }));
+        [&](auto then) { session_->transport().gates()->change_gates(changes, then); }));
   }
   /// Puts entries or stages messages, of a given size.
   std::string change_gates_until_refused(const words_t& w) {
@@ -193,8 +193,8 @@ class stage {
     return "ok";
   }
   std::string lead(const words_t& w) {
-    const auto [leads, why] =
-        session_->wait<bool, core::maybe_failure>([&](auto then) { session_->transport().lead(w.at(1), then); });
+    const auto [leads, why] = session_->wait<bool, core::maybe_failure>(
+        [&](auto then) { session_->transport().facts().lead(w.at(1), then); });
     return why ? why->text : leads ? "yes" : "no";
   }
   std::string fork(const words_t& /*w*/) {

@@ -126,7 +126,7 @@ class peer {
   }
   browse_page dead(const std::string& queue, const std::string& cursor = "", std::size_t limit = 100) {
     std::promise<std::pair<browse_page, maybe_failure>> p;
-    transport_->browse_dead(queue, cursor, limit, [&](browse_page page, maybe_failure why) {
+    transport_->dead().browse_dead(queue, cursor, limit, [&](browse_page page, maybe_failure why) {
       p.set_value({std::move(page), std::move(why)});
     });
     auto [page, why] = wait(p.get_future(), "browse_dead");

@@ -99,7 +99,7 @@ class session {
   std::pair<core::browse_page, core::maybe_failure> dead(const std::string& queue, const std::string& cursor,
                                                          std::size_t limit) {
     auto [page, why] = wait<core::browse_page, core::maybe_failure>(
-        [&](auto then) { transport_->browse_dead(queue, cursor, limit, then); });
+        [&](auto then) { transport_->dead().browse_dead(queue, cursor, limit, then); });
     return {page, why};
   }
   std::pair<std::uint64_t, core::maybe_failure> purge(const std::string& queue) {
@@ -108,7 +108,7 @@ class session {
   }
   std::vector<core::result_chunk> fetch(std::vector<std::string> ids) {
     auto [found, why] = wait<std::vector<core::result_chunk>, core::maybe_failure>(
-        [&](auto then) { transport_->fetch(std::move(ids), then); });
+        [&](auto then) { transport_->results()->fetch(std::move(ids), then); });
     must(why);
     return found;
   }

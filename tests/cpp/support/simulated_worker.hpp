@@ -21,6 +21,7 @@
 #include "handlers/attempt.hpp"
 #include "message/queue_names.hpp"
 #include "pools/threads.hpp"
+#include "transports/forwarding_transport.hpp"
 #include "transports/memory/faults.hpp"
 #include "worker/tracker.hpp"
 
@@ -163,74 +164,18 @@ class timed_pool final : public pool {
 struct worker_process;
 
 // The memory transport of one worker, with settlements that fail and the bookkeeping of what a fault may repeat.
-class faulty_transport final : public transport {
+class faulty_transport final : public forwarding_transport {
  public:
   faulty_transport(worker_process& process, std::unique_ptr<transport> inner)
-      : process_(process), inner_(std::move(inner)) {}
+      : forwarding_transport(std::move(inner)), process_(process) {}
 
-  [[nodiscard]] capabilities get_capabilities() const override { return inner_->get_capabilities(); }
-  [[nodiscard]] health how_it_is() const override { return inner_->how_it_is(); }
-  [[nodiscard]] std::string where() const override { return inner_->where(); }
-  void declare(const std::string& q, reply<declared> then) override { inner_->declare(q, std::move(then)); }
-  void stats(const std::string& q, reply<std::vector<queue_stats>> then) override { inner_->stats(q, std::move(then)); }
-  void browse_dead(const std::string& q, const std::string& c, std::size_t n, reply<browse_page> then) override {
-    inner_->browse_dead(q, c, n, std::move(then));
-  }
-  void purge(const std::string& q, reply<std::uint64_t> then) override { inner_->purge(q, std::move(then)); }
-  void check_access(const std::string& q, done then) override { inner_->check_access(q, std::move(then)); }
-  void publish(std::vector<message> m, loop::clock::time_point by,
-               std::function<void(std::vector<publish_outcome>)> then) override {
-    inner_->publish(std::move(m), by, std::move(then));
-  }
   subscription_id subscribe(const std::string& queue, window w, subscriber events) override;
-  void resize(subscription_id id, window w) override { inner_->resize(id, w); }
-  void unsubscribe(subscription_id id, done then) override { inner_->unsubscribe(id, std::move(then)); }
   void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) override;
-  void release(std::vector<delivery_token> tokens, done then) override {
-    inner_->release(std::move(tokens), std::move(then));
-  }
-  void watch(const std::string& r, std::function<void(result_chunk)> f, done then) override {
-    inner_->watch(r, std::move(f), std::move(then));
-  }
-  void unwatch(const std::string& r, done then) override { inner_->unwatch(r, std::move(then)); }
-  void make_reply(reply<std::string> then) override { inner_->make_reply(std::move(then)); }
-  void fetch(std::vector<std::string> ids, reply<std::vector<result_chunk>> then) override {
-    inner_->fetch(std::move(ids), std::move(then));
-  }
-  void keep_results(std::vector<result_chunk> results, done then) override {
-    inner_->keep_results(std::move(results), std::move(then));
-  }
-  void browse(browse_query query, reply<message_page> then) override {
-    inner_->browse(std::move(query), std::move(then));
-  }
-  void find_dead(const std::string& q, std::vector<std::string> ids, std::size_t n, reply<browse_page> then) override {
-    inner_->find_dead(q, std::move(ids), n, std::move(then));
-  }
-  void revise_dead(const std::string& q, std::vector<std::string> ids, dead_decision decide,
-                   reply<std::uint64_t> then) override {
-    inner_->revise_dead(q, std::move(ids), std::move(decide), std::move(then));
-  }
-  void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
-    inner_->cancel(std::move(jobs), std::move(then));
-  }
-  void watch_cancelled(std::function<void(cancelled_job)> f, done then) override {
-    inner_->watch_cancelled(std::move(f), std::move(then));
-  }
-  void publish_report(report r, done then) override { inner_->publish_report(std::move(r), std::move(then)); }
-  void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
-    inner_->known(kind, id, std::move(then));
-  }
-  void change_gates(gate_changes changes, reply<gate_answer> then) override {
-    inner_->change_gates(std::move(changes), std::move(then));
-  }
-  void set_facts(std::vector<fact> facts, done then) override { inner_->set_facts(std::move(facts), std::move(then)); }
-  void close(loop::clock::time_point deadline) override { inner_->close(deadline); }
 
-  [[nodiscard]] transport& inner() { return *inner_; }
+  [[nodiscard]] transport& inner() { return *broker_; }
 
  private:
   worker_process& process_;
-  std::unique_ptr<transport> inner_;
 };
 
 struct worker_process {
@@ -320,7 +265,7 @@ inline subscription_id faulty_transport::subscribe(const std::string& queue, win
     }
     inner(tokens);
   };
-  return inner_->subscribe(queue, w, std::move(events));
+  return broker_->subscribe(queue, w, std::move(events));
 }
 
 inline void faulty_transport::settle(std::vector<settlement> settlements,
@@ -347,7 +292,7 @@ inline void faulty_transport::settle(std::vector<settlement> settlements,
     process_.kill();
     return;
   }
-  inner_->settle(std::move(settlements), [this, ending, fault, then](std::vector<settle_outcome> outcomes) {
+  broker_->settle(std::move(settlements), [this, ending, fault, then](std::vector<settle_outcome> outcomes) {
     for (std::size_t i = 0; i < outcomes.size(); ++i) {
       if (ending[i] != 0 && outcomes[i].status == settle_status::settled) process_.threads->started.erase(ending[i]);
       if (fault == done_unheard) outcomes[i] = {settle_status::failed, "simulated: stored, but the answer was lost"};

@@ -49,13 +49,13 @@ class store_session {
   store_session(const store_session&) = delete;
   store_session& operator=(const store_session&) = delete;
 
-  core::results_store& store() { return *store_; }
+  core::backend& store() { return *store_; }
   core::thread_loop& loop() { return loop_; }
 
   std::future<std::vector<core::maybe_failure>> start_keep(std::vector<core::result_chunk> chunks) {
     auto promise = std::make_shared<std::promise<std::vector<core::maybe_failure>>>();
-    store_->keep(std::move(chunks),
-                 [promise](std::vector<core::maybe_failure> why) { promise->set_value(std::move(why)); });
+    store_->results()->keep_each(
+        std::move(chunks), [promise](std::vector<core::maybe_failure> why) { promise->set_value(std::move(why)); });
     return promise->get_future();
   }
   std::vector<core::maybe_failure> try_keep(std::vector<core::result_chunk> chunks) {
@@ -69,7 +69,7 @@ class store_session {
   std::pair<std::vector<core::result_chunk>, core::maybe_failure> try_fetch(std::vector<std::string> ids) {
     using answer = std::pair<std::vector<core::result_chunk>, core::maybe_failure>;
     auto promise = std::make_shared<std::promise<answer>>();
-    store_->fetch(std::move(ids), [promise](std::vector<core::result_chunk> found, core::maybe_failure why) {
+    store_->results()->fetch(std::move(ids), [promise](std::vector<core::result_chunk> found, core::maybe_failure why) {
       promise->set_value({std::move(found), std::move(why)});
     });
     return got(promise->get_future());
@@ -91,7 +91,7 @@ class store_session {
 
  private:
   core::thread_loop loop_;
-  std::unique_ptr<core::results_store> store_;
+  std::unique_ptr<core::backend> store_;
 };
 
 }  // namespace leveret::test

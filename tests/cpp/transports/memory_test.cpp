@@ -69,7 +69,8 @@ struct end_point {
   }
   std::vector<result_chunk> fetch(const std::string& id) {
     std::vector<result_chunk> found;
-    t->fetch({id}, [&](std::vector<result_chunk> chunks, const maybe_failure&) { found = std::move(chunks); });
+    t->results()->fetch({id},
+                        [&](std::vector<result_chunk> chunks, const maybe_failure&) { found = std::move(chunks); });
     l.run_until_idle();
     return found;
   }

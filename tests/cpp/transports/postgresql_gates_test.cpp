@@ -40,8 +40,8 @@ void slow_down(const std::string& url, const std::string& table) {
 }
 
 core::gate_answer change(session& s, const gate_changes& changes) {
-  const auto [answer, why] =
-      s.wait<core::gate_answer, core::maybe_failure>([&](auto then) { s.transport().change_gates(changes, then); });
+  const auto [answer, why] = s.wait<core::gate_answer, core::maybe_failure>(
+      [&](auto then) { s.transport().gates()->change_gates(changes, then); });
   session::must(why);
   return answer;
 }
@@ -52,7 +52,7 @@ void cancel(session& s, const std::string& job, core::unix_ms time = 0) {
   what.not_before = time;
   what.is_copy = time != 0;
   session::must(std::get<1>(s.wait<std::vector<core::cancel_outcome>, core::maybe_failure>(
-      [&](auto then) { s.transport().cancel({what}, then); })));
+      [&](auto then) { s.transport().control().cancel({what}, then); })));
 }
 
 /// Its body is the id of its job.

@@ -27,6 +27,7 @@
 #include "cpp/support/rabbitmq_side.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
+#include "sending/client.hpp"
 #include "transports/rabbitmq/amqp/connection.hpp"
 #include "transports/rabbitmq/operations/operations.hpp"
 #include "transports/rabbitmq/operations/topology.hpp"
@@ -887,6 +888,29 @@ TEST(rabbitmq_faults, a_blocked_broker_is_noticed_and_consumers_go_on) {
   EXPECT_TRUE(becomes([&] { return p->how_it_is().state == health_state::connected; }));
 }
 
+TEST(rabbitmq_parts, a_client_names_the_remedy_for_each_part_that_the_broker_lacks) {
+  core::client c(rabbitmq_node::shared().url());
+  const auto expect_remedy = [](const std::string& remedy, const std::function<void()>& call) {
+    try {
+      call();
+      ADD_FAILURE() << "not refused: " << remedy;
+    } catch (const leveret::unsupported& why) {
+      EXPECT_NE(std::string(why.what()).find(remedy), std::string::npos) << why.what();
+    }
+  };
+  expect_remedy("name a store with results=", [&] { return c.fetch_results({"m"}); });
+  expect_remedy("name a store with results=", [&] { return c.keep_record({}); });
+  expect_remedy("name a store with results=", [&] { return c.read_records("", ""); });
+  expect_remedy("add ?results=", [&] { return c.change_gates({}); });
+  expect_remedy("add ?results=", [&] { return c.read_gates({}); });
+  expect_remedy("add ?results=", [&] { return c.read_entries({}); });
+  expect_remedy("leveret queues", [&] { return c.browse({}); });
+  expect_remedy("send it again", [&] { return c.end_delay("q", "m"); });
+  expect_remedy("send after the commit", [&] { return c.query_to_send({}, true); });
+  EXPECT_TRUE(c.find_message({{"m/1"}}).messages.empty());
+  EXPECT_EQ(c.is_id_held("chosen"), std::nullopt);
+}
+
 TEST(rabbitmq_faults, who_watches_for_cancelled_jobs_hears_of_them_when_a_blocked_broker_goes_on) {
   peer p;
   const std::string queue = unique("blocked");
@@ -896,7 +920,7 @@ TEST(rabbitmq_faults, who_watches_for_cancelled_jobs_hears_of_them_when_a_blocke
   std::promise<maybe_failure> begun;
   std::promise<void> heard;
   const std::string id = make(queue, "").id + "/1";
-  p->watch_cancelled(
+  p->control().watch_cancelled(
       [&](const core::cancelled_job& job) {
         if (job.id == id) heard.set_value();
       },
@@ -905,7 +929,8 @@ TEST(rabbitmq_faults, who_watches_for_cancelled_jobs_hears_of_them_when_a_blocke
   rabbitmq_node::shared().command("ctl set_vm_memory_high_watermark absolute 1500MB");
   peer other;
   std::promise<maybe_failure> told;
-  other->cancel({{id, {}, 1, {}, false}}, [&](const auto&, maybe_failure why) { told.set_value(std::move(why)); });
+  other->control().cancel({{id, {}, 1, {}, false}},
+                          [&](const auto&, maybe_failure why) { told.set_value(std::move(why)); });
   EXPECT_FALSE(wait(told.get_future(), "cancel"));
   wait(heard.get_future(), "the cancelled job");
 }

@@ -211,11 +211,11 @@ TEST_P(every_store, forgets_records_after_their_own_time_and_keeps_the_results) 
 TEST_P(every_store, wants_records_unless_it_is_redis_or_the_setting_says_otherwise) {
   const std::string at = url();
   limits lim = patient();
-  EXPECT_EQ(store_session(at, lim).store().wants_records(), GetParam() != std::string("redis"));
+  EXPECT_EQ(store_session(at, lim).store().results()->wants_records(), GetParam() != std::string("redis"));
   lim.keep_finished = std::chrono::seconds(60);
-  EXPECT_TRUE(store_session(at, lim).store().wants_records());
+  EXPECT_TRUE(store_session(at, lim).store().results()->wants_records());
   lim.keep_finished = std::chrono::seconds(0);
-  EXPECT_FALSE(store_session(at, lim).store().wants_records());
+  EXPECT_FALSE(store_session(at, lim).store().results()->wants_records());
 }
 
 TEST_P(every_store, answers_after_its_end_that_it_is_closed) {
@@ -282,7 +282,7 @@ class beside {
   }
   std::string fetch(std::vector<std::string> ids) {
     std::promise<std::string> fetched;
-    t_->fetch(std::move(ids), [&](const std::vector<result_chunk>& found, const maybe_failure& why) {
+    t_->results()->fetch(std::move(ids), [&](const std::vector<result_chunk>& found, const maybe_failure& why) {
       fetched.set_value(why ? why->text : shown(found));
     });
     return fetched.get_future().get();
@@ -306,7 +306,7 @@ TEST(with_results, settles_those_whose_results_are_stored_and_no_others) {
   redis_server server;
   server.command("cli SET leveret:result:taken by-another-program");
   beside b("settling", server.url(), 3);
-  EXPECT_TRUE((*b).get_capabilities().fetch);
+  EXPECT_TRUE((*b).results() != nullptr);
   EXPECT_EQ((*b).where(), "memory://settling, results in " + server.url() + "/0");
   b.ends[0].results = {chunk("m0", 1, 1, "kept")};
   b.ends[1].results = {chunk("m1", 1, 1, "kept too"), chunk("taken", 1, 1, "refused")};

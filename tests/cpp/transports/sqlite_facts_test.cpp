@@ -33,12 +33,13 @@ using clock = std::chrono::steady_clock;
 constexpr const char* kLease = "30000";
 
 void must_set(session& s, const std::vector<fact>& changes) {
-  const auto [why] = s.wait<maybe_failure>([&](auto then) { s.transport().set_facts(changes, then); });
+  const auto [why] = s.wait<maybe_failure>([&](auto then) { s.transport().facts().set_facts(changes, then); });
   EXPECT_FALSE(why) << why->text;
 }
 
 std::map<std::string, std::string> facts(session& s) {
-  const auto [found, why] = s.wait<changed_facts, maybe_failure>([&](auto then) { s.transport().facts(0, then); });
+  const auto [found, why] =
+      s.wait<changed_facts, maybe_failure>([&](auto then) { s.transport().facts().read_facts(0, then); });
   EXPECT_FALSE(why) << why->text;
   std::map<std::string, std::string> out;
   for (const fact& f : found.facts) out[f.name] = f.value.value_or("removed");
@@ -46,7 +47,7 @@ std::map<std::string, std::string> facts(session& s) {
 }
 
 bool leads(session& s, const std::string& role) {
-  const auto [yes, why] = s.wait<bool, maybe_failure>([&](auto then) { s.transport().lead(role, then); });
+  const auto [yes, why] = s.wait<bool, maybe_failure>([&](auto then) { s.transport().facts().lead(role, then); });
   EXPECT_FALSE(why) << why->text;
   return yes;
 }

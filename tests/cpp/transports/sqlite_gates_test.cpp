@@ -134,8 +134,8 @@ TEST(sqlite_gates, a_plain_job_touches_no_gate_and_a_step_is_one_commit) {
   gate_changes step;
   step.kept = {{"steps", "job"}};
   const auto change = [&] {
-    session::must(
-        std::get<1>(s.wait<gate_answer, maybe_failure>([&](auto then) { s.transport().change_gates(step, then); })));
+    session::must(std::get<1>(
+        s.wait<gate_answer, maybe_failure>([&](auto then) { s.transport().gates()->change_gates(step, then); })));
   };
   change();
   step.entries = {{"steps", "key", "1"}};

@@ -34,7 +34,7 @@ constexpr const char* kLimit = "limit api";
 constexpr const char* kPermitQueue = "q.with-permit";
 
 /// Notes calls, and fails those that a test names.
-class tapped final : public forwarding_transport {
+class tapped final : public forwarding_transport, parts::gate_store, parts::result_store, parts::control {
  public:
   tapped(std::unique_ptr<transport> inner, loop& l) : forwarding_transport(std::move(inner)), loop_(l) {}
 
@@ -81,7 +81,7 @@ class tapped final : public forwarding_transport {
     loop_.post([then, size = all.size()] { then(std::vector<settle_outcome>(size, {settle_status::failed, "away"})); });
   }
   void change_gates(gate_changes changes, reply<gate_answer> then) override {
-    if (!fails("change_gates")) return broker_->change_gates(std::move(changes), std::move(then));
+    if (!fails("change_gates")) return broker_->gates()->change_gates(std::move(changes), std::move(then));
     loop_.post([then] { then({}, failure{errc::broker_unavailable, "away"}); });
   }
   void exchange(exchanged_value what, reply<std::string> then) override {
@@ -90,7 +90,37 @@ class tapped final : public forwarding_transport {
   }
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
     if (fails("watch_cancelled")) on_cancelled = [](const cancelled_job&) {};
-    broker_->watch_cancelled(std::move(on_cancelled), std::move(then));
+    broker_->control().watch_cancelled(std::move(on_cancelled), std::move(then));
+  }
+
+  parts::gate_store* gates() override { return this; }
+  parts::result_store* results() override { return this; }
+  parts::control& control() override { return *this; }
+  [[nodiscard]] bool wants_records() const override { return broker_->results()->wants_records(); }
+  void read_gates(gate_query query, reply<std::vector<gate_info>> then) override {
+    broker_->gates()->read_gates(std::move(query), std::move(then));
+  }
+  void read_entries(entry_query query, reply<entry_page> then) override {
+    broker_->gates()->read_entries(std::move(query), std::move(then));
+  }
+  void fetch(std::vector<std::string> message_ids, reply<std::vector<result_chunk>> then) override {
+    broker_->results()->fetch(std::move(message_ids), std::move(then));
+  }
+  void keep_results(std::vector<result_chunk> results, done then) override {
+    broker_->results()->keep_results(std::move(results), std::move(then));
+  }
+  void read_records(const std::string& part, const std::string& cursor, reply<record_page> then) override {
+    broker_->results()->read_records(part, cursor, std::move(then));
+  }
+  void erase(erasure what, done then) override { broker_->results()->erase(std::move(what), std::move(then)); }
+  void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
+    broker_->control().cancel(std::move(jobs), std::move(then));
+  }
+  void publish_report(report r, done then) override {
+    broker_->control().publish_report(std::move(r), std::move(then));
+  }
+  void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
+    broker_->control().known(kind, id, std::move(then));
   }
 
   std::atomic<std::size_t> largest_batch{0};
@@ -140,8 +170,8 @@ struct side {
                       keys.empty() ? nullptr : std::make_shared<const signing_keys>(keys), l, lim);
   }
   void change(gate_changes changes) {
-    session::must(std::get<1>(
-        s.wait<gate_answer, maybe_failure>([&](auto then) { s.transport().change_gates(std::move(changes), then); })));
+    session::must(std::get<1>(s.wait<gate_answer, maybe_failure>(
+        [&](auto then) { s.transport().gates()->change_gates(std::move(changes), then); })));
   }
   void let_out(std::vector<message> children) {
     gate_changes changes;
@@ -153,7 +183,7 @@ struct side {
   }
   gate_info gate(const std::string& name) {
     const auto found = std::get<0>(s.wait<std::vector<gate_info>, maybe_failure>(
-        [&](auto then) { s.transport().read_gates({{name}, {}, {}, {}, 10, 10}, then); }));
+        [&](auto then) { s.transport().gates()->read_gates({{name}, {}, {}, {}, 10, 10}, then); }));
     return found.empty() ? gate_info{} : found.front();
   }
   std::pair<std::uint64_t, maybe_failure> glance(const std::string& queue) {
@@ -330,11 +360,11 @@ TEST(store_gates, a_worker_knows_a_cancellation_before_it_gets_the_job_that_has_
   a.broker->fail("watch_cancelled");  // its news is late
   std::atomic<bool> known{false};
   static_cast<void>(a.s.wait<maybe_failure>([&](auto then) {
-    a.s.transport().watch_cancelled([&known](const cancelled_job& job) { known = job.id == "b/1"; }, then);
+    a.s.transport().control().watch_cancelled([&known](const cancelled_job& job) { known = job.id == "b/1"; }, then);
   }));
   a.change(parking({limited("a/1", 1), limited("b/1", 1)}));
   const auto outcomes = std::get<0>(a.s.wait<std::vector<cancel_outcome>, maybe_failure>([&](auto then) {
-    a.s.transport().cancel({{"b/1", "b", 1, "{\"line\":1,\"state\":\"cancelled\"}\n", false, 1}}, then);
+    a.s.transport().control().cancel({{"b/1", "b", 1, "{\"line\":1,\"state\":\"cancelled\"}\n", false, 1}}, then);
   }));
   EXPECT_EQ(outcomes, std::vector{cancel_outcome::ended});
   subscription worker(a.s, kPermitQueue);

@@ -24,7 +24,7 @@ class recording_transport final : public forwarding_transport {
  public:
   recording_transport(loop& l, unsigned combination)
       : forwarding_transport(open_memory("memory://capabilities-" + std::to_string(++opened), l, {})),
-        can(broker_->get_capabilities()) {
+        can(broker_->behaviour()) {
     can.remote = (combination & 1u) != 0;
     can.pushes_messages = (combination & 2u) != 0;
     can.release_counts_as_return = (combination & 4u) != 0;
@@ -32,7 +32,7 @@ class recording_transport final : public forwarding_transport {
     can.delivery_timeout = (combination & 16u) != 0;
   }
 
-  [[nodiscard]] capabilities get_capabilities() const override { return can; }
+  [[nodiscard]] broker_behaviour behaviour() const override { return can; }
   void glance(const std::string& queue, reply<std::vector<queue_stats>> then) override {
     counted = counted || queue == kQueue;
     broker_->glance(queue, std::move(then));
@@ -54,7 +54,7 @@ class recording_transport final : public forwarding_transport {
   }
 
   static inline int opened = 0;
-  capabilities can;
+  broker_behaviour can;
   bool counted = false;
   window first_window;
   std::vector<message> republished;

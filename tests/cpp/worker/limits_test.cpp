@@ -164,7 +164,7 @@ struct limits : testing::Test {
   }
   std::uint64_t permits_held() {
     std::uint64_t held = 0;
-    sender->read_gates({{}, {}, "limit "}, [&](const std::vector<gate_info>& gates, const maybe_failure&) {
+    sender->gates()->read_gates({{}, {}, "limit "}, [&](const std::vector<gate_info>& gates, const maybe_failure&) {
       for (const gate_info& gate : gates) held += gate.held;
     });
     events.run_until_idle();
@@ -447,7 +447,7 @@ TEST_F(limits, a_copy_of_a_message_that_has_ended_gives_its_permit_back) {
   for (int i = 0; i < 2; ++i) {
     gate_changes changes;
     changes.parked = {p};
-    sender->change_gates(changes, [](const gate_answer&, const maybe_failure&) {});
+    sender->gates()->change_gates(changes, [](const gate_answer&, const maybe_failure&) {});
     pass(2s);
   }
   EXPECT_EQ(worker.deliveries, 2U);

@@ -317,7 +317,7 @@ class world {
   void check(totals& sum) {
     std::map<std::string, std::vector<std::string>> dead;  // records by job id
     ask([&] {
-      sender_->browse_dead(plan_.queue(), "", 1'000'000, [&](const browse_page& page, const maybe_failure& why) {
+      sender_->dead().browse_dead(plan_.queue(), "", 1'000'000, [&](const browse_page& page, const maybe_failure& why) {
         EXPECT_FALSE(why) << why->text;
         for (const browse_entry& entry : page.entries) dead[entry.id].push_back(entry.record);
       });
@@ -344,7 +344,7 @@ class world {
     }
     for (const auto& entry : dead) EXPECT_EQ(journal_.accepted.count(entry.first), 1u) << entry.first << " is nobody's";
     ask([&] {
-      sender_->read_gates({{}, {}, "limit "}, [](const std::vector<gate_info>& gates, const maybe_failure&) {
+      sender_->gates()->read_gates({{}, {}, "limit "}, [](const std::vector<gate_info>& gates, const maybe_failure&) {
         for (const gate_info& gate : gates) EXPECT_EQ(gate.held, 0u) << gate.gate << " has lost a permit";
       });
     });

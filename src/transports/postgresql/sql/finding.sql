@@ -20,7 +20,7 @@ BEGIN
     WHERE EXISTS (SELECT FROM unnest(texts) t WHERE position(t IN b.data) > 0));
 END $$;
 
--- As transport::find_message. The first columns are those of v1_bodies. `kind` is the state of a message, or:
+-- As message_index::find_message. The first columns are those of v1_bodies. `kind` is the state of a message, or:
 --
 --   dead       `msg` is the number of a dead job, and `data` its record
 --   cancelled  `due` is the time of a cancellation, and `flag` its `terminate`
@@ -83,7 +83,7 @@ BEGIN
   END LOOP;
 END $$;
 
--- As transport::end_waiting. `messages` are the rests, without jobs if nothing is left, and `seen` has their numbers of
+-- As message_index::end_waiting. `messages` are the rests, without jobs if nothing is left, and `seen` has their numbers of
 -- jobs before. Every `ref` is the index of a change, from 0. Returns those of the changes that it made.
 CREATE OR REPLACE FUNCTION v1_end_waiting(
   messages v1_message[], seen bigint[], results v1_result[], ends v1_entry[], notices v1_message[])

@@ -159,7 +159,7 @@ BEGIN
   WHERE wanted IN ('', d.queue) AND d.msg > after AND d.due > now ORDER BY d.msg LIMIT most;
 END $$;
 
--- As transport::read_gates. A gate has a row for each holder that is listed, and at least one.
+-- As gate_store::read_gates. A gate has a row for each holder that is listed, and at least one.
 CREATE OR REPLACE FUNCTION v1_gates(names bytea[], jobs bytea[], prefix bytea, after bytea, page bigint, holders bigint)
 RETURNS TABLE (
   name bytea, job bytea, owner bytea, entries bigint, failed bigint, sealed boolean, most bigint, held bigint,
@@ -180,7 +180,7 @@ BEGIN
   ORDER BY g.name, h.since, h.ticket;
 END $$;
 
--- As transport::read_entries, with `room` for the bytes of a page. A last row without a key says that there is more.
+-- As gate_store::read_entries, with `room` for the bytes of a page. A last row without a key says that there is more.
 CREATE OR REPLACE FUNCTION v1_entries(its_gate bytea, keys bytea[], from_key bytea, most bigint, room bigint)
 RETURNS TABLE (its_key bytea, its_value bytea, has_failed boolean, stored_at bigint) LANGUAGE plpgsql STABLE AS $$
 DECLARE

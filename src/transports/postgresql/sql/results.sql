@@ -21,7 +21,7 @@ BEGIN
   ORDER BY wanted.nth, r.n;
 END $$;
 
--- A page of the records of finished jobs: see record_page in transport.hpp. A cursor is `xid.n`.
+-- A page of the records of finished jobs: see record_page in result_store.hpp. A cursor is `xid.n`.
 CREATE OR REPLACE FUNCTION v1_records(part text, after text, most_rows bigint, most_bytes bigint)
 RETURNS TABLE (id bytea, reply bytea, first_line bigint, last_line bigint, data bytea) LANGUAGE plpgsql AS $$
 DECLARE
@@ -51,7 +51,7 @@ BEGIN
   END LOOP;
 END $$;
 
--- As transport::erase. The first three arrays are the members of its chunks.
+-- As result_store::erase. The first three arrays are the members of its chunks.
 CREATE OR REPLACE FUNCTION v1_erase(ids bytea[], before bytea[], instead bytea[], gates bytea[], progress bytea[])
 RETURNS void LANGUAGE plpgsql AS $$
 DECLARE

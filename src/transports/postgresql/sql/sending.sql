@@ -180,7 +180,7 @@ BEGIN
   RETURN nullif(my_answer, 'void');
 END $$;
 
--- As transport::exchange.
+-- As result_store::exchange.
 CREATE OR REPLACE FUNCTION v1_exchange(wanted bytea, expected bytea, new_value bytea, keep_ms bigint)
 RETURNS bytea LANGUAGE plpgsql AS $$
 DECLARE

@@ -133,10 +133,10 @@ struct replace_dead {
 /// Lists dead records of `queue`, which is the name of the base queue. See dead.cpp.
 void browse_dead_queue(operations& ops, const std::string& queue, const std::string& cursor, std::size_t limit,
                        replace_dead replace, std::function<void(browse_page, maybe_failure)> then);
-/// As transport::find_dead.
+/// As dead_jobs::find_dead.
 void find_in_dead_queue(operations& ops, const std::string& queue, const std::vector<std::string>& ids,
                         std::size_t enough, replace_dead replace, std::function<void(browse_page, maybe_failure)> then);
-/// As transport::revise_dead.
+/// As dead_jobs::revise_dead.
 void revise_dead_queue(operations& ops, const std::string& queue, const std::vector<std::string>& ids,
                        dead_decision decide, replace_dead replace,
                        std::function<void(std::uint64_t, maybe_failure)> then);

@@ -24,7 +24,7 @@
 ///     report     kind and id: the latest report of each worker and job, and receipts (offers.hpp)
 ///     once       n; by key: the job that has it (claim.hpp). If this file is the store next to a broker, the values
 ///                that the broker's clients keep there
-///     fact       revision; by name: the fact (transport.hpp), or that it was removed (1). The row without a name (2)
+///     fact       revision; by name: the fact (fact_store.hpp), or that it was removed (1). The row without a name (2)
 ///                has the revision up to which removed facts are forgotten
 ///     leader     role: the slot (bell.hpp) of the transport that leads in it
 ///

@@ -180,7 +180,7 @@ class store {
   /// Reserves the key that a message claims. If another job has the key, returns that job.
   [[nodiscard]] std::optional<std::string> find_other_holder(const message& m, unix_ms now);
   void release_key(const claimed_key& k);
-  /// As transport::exchange.
+  /// As result_store::exchange.
   [[nodiscard]] std::string exchange(const exchanged_value& what, unix_ms now);
 
   [[nodiscard]] gate_store& gates() noexcept { return gates_; }
@@ -222,7 +222,7 @@ class store {
   [[nodiscard]] bool revise_step(revise_state& r, const std::string& name, const std::vector<std::string>& ids,
                                  const dead_decision& decide, unix_ms now);
   [[nodiscard]] cancel_outcome cancel(const cancellation& job, unix_ms now);
-  /// As `transport::end_delay`.
+  /// As `message_index::end_delay`.
   [[nodiscard]] bool end_delay(queue_key queue, const std::string& message_id, unix_ms now);
   /// Cancelled jobs behind `cursor`, at most `limit`. Moves the cursor.
   [[nodiscard]] std::vector<cancelled_job> cancelled_after(std::int64_t& cursor, std::size_t limit);

@@ -5,10 +5,45 @@
 #include <optional>
 #include <utility>
 
+#include "transports/replayed.hpp"
 #include "transports/stores/redis/explain.hpp"
 
 namespace leveret::core::redis {
 namespace {
+
+// For Redis 2.6 and newer. A script, because a field must get its place in the step that stores it.
+constexpr const char* kKeepScript =
+    "if redis.call('HSETNX', KEYS[1], ARGV[1], redis.call('HLEN', KEYS[1])) == 1 then "
+    "redis.call('EXPIRE', KEYS[1], ARGV[2]) end return 1";
+
+// A job with a chosen id starts again, so everything stored belongs to an earlier job with that id.
+constexpr const char* kRestartScript =
+    "redis.call('DEL', KEYS[1]) redis.call('HSET', KEYS[1], ARGV[1], 0) redis.call('EXPIRE', KEYS[1], ARGV[2]) return "
+    "1";
+
+// The note of a replay. The job may die again with the same text, so its dead ends get other fields, with a 0 in front.
+constexpr const char* kReplayScript =
+    "if redis.call('HEXISTS', KEYS[1], ARGV[1]) == 1 then return 1 end "
+    "for _, field in ipairs(redis.call('HKEYS', KEYS[1])) do "
+    "if field:sub(1, 1) ~= '0' and field:find(ARGV[3], 1, true) then local other = '0' .. field "
+    "while redis.call('HSETNX', KEYS[1], other, redis.call('HGET', KEYS[1], field)) == 0 do other = '0' .. other end "
+    "redis.call('HDEL', KEYS[1], field) end end "
+    "redis.call('HSET', KEYS[1], ARGV[1], redis.call('HLEN', KEYS[1])) redis.call('EXPIRE', KEYS[1], ARGV[2]) return 1";
+
+// Gives a chunk other data. The number of fields stays the same, because it is the next place.
+constexpr const char* kEraseScript =
+    "for _, field in ipairs(redis.call('HKEYS', KEYS[1])) do local space = field:find(' ', 1, true) "
+    "if space and field:sub(space + 1) == ARGV[1] then local other = field:sub(1, space) .. ARGV[2] "
+    "while redis.call('HSETNX', KEYS[1], other, redis.call('HGET', KEYS[1], field)) == 0 do other = '0' .. other end "
+    "redis.call('HDEL', KEYS[1], field) end end return 1";
+
+// A changed value keeps its time to live. Running the script twice changes nothing, because the marks differ.
+constexpr const char* kExchangeScript =
+    "local value = redis.call('GET', KEYS[1]) or '' if value ~= ARGV[1] then return value end "
+    "if ARGV[2] == '' then redis.call('DEL', KEYS[1]) "
+    "elseif value == '' then redis.call('SET', KEYS[1], ARGV[2], 'PX', ARGV[3]) "
+    "else local left = redis.call('PTTL', KEYS[1]) "
+    "if left > 0 then redis.call('SET', KEYS[1], ARGV[2], 'PX', left) end end return ARGV[2]";
 
 template <class Number>
 bool take_number(std::string_view& text, Number& out) {
@@ -59,6 +94,17 @@ record_page record_ids_of(const reply& got) {
   return page;
 }
 
+/// Lets `op` answer with the value that this returns, unless a command fails.
+template <class T>
+std::shared_ptr<T> answer_of(operation& op, transport::reply<T> then) {
+  auto value = std::make_shared<T>();
+  op.then = [value, then = std::move(then)](const std::vector<maybe_failure>& all) {
+    const maybe_failure why = first_failure(all);
+    then(why ? T{} : std::move(*value), why);
+  };
+  return value;
+}
+
 }  // namespace
 
 std::size_t operation::take_next() {
@@ -79,18 +125,8 @@ void operation::unsend() {
 void operation::answer(std::size_t index, const reply& got, const std::string& where) {
   if (got.is_error()) {
     set_failure(index, errc::storage, explained(got.text), where);
-  } else if (exchanges()) {
-    value_ = got.text;
-  } else if (scanned_) {
-    page_ = record_ids_of(got);
-  } else if (fetched_) {
-    std::optional<std::vector<result_chunk>> chunks;
-    if (got.what == reply::kind::list) chunks = chunks_of(ids_[index], got);
-    if (chunks) {
-      std::move(chunks->begin(), chunks->end(), std::back_inserter(found_));
-    } else {
-      set_failure(index, errc::storage, explained("WRONGTYPE it is not a result of Leveret"), where);
-    }
+  } else if (read && !read(index, got)) {
+    set_failure(index, errc::storage, explained("WRONGTYPE it is not a result of Leveret"), where);
   }
   answered_[index] = true;
   ++count_;
@@ -103,48 +139,86 @@ void operation::fail(errc code, const std::string& why, const std::string& where
 }
 
 void operation::set_failure(std::size_t index, errc code, const std::string& why, const std::string& where) {
-  if (exchanges()) {
-    not_found_ = failure{code, "cannot change the key " + exchanged_.key + " in " + where + ": " + why};
-    return;
-  }
-  if (scanned_ || has_erased_) {
-    not_found_ =
-        failure{code, (scanned_ ? "cannot read records in " : "cannot erase results in ") + where + ": " + why};
-    return;
-  }
-  const std::string& id = keeps() ? chunks_[index].id : ids_[index];
-  failure failed{code, std::string(keeps() ? "cannot store" : "cannot look up") + " results of message " + id + " in " +
-                           where + ": " + why};
-  if (keeps()) {
-    outcomes_[index] = std::move(failed);
-  } else if (!not_found_) {
-    not_found_ = std::move(failed);
-  }
+  outcomes_[index] = failure{code, "cannot " + doing(index) + " in " + where + ": " + why};
 }
 
 void operation::tell(loop& to) {
-  if (keeps()) {
-    to.post([then = std::move(kept_), outcomes = std::move(outcomes_)]() mutable { then(std::move(outcomes)); });
-    return;
-  }
-  if (exchanges()) {
-    to.post([then = std::move(exchange_), value = std::move(value_), why = std::move(not_found_)]() mutable {
-      then(std::move(value), std::move(why));
-    });
-    return;
-  }
-  if (scanned_) {
-    to.post([then = std::move(scanned_), page = std::move(page_), why = not_found_] { then(page, why); });
-    return;
-  }
-  if (has_erased_) {
-    to.post([then = std::move(has_erased_), why = not_found_] { then(why); });
-    return;
-  }
-  if (not_found_) found_.clear();
-  to.post([then = std::move(fetched_), found = std::move(found_), why = std::move(not_found_)]() mutable {
-    then(std::move(found), std::move(why));
-  });
+  to.post([answer = std::move(then), outcomes = std::move(outcomes_)]() mutable { answer(std::move(outcomes)); });
+}
+
+maybe_failure first_failure(const std::vector<maybe_failure>& all) {
+  const auto failed = std::find_if(all.begin(), all.end(), [](const maybe_failure& why) { return why.has_value(); });
+  return failed == all.end() ? std::nullopt : *failed;
+}
+
+operation_ptr keeping(std::vector<result_chunk> chunks, const limits& lim, parts::result_store::kept then) {
+  auto op = std::make_shared<operation>(chunks.size());
+  const auto all = std::make_shared<std::vector<result_chunk>>(std::move(chunks));
+  op->doing = [all](std::size_t i) { return "store results of message " + all->at(i).id; };
+  op->encode = [all, &lim](std::size_t i, const operation::sink& send) {
+    const result_chunk& chunk = all->at(i);
+    const std::string field =
+        std::to_string(chunk.first_line) + "-" + std::to_string(chunk.last_line) + " " + chunk.data;
+    const bool is_marked = chunk.data.find(R"(,"id_since":)") != std::string::npos;
+    const char* const script = replayed_in(chunk.data).empty() ? kKeepScript
+                               : is_marked                     ? kRestartScript
+                                                               : kReplayScript;
+    const std::string ttl = std::to_string(std::max<std::int64_t>(1, lim.time_to_keep(chunk).count()));
+    const std::string dead = R"({"line":)" + std::to_string(chunk.first_line) + R"(,"state":"dead")";
+    send(command{"EVAL", script, "1", kKeyPrefix + chunk.id, field, ttl, dead});
+  };
+  op->then = std::move(then);
+  return op;
+}
+
+operation_ptr fetching(std::vector<std::string> ids, transport::reply<std::vector<result_chunk>> then) {
+  auto op = std::make_shared<operation>(ids.size());
+  const auto all = std::make_shared<std::vector<std::string>>(std::move(ids));
+  op->doing = [all](std::size_t i) { return "look up results of message " + all->at(i); };
+  op->encode = [all](std::size_t i, const operation::sink& send) { send(command{"HGETALL", kKeyPrefix + all->at(i)}); };
+  op->read = [all, found = answer_of(*op, std::move(then))](std::size_t i, const reply& got) {
+    auto chunks = got.what == reply::kind::list ? chunks_of(all->at(i), got) : std::nullopt;
+    if (chunks) std::move(chunks->begin(), chunks->end(), std::back_inserter(*found));
+    return chunks.has_value();
+  };
+  return op;
+}
+
+operation_ptr scanning(const std::string& cursor, transport::reply<record_page> then) {
+  auto op = std::make_shared<operation>(1);
+  op->doing = [](std::size_t) { return "read records"; };
+  op->encode = [from = cursor.empty() ? "0" : cursor](std::size_t, const operation::sink& send) {
+    send(command{"SCAN", from, "MATCH", kKeyPrefix + record_id("*"), "COUNT", std::to_string(kRecordPageRows)});
+  };
+  op->read = [page = answer_of(*op, std::move(then))](std::size_t, const reply& got) {
+    *page = record_ids_of(got);
+    return true;
+  };
+  return op;
+}
+
+operation_ptr erasing(std::vector<erasure::chunk> chunks, transport::done then) {
+  auto op = std::make_shared<operation>(chunks.size());
+  op->doing = [](std::size_t) { return "erase results"; };
+  op->encode = [all = std::move(chunks)](std::size_t i, const operation::sink& send) {
+    send(command{"EVAL", kEraseScript, "1", kKeyPrefix + all[i].id, all[i].data, all[i].instead});
+  };
+  op->then = [then = std::move(then)](const std::vector<maybe_failure>& all) { then(first_failure(all)); };
+  return op;
+}
+
+operation_ptr exchanging(const exchanged_value& what, transport::reply<std::string> then) {
+  auto op = std::make_shared<operation>(1);
+  op->doing = [key = what.key](std::size_t) { return "change the key " + key; };
+  op->encode = [what](std::size_t, const operation::sink& send) {
+    const std::string ttl = std::to_string(what.ttl.count());
+    send(command{"EVAL", kExchangeScript, "1", kClaimPrefix + what.key, what.expected, what.value, ttl});
+  };
+  op->read = [value = answer_of(*op, std::move(then))](std::size_t, const reply& got) {
+    *value = got.text;
+    return true;
+  };
+  return op;
 }
 
 }  // namespace leveret::core::redis

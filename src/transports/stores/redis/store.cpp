@@ -6,9 +6,8 @@
 #include <unistd.h>
 
 #include <algorithm>
-#include <atomic>
-#include <condition_variable>
 #include <deque>
+#include <future>
 #include <leveret/error.hpp>
 #include <mutex>
 #include <unordered_set>
@@ -25,7 +24,7 @@ namespace {
 
 constexpr std::size_t kWriteAhead = 1u << 20;  // bytes that the connection has, and has not written yet
 
-class redis_store final : public results_store {
+class redis_store final : public backend, parts::result_store {
  public:
   redis_store(const std::string& url, loop& l, const limits& lim)
       : endpoint_(parse_url(url)),
@@ -39,22 +38,19 @@ class redis_store final : public results_store {
 
   /// Connects, or throws.
   void open(store_need need) {
+    std::future<std::string> attempt = first_.get_future();
     reactor_.start("leveret-redis");
     reactor_.post([this] {
       connect();
       tick();
     });
-    std::string why;
-    {
-      std::unique_lock lock(first_mutex_);
-      first_told_.wait(lock, [this] { return first_done_; });  // the attempt itself has a timeout
-      why = first_why_;
-    }
+    const std::string why = attempt.get();  // the attempt itself has a timeout
     if (why.empty() || (need == store_need::later && is_outage(why))) return;
     close(loop_.now());
     throw broker_unavailable("cannot connect to the results store " + where_ + ": " + why);
   }
 
+  parts::result_store* results() override { return this; }
   [[nodiscard]] std::string where() const override { return where_; }
   [[nodiscard]] bool wants_records() const override { return limits_.keep_finished > std::chrono::seconds(0); }
   [[nodiscard]] health how_it_is() const override {
@@ -62,23 +58,22 @@ class redis_store final : public results_store {
     return health_;
   }
 
-  void keep(std::vector<result_chunk> results, kept then) override {
-    hand_in(std::make_shared<operation>(std::move(results), std::move(then)));
+  void keep_results(std::vector<result_chunk> results, done then) override {
+    keep_each(std::move(results),
+              [then = std::move(then)](const std::vector<maybe_failure>& all) { then(first_failure(all)); });
   }
-  void fetch(std::vector<std::string> message_ids, transport::reply<std::vector<result_chunk>> then) override {
-    hand_in(std::make_shared<operation>(std::move(message_ids), std::move(then)));
+  void keep_each(std::vector<result_chunk> results, kept then) override {
+    hand_in(keeping(std::move(results), limits_, std::move(then)));
+  }
+  void fetch(std::vector<std::string> message_ids, reply<std::vector<result_chunk>> then) override {
+    hand_in(fetching(std::move(message_ids), std::move(then)));
   }
 
-  void read_records(const std::string& /*part*/, const std::string& cursor,
-                    transport::reply<record_page> then) override {
-    hand_in(std::make_shared<operation>(cursor, std::move(then)));
+  void read_records(const std::string& /*part*/, const std::string& cursor, reply<record_page> then) override {
+    hand_in(scanning(cursor, std::move(then)));
   }
-  void erase(erasure what, transport::done then) override {
-    hand_in(std::make_shared<operation>(std::move(what.chunks), std::move(then)));
-  }
-  void exchange(exchanged_value what, transport::reply<std::string> then) override {
-    hand_in(std::make_shared<operation>(std::move(what), std::move(then)));
-  }
+  void erase(erasure what, done then) override { hand_in(erasing(std::move(what.chunks), std::move(then))); }
+  void exchange(exchanged_value what, reply<std::string> then) override { hand_in(exchanging(what, std::move(then))); }
 
   void close(loop::clock::time_point deadline) override {
     const std::lock_guard lock(close_mutex_);
@@ -86,11 +81,9 @@ class redis_store final : public results_store {
     ended_ = true;
     // The loop's clock may belong to a test, and the I/O thread uses a real one.
     const auto until = net::reactor::clock::now() + std::max(loop::clock::duration::zero(), deadline - loop_.now());
+    const std::future<void> closed = closed_.get_future();
     reactor_.post([this, until] { begin_close(until); });
-    {
-      std::unique_lock closed_lock(first_mutex_);
-      closed_told_.wait(closed_lock, [this] { return closed_; });
-    }
+    closed.wait();
     reactor_.stop();
     std::vector<operation_ptr> late;
     {
@@ -102,7 +95,6 @@ class redis_store final : public results_store {
   }
 
  private:
-  using operation_ptr = std::shared_ptr<operation>;
   enum class phase { open, draining, closed };
   struct sent_command {
     operation_ptr op;  // null: a PING
@@ -155,12 +147,12 @@ class redis_store final : public results_store {
         continue;
       }
       const std::size_t index = op->take_next();
-      op->encode(index, limits_, [this](const command& words) { connection_->send(words); });
+      op->encode(index, [this](const command& words) { connection_->send(words); });
       sent_.push_back({op, index});
     }
   }
 
-  void answered(const reply& got) {
+  void answered(const redis::reply& got) {
     const sent_command oldest = std::move(sent_.front());
     sent_.pop_front();
     if (got.is_error() && (got.text.find("READONLY") != std::string::npos)) {
@@ -209,7 +201,7 @@ class redis_store final : public results_store {
       pump();
     };
     e.on_lost = [this](const std::string& why) { lost(why); };
-    e.on_reply = [this](const reply& got) { answered(got); };
+    e.on_reply = [this](const redis::reply& got) { answered(got); };
     e.on_written = [this] { pump(); };
     connection_->open(std::move(e));
   }
@@ -245,11 +237,7 @@ class redis_store final : public results_store {
   }
 
   void tell_first(const std::string& why) {
-    const std::lock_guard lock(first_mutex_);
-    if (first_done_) return;
-    first_done_ = true;
-    first_why_ = why;
-    first_told_.notify_all();
+    if (!std::exchange(first_done_, true)) first_.set_value(why);
   }
 
   void update_health() {
@@ -291,9 +279,7 @@ class redis_store final : public results_store {
       reactor_.cancel(timer_);
     }
     update_health();
-    const std::lock_guard lock(first_mutex_);
-    closed_ = true;
-    closed_told_.notify_all();
+    closed_.set_value();
   }
 
   const endpoint endpoint_;
@@ -313,6 +299,8 @@ class redis_store final : public results_store {
   std::deque<operation_ptr> waiting_;       // with commands to send
   std::deque<sent_command> sent_;           // commands without a reply, in order
   phase phase_ = phase::open;
+  std::promise<std::string> first_;  // why the first connection attempt has failed; empty if it has not
+  bool first_done_ = false;
 
   mutable std::mutex health_mutex_;  // guards health_; a leaf
   health health_{health_state::connecting, {}};
@@ -323,18 +311,13 @@ class redis_store final : public results_store {
 
   std::mutex close_mutex_;  // one `close` at a time; guards ended_
   bool ended_ = false;
-  std::mutex first_mutex_;  // guards the result of the first connection attempt; a leaf
-  std::condition_variable first_told_;
-  std::condition_variable closed_told_;
-  bool first_done_ = false;
-  std::string first_why_;
-  bool closed_ = false;
+  std::promise<void> closed_;
 };
 
 }  // namespace
 }  // namespace redis
 
-std::unique_ptr<results_store> open_redis(const std::string& url, loop& l, const limits& lim, store_need need) {
+std::unique_ptr<backend> open_redis(const std::string& url, loop& l, const limits& lim, store_need need) {
   auto store = std::make_unique<redis::redis_store>(url, l, lim);
   store->open(need);
   return store;
