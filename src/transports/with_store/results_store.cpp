@@ -53,7 +53,7 @@ constexpr std::chrono::seconds kLoopPatience{5};  // for a loop that has ended a
 class storing_transport final : public forwarding_transport, parts::result_store, parts::control {
  public:
   storing_transport(std::unique_ptr<transport> broker, std::unique_ptr<backend> store, loop& l, const limits& lim)
-      : forwarding_transport(std::move(broker)), loop_(l), store_(std::move(store)), claims_(results_, l, lim) {}
+      : forwarding_transport(std::move(broker)), loop_(l), store_(std::move(store)), claims_(*store_, l, lim) {}
 
   parts::result_store* results() override { return this; }
   parts::dead_jobs& dead() override { return dead_; }

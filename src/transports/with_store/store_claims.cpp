@@ -41,8 +41,9 @@ struct store_claims::attempt {
   bool waits = false;
 };
 
-store_claims::store_claims(parts::result_store& store, loop& l, const limits& lim)
-    : store_(store),
+store_claims::store_claims(backend& store, loop& l, const limits& lim)
+    : store_(*store.results()),
+      where_(store.where()),
       loop_(l),
       lease_(lim.sending_lease),
       random_(lim.seed != 0 ? seeded_random(lim.seed) : system_random()) {}
@@ -109,7 +110,7 @@ void store_claims::found(const attempt_ptr& a, const std::string& value, const m
   const std::string job = job_of(value);
   if (job.empty()) {
     refuse(a, errc::storage,
-           "the store " + store_.where() + " has something else under that key: \"" + value +
+           "the store " + where_ + " has something else under that key: \"" + value +
                "\"; remove it, or name another store");
   } else if (value.front() == kSent) {
     reserved r;

@@ -29,7 +29,7 @@ class store_claims {
   /// In front of the job's id in the value of a key whose message is stored.
   static constexpr char kSent = '!';
 
-  store_claims(parts::result_store& store, loop& l, const limits& lim);
+  store_claims(backend& store, loop& l, const limits& lim);
 
   /// The reservation for a message.
   struct reserved {
@@ -65,6 +65,7 @@ class store_claims {
   [[nodiscard]] std::string new_value(const std::string& job);
 
   parts::result_store& store_;
+  const std::string where_;
   loop& loop_;
   const std::chrono::milliseconds lease_;
   const random_source random_;
