@@ -64,7 +64,7 @@ void client::forget_results(const std::vector<std::string>& message_ids) {
 }
 
 std::vector<result_chunk> client::fetch_results(const std::vector<std::string>& message_ids) {
-  std::vector<result_chunk> results = state_->wait_for<std::vector<result_chunk>>(
+  auto results = state_->wait_for<std::vector<result_chunk>>(
       [&](transport& t, const auto& then) { results_of(t, "look up results by job id").fetch(message_ids, then); });
   drop_earlier_ends(results);
   // A job may wait for longer than the note of its send is kept. If it holds the id, a cancelled job was an earlier

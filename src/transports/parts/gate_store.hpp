@@ -6,9 +6,7 @@
 #include "message/gates.hpp"
 #include "transports/parts/part.hpp"
 
-namespace leveret::core {
-
-namespace parts {
+namespace leveret::core::parts {
 
 class gate_store : public part {
  public:
@@ -19,5 +17,4 @@ class gate_store : public part {
   virtual void read_entries(entry_query query, reply<entry_page> then) = 0;
 };
 
-}  // namespace parts
-}  // namespace leveret::core
+}  // namespace leveret::core::parts
