@@ -109,7 +109,6 @@ LARGE_CLASSES = (
     "sending client",
     "rabbitmq consumers",
     "sqlite store",
-    "sqlite writer",
 )
 
 # Written in pieces, so that this file does not break its own rules.

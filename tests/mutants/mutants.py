@@ -232,16 +232,16 @@ MUTANTS = (
     ),
     Mutant(
         "SQLite: a release is charged",
-        "src/transports/sqlite/writer/transaction.cpp",
-        "store_.give_back(owner_, found->second.l, false);",
-        "store_.give_back(owner_, found->second.l, true);",
+        "src/transports/sqlite/writer/deliveries.cpp",
+        "file_.db.give_back(owner_.key(), found->second.l, false);",
+        "file_.db.give_back(owner_.key(), found->second.l, true);",
         "conformance_test",
         "*/sqlite",
     ),
     Mutant(
         "SQLite: results in no transaction",
-        "src/transports/sqlite/writer/transaction.cpp",
-        "  for (const result_chunk& r : s.results) store_.add_result(r, now);\n",
+        "src/transports/sqlite/writer/deliveries.cpp",
+        "  for (const result_chunk& r : s.results) file_.db.add_result(r, now);\n",
         "",
         "conformance_test",
         "*/sqlite",
@@ -365,8 +365,8 @@ MUTANTS = (
     Mutant(
         "SQLite: what a sender's thread was lent for is left undone",
         "src/transports/sqlite/writer/writer.cpp",
-        "    if (inbox_.empty()) return;\n  }\n  const signals_blocked",
-        "    return;\n  }\n  const signals_blocked",
+        "  if (inbox_.empty()) return;\n  const signals_blocked",
+        "  return;\n  const signals_blocked",
         "sqlite_lending_test",
     ),
     Mutant(

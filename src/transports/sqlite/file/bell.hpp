@@ -42,6 +42,7 @@ enum class life {
 /// Interests in a queue or a reply address, as bits. Several interests may share a bit, so a ring is only a hint.
 [[nodiscard]] std::uint64_t queue_interest(std::int64_t queue) noexcept;
 [[nodiscard]] std::uint64_t reply_interest(const std::string& reply) noexcept;
+inline constexpr std::uint64_t kAllInterests = UINT64_MAX;
 
 /// Opens the file `database` + `suffix`, or creates it with the owner, group and mode of the database, as SQLite does
 /// for the log. So everyone who can use the database can use that file, even if root opened it first. Returns -1 if the

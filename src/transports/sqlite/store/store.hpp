@@ -31,6 +31,8 @@ using owner_key = std::int64_t;
 /// The largest count of returns that a delivery can have.
 inline constexpr std::int64_t kMaxReturns = INT32_MAX;
 
+inline constexpr std::size_t kTrimAtOnce = 128;  // results dropped in addition to another write
+
 /// A row of `leased`, with everything that is needed to return the message without reading the database.
 struct lease {
   message_key msg = 0;
@@ -99,6 +101,7 @@ class store {
 
   /// Closes the connections. Call nothing else afterwards.
   void close() noexcept;
+  [[nodiscard]] const std::string& path() const noexcept { return path_; }
 
   // Transactions.
   /// BEGIN IMMEDIATE. `sync`: the commit survives a power cut. Returns false if another connection has the lock.
@@ -228,7 +231,7 @@ class store {
   [[nodiscard]] std::vector<cancelled_job> cancelled_after(std::int64_t& cursor, std::size_t limit);
   void set_report(const report& r, unix_ms now);
   [[nodiscard]] std::vector<report> reports(const std::string& kind, const std::string& id, unix_ms now);
-  /// Drops expired cancellations and reports.
+  /// Drops expired cancellations and reports, at most once a minute.
   void trim_control(unix_ms now);
   /// In a read transaction.
   [[nodiscard]] message_page browse(const browse_query& query, queue_key queue, const browse_place& after, unix_ms now,
@@ -299,6 +302,8 @@ class store {
   std::int64_t checkpoint_bytes_ = 0;
   std::string path_;
   std::uint64_t rings_ = 0;
+  std::chrono::steady_clock::time_point next_control_trim_;
+  unix_ms next_cancelled_trim_ = 0;
 
   // Changes that the running transaction writes at its end.
   bool state_loaded_ = false;
@@ -324,7 +329,6 @@ class store {
   statement add_owner_, move_owner_, has_owner_, drop_owner_, owners_, set_consumer_, drop_consumer_;
   statement drop_consumers_of_, consumers_, all_queues_, one_queue_, held_jobs_, more_delayed_jobs_, due_jobs_;
   statement where_is_, is_leased_, ready_place_, ready_search_, drop_one_ready_, add_cancelled_, cancelled_after_;
-  unix_ms next_cancelled_trim_ = 0;
   statement trim_cancelled_, set_report_, reports_, one_report_, trim_reports_, ready_after_, delayed_of_;
   statement leased_after_, queue_name_, cancelled_until_;
   statement holder_, add_claim_, change_claim_, drop_claim_, drop_claim_of_job_, trim_claims_, headers_;

@@ -287,6 +287,8 @@ void store::trim_cancelled(unix_ms now) {
 }
 
 void store::trim_control(unix_ms now) {
+  if (std::chrono::steady_clock::now() < next_control_trim_) return;
+  next_control_trim_ = std::chrono::steady_clock::now() + std::chrono::minutes(1);
   trim_reports_.run(now);
   if (now < next_cancelled_trim_) return;
   next_cancelled_trim_ = now + kTrimCancelledEvery;

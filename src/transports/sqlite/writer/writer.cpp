@@ -3,78 +3,39 @@
 #include <pthread.h>
 
 #include <algorithm>
-#include <utility>
 
 #include "base/faults.hpp"
 #include "base/signals_blocked.hpp"
-#include "transports/sqlite/file/fork.hpp"
-#include "transports/sqlite/file/schema.hpp"
 
 namespace leveret::core::sqlite {
 
 namespace {
 
 constexpr std::chrono::milliseconds kTick{250};
-constexpr std::chrono::milliseconds kRetryPause{500};
 constexpr std::chrono::milliseconds kLastTry{250};  // for returning leases at the end, even after the deadline
-constexpr std::chrono::seconds kTrimLook{60};
 constexpr std::chrono::microseconds kLinger{60};
-// Times limits.ack_flush between two acknowledgements: then the next one comes too late to wait for it.
-constexpr int kRareAcks = 10;
 const bool kMayLinger = std::thread::hardware_concurrency() > 1;
-
-store_options options_of(const limits& lim) {
-  store_options o;
-  o.lease = lim.lease;
-  o.result_ttl = lim.keep_results();
-  o.record_ttl = lim.keep_records();
-  o.result_cap_bytes = lim.result_cap_bytes;
-  o.client_name = lim.client_name;
-  o.seed = 0;  // never the same in two processes, because it generates the fencing tokens
-  o.patience_ms = static_cast<int>(std::min<std::int64_t>(lim.connect_timeout.count(), 600'000));
-  return o;
-}
-
-file_identity identity_of(const std::string& path) {
-  file_identity found;
-  if (!identify(path, found)) throw storage_failed("cannot open the SQLite file " + path + ": it was removed");
-  return found;
-}
 
 }  // namespace
 
 writer::writer(const location& at, loop& l, const limits& lim)
-    : loop_(l),
-      limits_(lim),
-      at_(at),
-      store_(at, options_of(lim)),
-      file_(identity_of(at.path)),
-      seat_(at.path),
-      offers_(seat_, at.path, file_),
-      random_(lim.seed != 0 ? lim.seed : std::random_device()()),
-      kick_(std::make_shared<kick>()) {
-  kick_->at = &seat_;
+    : limits_(lim), file_(at, l, lim), random_(lim.seed != 0 ? lim.seed : std::random_device()()) {
   const signals_blocked blocked;
   thread_ = std::thread([this] { run(); });
 }
 
-writer::~writer() { close(loop_.now()); }
+writer::~writer() { close(file_.events.now()); }
 
 bool writer::hand_in(operation&& op) {
-  {
-    const std::lock_guard lock(inbox_mutex_);
-    if (closing_) return false;
-    inbox_.push_back(std::move(op));
-    if (inbox_.size() > 1) return true;  // the first operation has already rung
-    if (lender_.load(std::memory_order_relaxed) == std::this_thread::get_id()) return true;
-  }
-  seat_.ring_self();
-  return true;
+  const std::size_t waiting = inbox_.add(std::move(op));
+  // The first operation rings for all.
+  if (waiting == 1 && lender_.load(std::memory_order_relaxed) != std::this_thread::get_id()) file_.here.ring_self();
+  return waiting > 0;
 }
 
 void writer::lend_thread(const std::function<void()>& hand_over) {
   std::unique_lock in_round(round_mutex_, std::defer_lock);
-  if (loop_.on_loop() || thread_wants_round_ || !in_round.try_lock() || !only_publishes()) {
+  if (file_.events.on_loop() || thread_wants_round_ || !in_round.try_lock() || !writes_.only_publishes()) {
     if (in_round.owns_lock()) in_round.unlock();
     hand_over();
     return;
@@ -84,62 +45,26 @@ void writer::lend_thread(const std::function<void()>& hand_over) {
     writer& w;
     ~hand_back() {
       w.lender_ = std::thread::id();
-      bool more = !w.only_publishes() || !w.writes_.empty();
-      {
-        const std::lock_guard lock(w.inbox_mutex_);
-        more = more || w.closing_ || !w.inbox_.empty();
-      }
-      if (more) w.seat_.ring_self();
+      const bool more = !w.writes_.only_publishes() || !w.writes_.idle() || w.closed() || !w.inbox_.empty();
+      if (more) w.file_.here.ring_self();
     }
   };
   const hand_back at_end{*this};
   lender_ = std::this_thread::get_id();
   hand_over();
   lender_ = std::thread::id();
-  {
-    const std::lock_guard lock(inbox_mutex_);
-    if (inbox_.empty()) return;
-  }
+  if (inbox_.empty()) return;
   const signals_blocked blocked;  // as in the thread: no signal handler may run during a commit
   const inside_sqlite inside;
   round();
-  published_ = false;
-}
-
-// Without consumers and waiting acknowledgements, a round is a single transaction, and does not change when the next
-// round is due.
-bool writer::only_publishes() const { return active_subs_ == 0 && held_.empty() && acks_.empty(); }
-
-bool writer::closed() const {
-  const std::lock_guard lock(inbox_mutex_);
-  return closing_;
-}
-
-health writer::how_it_is() const {
-  const std::lock_guard lock(health_mutex_);
-  return health_;
+  writes_.take_published();  // the thread need not linger for this sender
 }
 
 void writer::close(loop::clock::time_point deadline) {
-  {
-    const std::lock_guard lock(inbox_mutex_);
-    close_by_ = closing_ ? std::min(close_by_, deadline) : deadline;
-    closing_ = true;
-  }
-  kick_->ring();
+  inbox_.close(deadline);
+  file_.here.ring_self();
   const std::lock_guard lock(join_mutex_);
   if (thread_.joinable()) thread_.join();
-}
-
-bool writer::ending() const {
-  const std::lock_guard lock(inbox_mutex_);
-  return closing_ && loop_.now() >= close_by_;
-}
-
-void writer::set_health(health_state state, const std::string& detail) {
-  const std::lock_guard lock(health_mutex_);
-  health_.state = state;
-  health_.detail = detail;
 }
 
 void writer::run() {
@@ -147,14 +72,9 @@ void writer::run() {
   std::unique_lock in_round(round_mutex_);
   const inside_sqlite inside;
   while (true) {
-    const std::uint32_t seen = seat_.word();
+    const std::uint32_t seen = file_.here.word();
     const bool worked = round();
-    bool closing = false;
-    {
-      const std::lock_guard lock(inbox_mutex_);
-      closing = closing_ && inbox_.empty();
-    }
-    if (closing && ((writes_.empty() && acks_.empty()) || ending())) break;
+    if (closed() && inbox_.empty() && (writes_.idle() || ending())) break;
     // After a transaction there may be more to do immediately, because leasing and purging work in steps.
     if (!worked) sleep(seen, in_round);
   }
@@ -163,47 +83,32 @@ void writer::run() {
 
 bool writer::round() {
   faults::hit(faults::point::round);
-  note_rings(seat_.take_rung());
+  note_rings(file_.here.take_rung());
   take_inbox();
-  bool worked = false;
   try {
     tick();
   } catch (const database_error& e) {
-    on_database_error(e);
+    file_.status.fail(e);
   }
-  try {
-    if (acks_are_due()) join_acks();
-    worked = needs_transaction();
-    if (worked) transact();
-  } catch (const database_error& e) {
-    on_database_error(e);
-  }
+  const bool worked = writes_.run();
   serve_others();
-  serve_cancelled();
-  deliver();
-  serve_watchers();
-  flush();
+  watchers_.serve_cancelled();
+  held_.deliver();
+  watchers_.serve_results();
+  file_.out.flush();
   return worked;
 }
 
+void writer::while_locked() {
+  take_inbox();
+  serve_others();
+  watchers_.serve_results();
+}
+
 void writer::take_inbox() {
-  std::vector<operation> taken;
-  {
-    const std::lock_guard lock(inbox_mutex_);
-    taken.swap(inbox_);
-  }
-  for (operation& op : taken) {
+  for (operation& op : inbox_.take()) {
     if (auto* write = std::get_if<write_op>(&op)) {
-      if (may_wait(*write)) {
-        if (acks_.empty()) {
-          const steady::time_point before = std::exchange(acks_since_, steady::now());
-          acks_are_rare_ = acks_since_ - before > kRareAcks * limits_.ack_flush;
-        }
-        acked_ += std::get<settle_op>(*write).settlements.size();
-        acks_.push_back(std::move(*write));
-      } else {
-        writes_.push_back(std::move(*write));
-      }
+      writes_.add(std::move(*write));
       continue;
     }
     auto& other = std::get<other_op>(op);
@@ -219,16 +124,8 @@ void writer::take_inbox() {
 }
 
 void writer::note_rings(std::uint64_t rung) {
-  if (rung == 0) return;
-  for (auto& [id, s] : subs_) {
-    if (!s.active || (queue_interest(s.key) & rung) == 0) continue;
-    s.maybe_ready = true;
-    look_for_due_ = true;
-  }
-  for (auto& [reply, w] : watchers_) {
-    if ((reply_interest(reply) & rung) != 0) w.maybe = true;
-  }
-  if ((reply_interest(kCancelledBell) & rung) != 0) maybe_cancelled_ = true;
+  subs_.note_rings(rung);
+  watchers_.note_rings(rung);
 }
 
 void writer::tick() {
@@ -236,168 +133,159 @@ void writer::tick() {
   if (now < next_tick_) return;
   // With jitter, so that the processes of a file do not look at the same time.
   next_tick_ = now + kTick - std::chrono::milliseconds(random_() % 51);
-  seat_.beat();
-  offers_.close_file();
-  if (file_replaced()) throw moved_error();
-  if (seat_.lost() && seat_.rebind()) {
-    owner_moved_ = owner_ != 0;
+  file_.here.beat();
+  file_.offered.close_file();
+  file_.check_identity();
+  if (file_.here.lost() && file_.here.rebind()) {
+    owner_.note_new_seat();
     update_interest();
   }
-  for (auto& [id, s] : subs_) s.maybe_ready = true;
-  for (auto& [reply, w] : watchers_) w.maybe = true;
-  maybe_cancelled_ = true;
-  look_for_due_ = true;
-  disk_room_ = 0;
-  share_out();
-  stop_leading_unasked();
-  if (active_subs_ > 0 || !held_.empty()) {
-    if (owner_ != 0 && !store_.has_owner(owner_)) lose_everything();
-    gone_ = observer_.look(store_, seat_, owner_, boot_time());
+  note_rings(kAllInterests);
+  subs_.share_out();
+  roles_.give_up_unasked();
+  if (subs_.active() > 0 || held_.size() > 0) {
+    if (owner_.find_removal()) held_.lose_everything();
+    owner_.look_at_others();
   }
-  if (now >= next_trim_look_) {
-    next_trim_look_ = now + kTrimLook;
-    trim_ = store_.results_to_trim(loop_.wall());
-    trim_gates_ = store_.gates().has_expired_rows(loop_.wall());
-  }
+  writes_.tick(now);
 }
 
 void writer::sleep(std::uint32_t seen, std::unique_lock<std::mutex>& in_round) {
   const steady::time_point now = steady::now();
-  std::chrono::nanoseconds time = next_tick_ - now;
-  if (first_due_ && active_subs_ > 0) {
+  std::chrono::nanoseconds time = std::min(next_tick_, writes_.acks_due()) - now;
+  if (const auto first_due = subs_.first_due()) {
     // Limited in milliseconds, because a distant time does not fit into nanoseconds.
-    const std::chrono::milliseconds due(*first_due_ - loop_.wall());
+    const std::chrono::milliseconds due(*first_due - file_.events.wall());
     time = std::min<std::chrono::nanoseconds>(time, std::clamp(due, std::chrono::milliseconds(0), kTick));
   }
-  if (!acks_.empty()) time = std::min<std::chrono::nanoseconds>(time, acks_since_ + ack_patience() - now);
-  if (now < retry_at_) time = std::max<std::chrono::nanoseconds>(time, std::chrono::milliseconds(1));
+  if (file_.status.is_paused()) time = std::max<std::chrono::nanoseconds>(time, std::chrono::milliseconds(1));
   if (time.count() <= 0) {
     const outside_sqlite let_forks_through;
     return;
   }
-  const bool linger = std::exchange(published_, false) && kMayLinger;
+  const bool linger = writes_.take_published() && kMayLinger;
   const outside_sqlite outside;
   in_round.unlock();
   // A program that sends one job after another has the next one ready before this thread could fall asleep and wake up.
-  if (!linger || !seat_.linger(seen, std::min<std::chrono::nanoseconds>(time, kLinger))) seat_.wait(seen, time);
+  if (!linger || !file_.here.linger(seen, std::min<std::chrono::nanoseconds>(time, kLinger)))
+    file_.here.wait(seen, time);
   thread_wants_round_ = true;
   in_round.lock();
   thread_wants_round_ = false;
 }
 
-void writer::flush() {
-  if (out_.empty()) return;
-  auto tasks = std::make_shared<std::vector<std::function<void()>>>(std::move(out_));
-  out_.clear();
-  auto run = [tasks] {
-    for (auto& task : *tasks) task();
-  };
-  if (!out_is_short_) {
-    loop_.post(std::move(run));
-    return;
+void writer::serve_others() {
+  for (other_op& op : std::exchange(others_, {})) {
+    try {
+      std::visit([this](auto& one) { serve(one); }, op);
+    } catch (const database_error& e) {
+      file_.status.fail(e);
+      file_.out.post(refusal(op, file_.status.describe(e, "look into the file")));
+    }
   }
-  const outside_sqlite outside;
-  loop_.post_or_run(std::move(run));
 }
 
+void writer::serve(subscribe_op& op) {
+  if (!subs_.subscribe(op)) return;
+  update_interest();
+  // Leases of other transports may be waiting for a check. With subscriptions, each tick makes it.
+  if (subs_.active() == 1) next_tick_ = {};
+}
+
+std::vector<other_op>::iterator writer::find_unserved(subscription_id id) {
+  return std::find_if(others_.begin(), others_.end(), [id](const other_op& other) {
+    const auto* subscribe = std::get_if<subscribe_op>(&other);
+    return subscribe != nullptr && subscribe->id == id;
+  });
+}
+
+void writer::serve(resize_op& op) {
+  if (subs_.resize(op.id, op.w)) return;
+  if (const auto found = find_unserved(op.id); found != others_.end()) std::get<subscribe_op>(*found).w = op.w;
+}
+
+void writer::serve(unsubscribe_op& op) {
+  subs_.unsubscribe(op.id);
+  update_interest();
+  if (const auto found = find_unserved(op.id); found != others_.end()) others_.erase(found);
+  file_.out.post_done(std::move(op.then));
+}
+
+void writer::serve(watch_op& op) {
+  watchers_.watch(op);
+  update_interest();
+  file_.out.post_done(std::move(op.then));
+}
+
+void writer::serve(unwatch_op& op) {
+  watchers_.unwatch(op.reply);
+  update_interest();
+  file_.out.post_done(std::move(op.then));
+}
+
+void writer::serve(watch_cancelled_op& op) {
+  watchers_.watch_cancelled(op);
+  update_interest();
+  watchers_.serve_cancelled();
+  file_.out.post_done(std::move(op.then));
+}
+
+void writer::serve(look_op& op) {
+  const snapshot reading(file_.db);
+  op.run(file_.db, file_.here, file_.events.wall());
+  file_.out.post_done(std::move(op.then));
+}
+
+// The inbox is closed and empty by now.
 void writer::finish() {
-  join_acks();
-  for (write_op& op : writes_) refuse(op, closed_failure("finish what was begun"), false);
-  writes_.clear();
-  take_inbox();
-  join_acks();
-  for (write_op& op : writes_) refuse(op, closed_failure("begin"), false);
-  writes_.clear();
-  for (other_op& op : others_) refuse(op, closed_failure("begin"));
-  others_.clear();
-  // Returns deliveries without counting a crash. If even that fails, other transports see the end of this one by its
-  // lock, and count a crash.
-  if (owner_ != 0) {
-    const steady::time_point give_up = steady::now() + kLastTry;
-    try {
-      {
-        const outside_sqlite outside;
-        seat_.take_turn(kLastTry);
-      }
-      bool got = store_.begin(false);
-      while (!got && (steady::now() < give_up || !ending())) {
-        {
-          const outside_sqlite outside;
-          std::this_thread::sleep_for(std::chrono::milliseconds(1));
-        }
-        got = store_.begin(false);
-      }
-      if (got) {
-        seat_.note_writer();
-        store_.remove_owner(owner_, false);
-        store_.commit();
-        seat_.ring(store_.take_rings());
-      }
-    } catch (const database_error&) {
-      store_.rollback();
-    }
-    seat_.end_turn();
-  }
-  for (auto& [id, s] : subs_) {
-    if (!s.active) continue;
-    const auto events = s.events;
-    const failure why = closed_failure("consume \"" + s.queue + "\"");
-    if (events->on_ended) post([events, why] { events->on_ended(why); });
-  }
-  subs_.clear();
-  active_subs_ = 0;
-  watchers_.clear();
-  held_.clear();
-  unread_.clear();
-  set_health(health_state::closed, "closed");
-  flush();
+  writes_.refuse_all(closed_failure("finish what was begun", file_.at.path));
+  if (owner_.key() != 0) return_deliveries();
+  subs_.close();
+  watchers_.close();
+  file_.status.set(health_state::closed, "closed");
+  file_.out.flush();
   complete_file();
-  store_.close();
-  const std::lock_guard lock(kick_->mutex);
-  kick_->at = nullptr;
+  file_.db.close();
+}
+
+// Counts no crash. If even this fails, other transports see the end of this one by its lock, and count a crash.
+void writer::return_deliveries() {
+  const steady::time_point give_up = steady::now() + kLastTry;
+  try {
+    {
+      const outside_sqlite outside;
+      file_.here.take_turn(kLastTry);
+    }
+    while (!file_.db.begin(false)) {
+      if (steady::now() >= give_up && ending()) return file_.here.end_turn();
+      const outside_sqlite outside;
+      std::this_thread::sleep_for(std::chrono::milliseconds(1));
+    }
+    file_.here.note_writer();
+    file_.db.remove_owner(owner_.key(), false);
+    file_.db.commit();
+    file_.here.ring(file_.db.take_rings());
+  } catch (const database_error&) {
+    file_.db.rollback();
+  }
+  file_.here.end_turn();
 }
 
 // People copy only the database file when no program runs. So the last transport that closes moves everything into it.
 void writer::complete_file() {
-  if (!seat_.retire()) return;
-  offers_.remove_file();
-  if (ending() && store_.has_long_log()) return;
+  if (!file_.here.retire()) return;
+  file_.offered.remove_file();
+  if (ending() && file_.db.has_long_log()) return;
   const steady::time_point give_up = steady::now() + kLastTry;
-  while (!store_.empty_log()) {
+  while (!file_.db.empty_log()) {
     if (steady::now() >= give_up) {
-      store_.try_checkpoint();  // if all readers use the latest state, everything can be copied, although the log stays
+      file_.db
+          .try_checkpoint();  // if all readers use the latest state, everything can be copied, although the log stays
       return;
     }
     const outside_sqlite outside;
     std::this_thread::sleep_for(std::chrono::milliseconds(1));
   }
-}
-
-failure writer::closed_failure(const std::string& doing) const {
-  return {errc::closed, "cannot " + doing + " on " + at_.path + ": the transport is closed; open it again"};
-}
-
-failure writer::describe(const database_error& e, const std::string& doing) const {
-  std::string text = "cannot " + doing + ": ";
-  if (e.corrupt()) {
-    text += corrupt_text(at_.path, e.what());
-  } else if (e.disk_full()) {
-    text += "the disk of " + at_.path + " is full (" + e.what() + "); free some space";
-  } else {
-    text += "the file " + at_.path + " failed (" + e.what() + "); look at its disk and permissions";
-  }
-  return {errc::storage, text};
-}
-
-void writer::on_database_error(const database_error& e) {
-  retry_at_ = steady::now() + kRetryPause;
-  blocked_ = true;
-  set_health(e.corrupt() ? health_state::failed : health_state::blocked, describe(e, "use the queues").text);
-}
-
-bool writer::file_replaced() {
-  file_identity now;
-  return !identify(at_.path, now) || !(now == file_);
 }
 
 }  // namespace leveret::core::sqlite

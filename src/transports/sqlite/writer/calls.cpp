@@ -1,0 +1,118 @@
+#include "transports/sqlite/writer/calls.hpp"
+
+#include <algorithm>
+#include <charconv>
+#include <utility>
+
+#include "message/queue_names.hpp"
+
+namespace leveret::core::sqlite {
+
+namespace {
+
+constexpr std::size_t kBrowseBytes = 4u << 20;  // the bodies of one page
+
+/// Reads "first" or "first/second". Returns nullopt for an invalid cursor.
+std::optional<browse_place> read_cursor(const std::string& cursor, bool two) {
+  browse_place at;
+  if (cursor.empty()) return at;
+  const char* const end = cursor.data() + cursor.size();
+  auto parsed = std::from_chars(cursor.data(), end, at.first);
+  if (parsed.ec != std::errc()) return std::nullopt;
+  if (two) {
+    if (parsed.ptr == end || *parsed.ptr != '/') return std::nullopt;
+    parsed = std::from_chars(parsed.ptr + 1, end, at.second);
+    if (parsed.ec != std::errc()) return std::nullopt;
+  }
+  if (parsed.ptr != end) return std::nullopt;
+  return at;
+}
+
+/// The place behind which a page of dead jobs begins: `17`. With the newest first, it is `-` for the first page, and
+/// then `-17`. Returns nullopt for an invalid cursor.
+std::optional<std::int64_t> read_dead_cursor(const std::string& cursor) {
+  if (cursor.empty()) return 0;
+  if (cursor == "-") return INT64_MIN;
+  const auto place = read_cursor(cursor, false);
+  return place ? std::optional(place->first) : std::nullopt;
+}
+
+failure wrong_cursor(const std::string& doing, const std::string& queue, const std::string& cursor) {
+  return {errc::invalid_argument, "cannot " + doing + " \"" + queue + "\": \"" + cursor +
+                                      "\" is not a cursor; pass one that an earlier page gave"};
+}
+
+}  // namespace
+
+or_failure<std::vector<queue_stats>> read_stats(store& db, const std::string& queue, const seat& here, unix_ms now) {
+  std::vector<queue_stats> found = db.stats(queue, here, now);
+  if (found.empty() && !queue.empty()) return not_there("look at", queue, db.path());
+  return found;
+}
+
+or_failure<browse_page> read_dead(store& db, const std::string& queue, const std::string& cursor, std::size_t limit,
+                                  const std::optional<std::set<std::string>>& ids) {
+  const std::string name(without_dead(queue));
+  const auto key = db.find_queue(name);
+  if (!key) return not_there("list the dead jobs of", name, db.path());
+  const auto after = read_dead_cursor(cursor);
+  if (!after) return wrong_cursor("list the dead jobs of", name, cursor);
+  return ids ? db.dead_with_ids(*key, name, *ids) : db.dead_page(*key, name, *after, limit);
+}
+
+or_failure<message_page> read_messages(store& db, const browse_query& query, const seat& here, unix_ms now) {
+  const auto queue = db.find_queue(query.queue);
+  const bool parked = query.state == message_state::parked;
+  if (!queue && (!parked || !query.queue.empty())) return no_queue("list the jobs of", query.queue, db.path());
+  const auto after = read_cursor(query.cursor, query.state == message_state::delayed);
+  if (!after) return wrong_cursor("list the jobs of", query.queue, query.cursor);
+  if (queue && !parked) return db.browse(query, *queue, *after, now, kBrowseBytes, here);
+  return db.gates().browse(query, queue, after->first, now, kBrowseBytes);
+}
+
+std::vector<result_chunk> read_results(store& db, const std::vector<std::string>& message_ids) {
+  std::vector<result_chunk> found;
+  for (const std::string& id : message_ids) {
+    for (result_chunk& c : db.results_of(id)) found.push_back(std::move(c));
+  }
+  return found;
+}
+
+void add_results(store& db, const std::vector<result_chunk>& results, unix_ms now) {
+  for (const result_chunk& r : results) db.add_result(r, now);
+  db.trim_results(now, std::max(kTrimAtOnce, 2 * results.size()));
+}
+
+std::vector<cancel_outcome> cancel_jobs(store& db, const std::vector<cancellation>& jobs, unix_ms now) {
+  std::vector<cancel_outcome> outcomes;
+  outcomes.reserve(jobs.size());
+  for (const cancellation& job : jobs) outcomes.push_back(db.cancel(job, now));
+  return outcomes;
+}
+
+removal_op purging(const std::string& queue, transport::reply<std::uint64_t> then) {
+  auto step = [queue, state = purge_state()](store& db, unix_ms now) mutable -> removal_op::progress {
+    const auto key = db.find_queue(std::string(without_dead(queue)));
+    if (!key) return {true, 0, no_queue("purge", queue, db.path())};
+    state.queue = *key;
+    state.dead = is_dead_queue(queue);
+    const bool more = db.purge_step(state, now);
+    return {!more, state.removed};
+  };
+  return {std::move(step), std::move(then)};
+}
+
+removal_op revising(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
+                    transport::reply<std::uint64_t> then) {
+  auto step = [queue, ids = std::move(ids), decide = std::move(decide), state = revise_state()](
+                  store& db, unix_ms now) mutable -> removal_op::progress {
+    const auto key = db.find_queue(queue);
+    if (!key) return {true, 0, no_queue("change the dead jobs of", queue, db.path())};
+    state.queue = *key;
+    const bool more = db.revise_step(state, queue, ids, decide, now);
+    return {!more, state.left};
+  };
+  return {std::move(step), std::move(then)};
+}
+
+}  // namespace leveret::core::sqlite

@@ -1,0 +1,27 @@
+/// The calls of `transport` that are more than one call of the store.
+#pragma once
+
+#include <optional>
+#include <set>
+#include <string>
+#include <vector>
+
+#include "transports/sqlite/writer/operations.hpp"
+
+namespace leveret::core::sqlite {
+
+[[nodiscard]] or_failure<std::vector<queue_stats>> read_stats(store& db, const std::string& queue, const seat& here,
+                                                              unix_ms now);
+/// With `ids`: these jobs instead of a page.
+[[nodiscard]] or_failure<browse_page> read_dead(store& db, const std::string& queue, const std::string& cursor,
+                                                std::size_t limit, const std::optional<std::set<std::string>>& ids);
+[[nodiscard]] or_failure<message_page> read_messages(store& db, const browse_query& query, const seat& here,
+                                                     unix_ms now);
+[[nodiscard]] std::vector<result_chunk> read_results(store& db, const std::vector<std::string>& message_ids);
+void add_results(store& db, const std::vector<result_chunk>& results, unix_ms now);
+[[nodiscard]] std::vector<cancel_outcome> cancel_jobs(store& db, const std::vector<cancellation>& jobs, unix_ms now);
+[[nodiscard]] removal_op purging(const std::string& queue, transport::reply<std::uint64_t> then);
+[[nodiscard]] removal_op revising(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
+                                  transport::reply<std::uint64_t> then);
+
+}  // namespace leveret::core::sqlite

@@ -1,0 +1,62 @@
+#include "transports/sqlite/writer/intake.hpp"
+
+#include <utility>
+
+#include "transports/replayed.hpp"
+
+namespace leveret::core::sqlite {
+
+bool intake::has_disk_for(std::uint64_t bytes) {
+  if (bytes < disk_room_) {
+    disk_room_ -= bytes;
+    published_bytes_ += bytes;
+    return true;
+  }
+  const std::uint64_t left = file_.db.room();
+  disk_room_ = left / 64;  // until the next check; other processes may write as much in that time
+  if (published_bytes_ + 2 * bytes > left) return false;
+  published_bytes_ += bytes;
+  return true;
+}
+
+void intake::step(publish_op& op) {
+  if (!has_disk_for(op.bytes)) {
+    op.outcomes.assign(op.messages.size(), {publish_status::refused, no_room(file_.at.path), {}});
+    return;
+  }
+  op.outcomes.assign(op.messages.size(), {publish_status::accepted, {}, {}});
+  const unix_ms now = file_.events.wall();
+  for (std::size_t i = 0; i < op.messages.size(); ++i) {
+    const message& m = op.messages[i];
+    publish_outcome& out = op.outcomes[i];
+    const auto queue = file_.db.find_queue(m.queue);
+    if (m.id.empty()) {
+      out = {publish_status::refused,
+             {errc::invalid_argument, "cannot publish to \"" + m.queue + "\": the message has no id"},
+             {}};
+    } else if (m.data.size() > limits_.max_message_bytes) {
+      out = {publish_status::refused,
+             {errc::refused, "cannot publish to \"" + m.queue + "\": the message has " + std::to_string(m.data.size()) +
+                                 " bytes, the limit is " + std::to_string(limits_.max_message_bytes) +
+                                 "; send smaller batches or arguments"},
+             {}};
+    } else if (!queue) {
+      out = {publish_status::refused, no_queue("publish to", m.queue, file_.at.path), {}};
+    } else if (auto holder = file_.db.find_other_holder(m, now)) {
+      out.existing = std::move(*holder);
+    } else {
+      file_.db.publish(m, *queue, now);
+      if (const auto again = restarted_chunk(m)) file_.db.add_result(*again, now);
+    }
+  }
+}
+
+void intake::step(change_gates_op& op) {
+  // Parking and giving back permits end deliveries, so they may use the space that is left for settlements.
+  const std::uint64_t bytes =
+      op.bytes + (op.changes.opening ? file_.db.gates().staged_bytes(op.changes.opening->group) : 0);
+  op.refused = bytes > 0 && !has_disk_for(bytes);
+  if (!op.refused) op.answer = file_.db.gates().change(op.changes, file_.events.wall());
+}
+
+}  // namespace leveret::core::sqlite

@@ -1,0 +1,26 @@
+/// Stores new messages and entries of gates, as long as the disk keeps enough space for what ends jobs.
+#pragma once
+
+#include "transports/sqlite/writer/open_file.hpp"
+
+namespace leveret::core::sqlite {
+
+class intake {
+ public:
+  intake(open_file& file, const limits& lim) : file_(file), limits_(lim) {}
+
+  void check_disk_again() noexcept { disk_room_ = 0; }
+  void begin_transaction() noexcept { published_bytes_ = 0; }
+  void step(publish_op& op);
+  void step(change_gates_op& op);
+
+ private:
+  [[nodiscard]] bool has_disk_for(std::uint64_t bytes);
+
+  open_file& file_;
+  const limits& limits_;
+  std::uint64_t disk_room_ = 0;        // bytes of new messages until the disk's free space is checked again
+  std::uint64_t published_bytes_ = 0;  // by the running transaction
+};
+
+}  // namespace leveret::core::sqlite
