@@ -192,9 +192,6 @@ bool database_error::corrupt() const noexcept {
 bool database_error::sync_failed() const noexcept {
   return code_ == SQLITE_IOERR_FSYNC || code_ == SQLITE_IOERR_DIR_FSYNC;
 }
-bool database_error::read_only() const noexcept {
-  return primary(code_) == SQLITE_READONLY || primary(code_) == SQLITE_PERM || primary(code_) == SQLITE_CANTOPEN;
-}
 
 connection::connection(const std::string& path) {
   // A wheel uses the system's library. An older one would take a file with STRICT tables for a damaged one.

@@ -27,7 +27,6 @@ class database_error : public std::runtime_error {
   /// The file's content is not what was written: SQLite found a broken page, or rows that contradict each other.
   [[nodiscard]] bool corrupt() const noexcept;
   [[nodiscard]] bool sync_failed() const noexcept;
-  [[nodiscard]] bool read_only() const noexcept;
 
  private:
   int code_;
@@ -155,7 +154,7 @@ class statement {
     (bind(++index, values), ...);
     return finish();
   }
-  /// Runs one step. Returns SQLite's result code and never throws. For BEGIN.
+  /// Runs one step. Returns SQLite's result code and never throws. For BEGIN, and the end of a read.
   [[nodiscard]] int try_run() noexcept;
 
  private:

@@ -98,9 +98,23 @@ constexpr const char* kGateNames[] = {"gate",
                                       "staged_by_expires"};
 /// From here on a copy has indexes, but first the tables of gates if it has any.
 constexpr page_number kGatesInCopy = 22;
-constexpr page_number kDiffers = 11;
-constexpr page_number kDiffersFrom3 = 17;
-constexpr page_number kDiffersFrom4 = 19;
+// The roots of three tables in a copy. A file that is not a copy, or lacks the table, has an index there.
+constexpr page_number kDeadInCopy = 11;
+constexpr page_number kOnceInCopy = 17;  // since schema 4
+constexpr page_number kFactInCopy = 19;  // since schema 5
+
+bool is_table_page(page_file& pages, page_number n) {
+  const auto kind = pages.kind_of(n);
+  return kind == page_file::tree::leaf_table || kind == page_file::tree::interior_table;
+}
+
+/// Where `r` begins in this file, judged by the tables that it has in the places of a copy. 0: unknown.
+page_number guess_root(page_file& pages, const root& r) {
+  if (!is_table_page(pages, kDeadInCopy)) return r.made;
+  if (!is_table_page(pages, kOnceInCopy)) return r.copied_3;
+  if (!is_table_page(pages, kFactInCopy)) return r.copied_4;
+  return r.copied;
+}
 
 const shape* shape_of(table t) {
   for (const shape& s : kShapes) {
@@ -196,16 +210,10 @@ void salvage::walk_schema() {
     all_read = false;
     ++unreadable_;
     damage_.emplace_back("page 1, which says where the tables are, cannot be read");
-    const auto is_table = [this](page_number n) {
-      const auto kind = pages_.kind_of(n);
-      return kind == page_file::tree::leaf_table || kind == page_file::tree::interior_table;
-    };
     for (const root& r : kRoots) {
-      const page_number page = !is_table(kDiffers)        ? r.made
-                               : !is_table(kDiffersFrom3) ? r.copied_3
-                               : !is_table(kDiffersFrom4) ? r.copied_4
-                                                          : r.copied;
-      if (page != 0 && (page < kGatesInCopy || !is_table(page))) roots[r.name] = page;
+      const page_number page = guess_root(pages_, r);
+      const bool is_gate_table = page >= kGatesInCopy && is_table_page(pages_, page);
+      if (page != 0 && !is_gate_table) roots[r.name] = page;
     }
   }
   for (const shape& s : kShapes) {

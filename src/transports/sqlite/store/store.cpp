@@ -222,7 +222,7 @@ void store::begin_read() { begin_read_.run(); }
 
 void store::end_read() noexcept {
   gates_.end_transaction(false);
-  if (db_.in_transaction()) sqlite3_exec(db_.handle(), "COMMIT", nullptr, nullptr, nullptr);
+  if (db_.in_transaction()) static_cast<void>(end_read_.try_run());
 }
 
 void store::checkpoint_if_needed() {
