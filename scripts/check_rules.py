@@ -107,7 +107,6 @@ METHOD = re.compile(r"\w[\w:<>,*& ]* [*&]?((?:\w+::)*\w+)::\w+\(")
 LARGE_CLASSES = (
     "pools process_pool",
     "sending client",
-    "rabbitmq consumers",
     "sqlite store",
 )
 

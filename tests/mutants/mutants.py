@@ -324,9 +324,9 @@ MUTANTS = (
     ),
     Mutant(
         "RabbitMQ: who leaves an ordered queue acknowledges before the cancel",
-        "src/transports/rabbitmq/consuming/consumer.cpp",
-        "  remove(found);\n  if (st->leaving) {\n",
-        "  remove(found);\n  if (st->leaving) flush(st);\n  if (st->leaving) {\n",
+        "src/transports/rabbitmq/consuming/consumer_channel.cpp",
+        "  is_.cancelling = true;\n  send_cancel(",
+        "  acks_.flush();\n  is_.cancelling = true;\n  send_cancel(",
         "conformance_test",
         "*ordered*/rabbitmq",
     ),

@@ -17,12 +17,41 @@
 #include "transports/rabbitmq/amqp/wire.hpp"
 #include "transports/rabbitmq/consuming/ack_window.hpp"
 #include "transports/rabbitmq/consuming/moderation.hpp"
+#include "transports/rabbitmq/consuming/prefetch.hpp"
 #include "transports/rabbitmq/operations/topology.hpp"
 #include "transports/rabbitmq/publishing/fitting.hpp"
 #include "transports/rabbitmq/streams/control.hpp"
 
 namespace leveret::core::rabbitmq::rabbitmq_parts_test {
 namespace {
+
+// ---- the prefetch ----
+
+TEST(rabbitmq_prefetch, follows_the_bytes_of_the_window_once_sizes_are_known) {
+  const limits lim;
+  prefetch_rule rule(lim);
+  const subscription_state s{1, "q", {1000, 10'000, 0}};
+  for (int i = 0; i < 7; ++i) rule.note_size(100);
+  EXPECT_EQ(rule.wanted(s), 1u);
+  EXPECT_FALSE(rule.is_worth_changing(s, 1000));
+  rule.note_size(100);
+  EXPECT_EQ(rule.wanted(s), 100u);
+  for (const std::uint32_t far : {50u, 202u}) EXPECT_TRUE(rule.is_worth_changing(s, far));
+  for (const std::uint32_t near : {51u, 201u}) EXPECT_FALSE(rule.is_worth_changing(s, near));
+}
+
+TEST(rabbitmq_prefetch, of_small_messages_is_the_most_that_window_and_queue_allow) {
+  const limits lim;
+  prefetch_rule rule(lim);
+  for (int i = 0; i < 8; ++i) rule.note_size(1);
+  subscription_state s{1, "q", {10, 1u << 30, 64}};
+  EXPECT_EQ(rule.wanted(s), 64u);
+  EXPECT_TRUE(rule.is_worth_changing(s, 63));
+  s.w.most = 1'000'000;
+  EXPECT_EQ(rule.wanted(s), 65'535u);
+  s.ordered = true;
+  EXPECT_EQ(rule.wanted(s), 1u);
+}
 
 // ---- what is too large for a message ----
 

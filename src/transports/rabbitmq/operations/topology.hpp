@@ -50,7 +50,7 @@ inline constexpr const char* kReplyPrefix = "leveret.reply.";
 inline constexpr std::chrono::milliseconds kShortReply{120'000};
 inline constexpr std::int64_t kReplyBytes = 1 << 30;  ///< beyond this, the oldest results are dropped
 
-/// The queue for the running jobs of a worker from `queue` (consumer_running.cpp).
+/// The queue for the running jobs of a worker from `queue` (running_rests.hpp).
 [[nodiscard]] std::string running_queue(std::string_view queue, std::uint64_t worker);
 /// The queue that is the lock of a dead queue (dead_lock.cpp).
 [[nodiscard]] std::string lock_queue(std::string_view dead);

@@ -463,7 +463,7 @@ void sender::fail(const one_settlement& s, const failure& why) {
 }
 
 // The other messages must be stored first, because then the whole message can go. No caller waits for this; see
-// consumer_running.cpp.
+// running_rests.hpp.
 void sender::replace(delivery_token token, message rest) {
   const auto held = std::make_shared<outgoing>(from_message(rest));
   held->props.type = make_message_id(loop_.wall(), random_);
