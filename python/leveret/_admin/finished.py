@@ -1,4 +1,4 @@
-"""Reads the records of finished jobs, newest first, in pages: see `record_page` in `src/transports/transport.hpp`."""
+"""Reads the records of finished jobs, newest first, in pages: see `src/transports/parts/result_store.hpp`."""
 
 from __future__ import annotations
 

@@ -218,7 +218,7 @@ class Outcome(NamedTuple):
 
 
 class Message(msgspec.Struct, frozen=True):
-    """A message that waits or runs: `browsed_message` in `src/transports/transport.hpp`."""
+    """A message that waits or runs: `browsed_message` in `src/transports/parts/message_index.hpp`."""
 
     id: str
     cursor: str

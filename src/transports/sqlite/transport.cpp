@@ -10,7 +10,7 @@
 
 #include "message/queue_names.hpp"
 #include "transports/sqlite/file/fork.hpp"
-#include "transports/sqlite/writer/operations.hpp"
+#include "transports/sqlite/writer/calls.hpp"
 #include "transports/sqlite/writer/writer.hpp"
 
 namespace leveret::core {
@@ -43,29 +43,33 @@ class sqlite_transport final : public database_transport {
       });
       return;
     }
-    pass<write_op>("declare \"" + queue + "\"", declare_op{queue, then});
+    change("declare \"" + queue + "\"", then, [queue](store& db, const seat&, unix_ms) {
+      db.declare(queue);
+      return declared{true};
+    });
   }
 
   void stats(const std::string& queue, reply<std::vector<queue_stats>> then) override {
-    pass<other_op>("look at \"" + queue + "\"", stats_op{queue, then});
+    look("look at \"" + queue + "\"", then,
+         [queue](store& db, const seat& here, unix_ms now) { return read_stats(db, queue, here, now); });
   }
 
   void browse_dead(const std::string& queue, const std::string& cursor, std::size_t limit,
                    reply<browse_page> then) override {
-    pass<other_op>("list the dead jobs of \"" + queue + "\"", browse_op{queue, cursor, limit, then});
+    look("list the dead jobs of \"" + queue + "\"", then, [queue, cursor, limit](store& db, const seat&, unix_ms) {
+      return read_dead(db, queue, cursor, limit, std::nullopt);
+    });
   }
 
   void find_dead(const std::string& queue, std::vector<std::string> ids, std::size_t,
                  reply<browse_page> then) override {
-    pass<other_op>("find dead jobs of \"" + queue + "\"",
-                   browse_op{queue, {}, 0, then, std::set<std::string>(ids.begin(), ids.end())});
+    look("find dead jobs of \"" + queue + "\"", then, [queue, ids = std::move(ids)](store& db, const seat&, unix_ms) {
+      return read_dead(db, queue, {}, 0, std::set<std::string>(ids.begin(), ids.end()));
+    });
   }
 
   void purge(const std::string& queue, reply<std::uint64_t> then) override {
-    purge_op op;
-    op.queue = queue;
-    op.then = then;
-    pass<write_op>("purge \"" + queue + "\"", std::move(op));
+    pass("purge \"" + queue + "\"", purging(queue, then));
   }
 
   // A user who can open the file may do everything.
@@ -75,62 +79,40 @@ class sqlite_transport final : public database_transport {
 
   void publish(std::vector<message> messages, loop::clock::time_point deadline,
                std::function<void(std::vector<publish_outcome>)> then) override {
-    publish_op op;
-    const std::size_t count = messages.size();
-    for (const message& m : messages) op.bytes += m.data.size();
-    op.messages = std::move(messages);
-    op.deadline = deadline;
-    op.then = then;
-    if (writer_.hand_in(write_op(std::move(op)))) return;
-    answer_closed("publish", [then, count](const failure& why) {
-      then(std::vector<publish_outcome>(count, {publish_status::refused, why, {}}));
-    });
+    std::size_t bytes = 0;
+    for (const message& m : messages) bytes += m.data.size();
+    pass("publish", publish_op{std::move(messages), deadline, std::move(then), bytes, {}});
   }
 
   void lend_thread(const std::function<void()>& hand_over) override { writer_.lend_thread(hand_over); }
 
   subscription_id subscribe(const std::string& queue, window w, subscriber events) override {
     const subscription_id id = ++last_subscription_;
-    const auto ended = events.on_ended;
-    if (!writer_.hand_in(other_op(subscribe_op{id, queue, w, std::move(events)})) && ended) {
-      answer_closed("consume \"" + queue + "\"", ended);
-    }
+    pass("consume \"" + queue + "\"", subscribe_op{id, queue, w, std::move(events)});
     return id;
   }
 
-  void resize(subscription_id id, window w) override {
-    // After `close` there is nothing to resize.
-    static_cast<void>(writer_.hand_in(other_op(resize_op{id, w})));
-  }
+  void resize(subscription_id id, window w) override { pass("resize", resize_op{id, w}); }
 
-  void unsubscribe(subscription_id id, done then) override { pass<other_op>("unsubscribe", unsubscribe_op{id, then}); }
+  void unsubscribe(subscription_id id, done then) override { pass("unsubscribe", unsubscribe_op{id, then}); }
 
   void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) override {
-    settle_op op;
-    const std::size_t count = settlements.size();
-    op.settlements = std::move(settlements);
-    op.then = then;
-    if (writer_.hand_in(write_op(std::move(op)))) return;
-    answer_closed("settle", [then, count](const failure& why) {
-      then(std::vector<settle_outcome>(count, {settle_status::failed, why.text}));
-    });
+    pass("settle", settle_op{std::move(settlements), std::move(then), {}});
   }
 
   void release(std::vector<delivery_token> tokens, done then) override {
-    pass<write_op>("release deliveries", release_op{std::move(tokens), then});
+    pass("release deliveries", release_op{std::move(tokens), then});
   }
 
   void watch(const std::string& reply, std::function<void(result_chunk)> on_result, done then) override {
-    pass<other_op>("watch results", watch_op{reply, std::move(on_result), then});
+    pass("watch results", watch_op{reply, std::move(on_result), then});
   }
 
-  void unwatch(const std::string& reply, done then) override {
-    pass<other_op>("unwatch results", unwatch_op{reply, then});
-  }
+  void unwatch(const std::string& reply, done then) override { pass("unwatch results", unwatch_op{reply, then}); }
 
   void make_reply(reply<std::string> then) override {
     if (writer_.closed()) {
-      answer_closed("make a reply address", [then](const failure& why) { then({}, why); });
+      loop_.post([then, why = closed_failure("make a reply address", at_.path)] { then({}, why); });
       return;
     }
     // An address is a unique name. Results contain it, so nothing has to be stored in advance.
@@ -147,88 +129,95 @@ class sqlite_transport final : public database_transport {
   }
 
   void fetch(std::vector<std::string> message_ids, reply<std::vector<result_chunk>> then) override {
-    pass<other_op>("fetch results", fetch_op{std::move(message_ids), then});
-  }
-
-  void browse(browse_query query, reply<message_page> then) override {
-    const std::string queue = query.queue;
-    pass<other_op>("list the jobs of \"" + queue + "\"", browse_messages_op{std::move(query), then});
-  }
-
-  void find_message(message_search search, reply<found_messages> then) override {
-    ask<other_op, look_op>("find jobs", std::move(then), [search](store& s, const seat& here, unix_ms now) {
-      return s.find_message(search, here, now);
+    look("fetch results", then, [message_ids = std::move(message_ids)](store& db, const seat&, unix_ms) {
+      return read_results(db, message_ids);
     });
   }
 
+  void browse(browse_query query, reply<message_page> then) override {
+    look("list the jobs of \"" + query.queue + "\"", then,
+         [query](store& db, const seat& here, unix_ms now) { return read_messages(db, query, here, now); });
+  }
+
+  void find_message(message_search search, reply<found_messages> then) override {
+    look("find jobs", then,
+         [search](store& db, const seat& here, unix_ms now) { return db.find_message(search, here, now); });
+  }
+
   void end_waiting(std::vector<waiting_change> changes, reply<std::vector<bool>> then) override {
-    ask<write_op, change_op>(
-        "end waiting jobs", std::move(then),
-        [changes = std::move(changes)](store& s, const seat&, unix_ms now) { return s.end_waiting(changes, now); });
+    change("end waiting jobs", then, [changes = std::move(changes)](store& db, const seat&, unix_ms now) {
+      return db.end_waiting(changes, now);
+    });
   }
 
   void read_records(const std::string& part, const std::string& cursor, reply<record_page> then) override {
-    ask<other_op, look_op>("read records", std::move(then),
-                           [part, cursor](store& s, const seat&, unix_ms) { return s.read_records(part, cursor); });
+    look("read records", then,
+         [part, cursor](store& db, const seat&, unix_ms) { return db.read_records(part, cursor); });
   }
 
   void erase(erasure what, done then) override {
-    const auto run = [what = std::move(what)](store& s, const seat&, unix_ms) { s.erase(what); };
-    pass<write_op>("erase jobs", change_op{{run, then}});
+    change("erase jobs", then, [what = std::move(what)](store& db, const seat&, unix_ms) { db.erase(what); });
   }
 
   void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
                    reply<std::uint64_t> then) override {
-    revise_op op;
-    op.queue = queue;
-    op.ids = std::move(ids);
-    op.decide = std::move(decide);
-    op.then = then;
-    pass<write_op>("change the dead jobs of \"" + queue + "\"", std::move(op));
+    pass("change the dead jobs of \"" + queue + "\"", revising(queue, std::move(ids), std::move(decide), then));
   }
 
   void cancel(std::vector<cancellation> jobs, reply<std::vector<cancel_outcome>> then) override {
-    pass<write_op>("cancel jobs", cancel_op{std::move(jobs), then, {}});
+    change("cancel jobs", then,
+           [jobs = std::move(jobs)](store& db, const seat&, unix_ms now) { return cancel_jobs(db, jobs, now); });
   }
 
   void end_delay(const std::string& queue, const std::string& message_id, reply<bool> then) override {
-    pass<write_op>("end a delay", end_delay_op{queue, message_id, then});
+    change("end a delay", then, [queue, message_id](store& db, const seat&, unix_ms now) {
+      const auto key = db.find_queue(queue);
+      return key && db.end_delay(*key, message_id, now);
+    });
   }
 
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
-    pass<other_op>("watch for cancelled jobs", watch_cancelled_op{std::move(on_cancelled), then});
+    pass("watch for cancelled jobs", watch_cancelled_op{std::move(on_cancelled), then});
   }
 
   void keep_results(std::vector<result_chunk> results, done then) override {
-    pass<write_op>("store results", keep_op{std::move(results), then});
+    change("store results", then,
+           [results = std::move(results)](store& db, const seat&, unix_ms now) { add_results(db, results, now); });
   }
 
   void publish_report(report r, done then) override {
-    pass<write_op>("make a report known", report_op{std::move(r), then});
+    auto run = [r = std::move(r)](store& db, const seat&, unix_ms now) {
+      db.set_report(r, now);
+      db.trim_control(now);
+    };
+    pass("make a report known", change_op{{std::move(run), then}, /*may_be_lost=*/true});
   }
 
   void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
-    pass<other_op>("read reports", known_op{kind, id, then});
+    look("read reports", then, [kind, id](store& db, const seat&, unix_ms now) { return db.reports(kind, id, now); });
   }
 
   void exchange(exchanged_value what, reply<std::string> then) override {
     const std::string doing = "change the key " + what.key;
-    pass<write_op>(doing, exchange_op{std::move(what), then, {}});
+    change(doing, then,
+           [what = std::move(what)](store& db, const seat&, unix_ms now) { return db.exchange(what, now); });
   }
 
   void change_gates(gate_changes changes, reply<gate_answer> then) override {
     std::size_t bytes = 0;
     for (const gate_entry& entry : changes.entries) bytes += entry.key.size() + entry.value.size();
     for (const staged_message& one : changes.staged) bytes += one.msg.data.size();
-    pass<write_op>("change gates", change_gates_op{std::move(changes), then, bytes});
+    pass("change gates", change_gates_op{std::move(changes), then, bytes});
   }
 
   void read_gates(gate_query query, reply<std::vector<gate_info>> then) override {
-    pass<other_op>("read gates", read_gates_op{std::move(query), then});
+    look("read gates", then,
+         [query = std::move(query)](store& db, const seat&, unix_ms) { return db.gates().read(query); });
   }
 
   void read_entries(entry_query query, reply<entry_page> then) override {
-    pass<other_op>("read gates", read_entries_op{std::move(query), then});
+    look("read gates", then,
+         [query = std::move(query)](store& db, const seat&, unix_ms) { return db.gates().read(query); });
   }
 
   void set_facts(std::vector<fact> changes, done then) override {
@@ -236,49 +225,44 @@ class sqlite_transport final : public database_transport {
       loop_.post([then = std::move(then), wrong = std::move(wrong)] { then(wrong); });
       return;
     }
-    pass<write_op>("set facts", set_facts_op{std::move(changes), then});
+    change("set facts", then,
+           [changes = std::move(changes)](store& db, const seat&, unix_ms) { db.set_facts(changes); });
   }
 
   void read_facts(std::int64_t after, reply<changed_facts> then) override {
-    pass<other_op>("read facts", facts_op{after, then});
+    look("read facts", then, [after](store& db, const seat&, unix_ms) { return db.facts_after(after); });
   }
 
   void lead(const std::string& role, reply<bool> then) override {
-    pass<other_op>("lead in \"" + role + "\"", lead_op{role, then});
+    pass("lead in \"" + role + "\"", lead_op{role, then});
   }
 
   void stop_leading(const std::string& role, done then) override {
-    pass<write_op>("stop leading in \"" + role + "\"", stop_leading_op{role, then});
+    pass("stop leading in \"" + role + "\"", giving_up(role, then));
   }
 
   void close(loop::clock::time_point deadline) override { writer_.close(deadline); }
 
  private:
-  /// Passes an operation to the writer, or answers it if that is closed. `Kind` says whether it writes.
-  template <class Kind, class Op>
-  void pass(std::string_view doing, Op op) {
-    const auto then = op.then;
-    if (writer_.hand_in(Kind(std::move(op)))) return;
-    answer_closed(std::string(doing), [then](const failure& why) { answer_failure(then, why); });
+  /// Passes an operation to the writer, or answers it if that is closed.
+  void pass(std::string_view doing, operation op) {
+    if (writer_.hand_in(op)) return;
+    const failure why = closed_failure(std::string(doing), at_.path);
+    loop_.post(std::visit([&why](auto& kind) { return refusal(kind, why); }, op));
   }
 
-  /// Answers with what `work` returns. `Call` is an alternative of `Kind`.
-  template <class Kind, class Call, class T, class Work>
-  void ask(const std::string& doing, reply<T> then, Work work) {
-    const auto found = std::make_shared<T>();
-    const done answer = [found, then = std::move(then)](const maybe_failure& why) {
-      then(why ? T{} : std::move(*found), why);
-    };
-    auto run = [found, work = std::move(work)](store& s, const seat& here, unix_ms now) {
-      *found = work(s, here, now);
-    };
-    pass<Kind>(doing, Call{{std::move(run), answer}});
+  /// These run `work` in a transaction that reads or writes, and answer with what it returns.
+  template <class T, class Work>
+  void look(std::string_view doing, const reply<T>& then, Work work) {
+    pass(doing, look_op{call_for(then, std::move(work))});
   }
-
-  template <class F>
-  void answer_closed(const std::string& doing, F then) {
-    failure why{errc::closed, "cannot " + doing + " on " + at_.path + ": the transport is closed; open it again"};
-    loop_.post([then = std::move(then), why = std::move(why)] { then(why); });
+  template <class T, class Work>
+  void change(std::string_view doing, const reply<T>& then, Work work) {
+    pass(doing, change_op{call_for(then, std::move(work))});
+  }
+  template <class Work>
+  void change(std::string_view doing, const done& then, Work work) {
+    pass(doing, change_op{{std::move(work), then}});
   }
 
   const location at_;

@@ -26,7 +26,7 @@ writer::writer(const location& at, loop& l, const limits& lim)
 
 writer::~writer() { close(file_.events.now()); }
 
-bool writer::hand_in(operation&& op) {
+bool writer::hand_in(operation& op) {
   const std::size_t waiting = inbox_.add(std::move(op));
   // The first operation rings for all.
   if (waiting == 1 && lender_.load(std::memory_order_relaxed) != std::this_thread::get_id()) file_.here.ring_self();

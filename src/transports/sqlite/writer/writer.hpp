@@ -27,7 +27,6 @@
 #include <utility>
 #include <vector>
 
-#include "transports/sqlite/writer/named_calls.hpp"
 #include "transports/sqlite/writer/roles.hpp"
 #include "transports/sqlite/writer/transactions.hpp"
 
@@ -42,8 +41,8 @@ class writer {
   writer(const writer&) = delete;
   writer& operator=(const writer&) = delete;
 
-  /// Any thread. Returns false if the writer is closed; the operation then stays unchanged.
-  [[nodiscard]] bool hand_in(operation&& op);
+  /// Any thread. Moves from `op`. Returns false if the writer is closed; the operation then stays unchanged.
+  [[nodiscard]] bool hand_in(operation& op);
   /// As transport::lend_thread. Any thread, but not from a callback of this transport.
   void lend_thread(const std::function<void()>& hand_over);
   [[nodiscard]] bool closed() const { return inbox_.closed(); }
