@@ -261,6 +261,7 @@ class look_up {
     std::map<const browsed_message*, const live_worker*> backlogs;
     for (sought_job* job : held) {
       if (const live_worker* worker = find_holder(job->view, workers)) backlogs[job->view.message.get()] = worker;
+      if (is_dropped(*job, workers)) job->view.state = job_state::cancelled;
     }
     std::vector<job_id> others;
     for (const auto& [message, worker] : backlogs) {
@@ -281,6 +282,15 @@ class look_up {
       view.state = never_starts ? job_state::cancelled : job_state::queued;
       view.worker.clear();
     }
+  }
+
+  /// Whether a worker has got the job's own message, perhaps only now, and did not run it well after its cancellation.
+  static bool is_dropped(const sought_job& job, const std::vector<live_worker>& workers) {
+    if (!job.is_cancelled() || job.view.reported_start != 0 || job.view.message->msg.jobs != 1) return false;
+    return std::any_of(workers.begin(), workers.end(), [&job](const live_worker& worker) {
+      return holds(worker, *job.view.message) && worker.reported > job.cancelled + kResultDelay &&
+             worker.all_running <= worker.running.size();
+    });
   }
 
   /// Names the worker of a held job. Returns it if the job may be among those that wait there.

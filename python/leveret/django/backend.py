@@ -187,7 +187,8 @@ def _job(app: SiteApp, job_id: str) -> JobInfo | None:
                 return callback.job
     client, job = connection_of(app).client(), app.find_job(job_id)
     if job is None:
-        return waiting_job(job_id) if is_made(job_id) and not abilities(client).shows_waiting_jobs else None
+        may_wait = is_made(job_id) and not abilities(client).shows_waiting_jobs
+        return waiting_job(job_id) if may_wait and not client.look_up(job_id, starts=False).erased else None
     is_only_received = job.state == "running" and job.started is None and client.capabilities()["records"]
     return job._replace(state="queued") if is_only_received else job
 
