@@ -128,7 +128,8 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
     return fate;
   };
   const auto pass = [&](const std::vector<std::string>& only) {
-    return s.wait_for<std::uint64_t>([&](transport& t, const auto& then) { t.dead().revise_dead(queue, only, decide, then); });
+    return s.wait_for<std::uint64_t>(
+        [&](transport& t, const auto& then) { t.dead().revise_dead(queue, only, decide, then); });
   };
   std::uint64_t removed = pass(all ? std::vector<std::string>() : ids);
   if (const std::vector<std::string> large = put_off->take(); !large.empty()) {

@@ -91,10 +91,10 @@ void client::state::prepare(const envelope& e) {
 
 // RabbitMQ tells its limit only when it refuses a message. It checks the size before it looks for the queue.
 void client::state::check_size(const std::string& queue, std::size_t bytes) {
-  if (bytes <= accepted_bytes || !broker->get_capabilities().pushes_messages) return;
+  if (bytes <= accepted_bytes || !broker->behaviour().pushes_messages) return;
   message trial;
   trial.id = make_message_id(events.wall(), random);
-  trial.queue = queue + " (a trial)";
+  trial.queue = queue + " (checking the size of a child)";
   trial.data = body(std::string(bytes + kBatchBytes, ' '));
   const auto answer = wait_for<publish_outcome>([&](transport& t, const auto& then) {
     t.publish({trial}, publish_deadline(), [then](const auto& outcomes) { then(outcomes.front(), std::nullopt); });

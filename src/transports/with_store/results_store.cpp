@@ -129,6 +129,21 @@ class storing_transport final : public forwarding_transport, parts::result_store
     broker_->control().watch_cancelled(std::move(on_cancelled), std::move(then));
   }
   [[nodiscard]] bool wants_records() const override { return results_.wants_records(); }
+  // The store has all of a result that the broker has refused for its size.
+  void watch(const std::string& address, std::function<void(result_chunk)> on_result, done then) override {
+    const auto on_pushed = [this, on_result = std::move(on_result)](result_chunk pushed) {
+      if (pushed.first_line == 0 || pushed.data.find(kBrokerTakes) == std::string::npos)
+        return on_result(std::move(pushed));
+      results_.fetch({pushed.id}, [on_result, pushed](std::vector<result_chunk> stored, const maybe_failure&) {
+        for (result_chunk& each : stored) {
+          const bool is_its = each.first_line == pushed.first_line && each.last_line == pushed.last_line;
+          if (is_its && each.data.size() > kBatchBytes) on_result(std::move(each));
+        }
+        on_result(pushed);  // of two results for a job, the first counts
+      });
+    };
+    broker_->watch(address, on_pushed, std::move(then));
+  }
   void fetch(std::vector<std::string> message_ids, reply<std::vector<result_chunk>> then) override {
     results_.fetch(std::move(message_ids), std::move(then));
   }

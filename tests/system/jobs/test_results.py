@@ -202,6 +202,31 @@ def test_a_dead_job_whose_record_is_larger_than_a_message_is_kept_whole(node: Ra
 
 
 @pytest.mark.usefixtures("small_messages")
+def test_a_job_without_room_for_its_retry_stays_whole_however_often_it_is_listed(node: RabbitNode, app: App) -> None:
+    @app.task(name="t", queue=f"results-{uuid.uuid4().hex[:12]}")
+    def fail(text: str) -> None:
+        raise ValueError(len(text))
+
+    text = "x" * (LIMIT - 50)
+    with app.worker(threads=1), pytest.raises(leveret.JobDead):
+        (job := fail.send(text)).result(timeout=PATIENCE)
+    client = connection_of(app).client()
+    until(lambda: client.dead(fail.queue, "", 10)[0], "its record")
+    for _ in range(3):
+        (dead,) = Broker(node.url, fail.queue, None).dead()
+        assert (dead["id"], f'["{text}"]' in dead["body"], "ValueError" in dead["error"]) == (job.id, True, True)
+
+
+@pytest.mark.usefixtures("small_messages")
+def test_a_result_larger_than_a_message_comes_from_the_store(node: RabbitNode, tmp_path) -> None:
+    app = leveret.App(node.url, results=f"sqlite:///{tmp_path}/store.db")
+    text = app.task(name="text", queue=f"results-{uuid.uuid4().hex[:12]}")(lambda size: "x" * size)
+    with app, app.worker(threads=1):
+        assert list(map(len, text.send_many([(1,), (200_000,), (2,)]).results(timeout=PATIENCE))) == [1, 200_000, 2]
+        assert len(text.send(200_000).result(timeout=PATIENCE)) == 200_000
+
+
+@pytest.mark.usefixtures("small_messages")
 def test_ended_hears_of_a_job_whose_notice_is_larger_than_a_message(node: RabbitNode) -> None:
     heard: list[tuple[str, object, object]] = []
 

@@ -3,6 +3,7 @@
 
 #include <algorithm>
 
+#include "message/queue_names.hpp"
 #include "transports/rabbitmq/consuming/context.hpp"
 
 namespace leveret::core::rabbitmq {
@@ -26,7 +27,9 @@ class prefetch_rule {
     } else {
       // The broker sends messages before the size of the first one is known. This limits them to twice the window's
       // bytes, even if all have the maximum size.
-      most = std::clamp<std::uint64_t>(2 * s.w.bytes / std::max<std::size_t>(limits_.max_message_bytes, 1), 1, most);
+      const std::size_t largest =
+          std::clamp<std::size_t>(limits_.max_message_bytes, 1, is_large_queue(s.queue) ? kMaxValueBytes : kSmallBytes);
+      most = std::clamp<std::uint64_t>(2 * s.w.bytes / largest, 1, most);
     }
     return static_cast<std::uint32_t>(most);
   }

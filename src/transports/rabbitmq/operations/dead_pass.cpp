@@ -194,6 +194,8 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
     if (revised_.empty()) return renewing_ ? take(op) : give_back(op);
     std::size_t count = 0;
     for (std::size_t bytes = 0; count < revised_.size() && bytes < kReplacedBytes; ++count) {
+      // The broker may refuse a large one, and the others must not be replaced without being removed.
+      if (count > 0 && revised_[count].bytes >= kReplacedBytes) break;
       bytes += revised_[count].bytes;
     }
     unconfirmed_ = 1;

@@ -31,7 +31,7 @@ std::vector<std::string_view> parts_of(std::string_view lines, std::size_t most)
 }
 
 std::string limit_text(std::size_t size, std::size_t most) {
-  return std::to_string(size) + " bytes, and RabbitMQ takes at most " + std::to_string(most) +
+  return std::to_string(size) + " bytes, and " + std::string(kBrokerTakes) + std::to_string(most) +
          " in a message; raise max_message_size in rabbitmq.conf";
 }
 
@@ -55,6 +55,16 @@ std::string too_large_result(std::string_view line, std::size_t most) {
   return failure;
 }
 
+/// A job that is alone in its message, without what workers have added. The id of the message then gives its own.
+std::string as_first_sent(std::string_view line) {
+  std::string sent;
+  for (json::member_scanner members(line); members.next();) {
+    if (members.key() == "id" || members.key() == "errors") continue;
+    sent.append(sent.empty() ? "{" : ",").append(members.raw_key()).append(":").append(members.raw_value());
+  }
+  return sent + '}';
+}
+
 outgoing too_large_record(const outgoing& pack, std::string_view record, std::size_t most) {
   std::string id;
   std::string reason;
@@ -74,7 +84,13 @@ outgoing too_large_record(const outgoing& pack, std::string_view record, std::si
     if (members.key() == "max_crashes") (void)json::unescape(members.raw_value(), max_crashes);
     if (members.key() == "reply") (void)json::unescape(members.raw_value(), o.props.reply_to);
   }
-  if (std::optional<replayed_job> job = replay_record(record)) line = std::move(job->line);
+  if (std::optional<replayed_job> job = replay_record(record)) {
+    line = std::move(job->line);
+    if (line.size() > most && id == id.substr(0, id.find('/')) + "/1") {
+      if (const std::string last = last_error(line); !last.empty()) error += "; it had failed with " + last;
+      line = as_first_sent(line);
+    }
+  }
   if (line.size() > most) {
     error.insert(0, "(the job has " + limit_text(line.size(), most) + "; its first bytes are kept) ");
     line.resize(most);

@@ -281,24 +281,33 @@ void sender::replace_dead(std::vector<message> messages, std::vector<dead_job> s
                           std::function<void(maybe_failure)> then) {
   std::vector<outgoing> records;
   add_dead(records, stay, kDeadPack);
+  publish_dead(std::move(messages), std::move(records), std::move(then));
+}
+
+void sender::publish_dead(std::vector<message> messages, std::vector<outgoing> records,
+                          std::function<void(maybe_failure)> then) {
+  const std::size_t first = messages.size();
   const std::size_t total = messages.size() + records.size();
   ++settling_;
-  const auto group =
-      std::make_shared<publish_group>(reactor_, total, [this, then = std::move(then)](std::vector<publish_end> ends) {
+  const auto group = std::make_shared<publish_group>(
+      reactor_, total, [this, first, records, then = std::move(then)](std::vector<publish_end> ends) {
         --settling_;
-        for (publish_end& e : ends) {
-          if (e.outcome.status == publish_status::accepted) continue;
-          then(std::move(e.outcome.why));
-          return;
+        std::vector<outgoing> smaller;
+        for (std::size_t i = 0; i < ends.size(); ++i) {
+          if (ends[i].outcome.status == publish_status::accepted) continue;
+          if (i < first || !ends[i].too_large || records[i - first].props.type != kDeadType)
+            return then(std::move(ends[i].outcome.why));
+          const auto make_id = [this] { return make_message_id(loop_.wall(), random_); };
+          for (outgoing& part : fit(records[i - first], publisher_.largest(), make_id))
+            smaller.push_back(std::move(part));
         }
-        then({});
+        smaller.empty() ? then({}) : publish_dead({}, std::move(smaller), then);
       });
   if (total == 0) {
     group->nothing();
     return;
   }
   publisher_.set_deadline(group, reactor::clock::now() + kSettleTimeout);
-  const std::size_t first = messages.size();
   send(messages, group, 0, true);
   for (std::size_t i = 0; i < records.size(); ++i) {
     records[i].group = group;

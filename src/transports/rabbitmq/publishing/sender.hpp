@@ -54,6 +54,8 @@ class sender {
   void when_delays_ready(const std::string& queue, std::uint32_t level, std::function<void(maybe_failure)> then);
   /// Records share messages of up to `bytes`.
   void add_dead(std::vector<outgoing>& out, std::vector<dead_job>& jobs, std::size_t bytes);
+  void publish_dead(std::vector<message> messages, std::vector<outgoing> records,
+                    std::function<void(maybe_failure)> then);
   void add_results(std::vector<outgoing>& out, std::vector<result_chunk>& chunks);
 
   void settle_one(const std::shared_ptr<settle_call>& call, std::size_t index, settlement s);
