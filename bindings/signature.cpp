@@ -144,6 +144,10 @@ bool line_writer::write_value(call& c, const parameter& p, PyObject* value, cons
     return true;
   }
   if (p.check.is_none()) return true;
+  if (PyBytes_CheckExact(value) && (p.mask & ~parameter::is_none) == parameter::is_str && !sig_->native &&
+      !p.types.is_needed) {
+    return refuse(where.text() + ": expected str, got bytes, which would arrive as base64; decode them");
+  }
   // Not one of the exact types, so the text that a worker would read is compared with the annotation.
   const auto check = [&] {
     return nb::steal(call_one(p.check, nb::bytes(c.out.data() + start, c.out.size() - start)));

@@ -23,13 +23,13 @@ from leveret._types.packed import KEY, as_lists, is_packed
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["as_declared", "build", "has_dtype_of", "is_numpy", "needs_type", "numpy", "plain", "type_of"]
+__all__ = ["WORDS", "as_declared", "build", "has_dtype_of", "is_numpy", "needs_type", "numpy", "plain", "type_of"]
 
 _FEW = 16
 """An array with no more elements is never packed."""
 _MOST_BYTES = 256 << 20
 """The memory of an array. A wide dtype of text could otherwise turn a small job into gigabytes."""
-_WORDS = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
+WORDS = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
 _ELEMENTS: dict[str, Callable[[Any], Any]] = {
     "f": float,
     "c": lambda pair: complex(*map(float, pair)),
@@ -101,7 +101,7 @@ def needs_type(value: Any) -> bool:
 
 def _spelled(part: Any) -> Any:
     if type(part) is float:
-        return part if math.isfinite(part) else _WORDS[repr(part)]
+        return part if math.isfinite(part) else WORDS[repr(part)]
     if type(part) is complex:
         return [_spelled(part.real), _spelled(part.imag)]
     return [_spelled(each) for each in part] if type(part) in {list, tuple} else part

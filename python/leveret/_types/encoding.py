@@ -214,6 +214,9 @@ def spelled(form: Any) -> tuple[Any, Any]:
         return _escaped(form), "escaped"
     if kind is not dict and kind is not list and kind is not tuple:
         return form, None
+    if kind is list and set(map(class_of, form)) == {float}:  # scores may be many
+        texts = [each if math.isfinite(each) else arrays.WORDS[repr(each)] for each in form]
+        return texts, None if all(map(math.isfinite, form)) else {"each": "float"}
     said: dict[str, Any] = {}
     parts: dict[Any, Any] = form if kind is dict else dict[Any, Any](enumerate[Any](form))
     if kind is dict and any(map(_has_surrogate, parts)):  # all keys are escaped, so that they stay different

@@ -98,6 +98,8 @@ def restore(form: Any, described: Any, shape: Shape) -> Any:  # noqa: PLR0911 - 
     if described is None:
         return shape.read(form)
     said: dict[str, Any] = described if issubclass(type(described), dict) else {"is": described}
+    if shape.is_open and said == {"each": "float"} and issubclass(type(form), list):
+        return list(map(float, form))
     if said.get("is") == SPELLED:
         found = restore(said.get("type"), said.get("type_texts"), OPEN)
         return restore(restore(form, said.get("texts"), OPEN), found, shape)

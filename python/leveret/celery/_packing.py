@@ -89,7 +89,10 @@ def large_groups(node: Node, *, only_first: bool = False) -> Iterator[Node]:
 
 
 def _size(node: Node) -> int:
-    return len(encoded(node).encode())
+    try:
+        return len(encoded(node).encode())
+    except ValueError:  # too large for one job; if its parts are too, their send says so
+        return _LARGEST_TREE + 1
 
 
 def split(app: Any, chain: Node) -> list[Node]:

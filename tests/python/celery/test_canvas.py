@@ -461,11 +461,17 @@ def test_no_part_of_a_large_group_is_left_waiting(app, t, start, first):
     assert len(parts) > 2
 
 
+@pytest.mark.long("70 MiB of arguments")
+def test_the_members_of_a_chord_may_have_more_than_one_job_can(app, t, run):
+    size = app.task(name="size")(lambda text: len(text))  # noqa: PLW0108 - len has no signature
+    assert run(chord([size.s("x" * (10 << 20)) for _ in range(7)], t.same.s())).get() == [10 << 20] * 7
+
+
 @pytest.mark.usefixtures("small")
 def test_no_member_runs_if_a_large_chord_cannot_be_sent(app, t, start):
     engine = start()
     with pytest.raises(ValueError, match="64 MiB"):
-        chord([t.note.s(n) for n in range(30)], t.note.si('"' * (17 << 20)))()
+        chord([t.note.s(n) for n in range(30)], t.note.si("x" * (33 << 20)) | t.note.si("x" * (33 << 20)))()
     parts = engine.sent()
     engine.advance(60)
     assert (t.calls, {app.leveret.job(job.id).state() for job in parts}) == ([], {"cancelled"})

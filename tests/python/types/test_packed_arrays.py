@@ -140,3 +140,15 @@ def test_long_lists_and_dicts_are_shown_by_their_start():
     shown = json.loads(text)
     assert (len(text) < 20_000, shown["list"][:2], shown["user"]) == (True, [0, 1], 7)
     assert (shown["list"][-1], shown["dict"]["…"]) == ("… (52,890 bytes)", "… (124,890 bytes)")
+
+
+@pytest.mark.parametrize("annotation", [str, str | None])
+def test_bytes_are_refused_for_a_text(app, annotation):
+    with pytest.raises(TypeError, match=r"args\[0\]: expected str, got bytes"):
+        echo_of(app, annotation).send(b"hello")
+
+
+def test_bytes_arrive_where_a_union_has_them_beside_text(app):
+    job = echo_of(app, str | bytes).send(b"hello")
+    with app.worker():
+        assert job.result(60) == b"hello"
