@@ -6,6 +6,8 @@
 #include <stdexcept>
 #include <utility>
 
+#include "base/url_text.hpp"
+
 namespace leveret::core::postgresql {
 namespace {
 
@@ -36,28 +38,13 @@ constexpr std::string_view kOfOtherDrivers[] = {"async_fallback",
                               "; the form is postgresql://user:password@host:port/database?schema=name");
 }
 
-/// Removes the text up to the first `separator`, and that too.
-std::string_view take_until(std::string_view& text, char separator) {
-  const std::string_view first = text.substr(0, text.find(separator));
-  text.remove_prefix(std::min(first.size() + 1, text.size()));
-  return first;
-}
-
 bool has_only(std::string_view text, std::string_view signs) {
   return text.find_first_not_of(signs) == std::string_view::npos;
 }
 
 /// A '%' without two hexadecimal digits stays, because people paste passwords without escaping them.
 std::string unescaped(std::string_view text) {
-  std::string out;
-  for (std::size_t i = 0; i < text.size(); ++i) {
-    unsigned char byte = 0;
-    const char* const digits = text.data() + i + 1;
-    const bool escape =
-        text[i] == '%' && i + 2 < text.size() && std::from_chars(digits, digits + 2, byte, 16).ptr == digits + 2;
-    out += escape ? static_cast<char>(byte) : text[i];
-    if (escape) i += 2;
-  }
+  std::string out = percent_decoded(text).text;
   if (out.find('\0') != std::string::npos) refuse_url("it contains a zero byte");
   return out;
 }

@@ -16,6 +16,7 @@
 #include <string_view>
 
 #include "base/typed_text.hpp"
+#include "base/url_text.hpp"
 
 #ifndef STATX_ATTR_MOUNT_ROOT
 #define STATX_ATTR_MOUNT_ROOT 0x2000
@@ -35,36 +36,10 @@ constexpr std::uint64_t kFuseMagic = 0x65735546;
 
 std::string system_text(int code) { return std::strerror(code); }
 
-int hex_digit(char c) {
-  if (c >= '0' && c <= '9') return c - '0';
-  if (c >= 'a' && c <= 'f') return c - 'a' + 10;
-  if (c >= 'A' && c <= 'F') return c - 'A' + 10;
-  return -1;
-}
-
-std::string percent_decoded(std::string_view text, const std::string& url) {
-  std::string out;
-  out.reserve(text.size());
-  for (std::size_t i = 0; i < text.size(); ++i) {
-    if (text[i] != '%') {
-      out.push_back(text[i]);
-      continue;
-    }
-    const int high = i + 2 < text.size() ? hex_digit(text[i + 1]) : -1;
-    const int low = i + 2 < text.size() ? hex_digit(text[i + 2]) : -1;
-    if (high < 0 || low < 0) bad_url(url, "a '%' is not followed by two hexadecimal digits (a '%' itself is %25)");
-    out.push_back(static_cast<char>(high * 16 + low));
-    i += 2;
-  }
-  return out;
-}
-
 void read_query(std::string_view query, const std::string& url, location& out) {
   while (!query.empty()) {
-    const std::string_view one = query.substr(0, query.find('&'));
-    query.remove_prefix(std::min(query.size(), one.size() + 1));
-    const std::string_view name = one.substr(0, one.find('='));
-    const std::string_view value = name.size() < one.size() ? one.substr(name.size() + 1) : std::string_view();
+    std::string_view value = take_until(query, '&');
+    const std::string_view name = take_until(value, '=');
     if (name != "durability") {
       bad_url(url, "unknown parameter \"" + std::string(name) + "\" (known: durability)");
     }
@@ -209,7 +184,9 @@ location parse_url(const std::string& url) {
     rest = rest.substr(0, mark);
   }
   if (rest.empty() || rest.front() != '/') bad_url(url, "a host is named; a file has none");
-  std::string path = with_home(percent_decoded(rest.substr(1), url));
+  const decoded_text given = percent_decoded(rest.substr(1));
+  if (given.has_lone_percent) bad_url(url, "a '%' is not followed by two hexadecimal digits (a '%' itself is %25)");
+  std::string path = with_home(given.text);
   if (path.empty() || path == "/") bad_url(url, "it names no file");
   if (path.find('\0') != std::string::npos) bad_url(url, "its path holds a NUL");
   if (path == ":memory:") {

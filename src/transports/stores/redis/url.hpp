@@ -20,6 +20,8 @@ struct endpoint {
   [[nodiscard]] std::string where() const;
 };
 
+[[nodiscard]] bool is_redis_url(const std::string& url);
+
 /// Decodes percent-encoding in user, password and host. Throws std::invalid_argument for any other form. The error
 /// never repeats the user or password.
 [[nodiscard]] endpoint parse_url(const std::string& url);
