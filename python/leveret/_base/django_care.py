@@ -86,8 +86,9 @@ class _Site:
                 self._renew_connections()
             with suppress(IndexError):
                 settings, clients = self._spare_caches.pop()
-                for alias in clients if settings is self._caches.settings else ():
-                    self._caches[alias] = clients[alias]
+                if settings is self._caches.settings:
+                    for alias in clients:
+                        self._caches[alias] = clients[alias]
             yield
         finally:
             self._count(-1)

@@ -78,7 +78,9 @@ def _of_task(task: asyncio.Task[Any], seen: set[object]) -> list[FrameType]:
             return frames + stack[stack.index(frame) :]
         frames.append(frame)
         awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "gi_yieldfrom", None)
-    for other in _awaited_by(task, frames[-1]) if frames else ():
+    if not frames:
+        return frames
+    for other in _awaited_by(task, frames[-1]):
         if hasattr(other, "get_coro") and not other.done() and other not in seen:
             return frames + _of_task(other, seen)
     return frames

@@ -56,7 +56,7 @@ class _Collector:
     def __init__(self) -> None:
         self.waiting: dict[Place, dict[int, list[Job[Any]]]] = {}
         self.readers: dict[Kept, Outcomes] = {}
-        """One record for all that share the same `Kept`."""
+        """One `Outcomes` for all that share the same `Kept`."""
         self.dead: list[Place] = []
         """Messages with dead jobs. The broker must be asked whether these were replayed."""
         self._count = 0

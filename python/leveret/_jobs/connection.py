@@ -178,7 +178,7 @@ class Connection:
 
     @contextmanager
     def redirected(self, url: str) -> Generator[None]:
-        """Send to another broker inside a `with` block, and record the messages. For `leveret.testing`."""
+        """Send to another broker inside a `with` block, and capture the messages. For `leveret.testing`."""
         before = self._url, self._results, self._closed, self._record
         self.close(0)
         self._url, self._results, self._closed, self._record = url, None, False, True

@@ -36,7 +36,7 @@ C = TypeVar("C", covariant=True)  # noqa: PLC0105 - the name says what it is els
 _CANCELLED_AT_ONCE = 1000
 
 
-_record_type: type[Outcomes] | None = None
+_outcomes_type: type[Outcomes] | None = None
 
 
 def outcomes_of(  # noqa: PLR0913, PLR0917 - what a send knows
@@ -49,16 +49,17 @@ def outcomes_of(  # noqa: PLR0913, PLR0917 - what a send knows
     *,
     stored: bool = False,
 ) -> Outcomes:
-    """Return the record of a send. With `stored` its results are looked up in the store, not pushed to this program."""
-    global _record_type  # noqa: PLW0603 - an import that finds its module there costs as much as the record
-    record = _record_type
-    if record is None:
+    """Return the outcomes of a send. With `stored`, results are looked up in the store, not pushed to this program."""
+    global _outcomes_type  # noqa: PLW0603 - an import that finds its module there costs as much as the rest
+    if _outcomes_type is None:
         from leveret._jobs.outcomes import Outcomes
 
-        record = _record_type = Outcomes
+        _outcomes_type = Outcomes
     # A job that was sent before with the same idempotency key may be in another queue.
     queue = "" if stored else settings.queue
-    return record(connection, client, task, queue, returns, messages, wanted=settings.want_results, stored=stored)
+    return _outcomes_type(
+        connection, client, task, queue, returns, messages, wanted=settings.want_results, stored=stored
+    )
 
 
 class Progress(NamedTuple):
@@ -77,21 +78,21 @@ class Job(Generic[C]):
     `job.result()` waits for its result. In a coroutine write `await job`.
     """
 
-    __slots__ = ("_line", "_message", "_record")
+    __slots__ = ("_line", "_message", "_sent")
 
     def __init__(self, record: Outcomes | Sent, message: int, line: int) -> None:
         """Called by `send`."""
-        self._record = record
+        self._sent = record
         self._message = message
         self._line = line
 
     @property
     def _outcomes(self) -> Outcomes:
-        record = self._record
-        if isinstance(record, tuple):
-            connection, client, task, settings, returns, message, jobs = record
-            record = self._record = outcomes_of(connection, client, task, settings, returns, [(message, jobs)])
-        return record
+        sent = self._sent
+        if isinstance(sent, tuple):
+            connection, client, task, settings, returns, message, jobs = sent
+            sent = self._sent = outcomes_of(connection, client, task, settings, returns, [(message, jobs)])
+        return sent
 
     @property
     def id(self) -> str:
@@ -101,10 +102,11 @@ class Job(Generic[C]):
     @property
     def _full_id(self) -> str:
         """The id as the broker has it."""
-        record = self._record
-        if isinstance(record, tuple):
-            return f"{record[5]}/{self._line}"
-        return record.job_id(self._message, self._line)
+        sent = self._sent
+        if isinstance(sent, tuple):
+            _, _, _, _, _, message, _ = sent
+            return f"{message}/{self._line}"
+        return sent.job_id(self._message, self._line)
 
     @property
     def url_id(self) -> str:
@@ -273,7 +275,7 @@ class Job(Generic[C]):
 
 
 place_of: Callable[[Job[Any]], tuple[Outcomes, int, int]] = attrgetter("_place")
-"""Returns a job's record, its message there, and its line in the message."""
+"""Returns a job's `Outcomes`, its message there, and its line in the message."""
 
 
 class Ended(NamedTuple, Generic[R]):

@@ -75,7 +75,7 @@ class Outcomes:
         wanted: bool,
         stored: bool = False,
     ) -> None:
-        """Create the record of a send.
+        """Create them for a send.
 
         Args:
             connection: That of the app that sent the jobs.

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from leveret._jobs.result_chunks import Row
 
     Waiter: TypeAlias = "asyncio.Future[Row[Any]] | Arrivals"
-    _Awaited: TypeAlias = "dict[tuple[Kept, int], tuple[Client | None, _Record]]"
+    _Awaited: TypeAlias = "dict[tuple[Kept, int], tuple[Client | None, _Outcomes]]"
 
 __all__ = ["LOOK_AGAIN", "Arrivals", "Kept", "Pump", "fetch"]
 
@@ -33,7 +33,7 @@ _DECODED = 16
 """How many messages have their outcomes parsed at first: one for each ordered queue. The others keep their bytes."""
 
 
-class _Record(Protocol):
+class _Outcomes(Protocol):
     """What this module needs of `results.Outcomes`."""
 
     messages: list[tuple[str, int]]
@@ -43,7 +43,7 @@ class _Record(Protocol):
     def source(self, message: int) -> tuple[Client, bool]: ...
 
 
-R = TypeVar("R", bound=_Record)
+R = TypeVar("R", bound=_Outcomes)
 
 
 class _Part:
@@ -198,11 +198,11 @@ class Kept:
 
 
 def fetch(client: Client, places: Iterable[tuple[R, int]], seconds: float | None) -> list[tuple[R, int]]:
-    """Request the outcomes of many messages together, and store them in the records.
+    """Request the outcomes of many messages together, and keep them.
 
     Args:
         client: The connection to ask.
-        places: The messages: each the record of a send, and the message's position there, counted from 0.
+        places: The messages: each the `Outcomes` of a send, and the message's position there, counted from 0.
         seconds: How long to wait for outcomes that are pushed. None looks them up in the store.
 
     Returns:
@@ -308,7 +308,7 @@ class Pump:
         self._added = threading.Event()
         """Set when there are more messages to look up."""
 
-    def add(self, client: Client | None, outcomes: _Record, message: int) -> None:
+    def add(self, client: Client | None, outcomes: _Outcomes, message: int) -> None:
         """Fetch results of a message while coroutines await them: from `client`, or from the store if it is None."""
         awaited = self._looked_up if client is None else self._pushed
         with self._lock:
@@ -340,7 +340,7 @@ class Pump:
 
     @staticmethod
     def _fetch(awaited: _Awaited, seconds: float | None) -> None:
-        clients: dict[int, tuple[Client, list[tuple[_Record, int]]]] = {}
+        clients: dict[int, tuple[Client, list[tuple[_Outcomes, int]]]] = {}
         for (_, message), (client, outcomes) in awaited.items():
             try:
                 asked = outcomes.source(message)[0] if client is None else client

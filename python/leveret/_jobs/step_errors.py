@@ -89,7 +89,9 @@ def _attributes(of: object) -> dict[str, Any]:
     """Return what an object has in its dict and its slots. Runs no property, which might read from a network."""
     found = dict(getattr(of, "__dict__", {}))
     for kind in type(of).__mro__:
-        for name, member in vars(kind).items() if kind not in {BaseException, BaseExceptionGroup} else ():
+        if kind in {BaseException, BaseExceptionGroup}:
+            continue
+        for name, member in vars(kind).items():
             if isinstance(member, MemberDescriptorType | GetSetDescriptorType) and not name.startswith("__"):
                 with suppress(Exception):  # it is not set
                     found[name] = member.__get__(of)

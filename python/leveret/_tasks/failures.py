@@ -154,7 +154,7 @@ class Failures:
     @property
     def are_settled(self) -> bool:
         """Whether no call would change or raise a failure of this run."""
-        return not (self._held[0] or self._held[1] or self._outage or self._tried_again)
+        return not (any(self._held) or self._outage or self._tried_again)
 
     @cached_property
     def _earlier(self) -> set[str]:
@@ -196,7 +196,8 @@ class Failures:
         handled = call.handled
         if call.is_undo:
             self.undone_at = tick()
-            self._undone += leaves(handled) if handled is not None else ()
+            if handled is not None:
+                self._undone += leaves(handled)
         if self.are_settled:
             return None
         with self._lock:
@@ -208,9 +209,10 @@ class Failures:
         if isinstance(handled, asyncio.CancelledError) and all(each.error is not handled for each in due):
             heard = tick()
         due.update(each for each in found if each.tick < heard)
-        for each in due if call.method in {"undo", "call", "start"} else ():
+        may_undo = call.method in {"undo", "call", "start"}
+        for each in due:
             is_of_several = each.facts.is_found or (each.is_cancelled and each.timer is None)
-            if is_of_several and not is_within(call.branch, each.call.branch):
+            if may_undo and is_of_several and not is_within(call.branch, each.call.branch):
                 self._steps.mistakes.add(Mistake.undo_among_branches)
         return sorted(due, key=lambda each: each.tick) if due or self._tried_again else None
 

@@ -159,7 +159,8 @@ class Steps:
         finally:
             for timer in call.timers:
                 timer.calls -= 1
-            for at, timer in self.failures.note_end(call.name, call.timers) if self._kept else ():
+            ended_earlier = self.failures.note_end(call.name, call.timers) if self._kept else []
+            for at, timer in ended_earlier:
                 with turns.calling(call):
                     await turns.take(at)
                 if timer.is_set:
