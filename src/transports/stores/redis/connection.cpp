@@ -2,6 +2,9 @@
 
 #include <poll.h>
 
+#include <future>
+#include <leveret/error.hpp>
+
 #include "transports/stores/redis/explain.hpp"
 
 namespace leveret::core::redis {
@@ -216,6 +219,34 @@ void connection::lose(const std::string& why) {
   reactor_.remove(this);
   socket_.close();
   events_.on_lost(why);
+}
+
+std::vector<reply> ask(const endpoint& server, const std::vector<std::vector<std::string>>& commands,
+                       std::chrono::milliseconds patience) {
+  net::reactor io;
+  const auto link = std::make_shared<connection>(io, server, patience, "leveret");
+  std::vector<reply> replies;
+  std::promise<std::string> lost;
+  std::future<std::string> cause = lost.get_future();
+  connection::events on;
+  on.on_open = [&] {
+    for (const auto& words : commands) link->send(command(words.begin(), words.end()));
+  };
+  on.on_reply = [&](reply got) {
+    replies.push_back(std::move(got));
+    if (replies.size() == commands.size()) link->cut({});
+  };
+  on.on_lost = [&](const std::string& why) { lost.set_value(why); };
+  on.on_written = [] {};
+  io.start("leveret-redis");
+  io.post([&] {
+    io.after(patience, [&] { link->cut("no answer within " + std::to_string(patience.count()) + " ms"); });
+    link->open(on);
+  });
+  cause.wait();
+  io.stop();
+  if (replies.size() < commands.size()) throw broker_unavailable("cannot ask " + server.where() + ": " + cause.get());
+  return replies;
 }
 
 }  // namespace leveret::core::redis

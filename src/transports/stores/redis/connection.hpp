@@ -77,4 +77,8 @@ class connection final : public net::pollable, public std::enable_shared_from_th
   net::reactor::timer_id silence_ = 0;  // 0: not watched
 };
 
+/// Connects, runs one or more commands, and returns their replies. Blocks. Throws broker_unavailable.
+[[nodiscard]] std::vector<reply> ask(const endpoint& server, const std::vector<std::vector<std::string>>& commands,
+                                     std::chrono::milliseconds patience);
+
 }  // namespace leveret::core::redis
