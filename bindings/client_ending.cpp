@@ -26,28 +26,20 @@ void init_ending(nb::class_<client_handle>& client) {
       .def(
           "replay",
           [](const client_handle& self, const std::string& queue, const texts& ids, bool all, const texts& cursors,
-             std::optional<nb::list> had_succeeded) {
+             std::optional<list_of<nb::str>> had_succeeded) {
             texts left_out;
             const auto replayed =
                 without_gil(self, [&](core::client& c) { return c.replay(queue, ids, all, cursors, &left_out); });
-            for (const std::string& id : had_succeeded ? left_out : texts()) had_succeeded->append(lossy_text(id));
+            if (!had_succeeded) return replayed;
+            for (const std::string& id : left_out) had_succeeded->append(lossy_text(id));
             return replayed;
           },
           nb::arg("queue"), nb::arg("ids"), nb::arg("all"), nb::arg("cursors") = texts(),
           nb::arg("had_succeeded") = nb::none(),
-          nb::sig("def replay(self, queue: str, ids: collections.abc.Sequence[str], all: bool, "
-                  "cursors: collections.abc.Sequence[str] = (), had_succeeded: list[str] | None = None) -> int"),
           "Puts dead jobs back into their queue. Returns their number. A job whose success is stored only loses its "
           "dead record, and its id is appended to `had_succeeded`.")
-      .def(
-          "drop_dead",
-          [](const client_handle& self, const std::string& queue, const texts& ids, bool all, const texts& cursors) {
-            return without_gil(self, [&](core::client& c) { return c.drop_dead(queue, ids, all, cursors); });
-          },
-          nb::arg("queue"), nb::arg("ids"), nb::arg("all"), nb::arg("cursors") = texts(),
-          nb::sig("def drop_dead(self, queue: str, ids: collections.abc.Sequence[str], all: bool, "
-                  "cursors: collections.abc.Sequence[str] = ()) -> int"),
-          "Removes dead jobs for good. Returns their number.")
+      .def("drop_dead", blocking(&core::client::drop_dead), nb::arg("queue"), nb::arg("ids"), nb::arg("all"),
+           nb::arg("cursors") = texts(), "Removes dead jobs for good. Returns their number.")
       .def(
           "mark_done",
           [](const client_handle& self, const std::string& queue, const texts& ids, const std::string& result,
@@ -58,8 +50,6 @@ void init_ending(nb::class_<client_handle>& client) {
           },
           nb::arg("queue"), nb::arg("ids"), nb::arg("result") = "null", nb::arg("cursors") = texts(),
           nb::arg("value_type") = "",
-          nb::sig("def mark_done(self, queue: str, ids: collections.abc.Sequence[str], result: str = \"null\", "
-                  "cursors: collections.abc.Sequence[str] = (), value_type: str = \"\") -> int"),
           "Lets dead jobs succeed without running. `result` and its `value_type` are JSON. Returns their number.")
       .def(
           "erase",
@@ -71,15 +61,13 @@ void init_ending(nb::class_<client_handle>& client) {
               return meant.empty() ? c.erase(ids, queues) : core::job_eraser(c, meant).erase(ids, queues);
             };
             constexpr std::array kNames{"erased", "unfinished", "unknown"};
-            nb::list out;
+            list_of<nb::str> out;
             for (const core::erase_outcome each : without_gil(self, erase)) {
               out.append(kNames.at(static_cast<std::size_t>(each)));
             }
             return out;
           },
           nb::arg("ids"), nb::arg("queues") = texts(), nb::arg("only") = nb::tuple(),
-          nb::sig("def erase(self, ids: collections.abc.Sequence[str], queues: collections.abc.Sequence[str] = (), "
-                  "only: collections.abc.Sequence[tuple[str, int]] = ()) -> list[str]"),
           "Erases what is stored of finished jobs. Returns for each `erased`, `unfinished` or `unknown`. On RabbitMQ "
           "it looks for dead jobs only in `queues`. `only` has ids with an `id_since`: other jobs with these ids stay.")
       .def(
@@ -92,16 +80,10 @@ void init_ending(nb::class_<client_handle>& client) {
             });
           },
           nb::arg("queue"), "As `purge`, for waiting jobs. Returns the numbers of messages and of jobs.")
-      .def(
-          "cancel",
-          [](const client_handle& self, const texts& ids, bool terminate, const texts& messages) {
-            return without_gil(self, [&](core::client& c) { return c.cancel(ids, terminate, messages); });
-          },
-          nb::arg("ids"), nb::arg("terminate") = false, nb::arg("messages") = texts(),
-          nb::sig("def cancel(self, ids: collections.abc.Sequence[str], terminate: bool = False, "
-                  "messages: collections.abc.Sequence[str] = ()) -> list[bool]"),
-          "Cancels jobs. Returns for each whether it ended immediately, or its worker was asked to end it. `messages` "
-          "are the ids of the messages in which they were seen.")
+      .def("cancel", blocking(&core::client::cancel), nb::arg("ids"), nb::arg("terminate") = false,
+           nb::arg("messages") = texts(),
+           "Cancels jobs. Returns for each whether it ended immediately, or its worker was asked to end it. `messages` "
+           "are the ids of the messages in which they were seen.")
       .def(
           "read_records",
           [](const client_handle& self, const std::string& part, const std::string& cursor) {
@@ -109,16 +91,14 @@ void init_ending(nb::class_<client_handle>& client) {
                 without_gil(self, [&](core::client& c) { return c.read_records(part, cursor); });
             nb::list entries;
             for (const core::record_page::entry& each : page.entries) {
-              entries.append(nb::make_tuple(lossy_text(each.message_id), each.cursor,
-                                            nb::bytes(each.data.data(), each.data.size())));
+              entries.append(nb::make_tuple(lossy_text(each.message_id), each.cursor, bytes_of(each.data)));
             }
             return nb::make_tuple(entries, page.next);
           },
           nb::arg("part"), nb::arg("cursor"),
           nb::sig("def read_records(self, part: str, cursor: str) -> tuple[list[tuple[str, str, bytes]], str | None]"),
           "Returns (first message, cursor, record) for a page of the records that contain `part`, newest first, and "
-          "the "
-          "cursor of the next page.");
+          "the cursor of the next page.");
 }
 
 }  // namespace leveret::bindings

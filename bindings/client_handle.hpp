@@ -1,4 +1,4 @@
-/// The object behind `_core.Client`, and what its methods in client.cpp, gates.cpp and transaction.cpp share.
+/// The object behind `_core.Client`, and what its methods in several files share.
 #pragma once
 
 #include <chrono>
@@ -9,7 +9,7 @@
 #include <new>
 #include <optional>
 #include <string>
-#include <tuple>
+#include <type_traits>
 #include <utility>
 #include <vector>
 
@@ -23,7 +23,8 @@ namespace leveret::bindings {
 class client_handle {
  public:
   client_handle(const std::string& url, double publish_deadline, std::size_t batch_bytes, double linger, bool record,
-                std::optional<std::int64_t> keep_finished) {
+                std::optional<std::int64_t> keep_finished)
+      : url_(url) {
     core::client_options options;
     if (keep_finished) options.lim.keep_finished = std::chrono::seconds(*keep_finished);
     if (record) {
@@ -55,8 +56,10 @@ class client_handle {
     return client_;
   }
 
+  [[nodiscard]] const std::string& url() const noexcept { return url_; }
+
   /// [(message id, queue, delay in ms, lines)…] published since the last call, if the client records them.
-  [[nodiscard]] nb::list take_recorded() {
+  [[nodiscard]] list_of<tuple_of<nb::str, nb::str, int, nb::bytes>> take_recorded() {
     std::vector<recorded_message> messages;
     if (recorded_) {
       const std::lock_guard<std::mutex> lock(recorded_->mutex);
@@ -93,6 +96,7 @@ class client_handle {
     std::mutex mutex;
     std::vector<recorded_message> messages;
   };
+  std::string url_;
   std::shared_ptr<recorded> recorded_;
   std::shared_ptr<core::client> client_;
 };
@@ -104,28 +108,36 @@ auto without_gil(const client_handle& self, Function&& function) {
   return function(*client);
 }
 
-using wanted_claim = std::optional<std::tuple<std::string, int, std::int64_t>>;
-
-/// `delay_ms` is as in core::due_after.
-inline core::envelope make_envelope(std::string queue, std::int64_t delay_ms, bool want_results, std::uint32_t shards,
-                                    const wanted_claim& once = std::nullopt) {
-  core::envelope e;
-  e.shards = shards;
-  e.queue = std::move(queue);
-  if (delay_ms != 0) e.due = core::due_after(delay_ms);
-  e.want_results = want_results;
-  if (once) {
-    const auto& [key, until, window_ms] = *once;
-    e.once = {key, static_cast<core::held_until>(until), std::chrono::milliseconds(window_ms)};
-  }
-  return e;
+/// Makes a method of `_core.Client` of one that only needs the GIL released.
+template <class Result, class... Arguments>
+auto blocking(Result (core::client::*method)(Arguments...)) {
+  return [method](const client_handle& self, const std::decay_t<Arguments>&... arguments) {
+    return without_gil(self, [&](core::client& c) { return (c.*method)(arguments...); });
+  };
 }
 
+/// The object behind `_core.Envelope`. It never changes, and may serve many sends.
+struct timed_envelope {
+  core::envelope to;
+  core::start_time start;
+
+  /// For jobs that are sent now.
+  [[nodiscard]] core::envelope now() const {
+    core::envelope e = to;
+    e.due = start.due();
+    return e;
+  }
+};
+
+/// [(message id, jobs)…]
+[[nodiscard]] nb::list messages_to_python(const std::vector<core::published>& messages);
 /// What `Message` in python/leveret/_admin/jobs.py is made of.
 [[nodiscard]] nb::dict message_to_python(const core::browsed_message& entry);
 
 /// Adds what sends in a transaction need to the module and to its class `Client`.
 void init_transaction(nb::module_& m, nb::class_<client_handle>& client);
+/// The same for many jobs.
+void init_send_many(nb::class_<client_handle>& client);
 /// The same for gates.
 void init_gates(nb::module_& m, nb::class_<client_handle>& client);
 /// The same for ending jobs by hand.

@@ -22,28 +22,7 @@ namespace leveret::bindings {
 namespace {
 
 nb::object describe(const core::refused_line& why) {
-  return nb::make_tuple(
-      core::to_string(why.code),
-      nb::steal(PyUnicode_DecodeUTF8(why.text.data(), static_cast<Py_ssize_t>(why.text.size()), "replace")));
-}
-
-std::string_view bytes_view(const nb::bytes& bytes) { return {bytes.c_str(), bytes.size()}; }
-
-/// Checks one or more lines. Returns (lines, None), or (lines before the invalid one, (code, text)).
-nb::tuple check_lines(core::line_codec& codec, std::string_view data) {
-  std::uint64_t lines = 0;
-  bool good = true;
-  core::refused_line why;
-  {
-    const gil_released released;
-    while (good && !data.empty()) {
-      const std::size_t end = data.find('\n');
-      good = codec.check(data.substr(0, end), why);
-      if (good) ++lines;
-      data.remove_prefix(end == std::string_view::npos ? data.size() : end + 1);
-    }
-  }
-  return nb::make_tuple(lines, good ? nb::none() : describe(why));
+  return nb::make_tuple(core::to_string(why.code), lossy_text(why.text));
 }
 
 /// Whether the key looks like a misspelt "task": the same letters in another order, or with capitals.
@@ -99,7 +78,7 @@ nb::tuple job_lines(std::string_view data, const std::vector<std::string>& field
       if (good && unknown.empty()) ++jobs;
     }
   }
-  return nb::make_tuple(nb::bytes(out.data(), out.size()), jobs, unknown, good ? nb::none() : describe(why));
+  return nb::make_tuple(bytes_of(out), jobs, unknown, good ? nb::none() : describe(why));
 }
 
 }  // namespace
@@ -129,15 +108,6 @@ void init_codec(nb::module_& m) {
       nb::arg("line"), nb::sig("def check_line(line: bytes) -> tuple[str, str] | None"),
       "Returns None if a worker would accept this line, which has no newline. Otherwise returns the contract's code "
       "and a text.");
-  m.def(
-      "check_lines",
-      [](const nb::bytes& data) {
-        core::line_codec codec;
-        return check_lines(codec, bytes_view(data));
-      },
-      nb::arg("data"), nb::sig("def check_lines(data: bytes) -> tuple[int, tuple[str, str] | None]"),
-      "Checks lines that end with a newline; the last one may lack it. Returns the number of valid lines before the "
-      "first invalid one, and the error of that line. Releases the GIL.");
   m.def(
       "job_lines",
       [](const nb::bytes& data, const std::vector<std::string>& fields) { return job_lines(bytes_view(data), fields); },

@@ -48,6 +48,17 @@ void set_python_error() noexcept {
   }
 }
 
+nb::object python_error_of(const std::exception_ptr& failure) {
+  if (!failure) return nb::none();
+  try {
+    std::rethrow_exception(failure);
+  } catch (...) {
+    set_python_error();
+  }
+  const nb::python_error error;
+  return nb::borrow(error.value());
+}
+
 void init_errors(nb::module_&) {
   const nb::object errors = nb::module_::import_("leveret.errors");
   const auto set = [&errors](std::size_t index, const char* name) {

@@ -19,15 +19,12 @@
 #include "client_handle.hpp"
 #include "encode.hpp"
 #include "gil.hpp"
-#include "send_many.hpp"
 #include "sending/children.hpp"
-#include "signature.hpp"
 
 namespace leveret::bindings {
 namespace {
 
 std::string string_of(const nb::bytes& bytes) { return {bytes.c_str(), bytes.size()}; }
-nb::bytes bytes_of(const std::string& text) { return nb::bytes(text.data(), text.size()); }
 
 std::optional<nb::bytes> keep_entry(const client_handle& self, const std::string& gate, const std::string& job,
                                     const std::string& key, const nb::bytes& value, bool failed) {
@@ -46,16 +43,18 @@ nb::list read_gates(const client_handle& self, std::vector<std::string> names, s
   for (const core::gate_info& g : without_gil(self, [&](core::client& c) { return c.read_gates(query); })) {
     nb::list held;
     for (const core::permit_holder& h : g.holders) {
-      held.append(nb::make_tuple(lossy_text(h.ticket), lossy_text(h.job), lossy_text(h.queue), h.since));
+      held.append(struct_class("Holder")(lossy_text(h.ticket), lossy_text(h.job), lossy_text(h.queue), h.since));
     }
-    out.append(nb::make_tuple(lossy_text(g.gate), lossy_text(g.job), lossy_text(g.owner), g.entries, g.failed, g.sealed,
-                              g.most, g.held, g.waiting, held));
+    out.append(struct_class("Gate")(lossy_text(g.gate), lossy_text(g.job), lossy_text(g.owner), g.entries, g.failed,
+                                    g.sealed, g.most, g.held, g.waiting, held));
   }
   return out;
 }
 
-nb::tuple read_entries(const client_handle& self, std::string gate, std::vector<std::string> keys, std::string first,
-                       std::size_t limit) {
+tuple_of<list_of<tuple_of<nb::str, nb::bytes, bool, int>>, bool> read_entries(const client_handle& self,
+                                                                              std::string gate,
+                                                                              std::vector<std::string> keys,
+                                                                              std::string first, std::size_t limit) {
   const core::entry_query query{std::move(gate), std::move(keys), std::move(first), limit};
   const core::entry_page page = without_gil(self, [&](core::client& c) { return c.read_entries(query); });
   nb::list entries;
@@ -93,19 +92,15 @@ class children_handle {
 
   [[nodiscard]] const std::string& group() const { return sender_.group(); }
 
-  void add(const line_writer& writer, std::string_view task, const nb::bytes& line, std::string queue,
-           std::int64_t delay_ms, std::uint32_t shards, std::string_view chosen_id) {
-    core::envelope e = make_envelope(std::move(queue), 0, true, shards);
-    writer.address(e);
-    e.chosen_id = chosen_id;
-    const std::string_view text(line.c_str(), line.size());
+  void add(std::string_view task, const nb::bytes& line, const timed_envelope& e) {
+    const std::string_view text = bytes_view(line);
     const gil_released released;
-    sender_.add(e, delay_ms, task, text);
+    sender_.add(e.to, e.start, task, text);
   }
 
   void keep(std::string key, const nb::bytes& value) { sender_.keep(std::move(key), string_of(value)); }
 
-  nb::tuple finish(std::string key, const nb::bytes& value) {
+  tuple_of<nb::str, nb::bytes> finish(std::string key, const nb::bytes& value) {
     constexpr std::array kNames{"opened", "earlier", "cancelled", "incomplete", "id_taken"};
     std::string step = string_of(value);
     core::gate_answer answer;
@@ -135,15 +130,11 @@ void init_gates(nb::module_& m, nb::class_<client_handle>& client) {
           nb::arg("after") = "", nb::arg("limit") = 1000, nb::arg("holders") = 0,
           nb::sig("def read_gates(self, names: collections.abc.Sequence[str] = (), "
                   "jobs: collections.abc.Sequence[str] = (), prefix: str = \"\", after: str = \"\", limit: int = 1000, "
-                  "holders: int = 0) -> "
-                  "list[tuple[str, str, str, int, int, bool, int, int, int, list[tuple[str, str, str, int]]]]"),
-          "Returns (name, job, owner, entries, failed, sealed, most, held, waiting, holders) of each gate, by name. A "
-          "holder is (ticket, job, queue, since).")
+                  "holders: int = 0) -> list[leveret._structs.Gate]"),
+          "Returns gates, sorted by name.")
       .def(
           "read_entries", &read_entries, nb::arg("gate"), nb::arg("keys") = names(), nb::arg("first") = "",
           nb::arg("limit") = 1000,
-          nb::sig("def read_entries(self, gate: str, keys: collections.abc.Sequence[str] = (), first: str = \"\", "
-                  "limit: int = 1000) -> tuple[list[tuple[str, bytes, bool, int]], bool]"),
           "Returns (key, value, failed, time) of the entries with these keys, or of those from the key `first` on, and "
           "whether there are more.")
       .def(
@@ -183,11 +174,9 @@ void init_gates(nb::module_& m, nb::class_<client_handle>& client) {
       .def(nb::init<const client_handle&, std::string, std::string, core::unix_ms>(), nb::arg("client"),
            nb::arg("parent"), nb::arg("steps"), nb::arg("since"))
       .def("group", &children_handle::group)
-      .def("add", &children_handle::add, nb::arg("writer"), nb::arg("task"), nb::arg("line"), nb::arg("queue"),
-           nb::arg("delay_ms"), nb::arg("shards"), nb::arg("chosen_id"))
+      .def("add", &children_handle::add, nb::arg("task"), nb::arg("line"), nb::arg("envelope"))
       .def("keep", &children_handle::keep, nb::arg("key"), nb::arg("value"), "Adds an entry of the parent's steps.")
       .def("finish", &children_handle::finish, nb::arg("key"), nb::arg("value"),
-           nb::sig("def finish(self, key: str, value: bytes) -> tuple[str, bytes]"),
            "Keeps the parent's step and lets the children out. Returns the name of an opening_status, and its detail.");
 }
 

@@ -124,8 +124,8 @@ std::pair<nb::object, nb::object> arguments_of(const running_job& job) {
   return {args, kwargs};
 }
 
-/// The values for leveret._tasks.current_job.CurrentJob.
-nb::tuple facts_of(running_job& job) {
+/// Makes a leveret.CurrentJob.
+nb::object current_job_of(running_job& job) {
   const leveret_call& frame = *job.frame;
   if (!job.flag) {
     job.flag = std::make_shared<stop_flag>();
@@ -146,9 +146,9 @@ nb::tuple facts_of(running_job& job) {
     const std::string json = core::to_json(*frame.job->headers);
     headers = nb::bytes(json.data(), json.size());
   }
-  return nb::make_tuple(text(frame.job_id), text(job.handler->name), text(frame.queue), frame.job->retry_count,
-                        deadline, nb::cast(job_probe(job.flag)), args, kwargs, headers, frame.last_attempt(),
-                        job.handler->spec);
+  return job.handler->describe(text(frame.job_id), text(job.handler->name), text(frame.queue), frame.job->retry_count,
+                               deadline, nb::cast(job_probe(job.flag)), args, kwargs, headers, frame.last_attempt(),
+                               job.handler->spec);
 }
 
 /// Reports the reason of a failure. The worker cuts long texts.
@@ -173,29 +173,27 @@ struct verdict {
   std::optional<core::next_attempt> next;
 };
 
-/// `said` is (charged, None or the next attempt's arguments as three JSON texts). For a job that waits, it has a third
-/// item: (the gate of its steps, the gate at which it waits, entries, first key, key behind the last, due time).
-/// `charged` is None for an attempt that counts, but that no limit of retries applies to. (True, None) says that the
-/// attempt has failed.
+/// Reads a leveret._handlers.handler.NextAttempt.
 core::next_attempt next_of(nb::handle said) {
   core::next_attempt next;
-  const nb::object charged = said[0];
-  next.limited = !charged.is_none();
-  next.charged = !next.limited || nb::cast<bool>(charged);
-  if (nb::len(said) > 2) {
-    const nb::object w = said[2];
-    next.wait = {
-        std::string(utf8(w[0])),
-        {std::string(utf8(w[1])), nb::cast<std::uint64_t>(w[2]), std::string(utf8(w[3])), std::string(utf8(w[4]))},
-        nb::cast<core::unix_ms>(w[5])};
+  read_field(said, "charged", next.charged);
+  read_field(said, "limited", next.limited);
+  read_field(said, "asked", next.asked);
+  if (const nb::object given = said.attr("wait"); !given.is_none()) {
+    core::job_wait& wait = next.wait.emplace();
+    read_field(given, "steps", wait.steps);
+    read_field(given, "gate", wait.until.gate);
+    read_field(given, "entries", wait.until.entries);
+    read_field(given, "first", wait.until.from);
+    read_field(given, "behind", wait.until.to);
+    read_field(given, "due", wait.due);
   }
-  const nb::object given = said[1];
-  next.asked = !(given.is_none() && next.limited && next.charged);
-  if (given.is_none()) return next;
-  next.other_arguments = true;
-  next.args = utf8(given[0]);
-  next.kwargs = utf8(given[1]);
-  next.value_types = utf8(given[2]);
+  if (const nb::object given = said.attr("arguments"); !given.is_none()) {
+    next.other_arguments = true;
+    read_field(given, "args", next.args);
+    read_field(given, "kwargs", next.kwargs);
+    read_field(given, "value_types", next.value_types);
+  }
   return next;
 }
 
@@ -205,10 +203,10 @@ verdict judge(const python_handler& handler, nb::handle raised, std::uint32_t re
   verdict v;
   try {
     const nb::object judged = handler.failed(raised, retry_count, last_attempt, steps.is_valid() ? steps : nb::none());
-    v.outcome = static_cast<leveret_outcome>(nb::cast<int>(judged[0]));
-    v.text = utf8(judged[1]);
-    v.delay_ms = nb::cast<std::int64_t>(judged[2]);
-    if (const nb::object next = judged[3]; !next.is_none()) v.next = next_of(next);
+    v.outcome = static_cast<leveret_outcome>(field<int>(judged, "outcome"));
+    v.text = utf8(judged.attr("text"));
+    read_field(judged, "delay_ms", v.delay_ms);
+    if (const nb::object next = judged.attr("following"); !next.is_none()) v.next = next_of(next);
     if (steps.is_valid()) {
       if (!v.next) v.next.emplace();
       v.next->has_steps = true;
@@ -403,7 +401,7 @@ class job_scope {
 /// Passes the coroutine to the event loop. The frame is invalid afterwards.
 leveret_outcome defer(const python_handler& handler, leveret_call* frame, job_scope& scope, running_job& running,
                       nb::object coroutine) {
-  const nb::object described = handler.describe(*facts_of(running));
+  const nb::object described = current_job_of(running);
   scope.context().attr("run")(handler.current.attr("set"), described);
   // From now on, the flag and the context belong to the coroutine, because only one thread at a time may use a context.
   auto owned = std::make_unique<pending_job>(handler, *frame, std::move(running.flag));
@@ -487,7 +485,7 @@ std::unique_ptr<python_handler> make_handler(nb::handle described) {
   h->current = described.attr("current");
   h->describe = described.attr("describe");
   h->spec = described.attr("spec");
-  h->limit = described.attr("limit");
+  h->limit = described.attr("with_soft_limit");
   h->end_child = described.attr("end_child");
   for (const nb::handle each : nb::borrow<nb::iterable>(described.attr("parameters"))) {
     const auto kind = nb::cast<std::string>(each[0]);
@@ -561,15 +559,8 @@ void init_handlers(nb::module_& m) {
       .def("succeeded", &pending_job::succeeded, nb::arg("result").none())
       .def("failed", &pending_job::failed, nb::arg("error"));
   m.def(
-      "running_job",
-      []() -> nb::object {
-        if (g_running == nullptr) return nb::none();
-        return facts_of(*g_running);
-      },
-      nb::sig("def running_job() -> tuple[str, str, str, int, int | None, JobProbe, tuple[typing.Any, ...], "
-              "dict[str, typing.Any] | None, bytes | None, bool, typing.Any] | None"),
-      "(id, task, queue, retry_count, deadline in ms, probe, args, kwargs, headers as JSON, whether it is the last "
-      "attempt, the Spec of its task) of the job that this thread runs.");
+      "running_job", []() -> nb::object { return g_running == nullptr ? nb::none() : current_job_of(*g_running); },
+      nb::sig("def running_job() -> typing.Any"), "A new CurrentJob for the job that this thread runs, or None.");
 }
 
 }  // namespace leveret::bindings

@@ -43,7 +43,7 @@ void init_host(nb::module_& m) {
   m.def(
       "read_size", &core::read_size, nb::arg("text"), nb::arg("plain") = 1,
       "The bytes of a text such as 256MB or 1.5Gi. A number alone counts in `plain` bytes. None if it is not a size.");
-  m.def("chosen_job_id", &core::chosen_job_id, nb::arg("id"), nb::sig("def chosen_job_id(id: str) -> str"),
+  m.def("chosen_job_id", &core::chosen_job_id, nb::arg("id"),
         "The `id` in the line of a job whose id the application chose. Raises ValueError if the id is invalid.");
   m.def("check_queue_name", &core::check_queue_name, nb::arg("name"),
         "Raises ValueError with the reason if the queue name is invalid.");

@@ -19,7 +19,6 @@
 #include "jobs/job_finder.hpp"
 #include "jobs/job_history.hpp"
 #include "jobs/result_watch.hpp"
-#include "send_many.hpp"
 
 namespace leveret::bindings {
 namespace {
@@ -33,7 +32,7 @@ nb::str view_text(const job_view& view) {
 
 template <std::string job_view::* Member>
 nb::bytes view_bytes(const job_view& view) {
-  return nb::bytes((view.*Member).data(), (view.*Member).size());
+  return bytes_of(view.*Member);
 }
 
 void add_view(nb::module_& m) {
@@ -120,15 +119,15 @@ std::map<std::string, std::string_view> finished_states(const nb::list& chunks) 
   return finished;
 }
 
-nb::list recorded_jobs(const client_handle& self, const std::vector<std::string>& messages) {
+list_of<tuple_of<nb::str, int, nb::bytes, job_view>> recorded_jobs(const client_handle& self,
+                                                                   const std::vector<std::string>& messages) {
   std::vector<std::string> ids = messages;
   for (const std::string& message : messages) ids.push_back(core::record_id(message));
   nb::list out;
   for (const auto& [message, stored] :
        core::by_message(without_gil(self, [&](core::client& c) { return c.fetch_results(ids); }))) {
     nb::list records;
-    for (const core::result_chunk& record : stored.records)
-      records.append(nb::bytes(record.data.data(), record.data.size()));
+    for (const core::result_chunk& record : stored.records) records.append(bytes_of(record.data));
     const nb::object name = lossy_text(message);
     for (auto& [line, job] : core::read_histories(message, stored, core::recorded_lines(stored))) {
       if (!core::is_finished(job.view.state) || job.view.finished == 0) continue;
@@ -179,12 +178,8 @@ void init_jobs(nb::module_& m) {
                    "between_calls: collections.abc.Callable[[], object] | None = None) -> JobView"),
            "Finds a job by its id as the broker has it: see `src/jobs/job_finder.hpp`.")
       .def("job_states", &job_states, nb::arg("ids"), nb::arg("messages") = std::vector<std::string>(),
-           nb::sig("def job_states(self, ids: collections.abc.Sequence[str], "
-                   "messages: collections.abc.Sequence[str] = ()) -> list[str]"),
            "The states of many jobs, in as many calls as for one. `messages`: those in which the caller has seen them.")
       .def("recorded_jobs", &recorded_jobs, nb::arg("messages"),
-           nb::sig("def recorded_jobs(self, messages: collections.abc.Sequence[str]) -> "
-                   "list[tuple[str, int, bytes, JobView]]"),
            "[(first message, line, the record that has the line, job)…] of finished jobs that have records.")
       .def(
           "why_no_result",

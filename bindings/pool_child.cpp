@@ -82,7 +82,7 @@ class pool_child {
 
 void init_pool_child(nb::module_& m) {
   init_interrupts(m);
-  m.def("follow_parent", &core::follow_parent, nb::arg("memory"), nb::sig("def follow_parent(memory: int) -> None"),
+  m.def("follow_parent", &core::follow_parent, nb::arg("memory"),
         "Makes the system kill this process when its parent exits. Leaves signals that reach both to the parent.");
   m.def("wait_to_load", &core::wait_to_load, nb::arg("memory"), nb::arg("child"), nb::call_guard<gil_released>(),
         "Waits until the worker's first process has loaded its tasks. Returns False if the worker ends instead.");
@@ -112,7 +112,7 @@ void init_pool_child(nb::module_& m) {
       },
       nb::arg("name"), "As `os.memfd_create(name, 0)`, which builds of Python for old systems lack, such as conda's.");
   m.def(
-      "keep_plugin", &core::keep_plugin, nb::arg("path"), nb::sig("def keep_plugin(path: str) -> str"),
+      "keep_plugin", &core::keep_plugin, nb::arg("path"),
       "Keeps the current build of a plugin for child processes. Returns the value that PoolChild takes with its path.");
   m.def(
       "exit_python", [](int code) { Py_Exit(code); }, nb::arg("code"),
@@ -135,14 +135,10 @@ void init_pool_child(nb::module_& m) {
           nb::arg("pass_on"), nb::sig("def read(self, pass_on: collections.abc.Callable[[bytes], None]) -> None"))
       .def("print_unread", [](core::site_log& self) { self.print_unread(); });
   nb::class_<pool_child>(m, "PoolChild", "The part of a worker that runs in a process of its own.")
-      .def(
-          nb::init<int, int, std::uint32_t, const std::vector<std::pair<std::string, std::string>>&, nb::handle,
-                   const std::string&, const std::string&, const core::site_log&>(),
-          nb::arg("memory"), nb::arg("news"), nb::arg("child"), nb::arg("plugins"), nb::arg("handlers"),
-          nb::arg("log_level"), nb::arg("log_format"), nb::arg("site_log"), nb::keep_alive<1, 9>(),
-          nb::sig("def __init__(self, memory: int, news: int, child: int, plugins: collections.abc.Sequence[tuple[str, "
-                  "str]], handlers: collections.abc.Iterable[typing.Any], log_level: str, log_format: str, site_log: "
-                  "SiteLog) -> None"))
+      .def(nb::init<int, int, std::uint32_t, const std::vector<std::pair<std::string, std::string>>&, nb::handle,
+                    const std::string&, const std::string&, const core::site_log&>(),
+           nb::arg("memory"), nb::arg("news"), nb::arg("child"), nb::arg("plugins"), nb::arg("handlers"),
+           nb::arg("log_level"), nb::arg("log_format"), nb::arg("site_log"), nb::keep_alive<1, 9>())
       .def("tell", &pool_child::tell, nb::arg("name"), nb::arg("value"),
            "Reports a fact about this process to the worker. Call it before `serve`.")
       .def_prop_ro("alone", &pool_child::alone, "Whether one thread runs all handlers: the one that calls `serve`.")

@@ -1,7 +1,6 @@
-#include "send_many.hpp"
-
+/// Sends many jobs together, for Python.
 #include <exception>
-#include <leveret/error.hpp>
+#include <memory>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -9,10 +8,12 @@
 #include <vector>
 
 #include "bindings.hpp"
+#include "client_handle.hpp"
 #include "codec/text_buffer.hpp"
 #include "gil.hpp"
 #include "message/ordered.hpp"
 #include "sending/ordered_publisher.hpp"
+#include "signature.hpp"
 
 namespace leveret::bindings {
 namespace {
@@ -20,84 +21,90 @@ namespace {
 /// Lines are passed to the core in pieces of this size, so that releasing the GIL costs almost nothing for each job.
 constexpr std::size_t kPiece = 64u << 10;
 
-/// Returns None if there was no failure.
-nb::object python_error_of(const std::exception_ptr& failure) {
-  if (!failure) return nb::none();
-  try {
-    std::rethrow_exception(failure);
-  } catch (...) {
-    set_python_error();
-  }
-  const nb::python_error error;
-  return nb::borrow(error.value());
-}
-
 /// A running send_many. Collects lines, and passes them on in pieces. Every call may wait, and releases the GIL for
 /// that.
 class batch {
  public:
-  batch(std::shared_ptr<core::client> client, core::envelope e) : client_(std::move(client)) {
-    attempt([&] { publisher_ = client_->start_batch(e); });
+  batch(const client_handle& through, const timed_envelope& e, bool ordered) : client_(through.get()) {
+    if (ordered) {
+      attempt([&] { ordered_ = client_->start_ordered_batch(e.now()); });
+    } else {
+      attempt([&] { plain_ = client_->start_batch(e.now()); });
+    }
   }
   batch(const batch&) = delete;
   batch& operator=(const batch&) = delete;
   ~batch() {
     const gil_released released;
-    publisher_.reset();
+    plain_.reset();
+    ordered_.reset();
     client_.reset();
   }
 
   [[nodiscard]] core::text_buffer& lines() noexcept { return lines_; }
   [[nodiscard]] bool failed() const noexcept { return failure_ != nullptr; }
 
-  /// Call this after adding a line to `lines`. Returns false if publishing has failed.
-  bool added() {
+  /// Call this after adding a line to `lines`. Only an ordered batch uses `shard`.
+  void added(std::uint32_t shard) {
     ++jobs_;
-    return lines_.size() < kPiece || flush();
+    if (ordered_) ends_.emplace_back(shard, lines_.size());
+    if (lines_.size() >= kPiece) flush();
   }
-  bool add_block(std::string_view block, std::uint32_t jobs) {
-    return attempt([&] { publisher_->add_lines(block, jobs); });
-  }
-  bool flush() {
-    if (jobs_ == 0) return !failed();
-    const bool sent = attempt([&] { publisher_->add_lines(lines_.view(), jobs_); });
-    lines_.clear();
-    jobs_ = 0;
-    return sent;
-  }
-  void finish() {
-    if (flush()) attempt([&] { publisher_->finish(); });
+  /// Not for an ordered batch.
+  void add_block(std::string_view block, std::uint32_t jobs) {
+    attempt([&] { plain_->add_lines(block, jobs); });
   }
 
-  /// ([(message id, jobs)…], the publishing error or None)
-  [[nodiscard]] nb::tuple outcome() const {
-    nb::list accepted;
-    if (publisher_) {
-      for (const core::published& message : publisher_->accepted())
-        accepted.append(nb::make_tuple(lossy_text(message.id), message.jobs));
+  /// Waits for the broker, and returns a `SentMany`.
+  [[nodiscard]] nb::object finish(nb::handle raised) {
+    if (jobs_ > 0) flush();
+    if (plain_) attempt([&] { plain_->finish(); });
+    if (ordered_) attempt([&] { ordered_->finish(); });
+    core::ordered_batch::result accepted;
+    nb::object places = nb::none();
+    if (plain_) accepted.messages = plain_->accepted();
+    if (ordered_) {
+      accepted = ordered_->accepted();
+      static_assert(sizeof(core::ordered_batch::place) == 8);
+      places = nb::bytes(accepted.jobs.data(), accepted.jobs.size() * 8);
     }
-    return nb::make_tuple(accepted, python_error_of(failure_));
+    return struct_class("SentMany")(messages_to_python(accepted.messages), python_error_of(failure_), raised,
+                                    accepted.accepted_behind, places);
   }
 
  private:
+  void flush() {
+    attempt([&] {
+      if (plain_) plain_->add_lines(lines_.view(), jobs_);
+      std::size_t start = 0;
+      for (const auto& [shard, end] : ends_) {
+        ordered_->add(shard, lines_.view().substr(start, end - start));
+        start = end;
+      }
+    });
+    lines_.clear();
+    ends_.clear();
+    jobs_ = 0;
+  }
+  /// Does nothing after the first failure.
   template <class Function>
-  bool attempt(Function&& function) {
-    if (failure_) return false;
+  void attempt(Function&& function) {
+    if (failure_) return;
     const gil_released released;
     try {
       function();
-      return true;
     } catch (...) {
       failure_ = std::current_exception();
-      return false;
     }
   }
 
   std::shared_ptr<core::client> client_;
-  std::unique_ptr<core::batch_publisher> publisher_;
+  std::unique_ptr<core::batch_publisher> plain_;
+  std::unique_ptr<core::ordered_batch> ordered_;  // in place of `plain_`
   std::exception_ptr failure_;
   core::text_buffer lines_;
   std::uint32_t jobs_ = 0;
+  std::vector<std::pair<std::uint32_t, std::size_t>> ends_;  // for each ordered line: its shard, and where it ends
 };
 
 /// The attribute names of the object that `task.args` returns. Never freed, because they are needed for every job.
@@ -153,10 +160,7 @@ bool write_item(const line_writer& writer, core::text_buffer& out, PyObject* ite
     const nb::object keywords = attribute(item, names().keywords);
     const nb::object fields = attribute(item, names().fields);
     if (!positional.is_valid() || !keywords.is_valid() || !fields.is_valid()) return false;
-    Py_ssize_t size = 0;
-    const char* text = PyUnicode_AsUTF8AndSize(fields.ptr(), &size);
-    return text != nullptr &&
-           writer.write(out, positional.ptr(), keywords.ptr(), {text, static_cast<std::size_t>(size)});
+    return writer.write(out, positional.ptr(), keywords.ptr(), fields.ptr());
   }
   if (PyTuple_Check(item)) {
     // A named tuple is a tuple of arguments too. Its own methods are not called.
@@ -170,79 +174,6 @@ bool write_item(const line_writer& writer, core::text_buffer& out, PyObject* ite
       writer.sig().task.c_str(), writer.sig().task.c_str(), type.ptr());
   return false;
 }
-
-/// As `batch`, for jobs with ordering keys.
-class keyed_batch {
- public:
-  keyed_batch(std::shared_ptr<core::client> client, const core::envelope& e) : client_(std::move(client)) {
-    attempt([&] { publisher_ = client_->start_ordered_batch(e); });
-  }
-  keyed_batch(const keyed_batch&) = delete;
-  keyed_batch& operator=(const keyed_batch&) = delete;
-  ~keyed_batch() {
-    const gil_released released;
-    publisher_.reset();
-    client_.reset();
-  }
-
-  [[nodiscard]] core::text_buffer& lines() noexcept { return lines_; }
-  [[nodiscard]] bool failed() const noexcept { return failure_ != nullptr; }
-  /// Call this after adding a line to `lines`.
-  void added(std::uint32_t shard) {
-    ends_.push_back({shard, lines_.size()});
-    if (lines_.size() >= kPiece) flush();
-  }
-  void finish() {
-    if (flush()) attempt([&] { publisher_->finish(); });
-  }
-  /// Returns ([(message id, jobs)…], the place of each job, the publishing error or None, the number of accepted jobs
-  /// behind the first one that was not). A place is a u32 with the message's index and a u32 with the line, in native
-  /// byte order.
-  [[nodiscard]] nb::tuple outcome() const {
-    nb::list messages;
-    core::ordered_batch::result accepted;
-    if (publisher_) accepted = publisher_->accepted();
-    for (const core::published& message : accepted.messages) {
-      messages.append(nb::make_tuple(lossy_text(message.id), message.jobs));
-    }
-    static_assert(sizeof(core::ordered_batch::place) == 8);
-    return nb::make_tuple(messages,
-                          nb::bytes(reinterpret_cast<const char*>(accepted.jobs.data()), accepted.jobs.size() * 8),
-                          python_error_of(failure_), accepted.accepted_behind);
-  }
-
- private:
-  bool flush() {
-    const bool sent = attempt([&] {
-      std::size_t start = 0;
-      for (const auto& [shard, end] : ends_) {
-        publisher_->add(shard, lines_.view().substr(start, end - start));
-        start = end;
-      }
-    });
-    lines_.clear();
-    ends_.clear();
-    return sent;
-  }
-  template <class Function>
-  bool attempt(Function&& function) {
-    if (failure_) return false;
-    const gil_released released;
-    try {
-      function();
-      return true;
-    } catch (...) {
-      failure_ = std::current_exception();
-      return false;
-    }
-  }
-
-  std::shared_ptr<core::client> client_;
-  std::unique_ptr<core::ordered_batch> publisher_;
-  std::exception_ptr failure_;
-  core::text_buffer lines_;
-  std::vector<std::pair<std::uint32_t, std::size_t>> ends_;  // for each line: its shard, and where it ends
-};
 
 /// The shard of a job in send_many's iterable. Calls `key` with the job's arguments to get the text of the key.
 std::optional<std::uint32_t> shard_of_item(const nb::object& key, PyObject* item, const made_args& args) {
@@ -262,82 +193,62 @@ std::optional<std::uint32_t> shard_of_item(const nb::object& key, PyObject* item
   return core::shard_of({utf8, static_cast<std::size_t>(size)});
 }
 
+nb::object send_many(const client_handle& self, const line_writer& writer, const nb::object& jobs,
+                     const timed_envelope& e, const nb::object& args_type, const nb::object& sender,
+                     const nb::object& key) {
+  const nb::object iterator = nb::iter(jobs);
+  const bool ordered = !key.is_none();
+  batch b(self, e, ordered);
+  made_args args(args_type, sender);
+  while (!b.failed()) {
+    const nb::object item = nb::steal(PyIter_Next(iterator.ptr()));
+    if (!item.is_valid() && PyErr_Occurred() == nullptr) break;
+    const std::size_t before = b.lines().size();
+    std::optional<std::uint32_t> shard;
+    // The arguments come before the key, so that the signature reports any error in them.
+    if (item.is_valid() && write_item(writer, b.lines(), item.ptr(), args)) {
+      shard = ordered ? shard_of_item(key, item.ptr(), args) : 0;
+    }
+    // Checks for Ctrl-C, because iterators written in C never do.
+    if (!shard || (b.lines().size() >= kPiece && PyErr_CheckSignals() != 0)) {
+      b.lines().truncate(before);  // a line that is not counted must not be sent
+      const nb::python_error error;
+      return b.finish(error.value());
+    }
+    b.added(*shard);
+  }
+  return b.finish(nb::none());
+}
+
+nb::object send_blocks(const client_handle& self, const nb::iterable& blocks, const timed_envelope& e) {
+  batch b(self, e, false);
+  for (const nb::handle block : blocks) {
+    b.add_block(bytes_view(nb::cast<nb::bytes>(block[0])), nb::cast<std::uint32_t>(block[1]));
+    if (b.failed()) break;
+    if (PyErr_CheckSignals() != 0) throw nb::python_error();
+  }
+  return b.finish(nb::none());
+}
+
 }  // namespace
 
-nb::object lossy_text(const std::string& utf8) {
-  nb::object out = nb::steal(PyUnicode_DecodeUTF8(utf8.data(), static_cast<Py_ssize_t>(utf8.size()), "replace"));
-  if (!out.is_valid()) throw nb::python_error();
+nb::list messages_to_python(const std::vector<core::published>& messages) {
+  nb::list out;
+  for (const core::published& message : messages) out.append(nb::make_tuple(lossy_text(message.id), message.jobs));
   return out;
 }
 
-nb::tuple send_many(std::shared_ptr<core::client> client, const line_writer& writer, const nb::object& jobs,
-                    const nb::object& args_type, const nb::object& sender, const core::envelope& e) {
-  const nb::object iterator = nb::steal(PyObject_GetIter(jobs.ptr()));
-  if (!iterator.is_valid()) throw nb::python_error();
-  batch b(std::move(client), e);
-  made_args args(args_type, sender);
-  nb::object raised = nb::none();
-  while (!b.failed()) {
-    const nb::object item = nb::steal(PyIter_Next(iterator.ptr()));
-    bool good = item.is_valid();
-    if (!good && PyErr_Occurred() == nullptr) break;
-    const std::size_t before = b.lines().size();
-    good = good && write_item(writer, b.lines(), item.ptr(), args);
-    // Checks for Ctrl-C, because iterators written in C never do.
-    if (good && (b.lines().size() < kPiece || PyErr_CheckSignals() == 0)) {
-      b.added();
-      continue;
-    }
-    b.lines().truncate(before);  // a line that is not counted must not be sent
-    const nb::python_error error;
-    raised = nb::borrow(error.value());
-    break;
-  }
-  b.finish();
-  const nb::tuple outcome = b.outcome();
-  return nb::make_tuple(outcome[0], outcome[1], raised);
-}
-
-nb::tuple send_many_keyed(std::shared_ptr<core::client> client, const line_writer& writer, const nb::object& jobs,
-                          const nb::object& args_type, const nb::object& sender, const nb::object& key,
-                          const core::envelope& e) {
-  const nb::object iterator = nb::steal(PyObject_GetIter(jobs.ptr()));
-  if (!iterator.is_valid()) throw nb::python_error();
-  keyed_batch b(std::move(client), e);
-  made_args args(args_type, sender);
-  nb::object raised = nb::none();
-  while (!b.failed()) {
-    const nb::object item = nb::steal(PyIter_Next(iterator.ptr()));
-    bool good = item.is_valid();
-    if (!good && PyErr_Occurred() == nullptr) break;
-    const std::size_t before = b.lines().size();
-    // Writes the arguments first, so that the signature reports any error in them.
-    good = good && write_item(writer, b.lines(), item.ptr(), args);
-    std::optional<std::uint32_t> shard;
-    if (good) shard = shard_of_item(key, item.ptr(), args);
-    if (good && !shard) b.lines().truncate(before);
-    if (shard && (b.lines().size() < kPiece || PyErr_CheckSignals() == 0)) {
-      b.added(*shard);
-      continue;
-    }
-    const nb::python_error error;
-    raised = nb::borrow(error.value());
-    break;
-  }
-  b.finish();
-  const nb::tuple outcome = b.outcome();
-  return nb::make_tuple(outcome[0], outcome[1], outcome[2], raised, outcome[3]);
-}
-
-nb::tuple send_blocks(std::shared_ptr<core::client> client, const nb::object& blocks, const core::envelope& e) {
-  batch b(std::move(client), e);
-  for (const nb::handle item : nb::borrow<nb::iterable>(blocks)) {
-    const auto block = nb::cast<nb::bytes>(item[0]);
-    if (!b.add_block({block.c_str(), block.size()}, nb::cast<std::uint32_t>(item[1]))) break;
-    if (PyErr_CheckSignals() != 0) throw nb::python_error();
-  }
-  b.finish();
-  return b.outcome();
+void init_send_many(nb::class_<client_handle>& client) {
+  client.def("send_many", &send_many, nb::arg("writer"), nb::arg("jobs"), nb::arg("envelope"), nb::arg("args_type"),
+             nb::arg("sender"), nb::arg("key").none(),
+             nb::sig("def send_many(self, writer: LineWriter, jobs: object, envelope: Envelope, args_type: type, "
+                     "sender: object, key: object) -> leveret._structs.SentMany"),
+             "Publishes jobs: tuples, or objects of `args_type`. Calls `sender.accept` if another sender made those. "
+             "`key(args, kwargs)` returns a job's ordering key; None if the jobs are not ordered.");
+  client.def("send_blocks", &send_blocks, nb::arg("blocks"), nb::arg("envelope"),
+             nb::sig("def send_blocks(self, blocks: collections.abc.Iterable[tuple[bytes, int]], envelope: Envelope) "
+                     "-> leveret._structs.SentMany"),
+             "Publishes blocks of checked lines, each line ended by a newline, with their number.");
 }
 
 }  // namespace leveret::bindings

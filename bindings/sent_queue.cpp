@@ -43,24 +43,13 @@ std::vector<sent_queue::answer> sent_queue::content::take() {
 
 namespace {
 
-nb::object error_of(const std::exception_ptr& failed) {
-  if (!failed) return nb::none();
-  try {
-    std::rethrow_exception(failed);
-  } catch (...) {
-    set_python_error();
-  }
-  const nb::python_error error;
-  return nb::borrow(error.value());
-}
-
 /// [(ticket, message id, line, jobs of the message, error or None)…]
 nb::list take(const sent_queue& self) {
   nb::list out;
   for (const sent_queue::answer& a : self.shared()->take()) {
     const core::published at = place_of(a.job);
-    out.append(
-        nb::make_tuple(a.ticket, nb::str(at.id.c_str(), at.id.size()), line_of(a.job), at.jobs, error_of(a.failed)));
+    out.append(nb::make_tuple(a.ticket, nb::str(at.id.c_str(), at.id.size()), line_of(a.job), at.jobs,
+                              python_error_of(a.failed)));
   }
   return out;
 }
@@ -71,7 +60,7 @@ void init_sent_queue(nb::module_& m) {
   nb::class_<sent_queue>(m, "SentQueue", "The outcomes of sends that an event loop has started.")
       .def(nb::init<>())
       .def(
-          "fileno", [](const sent_queue& self) { return self.shared()->file(); }, nb::sig("def fileno(self) -> int"),
+          "fileno", [](const sent_queue& self) { return self.shared()->file(); },
           "Readable when there is something to take.")
       .def("take", &take, nb::sig("def take(self) -> list[tuple[int, str, int, int, Exception | None]]"),
            "Returns (ticket, message id, line, jobs of the message, error) for each outcome since the last call.");

@@ -18,6 +18,7 @@
 #include "handlers.hpp"
 #include "handlers/plugin.hpp"
 #include "message/queue_names.hpp"
+#include "worker.hpp"
 #include "worker/inline_worker.hpp"
 
 namespace leveret::bindings {
@@ -25,22 +26,20 @@ namespace {
 
 class test_worker {
  public:
-  test_worker(const std::string& url, const std::vector<std::string>& queues, const std::vector<std::string>& plugins,
-              const nb::object& handlers, std::uint64_t seed, const std::string& log_level,
-              const std::vector<std::string>& ordered_by_tasks, const std::vector<std::string>& ended_queues,
-              std::optional<std::int64_t> now, bool nests, std::optional<std::int64_t> keep_finished)
-      : log_(log_level) {
-    for (const std::string& path : plugins) core::load_plugin(path, tasks_);
+  test_worker(nb::handle given, nb::handle handlers, std::uint64_t seed, std::optional<std::int64_t> now, bool nests)
+      : log_(field<std::string>(given, "log_level")) {
+    for (const std::string& path : field<std::vector<std::string>>(given, "plugins")) core::load_plugin(path, tasks_);
     add_handlers(handlers, tasks_);
+    const core::worker_options worker = worker_options_of(given);
     core::inline_worker_options options;
-    options.url = url;
-    options.queues = queues;
-    options.ordered_by_tasks = ordered_by_tasks;
-    options.ended_queues = ended_queues;
+    options.url = worker.url;
+    options.queues = worker.queues;
+    options.ordered_by_tasks = worker.ordered_by_tasks;
+    options.ended_queues = worker.first_queues;
+    options.lim = worker.lim;
     options.seed = seed;
     options.now = now;
     options.nests = nests;
-    if (keep_finished) options.lim.keep_finished = std::chrono::seconds(*keep_finished);
     const gil_released released;
     worker_ = std::make_unique<core::inline_worker>(std::move(options), tasks_, log_);
   }
@@ -64,27 +63,17 @@ class test_worker {
       again.append(nb::make_tuple(m.due, nb::bytes(m.data.data(), m.data.size())));
     }
     nb::list dead;
-    for (const core::dead_job& job : settled.dead) dead.append(nb::bytes(job.record.data(), job.record.size()));
+    for (const core::dead_job& job : settled.dead) dead.append(bytes_of(job.record));
     return nb::make_tuple(again, dead);
   }
-  [[nodiscard]] nb::dict tasks() const {
+  [[nodiscard]] dict_of<nb::str> tasks() const {
     nb::dict out;
     for (const auto& task : tasks_.tasks()) {
       out[nb::cast(task->name)] = task->queue.empty() ? std::string(core::kNativeQueue) : task->queue;
     }
     return out;
   }
-  [[nodiscard]] nb::dict counts() const {
-    const core::tally counts = get().counts();
-    nb::dict out;
-    out["succeeded"] = counts.succeeded;
-    out["retried"] = counts.retried;
-    out["dead"] = counts.dead;
-    out["expired"] = counts.expired;
-    out["cancelled"] = counts.cancelled;
-    out["returned"] = counts.returned;
-    return out;
-  }
+  [[nodiscard]] dict_of<int> counts() const { return counts_to_python(get().counts()); }
   [[nodiscard]] std::int64_t wall() const { return get().wall(); }
   void close() {
     const gil_released released;
@@ -106,12 +95,8 @@ class test_worker {
 
 void init_testing(nb::module_& m) {
   nb::class_<test_worker>(m, "TestWorker", "A worker on its caller's thread, in virtual time, on memory://.")
-      .def(nb::init<const std::string&, const std::vector<std::string>&, const std::vector<std::string>&,
-                    const nb::object&, std::uint64_t, const std::string&, const std::vector<std::string>&,
-                    const std::vector<std::string>&, std::optional<std::int64_t>, bool, std::optional<std::int64_t>>(),
-           nb::arg("url"), nb::arg("queues"), nb::arg("plugins"), nb::arg("handlers"), nb::arg("seed"),
-           nb::arg("log_level"), nb::arg("ordered_by_tasks"), nb::arg("ended_queues") = std::vector<std::string>(),
-           nb::arg("now") = nb::none(), nb::arg("nests") = false, nb::arg("keep_finished") = nb::none())
+      .def(nb::init<nb::handle, nb::handle, std::uint64_t, std::optional<std::int64_t>, bool>(), nb::arg("options"),
+           nb::arg("handlers"), nb::arg("seed"), nb::arg("now"), nb::arg("nests"), "`options` is a WorkerOptions.")
       .def("run_until_idle", &test_worker::run_until_idle, nb::arg("older") = 0,
            "Runs the jobs that are ready, and those that they send, but not the first `older` messages. Any thread.")
       .def("advance", &test_worker::advance, nb::arg("ms"), nb::arg("older") = 0,
@@ -120,10 +105,8 @@ void init_testing(nb::module_& m) {
       .def("take_settled", &test_worker::take_settled,
            nb::sig("def take_settled(self) -> tuple[list[tuple[int, bytes]], list[bytes]]"),
            "With `nests`: (due time, lines) of the retries since the last call, and the records of the dead jobs.")
-      .def("tasks", &test_worker::tasks, nb::sig("def tasks(self) -> dict[str, str]"),
-           "The queue of each task that it can run.")
-      .def("counts", &test_worker::counts, nb::sig("def counts(self) -> dict[str, int]"),
-           "The counts of the jobs that it has run.")
+      .def("tasks", &test_worker::tasks, "The queue of each task that it can run.")
+      .def("counts", &test_worker::counts, "The counts of the jobs that it has run.")
       .def("wall", &test_worker::wall, "The virtual time, milliseconds since 1970.")
       .def("close", &test_worker::close,
            "Stops the worker, and lets the clock run again. Call it on the worker's thread. A second call does "

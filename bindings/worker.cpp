@@ -1,10 +1,11 @@
 /// Workers for Python: the command, a worker inside this process, and the tasks of plugins.
-#include "worker/worker.hpp"
+#include "worker.hpp"
 
 #include <nanobind/stl/function.h>
 #include <nanobind/stl/optional.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/string_view.h>
+#include <nanobind/stl/tuple.h>
 #include <nanobind/stl/vector.h>
 
 #include <algorithm>
@@ -13,10 +14,12 @@
 #include <memory>
 #include <optional>
 #include <string>
+#include <tuple>
 #include <utility>
 #include <vector>
 
 #include "arguments.hpp"
+#include "base/cores.hpp"
 #include "bindings.hpp"
 #include "entry/stderr_log.hpp"
 #include "entry/worker_command.hpp"
@@ -40,28 +43,52 @@ void load(const std::vector<std::string>& plugins, core::registry& into) {
 
 milliseconds to_milliseconds(double seconds) { return milliseconds(static_cast<std::int64_t>(seconds * 1000)); }
 
+/// Reads a leveret._structs.CommandOptions.
+core::worker_command_options command_options_of(nb::handle given) {
+  core::worker_command_options options;
+  read_field(given, "child_command", options.pool.command);
+  read_field(given, "processes", options.pool.processes);
+  read_field(given, "preload", options.pool.preload);
+  read_field(given, "interrupts", options.pool.interrupts);
+  read_field(given, "max_jobs_per_child", options.pool.max_jobs_per_child);
+  read_field(given, "max_bytes_per_child", options.pool.max_bytes_per_child);
+  read_field(given, "waiting_process", options.pool.waiting_process);
+  read_field(given, "concurrency", options.concurrency);
+  read_field(given, "json", options.json);
+  read_field(given, "quiet", options.quiet);
+  read_field(given, "log_format", options.log_format);
+  read_field(given, "site_log", options.site);
+  options.grace = to_milliseconds(field<double>(given, "grace"));
+  if (!options.pool.preload) options.pool.start_early = core::usable_cores() - 1;
+  return options;
+}
+
+int run_command(nb::handle worker, nb::handle command) {
+  core::worker_command_options options = command_options_of(command);
+  options.worker = worker_options_of(worker);
+  read_field(worker, "log_level", options.log_level);
+  const auto plugins = field<std::vector<std::string>>(worker, "plugins");
+  const gil_released released;
+  core::registry tasks;
+  load(plugins, tasks);
+  return core::run_worker_command(options, tasks);
+}
+
+std::optional<std::tuple<bool, bool, std::string>> liveness(double patience) {
+  const auto found = core::running_worker(to_milliseconds(patience));
+  if (!found) return std::nullopt;
+  return std::tuple(found->live, found->ready, found->detail);
+}
+
 /// A worker on threads of this process. Only such a worker can serve memory://.
 class embedded_worker {
  public:
-  embedded_worker(const std::vector<std::string>& plugins, const std::string& url,
-                  const std::vector<std::string>& queues, std::uint32_t threads, bool burst,
-                  const std::string& log_level, const nb::object& handlers, bool keep_log,
-                  const std::vector<std::string>& ordered_by_tasks, const std::vector<std::string>& first_queues,
-                  const std::string& ended_queue, std::optional<std::int64_t> keep_finished)
-      : used_(std::make_unique<used_by_threads>(log_level, keep_log)) {
-    kept_ = used_->kept;
-    load(plugins, used_->tasks);
+  embedded_worker(nb::handle options, nb::handle handlers, bool keep_log)
+      : used_(std::make_unique<used_by_threads>(field<std::string>(options, "log_level"), keep_log)),
+        kept_(used_->kept) {
+    load(field<std::vector<std::string>>(options, "plugins"), used_->tasks);
     if (!handlers.is_none()) add_handlers(handlers, used_->tasks);
-    core::worker_options options;
-    options.url = url;
-    options.queues = queues;
-    options.ordered_by_tasks = ordered_by_tasks;
-    options.first_queues = first_queues;
-    options.ended_queue = ended_queue;
-    if (keep_finished) options.lim.keep_finished = std::chrono::seconds(*keep_finished);
-    options.threads = threads;
-    options.burst = burst;
-    worker_ = std::make_unique<core::worker>(std::move(options), used_->tasks, *used_->log);
+    worker_ = std::make_unique<core::worker>(worker_options_of(options), used_->tasks, *used_->log);
   }
   embedded_worker(const embedded_worker&) = delete;
   embedded_worker& operator=(const embedded_worker&) = delete;
@@ -86,20 +113,14 @@ class embedded_worker {
       if (PyErr_CheckSignals() != 0) throw nb::python_error();
     }
   }
-  nb::dict stop(double grace) {
+  any_dict stop(double grace) {
     core::worker_summary summary;
     {
       const gil_released released;
       summary = get().stop(to_milliseconds(grace));
     }
     if (summary.grace_exceeded) leave_behind();
-    nb::dict out;
-    out["succeeded"] = summary.counts.succeeded;
-    out["retried"] = summary.counts.retried;
-    out["dead"] = summary.counts.dead;
-    out["expired"] = summary.counts.expired;
-    out["cancelled"] = summary.counts.cancelled;
-    out["returned"] = summary.counts.returned;
+    nb::dict out = counts_to_python(summary.counts);
     out["seconds"] = summary.seconds;
     out["grace_exceeded"] = summary.grace_exceeded;
     return out;
@@ -113,7 +134,7 @@ class embedded_worker {
     leave_behind();
   }
   /// (level, event, job, text) of the log lines since the last call, for workers that store their log.
-  nb::list take_log(double seconds) {
+  list_of<tuple_of<int, nb::str, nb::str, nb::str>> take_log(double seconds) {
     std::vector<kept_log::entry> entries;
     if (kept_ != nullptr) {
       const gil_released released;
@@ -158,122 +179,65 @@ class embedded_worker {
 
 }  // namespace
 
+core::worker_options worker_options_of(nb::handle given) {
+  core::worker_options options;
+  read_field(given, "url", options.url);
+  read_field(given, "queues", options.queues);
+  read_field(given, "threads", options.threads);
+  read_field(given, "burst", options.burst);
+  read_field(given, "ordered", options.ordered);
+  read_field(given, "ordered_by_tasks", options.ordered_by_tasks);
+  read_field(given, "ended_queues", options.first_queues);
+  read_field(given, "default_task", options.default_task);
+  read_field(given, "max_retries", options.retries.max_retries);
+  read_field(given, "max_crashes", options.max_crashes);
+  read_field(given, "prefetch", options.lim.prefetch_messages);
+  read_field(given, "max_memory", options.max_memory);
+  read_field(given, "name", options.name);
+  if (!options.first_queues.empty()) options.ended_queue = options.first_queues.front();
+  if (const auto seconds = field<std::optional<std::int64_t>>(given, "keep_finished")) {
+    options.lim.keep_finished = std::chrono::seconds(*seconds);
+  }
+  return options;
+}
+
+nb::dict counts_to_python(const core::tally& counts) {
+  nb::dict out;
+  out["succeeded"] = counts.succeeded;
+  out["retried"] = counts.retried;
+  out["dead"] = counts.dead;
+  out["expired"] = counts.expired;
+  out["cancelled"] = counts.cancelled;
+  out["returned"] = counts.returned;
+  return out;
+}
+
 void init_worker(nb::module_& m) {
   nb::class_<embedded_worker>(m, "Worker", "A worker on threads of this process.")
-      .def(nb::init<const std::vector<std::string>&, const std::string&, const std::vector<std::string>&, std::uint32_t,
-                    bool, const std::string&, const nb::object&, bool, const std::vector<std::string>&,
-                    const std::vector<std::string>&, const std::string&, std::optional<std::int64_t>>(),
-           nb::arg("plugins"), nb::arg("url"), nb::arg("queues"), nb::arg("threads"), nb::arg("burst"),
-           nb::arg("log_level"), nb::arg("handlers") = nb::none(), nb::arg("keep_log") = false,
-           nb::arg("ordered_by_tasks") = std::vector<std::string>(),
-           nb::arg("first_queues") = std::vector<std::string>(), nb::arg("ended_queue") = "",
-           nb::arg("keep_finished") = nb::none(),
-           nb::sig("def __init__(self, plugins: collections.abc.Sequence[str], url: str, queues: "
-                   "collections.abc.Sequence[str], threads: int, burst: bool, log_level: str, handlers: "
-                   "collections.abc.Iterable[object] | None = None, keep_log: bool = False, ordered_by_tasks: "
-                   "collections.abc.Sequence[str] = (), first_queues: collections.abc.Sequence[str] = (), ended_queue: "
-                   "str = '', keep_finished: int | None = None) -> None"))
+      .def(nb::init<nb::handle, nb::handle, bool>(), nb::arg("options"), nb::arg("handlers") = nb::none(),
+           nb::arg("keep_log") = false, "`options` is a WorkerOptions.")
       .def("start", &embedded_worker::start, "Opens the broker. The worker consumes when this returns.")
       .def("wait_finished", &embedded_worker::wait_finished, nb::arg("seconds"),
            "Waits for a burst. Returns whether it has emptied its queues in time.")
       .def("stop", &embedded_worker::stop, nb::arg("grace"),
-           nb::sig("def stop(self, grace: float) -> dict[str, typing.Any]"),
            "Lets running jobs finish within `grace` seconds. Returns the counts.")
       .def("hurry", &embedded_worker::hurry, "Ends the grace period of a `stop` that another thread has called.")
       .def("take_log", &embedded_worker::take_log, nb::arg("seconds"),
-           nb::sig("def take_log(self, seconds: float) -> list[tuple[int, str, str, str]]"),
            "Returns (level, event, job, text) for each log entry since the last call. Waits for the first one. Needs "
            "keep_log.")
       .def("wake_log", &embedded_worker::wake_log, "Ends a wait of take_log.")
       .def("abandon", &embedded_worker::abandon, "After fork, in the child: never touch the parent's worker again.");
-  m.def(
-      "run_worker_command",
-      [](const std::vector<std::string>& plugins, const std::vector<std::string>& child_command, const std::string& url,
-         const std::vector<std::string>& queues, const std::vector<std::string>& ordered, std::uint32_t processes,
-         std::uint32_t threads, std::uint32_t concurrency, bool burst, const std::string& default_task, double grace,
-         std::int32_t max_retries, std::int32_t max_crashes, std::uint32_t prefetch, std::uint64_t max_jobs_per_child,
-         std::uint64_t max_bytes_per_child, std::uint64_t max_memory, bool json, bool quiet,
-         const std::string& log_level, const std::string& log_format, const std::string& name, bool interrupts,
-         std::optional<std::int64_t> keep_finished, bool preload, core::site_log* site,
-         const core::children::hand_over& waiting_process) {
-        const gil_released released;
-        core::registry tasks;
-        load(plugins, tasks);
-        core::worker_command_options options;
-        options.name = name;
-        options.interrupts = interrupts;
-        options.child_command = child_command;
-        options.children_wait = true;
-        options.preload = preload;
-        options.site = site;
-        options.waiting_process = waiting_process;
-        options.url = url;
-        options.queues = queues;
-        options.ordered = ordered;
-        options.processes = processes;
-        options.threads = threads;
-        options.concurrency = concurrency;
-        options.burst = burst;
-        options.default_task = default_task;
-        options.grace = to_milliseconds(grace);
-        options.max_retries = max_retries;
-        options.max_crashes = max_crashes;
-        options.lim.prefetch_messages = prefetch;
-        if (keep_finished) options.lim.keep_finished = std::chrono::seconds(*keep_finished);
-        options.max_jobs_per_child = max_jobs_per_child;
-        options.max_bytes_per_child = max_bytes_per_child;
-        options.max_memory = max_memory;
-        options.json = json;
-        options.quiet = quiet;
-        options.log_level = log_level;
-        options.log_format = log_format;
-        return core::run_worker_command(options, tasks);
-      },
-      nb::arg("plugins"), nb::arg("child_command"), nb::arg("url"), nb::arg("queues"), nb::arg("ordered"),
-      nb::arg("processes"), nb::arg("threads"), nb::arg("concurrency"), nb::arg("burst"), nb::arg("default_task"),
-      nb::arg("grace"), nb::arg("max_retries"), nb::arg("max_crashes"), nb::arg("prefetch"),
-      nb::arg("max_jobs_per_child"), nb::arg("max_bytes_per_child"), nb::arg("max_memory"), nb::arg("json"),
-      nb::arg("quiet"), nb::arg("log_level"), nb::arg("log_format") = "text", nb::arg("name") = "",
-      nb::arg("interrupts") = true, nb::arg("keep_finished") = nb::none(), nb::arg("preload") = false,
-      nb::arg("site_log") = nb::none(), nb::arg("waiting_process") = nb::none(),
-      "Runs a worker until it stops, and returns its exit code. With `child_command`, child processes run the "
-      "handlers. Otherwise threads of this process run those of `plugins`. It handles SIGTERM and SIGINT, so call it "
-      "on the main thread. Raises ValueError if a plugin cannot be loaded.");
-  m.def(
-      "running_worker",
-      [](double patience) -> nb::object {
-        std::optional<core::worker::liveness> found;
-        {
-          const gil_released released;
-          found = core::running_worker(to_milliseconds(patience));
-        }
-        if (!found) return nb::none();
-        return nb::make_tuple(found->live, found->ready, found->detail);
-      },
-      nb::arg("patience"), nb::sig("def running_worker(patience: float) -> tuple[bool, bool, str] | None"),
-      "(live, ready, what is wrong) of the worker of run_worker_command; None if none runs.");
-  m.def(
-      "running_worker_has_fact",
-      [](const std::string& prefix) {
-        const gil_released released;
-        return core::running_worker_has_fact(prefix);
-      },
-      nb::arg("prefix"),
-      "Whether the worker of run_worker_command has read a fact whose name has this prefix. It reads them twice a "
-      "second.");
-  m.def(
-      "worker_measures",
-      []() -> nb::object {
-        std::optional<std::string> found;
-        {
-          const gil_released released;
-          found = core::worker::newest_measures();
-        }
-        return found ? nb::object(text(*found)) : nb::none();
-      },
-      nb::sig("def worker_measures() -> str | None"),
-      "What the running worker of this process has measured since it started, as in its reports; None if none runs.");
-  m.def("running_worker_url", &core::worker::newest_url, nb::sig("def running_worker_url() -> str"),
+  m.def("run_worker_command", &run_command, nb::arg("worker"), nb::arg("command"),
+        "Runs a worker with WorkerOptions and CommandOptions until it stops, and returns its exit code. It handles "
+        "SIGTERM and SIGINT, so call it on the main thread. Raises ValueError if a plugin cannot be loaded.");
+  m.def("running_worker", &liveness, nb::arg("patience"), nb::call_guard<gil_released>(),
+        "(live, ready, what is wrong) of the worker of run_worker_command; None if none runs.");
+  m.def("running_worker_has_fact", &core::running_worker_has_fact, nb::arg("prefix"), nb::call_guard<gil_released>(),
+        "Whether the worker of run_worker_command has read a fact whose name has this prefix. It reads them twice a "
+        "second.");
+  m.def("worker_measures", &core::worker::newest_measures, nb::call_guard<gil_released>(),
+        "What the running worker of this process has measured since it started, as in its reports; None if none runs.");
+  m.def("running_worker_url", &core::worker::newest_url,
         "The broker's URL of the running worker of this process, with its password; empty if none runs.");
   m.def(
       "measure_bounds",
@@ -285,14 +249,13 @@ void init_worker(nb::module_& m) {
       nb::sig("def measure_bounds() -> tuple[float, ...]"),
       "The upper bounds, in seconds, of the durations that `worker_measures` counts together.");
   m.def("priority_queue", &core::priority_queue, nb::arg("queue"), nb::arg("priority"),
-        nb::sig("def priority_queue(queue: str, priority: str) -> str"),
         "The queue for jobs of a queue with priority \"high\", \"normal\" or \"low\". Raises ValueError.");
   m.def(
       "load_plugins",
       [](const std::vector<std::string>& plugins) {
         core::registry tasks;
         load(plugins, tasks);
-        nb::list out;
+        list_of<any_dict> out;
         for (const auto& task : tasks.tasks()) {
           nb::dict one;
           one["name"] = task->name;
@@ -304,9 +267,7 @@ void init_worker(nb::module_& m) {
         }
         return out;
       },
-      nb::arg("plugins"),
-      nb::sig("def load_plugins(plugins: collections.abc.Sequence[str]) -> list[dict[str, typing.Any]]"),
-      "Loads plugins and returns their tasks. This runs their code, and they stay loaded.");
+      nb::arg("plugins"), "Loads plugins and returns their tasks. This runs their code, and they stay loaded.");
 }
 
 }  // namespace leveret::bindings

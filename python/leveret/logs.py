@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any
 
 from leveret._base.controls import escaped, plain
 from leveret._base.former_names import add_former_names
-from leveret._base.job_ids import shown_id
 from leveret._tasks.current_job import current
 
 if TYPE_CHECKING:
@@ -62,11 +61,9 @@ class JobFilter(logging.Filter):
 
 def _job() -> str:
     job = current.get(None)
-    if job is not None:
-        return job.id
-    core = sys.modules.get("leveret._core")
-    facts = core.running_job() if core is not None else None
-    return shown_id(facts[0]) if facts is not None else ""
+    if job is None and (core := sys.modules.get("leveret._core")) is not None:
+        job = core.running_job()
+    return "" if job is None else job.id
 
 
 def _stamp(record: logging.LogRecord) -> str:

@@ -41,6 +41,7 @@ from leveret._base.clock import told_by
 from leveret._base.durations import milliseconds, moment
 from leveret._handlers.ended_hooks import ENDED_TASK
 from leveret._handlers.handler import Handlers
+from leveret._structs import WorkerOptions
 from leveret._tasks.publishing import connection_of
 from leveret._testing.runs import Runs
 from leveret._testing.sent import Sent
@@ -181,19 +182,16 @@ class Engine:
                 self._runs.watch(handler)
             self._parameters = {handler.name: handler.parameters for handler in handlers}
             self._connection.client()  # the broker exists only while a program is connected
-            worker = _core.TestWorker(
+            options = WorkerOptions(
                 url,
-                self._queues,
                 self._plugins,
-                handlers,
-                self._seed,
-                self._log_level,
-                ordered_queues(self._app),
-                handlers.ended_queues,
-                self._now,
-                self._eager,
-                connection_of(self._app).seconds_to_keep(),
+                self._queues,
+                log_level=self._log_level,
+                ordered_by_tasks=ordered_queues(self._app),
+                ended_queues=handlers.ended_queues,
+                keep_finished=self._connection.seconds_to_keep(),
             )
+            worker = _core.TestWorker(options, handlers, self._seed, self._now, nests=self._eager)
             stack.callback(worker.close)
             stack.enter_context(told_by(worker.wall))
             if self._eager:

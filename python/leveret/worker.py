@@ -13,6 +13,7 @@ from leveret._base.blocking import in_cell
 from leveret._base.durations import seconds
 from leveret._base.former_names import with_former_names
 from leveret._jobs.connection import RunningWorker, notice_fork, running_workers
+from leveret._structs import WorkerOptions
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import is_from_cell, ordered_queues
 from leveret.errors import ResultTimeout
@@ -77,9 +78,9 @@ class _Core:
             self._log.stop()
             raise
 
-    def wait_finished(self, limit: float) -> bool:
-        """Wait until its queues are empty or it has retired. Return False if `limit` seconds pass first."""
-        end = time.monotonic() + limit
+    def wait_finished(self, patience: float) -> bool:
+        """Wait until its queues are empty or it has retired. Return False if `patience` seconds pass first."""
+        end = time.monotonic() + patience
         while not (self.counts or self.core.wait_finished(max(0.0, min(end - time.monotonic(), _LOOK_AGAIN)))):
             if time.monotonic() >= end:
                 return False
@@ -151,12 +152,9 @@ class Worker:
             if type(number) is not int or not 1 <= number <= most:
                 raise ValueError(f"{name} must be from 1 to {most}, not {number!r}")
         self._app = app
-        self._threads = threads
-        self._queues = list(queues or ())
-        self._plugins = [str(plugin) for plugin in plugins]
+        self._options = WorkerOptions("", list(map(str, plugins)), list(queues or ()), threads, log_level=log_level)
         self._concurrency = concurrency
         self._grace = seconds(grace, "grace")
-        self._log_level = log_level
         self._lock = threading.Lock()
         self._handlers: Handlers | None = None
         """Set while it runs."""
@@ -201,7 +199,7 @@ class Worker:
             handlers.__enter__()
             try:
                 connection.client()  # memory:// exists only while a program is connected, and results may be read later
-                if len(handlers) or self._plugins:
+                if len(handlers) or self._options.plugins:
                     self._cores = [self._new_core(handlers, burst=burst)]
                 elif burst or not in_cell():
                     raise ValueError(  # noqa: TRY301 - the lifespans must be left
@@ -222,28 +220,20 @@ class Worker:
             if self._handlers is handlers:
                 self._follows = self._outdated = False
                 connection_of(self._app).outdated.discard(self._update)
-                for core in self._cores[-1:]:
-                    core.retire()
+                if self._cores:
+                    self._cores[-1].retire()
 
     def _new_core(self, handlers: Handlers, *, burst: bool = False) -> _Core:
         from leveret import _core
 
-        return _Core(
-            _core.Worker(
-                self._plugins,
-                connection_of(self._app).broker_url(),
-                self._queues,
-                self._threads,
-                burst=burst,
-                log_level=self._log_level,
-                handlers=handlers,
-                keep_log=True,
-                ordered_by_tasks=ordered_queues(self._app),
-                first_queues=handlers.ended_queues,
-                ended_queue=next(iter(handlers.ended_queues), ""),
-                keep_finished=connection_of(self._app).seconds_to_keep(),
-            )
+        options = self._options._replace(
+            url=connection_of(self._app).broker_url(),
+            burst=burst,
+            ordered_by_tasks=ordered_queues(self._app),
+            ended_queues=handlers.ended_queues,
+            keep_finished=connection_of(self._app).seconds_to_keep(),
         )
+        return _Core(_core.Worker(options, handlers, keep_log=True))
 
     def _warn_of_earlier_workers(self) -> None:
         """Warn if a cell has created its app again, while a worker of the earlier app takes the same jobs."""
@@ -277,7 +267,7 @@ class Worker:
             self._outdated = False
             try:
                 self._handlers.compile()
-                if len(self._handlers) or self._plugins:
+                if len(self._handlers) or self._options.plugins:
                     self._replace_core(self._new_core(self._handlers))
             except Exception as error:  # noqa: BLE001 - no caller has asked for this
                 import logging
@@ -294,8 +284,8 @@ class Worker:
 
     def _replace_core(self, new: _Core) -> None:
         self._cores.append(new)
-        for core in self._cores[-2:-1]:
-            core.retire()
+        if len(self._cores) > 1:
+            self._cores[-2].retire()
         for core in [core for core in self._cores if core.counts]:
             self._counts.update(core.counts)
             self._cores.remove(core)
@@ -332,7 +322,7 @@ class Worker:
         Returns:
             The outcomes since the start. All zero if the worker was not running.
         """
-        limit = self._grace if grace is None else seconds(grace, "grace")
+        patience = self._grace if grace is None else seconds(grace, "grace")
         notice_fork()
         with self._lock:
             with self._updating:
@@ -344,7 +334,7 @@ class Worker:
             running_workers.pop(self, None)
             if handlers is not None:
                 self._stop_schedules()
-                end = time.monotonic() + limit
+                end = time.monotonic() + patience
                 try:
                     for core in reversed(cores):
                         core.stop(max(0.0, end - time.monotonic()))
@@ -374,16 +364,16 @@ class Worker:
             ResultTimeout: If the queues are not empty in time. Running jobs get their grace period first.
             RuntimeError: If it is already running.
         """
-        limit = math.inf if timeout is None else seconds(timeout, "timeout")
+        patience = math.inf if timeout is None else seconds(timeout, "timeout")
         self._start(burst=True)
         core = self._cores[0]
         try:
-            finished = core.wait_finished(limit)
+            finished = core.wait_finished(patience)
         finally:
             counts = self.stop()
         if not finished:
             raise ResultTimeout(
-                f"the queues of {self._app!r} were not empty within {limit:g} s: {counts.succeeded} jobs succeeded, "
+                f"the queues of {self._app!r} were not empty within {patience:g} s: {counts.succeeded} jobs succeeded, "
                 f"{counts.dead} are dead, {counts.returned} were given back"
             )
         return counts

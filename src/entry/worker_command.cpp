@@ -223,30 +223,22 @@ void print_summary(const worker_summary& s, bool json) {
 }
 
 /// Starts the processes that run the handlers. Adds their tasks to `tasks`.
-std::unique_ptr<process_pool> start_children(const worker_command_options& options, const std::string& name,
-                                             registry& tasks, worker_options& chosen, log_sink& log) {
-  process_settings settings;
-  settings.command = options.child_command;
-  settings.waiting_process = options.waiting_process;
-  settings.processes = options.processes;
-  settings.threads = options.threads != 0 ? options.threads : usable_cores();
+std::unique_ptr<process_pool> start_processes(const worker_command_options& options, registry& tasks,
+                                              worker_options& chosen, log_sink& log) {
+  process_settings settings = options.pool;
+  settings.threads = chosen.threads != 0 ? chosen.threads : usable_cores();
   // A thread that waits for room among the coroutines has already parked its attempt.
   settings.parked = options.concurrency + settings.threads;
-  settings.worker = name;
-  settings.default_task = options.default_task;
-  settings.retries.max_retries = options.max_retries;
-  settings.max_crashes = options.max_crashes;
-  settings.max_jobs_per_child = options.max_jobs_per_child;
-  settings.max_bytes_per_child = options.max_bytes_per_child;
+  settings.worker = chosen.name;
+  settings.default_task = chosen.default_task;
+  settings.retries = chosen.retries;
+  settings.max_crashes = chosen.max_crashes;
   settings.stopped = [] { return signals_seen != 0; };
   settings.on_ready = [] { ready_until = loop::clock::now() + kReplacement; };
   settings.drain_patience = options.grace;
-  settings.start_early = options.children_wait && !options.preload ? usable_cores() - 1 : 0;
   settings.adopt = true;
-  settings.preload = options.preload;
-  settings.interrupts = options.interrupts;
-  auto children = std::make_unique<process_pool>(std::move(settings));
-  const child_description described = children->start(&log);
+  auto processes = std::make_unique<process_pool>(std::move(settings));
+  const child_description described = processes->start(&log);
   for (const described_task& one : described.tasks) {
     leveret_task task{};
     task.size = sizeof task;
@@ -274,7 +266,7 @@ std::unique_ptr<process_pool> start_children(const worker_command_options& optio
   chosen.first_queues = names_in(kFactEnded);
   chosen.start_once = names_in(kFactStartOnce);
   if (!chosen.first_queues.empty()) chosen.ended_queue = chosen.first_queues.front();
-  return children;
+  return processes;
 }
 
 /// Warns of queues for which there is no task, because a misspelt queue stays empty forever. It is not an error,
@@ -292,51 +284,41 @@ void tell_queues_without_tasks(const std::vector<std::string>& queues, const reg
 int run(const worker_command_options& options, const registry& own_tasks) {
   stderr_log log(options.log_level, options.log_format, options.site);
   print_by_lines();
-  worker_options chosen;
-  chosen.url = options.url;
-  chosen.queues = options.queues;
-  chosen.ordered = options.ordered;
-  chosen.threads = options.threads;
-  chosen.burst = options.burst;
-  chosen.default_task = options.default_task;
-  chosen.retries.max_retries = options.max_retries;
-  chosen.max_crashes = options.max_crashes;
-  chosen.lim = options.lim;
-  chosen.max_memory = options.max_memory;
-
+  worker_options chosen = options.worker;
   chosen.name = default_worker_name();
-  if (!options.name.empty()) chosen.name.replace(0, chosen.name.rfind(':'), options.name);
+  if (!options.worker.name.empty()) chosen.name.replace(0, chosen.name.rfind(':'), options.worker.name);
 
   const signal_watch signals;
   chosen.on_finished = [&signals] { signals.wake(); };
   chosen.stopped = [] { return signals_seen != 0; };
-  registry childrens_tasks;
-  std::unique_ptr<process_pool> children;
-  if (!options.child_command.empty()) {
+  registry tasks_of_processes;
+  std::unique_ptr<process_pool> processes;
+  if (!options.pool.command.empty()) {
     try {
-      children = start_children(options, chosen.name, childrens_tasks, chosen, log);
+      processes = start_processes(options, tasks_of_processes, chosen, log);
     } catch (const start_stopped&) {
       print_summary({}, options.json || options.log_format == "json");
       return 0;
     }
     // All jobs that can run without a thread must fit into the prefetch, even if each has a message of its own.
-    chosen.lim.prefetch_messages = std::max(chosen.lim.prefetch_messages, std::min(children->threads(), 65'535u));
+    chosen.lim.prefetch_messages = std::max(chosen.lim.prefetch_messages, std::min(processes->threads(), 65'535u));
   }
-  const registry& tasks = children ? childrens_tasks : own_tasks;
+  const registry& tasks = processes ? tasks_of_processes : own_tasks;
   if (chosen.url.empty()) chosen.url = default_url();
-  worker w(std::move(chosen), tasks, log, std::move(children));
+  worker w(std::move(chosen), tasks, log, std::move(processes));
   w.start();
   if (!options.quiet && signals_seen == 0) {
     std::string threads = std::to_string(w.options().threads);
-    if (!options.child_command.empty()) {
-      threads += " in each of " + std::to_string(options.processes) + " process" + (options.processes == 1 ? "" : "es");
+    if (!options.pool.command.empty()) {
+      threads += " in each of " + std::to_string(options.pool.processes) +
+                 (options.pool.processes == 1 ? " process" : " processes");
     }
     say(options, LEVERET_INFO, "started", banner(w, tasks, threads, options.grace));
   }
 
-  if (options.default_task.empty()) tell_queues_without_tasks(options.queues, tasks, log);
+  if (options.worker.default_task.empty()) tell_queues_without_tasks(options.worker.queues, tasks, log);
 
-  ready_until = options.child_command.empty() ? loop::clock::time_point::max() : loop::clock::now() + kReplacement;
+  ready_until = options.pool.command.empty() ? loop::clock::time_point::max() : loop::clock::now() + kReplacement;
   const announced known(w);
   if (signals_seen == 0) tell_systemd("READY=1");
   const int watchdog = watchdog_ms();
@@ -353,8 +335,8 @@ int run(const worker_command_options& options, const registry& own_tasks) {
   tell_systemd("STOPPING=1");
   const bool asked = signals_seen > 0;
   const auto log_stop = [&log] { log.log(LEVERET_INFO, "stopping", {}, "receiving ends; running jobs may end"); };
-  const bool children_log = options.site != nullptr && options.site->is_wanted();
-  if (asked && children_log) log_stop();  // while they are still there
+  const bool processes_log = options.site != nullptr && options.site->is_wanted();
+  if (asked && processes_log) log_stop();  // while they are still there
 
   // `stop` blocks during the grace period, and this thread continues to wait for a second signal.
   worker_summary summary;
@@ -364,15 +346,15 @@ int run(const worker_command_options& options, const registry& own_tasks) {
     stopped.store(true);
     signals.wake();
   });
-  int before = 0;
+  int first_request = 1;  // the number of its signals
   if (asked) {
     const auto until = std::chrono::steady_clock::now() + kOneRequest;
     while (!stopped.load() && std::chrono::steady_clock::now() < until) signals.wait(10);
-    before = signals_seen;
-    if (!children_log) log_stop();
+    first_request = signals_seen;
+    if (!processes_log) log_stop();
   }
   while (!stopped.load()) {
-    if (signals_seen >= before + (before > 0 ? 1 : 2)) w.hurry();
+    if (signals_seen > first_request) w.hurry();
     wait(-1);
   }
   stopping.join();

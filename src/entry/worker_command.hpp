@@ -7,50 +7,31 @@
 #include <cstdint>
 #include <optional>
 #include <string>
-#include <vector>
 
 #include "entry/site_log.hpp"
 #include "handlers/registry.hpp"
-#include "pools/children.hpp"
-#include "transports/transport.hpp"
+#include "pools/processes.hpp"
 #include "worker/worker.hpp"
 
 namespace leveret::core {
 
 struct worker_command_options {
-  std::string url;
-  std::string name;                  ///< replaces the host in the worker's name; empty: it stays
-  std::vector<std::string> queues;   ///< empty: those of the registered tasks
-  std::vector<std::string> ordered;  ///< queues whose ordered queues are consumed too
-  std::uint32_t threads = 0;         ///< 0: one for each core
-  bool burst = false;
-  std::string default_task;
+  worker_options worker;  ///< its `name` replaces only the host in the worker's name
+  /// Without a `command`, handlers run on threads of this process. What `worker` has too is taken from there.
+  process_settings pool;
+  std::uint32_t concurrency = 0;  ///< attempts in a child process that may continue without a thread
   std::chrono::milliseconds grace{25'000};
-  std::int32_t max_retries = 3;  ///< default for jobs and tasks without their own
-  std::int32_t max_crashes = 3;
   bool json = false;   ///< print the summary as a JSON object on standard output
   bool quiet = false;  ///< no start message
   std::string log_level = "info";
   std::string log_format = "text";  ///< or json
   site_log* site = nullptr;         ///< may be null; the caller prints what is unread at the end
-  limits lim;
-  /// The command that starts a child process (pools/children.hpp). Empty: handlers run on threads of this process.
-  std::vector<std::string> child_command;
-  children::hand_over waiting_process;
-  bool children_wait = false;  ///< they call `wait_to_load` (pools/child.hpp)
-  bool preload = false;        ///< a template forks them (pools/template_process.hpp)
-  std::uint32_t processes = 1;
-  bool interrupts = true;         ///< as in `process_settings`
-  std::uint32_t concurrency = 0;  ///< attempts in a child that may continue without a thread
-  std::uint64_t max_jobs_per_child = 0;
-  std::uint64_t max_bytes_per_child = 0;
-  std::uint64_t max_memory = 0;  ///< bytes of prefetched messages; 0: as in `lim`
 };
 
 /// Runs a worker in this process until burst ends, a signal comes, or it fails. Handles SIGTERM and SIGINT during that
 /// time. Returns the exit code: 0; 1 if the grace period was exceeded, after a second signal, or after a failure; 2 for
 /// invalid options or a failed start. Errors are printed to standard error, in one line. `tasks` are used only without
-/// `child_command`, because children have their own, and may know the URL.
+/// `pool.command`, because child processes have their own, and may know the URL.
 [[nodiscard]] int run_worker_command(const worker_command_options& options, const registry& tasks);
 
 /// Prints the output of C and C++ handlers line by line, even to a pipe such as a container's output. Has no effect if

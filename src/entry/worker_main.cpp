@@ -116,6 +116,7 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
   }
   CLI::App app{"A Leveret worker: executes jobs of the tasks compiled into it."};
   worker_command_options options;
+  worker_options& chosen = options.worker;
   double grace = 25;
   double keep_finished = -1;
   bool describe_only = false;
@@ -123,23 +124,23 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
   const auto add = [&app, &settings](const char* name, const std::string& variable, auto& value, const char* help) {
     return settings.emplace_back(setting{app.add_option(name, value, help + (" [" + variable + "]")), variable}).option;
   };
-  add("--url", "LEVERET_URL", options.url, "Broker: sqlite:///PATH, postgresql://HOST/DATABASE, amqp[s]://HOST");
-  add("--queue", "LEVERET_QUEUE", options.queues, "Queues to consume: a,b or repeated (default: those of the tasks)");
-  add("--ordered", "LEVERET_ORDERED", options.ordered, "Queue whose jobs with keys are run too, in order; repeatable");
-  add("--threads", "LEVERET_THREADS", options.threads, "Threads that run handlers (default: one a core)")
+  add("--url", "LEVERET_URL", chosen.url, "Broker: sqlite:///PATH, postgresql://HOST/DATABASE, amqp[s]://HOST");
+  add("--queue", "LEVERET_QUEUE", chosen.queues, "Queues to consume: a,b or repeated (default: those of the tasks)");
+  add("--ordered", "LEVERET_ORDERED", chosen.ordered, "Queue whose jobs with keys are run too, in order; repeatable");
+  add("--threads", "LEVERET_THREADS", chosen.threads, "Threads that run handlers (default: one a core)")
       ->check(CLI::Range(1, 4096));
-  app.add_flag("--burst", options.burst, "End when the queues are empty and nothing is running");
-  add("--default-task", "LEVERET_DEFAULT_TASK", options.default_task, "Task that gets objects without a \"task\"");
+  app.add_flag("--burst", chosen.burst, "End when the queues are empty and nothing is running");
+  add("--default-task", "LEVERET_DEFAULT_TASK", chosen.default_task, "Task that gets objects without a \"task\"");
   add("--grace", "LEVERET_GRACE", grace, "Time that running jobs get at a stop: 90, 2min (default: 25s)")
       ->transform(seconds_of)
       ->check(CLI::Range(0.0, 86'400.0));
-  add("--max-retries", "LEVERET_MAX_RETRIES", options.max_retries,
+  add("--max-retries", "LEVERET_MAX_RETRIES", chosen.retries.max_retries,
       "Retries where neither job nor task says (default: 3)")
       ->check(CLI::Range(0, 1'000'000));
-  add("--prefetch", "LEVERET_PREFETCH", options.lim.prefetch_messages,
+  add("--prefetch", "LEVERET_PREFETCH", chosen.lim.prefetch_messages,
       "Messages of a queue held at once, at most (default: 64)")
       ->check(CLI::Range(1, 65'535));
-  add("--max-memory", "LEVERET_MAX_MEMORY", options.max_memory,
+  add("--max-memory", "LEVERET_MAX_MEMORY", chosen.max_memory,
       "Memory for messages that are held: 256MB, 1GiB (default: 256MiB)")
       ->transform(bytes_of)
       ->check(CLI::Range(kLeastMemory, std::uint64_t{1} << 40));
@@ -170,11 +171,11 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
     describe(tasks);
     return 0;
   }
-  options.queues = split(options.queues);
-  options.ordered = split(options.ordered);
-  if (trimmed(options.url).empty()) options.url = default_url();
+  chosen.queues = split(chosen.queues);
+  chosen.ordered = split(chosen.ordered);
+  if (trimmed(chosen.url).empty()) chosen.url = default_url();
   options.grace = std::chrono::milliseconds(std::llround(grace * 1000));
-  if (keep_finished >= 0) options.lim.keep_finished = std::chrono::seconds(std::llround(std::ceil(keep_finished)));
+  if (keep_finished >= 0) chosen.lim.keep_finished = std::chrono::seconds(std::llround(std::ceil(keep_finished)));
   return run_worker_command(options, tasks);
 }
 

@@ -66,7 +66,7 @@ class Member:
         job = b'{"task":"none","id":"none","args":[]}\n'
         while not self._over.wait(PACE / 10):
             with contextlib.suppress(leveret.Error):
-                self._client.send_line(job, "facts-jobs", delay_ms=0, want_results=False, once=None)
+                self._client.send_line(job, _core.Envelope("facts-jobs", want_results=False))
 
     def known(self) -> set[str]:
         """Return the names of the facts that it knows."""

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.internal.conjecture import providers
 from leveret import _core
+from leveret._structs import WorkerOptions
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -58,7 +59,7 @@ def work(url: str) -> Iterator[Callable[[], _core.Worker]]:
     running: list[_core.Worker] = []
 
     def start() -> _core.Worker:
-        worker = _core.Worker([PLUGIN], url, ["native"], 2, burst=False, log_level="error")
+        worker = _core.Worker(WorkerOptions(url, [PLUGIN], ["native"], 2, log_level="error"))
         worker.start()
         running.append(worker)
         return worker

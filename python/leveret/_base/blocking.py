@@ -117,7 +117,7 @@ def tell_of_wait(task: str) -> None:
     logging.getLogger("leveret.worker").warning(
         '"%s" waits for a job of "%s" and occupies its thread. If all threads of all workers wait like this, no thread '
         'is left to run those jobs. Run "%s" with workers of its own, or use "await" in an async def task',
-        running[1],
+        running.task,
         task,
         task,
         extra={"event": "job_waits"},

@@ -17,7 +17,7 @@ from contextlib import ExitStack, suppress
 from contextvars import Context, copy_context
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import msgspec
 
@@ -63,15 +63,40 @@ RETRY_AFTER = 3
 
 _log = logging.getLogger("leveret.worker")
 
-_Next = tuple[bool | None, tuple[str, str, str] | None] | tuple[bool, None, "Wait"]
-"""Whether an attempt that is followed by another is counted, the next one's args, kwargs and value_types, and what the
-job waits for until then. None in place of the first: it is counted, but `max_retries` does not apply."""
-_AFTER_FAILURE = True, None
-"""Follows an attempt that has failed. Unlike a `RetryAfter`, it counts also while the worker stops."""
 _WORKERS_BACKOFF = Policy(backoff=(1.0, 300.0))
 """As `retry_policy` of src/handlers/retry.hpp."""
-Verdict = tuple[int, str, int, _Next | None]
-"""The outcome, its text, the delay until the next attempt in milliseconds, and that attempt's details."""
+
+
+class _NextArguments(NamedTuple):
+    """Each is JSON."""
+
+    args: str
+    kwargs: str
+    value_types: str
+
+
+class NextAttempt(NamedTuple):
+    """`next_attempt` of src/handlers/call_frame.hpp, as `bindings/handlers.cpp` reads it."""
+
+    charged: bool = True
+    """Whether the attempt before it is counted."""
+    limited: bool = True
+    """Whether `max_retries` applies."""
+    asked: bool = True
+    """False after a failure, which counts also while the worker stops."""
+    arguments: _NextArguments | None = None
+    wait: Wait | None = None
+
+
+class Verdict(NamedTuple):
+    """What an exception means for its job."""
+
+    outcome: int
+    text: str
+    delay_ms: int = 0
+    following: NextAttempt | None = None
+
+
 Told = typing.Callable[["Handler", BaseException, Verdict, bool], Verdict]
 
 
@@ -142,7 +167,7 @@ class Handler:
         # Only a test engine is told of failures. There the care would end the transaction of the test.
         return cared_for(function) if self._told is None else function
 
-    def limit(self, soft_limit_ms: int) -> Callable[..., Any]:
+    def with_soft_limit(self, soft_limit_ms: int) -> Callable[..., Any]:
         """Return what to call for a job that has a soft limit of its own."""
         return self._around(self.spec.function, soft_limit_ms)
 
@@ -158,9 +183,9 @@ class Handler:
         if steps is not None and self.spawn is None:
             steps.finish_steps(error)
         if steps is not None and steps.wait is not None and is_wait(error):
-            verdict: Verdict = RETRY_AFTER, "", 0, (False, None, steps.wait)
+            verdict = Verdict(RETRY_AFTER, "", 0, NextAttempt(charged=False, wait=steps.wait))
         elif steps is not None and all(each in steps.outages for each in leaves(error)):
-            verdict = _not_counted((FAILED, text_of(error), 0, None), retry_count)
+            verdict = _not_counted(Verdict(FAILED, text_of(error)), retry_count)
         elif steps is not None:
             verdict = self._judged_with_steps(error, retry_count, steps)
         else:
@@ -171,8 +196,8 @@ class Handler:
         retry_count = 0 if steps.advanced else retry_count  # a new step starts the backoff again
         verdict = self._judged(error, retry_count)
         why = steps.fail(error)
-        if why and verdict[0] != REJECTED:
-            return REJECTED, text_of(error, why), 0, None
+        if why and verdict.outcome != REJECTED:
+            return Verdict(REJECTED, text_of(error, why))
         self._warn_of_mistakes(steps)
         return _not_counted(verdict, retry_count) if steps.advanced else verdict
 
@@ -189,7 +214,7 @@ class Handler:
     def _judged(self, error: BaseException, retry_count: int) -> Verdict:
         policy = self._policy
         if isinstance(error, Reject):
-            return REJECTED, cut(str(error) or "rejected", LONGEST_TEXT), 0, None
+            return Verdict(REJECTED, cut(str(error) or "rejected", LONGEST_TEXT))
         if isinstance(error, RetryAfter):
             try:
                 return self._again(error)
@@ -197,11 +222,11 @@ class Handler:
                 error = wrong.with_traceback(error.__traceback__)  # where the handler asked for it
         text = text_of(error)
         if policy.rejects(error) or is_final(error):
-            return REJECTED, text, 0, None
+            return Verdict(REJECTED, text)
         if policy.backoff is None:
-            return FAILED, text, 0, None
+            return Verdict(FAILED, text)
         try:
-            return RETRY_AFTER, text, delay_of(policy, retry_count + 1), _AFTER_FAILURE
+            return Verdict(RETRY_AFTER, text, delay_of(policy, retry_count + 1), NextAttempt(asked=False))
         except Exception as wrong:  # noqa: BLE001 - the task's own function
             _log.warning(
                 'cannot use the backoff of "%s" after failure %d, so the worker\'s applies: %s; correct the function',
@@ -209,7 +234,7 @@ class Handler:
                 retry_count + 1,
                 headline(wrong),
             )
-            return FAILED, text, 0, None
+            return Verdict(FAILED, text)
 
     def _again(self, asked: RetryAfter) -> Verdict:
         """Return the verdict on a handler that asks for another attempt. Raises as `send` for its arguments."""
@@ -232,10 +257,9 @@ class Handler:
 
             writer = _core.LineWriter(spec_of(given.sender).compiled().native)
             line = msgspec.json.decode(writer.line(given.positional, given.keywords), type=_Arguments)
-            arguments = bytes(line.args).decode(), bytes(line.kwargs).decode(), bytes(line.value_types).decode()
-        charged = None if asked.charged and not asked.limited else asked.charged
-        again = None if charged and arguments is None else (charged, arguments)
-        return RETRY_AFTER, cut(because(asked), LONGEST_TEXT), delay, again
+            arguments = _NextArguments(*(bytes(each).decode() for each in (line.args, line.kwargs, line.value_types)))
+        again = NextAttempt(asked.charged, bool(asked.limited) or not asked.charged, arguments=arguments)
+        return Verdict(RETRY_AFTER, cut(because(asked), LONGEST_TEXT), delay, None if again == NextAttempt() else again)
 
 
 def _finishing_steps(function: Callable[..., Any], then: Callable[[Steps], None]) -> Callable[..., Any]:
@@ -322,11 +346,13 @@ def described(app: AnyApp) -> list[dict[str, Any]]:
 def _not_counted(verdict: Verdict, retry_count: int) -> Verdict:
     """Return the verdict on a run that does not count as an attempt if it is retried."""
     outcome, text, delay, following = verdict
-    if outcome == REJECTED or (following and following[0] is None):  # the handler counts its retries itself
+    if outcome == REJECTED or (following and not following.limited):  # the handler counts its retries itself
         return verdict
     if outcome == FAILED:
         delay = delay_of(_WORKERS_BACKOFF, retry_count + 1)
-    return RETRY_AFTER, text, delay, (False, following and following[1])
+    return Verdict(
+        RETRY_AFTER, text, delay, NextAttempt(charged=False, arguments=following.arguments if following else None)
+    )
 
 
 def delay_of(policy: Policy, failures: int) -> int:

@@ -12,9 +12,10 @@ from contextvars import Context
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, cast
 
+import msgspec
+
 from leveret._base.errors import Reject, RetryAfter
 from leveret._base.job_ids import shown_id
-from leveret._options.headers import headers_field
 from leveret._options.settings import NO_POLICY
 from leveret._tasks.current_job import CurrentJob
 
@@ -134,9 +135,9 @@ class NativeAttempt:
             self._context.run(each.passed_on) for each in around if hasattr(each, "passed_on")
         ]
         one, many = passed_on[0] if passed_on else ({}, {})
-        self.one = headers_field(one).partition(":")[2]
+        self.one = msgspec.json.encode(one).decode() if one else ""
         """The headers of jobs that the handler sends one by one, as JSON."""
-        self.many = headers_field(many).partition(":")[2]
+        self.many = msgspec.json.encode(many).decode() if many else ""
         """The headers of jobs that the handler sends in a batch."""
 
     def end(self, outcome: int, text: str, cancelled: bool, stopping: bool) -> None:  # noqa: FBT001 - as above

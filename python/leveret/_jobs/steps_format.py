@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from leveret._core import Client
+    from leveret._structs import Gate
 
 __all__ = [
     "ENDED",
@@ -30,7 +31,6 @@ __all__ = [
     "STEP",
     "UNTIL",
     "WOKEN",
-    "Gate",
     "Kind",
     "SentChildren",
     "Step",
@@ -79,18 +79,6 @@ class Step(msgspec.Struct, omit_defaults=True):
 
 
 read_step = msgspec.json.Decoder(Step).decode
-
-
-class Gate(NamedTuple):
-    """The first fields of what `Client.read_gates` returns."""
-
-    name: str
-    job: str
-    owner: str
-    entries: int
-    failed: int
-    sealed: bool
-    most: int
 
 
 class SentChildren(NamedTuple):
@@ -142,7 +130,7 @@ def sent_children(client: Client, group: str) -> Iterator[SentChildren]:
 
 def last_gates(client: Client, job: str) -> tuple[Gate | None, list[Gate]]:
     """Return the gate with the steps of the last job that had this id and steps, and those with its children's ends."""
-    gates = [Gate(*each[:7]) for each in client.read_gates(jobs=[job])]
+    gates = client.read_gates(jobs=[job])
     of_steps = [each for each in gates if each.name.startswith("job ")]
     if not of_steps:
         return None, []

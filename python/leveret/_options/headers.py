@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["NO_HEADERS", "checked_headers", "headers_field"]
+__all__ = ["NO_HEADERS", "checked_headers"]
 
 NO_HEADERS: Mapping[str, Any] = MappingProxyType({})
 _SMALLEST, _LARGEST = -(2**63), 2**64 - 1
@@ -28,15 +28,6 @@ def checked_headers(headers: Mapping[str, Any]) -> Mapping[str, Any]:
     if not hasattr(headers, "items"):
         raise TypeError(f"headers must be a dict, not {type(headers).__name__}")
     return cast("dict[str, Any]", _plain(dict(headers), "headers", 0))
-
-
-def headers_field(headers: Mapping[str, Any]) -> str:
-    """Return the member of a job's line that has the headers, with a comma before it. Empty if there are none."""
-    if not headers:
-        return ""
-    import msgspec  # not at the top: `import leveret` imports this module
-
-    return ',"headers":' + msgspec.json.encode(dict(headers)).decode()
 
 
 def _plain(value: Any, path: str, depth: int) -> Any:

@@ -31,7 +31,7 @@ __all__ = [
     "check_id",
     "check_names",
     "checked",
-    "id_field",
+    "stored_id",
 ]
 
 Priority: TypeAlias = Literal["high", "normal", "low"]
@@ -269,24 +269,18 @@ def _exceptions(value: Any, name: str) -> tuple[type[BaseException], ...]:
 
 def check_id(chosen: Any) -> str:
     """Return an id that the application chose for a job. Raises TypeError or ValueError if it cannot be one."""
-    _job_id(chosen)
+    stored_id(chosen)
     return str(chosen)
 
 
-def _job_id(chosen: Any) -> str:
+def stored_id(chosen: Any) -> str:
+    """Return the `id` in the line of a job whose id the application chose. Raises as `check_id`."""
     from leveret import _core
 
     chosen = uuid_as_text(chosen)
     if not isinstance(chosen, str):
         raise TypeError(f"id must be a str, not {type(chosen).__name__}")
     return _core.chosen_job_id(chosen.encode(errors="backslashreplace").decode())
-
-
-def id_field(chosen: Any) -> str:
-    """Return the member of a job's line with the id that the application chose, and a comma before it."""
-    import json.encoder  # not at the top: `import leveret` imports this module
-
-    return ',"id":' + json.encoder.encode_basestring(_job_id(chosen))
 
 
 CHECKS: dict[str, tuple[str, Callable[[Any, str], Any]]] = {

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from leveret._options.headers import NO_HEADERS, headers_field
+from leveret._options.headers import NO_HEADERS
 from leveret._options.idempotency import Once
 from leveret._options.options import CHECKS, checked
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from leveret._core import LineWriter
+    from leveret._core import Envelope, LineWriter
     from leveret._options.idempotency import Claim
     from leveret._options.keys import KeyOf
     from leveret._options.limits import Limit
@@ -27,7 +27,6 @@ class Settings(NamedTuple):
     queue: str
     max_retries: int | None = None
     delay_ms: int = 0
-    """A negative number is a point in time, as the core takes it: see `timed`."""
     deadline_ms: int | None = None
     expires_ms: int | None = None
     want_results: bool = True
@@ -74,17 +73,37 @@ class Settings(NamedTuple):
             )
         return self.key
 
-    def placed(self, task: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Settings:
-        """Return the settings for one job: as `timed`, and with the queue of its ordering key."""
-        new = self.timed()
-        if not self.ordered:
-            return new
+    def envelope(
+        self, ended: str = "", key: str | None = None, claim: Claim | None = None, chosen_id: str = ""
+    ) -> Envelope:
+        """Return where and when jobs are sent. `ended` is the queue for notices, and `key` a job's ordering key."""
         from leveret import _core
 
-        return new._replace(queue=_core.ordered_queue(self.queue, self.key_of(task)(args, kwargs)), shards=1)
+        queue, shards = self.destination(key)
+        return _core.Envelope(
+            queue,
+            delay_ms=self.delay_ms,
+            at_ms=self.at_ms,
+            want_results=self.want_results,
+            shards=shards,
+            claim=claim,
+            ended=ended,
+            max_crashes=self.max_crashes,
+            chosen_id=chosen_id,
+        )
 
-    def writer(self, compiled: Compiled, ended: str = "") -> LineWriter:
-        """Return the object that writes jobs as JSON. `ended` is the queue for notices that they finished."""
+    def destination(self, key: str | None = None) -> tuple[str, int]:
+        """Return the queue of the priority or of an ordering key, and its number of shards."""
+        if key is None and self.priority == "normal":
+            return self.queue, self.shards
+        from leveret import _core
+
+        if key is None:
+            return _core.priority_queue(self.queue, self.priority), 1
+        return _core.ordered_queue(self.queue, key), 1
+
+    def writer(self, compiled: Compiled) -> LineWriter:
+        """Return the object that writes jobs as JSON."""
         from leveret import _core
 
         fields = {
@@ -93,19 +112,10 @@ class Settings(NamedTuple):
             "deadline_ms": self.deadline_ms,
             "hard_limit_ms": self.hard_limit_ms,
             "soft_limit_ms": self.soft_limit_ms,
+            "headers": dict(self.headers) if self.headers else None,
         }
-        text = "".join(f',"{name}":{value}' for name, value in fields.items() if value is not None)
-        text += headers_field(self.headers)
-        return _core.LineWriter(compiled.native, text, self.expires_ms, ended, self.max_crashes)
-
-    def timed(self) -> Settings:
-        """Return the settings for jobs that are sent now: `at_ms` as a negative delay, and the priority's queue."""
-        new = self if self.at_ms is None else self._replace(delay_ms=-max(self.at_ms, 0))
-        if self.priority == "normal":
-            return new
-        from leveret import _core
-
-        return new._replace(queue=_core.priority_queue(self.queue, self.priority), shards=1)
+        given = {name: value for name, value in fields.items() if value is not None}
+        return _core.LineWriter(compiled.native, given, self.expires_ms)
 
     def changed(self, **given: Any) -> Settings:
         """Return these settings with the options that are not None. Raises TypeError or ValueError for wrong ones."""
@@ -136,7 +146,7 @@ class Settings(NamedTuple):
                     f"an ordered job cannot have {new.priority} priority, because jobs of a key run in the order of "
                     "their sends; leave out ordered or priority"
                 )
-            new.timed()  # which checks the priority and the name of its queue
+            new.destination()  # which checks the priority and the name of its queue
         return new
 
     def check_queues(self) -> None:
@@ -178,16 +188,15 @@ OF_POLICY = frozenset(name for name, (field, _) in CHECKS.items() if field in Po
 
 
 class OneSend(NamedTuple):
-    """One job that goes in a message of its own, ready to be sent."""
+    """One job that is ready to be sent: the arguments of `Client.send`."""
 
     writer: LineWriter
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
-    queue: str
-    delay_ms: int
-    claim: Claim | None
-    shards: int
-    fields: str = ""
-    """More members of the job's line, as JSON with a comma before each."""
-    chosen_id: str = ""
-    """The id that the application chose."""
+    envelope: Envelope
+    fields: dict[str, Any] | None = None
+    """More members of the job's line."""
+
+    def line(self) -> bytes:
+        """Return the job as JSON, with a line feed."""
+        return self.writer.line(self.args, self.kwargs, self.fields)

@@ -21,7 +21,8 @@ from leveret._jobs.job import Ended, Job
 from leveret._jobs.outcomes import Outcomes
 from leveret._jobs.result_chunks import ChunkReader, Row
 from leveret._jobs.states import UNFINISHED
-from leveret._jobs.steps_format import ENDED, RESULT, STEP, Gate, Step, read_step
+from leveret._jobs.steps_format import ENDED, RESULT, STEP, Step, read_step
+from leveret._structs import Gate
 from leveret._tasks.child_ends import each_child, read_copy, read_ends, read_few, write_copy
 from leveret._tasks.publishing import connection_of, including
 from leveret._tasks.waits import deadline, timeout_of
@@ -99,12 +100,12 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
             last, spec = task, _spec_of_child(steps, name, job, carrying)
         try:
             one = spec.prepared(job.positional, job.keywords)
-            line = one.writer.line(one.args, one.kwargs, one.fields)
+            line = one.line()
         except (TypeError, ValueError) as error:
             error.add_note(f'It is child {children} of "{name}", counted from 0. No child was sent.')
             raise
-        sender.add(one.writer, spec.name, line, one.queue, one.delay_ms, one.shards, one.chosen_id)
-        only = None if children else (one.queue, spec.name)
+        sender.add(spec.name, line, one.envelope)
+        only = None if children else (one.envelope.queue, spec.name)
         children += 1
     if children == 0:
         return steps.keep(STEP + name, Step("start"))
@@ -139,7 +140,7 @@ def _spec_of_child(steps: Steps, name: str, job: Any, carrying: Callable[[Any], 
         why = f"each child must be task.args(…), not {type(job).__name__}"
         raise steps.refusal("start", name, why, TypeError)
     spec = (task if carrying is None else carrying(task))._spec  # noqa: SLF001 - `spec_of` would close a circle of imports
-    connection, settings = (spec.route or spec.find_route())[0], spec.settings
+    connection, settings = (spec.route or spec.find_route()).connection, spec.settings
     why = ""
     if settings.ordered:
         why = "is ordered"
@@ -221,7 +222,8 @@ class Group:
                 child = self.steps.client.look_up(outcomes.job_id(0, line), starts=False)
                 if child.state in UNFINISHED or (child.state == "pending" and child.traced):
                     raise self.steps.waiting(f'for a replayed child of "{self.name}"', now() + _AFTER_REPLAY)
-                if not self.steps.client.read_entries(self._gate, [outcomes.job_id(0, line)])[0][0][2]:
+                page, _ = self.steps.client.read_entries(self._gate, [outcomes.job_id(0, line)])
+                if not all(failed for _, _, failed, _ in page):
                     continue  # it has succeeded just now
             if not gate.sealed:
                 self.steps.caught.add(self._gate)
@@ -275,7 +277,7 @@ class Group:
             raise final(
                 NotFound(f'cannot wait for the children "{self.name}": the store has lost them; send a new job')
             )
-        return Gate(*found[0][:7])
+        return found[0]
 
     def _unless_cancelled(self, gate: Gate) -> Gate:
         if gate.failed and self.steps.job.cancelled:  # its cancelled children are no failures to act on
@@ -312,7 +314,7 @@ class Group:
         return self._readers[task]
 
     def _rows(self, *, only_failed: bool = False) -> Iterator[tuple[Outcomes, int, Row[Any]]]:
-        """Yield the record, the line and the outcome of each child."""
+        """Yield the `Outcomes`, the line and the outcome of each child."""
         connection = self.steps.connection
         client = connection.client()
         outcomes = None

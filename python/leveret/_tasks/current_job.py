@@ -472,14 +472,13 @@ def current_job(default: Any = _RAISE, /) -> Any:
         return job
     from leveret import _core
 
-    facts = _core.running_job()
-    if facts is None:
+    job = _core.running_job()
+    if job is None:
         if default is not _RAISE:
             return default
         raise RuntimeError(
             "cannot get the current job: this code was not called by a worker; pass what it needs as arguments, or "
             "write current_job(None) to get None here; to test a task with steps, send it in a leveret.testing.Engine"
         )
-    job = CurrentJob(*facts)
     current.set(job)
     return job

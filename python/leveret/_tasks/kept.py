@@ -106,13 +106,14 @@ class Kept:
             else:
                 self._read(client, keys_beside(key))
                 if key not in self.values:  # the run has probably come to where the job stands
-                    self._has_all = [gate[3] for gate in client.read_gates([self._gate])] == [len(self.values)]
+                    self._has_all = [gate.entries for gate in client.read_gates([self._gate])] == [len(self.values)]
         return self.values.get(key)
 
     def _go_on_from(self, earlier: Kept, client: Client) -> bool:
         """Take over the entries of an earlier run. Returns False if the store has lost some, as after a failover."""
         time, key = earlier._newest
-        if [each[1::2] for each in client.read_entries(self._gate, [key])[0]] != [(earlier.values[key], time)]:
+        page, _ = client.read_entries(self._gate, [key])
+        if [(value, at) for _, value, _, at in page] != [(earlier.values[key], time)]:
             return False
         # Copies, because the earlier run may still be going on.
         self.values, self._totals, self._newest = earlier.values.copy(), earlier._totals.copy(), (time, key)

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from leveret._jobs.job import Sent
     from leveret._jobs.outcomes import Outcomes
     from leveret._options.settings import OneSend, Settings
+    from leveret._structs import SentMany
 
     _Expected: TypeAlias = "tuple[asyncio.Future[Job[Any]], SendingConnection, Client, str, Settings, Any]"
     """The future of a send, and the arguments of its `Job`."""
@@ -33,14 +34,14 @@ class Sends:
     """The jobs that an app sends one by one. Thread-safe.
 
     Jobs that are sent at the same time share messages. A message's results arrive only once, so their `Job`s share
-    one record of it, which is kept here until each of them has its own `Job`.
+    one `Outcomes`, which is kept here until each of them has its own `Job`.
     """
 
     def __init__(self) -> None:
         """Create it without jobs."""
         self._lock = threading.Lock()
         self.shared: dict[str, tuple[Outcomes, int]] = {}
-        """By message id: the record, and how many of its jobs have a `Job` already."""
+        """By message id: its `Outcomes`, and how many of its jobs have a `Job` already."""
         self._loops: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, LoopSends] = weakref.WeakKeyDictionary()
         self._last: LoopSends | None = None
 
@@ -63,7 +64,7 @@ class Sends:
             outcomes = outcomes_of(connection, client, task, settings, returns, [(message, 1)], stored=True)
             outcomes.duplicates = (0,) if line < 0 else ()
             return Job(outcomes, 0, abs(line))
-        if not settings.want_results:  # its record is created when the job is first asked for something
+        if not settings.want_results:  # its `Outcomes` is created when the job is first asked for something
             return Job((connection, client, task, settings, returns, message, jobs), 0, line)
         if jobs == 1:
             return Job(outcomes_of(connection, client, task, settings, returns, [(message, jobs)]), 0, line)
@@ -139,20 +140,7 @@ class LoopSends:
         self._last = ticket = self._last + 1
         self._expected[ticket] = (future, connection, client, task, settings, returns)
         try:
-            client.send_soon(
-                one.writer,
-                one.args,
-                one.kwargs,
-                one.queue,
-                one.delay_ms,
-                settings.want_results,
-                self.queue,
-                ticket,
-                one.claim,
-                one.shards,
-                one.fields,
-                one.chosen_id,
-            )
+            client.send_soon(*one, self.queue, ticket)
         except BaseException:
             del self._expected[ticket]
             raise
@@ -160,6 +148,7 @@ class LoopSends:
 
     def _take(self) -> None:
         sent: Sent | None = None  # shared by jobs of a message that were sent without results
+        sent_for = ("", "")
         for ticket, message, line, jobs, error in self.queue.take():
             future, connection, client, task, settings, returns = self._expected.pop(ticket)
             if error is not None:
@@ -170,7 +159,8 @@ class LoopSends:
             if jobs == 0 or settings.want_results:
                 job: Job[Any] = connection.sends.job(connection, client, task, settings, returns, message, line, jobs)
             else:
-                if sent is None or sent[5] != message or sent[2] != task:
+                if sent is None or sent_for != (message, task):
+                    sent_for = (message, task)
                     sent = (connection, client, task, settings, returns, message, jobs)
                 job = Job(sent, 0, line)
             if not future.done():
@@ -214,18 +204,13 @@ def load_all() -> None:
         app.load()
 
 
-def send_once(
-    client: Client, jobs: Iterator[OneSend], duplicates: set[int], *, want_results: bool
-) -> tuple[list[tuple[str, int]], Exception | None, BaseException | None, int]:
+def send_once(client: Client, jobs: Iterator[OneSend], duplicates: set[int], *, want_results: bool) -> SentMany:
     """Send jobs with idempotency keys, each in its own message, with up to 256 of them unanswered at a time.
 
     `duplicates` gets the places of the jobs that were there already.
-
-    Returns:
-        (message id, 1) of each job before the first that was not accepted, what publishing failed with, what `jobs`
-        raised, and how many later jobs were accepted.
     """
     from leveret import _core
+    from leveret._structs import SentMany
 
     queue = _core.SentQueue()
     answered = select.poll()  # select() does not accept descriptors above 1023
@@ -241,7 +226,8 @@ def send_once(
         while sent - len(answers) > most:
             answered.poll()
             for ticket, message, line, jobs_there, error in queue.take():
-                duplicates.update([ticket] if line < 0 else ())
+                if line < 0:
+                    duplicates.add(ticket)
                 answers[ticket] = (message, error)
                 failed = failed or error
                 if error is None and jobs_there != 0 and want_results:
@@ -253,20 +239,7 @@ def send_once(
             take(0 if sent == 1 else _ON_THEIR_WAY - 1)
             if failed is not None:
                 break
-            client.send_soon(
-                job.writer,
-                job.args,
-                job.kwargs,
-                job.queue,
-                job.delay_ms,
-                want_results,
-                queue,
-                sent,
-                job.claim,
-                job.shards,
-                job.fields,
-                job.chosen_id,
-            )
+            client.send_soon(*job, queue, sent)
             sent += 1
     except BaseException as error:  # noqa: BLE001 - the caller tells what was sent before it
         raised = error
@@ -274,7 +247,6 @@ def send_once(
     accepted: list[tuple[str, int]] = []
     while len(accepted) < sent and answers[len(accepted)][1] is None:
         accepted.append((answers[len(accepted)][0], 1))
-    if failed is not None:
-        failed = answers[len(accepted)][1]
+    first_error = None if failed is None else answers[len(accepted)][1]
     behind = sum(1 for ticket, (_, error) in answers.items() if error is None and ticket >= len(accepted))
-    return accepted, failed, raised, behind
+    return SentMany(accepted, first_error, raised, behind)

@@ -18,6 +18,7 @@ from leveret._tasks.spec import spec_of
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from leveret._core import Envelope
     from leveret._tasks.cron import When
     from leveret._tasks.registry import AnyApp
     from leveret._tasks.task import Args
@@ -82,6 +83,21 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
         if self.every:
             return Every(self.every, self.missed, self.overlap)
         return Cron(self.cron, self.tz, self.missed, self.overlap)
+
+    def envelope(self, message: str, claim: _Claim | None, chosen_id: str, *, want_results: bool = True) -> Envelope:
+        """Return where its jobs are sent, in a message with this id."""
+        from leveret import _core
+
+        return _core.Envelope(
+            self.queue,
+            want_results=want_results,
+            shards=self.shards,
+            claim=claim,
+            ended=self.ended,
+            max_crashes=self.max_crashes,
+            chosen_id=chosen_id,
+            message_id=message,
+        )
 
     def body(self, now: int, line: str = "") -> bytes:
         """Return the job as it is sent at that time: its line, or another one."""
@@ -196,8 +212,9 @@ def define(name: str, when: When, job: Args[Any]) -> Definition:
     check(name, when, job)
     assert job.sender is not None  # noqa: S101 - for the type checker: it was checked
     spec = spec_of(job.sender)
-    settings = spec.settings.placed(spec.name, job.positional, job.keywords)
-    if settings.delay_ms:
+    settings = spec.settings
+    queue, shards = settings.destination(spec.ordering_key(job.positional, job.keywords))
+    if settings.delay_ms or settings.at_ms:
         raise ValueError(f'cannot schedule "{name}": its job has a delay; leave out delay= and at=')
     if settings.transaction is not None and settings.transaction.required:
         raise ValueError(f'cannot schedule "{name}": workers send its jobs, in no transaction; leave out transaction=')
@@ -220,10 +237,10 @@ def define(name: str, when: When, job: Args[Any]) -> Definition:
     return Definition(
         name=name,
         task=spec.name,
-        queue=settings.queue,
+        queue=queue,
         line=writer.line(job.positional, job.keywords).decode().rstrip("\n"),
         expires_ms=settings.expires_ms,
-        shards=settings.shards,
+        shards=shards,
         once=once,
         application=application_of(spec.app) if seen else ANYBODYS,
         ended=ended,

@@ -47,14 +47,14 @@ class Args(Generic[P]):
         positional: tuple[Any, ...],
         keywords: dict[str, Any],
         sender: Sender[P, Any] | None = None,
-        fields: str = "",
+        fields: dict[str, Any] | str | None = "",
     ) -> None:
         """Called by `task.args`. Do not call it directly."""
         self.positional = positional
         self.keywords = keywords
         self.sender = sender
         self._fields = fields
-        """More members of the job's line. `bindings/send_many.cpp` reads the slot by its second name, `fields`."""
+        """More members of the job's line. `bindings/send_many.cpp` reads them."""
 
 
 if TYPE_CHECKING:
@@ -144,7 +144,7 @@ class Sender(Generic[P, C]):
             spec.derived.append((sender._spec, options))
         elif spec.route is not None and options.keys() == {"id"}:  # no part of a route has the id
             sender._spec.sending = spec.sending
-            sender._spec.route = (*spec.route[:3], False, *spec.route[4:])
+            sender._spec.route = spec.route
         return sender
 
     @overload
@@ -170,15 +170,16 @@ class Sender(Generic[P, C]):
         """
         warn_in_loop("send_async")
         spec = self._spec
-        connection, writer, returns, each_alike, queue, delay_ms, want_results, shards = spec.route or spec.find_route()
+        route = spec.route or spec.find_route()
         settings = spec.settings
-        if not each_alike:
+        if spec.envelope is None:
             if settings.transaction is not None and (inside := self._in_transaction()):
                 return inside.send(args, kwargs)
             return self._send_prepared(spec.prepared(args, kwargs))
+        connection, returns = route.connection, route.returns
         client = connection.client()
-        message, line, jobs = client.send(writer, args, kwargs, queue, delay_ms, want_results, None, shards)
-        if want_results:
+        message, line, jobs = client.send(route.writer, args, kwargs, spec.envelope)
+        if settings.want_results:
             return connection.sends.job(connection, client, spec.name, settings, returns, message, line, jobs)
         job: Job[Any] = Job((connection, client, spec.name, settings, returns, message, jobs), 0, line)
         return job
@@ -210,21 +211,10 @@ class Sender(Generic[P, C]):
     def _send_prepared(self, one: OneSend) -> Job[Any]:
         """Send a job whose middleware has run."""
         spec = self._spec
-        connection, _, returns, _, _, _, want_results, _ = spec.route or spec.find_route()
+        connection, _, returns, _ = spec.route or spec.find_route()
         client = connection.client()
-        sent = client.send(
-            one.writer,
-            one.args,
-            one.kwargs,
-            one.queue,
-            one.delay_ms,
-            want_results,
-            one.claim,
-            one.shards,
-            one.fields,
-            one.chosen_id,
-        )
-        settings = spec.settings._replace(queue=one.queue)
+        sent = client.send(*one)
+        settings = spec.settings._replace(queue=one.envelope.queue)
         return connection.sends.job(connection, client, spec.name, settings, returns, *sent)
 
     @overload
@@ -238,15 +228,15 @@ class Sender(Generic[P, C]):
         Cancelling the coroutine does not cancel the job.
         """
         spec = self._spec
-        connection, writer, returns, each_alike, queue, delay_ms, _, shards = spec.route or spec.find_route()
+        connection, writer, returns, _ = spec.route or spec.find_route()
         settings = spec.settings
-        if each_alike:
-            one = OneSend(writer, args, kwargs, queue, delay_ms, None, shards)
+        if spec.envelope is not None:
+            one = OneSend(writer, args, kwargs, spec.envelope)
         elif settings.transaction is not None and (inside := await self._in_transaction_async()):
             return await inside.send_async(args, kwargs)
         else:
             one = await spec.prepared_async(args, kwargs)
-            settings = settings._replace(queue=one.queue)
+            settings = settings._replace(queue=one.envelope.queue)
         if connection.eager_sends is not None:
             return await connection.eager_sends.send_async(partial(self._send_prepared, one))
         sends = connection.sends.of_loop()
@@ -279,15 +269,14 @@ class Sender(Generic[P, C]):
         """
         warn_in_loop("send_many_async")
         spec = self._spec
-        connection, writer, returns, *_ = spec.route or spec.find_route()
-        settings = spec.settings.timed()
+        connection, writer, returns, ended = spec.route or spec.find_route()
+        settings = spec.settings
         self._check_many()
         if settings.transaction is not None and (inside := self._in_transaction()):
             return inside.send_many(self._each_prepared(jobs))
         client = connection.client()
-        behind = 0
-        places: bytes | None = None
-        stored = False
+        envelope = settings.envelope(ended)
+        queue = envelope.queue
         duplicates: set[int] = set()
         ones: Iterator[OneSend] | None = None
         if settings.once is not None and settings.once.claims:
@@ -295,32 +284,27 @@ class Sender(Generic[P, C]):
         elif spec.sending:
             ones, jobs = self._prepared_many(jobs)
         if ones is not None:
-            stored = True
             from leveret._tasks.publishing import send_once
 
             send = partial(send_once, client, ones, duplicates, want_results=settings.want_results)
             eager = connection.eager_sends
-            accepted, failed, raised, behind = send() if eager is None else eager.send(send)
+            done = send() if eager is None else eager.send(send)
         elif settings.ordered:
-            key = settings.key_of(spec.name)
-            accepted, places, failed, raised, behind = client.send_many_keyed(
-                writer, jobs, Args, spec, key, settings.queue, settings.delay_ms, settings.want_results
-            )
-            settings = settings._replace(queue="")  # several
+            done = client.send_many(writer, jobs, envelope, Args, spec, settings.key_of(spec.name))
+            queue = ""  # several
         else:
-            accepted, failed, raised = client.send_many(
-                writer, jobs, Args, spec, settings.queue, settings.delay_ms, settings.want_results, settings.shards
-            )
-        outcomes = outcomes_of(connection, client, spec.name, settings, returns, accepted, stored=stored)
+            done = client.send_many(writer, jobs, envelope, Args, spec, None)
+        settings = settings._replace(queue=queue)
+        outcomes = outcomes_of(connection, client, spec.name, settings, returns, done.messages, stored=ones is not None)
         outcomes.duplicates = duplicates
-        sent: Jobs[Any] = Jobs(outcomes, places)
-        if failed is None and raised is None:
+        sent: Jobs[Any] = Jobs(outcomes, done.places)
+        cause = done.failed or done.raised
+        if cause is None:
             return sent
-        if failed is None and raised is not None and not isinstance(raised, Exception):
-            raise raised  # Ctrl-C and the like
-        cause = failed or raised
+        if not isinstance(cause, Exception):
+            raise cause  # Ctrl-C and the like
         index = len(sent)
-        after = f"and {behind} jobs with other keys after it" if behind else "and none after it"
+        after = f"and {done.behind} jobs with other keys after it" if done.behind else "and none after it"
         raise SendManyError(
             f'cannot send job {index} of "{spec.name}" (counted from 0): {cause}; the {index} jobs before it are '
             f"stored, {after}",
@@ -364,9 +348,10 @@ class Sender(Generic[P, C]):
             TypeError, ValueError: As in `send`.
         """
         spec = self._spec
-        writer = (spec.route or spec.find_route())[1]
+        writer = (spec.route or spec.find_route()).writer
         writer.line(args, kwargs)
-        settings = spec.settings.placed(spec.name, args, kwargs)
+        settings = spec.settings
+        settings.destination(spec.ordering_key(args, kwargs))
         if settings.once is not None and settings.once.claims:
             settings.once.claim(spec.name, spec.function, writer, args, kwargs)
 
@@ -416,11 +401,11 @@ class Sender(Generic[P, C]):
         if first is None:
             return None, ()
         each = itertools.chain((first,), ones)
-        return (each, ()) if first.chosen_id else (None, map(self._sharing, each))
+        return (each, ()) if first.envelope.chosen_id else (None, map(self._sharing, each))
 
     def _sharing(self, one: OneSend) -> Args[Any]:
         """Return a job that can share a message."""
-        if one.chosen_id:
+        if one.envelope.chosen_id:
             raise ValueError(
                 f'cannot send "{self.name}": Middleware.sending set job.id for this job, but not for the first of the '
                 "same send_many; set it for all of them or for none"

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import sys
 from operator import attrgetter, is_
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from leveret._base.errors import Unsupported
-from leveret._options.headers import NO_HEADERS, checked_headers, headers_field
-from leveret._options.options import check_id, id_field
+from leveret._options.headers import NO_HEADERS, checked_headers
+from leveret._options.options import check_id, stored_id
 from leveret._options.settings import NO_POLICY, OneSend
 from leveret._tasks.current_job import current_job
 from leveret._tasks.middleware import Outgoing, ended_queue, that_define
@@ -16,19 +16,25 @@ from leveret._tasks.publishing import connection_of, load_all
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
-    from typing import TypeAlias
 
-    from leveret._core import LineWriter
+    from leveret._core import Envelope, LineWriter
     from leveret._options.settings import Policy, Settings
     from leveret._tasks.cron import When
     from leveret._tasks.publishing import Connected, SendingConnection
     from leveret._types.signature import Compiled
 
-    _Route: TypeAlias = tuple[SendingConnection, LineWriter, Any, bool, str, int, bool, int]
-    """Connection, writer, type of results, whether all jobs go alike, and of the settings: queue, delay in ms, whether
-    results are wanted, shards. A tuple, because reading one attribute of the settings costs as much as unpacking it."""
-
 __all__ = ["Spec", "spec_of"]
+
+
+class _Route(NamedTuple):
+    """What each send of a task needs."""
+
+    connection: SendingConnection
+    writer: LineWriter
+    returns: Any
+    """The type of results."""
+    ended: str
+    """The queue for notices of finished jobs. Empty if there are none."""
 
 
 class _Sender(Protocol):
@@ -51,6 +57,8 @@ class Spec:
     sending: Sequence[Any] = ()
     """The middleware that wants to see each job before it is sent. Known once there is a route."""
     route: _Route | None = None
+    envelope: Envelope | None = None
+    """Set with the route if all jobs go alike, so that none has to be `prepared`."""
     _compiled: Compiled | None = None
 
     # These are set for declared tasks only.
@@ -119,7 +127,7 @@ class Spec:
     def settle(self, name: str, settings: Settings) -> None:
         """Take the name and the settings that its app gives a task."""
         self.name, self.settings = name, settings
-        self._compiled = self.route = None
+        self._compiled = self.route = self.envelope = None
         derived, self.derived = self.derived, []
         for spec, given in derived:
             spec.middleware, spec.typed = self.middleware, self.typed
@@ -172,48 +180,49 @@ class Spec:
         around = [*self._connection().middleware, *self.middleware]
         return ended_queue(around, self.app) or "", self.settings.max_crashes
 
+    def ordering_key(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str | None:
+        """Return a job's ordering key. None if the task is not ordered."""
+        return self.settings.key_of(self.name)(args, kwargs) if self.settings.ordered else None
+
     def prepared(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> OneSend:
         """Run a job's middleware, and return what is sent. Raises as `send`."""
-        writer = (self.route or self.find_route())[1]
-        settings = self.settings.placed(self.name, args, kwargs)
+        route = self.route or self.find_route()
+        if self.envelope is not None:
+            return OneSend(route.writer, args, kwargs, self.envelope)
+        key = self.ordering_key(args, kwargs)
         job = None
         if self.sending:
-            writer.line(args, kwargs)  # middleware never sees a job that cannot be sent
-            job = self.outgoing(args, kwargs, settings.headers, self.settings.queue)
-        return self._one_send(writer, args, kwargs, settings, job)
+            route.writer.line(args, kwargs)  # middleware never sees a job that cannot be sent
+            job = self.outgoing(args, kwargs, self.settings.headers, self.settings.queue)
+        return self._one_send(route, args, kwargs, key, job)
 
     async def prepared_async(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> OneSend:
         """Do what `prepared` does, and await async middleware in the caller's task."""
-        writer = (self.route or self.find_route())[1]
-        settings = self.settings.placed(self.name, args, kwargs)
+        route = self.route or self.find_route()
+        key = self.ordering_key(args, kwargs)
         job = None
         if self.sending:
-            writer.line(args, kwargs)
-            job = Outgoing(self.settings.id, self.name, self.settings.queue, args, kwargs, dict(settings.headers))
+            route.writer.line(args, kwargs)
+            job = Outgoing(self.settings.id, self.name, self.settings.queue, args, kwargs, dict(self.settings.headers))
             for each in self.sending:
                 if hasattr(pending := each.sending(job), "__await__"):
                     await pending
             self._checked(job)
-        return self._one_send(writer, args, kwargs, settings, job)
+        return self._one_send(route, args, kwargs, key, job)
 
     def _one_send(
-        self,
-        writer: LineWriter,
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-        settings: Settings,
-        job: Outgoing | None,
+        self, route: _Route, args: tuple[Any, ...], kwargs: dict[str, Any], key: str | None, job: Outgoing | None
     ) -> OneSend:
         """Return what is sent. `job` is what middleware has made of it, if there is any."""
-        chosen, fields = (settings.id, "") if job is None else (job.id, headers_field(job.headers))
+        settings = self.settings
+        fields: dict[str, Any] = {"headers": job.headers} if job is not None and job.headers else {}
+        chosen = settings.id if job is None else job.id
         if chosen is not None:
-            fields += id_field(chosen)
+            fields["id"] = stored_id(chosen)
         claim = None
         if settings.once is not None and settings.once.claims:
-            claim = settings.once.claim(self.name, self.function, writer, args, kwargs)
-        return OneSend(
-            writer, args, kwargs, settings.queue, settings.delay_ms, claim, settings.shards, fields, chosen or ""
-        )
+            claim = settings.once.claim(self.name, self.function, route.writer, args, kwargs)
+        return OneSend(route.writer, args, kwargs, settings.envelope(route.ended, key, claim, chosen or ""), fields)
 
     def accept(self, sender: _Sender) -> None:
         """Raise ValueError if `send_many` would drop something of arguments that a sender made.
@@ -274,14 +283,14 @@ class Spec:
         if s.transaction and isinstance(owner, Spec) and all(map(is_, s[:-1], owner.settings)):
             # Only the transaction differs, as it does for each request.
             route = owner.route or owner.find_route()
-            self.sending, self.route = owner.sending, (*route[:3], False, *route[4:])
+            self.sending, self.route = owner.sending, route
             return self.route
         around = [*connection.middleware, *self.middleware]
         self.sending = that_define("sending", around)
         # What middleware may change is written for each job.
         fixed = s._replace(headers=NO_HEADERS) if self.sending else s
-        writer = fixed.writer(compiled, ended_queue(around, self.app) or "")
-        timed = s.at_ms is not None or s.priority != "normal"
-        each_alike = not (s.ordered or s.once or timed or s.id is not None or s.transaction or self.sending)
-        self.route = (connection, writer, compiled.returns, each_alike, s.queue, s.delay_ms, s.want_results, s.shards)
-        return self.route
+        route = _Route(connection, fixed.writer(compiled), compiled.returns, ended_queue(around, self.app) or "")
+        differ = s.ordered or s.once or s.priority != "normal" or s.id is not None or s.transaction or self.sending
+        self.envelope = None if differ else s.envelope(route.ended)
+        self.route = route
+        return route

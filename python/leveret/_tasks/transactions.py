@@ -21,12 +21,11 @@ if TYPE_CHECKING:
     from typing import TypeAlias
 
     from leveret._base.drivers import Driver, State
-    from leveret._options.idempotency import Claim
     from leveret._options.settings import OneSend
     from leveret._tasks.spec import Spec
 
-    _Written: TypeAlias = tuple[bytes, str, int, Claim | None, int, str]
-    """A job, as `Client.query_to_send` describes it."""
+    _Written: TypeAlias = tuple[bytes, _core.Envelope]
+    """A job's line, and where it goes."""
 
 __all__ = ["TransactionSend", "in_transaction", "in_transaction_async", "send_on_commit"]
 
@@ -60,7 +59,7 @@ class _Query(NamedTuple):
 def in_transaction(spec: Spec) -> TransactionSend | None:
     """Return what sends jobs in the transaction of the settings. None if they are sent without one."""
     transaction = spec.settings.transaction
-    if transaction is None or (spec.route or spec.find_route())[0].is_redirected:
+    if transaction is None or (spec.route or spec.find_route()).connection.is_redirected:
         return None
     if not transaction.required and not driver_class(transaction.given)(transaction.given).is_begun():
         return None
@@ -70,7 +69,7 @@ def in_transaction(spec: Spec) -> TransactionSend | None:
 async def in_transaction_async(spec: Spec) -> TransactionSend | None:
     """Do what `in_transaction` does. Under `async_to_sync`, the transaction is that of the waiting thread."""
     transaction = spec.settings.transaction
-    if transaction is None or (spec.route or spec.find_route())[0].is_redirected:
+    if transaction is None or (spec.route or spec.find_route()).connection.is_redirected:
         return None
     callers = await callers_connection(transaction.given)
     return in_transaction(spec) if callers is None else TransactionSend(spec, callers)
@@ -99,7 +98,7 @@ class TransactionSend:
     def __init__(self, spec: Spec, given: Any) -> None:
         self._spec = spec
         self._given = given
-        self._connection, self._writer, self._returns, *_ = spec.route or spec.find_route()
+        self._connection, _, self._returns, _ = spec.route or spec.find_route()
         self._messages: list[tuple[str, int]] = []
         self._places = array("I")
         self._uncommitted = Uncommitted()
@@ -110,8 +109,8 @@ class TransactionSend:
         """Do what `Sender.send` describes."""
         self._begin(self._connection.client(), "send_async")
         one = self._spec.prepared(args, kwargs)
-        self._run(self._query([_written(one)]))
-        return Job(self._outcomes(one.queue), 0, 1)
+        self._run(self._query([(one.line(), one.envelope)]))
+        return Job(self._outcomes(one.envelope.queue), 0, 1)
 
     async def send_async(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Job[Any]:
         """Do what `Sender.send_async` describes."""
@@ -119,10 +118,10 @@ class TransactionSend:
 
         await self._begin_async()
         one = await self._spec.prepared_async(args, kwargs)
-        jobs = [_written(one)]
-        made = self._client.query_to_send(self._writer, jobs, self._spec.settings.want_results, wait=False)
+        jobs = [(one.line(), one.envelope)]
+        made = self._client.query_to_send(jobs, wait=False)
         await self._run_async(_Query(jobs, *made) if made else await asyncio.to_thread(self._query, jobs))
-        return Job(self._outcomes(one.queue), 0, 1)
+        return Job(self._outcomes(one.envelope.queue), 0, 1)
 
     def send_many(self, jobs: Iterator[OneSend]) -> Jobs[Any]:
         """Do what `Sender.send_many` describes."""
@@ -177,13 +176,13 @@ class TransactionSend:
             raise self._unusable(state)
 
     def _query(self, jobs: list[_Written]) -> _Query:
-        made = self._client.query_to_send(self._writer, jobs, self._spec.settings.want_results, wait=True)
+        made = self._client.query_to_send(jobs, wait=True)
         assert made is not None  # noqa: S101 - for the type checker: it has waited
         return _Query(jobs, *made)
 
     def _renewed(self, query: _Query) -> _Query:
         """Return a query again that found no schema, or another one. The app creates it, or learns its id."""
-        for queue in {job[1] for job in query.jobs}:
+        for queue in {envelope.queue for _, envelope in query.jobs}:
             self._client.declare(queue)
         return self._query(query.jobs)
 
@@ -193,7 +192,7 @@ class TransactionSend:
         size = 0
         try:
             while size < _QUERY_BYTES and self._raised is None and (one := next(jobs, None)):
-                written.append(_written(one))
+                written.append((one.line(), one.envelope))
                 size += len(written[-1][0])
         except Exception as error:  # noqa: BLE001 - raised after the jobs before it
             self._raised = error
@@ -251,7 +250,7 @@ class TransactionSend:
         self._places.extend(places)
 
     def _outcomes(self, queue: str) -> Outcomes:
-        """Return the record of the jobs. Results are looked up, so that the client keeps nothing after a rollback."""
+        """Return the outcomes of the jobs. Results are looked up, so that the client keeps nothing after a rollback."""
         spec = self._spec
         outcomes = Outcomes(
             self._connection,
@@ -268,11 +267,11 @@ class TransactionSend:
 
     def _jobs(self) -> Jobs[Any]:
         """Return the jobs of `send_many`, or raise SendManyError."""
-        settings = self._spec.settings.timed()
+        settings = self._spec.settings
         if settings.ordered:
             sent: Jobs[Any] = Jobs(self._outcomes(""), self._places.tobytes())
         else:
-            sent = Jobs(self._outcomes(settings.queue))
+            sent = Jobs(self._outcomes(settings.envelope().queue))
         if self._raised is None:
             return sent
         raise SendManyError(
@@ -312,8 +311,3 @@ class TransactionSend:
             ),
         }[state]
         return ValueError(f'cannot send "{self._spec.name}" in this transaction: {why}')
-
-
-def _written(one: OneSend) -> _Written:
-    line = one.writer.line(one.args, one.kwargs, one.fields)
-    return line, one.queue, one.delay_ms, one.claim, one.shards, one.chosen_id

@@ -21,7 +21,7 @@ import msgspec
 from leveret._base.job_ids import shown_id, split_id
 from leveret._base.waiting import leaves
 from leveret._handlers.ended_hooks import ENDED_TASK
-from leveret._handlers.handler import REJECTED, RETRY_AFTER
+from leveret._handlers.handler import REJECTED, RETRY_AFTER, Verdict
 from leveret._jobs.steps_format import sent_children
 from leveret._tasks.current_job import current, current_job
 from leveret._tasks.publishing import connection_of
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from leveret._base.waiting import Wait
     from leveret._core import Client, PendingJob, TestWorker
-    from leveret._handlers.handler import Handler, Verdict
+    from leveret._handlers.handler import Handler
     from leveret._testing.sent import Sent
 
 __all__ = ["MOST_RETRIES", "Runs"]
@@ -306,7 +306,7 @@ class Runs:
             if self._eager:
                 handler.spawn = partial(self._spawn, handler.spawn)
             return
-        limit, failed = handler.limit, handler.failed
+        limited, failed = handler.with_soft_limit, handler.failed
 
         def watched(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
             job = current_job().id
@@ -321,7 +321,7 @@ class Runs:
             return failed(error.with_traceback(trace and trace.tb_next), *attempt)
 
         handler.function = partial(watched, handler.function)
-        handler.limit = lambda ms: partial(watched, limit(ms))  # pyright: ignore[reportUnknownLambdaType]
+        handler.with_soft_limit = lambda ms: partial(watched, limited(ms))  # pyright: ignore[reportUnknownLambdaType]
         handler.failed = without_watched
 
     def _spawn(
@@ -355,18 +355,18 @@ class Runs:
         running = current.get(None)
         job, thread.failed = thread.failed or ("" if running is None else running.id), None
         outcome, text, delay, following = verdict
-        if following is not None and len(following) == 3:  # noqa: PLR2004 - the third is a wait
-            self._follow(handler, job, following[2])
+        if following is not None and following.wait is not None:
+            self._follow(handler, job, following.wait)
             return verdict
         if thread.runs and not all(isinstance(each, _MEANT_FOR_JOBS) for each in leaves(error)):
             thread.runs[-1].interruption = error
         asked = isinstance(error, RetryAfter) and outcome == RETRY_AFTER
-        charged = following is None or following[0]
+        charged = following is None or (following.charged and following.limited)
         if asked and not charged and (self._eager or delay == 0):
             self._asked[job] += 1
             if self._asked[job] > MOST_RETRIES:
                 self._errors[job] = self._errors[_OF_CALL] = endless = _endless(f'"{handler.name}"')
-                return REJECTED, str(endless), 0, None
+                return Verdict(REJECTED, str(endless))
         if not self._eager:
             return verdict
         if not asked and outcome != REJECTED:
@@ -378,7 +378,7 @@ class Runs:
             self._errors[job] = error
             if handler.name == ENDED_TASK and thread.runs:  # no send has made this job
                 thread.runs[-1].jobs.append(job)
-        return outcome, text, delay, following
+        return Verdict(outcome, text, delay, following)
 
 
 def _endless(who: str) -> RuntimeError:

@@ -6,6 +6,7 @@ import math
 import os
 import re
 from contextlib import ExitStack
+from typing import Any
 
 import click
 
@@ -285,22 +286,15 @@ def _start_again(variables: list[str]) -> int:
 def command(
     targets: tuple[str, ...],
     url: str | None,
-    queues: tuple[str, ...],
-    ordered: tuple[str, ...],
     threads: int | None,
     processes: int,
     concurrency: int,
     preload: bool,
     pool: str,
     burst: bool,
-    default_task: str,
     grace: float,
-    max_retries: int,
-    max_crashes: int,
     max_jobs_per_child: int,
     max_memory_per_child: int,
-    prefetch: int,
-    max_memory: int,
     keep_finished: float | None,
     log_level: str,
     log_format: str,
@@ -315,6 +309,7 @@ def command(
     name: str,
     quiet: bool,
     as_json: bool,
+    **unchanged: Any,  # the options that `WorkerOptions` takes as they are
 ) -> int:
     """Run jobs of APPs (module:name) and of PLUGINs, compiled C++ files, until Ctrl-C or SIGTERM.
 
@@ -333,6 +328,7 @@ def command(
     from leveret._programs import child as _child
     from leveret._programs.app_settings import Report
     from leveret._programs.loading import is_app
+    from leveret._structs import CommandOptions, WorkerOptions
 
     apps = [target for target in targets if is_app(target)]
     _check_pool(pool, apps, processes, threads)
@@ -357,6 +353,10 @@ def command(
         os.environ["LEVERET_URL"] = broker  # for what handlers send
     if keep_finished is not None:
         os.environ["LEVERET_KEEP_FINISHED"] = str(keep_finished)  # the same
+    kept = None if keep_finished is None else math.ceil(keep_finished)
+    worker = WorkerOptions(
+        broker, own, threads=threads or 0, burst=burst, log_level=log_level, keep_finished=kept, name=name, **unchanged
+    )
     with ExitStack() as stack:
         report = stack.enter_context(Report())
         lines = _core.SiteLog(report.log)
@@ -369,8 +369,7 @@ def command(
                 apps, log_level=log_level, log_format=log_format, one_url=bool(broker), burst=burst, forked=preload
             )
             stack.enter_context(keeping)
-        code = _core.run_worker_command(
-            plugins=own,
+        options = CommandOptions(
             child_command=[]
             if own
             else _child.command(
@@ -384,32 +383,20 @@ def command(
                 keeping=keeping,
                 interrupts=interrupts,
             ),
-            url=broker,
             processes=processes,
             concurrency=concurrency if apps else 0,
-            queues=queues,
-            ordered=ordered,
-            threads=threads or 0,
-            burst=burst,
-            default_task=default_task,
             grace=grace,
-            max_retries=max_retries,
-            max_crashes=max_crashes,
             max_jobs_per_child=max_jobs_per_child,
             max_bytes_per_child=max_memory_per_child << 20,
-            prefetch=prefetch,
-            max_memory=max_memory,
             json=as_json,
             quiet=quiet,
-            log_level=log_level,
             log_format=log_format,
-            name=name,
             site_log=lines,
             waiting_process=click.get_current_context().meta.get(HAND_OVER),
             preload=preload and bool(apps),
             interrupts=interrupts != "off",
-            keep_finished=None if keep_finished is None else math.ceil(keep_finished),
         )
+        code = _core.run_worker_command(worker, options)
         code, changed = (code or 1, []) if report.was_stopped() else (code, report.take())
     if not changed:
         return code

@@ -94,12 +94,12 @@ int run_with_children(int argc, char** argv) {
     const std::string_view word = argv[i];
     if (word == "--quiet") options.quiet = true;
     if (i + 1 == argc) break;
-    if (word == "--url") options.url = argv[i + 1];
-    if (word == "--queue") options.queues.emplace_back(argv[i + 1]);
-    if (word == "--threads") options.threads = static_cast<std::uint32_t>(std::atoi(argv[i + 1]));
-    if (word == "--prefetch") options.lim.prefetch_messages = static_cast<std::uint32_t>(std::atoi(argv[i + 1]));
+    if (word == "--url") options.worker.url = argv[i + 1];
+    if (word == "--queue") options.worker.queues.emplace_back(argv[i + 1]);
+    if (word == "--threads") options.worker.threads = static_cast<std::uint32_t>(std::atoi(argv[i + 1]));
+    if (word == "--prefetch") options.worker.lim.prefetch_messages = static_cast<std::uint32_t>(std::atoi(argv[i + 1]));
   }
-  options.child_command = {argv[0], "--in-child"};
+  options.pool.command = {argv[0], "--in-child"};
   return core::run_worker_command(options, core::registry());
 }
 

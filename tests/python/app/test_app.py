@@ -189,7 +189,8 @@ for _ in range(3):
         finally:
             os._exit(0 if ok else 1)
     children.append(child)
-worker = _core.Worker([sys.argv[2]], sys.argv[1], ["native"], 2, burst=False, log_level="error")
+from leveret._structs import WorkerOptions
+worker = _core.Worker(WorkerOptions(sys.argv[1], [sys.argv[2]], ["native"], 2, log_level="error"))
 worker.start()
 codes = [os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) for child in children]
 assert codes == [0, 0, 0], codes

@@ -10,6 +10,7 @@ from typing import Any
 
 import leveret
 import pytest
+from leveret import _core
 from leveret._admin.search import Search
 from leveret._tasks.publishing import connection_of
 from support.processes import until
@@ -189,7 +190,9 @@ def test_a_dead_job_of_which_only_the_result_is_left_is_shown(app, url):
 
 
 def test_a_dead_job_that_is_not_utf_8_is_shown(app, url, work):
-    ([(message, _)], _) = connection_of(app).client().send_blocks([(b"caf\xe9\n", 1)], "native", 0, want_results=False)
+    ([(message, _)], *_) = (
+        connection_of(app).client().send_blocks([(b"caf\xe9\n", 1)], _core.Envelope("native", want_results=False))
+    )
     work()
     until(lambda: app.queues()[0].dead == 1, "the job is dead")
     assert "body      caf\ufffd\n" in run(url, "dead", "show", f"{message}/1", "--queue", "native")

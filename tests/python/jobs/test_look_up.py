@@ -9,6 +9,7 @@ import uuid
 
 import leveret
 import pytest
+from leveret import _core
 from leveret._admin.diagnose import why
 from leveret._admin.lookup import find_job
 from leveret._jobs.states import UNFINISHED
@@ -186,7 +187,7 @@ def test_a_mention_in_the_arguments_of_another_job_is_not_the_job(site):
 @pytest.mark.parametrize("escape", [True, False])
 def test_a_job_of_another_program_is_found_by_its_own_id(site, escape):
     line = json.dumps({"task": "note", "id": 'Grüße "17"', "retry_count": 0}, ensure_ascii=escape)
-    client(site).send_line(f"{line}\n".encode(), "default", 0, want_results=False, once=None)
+    client(site).send_line(f"{line}\n".encode(), _core.Envelope("default", want_results=False))
     assert find_job(client(site), 'Grüße "17"').job.state == "queued"
 
 

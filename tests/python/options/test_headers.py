@@ -9,7 +9,9 @@ from uuid import uuid4
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from leveret._options.headers import checked_headers, headers_field
+from leveret._options.headers import checked_headers
+from leveret._options.settings import Settings
+from leveret._types.signature import any_signature
 
 _TEXTS = st.text(st.characters(exclude_categories=["Cs"]))
 _NUMBERS = st.integers(-(2**63), 2**64 - 1) | st.floats(allow_nan=False, allow_infinity=False)
@@ -22,9 +24,9 @@ _VALUES = st.recursive(
 
 @given(st.dictionaries(_TEXTS, _VALUES))
 def test_headers_arrive_equal(headers: dict[str, Any]) -> None:
-    field = headers_field(checked_headers(headers))
-    assert json.loads("{" + field[1:] + "}").get("headers", {}) == headers
-    assert "\n" not in field
+    line = Settings("default").changed(headers=headers).writer(any_signature("t")).line((), {})
+    assert json.loads(line).get("headers", {}) == headers
+    assert line.count(b"\n") == 1
 
 
 @pytest.mark.parametrize(

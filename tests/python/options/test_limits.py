@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 import leveret
 import pytest
-from leveret import at_most
+from leveret import _core, at_most
 from leveret._handlers.handler import described
 from leveret._tasks.publishing import connection_of
 from leveret.testing import Engine
@@ -125,7 +125,7 @@ def test_a_value_has_one_key_however_it_is_sent(annotation, default, same, other
         task.send_many([(1, default)])
         for text in same:
             line = f'{{"task": "handler", "args": [1, {text}], "retry_count": 0}}\n'
-            connection_of(app).client().send_blocks([(line.encode(), 1)], "default", 0, want_results=False)
+            connection_of(app).client().send_blocks([(line.encode(), 1)], _core.Envelope("default", want_results=False))
         task.send(1, other)
         assert engine.run_until_idle().succeeded == 2
         assert [engine.advance(60).succeeded for _ in range(5 + len(same))] == [1] * (4 + len(same)) + [0]

@@ -253,7 +253,8 @@ def test_a_point_in_time_is_one_whatever_the_clocks_do(app: leveret.App) -> None
     assert wake.options(at=at).settings.at_ms == math.ceil(at.timestamp() * 1000)
     late = wake.options(at=at)
     assert due_of(late) == late.settings.at_ms
-    assert late.options(delay=5).settings.timed().delay_ms == 5_000
+    soon = late.options(delay=5).settings
+    assert (soon.delay_ms, soon.at_ms) == (5_000, None)
     assert late.options(max_retries=1).settings.at_ms == late.settings.at_ms
     past = wake.options(at=dt.datetime.now(dt.UTC) - dt.timedelta(days=1))
     assert due_of(past) == 0
@@ -306,6 +307,6 @@ def test_the_hard_limit_of_a_native_task_travels_with_its_jobs(app: leveret.App)
         raise NotImplementedError
 
     with Engine(app, plugins=[str(Path(leveret.__file__).parent / "plugins/demo.so")]):
-        line = spec_of(work).find_route()[1].line((1,), {})
+        line = spec_of(work).find_route().writer.line((1,), {})
     assert b'"hard_limit_ms":1500' in line
-    assert b'"hard_limit_ms":1500' in spec_of(work.options(max_retries=1)).find_route()[1].line((1,), {})
+    assert b'"hard_limit_ms":1500' in spec_of(work.options(max_retries=1)).find_route().writer.line((1,), {})

@@ -72,7 +72,9 @@ def test_a_job_without_arguments_has_none_in_its_line() -> None:
 
 
 def test_options_stand_in_the_line() -> None:
-    writer = _core.LineWriter(any_signature('"quoted"').native, ',"retry_count":0,"max_retries":5,"deadline_ms":250')
+    writer = _core.LineWriter(
+        any_signature('"quoted"').native, {"retry_count": 0, "max_retries": 5, "deadline_ms": 250}
+    )
     expected = b'{"task":"\\"quoted\\"","args":[1],"retry_count":0,"max_retries":5,"deadline_ms":250}\n'
     assert writer.line((1,), {}) == expected
 

@@ -202,7 +202,7 @@ def test_annotations_count_more_than_types() -> None:
         # As a program sends it that knows the name alone: every value has its type then.
         client = connection_of(app).client()
         writer = _core.LineWriter(any_signature("take").native)
-        client.send(writer, (due, now, *rest), {}, "default", 0, want_results=False)
+        client.send(writer, (due, now, *rest), {}, _core.Envelope("default", want_results=False))
         assert engine.run_until_idle().succeeded == 2
     assert got == ["2026-01-02", now, *rest] * 2
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import leveret
 import pika
 import pytest
+from leveret import _core
 from leveret._admin.dead_jobs import Selection, count_dead, dead_with_id, list_dead
 from leveret._admin.lookup import find_job
 from leveret._admin.search import Filter, Search, find_jobs
@@ -210,7 +211,7 @@ def test_a_filter_leaves_another_dead_job_of_the_same_id(url_on, kind: str) -> N
         client = connection_of(app).client()
         for cause in CAUSES:
             line = {"task": hook.name, "id": "order-17", "args": [cause], "retry_count": 0, "max_retries": 0}
-            assert client.send_line(json.dumps(line).encode() + b"\n", queue, 0, False, None)  # noqa: FBT003
+            assert client.send_line(json.dumps(line).encode() + b"\n", _core.Envelope(queue, want_results=False))
             app.worker(queues=[queue]).run_until_idle(PATIENCE)
         assert Selection(client, Filter(queues=[queue], error=CAUSES[1])).drop() == 1
         (left,) = list_dead(client, Filter(queues=[queue]), 10, Search(1.0))

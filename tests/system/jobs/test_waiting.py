@@ -8,6 +8,7 @@ import uuid
 import leveret
 import psycopg
 import pytest
+from leveret import _core
 from leveret._admin.waiting_jobs import run_now
 from leveret._tasks.publishing import connection_of
 from support.paths import APPS
@@ -79,7 +80,7 @@ def test_a_broker_without_gates_names_the_remedy_before_a_step_runs(node, queue)
 def test_an_object_of_another_program_has_no_steps(url_on, queue):
     url = url_on("sqlite")
     with leveret.App(url) as app, worker(queue, "--url", url, "--default-task", "approval"):
-        message, line, _ = app.client().send_line(b'{"a":1}\n', queue, 0, True, None)  # noqa: FBT003
+        message, line, _ = app.client().send_line(b'{"a":1}\n', _core.Envelope(queue))
         with pytest.raises(leveret.JobDead, match="it was not sent as a job of a task"):
             app.job(f"{message}/{line}").result(PATIENCE)
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import leveret as package
 import pika
 import pytest
+from leveret import _core
 from leveret._admin.causes import cause_of
 from leveret._admin.diagnose import why
 from leveret._admin.workers import reports, workers
@@ -83,7 +84,7 @@ def test_a_replayed_job_waits_from_its_replay(url: str) -> None:
         yesterday = f"{time.time_ns() // 1_000_000 - 86_400_000:012x}"
         id_ = f"{yesterday[:8]}-{yesterday[8:]}-7000-8000-000000000000/1"
         line = json.dumps({"task": fail.name, "id": id_, "retry_count": 0}).encode() + b"\n"
-        client.send_line(line, "default", 0, False, None)  # noqa: FBT003
+        client.send_line(line, _core.Envelope("default", want_results=False))
         assert measures_after(app, 1)["queues"]["default"]["wait_seconds"] > 86_000
         assert client.replay("default", [id_], all=False) == 1
         assert measures_after(app, 1)["queues"]["default"]["wait_seconds"] < 3600
