@@ -56,7 +56,7 @@ def record_pages(client: Client, part: str, cursor: str) -> Iterator[tuple[list[
     Raises:
         ValueError: If no page can have given the cursor.
     """
-    if ", results in redis" in client.where():
+    if not client.sorts_records():
         yield from _sorted_pages(client, cursor)
         return
     if not _NUMBERED.fullmatch(cursor):

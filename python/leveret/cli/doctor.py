@@ -10,7 +10,6 @@ import struct
 import subprocess
 from functools import partial
 from typing import TYPE_CHECKING, Any
-from urllib.parse import unquote, urlsplit
 
 import click
 
@@ -22,7 +21,6 @@ from leveret.cli import (
     _policies,
     _postgresql_schema,
     _postgresql_server,
-    _redis,
     _schedules_check,
     _service,
     _streams,
@@ -351,8 +349,11 @@ def permission_status(url: str, queues: Sequence[str]) -> tuple[str, str]:
 
 def redis_status(url: str) -> tuple[str, str]:
     """Tell whether Redis lets its user keep results and idempotency keys, and keeps them itself."""
+    from leveret import _core
+    from leveret.cli import _redis
+
     if refused := _redis.missing_rights(url):
-        user = unquote(url.partition("://")[2].rpartition("@")[0].partition(":")[0]) or "default"
+        user = _core.redis_user(url) or "default"
         return FAILED, f"{'; '.join(refused)}; allow this: redis-cli ACL SETUSER {user} {_redis.RIGHTS}"
     policy = _redis.evicts(url)
     if policy is None:
@@ -404,16 +405,11 @@ def limit_status(url: str, plugin: _policies.Management) -> tuple[str, str]:
 
 def rabbitmq_version(url: str) -> str:
     """Return what each server of the url says of itself. Raises OSError if one is not there."""
-    parts = urlsplit(url)
-    secure = parts.scheme == "amqps"
-    servers: list[tuple[str, int]] = []
-    for server in parts.netloc.rpartition("@")[2].split(","):
-        address = urlsplit(f"//{server}")
-        servers.append((address.hostname or "localhost", address.port or (5671 if secure else 5672)))
-    found = [server_version(host, port, secure=secure) for host, port in servers]
+    servers = _policies.servers_of(url)
+    found = [server_version(each.host, each.port, secure=each.tls) for each in servers]
     if len(servers) == 1:
         return found[0]
-    return ", ".join(f"{version} at {host}:{port}" for version, (host, port) in zip(found, servers, strict=True))
+    return ", ".join(f"{version} at {each.host}:{each.port}" for version, each in zip(found, servers, strict=True))
 
 
 def server_version(host: str, port: int, *, secure: bool) -> str:

@@ -114,12 +114,12 @@ def rights_of_the_guide() -> list[str]:
     return shlex.split(rights)
 
 
-def test_the_rights_in_redis_that_the_guide_names_are_enough(node: RabbitNode, tmp_path: Path, effects: Path) -> None:
+def test_the_rights_in_redis_that_the_guide_names_are_enough(managed: Managed, tmp_path: Path, effects: Path) -> None:
     with RedisServer() as store:
         store.cli("ACL", "SETUSER", "leveret", "on", f">{PASSWORD}", *rights_of_the_guide())
-        url = f"{node.url}?results=redis://leveret:{PASSWORD}@127.0.0.1:{store.port}"
+        url = f"{managed.node.url}?results=redis://leveret:{PASSWORD}@127.0.0.1:{store.port}"
         broker = Broker(url, "rights", tmp_path)
-        status, text = checked(url)["results"]
+        status, text = checked(url, *managed.words)["results"]
         assert status == "ok", text
         with library.App(url) as app, broker.worker(effects) as worker:
             tasks = Effects(app, broker.queue)
@@ -132,23 +132,23 @@ def test_the_rights_in_redis_that_the_guide_names_are_enough(node: RabbitNode, t
             assert not any("NOPERM" in line for line in worker.log), worker.log
 
 
-def test_missing_rights_in_redis_are_named_with_the_command_that_gives_them(node: RabbitNode) -> None:
+def test_missing_rights_in_redis_are_named_with_the_command_that_gives_them(managed: Managed) -> None:
     with RedisServer() as store:
         store.cli("ACL", "SETUSER", "leveret", "on", f">{PASSWORD}", "~leveret:result:*", "+eval", "+hsetnx", "+ping")
-        url = f"{node.url}?results=redis://leveret:{PASSWORD}@127.0.0.1:{store.port}"
-        status, text = checked(url, expect=1)["results"]
+        url = f"{managed.node.url}?results=redis://leveret:{PASSWORD}@127.0.0.1:{store.port}"
+        status, text = checked(url, *managed.words, expect=1)["results"]
         assert status == "failed"
         assert "HGETALL: NOPERM" in text
         _, _, command = text.partition("redis-cli ")
         store.cli(*shlex.split(command))
-        assert checked(url)["results"][0] == "ok"
+        assert checked(url, *managed.words)["results"][0] == "ok"
 
 
-def test_a_redis_that_deletes_keys_early_is_named(node: RabbitNode) -> None:
+def test_a_redis_that_deletes_keys_early_is_named(managed: Managed) -> None:
     with RedisServer("maxmemory 100mb", "maxmemory-policy volatile-ttl") as store:
-        url = f"{node.url}?results={store.url}"
-        status, text = checked(url)["results"]
+        url = f"{managed.node.url}?results={store.url}"
+        status, text = checked(url, *managed.words)["results"]
         assert status == "warning"
         _, _, command = text.partition("redis-cli ")
         store.cli(*shlex.split(command))
-        assert checked(url)["results"][0] == "ok"
+        assert checked(url, *managed.words)["results"][0] == "ok"
