@@ -48,8 +48,10 @@ def load_app(target: str) -> App:
     Raises:
         ValueError: If it can't be imported, or is not an app. The text has the end of the traceback and the path tried.
     """
+    from leveret._tasks.spec import Spec
     from leveret.app import App
 
+    Spec.imports_as_workers_do = True
     module, name = _parts(target)
     here = _look_here()
     try:

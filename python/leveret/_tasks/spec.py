@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from operator import attrgetter, is_
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol
 
 from leveret._base.errors import Unsupported
 from leveret._options.headers import NO_HEADERS, checked_headers
@@ -48,6 +48,8 @@ spec_of: Callable[[_Sender], Spec] = attrgetter("_spec")
 class Spec:
     """A task's function and settings, or the same with other options. Thread-safe."""
 
+    imports_as_workers_do: ClassVar[bool] = False
+    """Whether this process imports apps by name. Workers then have all tasks that it declares outside of jobs."""
     native = False
     """Whether C++ runs the task."""
     typed = True
@@ -66,6 +68,8 @@ class Spec:
     """The file and line of the function."""
     given: Mapping[str, Any]
     """The settings of its declaration."""
+    declared_in_job = False
+    """Known only with `imports_as_workers_do`."""
     policy: Policy = NO_POLICY
     """How workers run it."""
     schedule: tuple[When, ...] = ()
@@ -84,6 +88,8 @@ class Spec:
         if isinstance(owner, Spec):
             self.native, self.typed, self.middleware = owner.native, owner.typed, owner.middleware
             self._compiled = owner._compiled  # noqa: SLF001 - a Spec
+        elif self.imports_as_workers_do and "leveret._core" in sys.modules:
+            self.declared_in_job = current_job(None) is not None
 
     @property
     def app(self) -> Any:
@@ -264,6 +270,8 @@ class Spec:
         """Log a warning if the function is nested: workers in other processes may not find it."""
         app = self.app
         if self.native or "<locals>" not in self.function.__qualname__ or "leveret.worker" in sys.modules:
+            return
+        if self.imports_as_workers_do and not self.declared_in_job:
             return
         if app is not None and not connection_of(app).broker_url().startswith("memory:"):
             import logging  # not at the top: `import leveret` imports this module

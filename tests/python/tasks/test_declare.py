@@ -256,3 +256,33 @@ known.send()
     )
     assert done.stderr.count('the task "report" is defined inside a function') == said
     assert "known" not in done.stderr
+
+
+def test_a_worker_names_only_the_nested_functions_that_its_import_has_not_defined(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text("""
+import leveret
+
+def create_app():
+    app = leveret.App("sqlite:///jobs.db")
+
+    @app.task
+    def report(): ...
+
+    @app.task
+    def first():
+        @app.task(queue="other")
+        def late(): ...
+
+        report.send()
+        late.send()
+
+    first.send()
+    return app
+
+app = create_app()
+""")
+    words = [sys.executable, "-m", "leveret", "worker", "shop:app", "--burst"]
+    done = subprocess.run(words, capture_output=True, text=True, check=True, timeout=120, cwd=tmp_path)
+    assert "succeeded 2," in done.stdout
+    assert 'late" is defined inside a function' in done.stderr
+    assert done.stderr.count("is defined inside a function") == 1
