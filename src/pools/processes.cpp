@@ -389,7 +389,8 @@ bool process_pool::place_one(std::uint32_t lane_number, const waiting_lines& wha
   if (lane_number >= queue_lane(job_priority::high, 0) && lane_number < queue_lane(job_priority::normal, 0)) {
     state_.header().turn.fetch_add(1, std::memory_order_relaxed);
   }
-  ring(lane_number, 1);  // a woken thread wakes the next one if there is more to do
+  // A woken thread wakes the next one if there is more to do. If it dies first, the others sleep until the next tick.
+  ring(lane_number, 1);
   return true;
 }
 

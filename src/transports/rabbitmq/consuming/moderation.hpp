@@ -1,4 +1,6 @@
-/// Interrupt moderation: when a consumer's connection reads its socket less often (docs/adr/0030).
+/// Interrupt moderation: when a consumer's connection reads its socket less often. Each read wakes the loop and a
+/// pool thread, so with a large prefetch, fewer and larger reads bring small messages a fifth faster. All other work of
+/// the connection waits during the pause.
 #pragma once
 
 #include <chrono>
