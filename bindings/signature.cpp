@@ -70,13 +70,12 @@ struct line_writer::call {
   }
 };
 
-line_writer::line_writer(std::shared_ptr<const signature> sig, std::string_view fields,
-                         std::optional<std::int64_t> expires_ms, std::string ended, std::uint32_t max_crashes)
-    : sig_(std::move(sig)),
-      tail_(fields),
-      expires_ms_(expires_ms),
-      ended_(std::move(ended)),
-      max_crashes_(max_crashes) {
+line_writer::line_writer(std::shared_ptr<const signature> sig, nb::handle fields,
+                         std::optional<std::int64_t> expires_ms)
+    : sig_(std::move(sig)), expires_ms_(expires_ms) {
+  core::text_buffer members;
+  if (!write_fields(members, fields.ptr())) throw nb::python_error();
+  tail_ = fields.is_none() ? R"(,"retry_count":0)" : members.view();
   core::json_writer name;
   if (!name.string(sig_->task)) throw std::invalid_argument("cannot write job lines: the task's name is not UTF-8");
   head_ = "{\"task\":" + name.text();
@@ -88,7 +87,7 @@ bool line_writer::refuse(const std::string& text) const {
   return false;
 }
 
-bool line_writer::write(core::text_buffer& out, PyObject* args, PyObject* kwargs, std::string_view fields) const {
+bool line_writer::write(core::text_buffer& out, PyObject* args, PyObject* kwargs, PyObject* fields) const {
   const std::size_t start = out.size();
   if (kwargs != nullptr && NB_DICT_GET_SIZE(kwargs) == 0) kwargs = nullptr;
   call c{out, args, kwargs, static_cast<std::size_t>(NB_TUPLE_GET_SIZE(args)), 0, encoder(out, sig_->to_builtins.ptr()),
@@ -99,7 +98,10 @@ bool line_writer::write(core::text_buffer& out, PyObject* args, PyObject* kwargs
     return false;
   }
   if (!c.arg_types.empty() || !c.kwarg_types.empty()) c.append_types();
-  if (!fields.empty()) out.append(fields);
+  if (fields != nullptr && !write_fields(out, fields)) {
+    out.truncate(start);
+    return false;
+  }
   out.append(tail_);
   if (expires_ms_) {
     out.append_integer(core::wall_clock_now() + *expires_ms_);
@@ -113,6 +115,20 @@ bool line_writer::write(core::text_buffer& out, PyObject* args, PyObject* kwargs
                      " bytes of JSON, more than the 64 MiB that a job may have; store the data and send where it is")
                         .c_str());
     return false;
+  }
+  return true;
+}
+
+bool line_writer::write_fields(core::text_buffer& out, PyObject* fields) const {
+  // Programs of earlier releases give `Args.fields` as JSON, with a comma before each member.
+  if (PyUnicode_Check(fields)) out.append(nb::borrow<nb::str>(fields).c_str());
+  if (!PyDict_Check(fields)) return true;
+  encoder enc(out, sig_->to_builtins.ptr());
+  for (const auto [name, value] : nb::borrow<nb::dict>(fields)) {
+    out.push(',');
+    if (!enc.write_string(name.ptr())) return refuse(enc.failure().text);
+    out.push(':');
+    if (!enc.write(value.ptr(), 2)) return refuse(enc.failure().text);
   }
   return true;
 }
@@ -312,27 +328,20 @@ void init_signature(nb::module_& m) {
   nb::class_<line_writer>(m, "LineWriter", "Writes a task's job lines.")
       .def(
           "__init__",
-          [](line_writer* self, const signature& sig, std::string_view fields, std::optional<std::int64_t> expires_ms,
-             std::string ended, std::uint32_t max_crashes) {
-            new (self)
-                line_writer(std::make_shared<const signature>(sig), fields, expires_ms, std::move(ended), max_crashes);
+          [](line_writer* self, const signature& sig, nb::handle fields, std::optional<std::int64_t> expires_ms) {
+            new (self) line_writer(std::make_shared<const signature>(sig), fields, expires_ms);
           },
-          nb::arg("signature"), nb::arg("fields") = ",\"retry_count\":0", nb::arg("expires_ms") = nb::none(),
-          nb::arg("ended") = "", nb::arg("max_crashes") = 0,
-          "`fields` has the members that are the same in each line, as JSON with a comma before each. `ended` is the "
-          "queue for notices of ended jobs. `max_crashes` is how often a job may crash its process; 0 means the "
-          "worker's limit.")
+          nb::arg("signature"), nb::arg("fields") = nb::none(), nb::arg("expires_ms") = nb::none(),
+          "`fields` is a dict of the members that are the same in each line. By default only a retry count of 0.")
       .def(
           "line",
-          [](const line_writer& self, const nb::tuple& args, const nb::dict& kwargs, std::string_view fields) {
+          [](const line_writer& self, const any_tuple& args, const any_dict& kwargs, nb::handle fields) {
             core::text_buffer out;
-            if (!self.write(out, args.ptr(), kwargs.ptr(), fields)) throw nb::python_error();
+            if (!self.write(out, args.ptr(), kwargs.ptr(), fields.ptr())) throw nb::python_error();
             return nb::bytes(out.data(), out.size());
           },
-          nb::arg("args"), nb::arg("kwargs"), nb::arg("fields") = "",
-          nb::sig("def line(self, args: tuple[typing.Any, ...], kwargs: dict[str, typing.Any], fields: str = '') "
-                  "-> bytes"),
-          "The line of one call, with its newline. `fields`: more members, as JSON with a comma before each.");
+          nb::arg("args"), nb::arg("kwargs"), nb::arg("fields") = nb::none(),
+          "The line of one call, with its newline. `fields` is a dict of more members.");
 }
 
 }  // namespace leveret::bindings

@@ -12,7 +12,6 @@
 #include "bindings.hpp"
 #include "codec/text_buffer.hpp"
 #include "encode.hpp"
-#include "sending/coalescer.hpp"
 
 namespace leveret::bindings {
 
@@ -44,28 +43,21 @@ struct signature {
 /// has its own buffer.
 class line_writer {
  public:
-  /// `fields`: members that are the same in each line, as JSON with a comma in front of each. `ended` and `max_crashes`
-  /// are for the jobs' envelope.
-  line_writer(std::shared_ptr<const signature> sig, std::string_view fields, std::optional<std::int64_t> expires_ms,
-              std::string ended, std::uint32_t max_crashes);
+  /// `fields`: a dict of the members that are the same in each line. None: only a retry count of 0.
+  line_writer(std::shared_ptr<const signature> sig, nb::handle fields, std::optional<std::int64_t> expires_ms);
 
   /// Appends the line of a call, with its newline, to `out`. `args` is a tuple, and `kwargs` a dict or null. `fields`:
-  /// more members, in the same form as for the constructor. Returns false with a Python error set (TypeError or
+  /// a dict of more members, or None or null. Returns false with a Python error set (TypeError or
   /// ValueError for arguments that cannot be sent). Then `out` is unchanged.
-  [[nodiscard]] bool write(core::text_buffer& out, PyObject* args, PyObject* kwargs,
-                           std::string_view fields = {}) const;
+  [[nodiscard]] bool write(core::text_buffer& out, PyObject* args, PyObject* kwargs, PyObject* fields = nullptr) const;
 
   [[nodiscard]] const signature& sig() const noexcept { return *sig_; }
-  /// Adds the values for `ended` and `max_crashes` to an envelope.
-  void address(core::envelope& e) const {
-    e.ended = ended_;
-    e.max_crashes = max_crashes_;
-  }
 
  private:
   struct call;
   struct place;
   bool write_arguments(call& c) const;
+  bool write_fields(core::text_buffer& out, PyObject* fields) const;
   bool write_positional(call& c) const;
   bool write_keywords(call& c) const;
   bool write_value(call& c, const parameter& p, PyObject* value, const place& where) const;
@@ -78,8 +70,6 @@ class line_writer {
   std::string head_;  ///< {"task":"…"
   std::string tail_;  ///< ,"retry_count":0…
   std::optional<std::int64_t> expires_ms_;
-  std::string ended_;
-  std::uint32_t max_crashes_;
 };
 
 }  // namespace leveret::bindings

@@ -58,6 +58,7 @@ ROOMS = {
 # The folders and top-level modules of python/leveret, lowest layer first. Each may import itself and the lines before
 # its own, for type checkers too.
 LAYERS = """
+_structs
 _core _moved
 _base _types
 _options

@@ -5,6 +5,7 @@ import sys
 
 import leveret
 from leveret import _core
+from leveret._structs import WorkerOptions
 
 plugin, threads, jobs = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
 with leveret.App("memory://") as app:
@@ -17,7 +18,7 @@ with leveret.App("memory://") as app:
     work.send_many((number, number % 25) for number in range(jobs))
     # Time from the first delivery to the last settlement, because a burst worker checks its empty queues twice before
     # it exits.
-    worker = _core.Worker([plugin], "memory://", ["bench"], threads, burst=True, log_level="warning")
+    worker = _core.Worker(WorkerOptions("memory://", [plugin], ["bench"], threads, burst=True))
     worker.start()
     worker.wait_finished(600.0)
     counts = worker.stop(10.0)

@@ -24,6 +24,7 @@ sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "benchmarks")]
 
 import leveret  # noqa: E402 - after the path
 from leveret import _core  # noqa: E402 - the same
+from leveret._structs import WorkerOptions  # noqa: E402
 from leveret._tasks.publishing import connection_of  # noqa: E402 - the same
 from leveret.cli.demo import demo_plugin  # noqa: E402 - the same
 from measure import machine, processor_seconds  # noqa: E402 - the same
@@ -91,7 +92,7 @@ def publish_and_drain(url: str, servers: list[int], message_bytes: int, jobs: in
         stages.append(measured(began))
         messages = sum(stats["ready"] for stats in connection_of(app).client().stats(queue))
 
-        worker = _core.Worker([str(demo_plugin())], url, [queue], THREADS, burst=True, log_level="warning")
+        worker = _core.Worker(WorkerOptions(url, [str(demo_plugin())], [queue], THREADS, burst=True))
         began = now()
         worker.start()
         finished = worker.wait_finished(PATIENCE)

@@ -26,15 +26,15 @@ child_sender::child_sender(client& through, std::string parent, std::string step
       since_(since),
       group_(make_message_id(wall_clock_now(), system_random())) {}
 
-void child_sender::add(const envelope& e, std::int64_t delay_ms, std::string_view task, std::string_view line) {
+void child_sender::add(const envelope& e, start_time start, std::string_view task, std::string_view line) {
   const bool joins = jobs_ > 0 && jobs_ < kChildrenOfAMessage && e.chosen_id.empty() && to_.chosen_id.empty() &&
-                     task == task_ && delay_ms == delay_ms_ && shared_by_jobs(e) == shared_by_jobs(to_) &&
+                     task == task_ && start == start_ && shared_by_jobs(e) == shared_by_jobs(to_) &&
                      lines_.size() + line.size() <= client_.state_->batch_bytes(e);
   if (!joins) {
     end_message();
     if (bytes_ >= kStagedBytes) static_cast<void>(client_.change_gates(take_changes()));
     to_ = e;
-    delay_ms_ = delay_ms;
+    start_ = start;
     task_ = task;
   }
   lines_.append(line);
@@ -44,7 +44,7 @@ void child_sender::add(const envelope& e, std::int64_t delay_ms, std::string_vie
 void child_sender::end_message() {
   if (jobs_ == 0) return;
   client::state& s = *client_.state_;
-  to_.due = due_after(delay_ms_);
+  to_.due = start_.due();
   to_.want_results = false;  // not at this client's address
   if (to_.is_too_small_for(lines_)) to_ = to_.for_large();
   if (lines_.size() > kSmallBytes) s.check_size(to_.queue, lines_.size());

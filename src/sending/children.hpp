@@ -19,8 +19,8 @@ class child_sender {
   child_sender(client& through, std::string parent, std::string steps, unix_ms since);
 
   [[nodiscard]] const std::string& group() const noexcept { return group_; }
-  /// Adds one line with its newline. `e` has no idempotency key and no due time: `delay_ms` is as in `due_after`.
-  void add(const envelope& e, std::int64_t delay_ms, std::string_view task, std::string_view line);
+  /// Adds one line with its newline. `e` has no idempotency key, and `start` replaces its due time.
+  void add(const envelope& e, start_time start, std::string_view task, std::string_view line);
   /// Adds an entry of the parent's steps, which saves it a transaction of its own.
   void keep(std::string key, std::string value);
   /// Lets the children out if the entry with this key and value is the first one of the parent's steps with that key.
@@ -37,7 +37,7 @@ class child_sender {
   const std::string group_;
   // The message that is being filled.
   envelope to_;
-  std::int64_t delay_ms_ = 0;
+  start_time start_;
   std::string task_;
   std::string lines_;
   std::uint32_t jobs_ = 0;

@@ -70,13 +70,18 @@ struct envelope {
   }
 };
 
-/// The due time of a job that is sent now. A negative `delay_ms` is minus a point in time: as a delay, that time would
-/// move by as long as the send takes.
-[[nodiscard]] inline unix_ms due_after(std::int64_t delay_ms) {
-  const unix_ms now = wall_clock_now();
-  const unix_ms due = delay_ms < 0 ? -delay_ms : now + delay_ms;
-  return due > now ? due : 0;
-}
+/// When workers may start a job.
+struct start_time {
+  std::int64_t delay_ms = 0;
+  unix_ms at = 0;  ///< replaces `delay_ms`. As a delay, this time would move by as long as the send takes
+
+  /// For a job that is sent now. 0: immediately.
+  [[nodiscard]] unix_ms due() const {
+    if (at != 0) return at > wall_clock_now() ? at : 0;
+    return delay_ms > 0 ? wall_clock_now() + delay_ms : 0;
+  }
+  bool operator==(const start_time& other) const { return delay_ms == other.delay_ms && at == other.at; }
+};
 
 /// A published message: its id and its number of jobs.
 struct published {

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from leveret._core import Client
+    from leveret._structs import Gate
 
 __all__ = ["LIMIT", "Key", "LeftOut", "LimitInfo", "Permit", "all_limits", "find_limits", "key_at", "keys", "span"]
 
@@ -134,7 +135,7 @@ def _limits(client: Client, name: str | None) -> Iterator[str]:
     """Yield for each limit what the names of its gates begin with. It takes one question for each."""
     prefix, after = LIMIT if name is None else f"{LIMIT}{name}\t", ""
     while abilities(client).keeps_gates and (first := client.read_gates(prefix=prefix, after=after, limit=1)):
-        limit = first[0][0].rpartition("\t")[0]
+        limit = first[0].name.rpartition("\t")[0]
         yield f"{limit}\t"
         after = f"{limit}\n"  # behind all of its keys
 
@@ -146,31 +147,28 @@ def _keys(client: Client, limit: str, key: str | None, holders: int, page: int) 
     after = ""
     while gates := client.read_gates(prefix=limit, after=after, limit=page, holders=holders):
         yield from (_read(client, gate) for gate in gates)
-        after = gates[-1][0]
+        after = gates[-1].name
         page = _PAGE
 
 
-def _read(
-    client: Client, gate: tuple[str, str, str, int, int, bool, int, int, int, list[tuple[str, str, str, int]]]
-) -> Key:
-    gate_name, *_, most, held, waiting, holders = gate
-    name, per, by, key = gate_name.removeprefix(LIMIT).rsplit("\t", 3)
-    planned = _planned(client, gate_name, held, [since for *_, since in holders]) if int(per) else 0
+def _read(client: Client, gate: Gate) -> Key:
+    name, per, by, key = gate.name.removeprefix(LIMIT).rsplit("\t", 3)
+    planned = _planned(client, gate.name, gate.held, [each.since for each in gate.holders]) if int(per) else 0
     info = LimitInfo(
         name,
-        None if most == _NO_LIMIT else most,
+        None if gate.most == _NO_LIMIT else gate.most,
         int(per) / 1000 or None,
         by or None,
         key if by else None,
-        held - planned,
-        waiting + planned,
+        gate.held - planned,
+        gate.waiting + planned,
     )
-    return Key(info, [Permit(gate_name, *holder) for holder in holders])
+    return Key(info, [Permit(gate.name, *holder) for holder in gate.holders])
 
 
 def _planned(client: Client, gate: str, held: int, oldest: list[int]) -> int:
     """Return how many permits of a rate begin later. `oldest` has the times of the first ones."""
     at = now()
     if len(oldest) < held and max(oldest, default=0) <= at:
-        oldest = [since for each in client.read_gates([gate], holders=held) for *_, since in each[-1]]
+        oldest = [holder.since for each in client.read_gates([gate], holders=held) for holder in each.holders]
     return held - sum(since <= at for since in oldest)

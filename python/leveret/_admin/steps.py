@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from leveret._core import Client
+    from leveret._structs import Gate
 
 __all__ = [
     "Child",
@@ -120,8 +121,8 @@ def steps_gate(client: Client, job: str) -> StepsGate | None:
     found: list[tuple[int, str, bool]] = []
     after = ""
     while abilities(client).keeps_gates and (gates := client.read_gates(prefix=f"job {job} ", after=after)):
-        found += [(int(gate[0].rpartition(" ")[2]), gate[0], gate[5]) for gate in gates if gate[1] == job]
-        after = gates[-1][0]
+        found += [(int(gate.name.rpartition(" ")[2]), gate.name, gate.sealed) for gate in gates if gate.job == job]
+        after = gates[-1].name
     return StepsGate(*max(found)[1:]) if found else None
 
 
@@ -169,7 +170,7 @@ def group_at(client: Client, gate: str) -> Group | None:
 def parent_of(client: Client, reply: str) -> str | None:
     """Return the id of a job's parent, by the reply address of its message."""
     gates = client.read_gates([f"ends {reply.removeprefix('gate:')}"]) if reply.startswith("gate:") else []
-    return shown_id(gates[0][1]) if gates else None
+    return shown_id(gates[0].job) if gates else None
 
 
 def awaited(client: Client, groups: list[str]) -> Iterator[str]:
@@ -179,8 +180,8 @@ def awaited(client: Client, groups: list[str]) -> Iterator[str]:
         return
     for first in range(0, len(groups), _BATCH):
         ends = client.read_gates([f"ends {each}" for each in groups[first : first + _BATCH]])
-        owners = {name: owner for name, _, owner, _, _, sealed, *_ in ends if not sealed}
-        going = {gate[0] for gate in (client.read_gates([*{*owners.values()}]) if owners else ()) if not gate[5]}
+        owners = {gate.name: gate.owner for gate in ends if not gate.sealed}
+        going = {gate.name for gate in (client.read_gates([*{*owners.values()}]) if owners else ()) if not gate.sealed}
         yield from (name.removeprefix("ends ") for name, owner in owners.items() if owner in going)
 
 
@@ -215,9 +216,8 @@ def unfinished_child(client: Client, group: str, first: int) -> Child | None:
     return None
 
 
-def _group(gate: tuple[str, str, str, int, int, bool, int, int, int, Any]) -> Group:
-    name, _, _, ended, failed, _, children, *_ = gate
-    return Group(name.removeprefix("ends "), children, ended, failed)
+def _group(gate: Gate) -> Group:
+    return Group(gate.name.removeprefix("ends "), gate.most, gate.entries, gate.failed)
 
 
 def _sent(client: Client, group: str, after: str) -> Iterator[tuple[str, Child]]:

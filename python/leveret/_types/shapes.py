@@ -110,7 +110,8 @@ class Shape:
             return OPEN
         if self.container is None or self.at:
             return NOTHING
-        return shape_of((*self._arguments, Any, Any)[self.container is dict])
+        place = 1 if self.container is dict else 0  # the type of the keys comes first
+        return shape_of(self._arguments[place] if place < len(self._arguments) else Any)
 
     @cached_property
     def keys(self) -> Shape:

@@ -12,12 +12,14 @@ import urllib.request
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote, unquote, urlsplit
+from urllib.parse import quote, urlsplit
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-__all__ = ["Management", "Policy", "compare", "harm", "policies", "set_command", "vhost_of"]
+    from leveret._structs import Server
+
+__all__ = ["Management", "Policy", "compare", "harm", "policies", "servers_of", "set_command", "vhost_of"]
 
 _TIMEOUT = 10.0
 _WITH_CONSUMER_TIMEOUT = (3, 12)
@@ -177,9 +179,16 @@ def longest_job(wanted: Sequence[Policy], found: Sequence[Policy], version: tupl
     return ", ".join(told) + " (leveret setup --longest-job SECONDS)"
 
 
+def servers_of(url: str) -> list[Server]:
+    """Return the servers of a RabbitMQ url. Raises ValueError."""
+    from leveret import _core
+
+    return _core.rabbitmq_servers(url)
+
+
 def vhost_of(url: str) -> str:
     """Return the vhost of a RabbitMQ url."""
-    return unquote(urlsplit(url).path.removeprefix("/")) or "/"
+    return servers_of(url)[0].vhost
 
 
 def set_command(policy: Policy, vhost: str) -> str:
@@ -201,23 +210,17 @@ class Management:
             timeout: Seconds that an answer may take.
         """
         self._timeout = timeout
-        parts = urlsplit(url)
-        login, _, hosts = parts.netloc.rpartition("@")
-        user, _, password = login.partition(":")
-        if not login:
-            user, password = "guest", "guest"
-        secure = parts.scheme == "amqps"
-        host = urlsplit("//" + hosts.split(",")[0]).hostname or "localhost"
-        host = f"[{host}]" if ":" in host else host
-        default = f"https://{host}:15671" if secure else f"http://{host}:15672"
+        server = servers_of(url)[0]
+        host = f"[{server.host}]" if ":" in server.host else server.host
+        default = f"https://{host}:15671" if server.tls else f"http://{host}:15672"
         self.address = (address or default).rstrip("/")
         if urlsplit(self.address).scheme not in {"http", "https"}:
             raise ValueError(
                 f"cannot use the management address {self.address!r}: it must begin with http:// or https://"
             )
-        pair = f"{unquote(user)}:{unquote(password)}".encode()
+        pair = f"{server.user}:{server.password}".encode()
         self._authorization = "Basic " + base64.b64encode(pair).decode()
-        self._vhost = quote(vhost_of(url), safe="")
+        self._vhost = quote(server.vhost, safe="")
 
     def _ask(self, method: str, path: str, body: dict[str, Any] | None = None) -> Any:
         request = urllib.request.Request(  # noqa: S310 - http or https, as checked

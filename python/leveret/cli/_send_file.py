@@ -27,7 +27,6 @@ from leveret.cli._job_file import JobFile
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    from leveret._options.idempotency import Claim
     from leveret._tasks.sender import Sender
     from leveret.app import App
 
@@ -46,26 +45,8 @@ _NAMES = msgspec.json.Decoder(_Named)
 _MEMBERS = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
 
-class _Envelope(NamedTuple):
-    """What the jobs of a message have in common."""
-
-    queue: str
-    delay_ms: int
-    want_results: bool
-    shards: int
-    ended: str = ""
-    max_crashes: int = 0
-    claim: Claim | None = None
-    chosen_id: str = ""
-
-    @property
-    def shared(self) -> bool:
-        """Whether the message may have several jobs."""
-        return self.claim is None and not self.chosen_id and self.max_crashes != 1
-
-
 class _Message(NamedTuple):
-    envelope: _Envelope
+    envelope: _core.Envelope
     line: int
     """The number of its first job's line."""
     jobs: list[bytes]
@@ -95,7 +76,7 @@ def send_file(app: App, source: str, options: Mapping[str, Any], *, as_json: boo
         if tasks.senders or len(queues) > 1:
             sent = _send_messages(client, _packed(tasks.prepared(file), lookup("batch_bytes").value))
         else:
-            sent = _send_blocks(client, file, plain.changed(queue=min(queues), shards=plain.shards).timed(), total)
+            sent = _send_blocks(client, file, plain.changed(queue=min(queues), shards=plain.shards).envelope(), total)
     count, names = sent.jobs.total(), sorted(sent.jobs)
     if as_json:
         queue = names[0] if len(names) == 1 else None
@@ -160,8 +141,7 @@ class _Tasks:
                     except Exception as error:
                         raise _Stopped(number, error) from error
                 else:
-                    s = self._others[task].timed()
-                    envelope, written = _Envelope(s.queue, s.delay_ms, s.want_results, s.shards), line
+                    envelope, written = self._others[task].envelope(), line
                 yield _Message(envelope, number, [written + b"\n"])
 
 
@@ -197,14 +177,12 @@ class _Job(NamedTuple):
             sender = sender.options(id=msgspec.json.decode(members.pop("id")))
         return cls(sender, tuple(args), kwargs, members)
 
-    def prepared(self) -> tuple[_Envelope, bytes]:
-        spec = spec_of(self.sender)
-        one = spec.prepared(self.args, self.kwargs)
-        line = one.writer.line(one.args, one.kwargs, one.fields).rstrip(b"\n")
+    def prepared(self) -> tuple[_core.Envelope, bytes]:
+        one = spec_of(self.sender).prepared(self.args, self.kwargs)
+        line = one.line().rstrip(b"\n")
         if self.members:
             line = msgspec.json.encode(_MEMBERS.decode(line) | self.members)
-        results = spec.settings.want_results
-        return _Envelope(one.queue, one.delay_ms, results, one.shards, *spec.address(), one.claim, one.chosen_id), line
+        return one.envelope, line
 
 
 def _packed(singles: Iterable[_Message], most_bytes: int) -> Iterator[_Message]:
@@ -214,7 +192,7 @@ def _packed(singles: Iterable[_Message], most_bytes: int) -> Iterator[_Message]:
     try:
         for single in singles:
             size += len(single.jobs[0])
-            if message and message.envelope == single.envelope and single.envelope.shared and size <= most_bytes:
+            if message and message.envelope.can_share_message(single.envelope) and size <= most_bytes:
                 message.jobs.extend(single.jobs)
                 continue
             if message:
@@ -271,34 +249,18 @@ def _send_messages(client: _core.Client, messages: Iterable[_Message]) -> _Sent:
 
 
 def _hand_over(client: _core.Client, message: _Message, answers: _core.SentQueue) -> None:
-    e = message.envelope
     try:
-        client.send_line_soon(
-            b"".join(message.jobs),
-            e.queue,
-            e.delay_ms,
-            e.want_results,
-            answers,
-            message.line,
-            e.claim,
-            e.shards,
-            ended=e.ended,
-            max_crashes=e.max_crashes,
-            chosen_id=e.chosen_id,
-            jobs=len(message.jobs),
-        )
+        client.send_line_soon(b"".join(message.jobs), message.envelope, answers, message.line, jobs=len(message.jobs))
     except (Error, ValueError) as error:
         raise _Stopped(message.line, error) from error
 
 
-def _send_blocks(client: _core.Client, file: JobFile, settings: Settings, total: int) -> _Sent:
+def _send_blocks(client: _core.Client, file: JobFile, envelope: _core.Envelope, total: int) -> _Sent:
     """Send all lines as they are, to one queue. Python reads none of them."""
     blocks = ((block.lines, len(block.numbers)) for block in file.blocks())
-    messages, failed = client.send_blocks(
-        blocks, settings.queue, settings.delay_ms, settings.want_results, settings.shards
-    )
+    messages, failed, *_ = client.send_blocks(blocks, envelope)
     sent = _Sent()
-    sent.jobs[settings.queue] = count = sum(jobs for _, jobs in messages)
+    sent.jobs[envelope.queue] = count = sum(jobs for _, jobs in messages)
     sent.messages = len(messages)
     if failed is not None:
         line = next(islice((number for block in file.blocks() for number in block.numbers), count, None), 1)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shlex
-from urllib.parse import urlsplit
 
 from leveret._admin.losses import lost_dead_jobs
 from leveret._admin.pauses import paused_queues
@@ -13,7 +12,7 @@ from leveret.cli import _common, _policies
 
 __all__ = ["amazon_host", "replica_status", "status"]
 
-_AMAZON_MQ = re.compile(r"[^,@]*\.mq\.[^,:]*\.(?:amazonaws\.com(?:\.cn)?|on\.aws)(?=$|[:,])", re.IGNORECASE)
+_AMAZON_MQ = re.compile(r"\.mq\..*\.(?:amazonaws\.com(?:\.cn)?|on\.aws)$", re.IGNORECASE)
 _STREAMS = ("leveret.cancelled", "leveret.control", "leveret.facts", "leveret.leaders", "leveret.workers")
 _ENOUGH_REPLICAS = 3
 """A stream runs while a majority of its replicas does."""
@@ -21,8 +20,7 @@ _ENOUGH_REPLICAS = 3
 
 def amazon_host(url: str) -> str:
     """Return the URL's host if it is one of Amazon MQ's; otherwise an empty text."""
-    found = _AMAZON_MQ.search(urlsplit(url).netloc.rpartition("@")[2])
-    return found[0] if found else ""
+    return next((each.host for each in _policies.servers_of(url) if _AMAZON_MQ.search(each.host)), "")
 
 
 def status(url: str) -> tuple[str, str]:
@@ -45,7 +43,7 @@ def status(url: str) -> tuple[str, str]:
 
 def replica_status(url: str, plugin: _policies.Management) -> tuple[str, str]:
     """Tell whether the streams outlast the loss of one server of a cluster."""
-    servers = plugin.servers() or len(urlsplit(url).netloc.rpartition("@")[2].split(","))
+    servers = plugin.servers() or len(_policies.servers_of(url))
     if servers == 1:
         return "ok", "there is one server"
     enough = min(servers, _ENOUGH_REPLICAS)

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from leveret._admin.purge import reset
+from leveret._structs import WorkerOptions
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _common
 from leveret.cli.demo import demo_plugin, print_rates, rate, throwaway_url
@@ -113,7 +114,7 @@ def run(url: str, plugin: str, number: int, threads: int, shards: int, *, result
         sent = len(noop.send_many(() for _ in range(number)))
         published = time.perf_counter() - began
 
-        worker = _core.Worker([plugin], url, [queue], threads, burst=True, log_level="warning")
+        worker = _core.Worker(WorkerOptions(url, [plugin], [queue], threads, burst=True))
         worker.start()
         finished = worker.wait_finished(PATIENCE)
         counts = worker.stop(10.0)

@@ -16,6 +16,7 @@ import click
 
 from leveret._admin.brokers import is_in_process
 from leveret._admin.purge import reset
+from leveret._structs import WorkerOptions
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _common
 
@@ -94,7 +95,7 @@ class _Thread:
     def __init__(self, url: str, plugin: Path, threads: int) -> None:
         from leveret import _core
 
-        self._worker = _core.Worker([str(plugin)], url, [QUEUE], threads, burst=False, log_level="warning")
+        self._worker = _core.Worker(WorkerOptions(url, [str(plugin)], [QUEUE], threads))
         self._worker.start()
 
     def stop(self) -> dict[str, Any]:

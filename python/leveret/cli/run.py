@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import select
 import sys
 from typing import TYPE_CHECKING, Any
 
@@ -130,16 +129,7 @@ def _run(app: App | None, plugins: Sequence[str], job: str, line: dict[str, Any]
     # The end is printed by itself, so the log has only what the handler writes.
     with Engine(app, queues=[_QUEUE], plugins=plugins, log_level="task") as engine:
         client = connection_of(app).client()
-        answers = _core.SentQueue()
-        client.send_line_soon(
-            msgspec.json.encode(line) + b"\n", _QUEUE, 0, want_results=True, into=answers, ticket=0, id=message
-        )
-        answered = select.poll()
-        answered.register(answers, select.POLLIN)
-        answered.poll()
-        for _, message, _, _, error in answers.take():  # noqa: B007 - one; of a new job the id is new
-            if error is not None:
-                raise error
+        message, _, _ = client.send_line(msgspec.json.encode(line) + b"\n", _core.Envelope(_QUEUE, message_id=message))
         engine.run_until_idle()
         end = client.look_up(job or f"{message}/1")
         if end.state in FINISHED:

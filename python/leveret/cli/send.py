@@ -224,31 +224,19 @@ def _send_known(
     args, kwargs = tuple(said.get("args", ())), said.get("kwargs", {})
     spec, connection = spec_of(task.options(**given)), connection_of(app)
     settings, one, client = spec.settings, spec.prepared(args, kwargs), connection.client()
-    sent = client.send(
-        one.writer,
-        one.args,
-        one.kwargs,
-        one.queue,
-        one.delay_ms,
-        settings.want_results,
-        one.claim,
-        one.shards,
-        one.fields,
-        one.chosen_id,
-    )
-    jobs = None if one.chosen_id else sent[2]
-    return connection.sends.job(connection, client, task.name, settings, Any, *sent), jobs, one.queue
+    sent = client.send(*one)
+    jobs = None if one.envelope.chosen_id else sent[2]
+    return connection.sends.job(connection, client, task.name, settings, Any, *sent), jobs, one.envelope.queue
 
 
 def _send_line(app: App, task: str, line: bytes, settings: Settings) -> tuple[Job[Any], int | None, str]:
     """Send a job whose task has no declaration here. Return the same as `_send_known`."""
-    settings = settings.timed()
     claim = settings.once.claim_of_line(task, line) if settings.once and settings.once.claims else None
     connection = connection_of(app)
     client = connection.client()
-    sent = client.send_line(
-        line + b"\n", settings.queue, settings.delay_ms, settings.want_results, claim, settings.shards
-    )
+    envelope = settings.envelope(claim=claim)
+    settings = settings._replace(queue=envelope.queue)
+    sent = client.send_line(line + b"\n", envelope)
     return connection.sends.job(connection, client, task, settings, Any, *sent), sent[2], settings.queue
 
 

@@ -51,20 +51,8 @@ def send_now(client: Client, definition: Definition, tick: int, message: str, se
 
     line, chosen = seen
     answers = _core.SentQueue()
-    client.send_line_soon(
-        definition.body(now(), line),
-        definition.queue,
-        0,
-        want_results=True,
-        into=answers,
-        ticket=0,
-        once=(f"0::schedule {message}", 0, _HOUR) if client.capabilities()["claims"] and not chosen else None,
-        shards=definition.shards,
-        id=message,
-        ended=definition.ended,
-        max_crashes=definition.max_crashes,
-        chosen_id=chosen,
-    )
+    claim = (f"0::schedule {message}", 0, _HOUR) if client.capabilities()["claims"] and not chosen else None
+    client.send_line_soon(definition.body(now(), line), definition.envelope(message, claim, chosen), answers, ticket=0)
     answered = select.poll()
     answered.register(answers, select.POLLIN)
     answered.poll()

@@ -483,21 +483,10 @@ class Scheduler:
             tick_key = message if noted else f"{definition.name} {first.tick}"
             # Until its next time has come, a new leader may send this tick again.
             lasts = max(each.entry.following for each in jobs) - now + _HOUR
-            client.send_line_soon(
-                b"".join([each.entry.definition.body(now, each.line) for each in jobs]),
-                definition.queue,
-                0,
-                want_results=can["fetch"] or not definition.overlap,
-                into=answers,
-                ticket=ticket,
-                once=(definition.once or (f"0::schedule {tick_key}", 0, lasts)) if can["claims"] else None,
-                shards=definition.shards,
-                id=message,
-                ended=definition.ended,
-                max_crashes=definition.max_crashes,
-                chosen_id=first.chosen,
-                jobs=len(jobs),
-            )
+            claim = (definition.once or (f"0::schedule {tick_key}", 0, lasts)) if can["claims"] else None
+            to = definition.envelope(message, claim, first.chosen, want_results=can["fetch"] or not definition.overlap)
+            lines = b"".join([each.entry.definition.body(now, each.line) for each in jobs])
+            client.send_line_soon(lines, to, answers, ticket, jobs=len(jobs))
             on_their_way += 1
         take(0)
         self.last_jobs.sent(packets, client)

@@ -14,6 +14,7 @@
 #include <utility>
 
 #include "base/typed_text.hpp"
+#include "base/url_text.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "transports/forwarding_transport.hpp"
@@ -27,26 +28,6 @@ namespace leveret::core {
 namespace {
 
 bool begins(std::string_view text, std::string_view with) { return text.substr(0, with.size()) == with; }
-
-int hex_digit(char c) noexcept {
-  if (c >= '0' && c <= '9') return c - '0';
-  if (c >= 'a' && c <= 'f') return c - 'a' + 10;
-  if (c >= 'A' && c <= 'F') return c - 'A' + 10;
-  return -1;
-}
-
-std::string decoded(std::string_view text) {
-  std::string out;
-  for (std::size_t i = 0; i < text.size(); ++i) {
-    if (text[i] == '%' && i + 2 < text.size() && hex_digit(text[i + 1]) >= 0 && hex_digit(text[i + 2]) >= 0) {
-      out.push_back(static_cast<char>(hex_digit(text[i + 1]) * 16 + hex_digit(text[i + 2])));
-      i += 2;
-    } else {
-      out.push_back(text[i]);
-    }
-  }
-  return out;
-}
 
 constexpr std::chrono::seconds kLoopPatience{5};  // for a loop that has ended and runs nothing
 
@@ -433,7 +414,7 @@ broker_and_results split_results(const std::string& url) {
     end = url.size();
     split.results = std::string(trimmed(std::string_view(url).substr(value)));
   } else {
-    split.results = std::string(trimmed(decoded(written)));
+    split.results = std::string(trimmed(percent_decoded(written).text));
   }
   // Removes the parameter: "?results=…&x=1" becomes "?x=1", and "?x=1&results=…" becomes "?x=1".
   split.broker = url.substr(0, url[at] == '?' && end < url.size() ? at + 1 : at) +
@@ -444,7 +425,7 @@ broker_and_results split_results(const std::string& url) {
 
 std::string display_results_url(const std::string& url) {
   if (begins(url, "sqlite:///") || postgresql::is_postgresql_url(url)) return display_url(url);
-  if (begins(url, "redis://") || begins(url, "rediss://")) return redis::parse_url(url).where();
+  if (redis::is_redis_url(url)) return redis::parse_url(url).where();
   // The message does not repeat the value, which may contain a password.
   throw std::invalid_argument(
       "cannot keep results: the value of results= names neither a SQLite file nor a PostgreSQL or Redis server; write "
