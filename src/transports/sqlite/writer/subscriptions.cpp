@@ -33,8 +33,8 @@ class ready_queues {
 }  // namespace
 
 bool subscriptions::subscribe(subscribe_op& op) {
-  auto events = std::make_shared<subscriber>(std::move(op.events));
   const auto queue = file_.db.find_queue(op.queue);
+  auto events = std::make_shared<subscriber>(std::move(op.events));
   if (!queue) {
     const failure why = not_there("consume", op.queue, file_.at.path);
     if (events->on_ended) file_.out.post([events, why] { events->on_ended(why); });
