@@ -39,8 +39,8 @@ python_chunks chunks_to_python(const std::vector<core::result_chunk>& chunks) {
   return out;
 }
 
-/// Jobs with results share a message only if they come from the same writer, because the sender has a record for each
-/// writer.
+/// Jobs with results share a message only if they come from the same writer, because the sender has an `Outcomes` for
+/// each writer.
 std::string group_of(const line_writer& writer, bool want_results) {
   return want_results ? std::to_string(reinterpret_cast<std::uintptr_t>(&writer)) : std::string();
 }
@@ -207,10 +207,10 @@ void init_client(nb::module_& m) {
   client
       .def(nb::init<const std::string&, double, std::size_t, double, bool, std::optional<std::int64_t>>(),
            nb::arg("url"), nb::arg("publish_deadline"), nb::arg("batch_bytes"), nb::arg("linger") = 0.0,
-           nb::arg("record") = false, nb::arg("keep_finished") = nb::none())
-      .def("take_recorded", &client_handle::take_recorded,
+           nb::arg("capture") = false, nb::arg("keep_finished") = nb::none())
+      .def("take_captured", &client_handle::take_captured,
            "Returns (message id, queue, delay in ms, lines) for each message since the last call, if the client "
-           "records them.")
+           "captures them.")
       .def("send", &send, nb::arg("writer"), nb::arg("args"), nb::arg("kwargs"), nb::arg("envelope"),
            nb::arg("fields") = nb::none(),
            "Publishes a job, and waits until it is stored. Returns its message's id, its line, and the number of jobs "

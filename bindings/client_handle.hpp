@@ -22,14 +22,14 @@ namespace leveret::bindings {
 
 class client_handle {
  public:
-  client_handle(const std::string& url, double publish_deadline, std::size_t batch_bytes, double linger, bool record,
+  client_handle(const std::string& url, double publish_deadline, std::size_t batch_bytes, double linger, bool capture,
                 std::optional<std::int64_t> keep_finished)
       : url_(url) {
     core::client_options options;
     if (keep_finished) options.lim.keep_finished = std::chrono::seconds(*keep_finished);
-    if (record) {
-      recorded_ = std::make_shared<recorded>();
-      options.on_publish = [kept = recorded_](const core::message& m) {
+    if (capture) {
+      captured_ = std::make_shared<captured>();
+      options.on_publish = [kept = captured_](const core::message& m) {
         const std::lock_guard<std::mutex> lock(kept->mutex);
         const core::unix_ms delay = m.due == 0 ? 0 : m.due - core::wall_clock_now();
         kept->messages.push_back({m.id, m.queue, delay, std::string(m.data.view())});
@@ -58,15 +58,15 @@ class client_handle {
 
   [[nodiscard]] const std::string& url() const noexcept { return url_; }
 
-  /// [(message id, queue, delay in ms, lines)…] published since the last call, if the client records them.
-  [[nodiscard]] list_of<tuple_of<nb::str, nb::str, int, nb::bytes>> take_recorded() {
-    std::vector<recorded_message> messages;
-    if (recorded_) {
-      const std::lock_guard<std::mutex> lock(recorded_->mutex);
-      messages.swap(recorded_->messages);
+  /// [(message id, queue, delay in ms, lines)…] published since the last call, if the client captures them.
+  [[nodiscard]] list_of<tuple_of<nb::str, nb::str, int, nb::bytes>> take_captured() {
+    std::vector<captured_message> messages;
+    if (captured_) {
+      const std::lock_guard<std::mutex> lock(captured_->mutex);
+      messages.swap(captured_->messages);
     }
     nb::list out;
-    for (const recorded_message& m : messages) {
+    for (const captured_message& m : messages) {
       out.append(nb::make_tuple(m.id, m.queue, m.delay_ms, nb::bytes(m.lines.data(), m.lines.size())));
     }
     return out;
@@ -86,18 +86,18 @@ class client_handle {
   }
 
  private:
-  struct recorded_message {
+  struct captured_message {
     std::string id;
     std::string queue;
     std::int64_t delay_ms = 0;
     std::string lines;
   };
-  struct recorded {
+  struct captured {
     std::mutex mutex;
-    std::vector<recorded_message> messages;
+    std::vector<captured_message> messages;
   };
   std::string url_;
-  std::shared_ptr<recorded> recorded_;
+  std::shared_ptr<captured> captured_;
   std::shared_ptr<core::client> client_;
 };
 

@@ -9,8 +9,8 @@
 #include "base/typed_text.hpp"
 #include "client_handle.hpp"
 #include "transports/rabbitmq/amqp/url.hpp"
-#include "transports/results_store.hpp"
 #include "transports/stores/redis/connection.hpp"
+#include "transports/with_store/results_store.hpp"
 
 namespace leveret::bindings {
 namespace {

@@ -194,7 +194,6 @@ core::worker_options worker_options_of(nb::handle given) {
   read_field(given, "prefetch", options.lim.prefetch_messages);
   read_field(given, "max_memory", options.max_memory);
   read_field(given, "name", options.name);
-  if (!options.first_queues.empty()) options.ended_queue = options.first_queues.front();
   if (const auto seconds = field<std::optional<std::int64_t>>(given, "keep_finished")) {
     options.lim.keep_finished = std::chrono::seconds(*seconds);
   }

@@ -265,7 +265,6 @@ std::unique_ptr<process_pool> start_processes(const worker_command_options& opti
   chosen.ordered_by_tasks = names_in(kFactOrdered);
   chosen.first_queues = names_in(kFactEnded);
   chosen.start_once = names_in(kFactStartOnce);
-  if (!chosen.first_queues.empty()) chosen.ended_queue = chosen.first_queues.front();
   return processes;
 }
 

@@ -237,13 +237,13 @@ pool_child::pool_child(int memory, int news, std::uint32_t index, const registry
     : state_(memory),
       news_(news),
       index_(index),
-      lane_(index + 1 == state_.header().children ? kQuarantineLane : kQueueLane),
+      lane_(index + 1 == state_.header().processes ? kQuarantineLane : kQueueLane),
       end_copy_(std::move(end_copy)),
       clock_(std::make_unique<clock_only>()),
       jobs_(std::make_unique<jobs_of_child>(*this)),
       parked_out_(state_, state_.first_writer(index) + state_.header().threads, news) {
   const shared_header& h = state_.header();
-  if (index >= h.children) throw std::runtime_error("cannot join the pool: it has no such child");
+  if (index >= h.processes) throw std::runtime_error("cannot join the pool: it has no such child");
   if (h.bodies >= 0) {
     void* const mapped = mmap(nullptr, h.bodies_bytes, PROT_READ, MAP_SHARED, h.bodies, 0);
     if (mapped == MAP_FAILED) throw std::runtime_error("cannot join the pool: the memory of its messages is not there");

@@ -13,7 +13,7 @@ constexpr std::uint32_t kLookForClosedMs = 100;
 
 }  // namespace
 
-void outcome_writer::begin(outcome_record::kind what) {
+void outcome_writer::begin(outcome_event::kind what) {
   buffer_.clear();
   number(std::uint32_t{0});  // the length, which is set at the end
   number(static_cast<std::uint8_t>(what));
@@ -26,7 +26,7 @@ void outcome_writer::text(std::string_view bytes) {
 
 void outcome_writer::result(packed_line line, const job_identity& who, std::string_view json, unix_ms started) {
   // Called once for each job. Written in one piece, because each append costs as much as running a short job.
-  buffer_.resize(sizeof(std::uint32_t) + sizeof(outcome_record::kind) + sizeof line + sizeof(std::uint32_t) +
+  buffer_.resize(sizeof(std::uint32_t) + sizeof(outcome_event::kind) + sizeof line + sizeof(std::uint32_t) +
                  who.result_id.size() + sizeof who.result_line + sizeof(std::uint32_t) + json.size() + sizeof started);
   char* to = buffer_.data();
   const auto add_number = [&to](auto value) {
@@ -38,7 +38,7 @@ void outcome_writer::result(packed_line line, const job_identity& who, std::stri
     to = std::copy(bytes.begin(), bytes.end(), to);
   };
   add_number(std::uint32_t{0});  // as in `begin`
-  add_number(outcome_record::kind::result);
+  add_number(outcome_event::kind::result);
   add_number(line);
   add_text(who.result_id);
   add_number(who.result_line);
@@ -49,7 +49,7 @@ void outcome_writer::result(packed_line line, const job_identity& who, std::stri
 
 void outcome_writer::failure(packed_line line, const job_identity& who, const failed_line& failed,
                              std::string_view dead_reason, std::uint32_t attempts) {
-  begin(outcome_record::kind::failure);
+  begin(outcome_event::kind::failure);
   number(line);
   text(who.result_id);
   number(who.result_line);
@@ -74,7 +74,7 @@ void outcome_writer::failure(packed_line line, const job_identity& who, const fa
 }
 
 void outcome_writer::progress(std::string_view job_id, std::string_view reply, std::string_view body) {
-  begin(outcome_record::kind::progress);
+  begin(outcome_event::kind::progress);
   text(job_id);
   text(reply);
   text(body);
@@ -82,7 +82,7 @@ void outcome_writer::progress(std::string_view job_id, std::string_view reply, s
 }
 
 void outcome_writer::steps(std::string_view message_id, std::string_view job_id, std::string_view gate) {
-  begin(outcome_record::kind::steps);
+  begin(outcome_event::kind::steps);
   text(job_id);
   text(message_id);
   text(gate);
@@ -90,7 +90,7 @@ void outcome_writer::steps(std::string_view message_id, std::string_view job_id,
 }
 
 void outcome_writer::stack(std::string_view job_id, const std::optional<std::string>& found) {
-  begin(outcome_record::kind::stack);
+  begin(outcome_event::kind::stack);
   text(job_id);
   text(found.value_or(""));
   number(static_cast<std::uint8_t>(found.has_value()));
@@ -98,7 +98,7 @@ void outcome_writer::stack(std::string_view job_id, const std::optional<std::str
 }
 
 void outcome_writer::task(const described_task& t) {
-  begin(outcome_record::kind::task);
+  begin(outcome_event::kind::task);
   text(t.name);
   text(t.queue);
   number(t.max_retries);
@@ -109,7 +109,7 @@ void outcome_writer::task(const described_task& t) {
 }
 
 void outcome_writer::fact(std::string_view name, std::string_view value) {
-  begin(outcome_record::kind::fact);
+  begin(outcome_event::kind::fact);
   text(name);
   text(value);
   send();
@@ -173,12 +173,12 @@ void outcome_reader::take(const shared_state& state, std::uint32_t writer) {
   if (w.blocked.load(std::memory_order_seq_cst) != 0) futex_wake(w.space, INT_MAX);
 }
 
-bool outcome_reader::next(std::size_t& at, std::string_view& record) const noexcept {
+bool outcome_reader::next(std::size_t& at, std::string_view& event) const noexcept {
   std::uint32_t length = 0;
   if (kept_.size() - at < sizeof length) return false;
   std::memcpy(&length, kept_.data() + at, sizeof length);
   if (kept_.size() - at - sizeof length < length) return false;
-  record = std::string_view(kept_).substr(at + sizeof length, length);
+  event = std::string_view(kept_).substr(at + sizeof length, length);
   at += sizeof length + length;
   return true;
 }
@@ -193,7 +193,7 @@ namespace {
 
 class fields {
  public:
-  explicit fields(std::string_view record) : left_(record) {}
+  explicit fields(std::string_view event) : left_(event) {}
   template <class T>
   T number() noexcept {
     T value{};
@@ -216,18 +216,18 @@ class fields {
 
 }  // namespace
 
-bool outcome_reader::parse(std::string_view record, outcome_record& out, child_description& said) {
-  fields f(record);
+bool outcome_reader::parse(std::string_view event, outcome_event& out, child_description& said) {
+  fields f(event);
   const auto kind = f.number<std::uint8_t>();
   // No child of this pool writes other kinds.
-  if (kind < 1 || kind > static_cast<std::uint8_t>(outcome_record::kind::stack)) return false;
-  out.what = static_cast<outcome_record::kind>(kind);
-  if (out.what == outcome_record::kind::fact) {
+  if (kind < 1 || kind > static_cast<std::uint8_t>(outcome_event::kind::stack)) return false;
+  out.what = static_cast<outcome_event::kind>(kind);
+  if (out.what == outcome_event::kind::fact) {
     const std::string_view name = f.text();
     said.facts[std::string(name)] = f.text();
     return false;
   }
-  if (out.what == outcome_record::kind::task) {
+  if (out.what == outcome_event::kind::task) {
     described_task& task = said.tasks.emplace_back();
     task.name = f.text();
     task.queue = f.text();
@@ -237,13 +237,13 @@ bool outcome_reader::parse(std::string_view record, outcome_record& out, child_d
     task.source = f.text();
     return false;
   }
-  if (out.what == outcome_record::kind::progress || out.what == outcome_record::kind::steps) {
+  if (out.what == outcome_event::kind::progress || out.what == outcome_event::kind::steps) {
     out.result_id = f.text();
     out.dead_reason = f.text();
     out.json = f.text();
     return true;
   }
-  if (out.what == outcome_record::kind::stack) {
+  if (out.what == outcome_event::kind::stack) {
     out.result_id = f.text();
     out.json = f.text();
     out.answered = f.number<std::uint8_t>() != 0;
@@ -252,7 +252,7 @@ bool outcome_reader::parse(std::string_view record, outcome_record& out, child_d
   out.line = f.number<packed_line>();
   out.result_id = f.text();
   out.result_line = f.number<std::uint32_t>();
-  if (out.what == outcome_record::kind::result) {
+  if (out.what == outcome_event::kind::result) {
     out.json = f.text();
     out.started = f.number<unix_ms>();
     return true;

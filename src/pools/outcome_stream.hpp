@@ -1,5 +1,5 @@
 /// The stream from a child to the worker process: outcomes of lines and, once, its tasks. The writers' rings contain
-/// records. Each has its length (32 bits) and its fields. Texts have a length and bytes, and numbers are in native byte
+/// events. Each has its length (32 bits) and its fields. Texts have a length and bytes, and numbers are in native byte
 /// order.
 #pragma once
 
@@ -15,7 +15,7 @@
 
 namespace leveret::core {
 
-struct outcome_record {
+struct outcome_event {
   enum class kind : std::uint8_t { result = 1, failure = 2, task = 3, fact = 4, progress = 5, steps = 6, stack = 7 };
 
   kind what = kind::result;
@@ -46,7 +46,7 @@ struct child_description {
   std::map<std::string, std::string> facts;
 };
 
-/// Writes records to a ring. One thread at a time.
+/// Writes events to a ring. One thread at a time.
 class outcome_writer {
  public:
   /// `news`: an eventfd that wakes the worker process.
@@ -65,7 +65,7 @@ class outcome_writer {
   void notify() const noexcept;
 
  private:
-  void begin(outcome_record::kind what);
+  void begin(outcome_event::kind what);
   template <class T>
   void number(T value) {
     buffer_.append(reinterpret_cast<const char*>(&value), sizeof value);
@@ -80,7 +80,7 @@ class outcome_writer {
   std::string buffer_;
 };
 
-/// Reads records from a ring, in the worker process.
+/// Reads events from a ring, in the worker process.
 class outcome_reader {
  public:
   /// Calls `then` with each complete outcome, whose views are valid until `then` returns. Adds everything else to
@@ -90,23 +90,23 @@ class outcome_reader {
     take(state, writer);
     std::size_t at = 0;
     std::string_view bytes;
-    outcome_record r;  // `parse` sets all fields of a record's kind
+    outcome_event r;  // `parse` sets all fields of an event's kind
     while (next(at, bytes)) {
       if (parse(bytes, r, said)) then(r);
     }
     kept_.erase(0, at);
     if (at > kSmallBytes) kept_.shrink_to_fit();
   }
-  /// The writer's process has ended. Drops an incomplete record.
+  /// The writer's process has ended. Drops an incomplete event.
   void reset(const shared_state& state, std::uint32_t writer) noexcept;
 
  private:
   void take(const shared_state& state, std::uint32_t writer);
-  [[nodiscard]] bool next(std::size_t& at, std::string_view& record) const noexcept;
-  /// Returns true for an outcome. Otherwise adds the record to `said`.
-  static bool parse(std::string_view record, outcome_record& out, child_description& said);
+  [[nodiscard]] bool next(std::size_t& at, std::string_view& event) const noexcept;
+  /// Returns true for an outcome. Otherwise adds the event to `said`.
+  static bool parse(std::string_view event, outcome_event& out, child_description& said);
 
-  std::string kept_;  // the beginning of an incomplete record
+  std::string kept_;  // the beginning of an incomplete event
 };
 
 }  // namespace leveret::core

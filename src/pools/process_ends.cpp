@@ -45,8 +45,8 @@ std::vector<packed_line> process_pool::running_of(std::uint32_t child) const {
 }
 
 bool process_pool::is_taking_elsewhere(std::uint32_t child) const noexcept {
-  for (std::uint32_t other = 0; other < records_.size(); ++other) {
-    if (other == child || !records_[other].running) continue;
+  for (std::uint32_t other = 0; other < statuses_.size(); ++other) {
+    if (other == child || !statuses_[other].running) continue;
     for (std::uint32_t t = 0; t < settings_.threads; ++t) {
       const packed_line line = state_.writer(state_.first_writer(other) + t).running.load(std::memory_order_acquire);
       if (line != 0 && line_of(line) == kTaking) return true;
@@ -82,8 +82,8 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
   const std::uint32_t child = end.child;
   // In this order, because a line moves from the taken ones to its writer, and then to the ended ones.
   std::vector<packed_line> elsewhere;
-  for (std::uint32_t other = 0; other < records_.size(); ++other) {
-    if (other == child || !records_[other].running) continue;
+  for (std::uint32_t other = 0; other < statuses_.size(); ++other) {
+    if (other == child || !statuses_[other].running) continue;
     const std::vector<packed_line> theirs = running_of(other);
     elsewhere.insert(elsewhere.end(), theirs.begin(), theirs.end());
   }
@@ -92,7 +92,7 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
   const std::vector<packed_line> suspects = running_of(child);
   std::vector<packed_line> culprits;
   for (const packed_line line : suspects) {
-    if (limits_.killed_for(child, line) != nullptr) culprits.push_back(line);
+    if (watchdog_.killed_for(child, line) != nullptr) culprits.push_back(line);
   }
   // A second signal may end the process while the first one is being handled. Each culprit has its own on record.
   std::map<packed_line, child_end> ends;
@@ -137,7 +137,7 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
         const bool ran = std::find(suspects.begin(), suspects.end(), packed) != suspects.end();
         if (std::find(culprits.begin(), culprits.end(), packed) != culprits.end() ||
             (ran && starts_once(block.owner->what().msg))) {
-          const killed_line* const killed = limits_.killed_for(child, packed);
+          const killed_line* const killed = watchdog_.killed_for(child, packed);
           if (killed != nullptr && killed->reason == nullptr) {
             end_terminated(block, line, end, *killed);
           } else {
@@ -182,7 +182,7 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
 
 void process_pool::count_death(std::uint32_t child, const std::vector<packed_line>& culprits) {
   for (const packed_line line : culprits) {
-    const killed_line* const killed = limits_.killed_for(child, line);
+    const killed_line* const killed = watchdog_.killed_for(child, line);
     if (killed == nullptr) continue;
     ++(killed->reason == kReasonMemoryLimit ? deaths_.memory : deaths_.time_limit);
     return;
@@ -247,12 +247,12 @@ void process_pool::end_terminated(const placed_block& block, std::uint32_t line,
 }
 
 void process_pool::respawn(std::uint32_t child) {
-  child_record& record = records_[child];
+  process_status& status = statuses_[child];
   const bool was_ready =
       static_cast<child_state>(state_.child(child).state.load(std::memory_order_acquire)) == child_state::ready;
-  const std::uint32_t failures = was_ready ? 0 : record.failures + 1;
+  const std::uint32_t failures = was_ready ? 0 : status.failures + 1;
   if (was_ready && settings_.on_ready) settings_.on_ready();  // it may have lived between two ticks
-  record.running = false;
+  status.running = false;
   if (child == quarantine()) {
     if (waiting_.count(kQuarantineLane) == 0 && !is_quarantine_used()) return;  // started when it is needed
   }
@@ -263,23 +263,23 @@ void process_pool::respawn(std::uint32_t child) {
   // It has failed to start, so the next attempt waits longer.
   const auto delay =
       std::min(std::chrono::milliseconds(100) * (1 << std::min(failures - 1, 7u)), std::chrono::milliseconds(10'000));
-  record.failures = failures;
+  status.failures = failures;
   loop_->after(delay, [this, child, failures] {
     if (closing_) return;
     start_child(child);
-    records_[child].failures = failures;
+    statuses_[child].failures = failures;
   });
 }
 
 void process_pool::check_recycling() {
   for (std::uint32_t child = 0; child < settings_.processes; ++child) {
-    if (settings_.max_bytes_per_child == 0 || !records_[child].running || state_.child(child).is_leaving()) continue;
+    if (settings_.max_bytes_per_child == 0 || !statuses_[child].running || state_.child(child).is_leaving()) continue;
     std::uint64_t started = 0;
     for (std::uint32_t t = 0; t < settings_.threads; ++t) {
       started += state_.writer(state_.first_writer(child) + t).started.load(std::memory_order_relaxed);
     }
     if (started == 0) continue;  // its replacement would be as large
-    const pid_t pid = children_->pid(child);
+    const pid_t pid = processes_->pid(child);
     const std::uint64_t resident = resident_bytes(pid);
     if (resident <= settings_.max_bytes_per_child) continue;
     log_->log(
@@ -288,7 +288,7 @@ void process_pool::check_recycling() {
     state_.child(child).retired.store(1, std::memory_order_seq_cst);
     ring(kQueueLane, INT_MAX);
   }
-  const bool idle = records_[quarantine()].running && waiting_.count(kQuarantineLane) == 0 && !is_quarantine_used();
+  const bool idle = statuses_[quarantine()].running && waiting_.count(kQuarantineLane) == 0 && !is_quarantine_used();
   if (idle && loop_->now() - quarantine_used_ > std::chrono::seconds(30)) {
     state_.child(quarantine()).retired.store(1, std::memory_order_seq_cst);
     ring(kQuarantineLane, INT_MAX);

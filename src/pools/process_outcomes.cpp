@@ -41,18 +41,18 @@ void process_pool::drain() {
   for (std::uint32_t i = 0; i < readers_.size(); ++i) {
     readers_[i].read(
         state_, i,
-        [this](outcome_record& r) {
-          if (r.what == outcome_record::kind::progress) {
-            limits_.on_progress(r.result_id);
+        [this](outcome_event& r) {
+          if (r.what == outcome_event::kind::progress) {
+            watchdog_.on_progress(r.result_id);
             control_->progress(r.result_id, r.dead_reason, r.json);
             return;
           }
-          if (r.what == outcome_record::kind::steps) {
+          if (r.what == outcome_event::kind::steps) {
             if (!r.json.empty()) {
               control_->has_steps(r.dead_reason, r.result_id, r.json);
               return;
             }
-            limits_.on_progress(r.result_id);  // without a gate, it is from `job_control::kept_step`
+            watchdog_.on_progress(r.result_id);  // without a gate, it is from `job_control::kept_step`
             for (const auto& [key, block] : placed_) {
               if (block.owner && block.owner->what().msg.id == r.dead_reason) {
                 block.owner->kept_step_.emplace(r.result_id);
@@ -60,8 +60,8 @@ void process_pool::drain() {
             }
             return;
           }
-          if (r.what == outcome_record::kind::stack) {
-            limits_.on_stack(r.result_id, r.answered ? std::optional(std::string(r.json)) : std::nullopt);
+          if (r.what == outcome_event::kind::stack) {
+            watchdog_.on_stack(r.result_id, r.answered ? std::optional(std::string(r.json)) : std::nullopt);
             return;
           }
           faults::hit(faults::point::in_io_process);
@@ -72,7 +72,7 @@ void process_pool::drain() {
           if (!found->second.owner) return;
           process_work& w = *found->second.owner;
           if (w.read_lines_ != nullptr) w.read_lines_->push_back(found->second.view.index(line_of(r.line)));
-          if (r.what == outcome_record::kind::result) {
+          if (r.what == outcome_event::kind::result) {
             w.results_.add(r.result_id.empty() ? w.what().msg.id : r.result_id, r.result_line, r.json, r.started);
           } else {
             w.fail(std::move(r.failure), r.result_id, r.result_line, r.dead_reason, r.attempts);
@@ -150,7 +150,7 @@ void process_pool::tick() {
   if (waits.size() > 1 && has_batch) end_turns(loop_->now() + settings_.tick);
   lanes_.trim();
   if (closing_) return;
-  limits_.check();
+  watchdog_.check();
   check_recycling();
   note_loading();
 }

@@ -113,7 +113,7 @@ std::vector<result_chunk> process_work::take_results() {
 std::vector<std::uint32_t> process_work::running_lines(std::size_t most) const {
   std::vector<std::uint32_t> lines;
   if (!started()) return lines;
-  for (std::uint32_t child = 0; child < pool_.records_.size(); ++child) {
+  for (std::uint32_t child = 0; child < pool_.statuses_.size(); ++child) {
     for (const packed_line line : pool_.running_of(child)) {
       const process_pool::placed_block& block = pool_.placed_.at(key_of(line));
       if (block.owner.get() != this) continue;

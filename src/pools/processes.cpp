@@ -40,7 +40,7 @@ process_pool::process_pool(process_settings settings)
       state_(shared_state::shape{settings_.processes + 1, settings_.threads, settings_.parked}),
       arena_(state_.arena(), arena_bytes(state_)),
       readers_(state_.writers()),
-      records_(settings_.processes + 1) {
+      statuses_(settings_.processes + 1) {
   shared_header& h = state_.header();
   copy_name(h.worker, sizeof h.worker, settings_.worker, "worker's name");
   copy_name(h.default_task, sizeof h.default_task, settings_.default_task, "default task's name");
@@ -54,7 +54,7 @@ process_pool::process_pool(process_settings settings)
   charging_.retries = settings_.retries;
   charging_.worker = settings_.worker;
   charging_.default_task = settings_.default_task;
-  children::events on;
+  child_processes::events on;
   on.starting = settings_.waiting_process;
   on.news = [this] {
     const std::lock_guard<std::mutex> with_loop(news_mutex_);
@@ -87,8 +87,8 @@ process_pool::process_pool(process_settings settings)
       });
     };
   }
-  children_ =
-      std::make_unique<children>(settings_.command, state_.memory(), bodies_.memory(), std::move(on), settings_.adopt);
+  processes_ = std::make_unique<child_processes>(settings_.command, state_.memory(), bodies_.memory(), std::move(on),
+                                                 settings_.adopt);
 }
 
 process_pool::~process_pool() { stop(); }
@@ -117,11 +117,11 @@ child_description process_pool::start(log_sink* log) {
     std::uint32_t ready = 0;
     for (std::uint32_t i = 0; i < settings_.processes; ++i) {
       const auto state = static_cast<child_state>(state_.child(i).state.load(std::memory_order_acquire));
-      if (state == child_state::ready && children_->pid(i) != 0) ++ready;
+      if (state == child_state::ready && processes_->pid(i) != 0) ++ready;
       // Also before the child is ready, because its tasks may not fit into the ring.
       const std::uint32_t writer = state_.first_writer(i);
       child_description others;  // the same as the first
-      readers_[writer].read(state_, writer, [](const outcome_record&) {}, i == 0 ? first : others);
+      readers_[writer].read(state_, writer, [](const outcome_event&) {}, i == 0 ? first : others);
     }
     if (ready == settings_.processes || clock::now() >= deadline) break;
     if (ready > 0 && state_.header().may_load.load(std::memory_order_relaxed) == 0) {
@@ -145,7 +145,7 @@ child_description process_pool::start(log_sink* log) {
   lock.unlock();
   let_load();
   defers_ = first.facts.count(kFactDefers) != 0;
-  limits_.learn(first.facts[kFactLimits]);
+  watchdog_.learn(first.facts[kFactResourceLimits]);
   return first;
 }
 
@@ -155,19 +155,19 @@ void process_pool::let_load() noexcept {
 }
 
 void process_pool::note_loading() {
-  for (std::uint32_t child = 0; child < records_.size() && log_ != nullptr; ++child) {
-    child_record& record = records_[child];
+  for (std::uint32_t child = 0; child < statuses_.size() && log_ != nullptr; ++child) {
+    process_status& status = statuses_[child];
     const auto state = static_cast<child_state>(state_.child(child).state.load(std::memory_order_relaxed));
-    if (record.running && state == child_state::ready && settings_.on_ready) settings_.on_ready();
-    if (!record.running || state != child_state::starting) continue;
+    if (status.running && state == child_state::ready && settings_.on_ready) settings_.on_ready();
+    if (!status.running || state != child_state::starting) continue;
     if (child != 0 && state_.header().may_load.load(std::memory_order_relaxed) == 0) {
-      record.started = clock::now();  // it only waits for the first
+      status.started = clock::now();  // it only waits for the first
     }
-    const auto took = std::chrono::duration_cast<std::chrono::seconds>(clock::now() - record.started);
-    if (took < record.next_note) continue;
-    record.next_note = 2 * took;
+    const auto took = std::chrono::duration_cast<std::chrono::seconds>(clock::now() - status.started);
+    if (took < status.next_note) continue;
+    status.next_note = 2 * took;
     log_->log(took < kLongLoad ? LEVERET_INFO : LEVERET_WARNING, "child_loading", {},
-              "process " + std::to_string(children_->loading_pid(child)) +
+              "process " + std::to_string(processes_->loading_pid(child)) +
                   " has been importing the app or entering its " + "lifespan for " + std::to_string(took.count()) +
                   " s; it takes jobs when that is done");
   }
@@ -194,11 +194,11 @@ void process_pool::attach(loop& l, const registry& tasks, log_sink& log, job_con
 }
 
 void process_pool::start_child(std::uint32_t child) {
-  if (records_[child].running) return;
-  records_[child] = {};
-  limits_.reset(child);
-  records_[child].running = true;
-  records_[child].started = clock::now();
+  if (statuses_[child].running) return;
+  statuses_[child] = {};
+  watchdog_.reset(child);
+  statuses_[child].running = true;
+  statuses_[child].started = clock::now();
   state_.child(child).state.store(static_cast<std::uint32_t>(child_state::starting), std::memory_order_relaxed);
   state_.child(child).used_up.store(0, std::memory_order_relaxed);
   state_.child(child).retired.store(0, std::memory_order_seq_cst);
@@ -206,13 +206,13 @@ void process_pool::start_child(std::uint32_t child) {
     const std::lock_guard<std::mutex> lock(mutex_);
     ++alive_;
   }
-  children_->start(child);
+  processes_->start(child);
 }
 
 std::vector<pid_t> process_pool::pids() const {
   std::vector<pid_t> all;
   all.reserve(settings_.processes);
-  for (std::uint32_t i = 0; i < settings_.processes; ++i) all.push_back(children_->pid(i));
+  for (std::uint32_t i = 0; i < settings_.processes; ++i) all.push_back(processes_->pid(i));
   return all;
 }
 
@@ -221,7 +221,7 @@ std::vector<pid_t> process_pool::pids() const {
 std::optional<std::uint32_t> process_pool::busy_threads() const {
   std::uint32_t busy = 0;
   for (std::uint32_t child = 0; child < settings_.processes; ++child) {
-    if (!records_[child].running) continue;
+    if (!statuses_[child].running) continue;
     for (std::uint32_t t = 0; t < settings_.threads; ++t) {
       if (state_.writer(state_.first_writer(child) + t).running.load(std::memory_order_relaxed) != 0) ++busy;
     }
@@ -232,7 +232,7 @@ std::optional<std::uint32_t> process_pool::busy_threads() const {
 bool process_pool::has_free_thread() const {
   for (std::uint32_t child = 0; child < settings_.processes; ++child) {
     const shared_child& c = state_.child(child);
-    if (!records_[child].running || c.is_leaving()) continue;
+    if (!statuses_[child].running || c.is_leaving()) continue;
     if (static_cast<child_state>(c.state.load(std::memory_order_relaxed)) != child_state::ready) continue;
     for (std::uint32_t t = 0; t < settings_.threads; ++t) {
       if (state_.writer(state_.first_writer(child) + t).running.load(std::memory_order_relaxed) == 0) return true;
@@ -277,7 +277,7 @@ std::vector<const times_table*> process_pool::times() const {
 void process_pool::cancel(std::string_view job_id, unix_ms time) { state_.cancelled().add(job_id, time); }
 
 bool process_pool::kill_job(std::string_view job_id) {
-  if (!closing_ && settings_.interrupts) limits_.cancel(job_id);
+  if (!closing_ && settings_.interrupts) watchdog_.cancel(job_id);
   return true;
 }
 
@@ -404,7 +404,7 @@ void process_pool::ring(std::uint32_t lane, int sleepers) noexcept {
 
 bool process_pool::abandon() {
   closing_ = true;
-  children_->stop();
+  processes_->stop();
   return true;
 }
 
@@ -438,7 +438,7 @@ void process_pool::stop() {
     std::unique_lock<std::mutex> lock(mutex_);
     changed_.wait_for(lock, kExitTime, [this] { return alive_ == 0; });
   }
-  children_->stop(kExitTime);
+  processes_->stop(kExitTime);
 }
 
 }  // namespace leveret::core

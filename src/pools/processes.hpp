@@ -31,8 +31,8 @@
 #include "base/loop.hpp"
 #include "handlers/attempt.hpp"
 #include "pools/arena.hpp"
-#include "pools/children.hpp"
-#include "pools/line_limits.hpp"
+#include "pools/child_processes.hpp"
+#include "pools/job_watchdog.hpp"
 #include "pools/outcome_stream.hpp"
 #include "pools/pool.hpp"
 #include "pools/process_work.hpp"
@@ -51,8 +51,8 @@ inline constexpr const char* kFactOrdered = "ordered";
 inline constexpr const char* kFactEnded = "ended";
 
 struct process_settings {
-  std::vector<std::string> command;  ///< the command that starts a child (children.hpp)
-  children::hand_over waiting_process;
+  std::vector<std::string> command;  ///< the command that starts a child (child_processes.hpp)
+  child_processes::hand_over waiting_process;
   std::uint32_t processes = 1;
   std::uint32_t threads = 1;  ///< in each child
   std::uint32_t parked = 0;   ///< attempts in each child that may continue without a thread
@@ -68,7 +68,7 @@ struct process_settings {
   std::function<bool()> stopped;   ///< called while children start: returns whether they are no longer needed
   std::function<void()> on_ready;  ///< called at each tick at which a child is ready; may be null
   std::chrono::milliseconds drain_patience{1'000};  ///< how long the other lines of a killed child may take to finish
-  bool adopt = false;                               ///< as in children
+  bool adopt = false;                               ///< as in child_processes
   bool preload = false;                             ///< a template forks the children; needs `adopt`
   bool interrupts = true;  ///< false: hard limits and cancellations by force end no running job
   std::chrono::milliseconds tick{100};
@@ -120,7 +120,7 @@ class process_pool final : public pool {
     state_.header().cancellations_known_at.store(time, std::memory_order_release);
   }
   [[nodiscard]] bool kill_job(std::string_view job_id) override;
-  void find_stack(const std::string& job_id, const stack_reply& then) override { limits_.find_stack(job_id, then); }
+  void find_stack(const std::string& job_id, const stack_reply& then) override { watchdog_.find_stack(job_id, then); }
   /// Kills the children. When it returns, nothing is running.
   [[nodiscard]] bool abandon() override;
   void stop() override;
@@ -130,7 +130,7 @@ class process_pool final : public pool {
 
  private:
   friend class process_work;
-  friend class line_limits;
+  friend class job_watchdog;
   using clock = loop::clock;
 
   // Lines that wait for a place in shared memory.
@@ -151,7 +151,7 @@ class process_pool final : public pool {
     std::uint64_t bytes = 0;
     body data;
   };
-  struct child_record {
+  struct process_status {
     bool running = false;
     std::uint32_t failures = 0;  // failed starts in a row
     clock::time_point started{};
@@ -210,8 +210,8 @@ class process_pool final : public pool {
   std::map<std::uint32_t, std::deque<waiting_lines>> waiting_;  // by lane; none is empty
   queue_lanes lanes_{state_.header()};
   std::vector<leaving_block> leaving_;
-  std::vector<child_record> records_;
-  line_limits limits_{*this};
+  std::vector<process_status> statuses_;
+  job_watchdog watchdog_{*this};
   const own_times times_ = make_times();  // for attempts that ended with their process
   shared_times killed_times_{*times_};
   child_deaths deaths_;
@@ -229,7 +229,7 @@ class process_pool final : public pool {
   std::vector<child_end> early_ends_;
   std::uint32_t alive_ = 0;
 
-  std::unique_ptr<children> children_;  // last, because its events use everything above
+  std::unique_ptr<child_processes> processes_;  // last, because its events use everything above
 };
 
 }  // namespace leveret::core

@@ -104,7 +104,7 @@ shared_state::shared_state(shape s) {
   auto* h = new (base_) shared_header;
   h->magic = kMagic;
   h->bytes = bytes_;
-  h->children = s.children;
+  h->processes = s.processes;
   h->threads = s.threads;
   h->parked = s.parked;
   h->parent = getpid();
@@ -120,7 +120,7 @@ shared_state::shared_state(int memory) : memory_(memory) {
     memory_ = -1;
     throw std::runtime_error("cannot join the pool: its memory is not of this version of Leveret");
   }
-  lay_out({head.children, head.threads, head.parked});
+  lay_out({head.processes, head.threads, head.parked});
   if (bytes_ != head.bytes) throw std::runtime_error("cannot join the pool: its memory has another layout");
   base_ = map(memory_, bytes_);
 }
@@ -131,11 +131,11 @@ shared_state::~shared_state() {
 }
 
 void shared_state::lay_out(shape s) noexcept {
-  const std::size_t writers = std::size_t{s.children} * (s.threads + 1);
-  children_at_ = round_up(sizeof(shared_header), 4096);
-  writers_at_ = round_up(children_at_ + s.children * sizeof(shared_child), 4096);
+  const std::size_t writers = std::size_t{s.processes} * (s.threads + 1);
+  processes_at_ = round_up(sizeof(shared_header), 4096);
+  writers_at_ = round_up(processes_at_ + s.processes * sizeof(shared_child), 4096);
   parked_at_ = round_up(writers_at_ + writers * sizeof(shared_writer), 4096);
-  rings_at_ = round_up(parked_at_ + std::size_t{s.children} * s.parked * sizeof(shared_parked), 4096);
+  rings_at_ = round_up(parked_at_ + std::size_t{s.processes} * s.parked * sizeof(shared_parked), 4096);
   times_at_ = round_up(rings_at_ + writers * kRingBytes, 4096);
   lanes_at_ = round_up(times_at_ + writers * sizeof(times_table), 4096);
   arena_at_ = round_up(lanes_at_ + kLanes * sizeof(shared_lane), 4096);
@@ -144,7 +144,7 @@ void shared_state::lay_out(shape s) noexcept {
 }
 
 shared_child& shared_state::child(std::uint32_t i) const noexcept {
-  return reinterpret_cast<shared_child*>(base_ + children_at_)[i];
+  return reinterpret_cast<shared_child*>(base_ + processes_at_)[i];
 }
 shared_writer& shared_state::writer(std::uint32_t i) const noexcept {
   return reinterpret_cast<shared_writer*>(base_ + writers_at_)[i];

@@ -100,10 +100,10 @@ struct shared_lane {
 struct shared_header {
   std::uint64_t magic;
   std::uint64_t bytes;
-  std::uint32_t children;  ///< the last one is the quarantine child
-  std::uint32_t threads;   ///< in each child
-  std::uint32_t parked;    ///< attempts in each child that may continue without a thread
-  std::int32_t parent;     ///< the worker process's id
+  std::uint32_t processes;  ///< the last one is the quarantine child
+  std::uint32_t threads;    ///< in each child
+  std::uint32_t parked;     ///< attempts in each child that may continue without a thread
+  std::int32_t parent;      ///< the worker process's id
 
   // The settings for attempts (run_settings).
   std::int32_t max_retries;
@@ -269,7 +269,7 @@ class block_view {
 class shared_state {
  public:
   struct shape {
-    std::uint32_t children = 2;  ///< including the quarantine child
+    std::uint32_t processes = 2;  ///< including the quarantine child
     std::uint32_t threads = 1;
     std::uint32_t parked = 0;
   };
@@ -284,7 +284,7 @@ class shared_state {
   [[nodiscard]] int memory() const noexcept { return memory_; }
   [[nodiscard]] shared_header& header() const noexcept { return *reinterpret_cast<shared_header*>(base_); }
   [[nodiscard]] std::uint32_t writers_per_child() const noexcept { return header().threads + 1; }
-  [[nodiscard]] std::uint32_t writers() const noexcept { return header().children * writers_per_child(); }
+  [[nodiscard]] std::uint32_t writers() const noexcept { return header().processes * writers_per_child(); }
   [[nodiscard]] std::uint32_t first_writer(std::uint32_t child) const noexcept { return child * writers_per_child(); }
   [[nodiscard]] shared_child& child(std::uint32_t i) const noexcept;
   [[nodiscard]] shared_writer& writer(std::uint32_t i) const noexcept;
@@ -311,7 +311,7 @@ class shared_state {
   int memory_ = -1;
   char* base_ = nullptr;
   std::size_t bytes_ = 0;
-  std::uint64_t children_at_ = 0;
+  std::uint64_t processes_at_ = 0;
   std::uint64_t writers_at_ = 0;
   std::uint64_t parked_at_ = 0;
   std::uint64_t rings_at_ = 0;

@@ -58,7 +58,7 @@ void child_sender::end_message() {
   const sent_children sent{to_.chosen_id.empty() ? m.id : to_.chosen_id, jobs_, std::string(without_large(to_.queue)),
                            task_};
   changes_.entries.push_back({sent_gate(group_), std::move(key), sent_text(sent)});
-  if (s.options.on_publish) recorded_.push_back(m);
+  if (s.options.on_publish) captured_.push_back(m);
   changes_.staged.push_back({group_, messages_++, std::move(m)});
   bytes_ += lines_.size() + kBytesOfAMessage;
   children_ += std::exchange(jobs_, 0);
@@ -83,7 +83,7 @@ gate_answer child_sender::finish(std::string key, std::string value) {
       since_};
   gate_answer answer = client_.change_gates(last);
   if (answer.opening == opening_status::opened) {
-    for (const message& m : recorded_) client_.state_->options.on_publish(m);
+    for (const message& m : captured_) client_.state_->options.on_publish(m);
   }
   return answer;
 }

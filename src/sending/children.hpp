@@ -46,7 +46,7 @@ class child_sender {
   std::size_t bytes_ = 0;
   std::uint64_t messages_ = 0;
   std::uint32_t children_ = 0;
-  std::vector<message> recorded_;  // for `client_options::on_publish`, if it is set
+  std::vector<message> captured_;  // for `client_options::on_publish`, if it is set
 };
 
 }  // namespace leveret::core

@@ -23,7 +23,7 @@
 namespace leveret::core {
 
 struct client_options {
-  limits lim;
+  transport_limits lim;
   std::chrono::milliseconds publish_deadline{30'000};
   std::size_t batch_bytes = 64u << 10;
   /// How long a single job waits for others that can share its message.
@@ -47,7 +47,7 @@ struct capabilities : broker_behaviour {
   bool facts = true;             ///< facts are stored, and each role has one leader
   bool transactions = false;     ///< messages can be stored in a transaction of the caller: see `query_to_publish`
   bool gates = false;            ///< jobs can be parked, and can keep steps (message/gates.hpp)
-  bool records = false;          ///< records of finished jobs are wanted: see `limits::keep_finished`
+  bool records = false;          ///< records of finished jobs are wanted: see `transport_limits::keep_finished`
 };
 
 /// Where a job is that was sent alone. Its message may have other jobs too.

@@ -13,14 +13,15 @@ namespace leveret::core {
 namespace {
 
 /// `display_url` has refused other schemes.
-std::unique_ptr<transport> open_broker(const std::string& url, loop& l, const limits& lim) {
+std::unique_ptr<transport> open_broker(const std::string& url, loop& l, const transport_limits& lim) {
   if (postgresql::is_postgresql_url(url)) return open_postgresql(url, l, lim);
   if (url.rfind("memory:", 0) == 0) return open_memory(url, l, lim);
   return url.rfind("sqlite:", 0) == 0 ? open_sqlite(url, l, lim) : open_rabbitmq(url, l, lim);
 }
 
 /// Null for Redis, which is not a transport.
-std::unique_ptr<transport> open_database(const std::string& url, loop& l, const limits& lim, store_need need) {
+std::unique_ptr<transport> open_database(const std::string& url, loop& l, const transport_limits& lim,
+                                         store_need need) {
   (void)display_results_url(url);  // throws for an invalid URL, without repeating a password
   if (postgresql::is_postgresql_url(url)) return open_postgresql(url, l, lim, need);
   return url.compare(0, 5, "redis") == 0 ? nullptr : open_sqlite(url, l, lim);
@@ -28,14 +29,14 @@ std::unique_ptr<transport> open_database(const std::string& url, loop& l, const 
 
 }  // namespace
 
-std::unique_ptr<backend> open_results_store(const std::string& url, loop& l, const limits& lim) {
+std::unique_ptr<backend> open_results_store(const std::string& url, loop& l, const transport_limits& lim) {
   std::unique_ptr<transport> database = open_database(url, l, lim, store_need::now);
   if (database) return database;
   return open_redis(url, l, lim, store_need::now);
 }
 
 std::unique_ptr<transport> with_store(std::unique_ptr<transport> broker, const std::string& url,
-                                      std::shared_ptr<const signing_keys> keys, loop& l, const limits& lim,
+                                      std::shared_ptr<const signing_keys> keys, loop& l, const transport_limits& lim,
                                       store_need need) {
   std::unique_ptr<transport> database = open_database(url, l, lim, need);
   if (database) return with_gates(std::move(broker), std::move(database), std::move(keys), l, lim);
@@ -44,11 +45,12 @@ std::unique_ptr<transport> with_store(std::unique_ptr<transport> broker, const s
   return with_results(std::move(broker), open_redis(url, l, lim, need), l, lim);
 }
 
-std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const limits& lim) {
+std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const transport_limits& lim) {
   return open_transport(url, l, lim, store_need::now);
 }
 
-std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const limits& lim, store_need need) {
+std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const transport_limits& lim,
+                                          store_need need) {
   (void)display_url(url);  // throws for an invalid URL, without repeating a password
   const broker_and_results split = split_results(std::string(trimmed(url)));
   std::shared_ptr<const signing_keys> keys = signing_keys_of_environment();

@@ -49,7 +49,7 @@ void refuse_list(std::string_view rest) {
 
 }  // namespace
 
-maybe_failure wrong_facts(const std::vector<fact>& changes, const limits& lim) {
+maybe_failure wrong_facts(const std::vector<fact>& changes, const transport_limits& lim) {
   for (const fact& f : changes) {
     const auto wrong = [&f](const std::string& why) {
       return failure{errc::invalid_argument, "cannot set the fact \"" + f.name.substr(0, 100) + "\": " + why};

@@ -59,7 +59,7 @@ struct health {
   std::string detail;  ///< for people: what the transport waits for, and since when
 };
 
-struct limits {
+struct transport_limits {
   std::uint32_t prefetch_messages = 64;
   std::uint64_t prefetch_bytes = 32ull << 20;
   /// Larger messages are refused when they are published. It leaves room for the id and the errors of a job.
@@ -234,9 +234,9 @@ class transport : public backend {
   virtual void release(std::vector<delivery_token> tokens, done then) = 0;
 
   /// Passes on result chunks for the address `reply`, starting with those that are already stored. Results that no
-  /// program watches stay stored for `limits::keep_results`. A chunk without lines (first_line 0) reports a job's
-  /// progress, on brokers that do not store reports: `id` is the job's id, and `data` the report's body. The callback
-  /// is called on the loop until `unwatch`.
+  /// program watches stay stored for `transport_limits::keep_results`. A chunk without lines (first_line 0) reports a
+  /// job's progress, on brokers that do not store reports: `id` is the job's id, and `data` the report's body. The
+  /// callback is called on the loop until `unwatch`.
   virtual void watch(const std::string& reply, std::function<void(result_chunk)> on_result, done then) = 0;
   virtual void unwatch(const std::string& reply, done then) = 0;
   /// Notes that a caller waits for results until then. A transport that polls looks more often.
@@ -267,7 +267,7 @@ class database_transport : public transport,
 };
 
 /// Returns what is wrong with changes that were passed to `set_facts`, if anything.
-[[nodiscard]] maybe_failure wrong_facts(const std::vector<fact>& changes, const limits& lim);
+[[nodiscard]] maybe_failure wrong_facts(const std::vector<fact>& changes, const transport_limits& lim);
 /// Why the broker at `where` cannot do something, with the remedy.
 [[nodiscard]] failure keeps_no_gates(const std::string& where, const std::string& doing);
 [[nodiscard]] failure ends_no_delay(const std::string& where);
@@ -276,13 +276,13 @@ class database_transport : public transport,
 /// `?results=` with the URL of a store (results_store.hpp). Blocks until connected (RabbitMQ: at most
 /// limits.connect_timeout). Throws `error` (broker_unavailable, storage), or std::invalid_argument for an invalid URL.
 /// `loop` must outlive the transport.
-[[nodiscard]] std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const limits& lim);
+[[nodiscard]] std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const transport_limits& lim);
 
 /// open_transport calls one of these.
-[[nodiscard]] std::unique_ptr<transport> open_memory(const std::string& url, loop& l, const limits& lim);
-[[nodiscard]] std::unique_ptr<transport> open_sqlite(const std::string& url, loop& l, const limits& lim);
-[[nodiscard]] std::unique_ptr<transport> open_postgresql(const std::string& url, loop& l, const limits& lim);
-[[nodiscard]] std::unique_ptr<transport> open_rabbitmq(const std::string& url, loop& l, const limits& lim);
+[[nodiscard]] std::unique_ptr<transport> open_memory(const std::string& url, loop& l, const transport_limits& lim);
+[[nodiscard]] std::unique_ptr<transport> open_sqlite(const std::string& url, loop& l, const transport_limits& lim);
+[[nodiscard]] std::unique_ptr<transport> open_postgresql(const std::string& url, loop& l, const transport_limits& lim);
+[[nodiscard]] std::unique_ptr<transport> open_rabbitmq(const std::string& url, loop& l, const transport_limits& lim);
 
 /// The URL for people: the absolute path or host, never a password. Throws std::invalid_argument for an invalid URL.
 [[nodiscard]] std::string display_url(const std::string& url);

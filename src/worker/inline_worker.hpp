@@ -26,7 +26,7 @@ struct inline_worker_options {
   std::uint64_t seed = 1;                 ///< for the random part of retry delays
   std::optional<unix_ms> now;             ///< the time at its start; nullopt: the system's time
   bool nests = false;                     ///< handlers call `run_until_idle` for the jobs that they send; no limits
-  limits lim = {};
+  transport_limits lim = {};
 };
 
 /// What became of jobs that did not succeed.

@@ -61,7 +61,6 @@ void check_worker_options(const worker_options& options, const registry& tasks) 
   }
   for (const std::string& queue : options.queues) check_queue_name(queue);
   for (const std::string& queue : options.first_queues) check_queue_name(queue);
-  if (!options.ended_queue.empty()) check_queue_name(options.ended_queue);
   if (options.max_memory > 0 && options.max_memory < kLeastMemory) {
     throw std::invalid_argument("cannot start a worker: " + std::to_string(options.max_memory) +
                                 " bytes of memory; at least 16 MiB");
@@ -171,7 +170,7 @@ struct worker::state {
   // Destroyed in reverse order: the pool's threads end before the transport to which they post, and the loop ends last.
   thread_loop events;
   std::unique_ptr<transport> broker;
-  std::unique_ptr<process_pool> children;  // until `start`
+  std::unique_ptr<process_pool> processes;  // until `start`
   std::unique_ptr<pool> handlers;
   std::unique_ptr<tracker> decisions;
   std::unique_ptr<pauses> paused;
@@ -289,7 +288,7 @@ struct worker::state {
   }
 };
 
-worker::worker(worker_options options, const registry& tasks, log_sink& log, std::unique_ptr<process_pool> children) {
+worker::worker(worker_options options, const registry& tasks, log_sink& log, std::unique_ptr<process_pool> processes) {
   check_worker_options(options, tasks);
   if (options.queues.empty()) options.queues = queues_of(tasks);
   std::sort(options.queues.begin(), options.queues.end());
@@ -313,7 +312,7 @@ worker::worker(worker_options options, const registry& tasks, log_sink& log, std
   static std::atomic<std::uint64_t> workers{0};
   const std::uint64_t number = ++workers;
   state_->report_name = state_->options.name + (number > 1 ? "#" + std::to_string(number) : "");
-  state_->children = std::move(children);
+  state_->processes = std::move(processes);
 }
 
 worker::~worker() { stop(std::chrono::milliseconds(0)); }
@@ -325,9 +324,9 @@ void worker::start() {
   };
   if (s.options.lim.client_name.empty()) s.options.lim.client_name = s.report_name;
   s.broker = open_transport(s.options.url, s.events, s.options.lim);
-  if (s.children) {
-    s.children->attach(s.events, s.tasks, s.log, s.jobs);
-    s.handlers = std::move(s.children);
+  if (s.processes) {
+    s.processes->attach(s.events, s.tasks, s.log, s.jobs);
+    s.handlers = std::move(s.processes);
   } else {
     s.handlers = std::make_unique<thread_pool>(s.options.threads, s.running, s.events);
   }
@@ -339,7 +338,7 @@ void worker::start() {
   settings.start_once = s.options.start_once;
   // With fewer messages than threads, some threads would have no job.
   settings.most = {s.options.lim.prefetch_messages, s.options.lim.prefetch_bytes};
-  if (settings.most.messages == limits{}.prefetch_messages) {
+  if (settings.most.messages == transport_limits{}.prefetch_messages) {
     settings.most.messages = std::max(settings.most.messages, s.options.threads);
   }
   if (s.options.max_memory > 0) {

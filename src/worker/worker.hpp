@@ -20,7 +20,7 @@ namespace leveret::core {
 
 /// A fact that a child process may tell: `worker_options::start_once`, with commas between the queues.
 inline constexpr const char* kFactStartOnce = "start_once";
-/// Another one: `limits::keep_finished`, in seconds.
+/// Another one: `transport_limits::keep_finished`, in seconds.
 inline constexpr const char* kFactKeepFinished = "keep_finished";
 
 struct worker_options {
@@ -34,14 +34,12 @@ struct worker_options {
   std::vector<std::string> first_queues;
   /// The queues of tasks whose jobs no fault may start twice. RabbitMQ sends few of their messages in advance.
   std::vector<std::string> start_once;
-  /// The queue for notices of ended jobs whose messages name none. Empty: there are none.
-  std::string ended_queue;
   std::uint32_t threads = 0;  ///< 0: one for each core that the process can use
   bool burst = false;
   std::string default_task;
   retry_policy retries;
   std::int32_t max_crashes = 3;
-  limits lim;
+  transport_limits lim;
   /// Memory for messages in bytes (see kMemoryPerByte); 0: lim.prefetch_bytes for each queue.
   std::uint64_t max_memory = 0;
   std::string name;                                       ///< in records; empty: host:pid
@@ -72,10 +70,10 @@ void check_worker_options(const worker_options& options, const registry& tasks);
 
 class worker {
  public:
-  /// `tasks` and `log` must outlive the worker. `children`: the started processes that run the handlers; null: threads
+  /// `tasks` and `log` must outlive the worker. `processes`: the started processes that run the handlers; null: threads
   /// of this process do. Throws std::invalid_argument for invalid options.
   worker(worker_options options, const registry& tasks, log_sink& log,
-         std::unique_ptr<process_pool> children = nullptr);
+         std::unique_ptr<process_pool> processes = nullptr);
   /// As stop without a grace period.
   ~worker();
   worker(const worker&) = delete;

@@ -365,15 +365,15 @@ std::string exchanged(side& s, const std::string& key, const std::string& expect
   return found;
 }
 
-core::limits impatient(harness& h) {
-  core::limits lim = h.test_limits();
+core::transport_limits impatient(harness& h) {
+  core::transport_limits lim = h.test_limits();
   lim.sending_lease = std::chrono::milliseconds(300);
   return lim;
 }
 
 /// Its lease is longer than any test, on any machine.
-core::limits patient(harness& h) {
-  core::limits lim = h.test_limits();
+core::transport_limits patient(harness& h) {
+  core::transport_limits lim = h.test_limits();
   lim.sending_lease = std::chrono::hours(1);
   return lim;
 }

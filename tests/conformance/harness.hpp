@@ -63,12 +63,12 @@ class harness {
   virtual ~harness() = default;
 
   /// Transports opened by one harness share a broker, and with no other's.
-  [[nodiscard]] virtual std::unique_ptr<core::transport> open(core::loop& l, const core::limits& lim) = 0;
+  [[nodiscard]] virtual std::unique_ptr<core::transport> open(core::loop& l, const core::transport_limits& lim) = 0;
   /// A name that no other test uses, where the broker is shared.
   [[nodiscard]] virtual std::string unique(const std::string& name) = 0;
   [[nodiscard]] virtual std::unique_ptr<other_consumer> consume(const std::string& queue, core::window w) = 0;
   /// Limits with times short enough for tests.
-  [[nodiscard]] virtual core::limits test_limits() const { return {}; }
+  [[nodiscard]] virtual core::transport_limits test_limits() const { return {}; }
 };
 
 struct kind {

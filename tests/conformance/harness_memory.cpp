@@ -40,7 +40,7 @@ class memory_consumer final : public other_consumer {
 
 class memory_harness final : public harness {
  public:
-  std::unique_ptr<core::transport> open(core::loop& l, const core::limits& lim) override {
+  std::unique_ptr<core::transport> open(core::loop& l, const core::transport_limits& lim) override {
     return core::open_memory(url_, l, lim);
   }
   std::string unique(const std::string& name) override { return name; }

@@ -22,15 +22,15 @@ class postgresql_consumer final : public puppet_consumer {
 
 class postgresql_harness final : public harness {
  public:
-  std::unique_ptr<core::transport> open(core::loop& l, const core::limits& lim) override {
+  std::unique_ptr<core::transport> open(core::loop& l, const core::transport_limits& lim) override {
     return core::open_postgresql(url_, l, lim);
   }
   std::string unique(const std::string& name) override { return name; }
   std::unique_ptr<other_consumer> consume(const std::string& queue, core::window w) override {
     return std::make_unique<postgresql_consumer>(*this, url_, queue, w);
   }
-  [[nodiscard]] core::limits test_limits() const override {
-    core::limits lim;
+  [[nodiscard]] core::transport_limits test_limits() const override {
+    core::transport_limits lim;
     lim.connect_timeout = kPatience;
     return lim;
   }

@@ -15,7 +15,7 @@ using testing_support::rabbitmq_node;
 class direct_harness : public harness {
  public:
   explicit direct_harness(std::string url) : url_(std::move(url)) {}
-  std::unique_ptr<core::transport> open(core::loop& l, const core::limits& lim) override {
+  std::unique_ptr<core::transport> open(core::loop& l, const core::transport_limits& lim) override {
     return core::open_rabbitmq(url_, l, lim);
   }
   std::string unique(const std::string& name) override {
@@ -27,8 +27,8 @@ class direct_harness : public harness {
   std::unique_ptr<other_consumer> consume(const std::string&, core::window) override {
     throw std::logic_error("a consumer's harness makes no consumers");
   }
-  [[nodiscard]] core::limits test_limits() const override {
-    core::limits lim;
+  [[nodiscard]] core::transport_limits test_limits() const override {
+    core::transport_limits lim;
     lim.reconnect_max = std::chrono::milliseconds(500);
     lim.connect_timeout = kPatience;
     return lim;

@@ -9,7 +9,7 @@ namespace {
 
 class sqlite_harness final : public harness {
  public:
-  std::unique_ptr<core::transport> open(core::loop& l, const core::limits& lim) override {
+  std::unique_ptr<core::transport> open(core::loop& l, const core::transport_limits& lim) override {
     return core::open_sqlite(folder_.url(), l, lim);
   }
   std::string unique(const std::string& name) override { return name; }

@@ -15,14 +15,14 @@ class stored_harness final : public harness {
   stored_harness(std::unique_ptr<harness> broker, std::string store)
       : broker_(std::move(broker)), store_(std::move(store)) {}
 
-  std::unique_ptr<core::transport> open(core::loop& l, const core::limits& lim) override {
+  std::unique_ptr<core::transport> open(core::loop& l, const core::transport_limits& lim) override {
     return core::with_store(broker_->open(l, lim), store_, nullptr, l, lim);
   }
   std::string unique(const std::string& name) override { return broker_->unique(name); }
   std::unique_ptr<other_consumer> consume(const std::string& queue, core::window w) override {
     return broker_->consume(queue, w);
   }
-  [[nodiscard]] core::limits test_limits() const override { return broker_->test_limits(); }
+  [[nodiscard]] core::transport_limits test_limits() const override { return broker_->test_limits(); }
 
  private:
   const std::unique_ptr<harness> broker_;

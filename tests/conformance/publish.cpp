@@ -111,7 +111,7 @@ TEST_P(conformance, publishing_nothing_is_answered) {
 }
 
 TEST_P(conformance, a_message_of_the_largest_size_is_accepted_and_one_byte_more_is_refused) {
-  core::limits lim = broker().test_limits();
+  core::transport_limits lim = broker().test_limits();
   lim.max_message_bytes = 5'000;
   side s(broker(), lim);
   const std::string queue = declared(s);

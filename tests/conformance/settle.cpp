@@ -146,7 +146,7 @@ TEST_P(conformance, a_delivery_whose_settlement_failed_comes_again_when_its_cons
 
 TEST_P(conformance, a_retry_that_grew_past_the_largest_message_is_stored) {
   // Refused, its jobs would run again for ever: each attempt adds its error to the line.
-  core::limits lim = broker().test_limits();
+  core::transport_limits lim = broker().test_limits();
   lim.max_message_bytes = 5'000;
   side s(broker(), lim);
   const std::string queue = declared(s);

@@ -16,7 +16,7 @@ using core::result_chunk;
 
 // ---- side ----
 
-side::side(harness& h, const core::limits& lim) : transport_(h.open(loop_, lim)) {}
+side::side(harness& h, const core::transport_limits& lim) : transport_(h.open(loop_, lim)) {}
 
 side::~side() {
   close();

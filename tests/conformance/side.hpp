@@ -58,7 +58,7 @@ class answer {
 class side {
  public:
   explicit side(harness& h) : side(h, h.test_limits()) {}
-  side(harness& h, const core::limits& lim);
+  side(harness& h, const core::transport_limits& lim);
   /// Closes; adds failures to the test for callbacks that were called never, twice or on a wrong thread.
   ~side();
   side(const side&) = delete;

@@ -60,6 +60,11 @@ def with_load(planned: Planned, features: list[str]) -> Planned:
     return planned | {"load": LOAD} if "large" in features else planned
 
 
+def _check_load(arrived: str) -> None:
+    if arrived != LOAD:
+        raise leveret.Reject("a large value has changed")
+
+
 def note_sending(ledger: Ledger, planned: Planned) -> None:
     """Note what is planned for a job that is about to be sent."""
     fields = {name: planned[name] for name in ("features", "options", "fails")}
@@ -148,8 +153,7 @@ class Site:
         where = {"worker": os.getppid(), "process": os.getpid()}
         self.ledger.note("began", name, run=run, attempt=job.retry_count, **where, id=job.id)
         try:
-            if planned.get("load", LOAD) != LOAD:
-                raise leveret.Reject("the argument has changed")
+            _check_load(planned.get("load", LOAD))
             yield run
             if not (self._folder / f"mended-{name}").exists():
                 self._crash(name, planned["features"])
@@ -183,8 +187,7 @@ class Site:
 
             if "steps" in features:
                 keep("first", job.step("first", effect, "first"))
-                if "large" in features and job.step("load", str, LOAD) != LOAD:
-                    raise leveret.Reject("the step has changed")
+                _check_load(job.step("load", str, LOAD) if "large" in features else LOAD)
             if "undo" in features:
                 keep("undo", self._charge_or_undo(name, effect))
             if "children" in features:

@@ -73,7 +73,7 @@ class Connection:
     @property
     def is_redirected(self) -> bool:
         """Whether a test engine gets the jobs."""
-        return self._record
+        return self._capture
 
     def patience(self, timeout: float | None) -> float | None:
         """Return how long to wait for results. Not at all in a test's thread, where no job runs meanwhile."""
@@ -102,7 +102,7 @@ class Connection:
         self.keep_finished = None if keep_finished is None else math.ceil(seconds(keep_finished, "keep_finished"))
         """The app's own value, in seconds."""
         self._closed = False
-        self._record: bool = False
+        self._capture: bool = False
         self.generation = 0
         """Counts the connections. Results are pushed only for jobs of the current one."""
         self._begin()
@@ -154,7 +154,7 @@ class Connection:
                     config.lookup("publish_deadline").value if deadline is None else deadline,
                     config.lookup("batch_bytes").value if size is None else size,
                     config.lookup("linger").value if linger is None else linger,
-                    record=self._record,
+                    capture=self._capture,
                     keep_finished=self.seconds_to_keep(),
                 )
                 self._client = client if self.eager_sends is None else self.eager_sends.around(client)
@@ -179,14 +179,14 @@ class Connection:
     @contextmanager
     def redirected(self, url: str) -> Generator[None]:
         """Send to another broker inside a `with` block, and capture the messages. For `leveret.testing`."""
-        before = self._url, self._results, self._closed, self._record
+        before = self._url, self._results, self._closed, self._capture
         self.close(0)
-        self._url, self._results, self._closed, self._record = url, None, False, True
+        self._url, self._results, self._closed, self._capture = url, None, False, True
         try:
             yield
         finally:
             self.close(0)
-            self._url, self._results, self._closed, self._record = before
+            self._url, self._results, self._closed, self._capture = before
 
     def send_to(self, url: str) -> None:
         """Send to another broker from now on. Workers call this with their own."""

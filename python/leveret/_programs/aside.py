@@ -82,7 +82,7 @@ class Aside:
             os.waitpid(pid, 0)
 
     def hand_over(self, words: Sequence[str], files: Sequence[int]) -> int:
-        """Give the fork what a new process would get: see `hand_over` in src/pools/children.hpp."""
+        """Give the fork what a new process would get: see `hand_over` in src/pools/child_processes.hpp."""
         with suppress(OSError):  # it has died
             if self._pid and set(files) <= set(self._reserved):
                 numbers = [2, *(each for each in self._reserved if each in files or _is_inherited(each))]

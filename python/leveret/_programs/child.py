@@ -89,7 +89,7 @@ def command(  # noqa: PLR0913 - each is named at the call
 
 
 class _Arguments:
-    """The words of `command`, and the pairs of words that src/pools/children.cpp adds.
+    """The words of `command`, and the pairs of words that src/pools/child_processes.cpp adds.
 
     Not read with argparse, which imports shutil and three libraries for compression.
     """
@@ -118,7 +118,7 @@ class _Arguments:
 
 
 def _limits_of(app: AnyApp) -> str:
-    """Return the memory and idle limits of tasks, a line for each, as src/pools/line_limits.hpp reads them."""
+    """Return the memory and idle limits of tasks, a line for each, as src/pools/job_watchdog.hpp reads them."""
     policies = {name: spec_of(task).policy for name, task in app.load().items() if isinstance(task, Task)}
     return "".join(
         f"{policy.memory_limit or 0} {policy.idle_limit_ms or 0} {name}\n"

@@ -55,7 +55,7 @@ class Sent:
 
     def _read(self) -> None:
         client = connection_of(self._app).connected
-        for message in map(Message._make, () if client is None else client.take_recorded()):
+        for message in map(Message._make, () if client is None else client.take_captured()):
             self._messages.append(message)
             self._delays[message.id] = message.delay_ms
             if b'"id_since"' in message.lines:  # a job with a chosen id is known by that, and not by its message

@@ -51,7 +51,7 @@ def wait_after(lived: float, last: float) -> float:
 def _exit_code(process: subprocess.Popen[bytes]) -> int | None:
     """Wait for a process to end. Return None if its exit code is lost, for which `Popen.wait` would return 0.
 
-    The worker's pool may reap the process first, along with those that it has adopted (src/pools/children.cpp).
+    The worker's pool may reap the process first, along with those that it has adopted (src/pools/child_processes.cpp).
     """
     try:
         code = os.waitstatus_to_exitcode(os.waitpid(process.pid, 0)[1])

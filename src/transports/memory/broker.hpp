@@ -137,7 +137,7 @@ struct broker {
 // The part of a transport that its loop uses. It outlives the transport object while callbacks are posted. The broker's
 // mutex guards everything except `killed`.
 struct connection : std::enable_shared_from_this<connection> {
-  connection(std::shared_ptr<broker> b, loop& its_loop, limits its_limits)
+  connection(std::shared_ptr<broker> b, loop& its_loop, transport_limits its_limits)
       : at(std::move(b)), l(its_loop), lim(std::move(its_limits)) {}
 
   // Calls `t` on the loop, after all earlier calls. What it owns is never destroyed under the mutex.
@@ -146,7 +146,7 @@ struct connection : std::enable_shared_from_this<connection> {
 
   const std::shared_ptr<broker> at;
   loop& l;
-  const limits lim;
+  const transport_limits lim;
   bool open = true;
   std::atomic<bool> killed{false};
   std::vector<loop::task> outbox;

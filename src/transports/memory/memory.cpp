@@ -34,7 +34,7 @@ std::uint64_t number_of_cursor(const std::string& cursor, bool backwards, const 
 
 class memory_transport final : public database_transport {
  public:
-  memory_transport(const std::string& url, loop& l, const limits& lim)
+  memory_transport(const std::string& url, loop& l, const transport_limits& lim)
       : broker_(join_broker(url)), c_(std::make_shared<connection>(broker_, l, lim)) {}
 
   ~memory_transport() override { end(fate::closed); }
@@ -512,7 +512,7 @@ memory_transport& memory_transport_of(transport& t) {
 }  // namespace
 }  // namespace memory
 
-std::unique_ptr<transport> open_memory(const std::string& url, loop& l, const limits& lim) {
+std::unique_ptr<transport> open_memory(const std::string& url, loop& l, const transport_limits& lim) {
   return std::make_unique<memory::memory_transport>(url, l, lim);
 }
 

@@ -28,11 +28,11 @@ struct browsed_message {
   message msg;
   gate_condition until = {};  ///< parked: its gate, and what it waits for
   // Set if the query named the message by its id:
-  std::optional<std::uint64_t> jobs_before;    ///< how many are in front of it: in its queue, or waiting for a permit
-  bool more_before = false;                    ///< counting stopped there, and there are more
-  std::int64_t holder = 0;                     ///< running: the process that has it; 0 if unknown
-  std::string holder_name = {};                ///< its `limits::client_name`, if the broker serves several machines
-  bool holder_gone = false;                    ///< that process has ended, and the next consumer gets the message
+  std::optional<std::uint64_t> jobs_before;  ///< how many are in front of it: in its queue, or waiting for a permit
+  bool more_before = false;                  ///< counting stopped there, and there are more
+  std::int64_t holder = 0;                   ///< running: the process that has it; 0 if unknown
+  std::string holder_name = {};  ///< its `transport_limits::client_name`, if the broker serves several machines
+  bool holder_gone = false;      ///< that process has ended, and the next consumer gets the message
   message_state state = message_state::ready;  ///< set by `find_message`
 };
 /// A page may have fewer entries than `limit` if bodies are large. `more` says whether other entries follow.

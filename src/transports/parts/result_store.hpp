@@ -52,7 +52,7 @@ class result_store : public part {
  public:
   using kept = std::function<void(std::vector<maybe_failure>)>;
 
-  /// Whether records of finished jobs are wanted: see `limits::keep_finished`.
+  /// Whether records of finished jobs are wanted: see `transport_limits::keep_finished`.
   [[nodiscard]] virtual bool wants_records() const = 0;
   /// Looks up result chunks by message id, and records by `record_id`. Those of one message come in the order in which
   /// they were first stored.

@@ -7,8 +7,8 @@
 
 #include "base/faults.hpp"
 #include "message/claim.hpp"
-#include "transports/postgresql/client/gate_records.hpp"
-#include "transports/postgresql/client/records.hpp"
+#include "transports/postgresql/client/gate_rows.hpp"
+#include "transports/postgresql/client/message_rows.hpp"
 #include "transports/replayed.hpp"
 
 namespace leveret::core::postgresql {
@@ -33,7 +33,7 @@ std::string earlier_value(session& db, const gate_entry& lost) {
   return page.entries.empty() ? lost.value : page.entries.front().value;
 }
 
-array staged_rows(const std::vector<staged_message>& staged, unix_ms now, const limits& lim) {
+array staged_rows(const std::vector<staged_message>& staged, unix_ms now, const transport_limits& lim) {
   array all;
   for (const staged_message& each : staged) {
     publication one;

@@ -10,7 +10,7 @@
 
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
-#include "transports/postgresql/client/records.hpp"
+#include "transports/postgresql/client/message_rows.hpp"
 
 namespace leveret::core::postgresql {
 namespace {

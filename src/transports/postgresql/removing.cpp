@@ -12,8 +12,8 @@
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
 #include "transports/cancelled.hpp"
-#include "transports/postgresql/client/gate_records.hpp"
-#include "transports/postgresql/client/records.hpp"
+#include "transports/postgresql/client/gate_rows.hpp"
+#include "transports/postgresql/client/message_rows.hpp"
 #include "transports/postgresql/reading.hpp"
 #include "transports/replayed.hpp"
 

@@ -5,7 +5,7 @@
 #include <utility>
 
 #include "message/queue_names.hpp"
-#include "transports/postgresql/client/records.hpp"
+#include "transports/postgresql/client/message_rows.hpp"
 #include "transports/postgresql/driver/consumer.hpp"
 #include "transports/postgresql/driver/driver.hpp"
 #include "transports/postgresql/driver/publisher.hpp"
@@ -21,7 +21,7 @@ namespace {
 
 class postgresql_transport final : public database_transport, parts::transaction_sender {
  public:
-  postgresql_transport(const address& to, loop& l, const limits& lim, store_need need)
+  postgresql_transport(const address& to, loop& l, const transport_limits& lim, store_need need)
       : driver_(to, l, lim, need),
         results_(driver_),
         consumer_(driver_, results_),
@@ -259,11 +259,12 @@ class postgresql_transport final : public database_transport, parts::transaction
 }  // namespace
 }  // namespace postgresql
 
-std::unique_ptr<transport> open_postgresql(const std::string& url, loop& l, const limits& lim) {
+std::unique_ptr<transport> open_postgresql(const std::string& url, loop& l, const transport_limits& lim) {
   return open_postgresql(url, l, lim, store_need::now);
 }
 
-std::unique_ptr<transport> open_postgresql(const std::string& url, loop& l, const limits& lim, store_need need) {
+std::unique_ptr<transport> open_postgresql(const std::string& url, loop& l, const transport_limits& lim,
+                                           store_need need) {
   return std::make_unique<postgresql::postgresql_transport>(postgresql::parse_url(url), l, lim, need);
 }
 

@@ -32,7 +32,7 @@
 #include "transports/rabbitmq/streams/cancellations.hpp"
 #include "transports/rabbitmq/streams/control.hpp"
 #include "transports/rabbitmq/streams/dead_losses.hpp"
-#include "transports/rabbitmq/streams/delivery_gate.hpp"
+#include "transports/rabbitmq/streams/delivery_hold.hpp"
 #include "transports/rabbitmq/streams/facts.hpp"
 #include "transports/rabbitmq/streams/leaders.hpp"
 #include "transports/rabbitmq/streams/queue_notes.hpp"
@@ -50,14 +50,14 @@ failure closed_failure(const std::string& what) {
 }
 
 // The URL's heartbeat has priority over the program's.
-limits with_heartbeat(limits lim, const std::vector<endpoint>& servers) {
+transport_limits with_heartbeat(transport_limits lim, const std::vector<endpoint>& servers) {
   if (servers.front().heartbeat) lim.heartbeat = *servers.front().heartbeat;
   return lim;
 }
 
 class rabbitmq_transport final : public transport, parts::dead_jobs, parts::control, parts::fact_store {
  public:
-  rabbitmq_transport(const std::string& url, loop& l, const limits& lim)
+  rabbitmq_transport(const std::string& url, loop& l, const transport_limits& lim)
       : servers_(parse_url(url)),
         where_(rabbitmq::where(servers_)),
         limits_(with_heartbeat(lim, servers_)),
@@ -88,7 +88,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
     consumers_.on_problem([this] { update_health(); });
     const auto on_streams = [this] {
       const bool open = cancellations_.problem().empty() && !(cancellations_.watched() && facts_.problem());
-      loop_.post([gate = gate_, open] { gate->set_open(open); });
+      loop_.post([hold = hold_, open] { hold->set_open(open); });
       update_health();
     };
     facts_.on_problem(on_streams);
@@ -200,7 +200,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
 
   subscription_id subscribe(const std::string& queue, window w, subscriber events) override {
     const subscription_id id = ++last_subscription_;
-    const auto shared = std::make_shared<subscriber>(gate_->guard(id, std::move(events)));
+    const auto shared = std::make_shared<subscriber>(hold_->guard(id, std::move(events)));
     run([this, id, queue, w, shared](bool open) {
       if (open) return consumers_.subscribe(id, queue, w, std::move(*shared));
       loop_.post([shared, queue] {
@@ -219,8 +219,8 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
   void unsubscribe(subscription_id id, done then) override {
     run([this, id, then](bool open) {
       const auto tell = [this, id, then] {
-        loop_.post([gate = gate_, id, then] {
-          gate->let_through(id);
+        loop_.post([hold = hold_, id, then] {
+          hold->let_through(id);
           then({});
         });
       };
@@ -476,7 +476,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
 
   const std::vector<endpoint> servers_;
   const std::string where_;
-  const limits limits_;
+  const transport_limits limits_;
   loop& loop_;
   const random_source random_;  // used on the I/O thread
 
@@ -496,7 +496,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
   leaders leaders_;
   queue_notes notes_;
   dead_losses dead_losses_;
-  const std::shared_ptr<delivery_gate> gate_ = std::make_shared<delivery_gate>();
+  const std::shared_ptr<delivery_hold> hold_ = std::make_shared<delivery_hold>();
   phase phase_ = phase::open;  // used on the I/O thread
 
   mutable std::mutex health_mutex_;  // guards health_; a leaf
@@ -515,7 +515,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
 }  // namespace
 }  // namespace rabbitmq
 
-std::unique_ptr<transport> open_rabbitmq(const std::string& url, loop& l, const limits& lim) {
+std::unique_ptr<transport> open_rabbitmq(const std::string& url, loop& l, const transport_limits& lim) {
   auto t = std::make_unique<rabbitmq::rabbitmq_transport>(url, l, lim);
   t->open();
   return t;

@@ -21,7 +21,7 @@ using namespace sqlite;
 
 class sqlite_transport final : public database_transport {
  public:
-  sqlite_transport(const location& at, loop& l, const limits& lim)
+  sqlite_transport(const location& at, loop& l, const transport_limits& lim)
       : at_(at), loop_(l), limits_(lim), writer_(at, l, lim) {}
 
   [[nodiscard]] broker_behaviour behaviour() const override {
@@ -248,7 +248,7 @@ class sqlite_transport final : public database_transport {
   void pass(std::string_view doing, operation op) {
     if (writer_.hand_in(op)) return;
     const failure why = closed_failure(std::string(doing), at_.path);
-    loop_.post(std::visit([&why](auto& kind) { return refusal(kind, why); }, op));
+    loop_.post(std::visit([&why](auto& kind) { return why_refused(kind, why); }, op));
   }
 
   /// These run `work` in a transaction that reads or writes, and answer with what it returns.
@@ -267,14 +267,14 @@ class sqlite_transport final : public database_transport {
 
   const location at_;
   loop& loop_;
-  const limits limits_;
+  const transport_limits limits_;
   std::atomic<subscription_id> last_subscription_{0};
   writer writer_;
 };
 
 }  // namespace
 
-std::unique_ptr<transport> open_sqlite(const std::string& url, loop& l, const limits& lim) {
+std::unique_ptr<transport> open_sqlite(const std::string& url, loop& l, const transport_limits& lim) {
   // One at a time in a process: creating the file opens and closes it, which would drop locks that another thread takes
   // at the same time.
   static std::mutex opening;

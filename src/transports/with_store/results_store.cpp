@@ -33,7 +33,8 @@ constexpr std::chrono::seconds kLoopPatience{5};  // for a loop that has ended a
 
 class storing_transport final : public forwarding_transport, parts::result_store, parts::control {
  public:
-  storing_transport(std::unique_ptr<transport> broker, std::unique_ptr<backend> store, loop& l, const limits& lim)
+  storing_transport(std::unique_ptr<transport> broker, std::unique_ptr<backend> store, loop& l,
+                    const transport_limits& lim)
       : forwarding_transport(std::move(broker)), loop_(l), store_(std::move(store)), claims_(*store_, l, lim) {}
 
   parts::result_store* results() override { return this; }
@@ -434,7 +435,7 @@ std::string display_results_url(const std::string& url) {
 }
 
 std::unique_ptr<transport> with_results(std::unique_ptr<transport> broker, std::unique_ptr<backend> store, loop& l,
-                                        const limits& lim) {
+                                        const transport_limits& lim) {
   return std::make_unique<storing_transport>(std::move(broker), std::move(store), l, lim);
 }
 

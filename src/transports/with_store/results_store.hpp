@@ -11,7 +11,7 @@ namespace leveret::core {
 
 /// Opens `sqlite:///path`, `postgresql://…`, `redis://[user:password@]host[:port][/db]` or `rediss://…` (TLS). Blocks
 /// until connected. Throws as open_transport does. `loop` must outlive the store.
-[[nodiscard]] std::unique_ptr<backend> open_results_store(const std::string& url, loop& l, const limits& lim);
+[[nodiscard]] std::unique_ptr<backend> open_results_store(const std::string& url, loop& l, const transport_limits& lim);
 
 /// Whether opening fails if the store's server is away. Otherwise the store goes on trying to connect. A server that
 /// answers and refuses, as for a wrong password, is always an error.
@@ -19,12 +19,13 @@ enum class store_need { now, later };
 /// Whether the text of a failed connection says that no server has answered.
 [[nodiscard]] bool is_outage(const std::string& why);
 /// As open_transport, which needs the store now.
-[[nodiscard]] std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const limits& lim,
+[[nodiscard]] std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const transport_limits& lim,
                                                         store_need need);
 
 /// open_results_store calls one of these.
-[[nodiscard]] std::unique_ptr<backend> open_redis(const std::string& url, loop& l, const limits& lim, store_need need);
-[[nodiscard]] std::unique_ptr<transport> open_postgresql(const std::string& url, loop& l, const limits& lim,
+[[nodiscard]] std::unique_ptr<backend> open_redis(const std::string& url, loop& l, const transport_limits& lim,
+                                                  store_need need);
+[[nodiscard]] std::unique_ptr<transport> open_postgresql(const std::string& url, loop& l, const transport_limits& lim,
                                                          store_need need);
 
 struct broker_and_results {
@@ -42,6 +43,6 @@ struct broker_and_results {
 /// Adds a store to `broker`: results are stored there before their deliveries are settled, and looked up there. The
 /// store also has the keys that messages claim (store_claims.hpp). `l` is the loop of both.
 [[nodiscard]] std::unique_ptr<transport> with_results(std::unique_ptr<transport> broker, std::unique_ptr<backend> store,
-                                                      loop& l, const limits& lim);
+                                                      loop& l, const transport_limits& lim);
 
 }  // namespace leveret::core

@@ -41,7 +41,7 @@ struct store_claims::attempt {
   bool waits = false;
 };
 
-store_claims::store_claims(backend& store, loop& l, const limits& lim)
+store_claims::store_claims(backend& store, loop& l, const transport_limits& lim)
     : store_(*store.results()),
       where_(store.where()),
       loop_(l),

@@ -3,9 +3,9 @@
 ///
 /// While a sender publishes the job's message, the key has the value `?<job id> <mark of the sender>`. After the
 /// confirmation, the value is `!<job id>`. A second sender that finds the first value waits. If the value does not
-/// change for `limits::sending_lease`, the first sender is considered dead. The second sender then writes its own mark,
-/// and publishes the message under the same message id. So a key never leads to two different jobs, whatever happened
-/// to the first message.
+/// change for `transport_limits::sending_lease`, the first sender is considered dead. The second sender then writes its
+/// own mark, and publishes the message under the same message id. So a key never leads to two different jobs, whatever
+/// happened to the first message.
 #pragma once
 
 #include <cstdint>
@@ -29,7 +29,7 @@ class store_claims {
   /// In front of the job's id in the value of a key whose message is stored.
   static constexpr char kSent = '!';
 
-  store_claims(backend& store, loop& l, const limits& lim);
+  store_claims(backend& store, loop& l, const transport_limits& lim);
 
   /// The reservation for a message.
   struct reserved {

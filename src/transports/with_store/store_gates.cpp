@@ -300,7 +300,7 @@ class gated_transport final : public forwarding_transport, parts::gate_store, pa
 }  // namespace
 
 std::unique_ptr<transport> with_gates(std::unique_ptr<transport> broker, std::unique_ptr<transport> store,
-                                      std::shared_ptr<const signing_keys> keys, loop& l, const limits& lim) {
+                                      std::shared_ptr<const signing_keys> keys, loop& l, const transport_limits& lim) {
   auto relay = std::make_shared<store_relay>(*broker, *store, l, lim);
   if (keys) {
     broker = with_signatures(std::move(broker), keys);

@@ -17,11 +17,11 @@ namespace leveret::core {
 /// the broker without them. `keys` may be null.
 [[nodiscard]] std::unique_ptr<transport> with_gates(std::unique_ptr<transport> broker, std::unique_ptr<transport> store,
                                                     std::shared_ptr<const signing_keys> keys, loop& l,
-                                                    const limits& lim);
+                                                    const transport_limits& lim);
 
 /// Opens the store at `url` (results_store.hpp), and adds it to `broker`, with gates if it has them.
 [[nodiscard]] std::unique_ptr<transport> with_store(std::unique_ptr<transport> broker, const std::string& url,
                                                     std::shared_ptr<const signing_keys> keys, loop& l,
-                                                    const limits& lim, store_need need = store_need::now);
+                                                    const transport_limits& lim, store_need need = store_need::now);
 
 }  // namespace leveret::core

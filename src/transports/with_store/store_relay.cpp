@@ -18,7 +18,7 @@ constexpr std::chrono::seconds kRelayPatience{30};
 
 }  // namespace
 
-store_relay::store_relay(transport& broker, transport& store, loop& l, const limits& lim)
+store_relay::store_relay(transport& broker, transport& store, loop& l, const transport_limits& lim)
     : broker_(broker), store_(store), loop_(l), warn_(lim.warn) {}
 
 // Timers and answers may come after the transports are gone.

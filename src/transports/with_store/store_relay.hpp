@@ -23,7 +23,7 @@ namespace leveret::core {
 class store_relay : public std::enable_shared_from_this<store_relay> {
  public:
   /// `broker` neither signs nor claims.
-  store_relay(transport& broker, transport& store, loop& l, const limits& lim);
+  store_relay(transport& broker, transport& store, loop& l, const transport_limits& lim);
 
   /// Relays a queue for as long as the broker has this subscription to it.
   void follow(subscription_id id, const std::string& queue);

@@ -33,7 +33,7 @@ TEST(outcome_stream, a_writer_that_waits_for_space_is_woken_whenever_some_is_mad
   const auto read = [&] {
     reader.read(
         state, 0,
-        [&](outcome_record& r) {
+        [&](outcome_event& r) {
           ASSERT_EQ(r.result_line, static_cast<std::uint32_t>(next));
           ASSERT_EQ(r.json.size(), static_cast<std::size_t>(next % 1'000));
           ASSERT_EQ(r.started, next);

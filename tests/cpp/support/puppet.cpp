@@ -80,7 +80,7 @@ class stage {
   using command = std::string (stage::*)(const words_t&);
 
   std::string open(const words_t& w) {
-    core::limits lim;
+    core::transport_limits lim;
     lim.lease = std::chrono::milliseconds(std::stoll(w.at(2)));
     lim.renew = lim.lease / 3;
     lim.connect_timeout = kPatience;

@@ -30,7 +30,6 @@ using core::browse_page;
 using core::delivery;
 using core::delivery_token;
 using core::failure;
-using core::limits;
 using core::maybe_failure;
 using core::message;
 using core::publish_outcome;
@@ -43,6 +42,7 @@ using core::subscriber;
 using core::subscription_id;
 using core::thread_loop;
 using core::transport;
+using core::transport_limits;
 using core::window;
 
 inline constexpr auto kPatience = 180s;  // only a failing test waits as long
@@ -59,8 +59,8 @@ T wait(std::future<T>&& f, const char* what) {
 }
 
 /// Limits that reconnect quickly. Timeouts are long, because a busy machine may stall either end for seconds.
-inline limits quick() {
-  limits lim;
+inline transport_limits quick() {
+  transport_limits lim;
   lim.reconnect_max = 300ms;
   lim.heartbeat = 30s;
   lim.connect_timeout = 60s;
@@ -80,7 +80,7 @@ inline bool becomes(const std::function<bool()>& good) {
 // A loop and a transport on it, with calls that wait.
 class peer {
  public:
-  explicit peer(const std::string& url = rabbitmq_node::shared().url(), const limits& lim = quick())
+  explicit peer(const std::string& url = rabbitmq_node::shared().url(), const transport_limits& lim = quick())
       : transport_(core::open_rabbitmq(url, loop_, lim)) {}
   ~peer() {
     close();

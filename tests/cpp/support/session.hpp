@@ -28,7 +28,7 @@ inline constexpr std::chrono::seconds kPatience{180};
 
 class session {
  public:
-  explicit session(const std::string& url, const core::limits& lim = {})
+  explicit session(const std::string& url, const core::transport_limits& lim = {})
       : transport_(core::open_transport(url, loop_, lim)) {}
   explicit session(const std::function<std::unique_ptr<core::transport>(core::loop&)>& open)
       : transport_(open(loop_)) {}

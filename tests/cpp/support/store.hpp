@@ -35,15 +35,15 @@ inline std::string shown(const std::vector<core::result_chunk>& chunks) {
 }
 
 /// Limits with long timeouts, because a busy machine may keep a store from answering for seconds.
-inline core::limits patient() {
-  core::limits lim;
+inline core::transport_limits patient() {
+  core::transport_limits lim;
   lim.connect_timeout = std::chrono::seconds(60);
   return lim;
 }
 
 class store_session {
  public:
-  explicit store_session(const std::string& url, const core::limits& lim = patient())
+  explicit store_session(const std::string& url, const core::transport_limits& lim = patient())
       : store_(core::open_results_store(url, loop_, lim)) {}
   ~store_session() { close(); }
   store_session(const store_session&) = delete;

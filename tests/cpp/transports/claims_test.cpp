@@ -62,8 +62,8 @@ message claiming(session& s, const std::string& queue, const std::string& key) {
   return m;
 }
 
-limits impatient() {
-  limits lim;
+transport_limits impatient() {
+  transport_limits lim;
   lim.sending_lease = std::chrono::milliseconds(300);
   lim.connect_timeout = test::kPatience;
   return lim;

@@ -26,7 +26,7 @@ std::string fresh_url() {
 
 // A transport on a loop in virtual time; what comes is kept.
 struct end_point {
-  explicit end_point(const std::string& url, const limits& lim = {}) : t(open_memory(url, l, lim)) {}
+  explicit end_point(const std::string& url, const transport_limits& lim = {}) : t(open_memory(url, l, lim)) {}
 
   void declare(const std::string& queue) {
     t->declare(queue, [](transport::declared, const maybe_failure& why) { EXPECT_FALSE(why) << why->text; });
@@ -249,7 +249,7 @@ TEST(memory_transport, consumers_take_turns) {
 }
 
 TEST(memory_transport, results_leave_when_their_time_is_over) {
-  limits lim;
+  transport_limits lim;
   lim.result_ttl = seconds(60);
   end_point e(fresh_url(), lim);
   e.declare("q");

@@ -48,8 +48,8 @@ std::size_t number_of(const char* variable, std::size_t otherwise) {
   return text != nullptr ? std::strtoull(text, nullptr, 10) : otherwise;
 }
 
-limits impatient() {
-  limits lim = quick();
+transport_limits impatient() {
+  transport_limits lim = quick();
   lim.reconnect_min = 1ms;
   lim.reconnect_max = 5ms;
   return lim;

@@ -28,7 +28,7 @@ namespace {
 // ---- the prefetch ----
 
 TEST(rabbitmq_prefetch, follows_the_bytes_of_the_window_once_sizes_are_known) {
-  const limits lim;
+  const transport_limits lim;
   prefetch_rule rule(lim);
   const subscription_state s{1, "q", {1000, 10'000, 0}};
   for (int i = 0; i < 7; ++i) rule.note_size(100);
@@ -41,7 +41,7 @@ TEST(rabbitmq_prefetch, follows_the_bytes_of_the_window_once_sizes_are_known) {
 }
 
 TEST(rabbitmq_prefetch, of_small_messages_is_the_most_that_window_and_queue_allow) {
-  const limits lim;
+  const transport_limits lim;
   prefetch_rule rule(lim);
   for (int i = 0; i < 8; ++i) rule.note_size(1);
   subscription_state s{1, "q", {10, 1u << 30, 64}};

@@ -54,7 +54,7 @@ class stranger {
  public:
   stranger() {
     connection_ = std::make_shared<rabbitmq::connection>(
-        reactor_, rabbitmq::parse_url(rabbitmq_node::shared().url()).front(), limits{}, "stranger");
+        reactor_, rabbitmq::parse_url(rabbitmq_node::shared().url()).front(), transport_limits{}, "stranger");
     reactor_.start("stranger");
     std::promise<void> p;
     reactor_.post([&] {
@@ -134,7 +134,7 @@ class stranger {
   std::shared_ptr<rabbitmq::channel> channel_;
 };
 
-std::string why_not_open(const std::string& url, const limits& lim = quick()) {
+std::string why_not_open(const std::string& url, const transport_limits& lim = quick()) {
   thread_loop loop;
   try {
     (void)open_rabbitmq(url, loop, lim);
@@ -165,7 +165,7 @@ TEST(rabbitmq_open, says_what_is_wrong_without_the_password) {
 TEST(rabbitmq_open, tries_each_server_of_the_url) {
   proxy way(rabbitmq_node::shared().port());
   const std::string good = "127.0.0.1:" + std::to_string(way.port());
-  limits lim = quick();
+  transport_limits lim = quick();
   for (lim.seed = 1; lim.seed <= 8; ++lim.seed) {  // whichever is first
     EXPECT_EQ(why_not_open("amqp://guest:guest@127.0.0.1:1," + good + ",127.0.0.1:2/", lim), "opened");
   }
@@ -181,7 +181,7 @@ TEST(rabbitmq_open, spreads_over_the_servers_of_the_url) {
   const std::string url =
       "amqp://guest:guest@127.0.0.1:" + std::to_string(one.port()) + ",127.0.0.1:" + std::to_string(other.port()) + "/";
   std::vector<std::unique_ptr<peer>> peers;
-  limits lim = quick();
+  transport_limits lim = quick();
   for (lim.seed = 1; lim.seed <= 8; ++lim.seed) peers.push_back(std::make_unique<peer>(url, lim));
   EXPECT_GT(one.count(), 0);
   EXPECT_GT(other.count(), 0);
@@ -191,7 +191,7 @@ TEST(rabbitmq_open, spreads_over_the_servers_of_the_url) {
 TEST(rabbitmq_open, gives_up_when_nothing_answers) {
   proxy p(rabbitmq_node::shared().port());
   p.command("blackhole both");
-  limits lim = quick();
+  transport_limits lim = quick();
   lim.connect_timeout = 300ms;
   const std::string why = why_not_open(rabbitmq_node::shared().url_at(p.port()), lim);
   EXPECT_NE(why.find("no answer within 300 ms"), std::string::npos) << why;
@@ -665,7 +665,7 @@ TEST(rabbitmq_faults, cuts_at_any_byte_are_survived) {
 TEST(rabbitmq_faults, what_was_lost_before_the_worker_had_it_was_not_returned) {
   proxy way(rabbitmq_node::shared().port());
   peer direct;
-  limits lim = quick();
+  transport_limits lim = quick();
   lim.max_message_bytes = 1'000;
   peer p(rabbitmq_node::shared().url_at(way.port()), lim);
   const std::string queue = unique("unseen");
@@ -733,7 +733,7 @@ TEST(rabbitmq_faults, a_half_open_connection_is_found_by_its_heartbeat) {
   const std::string queue = unique("half-open");
   direct.declare(queue);
   direct.must_publish(many(queue, 5));
-  limits lim = quick();
+  transport_limits lim = quick();
   lim.heartbeat = 3s;
   peer p(rabbitmq_node::shared().url_at(way.port()), lim);
   consumer c(p, queue);
@@ -754,7 +754,7 @@ TEST(rabbitmq_faults, a_half_open_connection_is_found_by_its_heartbeat) {
 
 TEST(rabbitmq_faults, an_idle_connection_stays) {
   proxy way(rabbitmq_node::shared().port());
-  limits lim = quick();
+  transport_limits lim = quick();
   lim.heartbeat = 3s;  // twice that is silence enough, for both sides
   peer p(rabbitmq_node::shared().url_at(way.port()), lim);
   const std::string queue = unique("idle");
@@ -1019,7 +1019,7 @@ TEST(rabbitmq_faults, a_stop_loses_no_acknowledgement_while_the_disk_is_slow) {
 
 TEST(rabbitmq_faults, a_message_too_large_for_the_broker_is_refused_alone) {
   // 3.10 takes 128 MiB and 4.0 16 MiB: the policy makes both the same.
-  limits lim = quick();
+  transport_limits lim = quick();
   lim.max_message_bytes = 1u << 30;
   lim.confirm_window_bytes = 1u << 30;
   peer p(rabbitmq_node::shared().url(), lim);
@@ -1088,7 +1088,7 @@ TEST(rabbitmq_results, leave_no_queue_behind_when_their_sender_closes) {
 
 // A queue expires when its sender is gone, however many results come.
 TEST(rabbitmq_results, are_kept_as_long_as_they_are_watched) {
-  limits lim = quick();
+  transport_limits lim = quick();
   lim.result_ttl = 4s;
   stranger other;
   peer worker;

@@ -32,8 +32,8 @@ using testing_support::program;
 using testing_support::proxy;
 using testing_support::redis_server;
 
-limits quick() {
-  limits lim;
+transport_limits quick() {
+  transport_limits lim;
   lim.reconnect_max = 100ms;
   lim.heartbeat = 100ms;
   lim.connect_timeout = 60s;
@@ -42,7 +42,7 @@ limits quick() {
 
 std::string url_at(int port) { return "redis://127.0.0.1:" + std::to_string(port); }
 
-std::string why_not_open(const std::string& url, const limits& lim = quick()) {
+std::string why_not_open(const std::string& url, const transport_limits& lim = quick()) {
   try {
     const store_session opened(url, lim);
     return "opened";
@@ -61,7 +61,7 @@ std::string refusal_of(const std::string& url) {
 
 /// A store whose patience is short: a busy machine may need several tries to open it within.
 std::unique_ptr<store_session> open_impatient(const std::string& url, std::chrono::milliseconds patience) {
-  limits lim = quick();
+  transport_limits lim = quick();
   lim.connect_timeout = patience;
   const auto give_up = std::chrono::steady_clock::now() + 60s;
   for (;;) {
@@ -197,7 +197,7 @@ TEST(redis_open, tells_another_protocol_from_redis) {
 TEST(redis_open, gives_up_when_nothing_answers) {
   redis_server server;
   server.command("pause");
-  limits lim = quick();
+  transport_limits lim = quick();
   lim.connect_timeout = 300ms;
   const std::string why = why_not_open(server.url(), lim);
   // By the connection's patience for an answer, or on a busy machine by that for all of it.
@@ -222,7 +222,7 @@ TEST(redis_tls, checks_the_certificate_and_carries_everything) {
   const std::string unknown = why_not_open(at);
   EXPECT_TRUE(holds(unknown, "certificate is not accepted")) << unknown;
   EXPECT_EQ(why_not_open(at + "?verify=none"), "opened");
-  limits impatient = quick();
+  transport_limits impatient = quick();
   impatient.connect_timeout = 300ms;
   // A server without TLS waits for the end of what it takes for a command.
   const std::string plain = why_not_open("rediss://127.0.0.1:" + std::to_string(server.port()), impatient);
@@ -248,7 +248,7 @@ TEST(redis_tls, checks_the_certificate_and_carries_everything) {
 // ---- what is stored ----
 
 TEST(redis_keys, expire_and_hold_each_chunk_once) {
-  limits lim = quick();
+  transport_limits lim = quick();
   lim.result_ttl = std::chrono::seconds(3600);
   store_session store(shared().url(), lim);
   store.keep({chunk("ttl", 1, 2, "first"), chunk("ttl", 3, 3, "second"), chunk("ttl", 1, 2, "first")});
@@ -257,7 +257,7 @@ TEST(redis_keys, expire_and_hold_each_chunk_once) {
   EXPECT_EQ(shown(store.fetch({"ttl"})), "1-2 first | 3-3 second");
   const int left = std::stoi(shared().command("cli TTL leveret:result:ttl"));
   EXPECT_TRUE(left > 3500 && left <= 3600) << left;
-  EXPECT_EQ(limits().result_ttl, std::chrono::hours(24));
+  EXPECT_EQ(transport_limits().result_ttl, std::chrono::hours(24));
 }
 
 TEST(redis_keys, many_chunks_cost_few_round_trips) {

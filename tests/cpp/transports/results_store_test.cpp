@@ -179,7 +179,7 @@ TEST_P(every_store, gives_many_chunks_of_many_messages) {
 }
 
 TEST_P(every_store, forgets_results_after_their_time) {
-  limits lim = patient();
+  transport_limits lim = patient();
   lim.result_ttl = std::chrono::seconds(1);
   const std::string at = url();
   store_session store(at, lim);
@@ -194,7 +194,7 @@ TEST_P(every_store, forgets_results_after_their_time) {
 }
 
 TEST_P(every_store, forgets_records_after_their_own_time_and_keeps_the_results) {
-  limits lim = patient();
+  transport_limits lim = patient();
   lim.keep_finished = std::chrono::seconds(1);
   store_session store(url(), lim);
   store.keep({chunk("m", 1, 1, "result"), record_chunk("m", 1, 1, "record")});
@@ -210,7 +210,7 @@ TEST_P(every_store, forgets_records_after_their_own_time_and_keeps_the_results) 
 
 TEST_P(every_store, wants_records_unless_it_is_redis_or_the_setting_says_otherwise) {
   const std::string at = url();
-  limits lim = patient();
+  transport_limits lim = patient();
   EXPECT_EQ(store_session(at, lim).store().results()->wants_records(), GetParam() != std::string("redis"));
   lim.keep_finished = std::chrono::seconds(60);
   EXPECT_TRUE(store_session(at, lim).store().results()->wants_records());

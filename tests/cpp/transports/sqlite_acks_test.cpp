@@ -20,8 +20,8 @@ using test::session;
 using test::subscription;
 
 /// Who waits, waits until something else ends it: the time never does.
-limits patient() {
-  limits lim;
+transport_limits patient() {
+  transport_limits lim;
   lim.ack_flush = std::chrono::hours(1);
   lim.ack_flush_messages = 4;
   lim.ack_flush_commits = 0;
@@ -141,7 +141,7 @@ TEST_F(acks, are_done_before_a_close) {
 // A killed worker's job runs again if its end was not stored: where none follows soon, nothing is gained by waiting.
 TEST(acks_in_time, wait_for_nothing_after_a_pause) {
   const folder f;
-  limits lim = patient();
+  transport_limits lim = patient();
   lim.ack_flush = std::chrono::milliseconds(50);
   session s(f.url(), lim);
   s.declare("q");
@@ -173,8 +173,8 @@ TEST(acks_in_time, are_done_by_themselves) {
 // All others may be slow, and who has done this one free.
 TEST(acks_in_time, are_done_within_a_few_commits_where_a_window_is_full) {
   const folder f;
-  limits lim = patient();
-  lim.ack_flush_commits = limits().ack_flush_commits;
+  transport_limits lim = patient();
+  lim.ack_flush_commits = transport_limits().ack_flush_commits;
   session s(f.url(), lim);
   s.declare("q");
   s.must_publish(make_messages("q", 20));

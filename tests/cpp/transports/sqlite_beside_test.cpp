@@ -162,7 +162,7 @@ TEST(sqlite_beside, a_process_that_reads_its_files_writes_when_no_other_program_
 
 /// Takes a message, forks a child that only waits, and dies inside a commit.
 int die_after_fork(const std::string& url) {
-  limits lim;
+  transport_limits lim;
   lim.lease = std::chrono::hours(1);
   session s(url, lim);
   subscription c(s, "q");

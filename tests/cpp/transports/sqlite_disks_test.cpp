@@ -232,7 +232,7 @@ TEST(sqlite_disks, an_hour_forward_ends_no_lease_and_brings_what_is_due) {
 TEST(sqlite_disks, an_hour_back_holds_no_job_up_that_waits_and_keeps_results) {
   const folder f;
   stepped_clock clock;
-  limits lim;
+  transport_limits lim;
   lim.result_ttl = std::chrono::seconds(600);
   session s(f.url(), lim);
   s.declare("q");

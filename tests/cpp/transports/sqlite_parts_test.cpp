@@ -19,7 +19,7 @@ using namespace std::chrono_literals;
 settle_op acks_of(std::size_t deliveries) { return {std::vector<settlement>(deliveries), nullptr, {}}; }
 
 struct sqlite_waiting_acks : testing::Test {
-  limits lim;
+  transport_limits lim;
   const waiting_acks::time start{};
   waiting_acks acks{lim, start};
 

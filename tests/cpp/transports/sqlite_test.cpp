@@ -229,7 +229,7 @@ TEST(sqlite, a_message_keeps_all_that_it_carries) {
 
 TEST(sqlite, refuses_what_cannot_be_published_and_takes_its_neighbours) {
   const folder f;
-  limits lim;
+  transport_limits lim;
   lim.max_message_bytes = 10;
   session s(f.url(), lim);
   s.declare("q");
@@ -349,7 +349,7 @@ TEST(sqlite, results_stored_before_the_watch_come_first_and_stay) {
 
 TEST(sqlite, results_past_their_cap_or_time_are_dropped_the_oldest_first) {
   const folder f;
-  limits lim;
+  transport_limits lim;
   lim.result_cap_bytes = 10'000;
   session s(f.url(), lim);
   s.declare("q");
@@ -380,7 +380,7 @@ TEST(sqlite, results_past_their_cap_or_time_are_dropped_the_oldest_first) {
 
 TEST(sqlite, at_the_cap_records_go_before_any_result) {
   const folder f;
-  limits lim;
+  transport_limits lim;
   lim.result_cap_bytes = 10'000;
   session s(f.url(), lim);
   s.declare("q");

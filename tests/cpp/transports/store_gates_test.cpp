@@ -164,7 +164,7 @@ struct side {
     auto made_store = std::make_unique<tapped>(open_memory(url + "_store", l, {}), l);
     broker = made_broker.get();
     store = made_store.get();
-    limits lim;
+    transport_limits lim;
     lim.warn = [this](const char*, const std::string&) { ++warnings; };
     return with_gates(std::move(made_broker), std::move(made_store),
                       keys.empty() ? nullptr : std::make_shared<const signing_keys>(keys), l, lim);

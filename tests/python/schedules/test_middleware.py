@@ -63,7 +63,7 @@ def test_middleware_sees_each_ticks_job_before_it_is_sent() -> None:
             if name is None:
                 (listed,) = app.schedules.list()
                 assert (listed.left_out, listed.why) == ({"failed": 1}, "failed: no tenant")
-        sent = [decode_line(body.rstrip(b"\n")) for _, _, _, body in client.take_recorded()]
+        sent = [decode_line(body.rstrip(b"\n")) for _, _, _, body in client.take_captured()]
     assert [job.args for job in sent] == [["2027-01-04"]] * 2
     assert [job.headers for job in sent] == [
         {"by": "beat", "tenant": [name, "report", "datetime.date(2027, 1, 4)"]} for name in ("acme", "other")
@@ -95,11 +95,11 @@ def test_a_schedule_sends_the_job_that_send_does(options: dict[str, Any]) -> Non
     with Engine(app, now=datetime(2027, 1, 4, 0, 30, tzinfo=UTC)):
         client = connection_of(app).client()
         sender.send(date(2027, 1, 4))
-        ((_, queue, _, sent),) = client.take_recorded()
+        ((_, queue, _, sent),) = client.take_captured()
         leader = Scheduler("")
         leader.step(MONDAY, client)
         leader.step(MONDAY + HOUR, client)
-        ((_, scheduled_to, _, scheduled),) = client.take_recorded()
+        ((_, scheduled_to, _, scheduled),) = client.take_captured()
     fields, wanted = json.loads(scheduled), json.loads(sent)
     assert scheduled.count(b'"headers"') == sent.count(b'"headers"')
     assert (fields.pop("expires_at", None) is None) == (wanted.pop("expires_at", None) is None)

@@ -58,7 +58,7 @@ class Site:
     def sent(self) -> list[tuple[Any, int]]:
         """Return the first argument and the tick of the jobs that were sent since the last call."""
         found: list[tuple[Any, int]] = []
-        for message, _, _, body in self.client.take_recorded():
+        for message, _, _, body in self.client.take_captured():
             job = decode_line(body.rstrip(b"\n"))
             found.append((job.args[0] if job.args else None, (tick_of(message) or 0) - MONDAY))
         return found

@@ -56,19 +56,19 @@ def seen() -> Recorder:
 def app(seen: Recorder) -> Iterator[leveret.App]:
     """An app whose messages are recorded."""
     made = leveret.App(f"memory://{uuid.uuid4()}", middleware=[seen])
-    connection_of(made)._record = True  # noqa: SLF001 - as the test kit does
+    connection_of(made)._capture = True  # noqa: SLF001 - as the test kit does
     with made:
         yield made
 
 
 def lines(app: leveret.App) -> list[Any]:
     """Return the jobs that were stored since the last call."""
-    return [json.loads(line) for *_, body in connection_of(app).client().take_recorded() for line in body.splitlines()]
+    return [json.loads(line) for *_, body in connection_of(app).client().take_captured() for line in body.splitlines()]
 
 
 def messages(app: leveret.App) -> int:
     """Return the number of messages that were stored since the last call."""
-    return len(connection_of(app).client().take_recorded())
+    return len(connection_of(app).client().take_captured())
 
 
 def test_each_way_of_sending_runs_middleware_once_a_job_in_order(app: leveret.App, seen: Recorder) -> None:
@@ -179,7 +179,7 @@ def test_many_jobs_share_messages_unless_middleware_gives_them_ids(app: leveret.
 
 def test_a_chosen_id_finds_the_job(url: str) -> None:
     app = leveret.App(url)
-    connection_of(app)._record = True  # noqa: SLF001 - as the test kit does
+    connection_of(app)._capture = True  # noqa: SLF001 - as the test kit does
 
     @app.task
     def add(x: int) -> int:
@@ -299,7 +299,7 @@ def test_the_apps_defaults_count_where_a_task_says_nothing() -> None:
 
     assert (plain.settings.max_retries, plain.policy.hard_limit_ms, plain.policy.soft_limit_ms) == (7, 600_000, 500_000)
     assert (own.settings.max_retries, own.policy.hard_limit_ms, own.policy.soft_limit_ms) == (1, 60_000, None)
-    connection_of(app)._record = True  # noqa: SLF001 - as the test kit does
+    connection_of(app)._capture = True  # noqa: SLF001 - as the test kit does
     with app:
         app.send_task("elsewhere")
         app.send_task("elsewhere", max_retries=0)

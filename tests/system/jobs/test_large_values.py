@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import json
 import queue
-import random
 import threading
 import uuid
 from pathlib import Path
@@ -18,7 +17,7 @@ from support.processes import PATIENCE, until
 from support.processes import leveret as command
 
 MIB = 1 << 20
-PHOTO = random.Random(1).randbytes(MIB)
+PHOTO = np.random.default_rng(1).bytes(MIB)
 PAGE = 'a "long" päge\n' * 100_000
 
 

@@ -10,7 +10,7 @@
 #include <utility>
 
 #include "message/queue_names.hpp"
-#include "transports/postgresql/client/records.hpp"
+#include "transports/postgresql/client/message_rows.hpp"
 
 namespace leveret::core::postgresql {
 namespace {
@@ -184,7 +184,7 @@ void consumer::join(session& db) {
   array messages(array::of::numbers);
   for (const auto& [token, l] : held_) messages.add(l.msg);
   is_owner_ = true;
-  const limits& lim = driver_.lim();
+  const transport_limits& lim = driver_.lim();
   const rows found = db.call("v1_join", {driver_.id(), db.id(), db.is_direct(), std::int64_t{lim.lease.count()},
                                          std::int64_t{::getpid()}, lim.client_name, messages});
   constexpr std::int64_t kEnded = -1;

@@ -9,8 +9,8 @@
 #include "message/claim.hpp"
 #include "message/queue_names.hpp"
 #include "transports/join_notices.hpp"
-#include "transports/postgresql/client/gate_records.hpp"
-#include "transports/postgresql/client/records.hpp"
+#include "transports/postgresql/client/gate_rows.hpp"
+#include "transports/postgresql/client/message_rows.hpp"
 #include "transports/postgresql/driver/consumer.hpp"
 
 namespace leveret::core::postgresql {
@@ -52,7 +52,7 @@ std::string check_queues(const settlement& s, session& db, const address& at) {
 
 /// The arguments of v1_round that say what is settled.
 struct settling {
-  void add(std::int64_t ref, std::int64_t msg, const settlement& s, unix_ms now, const limits& lim) {
+  void add(std::int64_t ref, std::int64_t msg, const settlement& s, unix_ms now, const transport_limits& lim) {
     (s.final ? ended : stepped).add(msg);
     if (s.gates) gates.add(*s.gates, now);
     for (const result_chunk& r : s.results) {

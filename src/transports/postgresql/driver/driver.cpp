@@ -32,7 +32,7 @@ std::chrono::milliseconds max_idle() {
 
 }  // namespace
 
-driver::driver(const address& to, loop& l, const limits& lim, store_need need)
+driver::driver(const address& to, loop& l, const transport_limits& lim, store_need need)
     : at_(to), loop_(l), limits_(lim), id_(random_id()), last_work_(l.now()) {
   connect_first(need);
   wakeup_ = ::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);

@@ -50,7 +50,7 @@ class driver {
 
   /// Connects, and waits for a server that restarts. Throws `error`. If the server or its pool is full, the thread goes
   /// on trying: the program's own transactions may hold the places, and wait for this call.
-  driver(const address& to, loop& l, const limits& lim, store_need need);
+  driver(const address& to, loop& l, const transport_limits& lim, store_need need);
   ~driver();
   driver(const driver&) = delete;
   driver& operator=(const driver&) = delete;
@@ -70,7 +70,7 @@ class driver {
   [[nodiscard]] failure closed(const std::string& doing) const;
   [[nodiscard]] const address& at() const noexcept { return at_; }
   [[nodiscard]] loop& events() const noexcept { return loop_; }
-  [[nodiscard]] const limits& lim() const noexcept { return limits_; }
+  [[nodiscard]] const transport_limits& lim() const noexcept { return limits_; }
   [[nodiscard]] time_point now() const { return loop_.now(); }
   /// Identifies this transport as an owner and as a leader.
   [[nodiscard]] std::int64_t id() const noexcept { return id_; }
@@ -100,7 +100,7 @@ class driver {
 
   const address at_;
   loop& loop_;
-  const limits limits_;
+  const transport_limits limits_;
   const std::int64_t id_;
   std::vector<activity*> activities_;
   std::optional<session> session_;

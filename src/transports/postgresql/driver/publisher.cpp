@@ -7,7 +7,7 @@
 #include "base/faults.hpp"
 #include "message/claim.hpp"
 #include "message/queue_names.hpp"
-#include "transports/postgresql/client/records.hpp"
+#include "transports/postgresql/client/message_rows.hpp"
 
 namespace leveret::core::postgresql {
 namespace {
@@ -97,7 +97,7 @@ void publisher::work(session& db) {
 }
 
 void publisher::send(session& db) {
-  const limits& lim = driver_.lim();
+  const transport_limits& lim = driver_.lim();
   for (const call_ptr& c : open_) {
     c->outcomes.clear();
     for (const message& m : c->messages) {

@@ -39,7 +39,7 @@ class requests final : public activity {
   void stop_leading(const std::string& role, transport::done then);
 
   [[nodiscard]] const address& at() const noexcept { return driver_.at(); }
-  [[nodiscard]] const limits& lim() const noexcept { return driver_.lim(); }
+  [[nodiscard]] const transport_limits& lim() const noexcept { return driver_.lim(); }
   [[nodiscard]] loop& events() const noexcept { return driver_.events(); }
 
   [[nodiscard]] time_point prepare() override;

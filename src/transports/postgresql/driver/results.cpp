@@ -5,8 +5,8 @@
 #include <chrono>
 #include <utility>
 
-#include "transports/postgresql/client/gate_records.hpp"
-#include "transports/postgresql/client/records.hpp"
+#include "transports/postgresql/client/gate_rows.hpp"
+#include "transports/postgresql/client/message_rows.hpp"
 
 namespace leveret::core::postgresql {
 namespace {

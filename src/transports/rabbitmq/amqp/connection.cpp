@@ -35,7 +35,7 @@ bool has_content(amqp_method_number_t id) {
 
 // ---- connection: life ----
 
-connection::connection(reactor& r, const endpoint& where, const limits& lim, std::string purpose)
+connection::connection(reactor& r, const endpoint& where, const transport_limits& lim, std::string purpose)
     : reactor_(r),
       where_(where),
       purpose_(std::move(purpose)),

@@ -121,7 +121,7 @@ class connection final : public pollable, public std::enable_shared_from_this<co
     std::function<void(bool blocked, std::string reason)> on_blocked;
   };
 
-  connection(reactor& r, const endpoint& where, const limits& lim, std::string purpose);
+  connection(reactor& r, const endpoint& where, const transport_limits& lim, std::string purpose);
   ~connection() override;
 
   void open(events e);

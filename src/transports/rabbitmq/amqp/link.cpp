@@ -4,7 +4,8 @@
 
 namespace leveret::core::rabbitmq {
 
-link::link(reactor& r, std::vector<endpoint> servers, const limits& lim, random_source random, std::string purpose)
+link::link(reactor& r, std::vector<endpoint> servers, const transport_limits& lim, random_source random,
+           std::string purpose)
     : reactor_(r),
       servers_(std::move(servers)),
       limits_(lim),

@@ -28,7 +28,8 @@ class link {
     std::function<bool()> is_stuck;
   };
 
-  link(reactor& r, std::vector<endpoint> servers, const limits& lim, random_source random, std::string purpose);
+  link(reactor& r, std::vector<endpoint> servers, const transport_limits& lim, random_source random,
+       std::string purpose);
 
   /// Returns another link to the same servers, without users.
   [[nodiscard]] std::unique_ptr<link> twin(std::string purpose) const {
@@ -74,7 +75,7 @@ class link {
   std::size_t at_ = 0;
   std::size_t tried_ = 0;  // servers in a row that could not be reached
   std::string problems_;   // their errors
-  const limits limits_;
+  const transport_limits limits_;
   const random_source random_;
   const std::string purpose_;
   std::vector<user> users_;

@@ -17,7 +17,7 @@ constexpr std::size_t kLooksAtOnce = 32;
 
 }  // namespace
 
-consumers::consumers(reactor& r, link& l, loop& to, operations& ops, const limits& lim, random_source random)
+consumers::consumers(reactor& r, link& l, loop& to, operations& ops, const transport_limits& lim, random_source random)
     : context_{r, l, to, ops, lim, std::move(random)} {
   link::user u;
   u.on_up = [this] {

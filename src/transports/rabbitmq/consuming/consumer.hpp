@@ -17,7 +17,7 @@ namespace leveret::core::rabbitmq {
 
 class consumers {
  public:
-  consumers(reactor& r, link& l, loop& to, operations& ops, const limits& lim, random_source random);
+  consumers(reactor& r, link& l, loop& to, operations& ops, const transport_limits& lim, random_source random);
 
   void subscribe(subscription_id id, const std::string& queue, window w, subscriber events);
   void resize(subscription_id id, window w);

@@ -18,7 +18,7 @@ struct consumer_context {
   link& broker;
   loop& events;
   operations& ops;
-  const limits lim;
+  const transport_limits lim;
   const random_source random;
   bool draining = false;
 };

@@ -10,7 +10,7 @@ namespace leveret::core::rabbitmq {
 
 class prefetch_rule {
  public:
-  explicit prefetch_rule(const limits& lim) : limits_(lim) {}
+  explicit prefetch_rule(const transport_limits& lim) : limits_(lim) {}
 
   void note_size(std::size_t bytes) noexcept {
     const auto size = static_cast<double>(bytes);
@@ -51,7 +51,7 @@ class prefetch_rule {
     return std::clamp<std::uint32_t>(s.w.most != 0 ? s.w.most : s.w.messages, 1, kMaxPrefetch);
   }
 
-  const limits& limits_;
+  const transport_limits& limits_;
   double mean_size_ = 0;
   std::uint64_t sizes_ = 0;
 };

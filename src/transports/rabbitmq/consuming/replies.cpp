@@ -43,7 +43,7 @@ struct replies::watch_state final : channel_events, std::enable_shared_from_this
   bool ack_armed = false;
 };
 
-replies::replies(reactor& r, link& l, loop& to, operations& ops, const limits& lim, random_source random)
+replies::replies(reactor& r, link& l, loop& to, operations& ops, const transport_limits& lim, random_source random)
     : reactor_(r), link_(l), loop_(to), operations_(ops), limits_(lim), random_(std::move(random)) {
   link::user u;
   u.on_up = [this] { up(); };

@@ -16,7 +16,7 @@ class replies {
  public:
   using done = std::function<void(maybe_failure)>;
 
-  replies(reactor& r, link& l, loop& to, operations& ops, const limits& lim, random_source random);
+  replies(reactor& r, link& l, loop& to, operations& ops, const transport_limits& lim, random_source random);
 
   /// Creates a reply address, which exists until this object is closed.
   void make(std::function<void(std::string, maybe_failure)> then);
@@ -39,7 +39,7 @@ class replies {
   link& link_;
   loop& loop_;
   operations& operations_;
-  const limits limits_;
+  const transport_limits limits_;
   const random_source random_;
   bool closing_ = false;
   std::unordered_map<std::string, std::shared_ptr<watch_state>> watches_;

@@ -47,7 +47,7 @@ void publish_group::end(std::size_t index, publish_end how) {
   });
 }
 
-publisher::publisher(reactor& r, link& l, const limits& lim, random_source random)
+publisher::publisher(reactor& r, link& l, const transport_limits& lim, random_source random)
     : reactor_(r), link_(l), limits_(lim), random_(std::move(random)) {}
 
 void publisher::start() {

@@ -70,7 +70,7 @@ struct outgoing {
 
 class publisher final : public channel_events, public std::enable_shared_from_this<publisher> {
  public:
-  publisher(reactor& r, link& l, const limits& lim, random_source random);
+  publisher(reactor& r, link& l, const transport_limits& lim, random_source random);
   /// Call this after construction. It needs a shared pointer to this object.
   void start();
 
@@ -111,7 +111,7 @@ class publisher final : public channel_events, public std::enable_shared_from_th
 
   reactor& reactor_;
   link& link_;
-  const limits limits_;
+  const transport_limits limits_;
   const random_source random_;
   std::shared_ptr<channel> channel_;
   std::deque<outgoing> ready_;

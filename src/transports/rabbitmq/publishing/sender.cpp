@@ -72,7 +72,7 @@ struct sender::one_settlement {
 };
 
 sender::sender(reactor& r, link& publishing, link& consuming, loop& to, publisher& p, consumers& c, operations& ops,
-               const limits& lim, random_source random)
+               const transport_limits& lim, random_source random)
     : reactor_(r),
       publishing_(publishing),
       loop_(to),

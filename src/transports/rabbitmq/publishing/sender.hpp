@@ -27,7 +27,7 @@ inline constexpr std::size_t kDeadPack = 64u << 10;
 class sender {
  public:
   sender(reactor& r, link& publishing, link& consuming, loop& to, publisher& p, consumers& c, operations& ops,
-         const limits& lim, random_source random);
+         const transport_limits& lim, random_source random);
 
   void publish(std::vector<message> messages, reactor::clock::time_point deadline,
                std::function<void(std::vector<publish_outcome>)> then);
@@ -83,7 +83,7 @@ class sender {
   publisher& publisher_;
   consumers& consumers_;
   operations& operations_;
-  const limits limits_;
+  const transport_limits limits_;
   const random_source random_;
   std::map<std::string, delays_of_queue> delays_;
   /// Settlements whose notices are published at the end of this round, by the queue of their first notice.

@@ -60,7 +60,7 @@ bool is_amazon_mq(std::string_view host) {
          (ends(".amazonaws.com") || ends(".amazonaws.com.cn") || ends(".on.aws"));
 }
 
-control::control(reactor& r, link& l, link& publishing, loop& to, operations& ops, const limits& lim,
+control::control(reactor& r, link& l, link& publishing, loop& to, operations& ops, const transport_limits& lim,
                  random_source random)
     : reactor_(r),
       link_(l),

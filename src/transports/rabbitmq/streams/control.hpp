@@ -35,7 +35,8 @@ class control {
  public:
   using done = std::function<void(maybe_failure)>;
 
-  control(reactor& r, link& l, link& publishing, loop& to, operations& ops, const limits& lim, random_source random);
+  control(reactor& r, link& l, link& publishing, loop& to, operations& ops, const transport_limits& lim,
+          random_source random);
 
   /// Publishes to a stream. Messages without an id get one. Calls `then` when everything is durable.
   void tell(const std::string& stream, std::vector<message> messages, done then);
@@ -43,7 +44,7 @@ class control {
   /// Makes a reader, which begins at the end of the round. It exists until `forget` or `close`.
   std::shared_ptr<stream_reader> follow(followed_stream stream);
   void forget(const std::shared_ptr<stream_reader>& reader);
-  /// Passes a text to `limits::warn`.
+  /// Passes a text to `transport_limits::warn`.
   void warn(const char* event, std::string text);
   /// Warns if the broker at this host is known to have no streams.
   void warn_of_host(const std::string& host);
@@ -74,7 +75,7 @@ class control {
   link& publishing_;
   loop& loop_;
   operations& operations_;
-  const limits limits_;
+  const transport_limits limits_;
   const random_source random_;
   std::set<std::string> declared_;
   std::map<std::string, std::shared_ptr<stream_writer>> writers_;  // by stream

@@ -41,7 +41,8 @@ struct followed_stream {
 
 class stream_reader final : public channel_events, public std::enable_shared_from_this<stream_reader> {
  public:
-  stream_reader(reactor& r, link& l, control& c, const limits& lim, random_source random, followed_stream stream)
+  stream_reader(reactor& r, link& l, control& c, const transport_limits& lim, random_source random,
+                followed_stream stream)
       : reactor_(r), link_(l), control_(c), limits_(lim), random_(std::move(random)), stream_(std::move(stream)) {}
 
   /// Finds the end of the stream, and reads up to it. Call it at first, for each new connection, and if a message does
@@ -85,7 +86,7 @@ class stream_reader final : public channel_events, public std::enable_shared_fro
   reactor& reactor_;
   link& link_;
   control& control_;
-  const limits& limits_;
+  const transport_limits& limits_;
   const random_source random_;
   const followed_stream stream_;
 

@@ -21,9 +21,9 @@ namespace {
 constexpr std::chrono::seconds kPatience{5};
 
 /// A leaf: while a thread waits for it, no other lock is held except SQLite's own.
-class fork_gate {
+class fork_lock {
  public:
-  fork_gate() {
+  fork_lock() {
     initialize();
     // The child gets a new lock, because the C library identifies a writer by its thread id, which is different there.
     ::pthread_atfork([] { ::pthread_rwlock_wrlock(&here().lock_); }, [] { ::pthread_rwlock_unlock(&here().lock_); },
@@ -31,9 +31,9 @@ class fork_gate {
   }
 
   /// Never destroyed, because a process may fork at any time.
-  static fork_gate& here() {
-    static auto* gate = new fork_gate;
-    return *gate;
+  static fork_lock& here() {
+    static auto* lock = new fork_lock;
+    return *lock;
   }
 
   void initialize() {
@@ -74,10 +74,10 @@ void take_for_life(const std::string& path, off_t first, off_t length) {
 
 }  // namespace
 
-inside_sqlite::inside_sqlite() { fork_gate::here().enter(); }
-inside_sqlite::~inside_sqlite() { fork_gate::here().leave(); }
-outside_sqlite::outside_sqlite() { fork_gate::here().leave(); }
-outside_sqlite::~outside_sqlite() { fork_gate::here().enter(); }
+inside_sqlite::inside_sqlite() { fork_lock::here().enter(); }
+inside_sqlite::~inside_sqlite() { fork_lock::here().leave(); }
+outside_sqlite::outside_sqlite() { fork_lock::here().leave(); }
+outside_sqlite::~outside_sqlite() { fork_lock::here().enter(); }
 
 void note_open(const std::string& path) {
   // The process that first opened each file, or took its locks after a fork. Called inside_sqlite, so that the mutex is

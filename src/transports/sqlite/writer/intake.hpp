@@ -7,7 +7,7 @@ namespace leveret::core::sqlite {
 
 class intake {
  public:
-  intake(open_file& file, const limits& lim) : file_(file), limits_(lim) {}
+  intake(open_file& file, const transport_limits& lim) : file_(file), limits_(lim) {}
 
   void check_disk_again() noexcept { disk_room_ = 0; }
   void begin_transaction() noexcept { published_bytes_ = 0; }
@@ -18,7 +18,7 @@ class intake {
   [[nodiscard]] bool has_disk_for(std::uint64_t bytes);
 
   open_file& file_;
-  const limits& limits_;
+  const transport_limits& limits_;
   std::uint64_t disk_room_ = 0;        // bytes of new messages until the disk's free space is checked again
   std::uint64_t published_bytes_ = 0;  // by the running transaction
 };

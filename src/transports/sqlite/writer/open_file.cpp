@@ -10,7 +10,7 @@ namespace {
 
 constexpr std::chrono::milliseconds kRetryPause{500};
 
-store_options options_of(const limits& lim) {
+store_options options_of(const transport_limits& lim) {
   store_options o;
   o.lease = lim.lease;
   o.result_ttl = lim.keep_results();
@@ -30,7 +30,7 @@ file_identity identity_of(const std::string& path) {
 
 }  // namespace
 
-open_file::open_file(const location& where, loop& l, const limits& lim)
+open_file::open_file(const location& where, loop& l, const transport_limits& lim)
     : at(where), events(l), db(at, options_of(lim)), identity(identity_of(at.path)) {}
 
 void open_file::check_identity() const {

@@ -35,7 +35,7 @@ class file_health {
 
 struct open_file {
   /// Throws as open_sqlite.
-  open_file(const location& where, loop& l, const limits& lim);
+  open_file(const location& where, loop& l, const transport_limits& lim);
   /// Throws database_error if the file was removed or replaced.
   void check_identity() const;
 

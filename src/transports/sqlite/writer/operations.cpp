@@ -56,11 +56,11 @@ struct refusing {
 
 std::function<void()> success(write_op& op) { return std::visit(succeeding{}, op); }
 
-std::function<void()> refusal(write_op& op, const failure& why, bool unknown) {
+std::function<void()> why_refused(write_op& op, const failure& why, bool unknown) {
   return std::visit(refusing{why, unknown}, op);
 }
 
-std::function<void()> refusal(other_op& op, const failure& why) { return std::visit(refusing{why}, op); }
+std::function<void()> why_refused(other_op& op, const failure& why) { return std::visit(refusing{why}, op); }
 
 failure not_there(const std::string& doing, const std::string& queue, const std::string& path) {
   return {errc::not_found, "cannot " + doing + " \"" + queue + "\": there is no such queue in " + path +

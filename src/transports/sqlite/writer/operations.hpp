@@ -117,8 +117,8 @@ using operation = std::variant<write_op, other_op>;
 /// These return the task for the loop that answers an operation. They move its callback into the task.
 [[nodiscard]] std::function<void()> success(write_op& op);
 /// `unknown`: the operation may have been stored anyway.
-[[nodiscard]] std::function<void()> refusal(write_op& op, const failure& why, bool unknown = false);
-[[nodiscard]] std::function<void()> refusal(other_op& op, const failure& why);
+[[nodiscard]] std::function<void()> why_refused(write_op& op, const failure& why, bool unknown = false);
+[[nodiscard]] std::function<void()> why_refused(other_op& op, const failure& why);
 
 /// The failures of a write and of a read on a queue that is not in the file at `path`.
 [[nodiscard]] failure no_queue(const std::string& doing, const std::string& queue, const std::string& path);

@@ -296,7 +296,7 @@ void transactions::refuse(write_op& op, const failure& why, bool unknown) {
   if (const auto* release = std::get_if<release_op>(&op)) {
     for (const delivery_token token : release->tokens) held_.give_back_later(token);
   }
-  file_.out.post(refusal(op, why, unknown));
+  file_.out.post(why_refused(op, why, unknown));
 }
 
 void transactions::refuse_all(const failure& why) {

@@ -21,7 +21,7 @@ class transactions {
   using steady = std::chrono::steady_clock;
 
   /// `while_locked` does what needs no write lock. It is called again and again while another program has that lock.
-  transactions(open_file& file, const limits& lim, const inbox& in, ownership& owner, subscriptions& subs,
+  transactions(open_file& file, const transport_limits& lim, const inbox& in, ownership& owner, subscriptions& subs,
                deliveries& held, watchers& watching, std::function<void()> while_locked)
       : file_(file),
         limits_(lim),
@@ -70,7 +70,7 @@ class transactions {
   void refuse_expired(const std::string& why);
 
   open_file& file_;
-  const limits& limits_;
+  const transport_limits& limits_;
   const inbox& inbox_;
   ownership& owner_;
   subscriptions& subs_;

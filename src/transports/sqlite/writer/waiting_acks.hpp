@@ -16,7 +16,7 @@ class waiting_acks {
  public:
   using time = std::chrono::steady_clock::time_point;
 
-  waiting_acks(const limits& lim, time now) : limits_(lim), since_(now) {}
+  waiting_acks(const transport_limits& lim, time now) : limits_(lim), since_(now) {}
 
   [[nodiscard]] bool may_wait(const settle_op& op) const {
     const auto stores_nothing = [](const settlement& s) {
@@ -49,7 +49,7 @@ class waiting_acks {
   // Times limits.ack_flush between two acknowledgements: then the next one comes too late to wait for it.
   static constexpr int kRare = 10;
 
-  const limits& limits_;
+  const transport_limits& limits_;
   std::vector<settle_op> waiting_;
   std::size_t deliveries_ = 0;
   time since_;

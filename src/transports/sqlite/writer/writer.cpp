@@ -18,7 +18,7 @@ const bool kMayLinger = std::thread::hardware_concurrency() > 1;
 
 }  // namespace
 
-writer::writer(const location& at, loop& l, const limits& lim)
+writer::writer(const location& at, loop& l, const transport_limits& lim)
     : limits_(lim), file_(at, l, lim), random_(lim.seed != 0 ? lim.seed : std::random_device()()) {
   const signals_blocked blocked;
   thread_ = std::thread([this] { run(); });
@@ -180,7 +180,7 @@ void writer::serve_others() {
       std::visit([this](auto& one) { serve(one); }, op);
     } catch (const database_error& e) {
       file_.status.fail(e);
-      file_.out.post(refusal(op, file_.status.describe(e, "look into the file")));
+      file_.out.post(why_refused(op, file_.status.describe(e, "look into the file")));
     }
   }
 }

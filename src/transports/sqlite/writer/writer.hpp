@@ -35,7 +35,7 @@ namespace leveret::core::sqlite {
 class writer {
  public:
   /// Opens the file and starts the thread. Throws as open_sqlite.
-  writer(const location& at, loop& l, const limits& lim);
+  writer(const location& at, loop& l, const transport_limits& lim);
   /// As `close` without a grace period.
   ~writer();
   writer(const writer&) = delete;
@@ -80,7 +80,7 @@ class writer {
   void return_deliveries();
   void complete_file();
 
-  const limits limits_;
+  const transport_limits limits_;
   open_file file_;
   inbox inbox_;
   ownership owner_{file_.db, file_.here};

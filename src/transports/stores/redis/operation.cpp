@@ -151,7 +151,7 @@ maybe_failure first_failure(const std::vector<maybe_failure>& all) {
   return failed == all.end() ? std::nullopt : *failed;
 }
 
-operation_ptr keeping(std::vector<result_chunk> chunks, const limits& lim, parts::result_store::kept then) {
+operation_ptr keeping(std::vector<result_chunk> chunks, const transport_limits& lim, parts::result_store::kept then) {
   auto op = std::make_shared<operation>(chunks.size());
   const auto all = std::make_shared<std::vector<result_chunk>>(std::move(chunks));
   op->doing = [all](std::size_t i) { return "store results of message " + all->at(i).id; };

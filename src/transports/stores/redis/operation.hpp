@@ -68,7 +68,7 @@ class operation {
 using operation_ptr = std::shared_ptr<operation>;
 
 // The calls of parts::result_store. `lim` must outlive the operation.
-[[nodiscard]] operation_ptr keeping(std::vector<result_chunk> chunks, const limits& lim,
+[[nodiscard]] operation_ptr keeping(std::vector<result_chunk> chunks, const transport_limits& lim,
                                     parts::result_store::kept then);
 [[nodiscard]] operation_ptr fetching(std::vector<std::string> ids, transport::reply<std::vector<result_chunk>> then);
 [[nodiscard]] operation_ptr scanning(const std::string& cursor, transport::reply<record_page> then);

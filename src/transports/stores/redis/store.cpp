@@ -26,7 +26,7 @@ constexpr std::size_t kWriteAhead = 1u << 20;  // bytes that the connection has,
 
 class redis_store final : public backend, parts::result_store {
  public:
-  redis_store(const std::string& url, loop& l, const limits& lim)
+  redis_store(const std::string& url, loop& l, const transport_limits& lim)
       : endpoint_(parse_url(url)),
         where_(endpoint_.where()),
         limits_(lim),
@@ -284,7 +284,7 @@ class redis_store final : public backend, parts::result_store {
 
   const endpoint endpoint_;
   const std::string where_;
-  const limits limits_;
+  const transport_limits limits_;
   loop& loop_;
   const random_source random_;  // used on the I/O thread
 
@@ -317,7 +317,7 @@ class redis_store final : public backend, parts::result_store {
 }  // namespace
 }  // namespace redis
 
-std::unique_ptr<backend> open_redis(const std::string& url, loop& l, const limits& lim, store_need need) {
+std::unique_ptr<backend> open_redis(const std::string& url, loop& l, const transport_limits& lim, store_need need) {
   auto store = std::make_unique<redis::redis_store>(url, l, lim);
   store->open(need);
   return store;

@@ -36,7 +36,7 @@ struct child_end {
 /// Whole MiB, for people.
 [[nodiscard]] std::string megabytes(std::int64_t bytes);
 
-class children {
+class child_processes {
  public:
   /// Gives the words and descriptors of the program to a child of this process that already runs, and that becomes the
   /// program. Returns its process id, or 0 if there is none.
@@ -56,11 +56,11 @@ class children {
   /// that handlers do not write into the worker's own output. Events are called on the watching thread. `adopt`: this
   /// process becomes the parent of orphans below it, as process 1 of a container always is, and reaps any child that
   /// has ended. Only for programs that start no other processes. Throws std::runtime_error.
-  children(std::vector<std::string> command, int memory, int extra, events on, bool adopt = false);
+  child_processes(std::vector<std::string> command, int memory, int extra, events on, bool adopt = false);
   /// Kills all running children.
-  ~children();
-  children(const children&) = delete;
-  children& operator=(const children&) = delete;
+  ~child_processes();
+  child_processes(const child_processes&) = delete;
+  child_processes& operator=(const child_processes&) = delete;
 
   /// Any thread. Returns immediately. Does nothing if the child is running.
   void start(std::uint32_t child);

@@ -1,11 +1,11 @@
-#include "transports/rabbitmq/streams/delivery_gate.hpp"
+#include "transports/rabbitmq/streams/delivery_hold.hpp"
 
 #include <algorithm>
 #include <utility>
 
 namespace leveret::core::rabbitmq {
 
-subscriber delivery_gate::guard(subscription_id id, subscriber events) {
+subscriber delivery_hold::guard(subscription_id id, subscriber events) {
   const auto self = shared_from_this();
   const auto to = std::make_shared<const subscriber>(std::move(events));
   subscriber guarded;
@@ -18,13 +18,13 @@ subscriber delivery_gate::guard(subscription_id id, subscriber events) {
   return guarded;
 }
 
-void delivery_gate::set_open(bool open) {
+void delivery_hold::set_open(bool open) {
   open_ = open;
   if (!open) return;
   for (held& each : std::exchange(held_, {})) each.to->on_delivery(std::move(each.what));
 }
 
-void delivery_gate::let_through(subscription_id id) {
+void delivery_hold::let_through(subscription_id id) {
   for (held& each : std::exchange(held_, {})) {
     if (each.subscription == id) {
       each.to->on_delivery(std::move(each.what));
@@ -35,7 +35,7 @@ void delivery_gate::let_through(subscription_id id) {
 }
 
 // The consumer learns nothing of a delivery that it has never seen.
-void delivery_gate::lose(const subscriber& to, std::vector<delivery_token> tokens) {
+void delivery_hold::lose(const subscriber& to, std::vector<delivery_token> tokens) {
   for (held& each : std::exchange(held_, {})) {
     const auto lost = std::find(tokens.begin(), tokens.end(), each.what.token);
     if (lost == tokens.end()) {

@@ -10,9 +10,9 @@
 
 namespace leveret::core::rabbitmq {
 
-class delivery_gate : public std::enable_shared_from_this<delivery_gate> {
+class delivery_hold : public std::enable_shared_from_this<delivery_hold> {
  public:
-  /// Returns events that pass through the gate to `events`.
+  /// Returns events that pass through the hold to `events`.
   [[nodiscard]] subscriber guard(subscription_id id, subscriber events);
   void set_open(bool open);
   /// Passes on the deliveries of a subscription that ends, so that its consumer can return them.

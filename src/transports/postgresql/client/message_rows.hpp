@@ -17,7 +17,7 @@ namespace leveret::core::postgresql {
 /// `now` is this program's time. The server gets the window of a key as a duration, so its clock may differ.
 [[nodiscard]] std::int64_t window_of(const claim& c, unix_ms now);
 void add_message(array& to, std::int64_t ref, const message& m, unix_ms now);
-void add_result(array& to, std::int64_t ref, const result_chunk& r, const limits& lim);
+void add_result(array& to, std::int64_t ref, const result_chunk& r, const transport_limits& lim);
 
 /// A row of v1_bodies, which has the message's number in its first column.
 [[nodiscard]] message read_message(const row& from);
@@ -27,7 +27,7 @@ void add_result(array& to, std::int64_t ref, const result_chunk& r, const limits
 
 /// The arguments of `publish` in sending.sql.
 struct publication {
-  void add(const message& m, unix_ms now, const limits& lim);
+  void add(const message& m, unix_ms now, const transport_limits& lim);
 
   array messages;
   array results;
@@ -35,6 +35,6 @@ struct publication {
 };
 
 /// Why a message cannot be published, apart from its queue.
-[[nodiscard]] maybe_failure wrong_message(const message& m, const limits& lim);
+[[nodiscard]] maybe_failure wrong_message(const message& m, const transport_limits& lim);
 
 }  // namespace leveret::core::postgresql

@@ -1,7 +1,7 @@
-#include "transports/postgresql/client/gate_records.hpp"
+#include "transports/postgresql/client/gate_rows.hpp"
 
 #include "codec/child_ends.hpp"
-#include "transports/postgresql/client/records.hpp"
+#include "transports/postgresql/client/message_rows.hpp"
 
 namespace leveret::core::postgresql {
 

@@ -1,4 +1,4 @@
-#include "transports/postgresql/client/records.hpp"
+#include "transports/postgresql/client/message_rows.hpp"
 
 #include <algorithm>
 #include <optional>
@@ -21,7 +21,7 @@ void add_message(array& to, std::int64_t ref, const message& m, unix_ms now) {
              window_of(c, now), c.key, c.job, encode_headers(m.headers), m.data.view());
 }
 
-void add_result(array& to, std::int64_t ref, const result_chunk& r, const limits& lim) {
+void add_result(array& to, std::int64_t ref, const result_chunk& r, const transport_limits& lim) {
   const std::int64_t keep_ms = lim.time_to_keep(r) / std::chrono::milliseconds(1);
   to.add_row(ref, r.id, r.reply, std::int64_t{r.first_line}, std::int64_t{r.last_line}, keep_ms, r.data);
 }
@@ -50,13 +50,13 @@ std::vector<result_chunk> fetch_results(session& db, const std::vector<std::stri
   return found;
 }
 
-void publication::add(const message& m, unix_ms now, const limits& lim) {
+void publication::add(const message& m, unix_ms now, const transport_limits& lim) {
   add_message(messages, size, m, now);
   if (const std::optional<result_chunk> again = restarted_chunk(m)) add_result(results, size, *again, lim);
   ++size;
 }
 
-maybe_failure wrong_message(const message& m, const limits& lim) {
+maybe_failure wrong_message(const message& m, const transport_limits& lim) {
   if (m.id.empty()) {
     return failure{errc::invalid_argument, "cannot publish to \"" + m.queue + "\": the message has no id"};
   }

@@ -26,7 +26,7 @@ class process_pool;
 
 /// A fact that a child may report: the limits that only this process can check, with a line for each task: `BYTES
 /// MILLISECONDS NAME`, for the memory and for the time without progress. 0 means no limit.
-inline constexpr const char* kFactLimits = "limits";
+inline constexpr const char* kFactResourceLimits = "limits";
 
 inline constexpr const char* kReasonMemoryLimit = "memory_limit";
 inline constexpr const char* kReasonIdleLimit = "idle_limit";
@@ -39,11 +39,11 @@ struct killed_line {
 };
 
 /// Part of process_pool. Used on its loop.
-class line_limits {
+class job_watchdog {
  public:
-  explicit line_limits(process_pool& pool) : pool_(pool) {}
+  explicit job_watchdog(process_pool& pool) : pool_(pool) {}
 
-  /// Reads the fact `kFactLimits`.
+  /// Reads the fact `kFactResourceLimits`.
   void learn(std::string_view fact);
   /// A job has reported progress.
   void on_progress(std::string_view job_id);
@@ -70,7 +70,7 @@ class line_limits {
     std::uint32_t child = 0;  ///< where it was seen
     bool runs = false;        ///< whether it was running at the last check
   };
-  struct child_record {
+  struct process_status {
     std::optional<clock::time_point> since;  ///< when the first of them was found
     bool killed = false;
     std::vector<killed_line> lines;
@@ -80,36 +80,36 @@ class line_limits {
     [[nodiscard]] const killed_line* find(packed_line line) const noexcept;
   };
 
-  struct task_limits {
+  struct resource_limits {
     std::uint64_t bytes = 0;
     std::chrono::milliseconds idle{0};
   };
   /// A running line, if any task has such limits.
   struct watched_line {
-    task_limits limits;
+    resource_limits limits;
     std::string job;
     clock::time_point progress;  ///< the time of the last progress, or of the start
     std::uint64_t bytes_before = 0;
   };
 
-  void find_cancelled(std::uint32_t child, child_record& record);
-  void find_late(std::uint32_t child, child_record& record) const;
+  void find_cancelled(std::uint32_t child, process_status& status);
+  void find_late(std::uint32_t child, process_status& status) const;
   /// Finds jobs that use too much memory or have not reported progress for too long.
-  void find_greedy_and_idle(std::uint32_t child, child_record& record);
+  void find_greedy_and_idle(std::uint32_t child, process_status& status);
   [[nodiscard]] watched_line watch(packed_line line);
   /// The id of a running line's job, valid until the next call. Empty if its message was abandoned.
   [[nodiscard]] std::string_view job_of(packed_line line);
   /// Asks for the stacks of the lines for which a child is to be killed. Returns whether to wait for them.
-  [[nodiscard]] bool waits_for_stacks(std::uint32_t child, child_record& record,
+  [[nodiscard]] bool waits_for_stacks(std::uint32_t child, process_status& status,
                                       const std::vector<packed_line>& running);
-  void end(std::uint32_t child, child_record& record);
+  void end(std::uint32_t child, process_status& status);
   /// Starts no more lines in the child, which ends when no line is running there.
   void retire(std::uint32_t child);
 
   process_pool& pool_;
   std::map<std::string, cancelled_job, std::less<>> cancelled_;  // by id
-  std::vector<child_record> records_;
-  std::map<std::string, task_limits, std::less<>> tasks_;
+  std::vector<process_status> statuses_;
+  std::map<std::string, resource_limits, std::less<>> tasks_;
   std::map<packed_line, watched_line> watched_;
   line_codec codec_;
 };

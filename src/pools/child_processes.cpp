@@ -1,4 +1,4 @@
-#include "pools/children.hpp"
+#include "pools/child_processes.hpp"
 
 #include <dirent.h>
 #include <fcntl.h>
@@ -96,7 +96,7 @@ std::string describe(const child_end& end) {
 
 std::string megabytes(std::int64_t bytes) { return std::to_string(bytes >> 20) + " MiB"; }
 
-children::children(std::vector<std::string> command, int memory, int extra, events on, bool adopt)
+child_processes::child_processes(std::vector<std::string> command, int memory, int extra, events on, bool adopt)
     : command_(std::move(command)), memory_(memory), extra_(extra), on_(std::move(on)), adopt_(adopt) {
   // Where that fails, as under some emulators, each child loads for itself.
   forks_ = adopt_ && prctl(PR_SET_CHILD_SUBREAPER, 1) == 0 && on_.template_ended;
@@ -115,18 +115,18 @@ children::children(std::vector<std::string> command, int memory, int extra, even
   pthread_sigmask(SIG_SETMASK, &before, nullptr);
 }
 
-children::~children() {
+child_processes::~child_processes() {
   stop();
   close(news_);
   close(wake_);
 }
 
-void children::wake() const noexcept {
+void child_processes::wake() const noexcept {
   const std::uint64_t one = 1;
   (void)!write(wake_, &one, sizeof one);
 }
 
-void children::start(std::uint32_t child) {
+void child_processes::start(std::uint32_t child) {
   {
     const std::lock_guard<std::mutex> lock(mutex_);
     to_start_.push_back(child);
@@ -134,29 +134,29 @@ void children::start(std::uint32_t child) {
   wake();
 }
 
-void children::kill(std::uint32_t child, int signal) {
+void child_processes::kill(std::uint32_t child, int signal) {
   const std::lock_guard<std::mutex> lock(mutex_);
   // The process id cannot belong to another process, because children are reaped under this lock.
   if (child < running_.size() && running_[child].pid != 0) ::kill(running_[child].pid, signal);
 }
 
-bool children::has_programs(std::uint32_t child) const {
+bool child_processes::has_programs(std::uint32_t child) const {
   const pid_t leader = pid(child);
   return leader != 0 && !followers_of(leader).empty();
 }
 
-pid_t children::pid(std::uint32_t child) const {
+pid_t child_processes::pid(std::uint32_t child) const {
   const std::lock_guard<std::mutex> lock(mutex_);
   return child < running_.size() ? running_[child].pid : 0;
 }
 
-pid_t children::loading_pid(std::uint32_t child) const {
+pid_t child_processes::loading_pid(std::uint32_t child) const {
   const pid_t own = pid(child);
   const std::lock_guard<std::mutex> lock(mutex_);
   return own != 0 ? own : template_.pid;
 }
 
-void children::stop(std::chrono::milliseconds patience) {
+void child_processes::stop(std::chrono::milliseconds patience) {
   {
     const std::lock_guard<std::mutex> lock(mutex_);
     stopping_ = true;
@@ -170,7 +170,7 @@ void children::stop(std::chrono::milliseconds patience) {
   if (thread_.joinable()) thread_.join();
 }
 
-void children::watch() {
+void child_processes::watch() {
   std::vector<pollfd> fds;
   std::vector<std::uint32_t> who;
   for (;;) {
@@ -223,7 +223,7 @@ void children::watch() {
   }
 }
 
-void children::begin(std::uint32_t child) {
+void child_processes::begin(std::uint32_t child) {
   {
     const std::lock_guard<std::mutex> lock(mutex_);
     if (running_.size() <= child) running_.resize(child + 1);
@@ -241,14 +241,14 @@ void children::begin(std::uint32_t child) {
   }
 }
 
-void children::fail(std::uint32_t child, std::string why) const {
+void child_processes::fail(std::uint32_t child, std::string why) const {
   child_end failed;
   failed.child = child;
   failed.error = std::move(why);
   on_.ended(failed);
 }
 
-void children::start_template() {
+void child_processes::start_template() {
   int ends[2] = {-1, -1};
   const std::string why = socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) == 0
                               ? spawn(0, ends[1], template_)
@@ -263,7 +263,7 @@ void children::start_template() {
   for (const std::uint32_t child : std::exchange(asked_, {})) fail(child, why);
 }
 
-void children::take_forked() {
+void child_processes::take_forked() {
   forked_child answer;
   const ssize_t size = recv(socket_, &answer, sizeof answer, MSG_DONTWAIT);
   if (size == 0) close(std::exchange(socket_, -1));  // the template is about to end
@@ -276,7 +276,7 @@ void children::take_forked() {
   if (!why.empty()) fail(answer.child, std::move(why));
 }
 
-void children::on_template_end(child_end end) {
+void child_processes::on_template_end(child_end end) {
   take_forked();
   close(std::exchange(socket_, -1));
   bool stopping = false;
@@ -296,7 +296,7 @@ void children::on_template_end(child_end end) {
   }
 }
 
-void children::end_template() {
+void child_processes::end_template() {
   shutdown(socket_, SHUT_WR);
   pollfd ended{template_.handle, POLLIN, 0};
   if (poll(&ended, 1, has_forked_ ? static_cast<int>(template_patience_.count()) : 0) <= 0) {
@@ -306,7 +306,7 @@ void children::end_template() {
   if (std::optional<child_end> end = reap(template_)) on_template_end(std::move(*end));
 }
 
-std::string children::spawn(std::uint32_t child, int socket, process& into) {
+std::string child_processes::spawn(std::uint32_t child, int socket, process& into) {
   std::vector<std::string> words = command_;
   if (socket >= 0) words.insert(words.end(), {"--template", std::to_string(socket)});
   words.insert(words.end(), {"--memory", std::to_string(memory_), "--news", std::to_string(news_), "--child",
@@ -342,7 +342,7 @@ std::string children::spawn(std::uint32_t child, int socket, process& into) {
   return code == 0 ? follow(pid, into) : "could not be started: " + words[0] + ": " + because(code);
 }
 
-std::string children::follow(pid_t pid, process& into) {
+std::string child_processes::follow(pid_t pid, process& into) {
   const int handle = static_cast<int>(syscall(SYS_pidfd_open, pid, 0));
   if (handle < 0) {
     const int code = errno;
@@ -357,7 +357,7 @@ std::string children::follow(pid_t pid, process& into) {
   return {};
 }
 
-std::optional<child_end> children::reap(process& p) {
+std::optional<child_end> child_processes::reap(process& p) {
   end_session(p.pid);  // first, because its number stays reserved until it is reaped
   const std::lock_guard<std::mutex> lock(mutex_);
   child_end end;
@@ -374,7 +374,7 @@ std::optional<child_end> children::reap(process& p) {
   return end;
 }
 
-void children::reap_adopted() {
+void child_processes::reap_adopted() {
   for (;;) {
     siginfo_t ended{};
     if (waitid(P_ALL, 0, &ended, WEXITED | WNOHANG | WNOWAIT) != 0 || ended.si_pid == 0) return;
