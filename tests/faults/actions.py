@@ -86,7 +86,7 @@ def replay(day: Day, chance: Random) -> None:
         for name in jobs:
             (day.folder / f"mended-{name}").touch()
         with day.doing("replay", jobs=[*jobs]):
-            _selection(day, jobs).replay()
+            _selection(day, jobs).run_again()
 
 
 def drop(day: Day, chance: Random) -> None:

@@ -61,7 +61,7 @@ class Selection:
         self._tasks: set[str] = set()
         self._groups = Counter[str]()
         self.had_succeeded: list[str] = []
-        """The ids of the jobs that `replay` has left out."""
+        """The ids of the jobs that `run_again` has left out."""
 
     @property
     def reasons(self) -> set[str]:
@@ -90,7 +90,7 @@ class Selection:
         self._read()
         return self._groups.total() - sum(self._groups[each] for each in awaited(self._client, list(self._groups)))
 
-    def replay(self) -> int:
+    def run_again(self) -> int:
         """Run them again, with all their retries. Return how many.
 
         Malformed ones stay dead. Those whose success is stored do not run: they move to `had_succeeded`.

@@ -12,8 +12,6 @@ from contextvars import Context
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, cast
 
-import msgspec
-
 from leveret._base.errors import Reject, RetryAfter
 from leveret._base.job_ids import shown_id
 from leveret._options.settings import NO_POLICY
@@ -135,6 +133,8 @@ class NativeAttempt:
             self._context.run(each.passed_on) for each in around if hasattr(each, "passed_on")
         ]
         one, many = passed_on[0] if passed_on else ({}, {})
+        import msgspec  # a worker's own process does not need it
+
         self.one = msgspec.json.encode(one).decode() if one else ""
         """The headers of jobs that the handler sends one by one, as JSON."""
         self.many = msgspec.json.encode(many).decode() if many else ""

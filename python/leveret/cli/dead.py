@@ -176,7 +176,7 @@ def replay(**given: Any) -> None:
     """
     found = _Chosen(given)
     # With nothing to check or to ask first, RabbitMQ saves a pass through the dead jobs.
-    done = found.replay() if given["yes"] and found.named == 1 else 0
+    done = found.run_again() if given["yes"] and found.named == 1 else 0
     count = done + len(found.had_succeeded)
     if not count:
         found.check_named()
@@ -194,7 +194,7 @@ def replay(**given: Any) -> None:
                 file=sys.stderr,
             )
         found.confirm("replay")
-        count, done = found.count, found.replay()
+        count, done = found.count, found.run_again()
     left_out = len(found.had_succeeded)
     line = replayed(found.queue, done, left_out) + _staying(count - done - left_out)
     found.report(line, matched=count, replayed=done, succeeded=left_out)

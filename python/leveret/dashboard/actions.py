@@ -177,7 +177,7 @@ class Actions:
 
 
 def _replay(found: Selection) -> dict[str, int]:
-    done, left_out = found.replay(), len(found.had_succeeded)
+    done, left_out = found.run_again(), len(found.had_succeeded)
     return {"done": done, **({"succeeded": left_out} if left_out else {})}
 
 

@@ -201,7 +201,7 @@ TEST_F(producer_test, mistakes_are_invalid_arguments_and_nothing_is_sent) {
             "args[0]: not one value of JSON");
   EXPECT_NE(invalid([&] { producer_.send("", 1); }), "");
   EXPECT_NE(invalid([&] { producer_.send(std::string(256, 'x'), 1); }), "");
-  EXPECT_NE(invalid([&] { producer_.send("work", std::string(1U << 20, 'x')); }).find("cannot send \"work\""),
+  EXPECT_NE(invalid([&] { producer_.send("work", std::string(64U << 20, 'x')); }).find("cannot send \"work\""),
             std::string::npos);
   EXPECT_NE(invalid([&] { producer_.task("work").queue("no spaces").send(1); }).find("no spaces"), std::string::npos);
   EXPECT_NE(invalid([&] { (void)producer_.task("work").queue("no spaces").send_many(std::vector<int>{1}); }), "");

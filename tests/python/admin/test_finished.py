@@ -127,7 +127,7 @@ def test_a_job_that_was_replayed_or_whose_id_was_used_again_is_found_once(app):
         ship.options(id="order").send(order)
         run(app)
     app.broken = False
-    assert Selection(connection_of(app).client(), Filter()).replay() == 1
+    assert Selection(connection_of(app).client(), Filter()).run_again() == 1
     run(app)
     assert sorted(orders(app)) == [1, 2, 3, 5]
     assert [job.id for job in app.jobs(contains="5")] == ["order"]

@@ -115,7 +115,7 @@ def test_dead_jobs_that_died_later_are_left_out(site: leveret.App) -> None:
     assert count_dead(client, until_now) == (6, False)
     assert count_dead(client, Filter()) == (16, False)
     assert count_dead(client, Filter(error="disk"), most=5) == (5, True)
-    assert Selection(client, until_now._replace(queues=["mail"])).replay() == 3
+    assert Selection(client, until_now._replace(queues=["mail"])).run_again() == 3
     assert Selection(client, until_now).drop() == 3
     assert count_dead(client, Filter()) == (10, False)
     until(lambda: len(find_jobs(client, Filter(states=["queued"])).jobs) == 3, "the replayed ones wait")

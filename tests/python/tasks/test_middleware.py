@@ -582,7 +582,7 @@ def test_each_end_is_told_once_in_a_context_of_its_own(longest: float, monkeypat
     assert len(notices) == (1 if longest else 4)
 
 
-@pytest.mark.parametrize("value", [object(), {1: 0, "1": 0}, "x" * 2**21], ids=["object", "keys", "large"])
+@pytest.mark.parametrize("value", [object(), {1: 0, "1": 0}, ["x" * 2**21] * 32], ids=["object", "keys", "large"])
 def test_ended_does_not_fail_a_job_for_a_result_that_is_ignored(value: Any) -> None:
     heard: list[tuple[str, Any]] = []
 

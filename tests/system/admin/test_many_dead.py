@@ -100,7 +100,7 @@ def test_a_filter_finds_each_job_once_in_one_pass(dead: DeadQueue, messages: int
     assert dead.received == messages
     assert count_dead(dead.client, dead.meant(error=CAUSES[1]), len(ids)) == (len(ids) // 2, False)
     chosen = Selection(dead.client, dead.meant(error=CAUSES[1]))
-    assert (chosen.count, chosen.replay()) == (len(ids) // 2,) * 2
+    assert (chosen.count, chosen.run_again()) == (len(ids) // 2,) * 2
     assert dead.received == 4 * messages
     assert dead.client.stats(dead.name)[0]["ready"] == len(ids) // 2
     assert dead.listed() == ids[::2]
@@ -142,7 +142,7 @@ def test_a_record_that_an_interrupted_listing_left_twice_is_one_job(dead: DeadQu
     dead.publish(dead.client.dead(dead.name, "", 1)[0][0][1])
     until(lambda: dead.count() == 2, "the broker has the copy")
     assert dead.listed() == [job]
-    assert Selection(dead.client, dead.meant(tasks=["hook"])).replay() == 1
+    assert Selection(dead.client, dead.meant(tasks=["hook"])).run_again() == 1
     assert (dead.count(), dead.client.stats(dead.name)[0]["ready"]) == (0, 1)
 
 
@@ -259,7 +259,7 @@ def test_sqlite_reads_few_pages_for_one_dead_job(tmp_path: Path, jobs: int) -> N
     for ask in (
         lambda _, client: next(dead_with_id(client, middle, "default")),
         lambda _, client: find_job(client, middle),
-        lambda _, client: Selection(client, Filter(ids=[middle], tasks=[hook.name])).replay(),
+        lambda _, client: Selection(client, Filter(ids=[middle], tasks=[hook.name])).run_again(),
         lambda _, client: Selection(client, Filter(ids=ids[-1:])).drop(),
     ):
         assert bytes_read(url, ask) < 500_000

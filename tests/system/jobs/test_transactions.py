@@ -383,7 +383,7 @@ def test_the_connection_may_go_through_a_pooler(postgres, app):
 
 def test_a_job_that_is_too_large_leaves_the_transaction_usable(app, db):
     sender = app.task(ship).options(transaction=db)
-    with pytest.raises(leveret.SendManyError, match="that a job may have") as caught:
+    with pytest.raises(leveret.SendManyError, match="64 MiB") as caught:
         sender.send_many([(1,), (2, "x" * (64 << 20)), (3,)])
     assert caught.value.index == 1
     db.commit()
