@@ -68,9 +68,19 @@ class memory_transport final : public database_transport {
   }
 
   void stats(const std::string& name, reply<std::vector<queue_stats>> then) override {
-    ask("look at queues", std::move(then), [&](unix_ms now, auto&) {
-      if (!name.empty()) return std::vector{stats_of(*broker_, need_queue("look at queue", name), now)};
+    // Each worker asks for missing queues. An exception would end one that runs under a preloaded AddressSanitizer.
+    reply<std::vector<queue_stats>> answer = [name, at = broker_, then = std::move(then)](auto found,
+                                                                                          maybe_failure why) {
+      if (!why && !name.empty() && found.empty()) why = no_such_queue(*at, "look at queue", name);
+      then(std::move(found), std::move(why));
+    };
+    ask("look at queues", std::move(answer), [&](unix_ms now, auto&) {
       std::vector<queue_stats> all;
+      if (!name.empty()) {
+        const auto one = broker_->queues.find(name);
+        if (one != broker_->queues.end()) all.push_back(stats_of(*broker_, one->second, now));
+        return all;
+      }
       for (auto& each : broker_->queues) all.push_back(stats_of(*broker_, each.second, now));
       return all;
     });
