@@ -63,7 +63,7 @@ class line_writer {
   bool write_value(call& c, const parameter& p, PyObject* value, const place& where) const;
   static void note_type(call& c, const nb::object& type, const place& where);
   const parameter* find(PyObject* name, std::size_t& position) const;
-  bool refuse_value(const call& c, const place& where) const;
+  [[nodiscard]] bool refuse_value(const call& c, const place& where) const;
   bool refuse(const std::string& text) const;
 
   std::shared_ptr<const signature> sig_;

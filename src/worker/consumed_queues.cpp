@@ -357,7 +357,7 @@ bool consumed_queues::consuming() const {
 void consumed_queues::announce(const std::string& name, const transport::done& then) {
   const auto done = [this, name, then](const maybe_failure& why) {
     if (!why) priorities_.insert(name);
-    if (!why && is_large_queue(name) && !c_.stopping) add_priorities();
+    if (!why && needs_fact(name) && !c_.stopping) add_priorities();
     then(why);
   };
   c_.broker.declare(name, [this, name, done](const transport::declared&, const maybe_failure& why) {

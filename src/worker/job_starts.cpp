@@ -62,6 +62,7 @@ void job_starts::store(held_delivery& a, const std::optional<claimed_key>& key, 
   if (key) s.released = {*key};
   if (a.marked && c_.can.replaces_in_place) {
     s.publish.push_back(a.running->what().msg);
+    s.publish.back().queue = a.queue->name;
     s.publish.back().headers.push_back({kHeaderBegun, "1"});
   }
   const char* const event = key ? "key_not_let_go" : "begin_not_noted";

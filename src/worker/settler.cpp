@@ -36,15 +36,17 @@ void settler::settle(pending_settlement&& p) {
   enqueue(std::move(p));
 }
 
-const std::string* settler::route_large(settlement& s) const {
+const std::string* settler::route_large(settlement& s, const consumed_queue& from) const {
   const std::string* unknown = nullptr;
   const auto route = [&](message& m) {
-    if (!is_large(m.data.view())) return;
-    m.queue = large_queue(m.queue);
-    if (is_large_queue(m.queue) && !queues_.is_announced(m.queue)) unknown = &m.queue;
+    const bool large = is_large(m.data.view());
+    if (large) m.queue = large_queue(m.queue);
+    // A large job that has become small may be the first small one of its priority.
+    if ((large || from.large) && needs_fact(m.queue) && !queues_.is_announced(m.queue)) unknown = &m.queue;
   };
-  // The replacement of a delivery's content stays where it is.
-  for (std::size_t i = s.final || s.keeps_content ? 0 : 1; i < s.publish.size(); ++i) route(s.publish[i]);
+  const bool replaces = !s.final && !s.keeps_content && !s.publish.empty();
+  if (replaces && from.large) s.publish.front().queue = from.name;
+  for (std::size_t i = replaces ? 1 : 0; i < s.publish.size(); ++i) route(s.publish[i]);
   for (message& notice : s.notices) route(notice);
   if (s.gates && !s.gates->parked.empty()) {
     for (parked_message& each : s.changed_gates().parked) route(each.msg);
@@ -53,7 +55,7 @@ const std::string* settler::route_large(settlement& s) const {
 }
 
 void settler::enqueue(pending_settlement&& p) {
-  if (const std::string* const unknown = route_large(p.plan.what)) {
+  if (const std::string* const unknown = route_large(p.plan.what, *p.queue)) {
     const std::string name = *unknown;
     queues_.announce(name,
                      [this, later = std::make_shared<pending_settlement>(std::move(p))](const maybe_failure& why) {

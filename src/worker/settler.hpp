@@ -71,8 +71,8 @@ class settler {
   [[nodiscard]] unix_ms last_retry_due() const noexcept { return last_retry_due_; }
 
  private:
-  /// Sends large messages to their own queues. Returns one of these that workers cannot find yet, or null.
-  const std::string* route_large(settlement& s) const;
+  /// Sends large messages to their own queues. Returns a queue that workers cannot find yet, or null.
+  const std::string* route_large(settlement& s, const consumed_queue& from) const;
   void enqueue(pending_settlement&& p);
   void flush();
   void on_settled(pending_settlement&& p, const settle_outcome& outcome, loop::clock::time_point now);

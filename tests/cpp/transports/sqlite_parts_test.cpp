@@ -74,7 +74,7 @@ TEST(sqlite_inbox, keeps_what_it_accepted_until_the_earliest_deadline) {
 TEST(sqlite_refusal, of_a_removal_counts_only_committed_steps) {
   std::uint64_t told = 0;
   write_op op = removal_op{nullptr, [&](std::uint64_t count, const maybe_failure&) { told = count; }, {false, 30}, 20};
-  refusal(op, no_room("jobs.db"))();
+  why_refused(op, no_room("jobs.db"))();
   EXPECT_EQ(told, 20u);
 }
 

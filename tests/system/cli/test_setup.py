@@ -30,7 +30,10 @@ def wanted(node: RabbitNode) -> dict[str, Any]:
     return {
         "leveret": (r"^leveret\.", {"queue-leader-locator": "balanced"}),
         "leveret.shop.mail": (
-            r"^shop\.mail(\.(shard|ordered)\.[0-9]+|\.priority\.(high|low)|\.with-permit)?(\.dead|\.suspects)?$",
+            (
+                r"^shop\.mail(\.(shard|ordered)\.[0-9]+|\.priority\.(high|low)|\.with-permit)?"
+                r"(\.dead|\.suspects|\.over-1mib)?$"
+            ),
             {"queue-leader-locator": "balanced", **held},
         ),
     }

@@ -68,6 +68,17 @@ def test_a_workflow_with_a_limit_has_large_steps_children_and_told_values(app, b
         assert digest(job.result(PATIENCE)) == digest(PHOTO[::-1] + PHOTO)
 
 
+def test_a_large_payment_is_the_first_of_its_priority_and_is_retried_as_a_small_one(app, broker):
+    @app.task(queue=broker.queue, priority="high", max_crashes=1)
+    def pay(invoice: bytes) -> int:
+        if len(invoice) > 1:
+            raise leveret.RetryAfter(0, args=(b"a",))
+        return leveret.current_job().retry_count
+
+    with app.worker():
+        assert pay.send(PHOTO).result(30) == 1
+
+
 def test_large_jobs_keep_the_order_of_their_key(app, broker):
     sizes = []
 

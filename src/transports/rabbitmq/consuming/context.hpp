@@ -10,7 +10,7 @@
 namespace leveret::core::rabbitmq {
 
 class consumer_channel;
-class subscription;
+class subscription;  // NOLINT(bugprone-forward-declaration-namespace): the tests have a class of this name
 using channel_ptr = std::shared_ptr<consumer_channel>;
 
 struct consumer_context {
