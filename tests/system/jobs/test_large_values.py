@@ -72,7 +72,7 @@ def test_a_large_payment_is_the_first_of_its_priority_and_is_retried_as_a_small_
     @app.task(queue=broker.queue, priority="high", max_crashes=1)
     def pay(invoice: bytes) -> int:
         if len(invoice) > 1:
-            raise leveret.RetryAfter(0, args=(b"a",))
+            raise leveret.RetryAfter(0, pay.args(b"a"))
         return leveret.current_job().retry_count
 
     with app.worker():
