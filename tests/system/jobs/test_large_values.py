@@ -13,7 +13,7 @@ import leveret
 import numpy as np
 import pytest
 from leveret._tasks.publishing import connection_of
-from support.processes import PATIENCE, until
+from support.processes import PATIENCE, Worker, until
 from support.processes import leveret as command
 
 MIB = 1 << 20
@@ -190,7 +190,7 @@ def test_200_jobs_of_10_mb_pass_through_a_worker_that_has_few_of_them(broker, tm
     monkeypatch.chdir(tmp_path)
     with leveret.App(broker.url) as app:
         jobs = app.task(name="size", queue=broker.queue)(lambda text: text).send_many([("x" * 10**7,)] * 200)
-        with broker.worker("sizes:app") as worker:
+        with Worker("sizes:app", "--url", broker.url, "--processes", "2") as worker:
             assert list(jobs.results(timeout=10 * PATIENCE)) == [10**7] * 200
             status = Path(f"/proc/{worker.pid}/status").read_text()
     assert int(status.split("VmHWM:")[1].split()[0]) << 10 < 300 * MIB
