@@ -311,8 +311,10 @@ std::string child_processes::spawn(std::uint32_t child, int socket, process& int
   if (socket >= 0) words.insert(words.end(), {"--template", std::to_string(socket)});
   words.insert(words.end(), {"--memory", std::to_string(memory_), "--news", std::to_string(news_), "--child",
                              std::to_string(child)});
-  std::vector<int> inherited{memory_, news_, extra_, socket};
-  inherited.erase(std::remove(inherited.begin(), inherited.end(), -1), inherited.end());
+  std::vector<int> inherited;
+  for (const int file : {memory_, news_, extra_, socket}) {
+    if (file != -1) inherited.push_back(file);
+  }
   if (const pid_t waiting = on_.starting ? on_.starting(words, inherited) : 0) return follow(waiting, into);
   std::vector<char*> argv;
   argv.reserve(words.size() + 1);
