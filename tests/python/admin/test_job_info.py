@@ -129,7 +129,8 @@ def test_a_job_is_whole_while_others_of_its_message_run_or_move_to_other_workers
         assert name.startswith(first.worker)
         stopping = threading.Thread(target=worker.stop)
         stopping.start()
-        until(lambda: site.find_job(jobs[3].id).state == "queued", "the message is split")
+        until(lambda: any(b'"message":' in each for each in records(site, jobs[3])), "the message is split")
+        assert site.find_job(jobs[3].id).state == "queued"
         go.set()
         stopping.join()
     site.worker().run_until_idle(60)
