@@ -230,7 +230,8 @@ def judge(rows: list[Row]) -> None:
 
 def headline(rows: list[Row]) -> str:
     """Return the table for the README: Leveret next to the fastest other task queue."""
-    lines = [f"| jobs a second with stored results, {RATES[USUAL]} | Leveret | the fastest other that syncs | ratio |"]
+    other = "fastest other queue that syncs to disk"
+    lines = [f"| jobs a second with stored results, {RATES[USUAL]} | Leveret | {other} | ratio |"]
     lines.append("| --- | ---: | ---: | ---: |")
     for broker in AS_DURABLE:
         for ours, others in rivals(rows, broker):

@@ -333,7 +333,7 @@ int run(const worker_command_options& options, const registry& own_tasks) {
   }
   tell_systemd("STOPPING=1");
   const bool asked = signals_seen > 0;
-  const auto log_stop = [&log] { log.log(LEVERET_INFO, "stopping", {}, "receiving ends; running jobs may end"); };
+  const auto log_stop = [&log] { log.log(LEVERET_INFO, "stopping", {}, "no new jobs start; running jobs may finish"); };
   const bool processes_log = options.site != nullptr && options.site->is_wanted();
   if (asked && processes_log) log_stop();  // while they are still there
 

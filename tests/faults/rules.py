@@ -21,15 +21,16 @@ if TYPE_CHECKING:
 
 RULES = {
     1: "Without a fault, each job runs as often as its retries say: none extra, none dead as crashed, none in "
-    "quarantine. What operators do is not a fault, but a stop that outlasts its grace period is.",
+    "quarantine. Operators' actions are not faults, except a stop that outlasts its grace period.",
     2: "A fault repeats only jobs that ran at that moment, or had finished in about the second before it. A worker "
-    "never runs one job twice at the same time. One job's crash makes no other job dead that may start again.",
-    3: "A job has one end. Once a sender, `ended` or a parent has seen it, the job does not run again or get another "
-    "end, unless an operator replays a dead job or marks it as done.",
-    4: "A job with `max_crashes=1` starts at most once, and is dead as crashed only if it may have begun.",
+    "never runs one job twice at the same time. One job's crash makes no other job dead, except one that must not "
+    "start twice.",
+    3: "A job has one end. Once a sender, a parent or `Middleware.ended` has seen that end, the job does not run "
+    "again or get another, unless an operator replays a dead job or marks it as done.",
+    4: "A job with `max_crashes=1` and no retries starts at most once, and is dead as crashed only if it may have begun.",
     5: "All ways of asking agree: `job.state()`, `find_job`, lists, `jobs show`, the dashboard, the SQL view, Celery's "
     "and Django's results, and C++. An unfinished job is never unknown.",
-    6: "Counts are of jobs, and at rest they are exact.",
+    6: "Counts are of jobs, not messages, and are exact while nothing changes.",
     7: "Every wait ends: for a result, for children, for an idempotency key, and for a permit.",
     8: "The effects of a workflow are those of one run of its function.",
 }

@@ -41,7 +41,7 @@ __all__ = ["why"]
 
 _REASONS = {
     "exception": "its handler raised an exception in each attempt",
-    "rejected": "its handler rejected it",
+    "rejected": "it failed in a way that a retry cannot fix",
     "bad_arguments": "its arguments do not fit the task",
     "bad_result": "its result cannot be written as JSON",
     "crashed": "its process crashed, perhaps because of it",

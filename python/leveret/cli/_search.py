@@ -59,13 +59,13 @@ def filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
             "--newer",
             metavar="DURATION",
             callback=_ago,
-            help="Only jobs that died or finished, or otherwise were sent, more recently.",
+            help="Only jobs that finished within DURATION; unfinished ones count from their send.",
         ),
         click.option(
             "--older",
             metavar="DURATION",
             callback=_ago,
-            help="Only jobs for which that is longer ago: 90s, 15m, 2h, 3d.",
+            help="Only jobs that finished, or else were sent, more than DURATION ago: 90s, 15m, 2h, 3d.",
         ),
         click.option("--error", default="", metavar="TEXT", help="Only jobs whose last error has this text."),
         click.option(

@@ -81,7 +81,7 @@ def command(
 ) -> None:
     """Show queues, jobs, failures and workers in a browser, until Ctrl-C.
 
-    With APP (module:name) it shows the broker of that app. Elsewhere than on this machine it needs a login.
+    With APP (module:name) it shows the broker of that app. Access from other machines needs a login.
     """
     from leveret import logs
     from leveret._programs.loading import load_app

@@ -170,7 +170,7 @@ def _changes(function: Callable[..., None]) -> Callable[..., None]:
 @command.command("replay", epilog="Example: leveret dead replay --queue native --reason exception --newer 1h --yes")
 @_changes
 def replay(**given: Any) -> None:
-    """Run dead JOBs again, with all their retries. Their expiry does not count.
+    """Run dead JOBs again, with all their retries. They run even if they have expired.
 
     It shows the number of jobs and asks first. A job whose success is stored is left out. Malformed jobs stay dead.
     """

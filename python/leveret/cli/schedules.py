@@ -51,7 +51,7 @@ def command() -> None:
 @_common.url_option
 @_common.as_json
 def _list(text: str, url: str | None, as_json: bool) -> None:
-    """Show schedules: when they are due, what the last run came to, and how often one was left out.
+    """Show schedules: when they are due, how the last run ended, and how often one was skipped.
 
     With TEXT only those whose names contain it.
     """
@@ -66,7 +66,7 @@ def _list(text: str, url: str | None, as_json: bool) -> None:
         elif not found:
             print("no schedules" if wrong else "no schedules: workers store those of their apps when they start")
         else:
-            header = ["name", "task", "due", "next", "last", "came to", "left out"]
+            header = ["name", "task", "due", "next", "last", "outcome", "skipped"]
             show = _common.print_table if len(found) <= _MOST_ROWS else _print_quickly
             show(header, [_row(each) for each in found], title=app.url)
         for trouble in wrong:
