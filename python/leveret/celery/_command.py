@@ -301,19 +301,22 @@ def doctor(context: click.Context, /, **options: Any) -> int:
     from leveret.cli.doctor import command as leverets
 
     try:
+        conf = find_app({"command": "", "app": _app_name(), "settings": {}}).conf
+        refused = conf.refused()
+        conf.update(dict.fromkeys(refused))  # so that the app loads, and its code can be read too
         app, _ = _loaded("", {})
-        import_tasks(app)
+        import_tasks(app, views=True)
         app.finalize()
     except (ImportError, Unsupported, ValueError) as error:
         raise ValueError(f"{place_of(error)}{error}") from None
-    more_checks["celery settings"] = app.conf.status
-    more_checks["celery code"] = partial(_status_of_code, findings(app), other_integrations(app.conf))
+    more_checks["celery settings"] = partial(_status, [*refused.values()], []) if refused else app.conf.status
+    more_checks["celery code"] = partial(_status, findings(app), other_integrations(app.conf))
     url = connection_of(app.leveret).broker_url()
     code: int = context.invoke(leverets, url=url, queues=tuple(declared_queues(app.conf)), full=False, **options)
     return code
 
 
-def _status_of_code(refused: list[str], warnings: list[str]) -> tuple[str, str]:
+def _status(refused: list[str], warnings: list[str]) -> tuple[str, str]:
     if refused:
         raise ValueError("\n".join([*refused, *warnings]))
     return ("warning", "\n".join(warnings)) if warnings else ("ok", "nothing that is refused was found")

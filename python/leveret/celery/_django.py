@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
@@ -11,6 +12,7 @@ from django.apps import apps
 from django.core import checks
 from django.core.signals import request_started
 from django.db import connections
+from django.urls import get_resolver
 from django.utils.module_loading import import_string
 
 from leveret._base.more_checks import more_checks
@@ -25,9 +27,11 @@ from leveret.django._site import extensions, site_app
 from leveret.errors import Unsupported
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from leveret.django._site import SiteApp
 
-__all__ = ["installed_apps", "set_up", "turn_on"]
+__all__ = ["import_views", "installed_apps", "set_up", "turn_on"]
 
 _owners: list[Any] = []
 """The Celery app whose tasks the site's app has. Later ones of the process get an app of their own."""
@@ -105,10 +109,28 @@ def set_up(app: Any, *, sends_schedules: bool) -> None:
     connections.close_all()  # this thread may run no jobs
 
 
+def import_views() -> None:
+    """Import the site's URLs and views, and the checks of django-health-check that they only name."""
+    checks.run_checks(tags=[checks.Tags.urls])
+    if "health_check.views" in sys.modules:
+        for check in _health_checks(get_resolver().url_patterns):
+            name, options = check if isinstance(check, (list, tuple)) else (check, {})
+            if name == "health_check.contrib.celery.Ping" and "app" not in options:
+                import_string(name)
+
+
+def _health_checks(patterns: list[Any]) -> Iterator[Any]:
+    for pattern in patterns:
+        yield from _health_checks(getattr(pattern, "url_patterns", []))
+        view = getattr(pattern.callback, "view_class", object)
+        if issubclass(view, getattr(sys.modules["health_check.views"], "HealthCheckView", ())):
+            yield from pattern.callback.view_initkwargs.get("checks", view.checks)
+
+
 def _check(**_options: Any) -> list[Any]:
     """Django's system check: the broker must be one of Leveret's, and nothing may be left on Celery itself."""
     app = _owners[0]
-    checks.run_checks(tags=[checks.Tags.urls])  # checks have no order, and these import the views
+    import_views()  # checks have no order
     found: list[Any] = []
     try:
         app.import_task_modules()

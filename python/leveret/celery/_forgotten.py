@@ -13,6 +13,7 @@ __all__ = ["forgotten_tasks", "other_integrations"]
 _LIBRARIES = {
     "celery_progress.views": "it finds no job; write a view that returns Progress(app.AsyncResult(id)).get_info()",
     "health_check.contrib.celery": "Ping finds no worker unless you give it your app as its option `app`",
+    "health_check.contrib.celery_ping": "it finds no worker; use Ping of django-health-check 4, and give it your app",
     "opentelemetry.instrumentation.celery": "CeleryInstrumentor sees no jobs; call leveret.otel.instrument() instead",
 }
 

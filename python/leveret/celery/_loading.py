@@ -156,10 +156,13 @@ def load(given: dict[str, Any]) -> leveret.App:
     return native
 
 
-def import_tasks(app: Any) -> None:
-    """Import the modules of an app's tasks, in a process that runs none."""
+def import_tasks(app: Any, *, views: bool = False) -> None:
+    """Import the modules of an app's tasks, and perhaps the views of its Django site, in a process that runs no job."""
     if os.environ.get("DJANGO_SETTINGS_MODULE") and app.broker.find_site is not None:
-        import_module("leveret.celery._django").installed_apps()  # which sets Django up
+        site = import_module("leveret.celery._django")
+        site.installed_apps()  # which sets Django up
+        if views:
+            site.import_views()
     app.import_task_modules()
 
 

@@ -73,6 +73,8 @@ class _Reader(ast.NodeVisitor):
         self._class: Any = None
         self._set: set[str] = set()
         """The attributes that the module sets itself."""
+        self._sent: list[str] = []
+        """The parameters of the bound task that is being read, whose values come from its sender."""
 
     def read(self, tree: ast.AST) -> None:
         """Fill `found`."""
@@ -130,15 +132,15 @@ class _Reader(ast.NodeVisitor):
     def visit_FunctionDef(self, node: ast.FunctionDef | ast.AsyncFunctionDef) -> None:
         """Read a function with names of its own."""
         kind, calls = self._class, [each for each in node.decorator_list if isinstance(each, ast.Call)]
+        before = self._names, self._class, self._sent
+        names = [each.arg for each in ast.walk(node.args) if isinstance(each, ast.arg)]
         for call in calls:
             is_bound = any(each.arg == "bind" and ast.unparse(each.value) == "True" for each in call.keywords)
             if is_bound and ast.unparse(call.func).endswith("task"):
-                kind = self._names.get(node.name) or Task
-        before = self._names, self._class
-        names = [each.arg for each in ast.walk(node.args) if isinstance(each, ast.arg)]
+                kind, self._sent = self._names.get(node.name) or Task, names[1:]
         self._names, self._class = self._names | dict.fromkeys(names) | dict.fromkeys(names[:1], kind), None
         self.generic_visit(node)
-        self._names, self._class = before
+        self._names, self._class, self._sent = before
 
     visit_AsyncFunctionDef = visit_FunctionDef  # noqa: N815 - the name is that of `ast`
 
@@ -171,6 +173,9 @@ class _Reader(ast.NodeVisitor):
                 self._check_steps()
             if isinstance(node.func, ast.Attribute) and (kind := self._kind(node.func.value)) is not None:
                 given = {each.arg: self._value(each.value) for each in node.keywords if each.arg}
+                job = given.get("task_id", next(iter(node.args), None))
+                if node.func.attr == "update_state" and isinstance(job, ast.Name) and job.id in self._sent:
+                    raise refusal("update_state for another job", remedy="let each task report its own state")
                 self._check_call(kind, ast.unparse(node.func.value), node.func.attr, given)
         except Unsupported as error:
             self.found.append((node.lineno, str(error)))

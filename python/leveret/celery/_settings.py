@@ -14,6 +14,7 @@ from leveret._base.config import KEYS
 from leveret.celery._imports import by_name
 from leveret.celery._refusals import REMEDIES, refusal
 from leveret.celery.exceptions import ImproperlyConfigured
+from leveret.errors import Unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -114,10 +115,15 @@ def as_seconds(value: Any) -> float | None:
     return value.total_seconds() if isinstance(value, timedelta) else float(value)
 
 
-def _check_fixed(name: str, value: Any) -> None:
-    allowed = _FIXED[name]
-    if value not in (None, allowed) and (value or allowed is not None):
-        raise refusal(f"the setting {name}", name if name in REMEDIES else name.removeprefix("task_"))
+def _refusal_of(name: str, value: Any, key: str) -> Unsupported | None:
+    """Return the error for a setting that would change an outcome. `key` is its name as the program has written it."""
+    if name in _FIXED and value not in (None, _FIXED[name]) and (value or _FIXED[name] is not None):
+        return refusal(f"the setting {key}", name if name in REMEDIES else name.removeprefix("task_"))
+    if name == "task_default_exchange_type" and value == "fanout":
+        return refusal("a fanout exchange", "exchange")
+    if name.endswith("_transport_options") and value and any(map(value.get, _PREFIXES)):
+        return refusal(f"the prefix in {key}", remedy="give the application a database or a file of its own")
+    return None
 
 
 def _read(source: Any, key: str) -> Any:
@@ -217,8 +223,8 @@ class Settings:
 
     def __setitem__(self, key: str, value: Any) -> None:
         name = self._name(key)
-        if name in _FIXED and self.is_loaded:  # `check` may have run already
-            _check_fixed(name, value)
+        if name in _FIXED and self.is_loaded and (error := _refusal_of(name, value, key)):  # `check` may have run
+            raise error
         self.changes[name] = value
 
     def __delitem__(self, key: str) -> None:
@@ -300,15 +306,20 @@ class Settings:
         pauses = (policy["interval_start"] + policy["interval_step"] * each for each in range(int(retries)))
         return timeout + float(sum(min(pause, policy["interval_max"]) for pause in pauses))
 
+    def refused(self) -> dict[str, str]:
+        """Return the error of each setting that would change an outcome, and that leveret.celery does not follow."""
+        found: dict[str, str] = {}
+        for name in _FIXED | _IGNORED:
+            value = self[name]
+            key = self.spelled(name) if self._prefix and name not in self.changes else name
+            if error := _refusal_of(name, value, key):
+                found[name] = str(error)
+        return found
+
     def check(self) -> None:
-        """Raise Unsupported for a setting that would change an outcome, and that leveret.celery does not follow."""
-        for name in _FIXED:
-            _check_fixed(name, self[name])
-        if self.task_default_exchange_type == "fanout":
-            raise refusal("a fanout exchange", "exchange")
-        for name in ("broker_transport_options", "result_backend_transport_options"):
-            if any(self[name] and self[name].get(key) for key in _PREFIXES):
-                raise refusal(f"the prefix in {name}", remedy="give the application a database or a file of its own")
+        """Raise Unsupported, with a line for each setting that is refused."""
+        if refused := self.refused():
+            raise Unsupported("\n".join(refused.values()))
         if not self.enable_utc and not self.timezone:
             raise ImproperlyConfigured("cannot use enable_utc=False without a time zone: set timezone")
 

@@ -220,7 +220,11 @@ class Signature(dict[str, Any], Refusing):
             return NotImplemented
         if isinstance(self, group):
             return chord(self, other, app=self._app)
-        return chain(*_links(self), *_links(other), app=self._app)
+        links = _links(self)
+        if [isinstance(each, group) and not each.tasks for each in links] == [False, True]:
+            # As in Celery, `task | group() | other` gives `other` an empty list. Other empty groups are left out.
+            return chain(links[0], chord([], other, app=self._app), app=self._app)
+        return chain(*links, *_links(other), app=self._app)
 
     def __ior__(self, other: Any) -> Any:
         return self | other

@@ -47,6 +47,12 @@ def work(self):
     (work.s() | work.s()).delay().then(print)  # in the manual
     self.retry(queue=self.request.delivery_info["routing_key"])
     return self.add_to_chord(work.s())  # steps and children
+
+@shared_task(bind=True)
+def part(self, parent):
+    own = self.request.id
+    self.update_state(own, "HALF")
+    self.update_state(task_id=parent, state="HALF")  # its own state
 """,
     "views": """
 from celery.result import AsyncResult  # write leveret.celery.result
@@ -90,6 +96,16 @@ def test_doctor_names_file_and_line_of_each_refusal_also_in_modules_that_no_work
     }
     assert (ran.returncode, found.keys()) == (1, expected.keys())
     assert [place for place, remedy in expected.items() if remedy not in found[place]] == []
+
+
+def test_doctor_names_all_refused_settings_as_they_are_written_and_still_reads_the_code(tmp_path):
+    settings = {"SHOP_TASK_SERIALIZER": "pickle", "SHOP_BROKER_TRANSPORT_OPTIONS": {"global_keyprefix": "shop"}}
+    start = f"{FILES['__init__']}app.config_from_object({settings}, namespace='SHOP')\napp.conf.task_protocol = 1"
+    ran = doctor(tmp_path, FILES | {"__init__": start}, "--json")
+    checks = {each["check"]: each["detail"] for each in json.loads(ran.stdout)["checks"]}
+    assert ran.returncode == 1
+    assert {*re.findall(r"(\w+) with leveret.celery", checks["celery settings"])} == {*settings, "task_protocol"}
+    assert "shop/views.py:2" in checks["celery code"]
 
 
 def test_doctor_prints_a_row_for_each_finding(tmp_path):

@@ -397,6 +397,12 @@ CELERY_BROKER_URL = CELERY_RESULT_BACKEND = f"sqlite:///{BASE_DIR}/jobs.db"
 CELERY_BEAT_SCHEDULER = "django_celery_beat.schedulers:DatabaseScheduler"
 CELERY_BEAT_SCHEDULE = {"often": {"task": "shop.tasks.add_group", "schedule": 1, "args": ["beat"]}}
 """
+LIBRARIES_IN_URLS = """
+from django.urls import include, path
+from health_check.views import HealthCheckView
+health = HealthCheckView.as_view(checks=["health_check.Database", ("health_check.contrib.celery.Ping", {"limit": 1})])
+urlpatterns += [path("", include("celery_progress.urls")), path("ops/", include(([path("health/", health)], "ops")))]
+"""
 TASKS = """
 from leveret.celery import shared_task
 
@@ -451,6 +457,15 @@ def test_a_check_names_the_module_whose_import_was_forgotten(site):
     said = site.python("manage.py", "check", expect=1)
     assert ") shop.urls declares tasks on Celery itself" in said
     assert 'CELERY_LEVERET_LEFT_ON_CELERY = ["shop.tasks", "shop.urls"]' in said
+
+
+@pytest.mark.long("starts Django and Celery")
+def test_a_check_and_doctor_name_libraries_that_only_the_urls_know(site):
+    site.append("shop/urls.py", LIBRARIES_IN_URLS)
+    for words in (("manage.py", "check"), ("-m", "leveret", "celery", "-A", "shop", "doctor", "--json")):
+        said = site.python(*words)
+        assert "health_check.contrib.celery uses Celery itself" in said
+        assert "celery_progress.views uses Celery itself" in said
 
 
 @pytest.mark.long("starts Django and Celery")
