@@ -179,7 +179,8 @@ bool encoder::write_result(PyObject* value, std::size_t depth, const describer& 
   const std::size_t start = out_.size();
   nb::object type;
   if (!write_described(value, depth, types, type) && !write_spelled(value, depth, start, types, type)) return false;
-  if (!type.is_valid() || type.is_none()) return true;
+  if (!type.is_valid() || type.is_none()) type = type_if_mistaken(start, types);
+  if (!type.is_valid()) return true;
   const std::string plain(out_.view().substr(start));
   out_.truncate(start);
   out_.append("{,\"value_type\":");

@@ -71,6 +71,11 @@ class encoder {
   /// Writes the last value, which began at `start`, again with numbers.
   [[nodiscard, gnu::cold]] bool write_unpacked(PyObject* value, std::size_t depth, std::size_t start);
   [[nodiscard]] bool has_packed() const noexcept { return has_packed_; }
+  /// The type of the last value, which began at `start` and has needed none: an empty one if a dict in it looks like a
+  /// packed array, because readers unpack only values without a type. Otherwise no object.
+  [[nodiscard]] nb::object type_if_mistaken(std::size_t start, const describer& types) const {
+    return core::has_packed_array(out_.view().substr(start)) && types.call.is_valid() ? nb::str("{}") : nb::object();
+  }
   /// `to_builtins` asks this for each array: whether to pack it. Throws if it has no room in either form.
   [[nodiscard]] static bool packs(std::size_t elements, std::size_t bytes, bool can_pack);
   /// Tries again after a write that began at `start` has failed: NaN, infinities, integers beyond 64 bits and text with

@@ -159,6 +159,7 @@ bool line_writer::write_value(call& c, const parameter& p, PyObject* value, cons
     note_type(c, type, where);
     return true;
   }
+  if (const nb::object empty = c.enc.type_if_mistaken(start, p.types); empty.is_valid()) note_type(c, empty, where);
   if (p.check.is_none()) return true;
   if (PyBytes_CheckExact(value) && (p.mask & ~parameter::is_none) == parameter::is_str && !sig_->native &&
       !p.types.is_needed) {

@@ -43,6 +43,8 @@ __all__ = [
 ANYBODYS = ""
 """The application name of schedules that any worker can send."""
 _MOST_NAME_BYTES = 200
+_MOST_JOB_BYTES = 1 << 20
+"""Each worker keeps all schedules in memory."""
 _PLAIN = 50_000
 """Bytes up to which definitions are stored as they are."""
 
@@ -238,7 +240,7 @@ def define(name: str, when: When, job: Args[Any]) -> Definition:
         name=name,
         task=spec.name,
         queue=queue,
-        line=writer.line(job.positional, job.keywords).decode().rstrip("\n"),
+        line=_text_of(name, writer.line(job.positional, job.keywords)).rstrip("\n"),
         expires_ms=settings.expires_ms,
         shards=shards,
         once=once,
@@ -252,7 +254,16 @@ def define(name: str, when: When, job: Args[Any]) -> Definition:
 def define_line(name: str, when: When, task: str, queue: str, line: bytes) -> Definition:
     """Return the definition of a schedule whose job is given by its line. Raises as `define`."""
     check(name, when, line)
-    return Definition(name=name, task=task, queue=queue, line=line.decode(), **_due(when))
+    return Definition(name=name, task=task, queue=queue, line=_text_of(name, line), **_due(when))
+
+
+def _text_of(name: str, line: bytes) -> str:
+    if len(line) > _MOST_JOB_BYTES:
+        raise ValueError(
+            f'cannot schedule "{name}": its job has {len(line):,} bytes, and a schedule holds at most 1 MiB; store the '
+            "data, and pass where it is"
+        )
+    return line.decode()
 
 
 def _due(when: When) -> dict[str, Any]:

@@ -327,10 +327,11 @@ class Broker:
             return
         # A chain may send the job later, and a cancellation does not apply to later jobs. So leave a mark, which the
         # chain looks for after its send, and the job before it starts. Then cancel again: the send may have come first.
-        stand_in = native.tasks[_flows.SKIP].options(delay=60, transaction=False)
-        stand_in.options(id=_mark_of(job)).send(None).cancel()
+        stand_in = native.tasks[_flows.SKIP].options(transaction=False)
+        stand_in.options(id=_mark_of(job), delay=60).send(None).cancel()
         if native.job(job).state() in UNSEEN:
-            stand_in.options(id=job).send(revoked())  # so that its state is REVOKED from now on
+            # So that its state is REVOKED. On RabbitMQ that takes a worker, so this job must not wait.
+            stand_in.options(id=job, priority="high").send(revoked())
         client.cancel([f"{message}/{line}"], terminate)
 
     def cancelled(self, jobs: list[str]) -> set[str]:

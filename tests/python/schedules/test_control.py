@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from datetime import UTC, datetime
@@ -192,3 +193,15 @@ def test_every_schedule_has_a_next_time_in_the_test_kit() -> None:
 
     with Engine(app):
         assert all(each.next for each in app.schedules.list())
+
+
+def test_a_schedule_holds_a_job_of_up_to_1_mib() -> None:
+    app = leveret.App(f"memory://large-{next(numbers)}")
+    sizes: list[int] = []
+    measure = app.task(name="measure")(lambda data: sizes.append(len(data)))
+    with Engine(app) as engine:
+        with pytest.raises(ValueError, match=r'cannot schedule "photo": .* at most 1 MiB'):
+            app.schedules.add("photo", every(seconds=60), measure.args(os.urandom(800_000)))
+        app.schedules.add("photo", every(seconds=60), measure.args(os.urandom(780_000)))
+        engine.advance(60)
+    assert sizes == [780_000]

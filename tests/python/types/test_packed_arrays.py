@@ -78,6 +78,20 @@ def test_a_large_array_is_packed_and_arrives_as_it_was_sent(app, annotation, val
         assert is_same(value, job.result(60))
 
 
+@pytest.mark.parametrize("annotation", [Any, dict, dict[str, dict[str, Any] | str]])
+@pytest.mark.parametrize("base64", ["AQD+/wMABAA=", "no"])
+def test_a_dict_that_looks_like_a_packed_array_stays_a_dict(app, annotation, base64):
+    value = {"posted": {"leveret.array": "<i2", "shape": [2, 2], "base64": base64}, "text": "x" * 70_000}
+    echo = echo_of(app, annotation)
+
+    @app.task
+    def flow(value):
+        return leveret.current_job().step("keep", dict, value), leveret.current_job().call("echo", echo.args(value))
+
+    with app.worker():
+        assert (echo.send(value).result(60), flow.send(value=value).result(60)) == (value, (value, value))
+
+
 def test_an_array_that_arrives_can_be_changed(app):
     echo = echo_of(app, Any)
     with app.worker():

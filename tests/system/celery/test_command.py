@@ -287,6 +287,10 @@ until(lambda: found.state == "RETRY")
 assert (found.name, found.retries, type(found.result).__name__) == ("shop.again", 1, "Retry")
 found.revoke()
 
+late = note.apply_async(["revoked"], countdown=1000)
+late.revoke()
+assert [type(each.get(30, False)) for each in (late, app.AsyncResult(late.id))] == [TaskRevokedError] * 2
+
 found = app.AsyncResult(wait.delay("ended").id)
 until(lambda: "ended" in notes())
 assert (found.state, found.args, found.date_done) == ("STARTED", ["ended"], None)
