@@ -273,7 +273,8 @@ std::unique_ptr<process_pool> start_processes(const worker_command_options& opti
 void tell_queues_without_tasks(const std::vector<std::string>& queues, const registry& tasks, log_sink& log) {
   const std::vector<std::string> own = queues_of(tasks);
   for (const std::string& queue : queues) {
-    if (std::find(own.begin(), own.end(), queue) != own.end()) continue;
+    const bool is_leverets = queue.rfind("leveret.", 0) == 0;
+    if (is_leverets || std::find(own.begin(), own.end(), queue) != own.end()) continue;
     log.log(LEVERET_INFO, "queue_without_tasks", {},
             "no task of this worker belongs to queue \"" + queue +
                 "\": only jobs that are sent there by name come; its " + "tasks belong to " + join(own));

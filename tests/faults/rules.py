@@ -27,7 +27,8 @@ RULES = {
     "start twice.",
     3: "A job has one end. Once a sender, a parent or `Middleware.ended` has seen that end, the job does not run "
     "again or get another, unless an operator replays a dead job or marks it as done.",
-    4: "A job with `max_crashes=1` and no retries starts at most once, and is dead as crashed only if it may have begun.",
+    4: "A job with `max_crashes=1` and no retries starts at most once, and is dead as crashed only if it may have "
+    "begun.",
     5: "All ways of asking agree: `job.state()`, `find_job`, lists, `jobs show`, the dashboard, the SQL view, Celery's "
     "and Django's results, and C++. An unfinished job is never unknown.",
     6: "Counts are of jobs, not messages, and are exact while nothing changes.",

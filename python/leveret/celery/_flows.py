@@ -231,7 +231,10 @@ def call_errbacks(app: Any, errbacks: list[Node], request: Any, end: End) -> Non
         if _wants_details(app, errback):
             try:
                 call = unpacked(errback)
-                app.tasks[call["task"]](*arguments(call, (request, end.value, end.traceback)), **call["kwargs"])
+                try:
+                    raise end.value  # as in Celery, `traceback.format_exc()` shows it to the callback
+                except type(end.value):
+                    app.tasks[call["task"]](*arguments(call, (request, end.value, end.traceback)), **call["kwargs"])
             except Exception:  # noqa: BLE001 - whatever the application raises
                 _log.exception('the error callback "%s" of job %s has failed', errback["task"], request.id)
 

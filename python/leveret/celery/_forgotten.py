@@ -46,11 +46,19 @@ def _unheard() -> dict[str, set[str]]:
     return found
 
 
+def _has_locks(conf: Any) -> bool:
+    """Tell whether celery-singleton finds a store. Otherwise it takes the broker for Redis."""
+    own = conf.get("singleton_backend_url") or conf.get("singleton_backend_class")
+    return bool(own) or str(conf.result_backend).startswith("redis://")
+
+
 def other_integrations(conf: Any) -> list[str]:
     """Return a warning for each library or module that watches Celery itself, and so misses something."""
     found = {module: text for module, text in _LIBRARIES.items() if module in sys.modules}
     for module, names in _unheard().items():
         found[module] = f"its receivers of {', '.join(sorted(names))} in celery.signals are never called; remove them"
+    if "celery_singleton" in sys.modules and not _has_locks(conf):
+        found["celery_singleton"] = f"its locks need Redis; set {conf.spelled('singleton_backend_url')}"
     if _sentry.monitors_beat():
         found["sentry_sdk"] = "monitor_beat_tasks sees no schedules; put @sentry_sdk.monitor on their tasks"
     allowed = tuple(f"{module}." for module in conf.leveret_left_on_celery)

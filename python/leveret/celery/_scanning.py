@@ -34,10 +34,11 @@ __all__ = ["findings", "place_of"]
 
 _PACKAGE = "leveret.celery"
 _KINDS = (Celery, Task, Signature, GroupResult, AsyncResult)
-_ATTRIBUTES: dict[str, type] = {"app": Celery, "control": Control, "request": Context}
+_ATTRIBUTES: dict[str, type] = {"app": Celery, "control": Control, "GroupResult": GroupResult, "request": Context}
 _RESULTS: dict[str, type] = {
     **dict.fromkeys(("AsyncResult", "apply_async", "delay", "send_task"), AsyncResult),
     **dict.fromkeys(("s", "set", "si", "signature"), Signature),
+    "GroupResult": GroupResult,
     "inspect": Inspect,
 }
 """What methods return."""
@@ -136,6 +137,7 @@ class _Reader(ast.NodeVisitor):
         names = [each.arg for each in ast.walk(node.args) if isinstance(each, ast.arg)]
         for call in calls:
             is_bound = any(each.arg == "bind" and ast.unparse(each.value) == "True" for each in call.keywords)
+            is_bound = is_bound or (names[:1] == ["self"] and any(each.arg is None for each in call.keywords))
             if is_bound and ast.unparse(call.func).endswith("task"):
                 kind, self._sent = self._names.get(node.name) or Task, names[1:]
         self._names, self._class = self._names | dict.fromkeys(names) | dict.fromkeys(names[:1], kind), None

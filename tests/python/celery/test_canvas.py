@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import traceback
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
@@ -276,6 +277,19 @@ def test_an_error_callback_sees_the_result_that_the_failed_job_was_given(app, t,
     errback = app.task(name="errback")(lambda request, _error, _traceback: t.calls.append(request.args))
     run((t.same.s("order") | t.fail.s(2)).on_error(errback.s()))
     assert t.calls == [["order", 2]]
+
+
+def test_an_error_callback_runs_while_the_exception_is_handled(app, t, run):
+    errback = app.task(name="errback")(lambda _request, _error, _traceback: t.calls.append(traceback.format_exc()))
+    run(t.fail.s(7), link_error=errback.s())
+    run(chord([t.fail.s(7), t.same.s(1)], t.same.s()).on_error(errback.s()))
+    assert ["KeyError: 7" in t.calls[0], "ChordError" in t.calls[1]] == [True, True]
+
+
+def test_the_apps_group_result_refuses_to_restore(app):
+    assert app.GroupResult("id", []).app is app
+    with pytest.raises(leveret.Unsupported, match="result_from_tuple"):
+        app.GroupResult.restore("id")
 
 
 def test_a_chain_whose_first_apply_async_is_a_mock_sends_nothing(t, start):

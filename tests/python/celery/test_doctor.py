@@ -48,8 +48,10 @@ def work(self):
     self.retry(queue=self.request.delivery_info["routing_key"])
     return self.add_to_chord(work.s())  # steps and children
 
-@shared_task(bind=True)
+OPTIONS = {"bind": True}
+@shared_task(**OPTIONS)
 def part(self, parent):
+    app.GroupResult.restore(parent)  # result_from_tuple
     own = self.request.id
     self.update_state(own, "HALF")
     self.update_state(task_id=parent, state="HALF")  # its own state

@@ -148,7 +148,7 @@ def shop(tmp_path):
 
 @pytest.mark.long("starts a worker's process six times")
 def test_crashes_limits_and_revocations_end_jobs_as_in_celery(shop):
-    with shop.command("worker -c 1"):
+    with shop.command("worker -c 1 -l info"):
         shop.run("""
 assert type(early.delay("early").get(propagate=False)) is WorkerLostError
 assert type(late.delay("late").get(propagate=False)) is WorkerLostError
@@ -164,6 +164,7 @@ assert sorted(line for line in notes() if "failure" in line) == [
     "on_failure TimeLimitExceeded", "task_failure TimeLimitExceeded", *["task_failure WorkerLostError"] * 2
 ]
 """)
+    assert "queue_without_tasks" not in shop.text("log")
 
 
 @pytest.mark.long("starts a worker's process five times")

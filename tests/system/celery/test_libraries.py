@@ -163,7 +163,9 @@ def test_celery_once_and_celery_singleton_keep_a_job_from_being_sent_twice(run):
 from celery_once import AlreadyQueued, QueueOnce
 from celery_singleton import Singleton
 app.conf.ONCE = {{"backend": "celery_once.backends.Redis", "settings": {{"url": "{redis.url}"}}}}
+assert "set singleton_backend_url" in other_integrations(app.conf)[0]
 app.conf.singleton_backend_url = "{redis.url}"
+assert not other_integrations(app.conf)
 
 @app.task(base=QueueOnce, bind=True)
 def once(self, number):

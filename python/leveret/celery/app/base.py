@@ -7,7 +7,7 @@ import os
 import threading
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from importlib import import_module
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
@@ -383,9 +383,12 @@ class Celery(Refusing):
         """Return the result of a job by its id."""
         return AsyncResult(id, **{**options, "app": self})
 
-    def GroupResult(self, *args: Any, **options: Any) -> Any:  # noqa: N802 - the name is Celery's
-        """Return the results of several jobs."""
-        return GroupResult(*args, **{**options, "app": self})
+    @cached_property
+    def GroupResult(self) -> Any:  # noqa: N802 - the name is Celery's
+        """What makes the results of several jobs, in place of Celery's class."""
+        make: Any = partial(GroupResult, app=self)
+        make.restore = GroupResult.restore
+        return make
 
     def ResultSet(self, results: Any) -> Any:  # noqa: N802 - the name is Celery's
         """Return the results of several jobs."""
