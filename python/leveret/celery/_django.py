@@ -114,7 +114,8 @@ def import_views() -> None:
     checks.run_checks(tags=[checks.Tags.urls])
     if "health_check.views" in sys.modules:
         for check in _health_checks(get_resolver().url_patterns):
-            name, options = check if isinstance(check, (list, tuple)) else (check, {})
+            pair: Any = check if type(check) in {list, tuple} else (check, ())
+            name, options = pair
             if name == "health_check.contrib.celery.Ping" and "app" not in options:
                 import_string(name)
 
@@ -122,8 +123,8 @@ def import_views() -> None:
 def _health_checks(patterns: list[Any]) -> Iterator[Any]:
     for pattern in patterns:
         yield from _health_checks(getattr(pattern, "url_patterns", []))
-        view = getattr(pattern.callback, "view_class", object)
-        if issubclass(view, getattr(sys.modules["health_check.views"], "HealthCheckView", ())):
+        view: Any = getattr(pattern.callback, "view_class", None)
+        if hasattr(view, "get_checks"):
             yield from pattern.callback.view_initkwargs.get("checks", view.checks)
 
 

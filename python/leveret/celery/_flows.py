@@ -232,8 +232,8 @@ def call_errbacks(app: Any, errbacks: list[Node], request: Any, end: End) -> Non
             try:
                 call = unpacked(errback)
                 try:
-                    raise end.value  # as in Celery, `traceback.format_exc()` shows it to the callback
-                except type(end.value):
+                    raise end.value  # noqa: TRY301 - as in Celery, `traceback.format_exc()` shows it to the callback
+                except BaseException:  # noqa: BLE001 - it was raised just above
                     app.tasks[call["task"]](*arguments(call, (request, end.value, end.traceback)), **call["kwargs"])
             except Exception:  # noqa: BLE001 - whatever the application raises
                 _log.exception('the error callback "%s" of job %s has failed', errback["task"], request.id)
