@@ -7,7 +7,7 @@ import os
 import threading
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import cache, cached_property, partial
+from functools import cache, partial
 from importlib import import_module
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
@@ -383,12 +383,9 @@ class Celery(Refusing):
         """Return the result of a job by its id."""
         return AsyncResult(id, **{**options, "app": self})
 
-    @cached_property
-    def GroupResult(self) -> Any:  # noqa: N802 - the name is Celery's
-        """What makes the results of several jobs, in place of Celery's class."""
-        make: Any = partial(GroupResult, app=self)
-        make.restore = GroupResult.restore
-        return make
+    def GroupResult(self, *args: Any, **options: Any) -> Any:  # noqa: N802 - the name is Celery's
+        """Return the results of several jobs."""
+        return GroupResult(*args, **{**options, "app": self})
 
     def ResultSet(self, results: Any) -> Any:  # noqa: N802 - the name is Celery's
         """Return the results of several jobs."""
@@ -433,3 +430,7 @@ def _default_app() -> Celery:
 
 
 process.make_app = _default_app
+
+
+# In Celery, `app.GroupResult` is a class.
+vars(Celery.GroupResult)["restore"] = GroupResult.restore
