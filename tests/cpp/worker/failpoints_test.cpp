@@ -601,7 +601,8 @@ TEST_P(jobs_with_one_start, run_once_or_are_dead_wherever_a_process_is_killed) {
   }
   const std::uint64_t dead = side_.stats(queue_).dead.value_or(0);
   EXPECT_GE(dead, never_ran);
-  EXPECT_LE(dead, std::uint64_t{kPrefetch}) << last.log();
+  // On RabbitMQ a new prefetch needs a new consumer. For a moment, the worker has the messages of both.
+  EXPECT_LE(dead, std::uint64_t{kPrefetch} + (rabbitmq_ ? std::uint64_t{kThreads} : 0)) << last.log();
 }
 
 class stopped_workers : public failpoints {};
