@@ -20,11 +20,14 @@ target_include_directories(leveret_test_base INTERFACE "${PROJECT_SOURCE_DIR}/te
 target_compile_definitions(leveret_test_base INTERFACE
   LEVERET_SOURCE_DIR="${PROJECT_SOURCE_DIR}" LEVERET_BINARY_DIR="${PROJECT_BINARY_DIR}")
 # Compiling is the main cost of the tests, and their own code need not be fast. So it is built without optimization, and
-# without the two checks that generate most of UndefinedBehaviorSanitizer's code. The core and the plugins keep these
-# checks.
+# without the checks that generate most of UndefinedBehaviorSanitizer's code. The core and the plugins keep these
+# checks. AddressSanitizer checks as much as there, but by calls instead of inline code.
 target_compile_options(leveret_test_base INTERFACE -O0)
 if("undefined" IN_LIST LEVERET_SANITIZERS)
-  target_compile_options(leveret_test_base INTERFACE -fno-sanitize=null,alignment)
+  target_compile_options(leveret_test_base INTERFACE -fno-sanitize=null,alignment,pointer-overflow,vptr)
+endif()
+if("address" IN_LIST LEVERET_SANITIZERS AND CMAKE_CXX_COMPILER_ID STREQUAL "GNU")
+  target_compile_options(leveret_test_base INTERFACE --param=asan-instrumentation-with-call-threshold=0)
 endif()
 leveret_join(LEVERET_CONFORMANCE_SOURCES)
 leveret_join(LEVERET_TEST_HELPERS)
