@@ -35,11 +35,19 @@ def leveret(
 
 
 def until(condition: Callable[[], bool], what: str, patience: float = PATIENCE) -> None:
-    """Poll until `condition` is true; fail after `patience` seconds."""
+    """Poll until `condition` is true; fail after `patience` seconds.
+
+    A condition that takes long, because it starts a program or reads a large file, is asked less often. Otherwise it
+    would take a core from what it waits for.
+    """
     deadline = time.monotonic() + patience
-    while not condition():
-        assert time.monotonic() < deadline, f"not within {patience} s: {what}"
-        time.sleep(0.005)
+    while True:
+        began = time.monotonic()
+        if condition():
+            return
+        now = time.monotonic()
+        assert now < deadline, f"not within {patience} s: {what}"
+        time.sleep(min(max(now - began, 0.005), 0.5))
 
 
 class Effect(NamedTuple):

@@ -43,7 +43,7 @@ def test_dead_jobs_are_chosen_by_task_reason_and_age(failed: Broker) -> None:
     assert numbers(failed, "--reason", "exception", "--newer", "1h") == [1, 2, 3]
     assert numbers(failed, "--reason", "exception", "--reason", "bad_arguments", "--newer", "2.5d") == [1, 2, 3, 4, 5]
     assert numbers(failed, "--older", "10m") == []
-    for _ in range(50):  # each look counts as a delivery on RabbitMQ
+    for _ in range(25):  # each look counts as a delivery, and RabbitMQ 4 allows 20 by default
         leveret("dead", "list", "--queue", failed.queue, "--url", failed.url)
     assert numbers(failed) == [1, 2, 3, 4, 5]
     assert "duration" in dead(failed, "list", "--older", "soon", expect=2)["error"]
@@ -58,7 +58,7 @@ def test_a_dead_job_is_shown_with_its_attempts(failed: Broker) -> None:
     assert "among the dead jobs" in dead(failed, "show", "nope/1", expect=2)["error"]
 
 
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_what_is_put_back_runs_and_what_is_dropped_is_gone(failed: Broker, effects: Path) -> None:
     assert "5 dead jobs" in dead(failed, "replay", "--all", expect=2)["error"], "the count comes first"
     assert "Missing JOBs" in dead(failed, "replay", "--yes", expect=2)["error"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import uuid
 from typing import TYPE_CHECKING
 
@@ -17,8 +18,8 @@ JOBS = 60
 
 def messages(node: RabbitNode) -> dict[str, int]:
     """Return how many messages each queue has, those that workers have included."""
-    rows = node.ctl("list_queues", "name", "messages", "--no-table-headers").splitlines()
-    return {name: int(count) for name, count in (row.split("\t") for row in rows if "\t" in row)}
+    rows = node.ctl("eval", 'rabbit_amqqueue:info_all(<<"/">>, [name, messages])')
+    return {name: int(count) for name, count in re.findall(r'queue,\s*<<"([^"]+)">>}},\s*{messages,(\d+)}', rows)}
 
 
 def test_of_a_killed_worker_only_the_jobs_that_it_ran_run_again(
