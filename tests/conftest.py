@@ -1,4 +1,4 @@
-"""What the Python and system tests share: a URL on each broker, and which PostgreSQL cases wait for the night."""
+"""What the Python and system tests share: a URL on each broker, and which cases wait for the night."""
 
 from __future__ import annotations
 
@@ -13,21 +13,31 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 SYSTEM_TESTS = Path(__file__).parent / "system"
-ON_POSTGRESQL = ("postgresql", "rabbitmq with postgresql")
+ON_POSTGRESQL = {"postgresql", "rabbitmq with postgresql"}
+
+
+def brokers_of(item: pytest.Item) -> set[str]:
+    """Return a test's parameters that are strings. Its broker is one of them."""
+    values = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    return {value for value in values if isinstance(value, str)}
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` chooses tests
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the PostgreSQL case of a long system test at night: CI has no time for all of them on a third broker."""
-    for item in items:
-        values = item.callspec.params.values() if hasattr(item, "callspec") else ()
-        if (
-            item.path.is_relative_to(SYSTEM_TESTS)
-            and item.get_closest_marker("long")
-            and not item.get_closest_marker("postgresql_in_ci")
-            and any(isinstance(value, str) and value in ON_POSTGRESQL for value in values)
-        ):
-            item.add_marker(pytest.mark.nightly("the PostgreSQL case of a long test"))
+    """Leave cases of a long system test to the night: PostgreSQL's, and SQLite's if CI runs one on RabbitMQ."""
+    long = [
+        item
+        for item in items
+        if item.path.is_relative_to(SYSTEM_TESTS)
+        and item.get_closest_marker("long")
+        and not item.get_closest_marker("each_broker_in_ci")
+        and not item.get_closest_marker("nightly")
+    ]
+    on_rabbitmq = {item.function for item in long if "rabbitmq" in brokers_of(item)}
+    for item in long:
+        later = {*ON_POSTGRESQL, "sqlite"} if item.function in on_rabbitmq else ON_POSTGRESQL
+        if brokers_of(item) & later:
+            item.add_marker(pytest.mark.nightly("CI has no time for a long test on each broker"))
 
 
 @pytest.fixture(scope="session")

@@ -145,6 +145,7 @@ def test_jobs_that_another_program_lists_are_counted(node: RabbitNode, client: C
     assert counts == [JOBS] * 5
 
 
+@pytest.mark.nightly("waits until a replay gives up")
 def test_a_program_that_keeps_the_jobs_is_named_and_its_end_frees_them(
     node: RabbitNode, client: Client, queue: str
 ) -> None:

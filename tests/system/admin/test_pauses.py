@@ -58,7 +58,7 @@ def test_a_paused_queue_keeps_its_jobs_until_it_is_resumed(broker: Broker, effec
         assert worker.stop()["succeeded"] == 6
 
 
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_what_has_not_begun_goes_back_uncharged_and_what_runs_ends(broker: Broker, effects: Path, facts: Facts) -> None:
     gate = broker.folder / "gate"
     for n in range(8):

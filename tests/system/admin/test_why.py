@@ -38,7 +38,7 @@ def why(broker: Broker, job: str, *words: str) -> str:
     return leveret("jobs", "why", job, "--url", broker.url, *words).stdout.strip()
 
 
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_a_job_waits_for_a_worker_runs_and_survives_its_worker(broker: Broker) -> None:
     job = send(broker, "until_stopped", str(broker.effects_file), 1)
     named = ("--queue", broker.queue)

@@ -261,7 +261,7 @@ def test_processes_are_replaced_and_an_application_can_set_up_its_own_logging(sh
 @pytest.mark.long("starts a worker")
 @pytest.mark.parametrize(
     "kind",
-    [pytest.param("postgresql", marks=pytest.mark.postgresql_in_ci), "rabbitmq"],
+    [pytest.param("postgresql", marks=pytest.mark.each_broker_in_ci), "rabbitmq"],
 )
 def test_chords_retries_and_revocations_work_on_other_brokers(kind, url_on, tmp_path):
     shop = Shop(tmp_path, url_on(kind), url_on("postgresql"))

@@ -74,6 +74,7 @@ def test_every_row_is_measured_in_every_round_on_sqlite(tmp_path: Path) -> None:
     assert not list(tmp_path.glob("*.fsync"))
 
 
+@pytest.mark.nightly("measures on a second broker")
 def test_on_rabbitmq_no_disk_is_measured_beside_it(node: RabbitNode) -> None:
     report = json.loads(leveret("bench", *SMALL, "--url", node.url, "--json").stdout)
     rows = rows_of(report)
@@ -90,6 +91,7 @@ def test_people_get_a_table_with_the_machine_and_the_command() -> None:
         assert text in out, text
 
 
+@pytest.mark.nightly("measures every row once more")
 def test_a_row_whose_worker_lost_jobs_has_no_figures_and_the_exit_code_is_1(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/q.db"
     # Another worker of the queue, with the same tasks: it takes what is measured, in one of the rounds at least.

@@ -49,6 +49,7 @@ def checked(url: str, *words: str, expect: int = 0) -> dict[str, tuple[str, str]
     return {check["check"]: (check["status"], check["detail"]) for check in answer["checks"]}
 
 
+@pytest.mark.nightly("starts rabbitmqctl again and again")
 def test_setup_makes_policies_that_apply_where_the_server_has_one_for_all_queues(managed: Managed) -> None:
     node, words = managed
     url = node.add_vhost("hosted")

@@ -45,6 +45,7 @@ def doctor(url: str, *words: str) -> tuple[str, str]:
     return next((check["status"], check["detail"]) for check in answer["checks"] if check["check"] == "policies")
 
 
+@pytest.mark.nightly("starts rabbitmqctl ten times")
 def test_without_the_plugin_it_makes_the_queues_and_prints_what_makes_the_policies(node: RabbitNode) -> None:
     words = ["setup", node.url, "--queue", "shop.mail", "--management", f"http://127.0.0.1:{free_port()}"]
     assert "without confirmation" in leveret(*words, expect=2).stderr

@@ -129,7 +129,7 @@ def test_doctor_names_the_role_that_has_set_up_the_schema_of_another(postgres):
 
 
 @pytest.mark.long("runs many commands")
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_setup_mends_missing_indexes_and_a_renamed_schema(postgres):
     url = postgres.add_database(new_schema())
     with library.App(f"{url}?schema=first") as app:

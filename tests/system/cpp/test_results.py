@@ -76,7 +76,7 @@ def broker(request: pytest.FixtureRequest, url_on, monkeypatch: pytest.MonkeyPat
         yield request.param
 
 
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_a_program_gets_results_and_failures(plugin: Path, program: Path, broker: str) -> None:
     with Worker(str(plugin), "--threads", "2"):
         done = subprocess.run([program], capture_output=True, text=True, timeout=4 * PATIENCE, check=False)

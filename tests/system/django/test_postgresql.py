@@ -46,7 +46,7 @@ def name(postgres):
 
 
 @pytest.mark.long("starts a server, a worker and two programs with Django")
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_jobs_follow_transactions_and_survive_a_restart_of_the_database(tmp_path):
     with PostgresServer() as server:
         site = Site(tmp_path, database=database(server, CONN_MAX_AGE=None))
@@ -82,7 +82,7 @@ assert plain.send().result(120) != coroutine.send().result(120)
 
 
 @pytest.mark.long("starts Django's test runner twice")
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_djangos_tests_use_the_test_database_and_can_drop_it(postgres, name, tmp_path):
     site = Site(tmp_path, database=database(postgres, name, OPTIONS={"pool": True}))
     site.append(
@@ -110,7 +110,7 @@ class Simple(SimpleTestCase):
 
 
 @pytest.mark.long("starts Django's test runner")
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_the_broker_has_the_login_and_the_options_of_the_database_and_lets_go_of_it(postgres, name, tmp_path):
     postgres.add_role(f"{name}@x", "p@ss/w?rd% &=", "CREATEDB IN ROLE app")
     postgres.sql("ALTER ROLE app CREATEDB")
@@ -153,7 +153,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
 
 
 @pytest.mark.long("starts a worker and a program with Django")
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_a_backend_supplies_passwords_that_expire(postgres, name, tmp_path):
     token = tmp_path / "token"
     token.write_text("db:5432/?first\\")
@@ -178,7 +178,7 @@ plain.send().result(120)
 
 
 @pytest.mark.long("starts a program with Django")
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_a_migration_runs_the_sql_of_setup(postgres, name, tmp_path):
     site = Site(tmp_path, database=database(postgres, name))
     script = site.python("manage.py", "leveret", "setup", "--sql", "--queue", "mail")

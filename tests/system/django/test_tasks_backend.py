@@ -107,7 +107,7 @@ def site(request, tmp_path):
 
 
 @pytest.mark.long("starts a worker and a program with Django")
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 @pytest.mark.parametrize(
     "site",
     [pytest.param("sqlite", marks=pytest.mark.nightly("other tests use SQLite")), "postgresql", "rabbitmq"],

@@ -16,7 +16,8 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.long("lets time pass that is the point")
 
-BOTH_WAYS = pytest.mark.parametrize("broker", ["sqlite", "sqlite-preload", "postgresql", "rabbitmq"], indirect=True)
+ON_RABBITMQ = pytest.param("rabbitmq", marks=pytest.mark.nightly("processes work alike on each broker"))
+BOTH_WAYS = pytest.mark.parametrize("broker", ["sqlite", "sqlite-preload", "postgresql", ON_RABBITMQ], indirect=True)
 
 
 @pytest.fixture(autouse=True)

@@ -62,7 +62,7 @@ everywhere = pytest.mark.parametrize("site", [*WITH_STATES, "rabbitmq"], indirec
 
 
 @everywhere
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_a_job_that_is_cancelled_and_sent_again_runs_once(site):
     old = site.send("remind", "old", id=site.id)
     old.cancel()

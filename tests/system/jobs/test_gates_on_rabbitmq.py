@@ -82,7 +82,7 @@ def site(node, store, tmp_path, monkeypatch):
     site.client.close(PATIENCE)
 
 
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_a_burst_runs_children_with_retries_shards_and_priorities_and_then_their_parents(site):
     added, scattered = site.send("parent", [0, 1, 2]), site.send("scatter", 6)
     site.burst()

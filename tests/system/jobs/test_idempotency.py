@@ -123,7 +123,7 @@ def start_sender(place: Place, seed: int) -> subprocess.Popen[str]:
     )
 
 
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_processes_and_threads_that_send_the_same_keys_have_each_job_run_once(place: Place) -> None:
     senders = [start_sender(place, seed) for seed in range(PROCESSES)]
     for sender in senders:

@@ -111,7 +111,7 @@ def test_a_worker_takes_no_large_job_in_advance(app, broker):
 
 
 @pytest.mark.long("more dead jobs than a page has room for")
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_large_dead_jobs_are_listed_by_their_start_and_replayed_whole(app, broker):
     mended = threading.Event()
 

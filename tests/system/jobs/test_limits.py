@@ -31,7 +31,7 @@ def with_store(broker: Broker) -> Broker:
     return dataclasses.replace(broker, url=f"{broker.url}{separator}results=sqlite:///{broker.folder}/store.db")
 
 
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_numbers_and_rates_hold_over_two_workers(broker: Broker) -> None:
     broker = with_store(broker)
     with (

@@ -103,7 +103,7 @@ def start(
 
 
 @pytest.mark.long("starts many workers or senders, or kills them again and again")
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_the_jobs_of_a_key_stay_in_order_through_a_kill_and_a_drain(
     broker: Broker, start: Callable[[], Worker]
 ) -> None:

@@ -47,7 +47,7 @@ def test_high_ones_start_first_and_leave_one_start_in_ten_to_others(broker: Brok
     assert sum(ten == {HIGH: 8, NORMAL: 1, LOW: 1} for ten in tens) > len(tens) / 2
 
 
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_what_becomes_of_them_belongs_to_their_queue(broker: Broker, effects: Path) -> None:
     high = of_priority(broker, "high")
     high.send({"task": "reject", "args": ["no"]})

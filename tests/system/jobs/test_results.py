@@ -88,6 +88,7 @@ def test_a_program_that_was_killed_leaves_a_queue_that_expires(node: RabbitNode)
     assert all("x-expires" in arguments and "120000" in arguments for _, _, arguments in left.values())
 
 
+@pytest.mark.nightly("restarts RabbitMQ")
 def test_results_survive_a_restart_of_the_broker(node: RabbitNode, app: App, text: Task[[int], str]) -> None:
     jobs = [text.send(n) for n in range(20)]
     node.restart()

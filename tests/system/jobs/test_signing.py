@@ -75,7 +75,7 @@ def tamper(broker: Broker, source: str, change: Callable[[bytes], bytes]) -> Non
     connection.close()
 
 
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_what_is_signed_well_runs_and_nothing_else_does(broker: Broker, keys: Keys) -> None:
     with package.App(broker.url) as plain:
         unsigned = note(plain, broker, 3)

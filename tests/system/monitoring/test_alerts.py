@@ -24,7 +24,7 @@ from support.processes import PATIENCE, Worker, until
 if TYPE_CHECKING:
     from pathlib import Path
 
-pytestmark = [pytest.mark.long("waits for workers' reports"), pytest.mark.postgresql_in_ci]
+pytestmark = [pytest.mark.long("waits for workers' reports"), pytest.mark.each_broker_in_ci]
 
 RULES = ROOT / "docs/grafana/alerts.yml"
 FASTER = 10_000

@@ -107,7 +107,7 @@ def test_a_send_whose_answer_is_lost_is_not_repeated_after_its_job_has_ended(sit
 
 
 @pytest.mark.long("a statement of 5 s")
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_a_large_statement_on_a_slow_network_costs_no_role(site, proxy):
     slow = site.new_app(proxy.port)
     leader, rival = connection_of(slow).client(), connection_of(site.app).client()

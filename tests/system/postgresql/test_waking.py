@@ -145,7 +145,7 @@ def test_pauses_and_cancellations_are_announced(site):
 
 
 @pytest.mark.long("waits for a worker's second report")
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_the_heartbeat_of_an_idle_worker_renews_its_report(site):
     with site.new_app().worker():
         until(lambda: site.count("report WHERE kind = 'reporter'") == 1, "its report has stayed the same")
@@ -165,7 +165,7 @@ def test_a_worker_that_may_not_upgrade_an_older_schema_runs_jobs(site):
 
 
 @pytest.mark.long("a server of its own")
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_jobs_are_sent_and_run_while_the_queue_of_notifications_is_full(tmp_path):
     with PostgresServer() as server:
         if int(server.sql("SHOW server_version_num")) >= 170000:

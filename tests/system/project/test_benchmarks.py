@@ -11,7 +11,7 @@ from support.paths import ROOT
 from support.rabbitmq_node import RabbitNode
 from support.redis_server import RedisServer
 
-pytestmark = pytest.mark.long("measures")
+pytestmark = pytest.mark.nightly("measures; run it yourself if you change benchmarks/")
 
 
 BENCHMARKS = ROOT / "benchmarks"
@@ -163,7 +163,6 @@ def test_what_was_not_published_is_not_drained() -> None:
 
 
 @pytest.mark.parametrize("job", limits_part.LINES)
-@pytest.mark.nightly("compiles the codec once more")
 def test_lines_are_read_by_both_programs_to_the_same_sum(tmp_path: Path, job: str) -> None:
     path = tmp_path / "lines"
     path.write_text("".join(map(limits_part.LINES[job], range(limits_part.LINES_READ))))
@@ -274,7 +273,6 @@ def test_a_distribution_is_of_all_rounds() -> None:
     assert "percentiles" not in slow.row.as_json()
 
 
-@pytest.mark.nightly("installs Matplotlib, and draws every chart")
 def test_what_was_measured_is_drawn(tmp_path: Path) -> None:
     def row(part: str, comparison: str, name: str, rate: float, **more: object) -> dict[str, object]:
         made = measure.Row(part, comparison, name, "1", "x", 10, rates=[rate, 2 * rate])

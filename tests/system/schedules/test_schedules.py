@@ -148,7 +148,7 @@ def test_a_leader_that_dies_before_it_records_a_tick_has_it_run_once(tmp_path: P
     assert len(set(ids)) == len(ids)
 
 
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_the_schedules_go_to_the_next_worker_when_one_stops(broker: Broker) -> None:
     site = Site(broker, APP)
     with site.worker():

@@ -184,7 +184,7 @@ def test_one_thread_runs_jobs_in_the_order_sent(broker: Broker, effects: Path) -
     assert [effect.n for effect in broker.effects()] == list(range(jobs))
 
 
-@pytest.mark.parametrize("how", ["restart", "kill"])
+@pytest.mark.parametrize("how", [pytest.param("restart", marks=pytest.mark.nightly("CI has the kill")), "kill"])
 def test_a_broker_that_comes_back_finds_its_worker_and_no_job_is_lost(
     node: RabbitNode, tmp_path: Path, effects: Path, how: str
 ) -> None:
@@ -228,7 +228,7 @@ def test_a_crashing_job_costs_itself_alone(broker: Broker, effects: Path) -> Non
     assert crashes == times[1000]
 
 
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 def test_a_slow_message_is_shared_with_workers_that_have_nothing_to_do(broker: Broker, effects: Path) -> None:
     path = str(broker.effects_file)
     gates = [str(broker.folder / "first"), str(broker.folder / "second")]

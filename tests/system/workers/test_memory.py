@@ -28,7 +28,9 @@ def most_resident(pid: int) -> int:
     return int(kib) * 1024
 
 
-@pytest.mark.parametrize("priorities", [("normal",), ("low", "normal", "high")])
+@pytest.mark.parametrize(
+    "priorities", [pytest.param(("normal",), marks=pytest.mark.nightly("sends 1 GiB")), ("low", "normal", "high")]
+)
 def test_a_thousand_messages_of_the_largest_size_take_bounded_memory(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, priorities: tuple[Priority, ...]
 ) -> None:

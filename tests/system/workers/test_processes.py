@@ -20,7 +20,8 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.long("starts many workers or senders, or kills them again and again")
 
-BOTH_WAYS = pytest.mark.parametrize("broker", ["sqlite", "sqlite-preload", "postgresql", "rabbitmq"], indirect=True)
+ON_RABBITMQ = pytest.param("rabbitmq", marks=pytest.mark.nightly("processes work alike on each broker"))
+BOTH_WAYS = pytest.mark.parametrize("broker", ["sqlite", "sqlite-preload", "postgresql", ON_RABBITMQ], indirect=True)
 
 
 @pytest.fixture(autouse=True)
@@ -117,7 +118,7 @@ def test_jobs_that_take_their_process_down_cost_themselves_alone(broker: Broker,
     assert "MiB resident" in dead["segv"]["error"]
 
 
-@pytest.mark.postgresql_in_ci
+@pytest.mark.each_broker_in_ci
 @BOTH_WAYS
 def test_children_end_with_a_killed_worker_and_its_jobs_run_elsewhere(broker: Broker) -> None:
     path = str(broker.effects_file)

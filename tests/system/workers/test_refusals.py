@@ -130,6 +130,7 @@ def test_a_vhost_of_others_is_told_with_what_allows_it(users: RabbitNode, queue:
         assert "set_permissions" in text
 
 
+@pytest.mark.nightly("starts rabbitmqctl again and again")
 def test_a_connection_limit_is_told_as_such(node: RabbitNode, queue: str, effects: Path) -> None:
     """Of a virtual host, and of a user: hosted plans have both."""
     url = node.add_vhost("full")

@@ -150,6 +150,7 @@ def test_a_server_with_a_wrong_certificate_is_refused(
         secure.reload()
 
 
+@pytest.mark.nightly("starts one more RabbitMQ")
 def test_a_server_that_knows_no_newer_version_than_tls_1_1_is_refused(
     tmp_path: Path, effects: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
