@@ -9,7 +9,8 @@ find_package(Python3 REQUIRED COMPONENTS Interpreter)
 add_test(NAME codec_differential
   COMMAND Python3::Interpreter "${PROJECT_SOURCE_DIR}/fuzz/differential.py" --program $<TARGET_FILE:codec_verdicts>
           --seconds 4)
-set_tests_properties(codec_differential PROPERTIES TIMEOUT 120)
+# It always checks all golden vectors, which takes minutes under ThreadSanitizer.
+set_tests_properties(codec_differential PROPERTIES TIMEOUT 1200)
 
 add_executable(codec_benchmark EXCLUDE_FROM_ALL benchmarks/codec.cpp)
 target_link_libraries(codec_benchmark PRIVATE leveret_core leveret_warnings)
