@@ -6,6 +6,7 @@ import leveret
 import pytest
 from leveret._admin.lookup import find_job
 from leveret._admin.stacks import find_stack
+from leveret._admin.workers import workers
 from leveret._tasks.publishing import connection_of
 from leveret.errors import JobDead, TimedOut, Unsupported
 from support.processes import PATIENCE, Worker, until
@@ -140,6 +141,7 @@ def test_a_cpp_handler_has_no_python_stack(shop, effects, pool):
     job = shop.app.send_task("gated", (str(marks), 1, str(shop.folder / "gate")))
     with Worker(effects, "--url", shop.url, "--pool", pool, "--grace", "0"):
         until(marks.exists, "its handler begins")
+        until(lambda: workers(connection_of(shop.app).client()), "it has reported")
         with pytest.raises(Unsupported, match=r"its handler is in C\+\+"):
             shop.stack(job)
 
