@@ -157,7 +157,7 @@ def test_a_large_job_is_cancelled_and_purged_with_its_queue(app, broker):
 
 @pytest.mark.long("changes RabbitMQ's limit")
 def test_what_rabbitmq_would_refuse_is_refused_when_it_is_sent_also_as_a_child(node, tmp_path):
-    set_size = "application:set_env(rabbit, max_message_size, {})."
+    set_size = "application:set_env(rabbit, max_message_size, {0}), persistent_term:put(max_message_size, {0})."
     node.ctl("eval", set_size.format(2 * MIB))
     try:
         app, name = leveret.App(f"{node.url}?results=sqlite:///{tmp_path}/store.db"), uuid.uuid4().hex

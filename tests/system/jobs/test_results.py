@@ -127,7 +127,7 @@ def test_a_missing_permission_is_named_by_whoever_waits(node: RabbitNode, text: 
 @pytest.fixture
 def small_messages(node: RabbitNode) -> Iterator[None]:
     """The node takes messages of 128 KiB."""
-    set_size = "application:set_env(rabbit, max_message_size, {})."
+    set_size = "application:set_env(rabbit, max_message_size, {0}), persistent_term:put(max_message_size, {0})."
     node.ctl("eval", set_size.format(LIMIT))
     yield
     node.ctl("eval", set_size.format(134_217_728))
