@@ -21,7 +21,7 @@ target_compile_definitions(leveret_test_base INTERFACE
   LEVERET_SOURCE_DIR="${PROJECT_SOURCE_DIR}" LEVERET_BINARY_DIR="${PROJECT_BINARY_DIR}")
 # Compiling is the main cost of the tests, and their own code need not be fast. So it is built without optimization, and
 # without the checks that generate most of UndefinedBehaviorSanitizer's code. The core and the plugins keep these
-# checks. AddressSanitizer checks as much as there, but by calls instead of inline code.
+# checks. AddressSanitizer still checks every access, with calls, which compile faster than inline code.
 target_compile_options(leveret_test_base INTERFACE -O0)
 if("undefined" IN_LIST LEVERET_SANITIZERS)
   target_compile_options(leveret_test_base INTERFACE -fno-sanitize=null,alignment,pointer-overflow,vptr)
