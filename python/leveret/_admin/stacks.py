@@ -26,6 +26,8 @@ PATIENCE = 10.0
 
 _REQUEST, _ANSWER = "stack/request/", "stack/answer/"
 _LOOK_EVERY = 0.1
+_FIRST_REPORT = 2.0
+"""Seconds to wait if no worker is known. A worker may start a job before its first report is stored."""
 _LEFT_BEHIND = 600
 """Seconds after which a request or an answer belongs to a program that has ended."""
 
@@ -71,9 +73,11 @@ def find_stack(client: Client, id_: str, patience: float = PATIENCE) -> Stack:
 
 def _check_workers(client: Client, id_: str, cannot: str, *, asked: bool) -> None:
     """Raise an error if the reports of workers tell why no answer comes."""
-    running = workers(client)
-    if not running:
-        raise NotFound(f"{cannot}: no worker is running at {client.where()}; see leveret jobs why {id_}")
+    deadline = time.monotonic() + _FIRST_REPORT
+    while not (running := workers(client)):
+        if time.monotonic() > deadline:
+            raise NotFound(f"{cannot}: no worker is running at {client.where()}; see leveret jobs why {id_}")
+        time.sleep(_LOOK_EVERY)
     found = reported_job(running, id_)
     old = [worker for worker in ([found[0]] if found else running) if not worker.stacks]
     if old and (found or asked or len(old) == len(running)):

@@ -150,6 +150,19 @@ def test_a_deep_stack_keeps_its_inner_frames(app):
     assert len(text) < 4200
 
 
+def test_a_job_has_a_stack_before_the_first_report_of_its_worker(app, monkeypatch):
+    @app.task
+    def stuck() -> None:
+        hang.block()
+
+    too_early, reported = [[], []], stacks.workers
+    monkeypatch.setattr(stacks, "workers", lambda asking: too_early.pop() if too_early else reported(asking))
+    with app.worker(threads=1), Hang() as hang:
+        job = stuck.send()
+        hang.wait()
+        assert "in stuck" in stacks.find_stack(client(app), job.id, PATIENCE).stack
+
+
 def test_a_job_that_does_not_run_has_no_stack(app):
     job = app.send_task("later", delay=3600)
     with pytest.raises(NotFound, match="its state is scheduled, not running"):
