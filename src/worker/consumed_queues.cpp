@@ -362,12 +362,7 @@ void consumed_queues::announce(const std::string& name, const transport::done& t
   };
   c_.broker.declare(name, [this, name, done](const transport::declared&, const maybe_failure& why) {
     if (why) return done(why);
-    const auto tell = [this, name, done] {
-      c_.broker.facts().set_facts({fact{std::string(kPriorityFact) + name, "{}"}}, done);
-    };
-    // Several workers declare it at once. RabbitMQ answers all but the first before the queue runs, and closes the
-    // connection of a client that consumes it too early.
-    c_.can.is_database ? tell() : static_cast<void>(c_.events.after(std::chrono::seconds(1), tell));
+    c_.broker.facts().set_facts({fact{std::string(kPriorityFact) + name, "{}"}}, done);
   });
 }
 

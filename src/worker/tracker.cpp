@@ -102,9 +102,7 @@ void tracker::set_aside(consumed_queue& queue, const delivery& d, redelivery_act
   if (action == redelivery_action::dead_crashed) {
     return settler_.move_on(queue, d, plan_crashed(d, crashes_of(d), c_.returner));
   }
-  // One suspects queue for all shards. Workers that learn of new shards do not declare queues, because RabbitMQ closes
-  // the connection of a client that consumes a queue while another one declares it.
-  const std::string suspects = suspects_queue(queue.base_name());
+  const std::string suspects = suspects_queue(queue.base_name());  // one for all shards
   const bool singles = action == redelivery_action::split_into_singles;
   if (singles) {
     c_.log.log(LEVERET_WARNING, "split_suspect", d.msg.id, "took its worker down again; its jobs go on one by one");

@@ -138,7 +138,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
         return answer({}, failure{errc::invalid_argument, "cannot declare queue \"" + queue + "\": " + why});
       }
       consumers_.make_members(queue, [this, queue, answer] {
-        declare_queue(operations_, queue, expires(), true, [this, queue, answer](found_queue found, maybe_failure why) {
+        declare_queue(operations_, queue, {expires()}, [this, queue, answer](found_queue found, maybe_failure why) {
           if (why) return answer(declared{found.ours}, std::move(why));
           consumers_.note(queue, found);
           const auto tell = [answer, found] { answer(declared{found.ours}, {}); };

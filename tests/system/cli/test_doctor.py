@@ -62,6 +62,7 @@ def test_setup_makes_policies_that_apply_where_the_server_has_one_for_all_queues
     assert "leveret setup --queue mail creates policies that apply" in text
     leveret("setup", url, "--queue", "mail", "--yes", *words)
     queues = dict(line.split() for line in node.ctl("list_queues", "-s", "-p", "hosted", "name", "policy").splitlines())
+    assert queues.pop("leveret.creating", "leveret") == "leveret"  # it may have expired
     assert queues == dict.fromkeys(("mail", "mail.dead", "mail.suspects"), "leveret.mail") | {
         "leveret.facts": "leveret"
     }

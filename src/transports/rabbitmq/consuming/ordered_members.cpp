@@ -13,9 +13,7 @@ constexpr subscription_id kFirstMembership = subscription_id{1} << 63;  // outsi
 
 }  // namespace
 
-// Declared once, before the ordered queue itself. RabbitMQ (3.10.8) shows a new queue before its leader runs, and
-// closes the connection of a client that consumes it too early (`noproc` in rabbit_quorum_queue:consume). Declared this
-// early, the queue is running when a second worker comes. If it cannot be declared, `join` reports the cause.
+// Declared once, before the first ordered queue. If it cannot be declared, `join` reports the cause.
 void ordered_members::declare(const std::string& queue, std::function<void()> then) {
   if (!is_ordered(queue)) return then();
   const std::string members = ordered_members_queue(unordered_queue(queue));
@@ -23,7 +21,7 @@ void ordered_members::declare(const std::string& queue, std::function<void()> th
   if (made->second.done) return then();
   made->second.waiting.push_back(std::move(then));
   if (!first) return;
-  declare_queue(context_.ops, members, 0, true, [this, members](const found_queue&, const maybe_failure&) {
+  declare_queue(context_.ops, members, {}, [this, members](const found_queue&, const maybe_failure&) {
     making& m = made_[members];
     m.done = true;
     for (const auto& go_on : std::exchange(m.waiting, {})) go_on();

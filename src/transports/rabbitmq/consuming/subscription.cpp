@@ -54,8 +54,11 @@ void subscription::check_queue() {
     consume();
   };
   const found_queue* const known = all_.known(is_.queue);
-  const std::int64_t expires = std::chrono::milliseconds(context_.lim.result_ttl).count();
-  declare_queue(context_.ops, is_.queue, expires, known != nullptr && known->ours, go_on);
+  declare_options options;
+  options.reply_expires_ms = std::chrono::milliseconds(context_.lim.result_ttl).count();
+  options.create = known != nullptr && known->ours;
+  options.has_run = known != nullptr && failures_ == 0;  // after a deletion, all its workers create it again
+  declare_queue(context_.ops, is_.queue, options, go_on);
 }
 
 bool subscription::is_classic() const {

@@ -13,10 +13,6 @@ namespace {
 
 constexpr const char* kTag = "lock";
 
-bool has_consumers(const call_result& declared, std::uint32_t number) {
-  return static_cast<const amqp_queue_declare_ok_t*>(declared.method->decoded)->consumer_count == number;
-}
-
 // It is random, so that two programs that subscribed at the same time do not meet again.
 std::chrono::milliseconds pause() { return std::chrono::milliseconds(5 + system_random()() % 45); }
 
@@ -30,7 +26,7 @@ class operation::locking final : public std::enable_shared_from_this<locking> {
   void look() {
     declaration d = declaration::lock(name_);
     call(AMQP_QUEUE_DECLARE_METHOD, d.method(),
-         [this](const call_result& r) { has_consumers(r, 0) ? subscribe() : look_later(); });
+         [this](const call_result& r) { counts_of(r).consumers == 0 ? subscribe() : look_later(); });
   }
 
  private:
@@ -41,7 +37,7 @@ class operation::locking final : public std::enable_shared_from_this<locking> {
     call(AMQP_BASIC_CONSUME_METHOD, &consume, [this](const call_result&) {
       declaration d = declaration::passive(name_);
       call(AMQP_QUEUE_DECLARE_METHOD, d.method(),
-           [this](const call_result& r) { has_consumers(r, 1) ? go_on() : give_way(); });
+           [this](const call_result& r) { counts_of(r).consumers == 1 ? go_on() : give_way(); });
     });
   }
 
@@ -83,7 +79,7 @@ void operation::lock_dead(const std::string& dead, std::function<void()> then) {
 void operation::count_dead_alone(const std::string& dead, const on_counts& then) {
   count(dead, [this, dead, then](const call_result& r, const queue_counts& found) {
     // A channel that has got a message counts as a consumer, so such a queue is really empty.
-    if (!r.done() || (found.messages == 0 && found.consumers == 0)) return then(r, found);
+    if (!r.done() || !found.any()) return then(r, found);
     lock_dead(dead, [this, dead, then] { count(dead, then); });
   });
 }

@@ -148,16 +148,21 @@ namespace {
 /// Whether the queue exists, perhaps with other arguments.
 bool is_there(const call_result& r) { return r.done() || (r.code == AMQP_PRECONDITION_FAILED && !is_queue_limit(r)); }
 
+/// Whether one program may consume the queue while another one creates it.
+bool is_shared(std::string_view queue) { return has_dead_queue(queue) || is_ordered_members_queue(queue); }
+
 struct declare_state {
   std::string queue;
-  std::int64_t expires;
-  bool create;
+  declare_options options;
   found_queue found;
   std::function<void(found_queue, maybe_failure)> then;
+  bool runs = false;
 };
 using declaring = std::shared_ptr<declare_state>;
 
 void declare_done(operation& op, const declaring& s) {
+  if (!s->runs && s->found.ours && is_shared(s->queue))
+    return op.finish_after_creations([s] { s->then(s->found, {}); });
   op.finish();
   s->then(s->found, {});
 }
@@ -205,7 +210,7 @@ void declare_dead(operation& op, const declaring& s, std::function<void(operatio
     next(op);
     return;
   }
-  declaration d = declaration::full(dead_queue(s->queue), s->expires);
+  declaration d = declaration::full(dead_queue(s->queue), 0);
   op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, next = std::move(next)](const call_result& r) {
     if (!is_there(r)) {
       op.refuse(errc::refused, r, "the user of the url needs permission to configure queues");
@@ -217,9 +222,13 @@ void declare_dead(operation& op, const declaring& s, std::function<void(operatio
 }
 
 void create_queue(operation& op, const declaring& s) {
+  s->runs = false;
   declare_dead(op, s, [s](operation& same) {
-    declaration d = declaration::full(s->queue, s->expires);
-    same.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&same, s](const call_result& r) {
+    const auto declare = [&same, s](operation::step then) {
+      declaration d = declaration::full(s->queue, s->options.reply_expires_ms);
+      same.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), std::move(then));
+    };
+    const auto on_answer = [&same, s](const call_result& r) {
       if (r.done()) {
         s->found.created = true;
         bind_to_delays(same, s);
@@ -230,7 +239,8 @@ void create_queue(operation& op, const declaring& s) {
       } else {
         same.refuse(errc::refused, r, "the user of the url needs permission to configure queues");
       }
-    });
+    };
+    is_shared(s->queue) ? same.create(declare, on_answer) : declare(on_answer);
   });
 }
 
@@ -261,7 +271,7 @@ void look_for_classic(operation& op, const declaring& s) {
 // The queue exists. Compares it with Leveret's declaration: the broker closes the channel if they differ, and changes
 // nothing.
 void compare_queue(operation& op, const declaring& s) {
-  declaration d = declaration::full(s->queue, s->expires);
+  declaration d = declaration::full(s->queue, s->options.reply_expires_ms);
   op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, s](const call_result& r) {
     if (r.done()) {
       declare_dead(op, s, [s](operation& same) { declare_done(same, s); });
@@ -280,20 +290,21 @@ void compare_queue(operation& op, const declaring& s) {
 
 }  // namespace
 
-void declare_queue(operations& ops, const std::string& queue, std::int64_t reply_expires_ms, bool create,
+void declare_queue(operations& ops, const std::string& queue, const declare_options& options,
                    std::function<void(found_queue, maybe_failure)> then) {
-  const auto s = std::make_shared<declare_state>(declare_state{queue, reply_expires_ms, create, {}, std::move(then)});
+  const auto s = std::make_shared<declare_state>(declare_state{queue, options, {}, std::move(then)});
   ops.run(
-      std::string(create ? "declare" : "consume") + " queue \"" + queue + "\"",
+      std::string(options.create ? "declare" : "consume") + " queue \"" + queue + "\"",
       [s](operation& op) {
         s->found = {};
         declaration d = declaration::passive(s->queue);
         op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, s](const call_result& r) {
           if (r.done()) {
+            s->runs = s->options.has_run || counts_of(r).any();
             compare_queue(op, s);
           } else if (r.code != AMQP_NOT_FOUND) {
             op.refuse(errc::refused, r);
-          } else if (!s->create) {
+          } else if (!s->options.create) {
             op.refuse(errc::not_found, r, "declare the queue first");
           } else {
             op.fresh_channel();

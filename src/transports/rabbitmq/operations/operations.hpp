@@ -38,6 +38,11 @@ class operation final : public std::enable_shared_from_this<operation> {
   void lock_dead(const std::string& dead, std::function<void()> then);
   /// As `count`, for a dead queue. If the queue has messages, the operation takes its lock first.
   void count_dead_alone(const std::string& dead, const on_counts& then);
+  /// Calls `declare`, which must send one declaration, so that other programs can wait for its end. It may be called
+  /// twice. See new_queues.cpp.
+  void create(const std::function<void(step)>& declare, const step& then);
+  /// Waits until the queues that programs are creating run. Then ends the operation, and calls `then`.
+  void finish_after_creations(std::function<void()> then);
   void ack(std::uint64_t tag, bool multiple) {
     if (!ended_ && channel_) channel_->ack(tag, multiple);
   }
@@ -110,8 +115,14 @@ struct found_queue {
   bool created = false;  ///< it did not exist before
 };
 
-/// Makes sure that `queue` and its dead queue exist. Without `create`, a missing queue leads to not_found.
-void declare_queue(operations& ops, const std::string& queue, std::int64_t reply_expires_ms, bool create,
+struct declare_options {
+  std::int64_t reply_expires_ms = 0;
+  bool create = true;    ///< without it, a missing queue leads to not_found
+  bool has_run = false;  ///< the caller has seen it run, so no program is creating it if it exists
+};
+
+/// Makes sure that `queue` and its dead queue exist, and that `queue` can be consumed.
+void declare_queue(operations& ops, const std::string& queue, const declare_options& options,
                    std::function<void(found_queue, maybe_failure)> then);
 void count_queue(operations& ops, const std::string& queue, std::function<void(queue_stats, maybe_failure)> then);
 void purge_queue(operations& ops, const std::string& queue, std::function<void(std::uint64_t, maybe_failure)> then);

@@ -57,12 +57,12 @@ void ask_queue(const question_ptr& q) {
       q->then(r, {});
       return;
     }
-    const auto& ok = *static_cast<const amqp_queue_declare_ok_t*>(r.method->decoded);
+    const queue_counts found = counts_of(r);
     const auto took = reactor::clock::now() - q->asked;
     const bool measured = q->way != reactor::clock::duration::max();
     const bool soon = took < kMadeUp || (measured && took < q->way + kBehindWay);
-    if (ok.message_count != 0 || ok.consumer_count != 0 || soon) {
-      q->then(r, {ok.message_count, ok.consumer_count});
+    if (found.any() || soon) {
+      q->then(r, found);
       return;
     }
     measure_way(q, measured ? 1 : kWays);
@@ -70,6 +70,12 @@ void ask_queue(const question_ptr& q) {
 }
 
 }  // namespace
+
+queue_counts counts_of(const call_result& declared) {
+  if (!declared.done()) return {};
+  const auto& ok = *static_cast<const amqp_queue_declare_ok_t*>(declared.method->decoded);
+  return {ok.message_count, ok.consumer_count};
+}
 
 void ask_counts(const ask_broker& ask, const std::string& queue, on_counts then) {
   ask_queue(std::make_shared<question>(question{ask, queue, std::move(then), {}, reactor::clock::duration::max()}));

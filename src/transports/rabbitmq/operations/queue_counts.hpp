@@ -19,7 +19,13 @@ namespace leveret::core::rabbitmq {
 struct queue_counts {
   std::uint64_t messages = 0;  ///< ready ones
   std::uint64_t consumers = 0;
+
+  /// Only a queue that runs can give such an answer.
+  [[nodiscard]] bool any() const noexcept { return messages != 0 || consumers != 0; }
 };
+
+/// The counts in the answer to a declaration. They are 0 unless it is `done`.
+[[nodiscard]] queue_counts counts_of(const call_result& declared);
 
 /// Sends a method on the caller's channel. Replies come in order.
 using ask_broker = std::function<void(amqp_method_number_t id, void* method, on_reply then)>;

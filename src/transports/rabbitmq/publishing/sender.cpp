@@ -503,7 +503,7 @@ void sender::publish_again(const std::shared_ptr<one_settlement>& s, std::vector
       continue;
     }
     const auto item = std::make_shared<outgoing>(std::move(others[i]));
-    declare_queue(operations_, item->routing_key, 0, true, [this, item](found_queue, maybe_failure why) {
+    declare_queue(operations_, item->routing_key, {}, [this, item](found_queue, maybe_failure why) {
       if (why) {
         item->group->end(item->index, refused(why->code, why->text));
         return;

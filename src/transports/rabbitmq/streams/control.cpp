@@ -25,16 +25,22 @@ void describe(table& arguments, const std::string& stream) {
   if (stream != kFactsStream) arguments.text("x-max-age", stream == kControlStream ? "30D" : "1h");
 }
 
-// A stream that exists with other arguments is used unchanged, like every queue.
-void declare_stream(operation& op, const std::string& stream, int tries_left, const std::function<void()>& then) {
+void send_declaration(operation& op, const std::string& stream, operation::step then) {
   table arguments;
   describe(arguments, stream);
   amqp_queue_declare_t method{};
   method.queue = as_bytes(stream);
   method.durable = 1;
   method.arguments = arguments.raw();
-  op.call(AMQP_QUEUE_DECLARE_METHOD, &method, [&op, stream, tries_left, then](const call_result& r) {
-    if (r.done() || (r.code == AMQP_PRECONDITION_FAILED && !is_queue_limit(r))) {
+  op.call(AMQP_QUEUE_DECLARE_METHOD, &method, std::move(then));
+}
+
+// A stream that exists with other arguments is used unchanged, like every queue.
+void declare_stream(operation& op, const std::string& stream, int tries_left, const std::function<void()>& then) {
+  const auto on_answer = [&op, stream, tries_left, then](const call_result& r) {
+    if (r.done() && !counts_of(r).any()) {
+      op.finish_after_creations(then);
+    } else if (r.done() || (r.code == AMQP_PRECONDITION_FAILED && !is_queue_limit(r))) {
       op.finish();
       then();
     } else if (r.code != AMQP_NOT_FOUND) {
@@ -47,6 +53,12 @@ void declare_stream(operation& op, const std::string& stream, int tries_left, co
         if (!again.ended()) declare_stream(again, stream, tries_left - 1, then);
       });
     }
+  };
+  declaration d = declaration::passive(stream);
+  op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, stream, on_answer](const call_result& r) {
+    if (r.done()) return on_answer(r);
+    op.fresh_channel();
+    op.create([&op, stream](operation::step next) { send_declaration(op, stream, std::move(next)); }, on_answer);
   });
 }
 

@@ -1,0 +1,65 @@
+// RabbitMQ shows a new quorum queue or stream before it runs. Only the declaration that creates it waits for that, and
+// a program cannot tell whether its own did. If it uses the queue too early, the broker closes its whole connection,
+// and jobs of other queues run again.
+//
+// So a channel consumes the empty queue kCreating while it creates a queue, and programs wait until that has no
+// consumer. If the broker refuses kCreating, they go on without it.
+#include <algorithm>
+#include <utility>
+
+#include "transports/rabbitmq/operations/operations.hpp"
+
+namespace leveret::core::rabbitmq {
+namespace {
+
+constexpr const char* kCreating = "leveret.creating";
+constexpr std::chrono::milliseconds kFirstCreationPause{4};
+constexpr std::chrono::milliseconds kLongestCreationPause{200};
+/// Programs may go on creating other queues, and the server of kCreating may hang. One queue takes some 20 ms.
+constexpr std::chrono::seconds kCreationPatience{5};
+
+void look_for_creations(operation& op, std::chrono::milliseconds wait, const std::function<void(operation&)>& then) {
+  declaration d = declaration::lock(kCreating);
+  op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, wait, then](const call_result& r) {
+    if (counts_of(r).consumers == 0) return then(op);
+    op.later(wait, [wait, then](operation& same) {
+      look_for_creations(same, std::min(2 * wait, kLongestCreationPause), then);
+    });
+  });
+}
+
+}  // namespace
+
+// All four methods leave together, so a program that hangs in between holds up no other.
+void operation::create(const std::function<void(step)>& declare, const step& then) {
+  if (ended_ || !channel_) return;
+  const std::shared_ptr<channel> on = channel_;
+  declaration d = declaration::lock(kCreating);
+  amqp_queue_declare_t* const counter = d.method();
+  amqp_basic_consume_t consume{};
+  amqp_basic_cancel_t cancel{};
+  consume.queue = consume.consumer_tag = cancel.consumer_tag = as_bytes(kCreating);
+  counter->nowait = consume.nowait = cancel.nowait = 1;
+  on->send(AMQP_QUEUE_DECLARE_METHOD, counter);
+  on->send(AMQP_BASIC_CONSUME_METHOD, &consume);
+  declare([this, declare, then](const call_result& r) {
+    if (r.done() || r.text.find(kCreating) == std::string::npos) return then(r);
+    fresh_channel();
+    declare(then);
+  });
+  on->send(AMQP_BASIC_CANCEL_METHOD, &cancel);
+}
+
+void operation::finish_after_creations(std::function<void()> then) {
+  // The timer outlasts the operation, and must not keep what `then` refers to.
+  const auto end = [kept = std::make_shared<std::function<void()>>(std::move(then))](operation& op) {
+    op.finish();
+    std::exchange(*kept, nullptr)();
+  };
+  if (!channel_ || !channel_->open()) fresh_channel();
+  progressed();
+  later(kCreationPatience, end);
+  look_for_creations(*this, kFirstCreationPause, end);
+}
+
+}  // namespace leveret::core::rabbitmq

@@ -1,0 +1,90 @@
+"""RabbitMQ shows a new queue before it runs, and closes the connection of a program that uses it that early."""
+
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+
+import leveret
+import pika
+import pytest
+from support.processes import PATIENCE, until
+
+pytestmark = pytest.mark.long("holds up the broker, or starts many workers")
+
+CLOSED = "Error on AMQP connection"
+CREATING = "leveret.creating"
+
+
+@pytest.fixture
+def url(node):
+    """An empty virtual host. The test fails if the broker closes a connection."""
+    before = node.log().count(CLOSED)
+    yield node.add_vhost(uuid.uuid4().hex)
+    assert node.log().count(CLOSED) == before
+
+
+@contextmanager
+def working(url, queue):
+    """Run a worker with its own connections, and give its task."""
+    with leveret.App(url) as app:
+
+        @app.task(name="double", queue=queue)
+        def double(n: int) -> int:
+            return 2 * n
+
+        with app.worker(threads=1):
+            yield double
+
+
+def run_a_job(url, queue):
+    with working(url, queue) as double:
+        return double.send(21).result(timeout=PATIENCE)
+
+
+@contextmanager
+def no_queue_starts(node):
+    """Hold up the broker's process that starts quorum queues."""
+    node.ctl("eval", "sys:suspend(ra_server_sup_sup)")
+    try:
+        yield
+    finally:
+        node.ctl("eval", "sys:resume(ra_server_sup_sup)")
+
+
+def test_a_worker_waits_for_the_queue_that_another_one_creates(node, url):
+    vhost = url.rpartition("/")[2]
+    run_a_job(url, "mail")
+    with pika.BlockingConnection(pika.URLParameters(url)) as operator:
+        operator.channel().queue_delete("mail")
+    with ThreadPoolExecutor() as pool:
+        with no_queue_starts(node):
+            first = pool.submit(run_a_job, url, "mail")
+            until(lambda: '"mail"' in node.ctl("eval", f'rabbit_amqqueue:list_names(<<"{vhost}">>)'), "it is shown")
+            second = pool.submit(run_a_job, url, "mail")
+            with pytest.raises(TimeoutError):
+                second.result(timeout=1)
+        assert (first.result(), second.result()) == (42, 42)
+
+
+def test_workers_that_start_together_on_an_empty_broker_keep_their_connections(url):
+    with ExitStack() as workers, ThreadPoolExecutor(8) as pool:
+        tasks = list(pool.map(workers.enter_context, [working(url, "mail") for _ in range(8)]))
+        assert [double.send(21).result(timeout=PATIENCE) for double in tasks] == [42] * 8
+
+
+@pytest.mark.nightly("waits for ten seconds")
+def test_a_creation_that_never_ends_only_delays_other_programs(url):
+    with pika.BlockingConnection(pika.URLParameters(url)) as other, leveret.App(url) as app:
+        channel = other.channel()
+        channel.queue_declare(CREATING, durable=True, arguments={"x-queue-type": "classic", "x-expires": 5000})
+        channel.basic_consume(CREATING, lambda *_: None)
+        app.send_task("double", (21,), queue="mail", ignore_result=True)
+        assert channel.queue_declare("mail", passive=True).method.message_count == 1
+
+
+@pytest.mark.parametrize("denied", ["configure", "read"])
+def test_queues_are_created_without_a_permission_for_the_count_of_creations(node, denied):
+    url = node.add_vhost(f"without-{denied}")
+    patterns = [f"^(?!{CREATING})" if each == denied else ".*" for each in ("configure", "write", "read")]
+    node.ctl("set_permissions", "-p", f"without-{denied}", "guest", *patterns)
+    assert run_a_job(url, "mail") == 42
