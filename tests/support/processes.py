@@ -206,8 +206,10 @@ class Worker:
         """Return itself; the process ends with the block."""
         return self
 
-    def __exit__(self, *_exception: object) -> None:
-        """Kill what still runs."""
+    def __exit__(self, _kind: object = None, error: BaseException | None = None, _trace: object = None) -> None:
+        """Kill what still runs. A failed assertion gets the end of the log."""
+        if isinstance(error, AssertionError):
+            error.add_note("\n".join(["the worker's last lines:", *self.log[-10:]]))
         if self.process.poll() is None:
             self.process.kill()
             self.process.wait()
