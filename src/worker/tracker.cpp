@@ -335,13 +335,14 @@ std::vector<held_jobs> tracker::held() {
     sum.running += running.size();
     const job_control* const control = c_.events.now() - a.since >= kSlow ? c_.settings.settling.control : nullptr;
     for (const std::uint32_t line : w.unended()) {
-      const bool runs = std::binary_search(running.begin(), running.end(), line);
-      if (!runs && !is_cancelled(w, line, control, c_.returner)) ++sum.waiting;
+      if (std::binary_search(running.begin(), running.end(), line)) continue;
+      ++(is_cancelled(w, line, control, c_.returner) ? sum.cancelled : sum.waiting);
     }
   }
   std::vector<held_jobs> all;
   all.reserve(by_queue.size());
-  for (const auto& [queue, sum] : by_queue) all.push_back({std::string(queue), sum.waiting, sum.running});
+  for (const auto& [queue, sum] : by_queue)
+    all.push_back({std::string(queue), sum.waiting, sum.running, sum.cancelled});
   return all;
 }
 

@@ -74,6 +74,7 @@ std::string worker_report(const worker_facts& facts) {
     out.begin_object();
     text("queue", each.queue);
     number("waiting", each.waiting);
+    number("cancelled", each.cancelled);
     number("running", each.running);
     out.end_object();
   }

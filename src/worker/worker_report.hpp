@@ -32,9 +32,10 @@ struct held_jobs {
   std::string queue;
   std::uint64_t waiting = 0;
   std::uint64_t running = 0;
+  std::uint64_t cancelled = 0;  ///< before their start; the broker still counts them
 
   bool operator==(const held_jobs& other) const noexcept {
-    return queue == other.queue && waiting == other.waiting && running == other.running;
+    return queue == other.queue && waiting == other.waiting && running == other.running && cancelled == other.cancelled;
   }
 };
 

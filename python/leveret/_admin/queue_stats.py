@@ -85,6 +85,8 @@ def _divided(stats: QueueStats, readers: list[WorkerReport]) -> QueueStats:
     all_tell = all(worker.held is not None for worker in readers) if readers else not stats.consumers
     held = 0 if stats.running == 0 else stats.running_jobs
     if held is not None:
+        # Cancelled jobs leave quickly once a thread is free. So if some jobs have left since the report, these have.
+        held -= min(sum(each.cancelled for each in reported), max(held - waiting - running, 0))
         # A report is up to 5 seconds old, so the broker's count wins. Jobs that came since run if there is a thread.
         most = sum(worker.threads for worker in readers) if all_tell else held
         running = min(held, max(running, min(held - waiting, most)))

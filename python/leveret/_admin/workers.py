@@ -27,11 +27,13 @@ class ReportedJob(msgspec.Struct, frozen=True):
 
 
 class HeldJobs(msgspec.Struct, frozen=True):
-    """The unfinished jobs that a worker has received from one of the broker's queues."""
+    """The jobs that a worker has received from one of the broker's queues."""
 
     queue: str
     waiting: int
     running: int
+    cancelled: int = 0
+    """Cancelled before their start. The broker counts them until a thread of the worker is free."""
 
 
 class WorkerReport(msgspec.Struct, frozen=True):

@@ -5,8 +5,9 @@ from leveret._admin.queue_stats import QueueStats, with_held_jobs
 from leveret._admin.workers import HeldJobs, WorkerReport
 
 
-def worker(waiting=0, running=0, threads=1):
-    return WorkerReport("w", 0, queues=("mail",), threads=threads, held=(HeldJobs("mail", waiting, running),))
+def worker(waiting=0, running=0, threads=1, cancelled=0):
+    held = HeldJobs("mail", waiting, running, cancelled)
+    return WorkerReport("w", 0, queues=("mail",), threads=threads, held=(held,))
 
 
 OLDER = WorkerReport("older", 0, queues=("mail",), threads=1)
@@ -20,6 +21,9 @@ OLDER = WorkerReport("older", 0, queues=("mail",), threads=1)
         (0, [worker(190, 1)], 0, 0),
         (200, [worker(threads=4)], 196, 4),  # received since the report
         (100, [worker(20, 80)], 20, 80),  # coroutines need no thread
+        (15, [worker(threads=2, cancelled=15)], 0, 0),
+        (20, [worker(4, 1, cancelled=15)], 4, 1),
+        (5, [worker(4, 1, cancelled=15)], 4, 1),  # the cancelled ones have left since the report
         (200, [], 200, 0),  # their worker is dead
         (200, [OLDER], 0, 200),
         (200, [OLDER, worker(49, 1)], 49, 151),

@@ -9,6 +9,7 @@ import uuid
 from contextlib import closing, contextmanager
 from types import SimpleNamespace
 
+import psycopg
 import pytest
 from support.amqp_proxy import ACK, AmqpProxy
 from support.processes import PATIENCE, Worker, leveret, until
@@ -89,6 +90,27 @@ def test_ordered_jobs_go_on_after_a_pause(site) -> None:
         leveret("resume", site.queue, "--url", site.url)
         assert site.ends(jobs) == ["succeeded"] * 3
     assert site.begun() == ["before", *"abc"]
+
+
+@pytest.mark.each_broker_in_ci
+@pytest.mark.parametrize("broker", ["sqlite", "postgresql"], indirect=True)
+def test_jobs_that_are_cancelled_in_a_busy_worker_are_not_counted(broker, tmp_path) -> None:
+    site = Site(broker.url, tmp_path)
+
+    def counts() -> list[tuple[int, int]]:
+        return [(each.ready_jobs, each.running_jobs) for each in site.tasks.app.queues() if each.name == site.queue]
+
+    with site.tasks.app, site.worker():
+        jobs = site.tasks.plain.send_many([("held",), ("a",), ("b",), ("c",)])
+        until(lambda: site.begun() == ["held"] and counts() == [(3, 1)], "the worker has all jobs")
+        jobs[1].cancel()
+        jobs[2].cancel()
+        until(lambda: counts() == [(1, 1)], "one job is queued")
+        if broker.url.startswith("postgresql"):
+            url, _, schema = broker.url.partition("?schema=")
+            with psycopg.connect(url, options=f"-c search_path={schema}") as database:
+                view = database.execute("SELECT queued, running FROM queues WHERE name = %s", [site.queue])
+                assert view.fetchall() == [(1, 1)]
 
 
 def test_clean_restarts_make_no_job_a_suspect(site) -> None:

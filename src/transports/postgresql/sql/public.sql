@@ -114,10 +114,12 @@ WITH live AS MATERIALIZED (
   FROM renewed_report r, as_json(r.body) w
   WHERE r.kind = 'worker' AND as_time(r.expires) > statement_timestamp() AND w ->> 'state' <> 'stopped'
 ), held AS MATERIALIZED (
-  SELECT l.queue, l.jobs, least(l.jobs, greatest(told.running, least(l.jobs - coalesce(told.waiting, 0), readers.threads))) AS running
+  SELECT l.queue, u.jobs, least(u.jobs, greatest(told.running, least(u.jobs - coalesce(told.waiting, 0), readers.threads))) AS running
   FROM (SELECT queue, sum(jobs) AS jobs FROM leased GROUP BY 1) l, LATERAL (
-    SELECT sum(as_number(h ->> 'running')) AS running, sum(as_number(h ->> 'waiting')) AS waiting
+    SELECT sum(as_number(h ->> 'running')) AS running, sum(as_number(h ->> 'waiting')) AS waiting,
+           coalesce(sum(as_number(h ->> 'cancelled')), 0) AS cancelled
     FROM live, jsonb_path_query(w, '$.held[*]') h WHERE h ->> 'queue' = l.queue) told, LATERAL (
+    SELECT l.jobs - least(told.cancelled, greatest(l.jobs - told.waiting - told.running, 0)) AS jobs) u, LATERAL (
     SELECT CASE WHEN bool_and(w ? 'held') THEN sum(as_number(w ->> 'threads')) END AS threads
     FROM live WHERE main_queue(l.queue) = ANY (live.queues)) readers
 ), counted (queue, state, jobs) AS (
