@@ -133,9 +133,10 @@ def test_stored_jobs_run_and_records_are_read(release, tmp_path) -> None:
 def test_the_parked_jobs_of_a_postgresql_dump_finish(release, postgres) -> None:
     database = f"released_{release}"
     url = postgres.add_database(database)
-    postgres.sql(
-        gzip.decompress((RELEASED / release / "jobs.sql.gz").read_bytes()).decode(), role="app", database=database
-    )
+    dump = gzip.decompress((RELEASED / release / "jobs.sql.gz").read_bytes()).decode()
+    if "lz4" not in postgres.sql("SELECT enumvals FROM pg_settings WHERE name = 'default_toast_compression'"):
+        dump = dump.replace("SET COMPRESSION lz4", "SET COMPRESSION DEFAULT")
+    postgres.sql(dump, role="app", database=database)
     for table in ("once", "result", "gate"):
         later = f"UPDATE leveret.{table} SET expires = expires + {CENTURY_MS} WHERE expires BETWEEN 1 AND 1e15"  # noqa: S608
         postgres.sql(later, database=database)
