@@ -26,9 +26,9 @@ def client(app):
     return connection_of(app).client()
 
 
-def functions(app, job):
+def functions(app, job, in_file=""):
     text = stacks.find_stack(client(app), job.id, PATIENCE).stack
-    return [line.rpartition(", in ")[2] for line in text.splitlines() if line.startswith("  File")]
+    return [line.rpartition(", in ")[2] for line in text.splitlines() if line.startswith(f'  File "{in_file}')]
 
 
 class Hang:
@@ -96,8 +96,8 @@ def test_the_stack_of_a_coroutine_follows_what_it_awaits_also_into_other_tasks(a
     with app.worker(threads=1), Hang() as hang:
         job = fetch.send()
         hang.wait()
-        own = [name for name in functions(app, job) if name not in {"wait_for", "__aexit__"}]
-    assert own[:4] == ["fetch", "gathered", "grouped", "sleep"]
+        own = functions(app, job, in_file=__file__)
+    assert own == ["fetch", "gathered", "grouped", "sleep"]
 
 
 def test_a_coroutine_that_blocks_its_event_loop_shows_the_call(app):
