@@ -114,7 +114,7 @@ MUTANTS = (
         "a child takes another message for the one it found",
         "src/pools/child.cpp",
         "state_.block(at);",
-        "state_.block(entry.block.load(std::memory_order_relaxed));",
+        "state_.block(entry.block.load(std::memory_order_relaxed)); static_cast<void>(at);",
         "processes_test",
         "*mistakes_none_for_another*",
         also=("pool_child",),
