@@ -164,7 +164,8 @@ def test_a_server_that_is_cut_off_and_goes_on_is_left(cluster: RabbitCluster, lo
         node.ctl("eval", handling.format("ignore"))
     cluster.cut_off(leader)
     try:
-        assert load.wait_runs() < 30
+        # In heartbeat intervals: 1 until a worker checks its consumer, 1.5 for the answer, and 2 until it leaves.
+        assert load.wait_runs() < 45
         assert can_log_in(leader.port)
         assert not load.failures
     finally:
