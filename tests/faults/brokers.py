@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from support.postgresql_server import PostgresServer
 from support.processes import until
 from support.proxy import ProxyProcess
-from support.rabbitmq_node import RabbitNode
+from support.rabbitmq_node import ELECT_LEADERS, RabbitNode
 
 if TYPE_CHECKING:
     import random
@@ -274,8 +274,10 @@ class FaultyRabbit(FaultyServer):
         self.heal()
 
     def _kill(self, _chance: random.Random, _wait: Callable[[float], object]) -> None:
+        self._node.save_new_queues()
         self._node.kill()
         self._node.start()
+        self._node.ctl("eval", ELECT_LEADERS)  # for a queue that was just being created
 
     def _restart(self, _chance: random.Random, _wait: Callable[[float], object]) -> None:
         self._node.restart()

@@ -12,7 +12,7 @@ when its standard input closes (so a test that dies takes its broker along)::
 
 While it runs, the program reads commands from standard input, one a line, and answers each with a line: ``kill`` (like
 a power cut), ``stop`` (orderly), ``start``, ``ctl WORD…`` (rabbitmqctl, e.g. ``ctl set_vm_memory_high_watermark
-0.000001``), ``pause`` and ``resume`` (SIGSTOP and SIGCONT), ``quit``.
+0.000001``), ``pause`` and ``resume`` (SIGSTOP and SIGCONT), ``save`` (``save_new_queues``), ``quit``.
 
 It needs the distribution's package ``rabbitmq-server`` (Debian 12: 3.10, Debian 13: 4.0), and nothing but Python's
 standard library. ``LEVERET_RABBITMQ_SBIN`` names another folder that holds ``rabbitmq-server`` and ``rabbitmqctl``.
@@ -49,6 +49,8 @@ STOP_TIMEOUT = 180.0
 """Seconds."""
 EPMD_TIMEOUT = 600.0
 """Seconds."""
+ELECT_LEADERS = "[ra:trigger_election(amqqueue:get_pid(Q)) || Q <- rabbit_amqqueue:list_by_type(quorum)]."
+"""The manual's remedy for a quorum queue without a leader."""
 
 
 def _short_string(text: bytes) -> bytes:
@@ -197,8 +199,15 @@ class RabbitNode:
             time.sleep(0.1)
 
     def kill(self) -> None:
-        """Kills the node (SIGKILL), like a power cut. Confirmed messages are still there after ``start``."""
+        """Kills the node (SIGKILL), like a power cut. It keeps confirmed messages, but see ``save_new_queues``."""
         self._end(signal.SIGKILL)
+
+    def save_new_queues(self) -> None:
+        """Writes the names of quorum queues to the disk, which RabbitMQ does only about a second after creating one.
+
+        A queue whose name is lost in a kill comes back empty and without a leader.
+        """
+        self.ctl("eval", "ok = dets:sync(ra_directory_reverse).")
 
     def stop_node(self) -> None:
         """Stops the node cleanly and keeps its data for the next ``start``."""
@@ -421,6 +430,7 @@ def _serve() -> int:
                     continue
                 {
                     "kill": node.kill,
+                    "save": node.save_new_queues,
                     "stop": node.stop_node,
                     "start": node.start,
                     "pause": node.pause,

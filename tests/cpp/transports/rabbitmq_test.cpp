@@ -834,10 +834,7 @@ TEST(rabbitmq_faults, a_broker_killed_amid_work_keeps_what_it_accepted) {
   peer p;
   const std::string queue = unique("killed");
   p.declare(queue);
-  // RabbitMQ 3.10 writes a new quorum queue's registration some time after declaring it; killed before that, it finds
-  // an empty log of the queue and never elects a leader. An orderly stop writes everything.
-  rabbitmq_node::shared().command("stop");
-  rabbitmq_node::shared().command("start");
+  rabbitmq_node::shared().command("save");  // a kill may empty a queue that is less than a second old
   const std::vector<message> before = many(queue, 3'000, 200);
   p.must_publish(before);
   consumer c(p, queue, {8, 32u << 20}, true);

@@ -1,13 +1,15 @@
-"""RabbitMQ shows a new queue before it runs, and closes the connection of a program that uses it that early."""
+"""RabbitMQ shows a new queue before it runs, and runs it before it is on the disk."""
 
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 import leveret
 import pika
 import pytest
 from support.processes import PATIENCE, until
+from support.rabbitmq_node import ELECT_LEADERS, RabbitNode
 
 pytestmark = pytest.mark.long("holds up the broker, or starts many workers")
 
@@ -88,3 +90,18 @@ def test_queues_are_created_without_a_permission_for_the_count_of_creations(node
     patterns = [f"^(?!{CREATING})" if each == denied else ".*" for each in ("configure", "write", "read")]
     node.ctl("set_permissions", "-p", f"without-{denied}", "guest", *patterns)
     assert run_a_job(url, "mail") == 42
+
+
+@pytest.mark.nightly("starts a server twice")
+def test_the_manuals_command_starts_a_queue_that_a_crash_has_left_without_a_leader():
+    assert f"rabbitmqctl eval '{ELECT_LEADERS}'" in (Path(__file__).parents[3] / "docs/rabbitmq.md").read_text()
+    with RabbitNode() as node:
+        run_a_job(node.url, "mail")
+        node.ctl("eval", "dets:delete(ra_directory_reverse, '%2F_mail')")  # as in the queue's first second
+        node.save_new_queues()
+        node.kill()
+        node.start()
+        with pytest.raises(leveret.Error), leveret.App(node.url, publish_deadline=3) as app:
+            app.send_task("double", (1,), queue="mail", ignore_result=True)
+        node.ctl("eval", ELECT_LEADERS)
+        assert run_a_job(node.url, "mail") == 42
