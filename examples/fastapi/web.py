@@ -49,12 +49,15 @@ async def send(text: Annotated[str, Body()], pause: Annotated[float, Body(ge=0, 
     return {"id": job.id, "events": f"/counts/{job.id}/events"}
 
 
-def found(job_id: str) -> leveret.Job[dict[str, int]]:
-    """Return a job by its id; 404 for what is none."""
+async def found(job_id: str) -> leveret.Job[dict[str, int]]:
+    """Return a job by its id, or answer 404 if the id is invalid or unknown."""
     try:
-        return jobs.job(job_id, count)
+        job = jobs.job(job_id, count)
     except ValueError as error:
         raise HTTPException(404, str(error)) from error
+    if await asyncio.to_thread(job.state) == "unknown":
+        raise HTTPException(404, "no such job")
+    return job
 
 
 async def status(job: leveret.Job[dict[str, int]]) -> dict[str, Any]:
@@ -74,7 +77,7 @@ async def status(job: leveret.Job[dict[str, int]]) -> dict[str, Any]:
 @api.get("/counts/{job_id:path}/events")
 async def events(job_id: str) -> StreamingResponse:
     """Stream what `status` says: now, when it changes, and when the job has ended."""
-    job = found(job_id)
+    job = await found(job_id)
 
     async def stream() -> AsyncIterator[str]:
         now = await status(job)
@@ -98,4 +101,4 @@ async def events(job_id: str) -> StreamingResponse:
 @api.get("/counts/{job_id:path}")
 async def show(job_id: str) -> dict[str, Any]:
     """Tell where the job is."""
-    return await status(found(job_id))
+    return await status(await found(job_id))

@@ -70,6 +70,8 @@ def test_a_dead_job_is_told_with_its_error(port: int) -> None:
 
 def test_what_is_wrong_is_refused(port: int) -> None:
     assert ask(port, "POST", "/counts", {"text": 5})[0] == 422
-    status, why = ask(port, "GET", "/counts/nonsense")
+    for path in ("/counts/nonsense", "/counts/nonsense/events"):
+        assert ask(port, "GET", path) == (404, {"detail": "no such job"})
+    status, why = ask(port, "GET", "/counts/not%20an%20id/0")
     assert status == 404
     assert "invalid job id" in why["detail"]
