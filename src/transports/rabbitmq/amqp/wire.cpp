@@ -122,7 +122,8 @@ void read_last_death(const amqp_field_value_t& value, properties& out) {
     if (as_view(entry.key) == "reason") (void)as_text(entry.value, out.death_reason);
     if (as_view(entry.key) == "queue") (void)as_text(entry.value, out.death_queue);
     if (as_view(entry.key) == "time" && entry.value.kind == AMQP_FIELD_KIND_TIMESTAMP) {
-      out.death_time = static_cast<std::int64_t>(entry.value.value.u64) * 1000;
+      const std::uint64_t seconds = entry.value.value.u64;
+      if (seconds <= INT64_MAX / 1000) out.death_time = static_cast<std::int64_t>(seconds) * 1000;
     }
   }
 }
