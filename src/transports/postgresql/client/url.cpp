@@ -130,10 +130,10 @@ void read_query(std::string_view query, address& out) {
     if (name.size() == pair.size() || name.empty() || !has_only(name, kNameSigns)) {
       refuse_url("a parameter is not name=value with a name in lower case. In a value, write & as %26");
     }
-    const bool is_hidden = name.find("password") != std::string::npos || name.find("secret") != std::string::npos ||
-                           name.rfind("scram_", 0) == 0;
+    const bool is_password = name.find("password") != std::string::npos || name.find("secret") != std::string::npos;
+    const bool is_hidden = is_password || name.rfind("scram_", 0) == 0;  // SCRAM keys are base64, without an '@'
     // The '@' may end a password that has "?name=" in it.
-    if (!is_hidden && name != "user" && value.find('@') != std::string_view::npos) {
+    if (!is_password && name != "user" && value.find('@') != std::string_view::npos) {
       refuse_url("a parameter has an @. In a password, write ? as %3F; in a parameter, write @ as %40");
     }
     name == "host" ? hosts.push_back(unescaped(value)) : read_parameter(name, unescaped(spaced), out);
