@@ -113,8 +113,15 @@ MUTANTS = (
     Mutant(
         "a child takes another message for the one it found",
         "src/pools/child.cpp",
-        "state_.block(at);",
-        "state_.block(entry.block.load(std::memory_order_relaxed)); static_cast<void>(at);",
+        "    const std::uint64_t at = entry.block.load(std::memory_order_acquire);\n"
+        "    faults::hit(faults::point::in_block);\n"
+        "    bool all = true;\n"
+        "    if (key != 0 && entry.key.load(std::memory_order_seq_cst) == key) {\n",
+        "    const bool is_there = key != 0 && entry.key.load(std::memory_order_seq_cst) == key;\n"
+        "    faults::hit(faults::point::in_block);\n"
+        "    const std::uint64_t at = entry.block.load(std::memory_order_acquire);\n"
+        "    bool all = true;\n"
+        "    if (is_there) {\n",
         "processes_test",
         "*mistakes_none_for_another*",
         also=("pool_child",),
