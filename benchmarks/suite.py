@@ -244,10 +244,11 @@ def main() -> int:
     if chosen.output:
         whole = with_earlier(result, earlier) if earlier else result
         chosen.output.write_text(json.dumps(whole, indent=1) + "\n")
+        stored = [Row.from_json(row) for row in whole["rows"]]  # rounded, so that all pages agree
         if chosen.page:
-            write_page(chosen.page, whole, [Row.from_json(row) for row in whole["rows"]], chosen.summary)
+            write_page(chosen.page, whole, stored, chosen.summary)
         if chosen.publish and any(row.part == "usual" for row in rows):
-            put(ROOT / "README.md", usual_part.MARK, usual_part.headline(rows))
+            put(ROOT / "README.md", usual_part.MARK, usual_part.headline(stored))
         if chosen.plots:
             draw(chosen.output, chosen.plots)
     if chosen.json:
