@@ -92,7 +92,7 @@ def _awaited_by(task: asyncio.Task[Any], innermost: FrameType) -> list[Any]:
 
     if innermost.f_code is asyncio.wait_for.__code__:
         return [innermost.f_locals.get("fut")]
-    if innermost.f_code is asyncio.TaskGroup.__aexit__.__code__:
+    if innermost.f_globals is asyncio.TaskGroup.__aexit__.__globals__:  # the function that waits differs by version
         return list(getattr(innermost.f_locals.get("self"), "_tasks", ()))
     future = getattr(task, "_fut_waiter", None)
     return [future, *getattr(future, "_children", ())]  # those of `gather`
