@@ -205,9 +205,10 @@ class RabbitNode:
     def save_new_queues(self) -> None:
         """Writes the names of quorum queues to the disk, which RabbitMQ does only about a second after creating one.
 
-        A queue whose name is lost in a kill comes back empty and without a leader.
+        A queue whose name is lost in a kill comes back empty and without a leader. The coordinator of streams is
+        created with a server's first stream, and does not come back at all.
         """
-        self.ctl("eval", "ok = dets:sync(ra_directory_reverse).")
+        self.ctl("eval", "[dets:sync(Table) || Table <- dets:all()].")
 
     def stop_node(self) -> None:
         """Stops the node cleanly and keeps its data for the next ``start``."""
