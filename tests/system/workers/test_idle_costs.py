@@ -53,12 +53,11 @@ def test_a_leader_stays_without_publishing_and_is_replaced_if_it_is_stopped(host
             return set(answers) == {("True\n", False)} and host.published() == before
 
         assert leader.stdout.readline() == "True\n"
-        errors = host.errors()  # the first program has looked for the stream before it created it
-        assert len(errors) <= 1
         until(stays_silently, "it leads without messages", 60)
         leader.send_signal(signal.SIGSTOP)
         until(lambda: other.lead("role"), "the other leads")
-    assert host.errors() == errors
+    # The first program looks for the stream before it creates it.
+    assert host.errors() == [f"caused a channel exception not_found: no queue 'leveret.leaders' in vhost '{host.name}'"]
 
 
 @pytest.mark.nightly("counts for a minute")
