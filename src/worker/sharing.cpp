@@ -48,7 +48,9 @@ void sharing::tick_threads() {
   const bool busy = !free && !held_.empty();
   const bool stuck = busy && std::exchange(ran_, ran) == ran;
   if (free || held_.empty()) unthrottle_all();
-  bool again = !free && !stuck;
+  // A thread may become free without an event: in the middle of a message, when it stops waiting for a key, or when its
+  // process has started.
+  bool again = !free;
   for (const auto& queue : queues_.all()) {
     if (queue->ordered || queue->subscription == 0) continue;
     if (!free) limit_start_once(*queue, stuck);
@@ -62,8 +64,6 @@ void sharing::tick_threads() {
   std::unordered_set<const consumed_queue*> served;
   bool threads_go_on = false;  // they have jobs to start that are not here for a turn
   for (const auto& [token, a] : held_) {
-    // A thread may become free in the middle of a message, without an event.
-    again = again || (stuck && a.running->lines() > 1);
     if (a.lost || a.shared || !a.running->has_unstarted()) continue;
     served.insert(a.queue);
     threads_go_on = threads_go_on || !a.for_turn || a.running->started();
@@ -82,8 +82,7 @@ void sharing::tick_threads() {
   }
   offer_some(waiting);
   if (busy && !stuck && !served.empty()) give_turns(served);
-  // The queue is throttled and no job runs, because the message whose end would unthrottle it was returned.
-  if (again || (throttled_ > 0 && !stuck)) watch_threads();
+  if (again) watch_threads();
 }
 
 std::uint64_t sharing::running_now() const {

@@ -101,12 +101,13 @@ def test_an_open_transaction_with_a_key_delays_only_the_send_of_that_key(site, c
     assert len(site.runs()) == 11
 
 
-def test_an_open_transaction_that_keeps_a_job_from_starting_delays_no_other_settlement(site):
+@pytest.mark.parametrize("threads", [1, 2])
+def test_an_open_transaction_that_keeps_a_job_from_starting_delays_no_other_settlement(site, threads):
     note, connection = site.app.tasks["note"], site.connect()
     unique = note.options(idempotency_key="k", unique_until="start")
     waiting = unique.send(site.file, 100)
     unique.options(transaction=connection).send(site.file, 101)
-    with site.app.worker(threads=2):
+    with site.app.worker(threads=threads):
         assert [note.send(site.file, n).result(PATIENCE) for n in range(5)] == list(range(5))
         assert site.runs() == list(range(5))
         connection.commit()
