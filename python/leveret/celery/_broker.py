@@ -62,9 +62,9 @@ def _limit_of(task: Any) -> Any:
     return leveret.at_most(math.ceil(rate), per=math.ceil(rate) / rate) if rate else None
 
 
-def _mark_of(job: str) -> str:
-    """Return the id of the cancelled job that says that this one was revoked before it was sent."""
-    return f"revoked-{uuid5(NAMESPACE_OID, job).hex}"
+def _mark_of(job: str, fact: str = "revoked") -> str:
+    """Return the id of the cancelled job that says that this one was `revoked`, or that it was `unsent` then."""
+    return f"{fact}-{uuid5(NAMESPACE_OID, job).hex}"
 
 
 @contextmanager
@@ -330,9 +330,18 @@ class Broker:
         stand_in = native.tasks[_flows.SKIP].options(transaction=False)
         stand_in.options(id=_mark_of(job), delay=60).send(None).cancel()
         if native.job(job).state() in UNSEEN:
+            stand_in.options(id=_mark_of(job, "unsent"), delay=60).send(None).cancel()
             # So that its state is REVOKED. On RabbitMQ that takes a worker, so this job must not wait.
             stand_in.options(id=job, priority="high").send(revoked())
         client.cancel([f"{message}/{line}"], terminate)
+
+    def was_revoked_unsent(self, job: str) -> bool:
+        """Tell whether a chain has sent this job after its revocation. Such a job never runs its task."""
+        client = connection_of(self.native).client()
+        if not client.capabilities()["gates"] or not client.fetch_results([_mark_of(job, "unsent")]):
+            return False
+        info = self.native.find_job(job)
+        return info is not None and (info.task == _flows.SKIP or "passes" in info.headers.get(HEADER, {}))
 
     def cancelled(self, jobs: list[str]) -> set[str]:
         """Return those of the ids that `cancel` was called with, as the broker has them."""

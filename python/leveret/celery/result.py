@@ -11,7 +11,7 @@ import leveret
 from leveret._jobs.states import FINISHED
 from leveret._tasks.publishing import connection_of
 from leveret.celery import _progress, exceptions, states
-from leveret.celery._failures import End, end_of, end_of_attempt
+from leveret.celery._failures import End, end_of, end_of_attempt, revoked
 from leveret.celery._refusals import Refusing, missing_in, refusal
 from leveret.celery._state import current_app, joins_denied, setting, stored_id, successor_id
 
@@ -158,6 +158,8 @@ class AsyncResult(ResultBase):
         if state in FINISHED:
             with suppress(exceptions.TimeoutError):  # it was replayed or erased just now
                 return _off_the_loop(lambda: self._wait(job, 0))
+        elif self.sent is None and state != "unknown" and self.app.broker.was_revoked_unsent(job.id):
+            return end_of(revoked(), None)
         return self._unfinished(job) if exact and state != "unknown" else End(states.PENDING)
 
     def _unfinished(self, job: leveret.Job[Any]) -> End:

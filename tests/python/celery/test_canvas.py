@@ -273,6 +273,39 @@ def test_a_revoked_job_of_a_chain_has_not_expired(t, start, heard):
     assert str(result.app.AsyncResult(result.id).result) == "revoked"
 
 
+@pytest.mark.parametrize("first", ["same", "fail"])
+def test_a_revoked_job_stays_revoked_while_its_chain_sends_and_cancels_it(app, t, start, first):
+    engine = start()
+    result = (getattr(t, first).s(1) | t.note.s())()
+    result.revoke()
+    cancel, seen = leveret.Job.cancel, []
+
+    def look_and_cancel(job):
+        found = app.AsyncResult(result.id)
+        seen.append((job.state(), found.ready(), found.state, str(found.result)))
+        return cancel(job)
+
+    with patch.object(leveret.Job, "cancel", look_and_cancel):
+        engine.advance(3600)
+    assert seen == [("running", True, "REVOKED", "revoked")]
+
+
+def test_a_job_that_runs_in_spite_of_a_revocation_is_not_ready(app, t, start):
+    @app.task(bind=True)
+    def revokes_itself(self):
+        found = app.AsyncResult(self.request.id)
+        found.revoke()
+        t.calls.append(found.ready())
+
+    engine = start()
+    (t.same.s(1) | revokes_itself.si())()
+    app.control.revoke("sent-later")
+    engine.advance(1)
+    revokes_itself.apply_async(task_id="sent-later")
+    engine.advance(1)
+    assert t.calls == [False, False]
+
+
 def test_an_error_callback_sees_the_result_that_the_failed_job_was_given(app, t, run):
     errback = app.task(name="errback")(lambda request, _error, _traceback: t.calls.append(request.args))
     run((t.same.s("order") | t.fail.s(2)).on_error(errback.s()))
