@@ -36,6 +36,8 @@ __all__ = ["KEEP_DEAD", "Broker", "lifespan_around"]
 
 KEEP_DEAD = timedelta(days=30)
 _AT_ONCE = 1000
+_AFTER_REPORT, _REPORTED_JOBS = 10, 100
+"""Twice the seconds between a worker's reports, and the most running jobs in one: see src/worker/worker_report.hpp."""
 _PLAIN = {"hard_limit", "headers", "ignore_result", "max_retries", "priority", "queue"}
 """The options that are the same for many jobs of a task."""
 _BROKERS = {"amqp", "amqps", "memory", "postgres", "postgresql", "sqlite"}
@@ -258,12 +260,18 @@ class Broker:
         def walk(chain: Any, root: Any, parent: Any) -> Any:
             return _walking.walk(self._app, chain, root, parent)
 
+        def skip(told: Any) -> Any:
+            """Stand in for a task that is left out. The result says why."""
+            if job := leveret.current_job().headers.get(HEADER, {}).get("revoked"):
+                self._end_if_waiting(job)
+            return told
+
         settings: dict[str, Any] = {"queue": self._app.conf.task_default_queue, "typed": False, "limit": []}
         settings |= {"max_retries": 100, "max_crashes": 100, "reject_on": (TypeError, ValueError, leveret.Unsupported)}
-        walk.__qualname__ = "walk"
+        walk.__qualname__, skip.__qualname__ = "walk", "skip"
         for name in (_flows.WALK, _flows.WALK_PACKED):
             native.task(name=name, middleware=[Abandoned(self._app)], **settings)(walk)
-        native.task(name=_flows.SKIP, **settings)(_flows.skip)
+        native.task(name=_flows.SKIP, **settings)(skip)
 
     def sender(self, task: str, options: dict[str, Any]) -> Any:
         """Return the sender for jobs that will get an id. Making it takes long, so a task keeps its last plain one."""
@@ -329,11 +337,24 @@ class Broker:
         # chain looks for after its send, and the job before it starts. Then cancel again: the send may have come first.
         stand_in = native.tasks[_flows.SKIP].options(transaction=False)
         stand_in.options(id=_mark_of(job), delay=60).send(None).cancel()
-        if native.job(job).state() in UNSEEN:
+        view = client.look_up(f"{message}/{line}", quick=True)
+        if view.state == "pending" and view.traced:
+            # It waits in RabbitMQ, or has started since its worker's last report. The next report tells which.
+            stand_in.options(delay=_AFTER_REPORT, priority="high", headers={HEADER: {"revoked": job}}).send(None)
+        elif view.state in UNSEEN:
             stand_in.options(id=_mark_of(job, "unsent"), delay=60).send(None).cancel()
             # So that its state is REVOKED. On RabbitMQ that takes a worker, so this job must not wait.
             stand_in.options(id=job, priority="high").send(revoked())
         client.cancel([f"{message}/{line}"], terminate)
+
+    def _end_if_waiting(self, job: str) -> None:
+        """Make a revoked job REVOKED before RabbitMQ delivers it. Not if it may be running, or was sent again."""
+        native = self.native
+        if any(len(worker.running) >= _REPORTED_JOBS for worker in native.workers()):
+            return
+        if native.job(job).state() == "pending" and not connection_of(native).client().is_id_held(job):
+            key = leveret.current_job().id  # with a key of its own, this job leaves the id free
+            native.tasks[_flows.SKIP].options(id=job, idempotency_key=key, priority="high").send(revoked())
 
     def was_revoked_unsent(self, job: str) -> bool:
         """Tell whether a chain has sent this job after its revocation. Such a job never runs its task."""

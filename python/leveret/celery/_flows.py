@@ -37,7 +37,6 @@ __all__ = [
     "prepare",
     "run_eagerly",
     "sent_errbacks",
-    "skip",
     "walking",
 ]
 
@@ -250,11 +249,6 @@ def is_revoked(app: Any, job: str) -> bool:
         return bool(app.broker.cancelled([job]))
     except PASSING as error:
         raise leveret.RetryAfter(1, charged=False) from error
-
-
-def skip(told: Any) -> Any:
-    """Stand in for a task that is left out. The result says why."""
-    return told
 
 
 def run_eagerly(app: Any, node: Node, given: tuple[Any, ...] = (), **more: Any) -> Any:

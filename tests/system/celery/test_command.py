@@ -310,6 +310,41 @@ assert {str(app.AsyncResult(chain.id).result) for chain in chains} == {"revoked"
 """)
 
 
+@pytest.mark.long("starts a worker and RabbitMQ")
+def test_a_job_that_is_revoked_before_rabbitmq_shows_it_as_running_ends_with_its_result(url_on, tmp_path):
+    shop = Shop(tmp_path, url_on("rabbitmq"), url_on("sqlite"))
+    with shop.command("worker -c 3"):
+        shop.run("""
+(note.si("a") | note.si("b"))().get()
+app.control.revoke("opens the connections")
+running = [wait_for.delay("go").id, (note.si("first") | wait_for.si("go"))().id]
+until(lambda: notes().count("waiting") == 2)
+app.control.revoke(running)
+note.apply_async(["old"], countdown=1000, task_id="again").revoke()
+note.apply_async(["new"], countdown=1000, task_id="again")
+late = note.apply_async(["late"], countdown=1000)
+late.revoke()
+assert type(late.get(propagate=False)) is TaskRevokedError
+assert [app.AsyncResult(each).state for each in (*running, "again")] == ["PENDING"] * 3
+write("go")
+assert [app.AsyncResult(each).get() for each in running] == [None, None]
+""")
+
+
+@pytest.mark.nightly("starts a worker and RabbitMQ")
+def test_revoked_jobs_end_with_their_results_if_more_run_than_a_report_names(url_on, tmp_path):
+    shop = Shop(tmp_path, url_on("rabbitmq"), url_on("sqlite"))
+    with shop.command("worker -P threads -c 111"):
+        shop.run("""
+running = [wait_for.delay("go").id for _ in range(110)]
+until(lambda: notes().count("waiting") == 110)
+app.control.revoke(running)
+note.apply_async(["after the revocations"], countdown=12).get()
+write("go")
+assert {app.AsyncResult(each).get() for each in running} == {None}
+""")
+
+
 @pytest.mark.nightly("starts a worker and RabbitMQ")
 def test_rabbitmq_without_a_store_has_results_for_the_sender_and_refuses_chains_and_celerys_queues(url_on, tmp_path):
     shop = Shop(tmp_path, url := url_on("rabbitmq"), "rpc://")
