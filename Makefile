@@ -22,7 +22,7 @@ test: ## set up and run the main tests; STAGES="python cpp" runs only those stag
 	@$(PYTHON) scripts/test $(STAGES)
 
 test-more: ## run the rest of CI: the long tests, broker faults, AddressSanitizer and make check
-	@$(PYTHON) scripts/test --more
+	@$(PYTHON) scripts/test more
 
 # The nightly workflow has the same list.
 NIGHTLY = test-longest test-threads test-shaken analyze test-brokers test-postgresql test-examples soak mutants fuzz docs

@@ -65,7 +65,7 @@ function(leveret_test name label program)
     add_dependencies(leveret_quick_tests ${program})
   endif()
   add_test(NAME ${name} COMMAND ${program} ${ARGN})
-  set_tests_properties(${name} PROPERTIES TIMEOUT 1200 LABELS ${label})
+  set_tests_properties(${name} PROPERTIES TIMEOUT 1200 LABELS ${label} ENVIRONMENT LEVERET_TEST_REPORT=${name})
 endfunction()
 
 # The longest tests start first, so that the cores finish at about the same time.
@@ -111,7 +111,9 @@ foreach(program core_tests transport_tests conformance_test)
   target_link_libraries(${program} PRIVATE leveret_test_main)
   leveret_has_joined(${program})
 endforeach()
-leveret_test(conformance_test quick conformance_test)
+# In two halves, or it would run alone long after the other tests have ended.
+leveret_test(conformance_test quick conformance_test --gtest_filter=-*/postgresql)
+leveret_test(conformance_postgresql quick conformance_test --gtest_filter=*/postgresql)
 
 # The simulation runs 10,000 seeds, so -O2 is worth the slower build. Sanitizer builds run fewer seeds. The precompiled
 # headers do not work with -O2.
@@ -121,7 +123,7 @@ if(NOT LEVERET_SANITIZE)
 endif()
 
 leveret_test_is_long(90 rabbitmq_test simulation_test)
-leveret_test_is_long(60 conformance_test rabbitmq_cuts_test failpoints_test)
+leveret_test_is_long(60 conformance_test conformance_postgresql rabbitmq_cuts_test failpoints_test)
 leveret_test_is_long(30 sqlite_upkeep_test sqlite_power_cut_test sqlite_processes_test sqlite_test)
 
 include("${PROJECT_SOURCE_DIR}/tests/cpp/plugins.cmake" OPTIONAL)

@@ -1,6 +1,7 @@
 // The main function of the test programs. `core_tests coalescer_test` runs only the tests of coalescer_test.cpp.
 #include <gtest/gtest.h>
 
+#include <cstdlib>
 #include <filesystem>
 #include <iostream>
 #include <string>
@@ -35,9 +36,10 @@ bool keep_only(const std::string& file) {
 int main(int argc, char** argv) {
   if (const auto code = leveret::test::run_puppet(argc, argv)) return *code;
   const std::string file = argc > 1 && argv[1][0] != '-' ? argv[1] : "";
-  // A report in a directory is named after the program, which all files share.
-  if (const std::string report = GTEST_FLAG_GET(output); !file.empty() && !report.empty() && report.back() == '/') {
-    GTEST_FLAG_SET(output, report + file + ".xml");
+  // A report in a directory is named after the program, which several of CTest's tests share.
+  const char* name = std::getenv("LEVERET_TEST_REPORT");
+  if (const std::string report = GTEST_FLAG_GET(output); name != nullptr && !report.empty() && report.back() == '/') {
+    GTEST_FLAG_SET(output, report + name + ".xml");
   }
   testing::InitGoogleTest(&argc, argv);
   if (!file.empty() && !keep_only(file)) {
