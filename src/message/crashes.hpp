@@ -13,7 +13,7 @@
 
 namespace leveret::core {
 
-/// The job has begun or is about to begin, so the message must never start it again.
+/// The message's jobs may have begun. One that may start only once is never started again.
 inline constexpr const char* kHeaderBegun = "x-leveret-begun";
 
 /// The number of crashes after which jobs of a message with these headers are dead. Returns `otherwise` if no header

@@ -11,6 +11,7 @@
 /// | `sent GROUP` | a group of children: see `sent_children` | |
 /// | `ends GROUP` | how each of them ended, by its id | their parent |
 /// | `limit NAME⇥PER⇥BY⇥KEY` | | jobs that wait for a permit |
+/// | `parked QUEUE⇥MESSAGE` | next to RabbitMQ: the jobs that have left that message for a gate | |
 #pragma once
 
 #include <chrono>

@@ -17,17 +17,22 @@ namespace leveret::core {
   return kind + ("\t" + base_queue(m.queue) + "\t" + m.id);
 }
 
+/// Adds the ids of a note, which has one in each line.
+inline void add_noted(std::unordered_set<std::string_view>& to, std::string_view ids) {
+  while (!ids.empty()) {
+    const std::size_t end = std::min(ids.find('\n'), ids.size() - 1);
+    to.insert(ids.substr(0, end));
+    ids.remove_prefix(end + 1);
+  }
+}
+
 /// The ids of the jobs that have left the message. Valid as long as `chunks`.
 [[nodiscard]] inline std::unordered_set<std::string_view> noted_as_ended(const message& m,
                                                                          const std::vector<result_chunk>& chunks) {
   const std::string name = name_of_note("ended", m);
   std::unordered_set<std::string_view> gone;
   for (const result_chunk& chunk : chunks) {
-    for (std::string_view ids = chunk.data; chunk.id == name && !ids.empty();) {
-      const std::size_t end = std::min(ids.find('\n'), ids.size() - 1);
-      gone.insert(ids.substr(0, end));
-      ids.remove_prefix(end + 1);
-    }
+    if (chunk.id == name) add_noted(gone, chunk.data);
   }
   return gone;
 }

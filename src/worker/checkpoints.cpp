@@ -94,7 +94,7 @@ bool checkpoints::settle_ended(held_delivery& a, bool gives_away) {
 
   pending_settlement p{plan_part(w, ended, c_.settings.settling, c_.events.wall(), c_.random, c_.returner,
                                  gives_away ? jobs_per_part(a) : 0, a.steps),
-                       a.queue};
+                       a.queue, m.id};
   // A message cannot be empty. The last jobs have ended in this moment, and the last settlement follows.
   if (kept.empty()) kept = {a.kept.back()};
   if (c_.notes_ends) {

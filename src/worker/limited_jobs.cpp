@@ -65,7 +65,7 @@ void limited_jobs::report_starts() {
 }
 
 void limited_jobs::return_permits(planned& plan) {
-  if (permits_.empty()) return;
+  if (permits_.empty() || plan.keeps_permits) return;
   const auto held = permits_.find(plan.what.token);
   if (held == permits_.end()) return;
   const std::string& ticket = held->second.front().ticket;

@@ -14,6 +14,27 @@
 #include "worker/redelivery.hpp"
 
 namespace leveret::core {
+namespace {
+
+/// A message that comes back later than this parks its jobs again.
+constexpr std::chrono::hours kParkedNoteStays{1};
+
+/// The note shares the store's transaction with the jobs, so it is there even if the broker gets no acknowledgement.
+void note_parked(settlement& s, const pending_settlement& p) {
+  if (!s.gates || s.gates->parked.empty() || !is_unique_id(p.message_id)) return;
+  gate_changes& gates = s.changed_gates();
+  const parked_message& first = gates.parked.front();
+  gate_entry note{parked_gate(*p.queue, p.message_id), first.ticket.empty() ? first.msg.id : first.ticket, {}};
+  for (const parked_message& each : gates.parked) note.value.append(each.job).push_back('\n');
+  gates.kept.push_back({note.gate, p.message_id, {}, kParkedNoteStays});
+  gates.entries.push_back(std::move(note));
+}
+
+}  // namespace
+
+std::string parked_gate(const consumed_queue& queue, const std::string& message_id) {
+  return "parked " + base_queue(queue.base_name()) + "\t" + message_id;
+}
 
 // Combines the queue without its shard, because a foreign exchange may send one message to several queues, and the
 // text. The text does not count if the id was made for a single publication. Other programs may use the id for what the
@@ -81,6 +102,7 @@ void settler::flush() {
   for (pending_settlement& p : *batch) {
     if (p.plan.what.final) faults::hit(faults::point::before_settle);
     what.push_back(p.plan.what);
+    if (c_.notes_ends) note_parked(what.back(), p);
   }
   c_.broker.settle(std::move(what), [this, batch](const std::vector<settle_outcome>& outcomes) {
     const loop::clock::time_point now = c_.events.now();

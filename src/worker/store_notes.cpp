@@ -57,8 +57,9 @@ bool may_be_forgiven(transport& broker, const consumed_queue& queue, const deliv
 }
 
 /// Removes the jobs that have left the message. Returns false if no job remains.
-bool drop_noted(message& m, const std::vector<result_chunk>& chunks, line_returner& returner) {
-  const std::unordered_set<std::string_view> gone = noted_as_ended(m, chunks);
+bool drop_noted(message& m, const std::vector<result_chunk>& chunks, std::string_view parked, line_returner& returner) {
+  std::unordered_set<std::string_view> gone = noted_as_ended(m, chunks);
+  add_noted(gone, parked);
   if (gone.empty()) return true;
   const std::vector<std::string_view> lines = lines_in(m);
   std::vector<std::uint32_t> left;
@@ -200,8 +201,23 @@ void store_notes::prevent_retry(returned& one, const std::shared_ptr<answers>& a
                                 });
 }
 
+void store_notes::read_parked(returned& one, const std::shared_ptr<answers>& all, std::string from) {
+  const auto on_page = [this, all, &one](const entry_page& page, const maybe_failure& why) {
+    const std::optional<permits> held = permits_of(one.what.msg);
+    for (const gate_entry& note : page.entries) {
+      one.parked += note.value;
+      one.keeps_permits = one.keeps_permits || (held && held->ticket == note.key);
+    }
+    if (page.more) read_parked(one, all, page.entries.back().key + ' ');
+    on_answer(all, why);
+  };
+  ++all->open;
+  c_.broker.gates()->read_entries({parked_gate(*one.queue, one.what.msg.id), {}, std::move(from)}, on_page);
+}
+
 bool store_notes::check(consumed_queue& queue, delivery& d) {
-  if (!d.redelivered && d.returns <= 0 && (d.msg.headers.empty() || crashes_of(d) == 0)) return false;
+  const bool has_past = !d.msg.headers.empty() && (crashes_of(d) != 0 || d.msg.find_header(kHeaderBegun) != nullptr);
+  if (!d.redelivered && d.returns <= 0 && !has_past) return false;
   if (!c_.notes_ends && !may_be_forgiven(c_.broker, queue, d)) return false;
   waiting_.push_back({&queue, std::move(d)});
   if (checking_.empty() && waiting_.size() == 1) c_.events.post([this] { check_waiting(); });
@@ -236,6 +252,7 @@ void store_notes::check_waiting() {
         on_answer(all, why);
       });
     }
+    if (c_.notes_ends && c_.broker.gates() != nullptr && is_unique_id(m.id)) read_parked(each, all, {});
     for (std::string& id : ids_of_ends(m)) ids.insert(std::move(id));
     if (!c_.notes_begins || !starts_once(m)) continue;
     any_once = true;
@@ -284,9 +301,11 @@ void store_notes::decide(returned&& one, const answers& all) {
   delivery& d = one.what;
   if (all.why) return go_on_(*one.queue, std::move(d), false);
   if (one.retry_has_begun) c_.log.log(LEVERET_INFO, "retried_before", d.msg.id, "its job goes on in another message");
-  if (one.retry_has_begun || !drop_noted(d.msg, all.chunks, c_.returner)) {
+  if (!one.parked.empty()) c_.log.log(LEVERET_INFO, "parked_before", d.msg.id, "its parked jobs go on from the store");
+  if (one.retry_has_begun || !drop_noted(d.msg, all.chunks, one.parked, c_.returner)) {
     planned nothing;
     nothing.what.token = d.token;
+    nothing.keeps_permits = one.keeps_permits;
     return settler_.move_on(*one.queue, d, std::move(nothing));
   }
   if (!d.msg.reply.empty() && is_unique_id(d.msg.id)) {

@@ -46,6 +46,8 @@ class store_notes {
     bool lost = false;
     bool begun = false;
     bool retry_has_begun = false;
+    bool keeps_permits = false;
+    std::string parked{};       ///< the ids of its jobs that have gone into the store
     std::uint64_t entries = 0;  ///< of its steps, if they were read
   };
   /// The answers for `checking_`.
@@ -58,6 +60,7 @@ class store_notes {
   };
 
   void check_waiting();
+  void read_parked(returned& one, const std::shared_ptr<answers>& all, std::string from);
   void prevent_retry(returned& one, const std::shared_ptr<answers>& all);
   void on_answer(const std::shared_ptr<answers>& all, const maybe_failure& why);
   void decide(returned&& one, const answers& all);

@@ -99,7 +99,7 @@ void store_relay::take(const route_ptr& r, delivery d) {
   // The broker would delay it again if this machine's clock is behind the store's.
   d.msg.due = std::min(d.msg.due, loop_.wall());
   // A worker that has died may have published it already.
-  if (d.returns > 0 && starts_once(d.msg)) d.msg.headers.push_back({kHeaderBegun, "1"});
+  if (d.returns > 0 && d.msg.find_header(kHeaderBegun) == nullptr) d.msg.headers.push_back({kHeaderBegun, "1"});
   // Posted, so that deliveries that come together are published together.
   if (r->waiting.empty()) loop_.post(guarded([this, r] { publish(r); }));
   r->waiting.push_back(std::move(d));

@@ -299,12 +299,10 @@ TEST(store_gates, a_confirmed_message_is_not_published_again_while_the_store_can
   EXPECT_EQ(a.broker->count("publish"), 1);
 }
 
-TEST(store_gates, a_job_that_must_not_start_twice_counts_as_begun_if_it_may_have_been_published) {
+TEST(store_gates, any_job_counts_as_begun_if_it_may_have_been_published) {
   side a;
   a.store->fail("settle");
-  message payment = make_message("q", "pay\n");
-  payment.headers.push_back({kHeaderMaxCrashes, "1"});
-  a.let_out({payment});
+  a.let_out({make_message("q", "pay\n")});
   subscription worker(a.s, "q");
   EXPECT_EQ(worker.next().msg.find_header(kHeaderBegun), nullptr);
   until([&] { return a.store->count("settle") > 0; });

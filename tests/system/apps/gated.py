@@ -68,3 +68,16 @@ def export(n: int, *, held: bool = False) -> int:
     while held and not Path("go").exists():
         time.sleep(0.01)
     return n
+
+
+@app.task(limit=[at_most(3, name="disk"), at_most(3, name="network")])
+def upload() -> None:
+    """Hold two permits until the file `go` exists."""
+    export(0, held=True)
+
+
+@app.task
+def nap(n: int) -> None:
+    """Sleep without a thread."""
+    leveret.current_job().sleep("nap", 1)
+    note(f"nap {n}")

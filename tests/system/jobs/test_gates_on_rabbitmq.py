@@ -136,6 +136,47 @@ def test_a_kill_between_store_and_broker_leaks_no_permit(site, fault):
         worker.stop()
 
 
+@pytest.mark.parametrize("how", ["returned", "relayed again"])
+@pytest.mark.parametrize("task", ["export", "nap"])
+def test_a_job_that_has_gone_into_the_store_does_not_run_from_its_old_message(site, task, how):
+    site.app.send_task(task, [7], queue="default", ignore_result=True)
+    with site.host.channel() as channel:
+        taken, properties, body = channel.basic_get("default")
+        channel.basic_nack(taken.delivery_tag)
+    site.burst()
+    before = site.notes()
+    assert f"{task} 7" in before
+    if how == "relayed again":
+        properties.headers = {**(properties.headers or {}), "x-leveret-begun": "1"}
+    if (task, how) == ("nap", "returned"):  # the job's note is behind a full page
+        [gate] = site.client.read_gates(prefix="parked ")
+        site.client.keep_entry(gate[0], gate[1], "0", b"x" * (2 << 20) + b"\n")
+    with site.host.channel() as channel:
+        channel.confirm_delivery()
+        channel.basic_publish("", "default", body, properties)
+        if how == "returned":
+            channel.basic_nack(channel.basic_get("default")[0].delivery_tag)
+    site.burst()
+    assert (site.notes(), site.at_rabbitmq("default"), site.permits()) == (before, 0, (0, 0))
+
+
+@pytest.mark.nightly("builds a core with fault points")
+@pytest.mark.parametrize("fault", ["before_ack:KILL:1", "before_ack:KILL:2"])
+def test_a_job_whose_worker_is_killed_while_parking_it_runs_once_and_with_its_permits(site, fault):
+    job = site.send("upload")
+    with site.worker(fault=fault, banner=False) as killed:
+        killed.wait(-signal.SIGKILL)
+    with site.worker("--log-level", "info") as worker:
+        worker.wait_log("parked_before")
+        until(site.notes, "the job runs")
+        assert site.permits() == (2, 0)
+        (site.folder / "go").touch()
+        job.result(PATIENCE)
+        until(lambda: site.permits() == (0, 0), "all permits are back")
+        worker.stop()
+    assert site.notes() == ["export 0"]
+
+
 def test_a_job_that_is_let_out_stays_in_the_store_while_its_queue_is_paused_or_gone(site):
     with site.worker() as worker:
         job = site.parked("approve")
