@@ -19,6 +19,7 @@ import inspect
 import json
 import re
 import sys
+import traceback
 from contextlib import suppress
 from types import GetSetDescriptorType, MemberDescriptorType
 from typing import TYPE_CHECKING, Any, cast
@@ -42,6 +43,7 @@ _ROOM = 256 << 10
 _MOST_PARTS = 256
 """A longer dict or list is lost, unless it can be stored as it is."""
 _DEEPEST = 4
+_KEPT_FRAMES = 5
 _PARTS = "_leveret_parts"
 _MEMBERS = "__members__"
 _FINDINGS = "__findings__"
@@ -76,6 +78,12 @@ class KeptError(Step, omit_defaults=True):
     """What `CurrentJob.last_attempt` was."""
     repeats: int = 0
     """How many tries under the same name had failed before."""
+    frames: str = ""
+    """The end of its first traceback."""
+
+    def origin(self) -> str:
+        """Return the lines that say where it was first raised. Empty if that was not kept."""
+        return self.frames and f"First raised in an earlier run:\n{self.frames}"
 
 
 read_entry = msgspec.json.Decoder(KeptError).decode
@@ -170,10 +178,21 @@ class _Writer:
         return _LOST
 
 
+def _frames(error: BaseException) -> str:
+    """Return the innermost frames that are not Leveret's. Without source lines, which may contain secrets."""
+    lines = [
+        f'  File "{frame.f_code.co_filename}", line {line}, in {frame.f_code.co_name}\n'
+        for frame, line in traceback.walk_tb(error.__traceback__)
+        if not str(frame.f_globals.get("__name__")).startswith("leveret.")
+    ]
+    return "".join(lines[-_KEPT_FRAMES:]).encode(errors="replace").decode()
+
+
 def with_error(facts: KeptError, error: BaseException) -> KeptError:
     """Return the entry of an exception."""
     kept = read_entry(codec_of(Any).write(_Writer().error(error))[0])
-    return msgspec.structs.replace(facts, kind="step", result=kept.result, value_type=kept.value_type)
+    frames = facts.frames or _frames(error)
+    return msgspec.structs.replace(facts, kind="step", result=kept.result, value_type=kept.value_type, frames=frames)
 
 
 def _subclasses(kind: type) -> Iterator[type]:

@@ -333,8 +333,9 @@ class Failures:
         # If several calls have raised one object, it stands for the last one, and for the steps inside that.
         last = {id(each.error): each.call.began for each in raised}
         raised = [each for each in raised if each.tick > last[id(each.error)]]
-        if name := next((each.call.name for each in raised if each.is_final), None):
-            return _not_retried(f'the job has gone on from the failure of "{name}", which each run would get again')
+        if (kept := next((each for each in raised if each.is_final), None)) and kept.call.name:
+            why = f'the job has gone on from the failure of "{kept.call.name}", which each run would get again'
+            return kept.facts.origin() + _not_retried(why)
         undone = set(map(id, self._undone))
         if any(id(each) in undone or id(_cancellation_in(each)) in undone for each in ends):
             return _not_retried("the job has begun an undo after this exception")

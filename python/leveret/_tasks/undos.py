@@ -84,6 +84,7 @@ class Undos:
 
     def _error(self, entry: KeptError) -> BaseException:
         error = final(read_error(entry, entry.then))
-        error.add_note(f'An earlier run has raised this outside a step, and has begun the undo "{entry.then}".')
+        why = f'An earlier run has raised this outside a step, and has begun the undo "{entry.then}".'
+        error.add_note(entry.origin() + why)
         self._raised.append(error)
         return error

@@ -48,6 +48,23 @@ def shop():
     return Shop()
 
 
+def test_a_failure_that_a_later_run_raises_again_says_where_it_was_first_raised(app, shop):
+    @app.task
+    def order():
+        try:
+            current_job().step("label", shop.flaky, "label")
+        except ConnectionError:
+            current_job().sleep("refund", 60)
+            raise
+
+    with Engine(app) as engine:
+        job = order.send()
+        engine.advance(3600)
+        with pytest.raises(leveret.JobDead) as dead:
+            job.result(0)
+    assert ", in flaky\n" in dead.value.error
+
+
 def outcome(app, function, **settings):
     task = app.task(name="flow", **settings)(function)
     with Engine(app) as engine:
