@@ -187,7 +187,7 @@ std::string banner(const worker& w, const registry& tasks, const std::string& th
   if (!w.options().ordered.empty()) text += "; in order " + join(w.options().ordered);
   text += "\n  tasks    " + shortened(tasks.names());
   text += "\n  threads  " + threads;
-  return text + "\n  stop     Ctrl-C or SIGTERM: running jobs get " + time + ", a second one ends them";
+  return text + "\n  stop     Ctrl-C or SIGTERM: running jobs get " + time + ", a second signal ends them";
 }
 
 void print_summary(const worker_summary& s, bool json) {

@@ -20,13 +20,13 @@ if TYPE_CHECKING:
     from faults.lives import Life, Run
 
 RULES = {
-    1: "Without a fault, each job runs as often as its retries say: none extra, none dead as crashed, none in "
+    1: "Without a fault, a job runs again only for a retry or after a wait. No job is dead as crashed or in "
     "quarantine. Operators' actions are not faults, except a stop that outlasts its grace period.",
     2: "A fault repeats only jobs that ran at that moment, or had finished in about the second before it. A worker "
     "never runs one job twice at the same time. One job's crash makes no other job dead, except one that must not "
     "start twice.",
     3: "A job has one end. Once a sender, a parent or `Middleware.ended` has seen that end, the job does not run "
-    "again or get another, unless an operator replays a dead job or marks it as done.",
+    "again or end differently, unless an operator replays a dead job or marks it as done.",
     4: "A job with `max_crashes=1` and no retries starts at most once, and is dead as crashed only if it may have "
     "begun.",
     5: "All ways of asking agree: `job.state()`, `find_job`, lists, `jobs show`, the dashboard, the SQL view, Celery's "

@@ -258,7 +258,7 @@ def _serve(arguments: _Arguments) -> None:
         if not tasks and not handlers and not arguments.plugin:
             raise ValueError(
                 f"cannot start a worker: {', '.join(arguments.app)} has no tasks; name the modules that declare them: "
-                'App(include=["shop.tasks"])'
+                'App(include=["shop.tasks"]), or with Django add their app to INSTALLED_APPS'
             )
         lines = _core.SiteLog(arguments.log_to)
         child = _core.PoolChild(

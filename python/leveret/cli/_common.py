@@ -263,7 +263,8 @@ def client(url: str | None, *, must_exist: bool = False) -> Client:
     path = file_of(url)
     if must_exist and path is not None and not path.exists():
         raise ValueError(
-            f"cannot open {path}: there is no such file; send a job to create it, or name another by --url"
+            f"cannot open {path}: there is no such file; name your app's broker by --url, or if this is the right "
+            "file, send a job to create it"
         )
     return _core.Client(url, PUBLISH_DEADLINE, BATCH_BYTES)
 
