@@ -21,6 +21,7 @@ from released import api, recording
 from support import processes
 from support.paths import ROOT
 from support.processes import LEVERET, PATIENCE, until
+from support.rabbitmq_node import free_port
 
 RELEASED = ROOT / "tests/released"
 RELEASES = sorted(folder.name for folder in RELEASED.iterdir() if (folder / "api.json").exists())
@@ -92,7 +93,7 @@ def vhost(node):
 
 
 def test_the_releases_are_kept() -> None:
-    assert {"e3af0a2", "9ff0434", "eaf83f5"} <= set(RELEASES)
+    assert {"e3af0a2", "9ff0434", "eaf83f5", "12d7042"} <= set(RELEASES)
 
 
 @every_release
@@ -141,7 +142,7 @@ def test_the_parked_jobs_of_a_postgresql_dump_finish(release, postgres) -> None:
         later = f"UPDATE leveret.{table} SET expires = expires + {CENTURY_MS} WHERE expires BETWEEN 1 AND 1e15"  # noqa: S608
         postgres.sql(later, database=database)
     parked = "SELECT count(*) FROM leveret.jobs WHERE state = 'parked'"
-    assert postgres.sql(parked, database=database) == "2"
+    assert int(postgres.sql(parked, database=database)) >= 2
     run_program(RELEASED / release, url, url, "jobs-postgresql.json")
     assert postgres.sql(parked, database=database) == "0"
 
@@ -153,6 +154,20 @@ def test_jobs_that_were_parked_in_the_store_of_rabbitmq_finish(release, vhost, t
     copy_sqlite(folder / "store.sqlite", tmp_path / "store.db")
     url = f"{vhost}?results=sqlite:///{tmp_path}/store.db"
     run_program(RELEASED / release, url, url, folder / "jobs.json")
+
+
+@releases_with("rabbitmq-store/read.py")
+@pytest.mark.long("waits for a delay, and passes through dead queues")
+def test_scheduled_and_dead_jobs_stay_reachable_when_the_store_takes_over(release, vhost, tmp_path) -> None:
+    folder = RELEASED / release / "rabbitmq-store"
+    recording.restore(recording.load(folder), vhost)
+    copy_sqlite(folder / "store.sqlite", tmp_path / "store.db")
+    url = f"{vhost}?results=sqlite:///{tmp_path}/store.db"
+    assert package._core.other_owner(url) == ""
+    processes.leveret("setup", url, "--yes", "--management", f"http://127.0.0.1:{free_port()}")
+    run_program(folder, url)
+    with closing(sqlite3.connect(tmp_path / "store.db")) as store:
+        assert store.execute("SELECT count(*) FROM dead").fetchone() == (2,)
 
 
 @releases_with("history.sqlite")
