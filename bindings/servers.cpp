@@ -1,8 +1,10 @@
-/// The servers that a URL of RabbitMQ or Redis names, and what `leveret doctor` asks Redis.
+/// The servers that a URL of RabbitMQ or Redis names, and what `leveret doctor` asks their stores.
+#include <nanobind/stl/optional.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/vector.h>
 
 #include <chrono>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -11,6 +13,7 @@
 #include "transports/rabbitmq/amqp/url.hpp"
 #include "transports/stores/redis/connection.hpp"
 #include "transports/with_store/results_store.hpp"
+#include "transports/with_store/store_owner.hpp"
 
 namespace leveret::bindings {
 namespace {
@@ -42,6 +45,11 @@ list_of<tuple_of<nb::str, bool>> ask_redis(const std::string& url,
 
 nb::str redis_user(const std::string& url) { return nb::str(lossy_text(core::redis::parse_url(url).user)); }
 
+std::optional<std::string> other_owner(const std::string& url, bool take) {
+  const gil_released released;
+  return core::other_owner(std::string(core::trimmed(url)), take);
+}
+
 bool sorts_records(const client_handle& self) { return !core::redis::is_redis_url(urls_in(self.url()).results); }
 
 }  // namespace
@@ -52,6 +60,8 @@ void init_servers(nb::module_& m) {
   m.def("ask_redis", &ask_redis, nb::arg("url"), nb::arg("commands"), nb::arg("timeout_ms"),
         "Returns for each command the text of its reply, and whether that is an error.");
   m.def("redis_user", &redis_user, nb::arg("url"), "Empty for the server's default user.");
+  m.def("other_owner", &other_owner, nb::arg("url"), nb::arg("take") = false,
+        "Who owns the URL's SQL store: None for its virtual host, and empty for nobody.");
   nb::borrow<nb::class_<client_handle>>(m.attr("Client"))
       .def("sorts_records", &sorts_records, "False if `read_records` gives only the ids of messages, in no order.");
 }

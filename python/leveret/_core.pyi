@@ -403,6 +403,8 @@ def ask_redis(url: str, commands: Sequence[Sequence[str]], timeout_ms: int) -> l
 
 def redis_user(url: str) -> str: ...
 
+def other_owner(url: str, take: bool = False) -> str | None: ...
+
 version: str = '0.1.0'
 
 abi_version: int = 1

@@ -61,10 +61,10 @@ class look_up {
       : broker_(broker), can_(broker.get_capabilities()), how_(how) {
     for (auto& [id, view] : read_stored(ids)) jobs_[id].view = std::move(view);
     find_messages(false);
-    if (can_.browse_live) search();
+    if (can_.browse_live || (can_.gates && how_.lines && !how_.quick)) search();
     for (auto& [id, job] : jobs_) decide(id, job);
     if (!can_.browse_live && how_.starts) add_reported();
-    if (can_.browse_live) add_starts();
+    if (can_.gates) add_starts();
   }
 
   [[nodiscard]] const job_view& view(const job_id& id) const { return jobs_.at(id.text()).view; }
@@ -98,7 +98,7 @@ class look_up {
   [[nodiscard]] bool needs_message(const sought_job& job) const {
     const job_view& view = job.view;
     const bool lacks_line = view.state == job_state::dead || (view.state == job_state::cancelled && view.line.empty());
-    return job.is_open() || (how_.lines && lacks_line && can_.browse_live);
+    return job.is_open() || (how_.lines && lacks_line);
   }
 
   void find_messages(bool seek) {
@@ -113,16 +113,13 @@ class look_up {
       likely.insert({job.view.id.message, job.view.sent_in});
       likely.insert(moves.end() - static_cast<std::ptrdiff_t>(std::min(moves.size(), kLikelyMoves)), moves.end());
     }
-    if (query.jobs.empty() || !(can_.browse_live || can_.gates)) return;
+    if (query.jobs.empty() || !can_.gates) return;
     likely.erase(std::string());
     query.message_ids.assign(likely.begin(), likely.end());
     query.jobs.insert(query.jobs.end(), how_.spellings.begin(), how_.spellings.end());
     found_messages found = broker().find_message(query);
     cut_short_ = found.more;
-    for (browsed_message& each : found.messages) {
-      // The store next to RabbitMQ has other messages only until they are passed on.
-      if (can_.browse_live || each.state == message_state::parked) add_message(std::move(each));
-    }
+    for (browsed_message& each : found.messages) add_message(std::move(each));
     for (browse_entry& dead : found.dead) {
       if (sought_job* job = sought(dead.id)) job->dead_record = std::move(dead.record);
     }

@@ -41,6 +41,11 @@ struct claim {
 [[nodiscard]] inline std::string released_note(const std::string& key) { return "released:" + key; }
 inline constexpr std::chrono::hours kNotedFor{24 * 366};
 
+/// The key that says whose jobs a store next to RabbitMQ keeps, and its value in a new file or schema: see
+/// transports/with_store/store_owner.hpp.
+inline constexpr const char* kOwnerKey = "owner of the store";
+inline constexpr const char* kNewStore = "new";
+
 [[nodiscard]] std::string claim_text(const claim& c);
 /// Returns nullopt if `text` is not a valid header value.
 [[nodiscard]] std::optional<claim> read_claim(const std::string& text);

@@ -51,6 +51,26 @@ struct message {
   }
 };
 
+/// Results of some lines of a message, in the form in which they are stored and sent to the producer. `id` is the id of
+/// the job's first message, which the producer has. The lines of `data` are results as in the contract
+/// (`{"line":7,"result":…}`, `{"line":8,"results":[…]}`, `{"line":9,"count":700,"result":null}`), in any order, all
+/// from `first_line` to `last_line` (the first line is 1).
+struct result_chunk {
+  /// The attempts of `count` consecutive lines began in this millisecond.
+  struct start {
+    std::uint32_t line;
+    std::uint32_t count;
+    unix_ms time;
+  };
+
+  std::string id;
+  std::string reply;
+  std::uint32_t first_line = 0;
+  std::uint32_t last_line = 0;
+  std::string data;
+  std::vector<start> starts = {};  ///< in any order; only for notices of ended jobs, and not stored
+};
+
 /// Identifies one delivery at the transport that made it. The transport object never reuses it.
 using delivery_token = std::uint64_t;
 
@@ -71,28 +91,14 @@ struct delivery {
   /// Changes when the broker may have lost its last commits, as in a failover or a restore. A message that was settled
   /// in an earlier session may then be there again, and is no copy.
   std::uint64_t session = 0;
+  /// Its settlement is one transaction, although the broker is not a database. New messages in it need new ids.
+  bool settles_atomically = false;
+  /// An earlier delivery of the message was settled, and only its acknowledgement was lost.
+  bool is_settled = false;
+  /// The results that earlier deliveries of the message have stored, if the message still has their jobs.
+  std::vector<result_chunk> ends = {};
 
   [[nodiscard]] bool was_returned() const noexcept { return returns > 0 || (returns < 0 && redelivered); }
-};
-
-/// Results of some lines of a message, in the form in which they are stored and sent to the producer. `id` is the id of
-/// the job's first message, which the producer has. The lines of `data` are results as in the contract
-/// (`{"line":7,"result":…}`, `{"line":8,"results":[…]}`, `{"line":9,"count":700,"result":null}`), in any order, all
-/// from `first_line` to `last_line` (the first line is 1).
-struct result_chunk {
-  /// The attempts of `count` consecutive lines began in this millisecond.
-  struct start {
-    std::uint32_t line;
-    std::uint32_t count;
-    unix_ms time;
-  };
-
-  std::string id;
-  std::string reply;
-  std::uint32_t first_line = 0;
-  std::uint32_t last_line = 0;
-  std::string data;
-  std::vector<start> starts = {};  ///< in any order; only for notices of ended jobs, and not stored
 };
 
 /// What is kept of finished jobs besides their results is a *record*. It is stored as a chunk for this address, which
@@ -130,7 +136,7 @@ struct settlement {
   delivery_token token = 0;
   /// false: the message stays; only `results` are stored and keys released, if the token is still valid.
   bool final = true;
-  /// Not final, and `publish` has no replacement for the delivery's content. Only without `replaces_in_place`.
+  /// Not final, and `publish` has no replacement for the delivery's content. Only between transports.
   bool keeps_content = false;
   std::vector<message> publish;  ///< retries, returned lines, parts of a split message
   std::vector<dead_job> dead;

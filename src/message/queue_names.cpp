@@ -184,4 +184,8 @@ bool is_shard(std::string_view queue) noexcept {
   return !before_number(queue, kShardInfix, kMaxShards).empty() && !ends_with(queue, ".0");
 }
 
+std::string_view without_shard(std::string_view queue) noexcept {
+  return is_shard(queue) ? before_number(queue, kShardInfix, kMaxShards) : queue;
+}
+
 }  // namespace leveret::core

@@ -91,5 +91,7 @@ void check_queue_name(const std::string& name);
 [[nodiscard]] std::string shard_queue(std::string_view queue, std::uint32_t shard);
 /// Whether the name belongs to a shard other than shard 0. Clusters place these on different servers.
 [[nodiscard]] bool is_shard(std::string_view queue) noexcept;
+/// `mail` for `mail.shard.1`. Other names stay unchanged.
+[[nodiscard]] std::string_view without_shard(std::string_view queue) noexcept;
 
 }  // namespace leveret::core

@@ -71,7 +71,8 @@ void client::check_access(const std::string& queue) {
 message_page client::browse(const browse_query& query) {
   return state_->wait_for<message_page>([&](transport& t, const auto& then) {
     if (t.behaviour().is_database) return t.index()->browse(query, then);
-    if (t.index() == nullptr || (!query.in_store && query.state != message_state::parked)) {
+    if (t.index() == nullptr ||
+        (!query.in_store && query.state != message_state::parked && query.state != message_state::delayed)) {
       throw unsupported("cannot list the jobs of \"" + query.queue +
                         "\": RabbitMQ hands messages out and does not show them; count them with leveret queues, see "
                         "the dead ones with leveret dead list, or look with the broker's own management page");
@@ -145,7 +146,7 @@ std::vector<bool> client::cancel_only(const std::vector<std::string>& job_ids, b
 
 bool client::end_delay(const std::string& queue, const std::string& message_id) {
   return state_->wait_for<bool>([&](transport& t, const auto& then) {
-    if (!t.behaviour().is_database) return then(false, ends_no_delay(t.where_broker()));
+    if (t.index() == nullptr) return then(false, ends_no_delay(t.where_broker()));
     t.index()->end_delay(queue, message_id, then);
   });
 }

@@ -100,10 +100,12 @@ std::optional<bool> client::is_id_held(const std::string& chosen_id) {
 
 std::string client::progress(const std::string& job_id) {
   state& s = *state_;
-  if (get_capabilities().job_reports) {
+  const capabilities can = get_capabilities();
+  const auto stored = [&] {
     const std::vector<report> found = known(kReportProgress, job_id);
     return found.empty() ? std::string() : found.front().body;
-  }
+  };
+  if (can.is_database) return stored();
   std::string_view message;
   std::uint32_t line = 0;
   if (!split_job_id(job_id, message, line)) {
@@ -111,11 +113,12 @@ std::string client::progress(const std::string& job_id) {
   }
   s.check_open();
   s.watch_results();
-  const std::lock_guard<std::mutex> lock(s.mutex);
-  const auto found = s.progress.find(std::string(message));
-  if (found == s.progress.end()) return {};
-  const auto told = found->second.find(line);
-  return told == found->second.end() ? std::string() : told->second;
+  {
+    const std::lock_guard<std::mutex> lock(s.mutex);
+    const auto pushed = s.progress.find(std::string(message));
+    if (pushed != s.progress.end() && pushed->second.count(line) != 0) return pushed->second.at(line);
+  }
+  return can.job_reports && how_it_is().state != health_state::connecting ? stored() : std::string();
 }
 
 bool client::state::make_reply(std::function<void(const maybe_failure&)> then) {

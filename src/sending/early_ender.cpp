@@ -107,12 +107,12 @@ std::vector<bool> early_ender::cancel(const std::vector<cancellation>& jobs,
   };
   try {
     const std::set<std::string> named(message_ids.begin(), message_ids.end());
-    for (auto next = named.begin(); can_.browse_live && next != named.end();) {
+    for (auto next = named.begin(); can_.gates && next != named.end();) {
       message_search search;
       while (next != named.end() && search.message_ids.size() < kNamedAtOnce) search.message_ids.push_back(*next++);
       take_out(search);
     }
-    in_parts(can_.browse_live ? unseen() : std::vector<std::string>(), [&](const job_places& part) {
+    in_parts(can_.gates ? unseen() : std::vector<std::string>(), [&](const job_places& part) {
       take_out({job_ids_of(part), likely_messages(part, s.stored_chunks(chunk_ids_of(part)))});
     });
   } catch (const unsupported&) {  // NOLINT(bugprone-empty-catch): an old schema of PostgreSQL; workers end the jobs

@@ -47,37 +47,20 @@ class consuming_purge : public std::enable_shared_from_this<consuming_purge> {
     empty_looks_ = 0;
     if (taken_.empty()) {
       ++open_;
-      loop_.post([self = shared_from_this()] { self->look_up(std::exchange(self->taken_, {})); });
+      loop_.post([self = shared_from_this()] { self->end_all(std::exchange(self->taken_, {})); });
     }
-    if (jobs_) *jobs_ += d.msg.jobs != 0 ? d.msg.jobs : jobs_of(d.msg).size();
+    if (jobs_ && !d.is_settled) *jobs_ += d.msg.jobs != 0 ? d.msg.jobs : jobs_of(d.msg).size();
     taken_.push_back(d);
     if (++seen_ == wanted_) leave({});
   }
 
-  // Jobs of a message that has come back may have finished, and keep their ends.
-  void look_up(const std::vector<delivery>& batch) {
-    std::vector<std::string> ids;
-    for (const delivery& d : batch) {
-      if (!d.redelivered || d.refused || broker_.results() == nullptr) continue;
-      for (std::string& id : ids_of_ends(d.msg)) ids.push_back(std::move(id));
-    }
-    if (ids.empty()) return end_all(batch, {});
-    broker_.results()->fetch(std::move(ids), [self = shared_from_this(), batch](const std::vector<result_chunk>& stored,
-                                                                                const maybe_failure& why) {
-      if (!why) return self->end_all(batch, stored);
-      std::vector<delivery_token> tokens;
-      tokens.reserve(batch.size());
-      for (const delivery& d : batch) tokens.push_back(d.token);
-      self->give_up(std::move(tokens), *why);
-    });
-  }
-
-  void end_all(const std::vector<delivery>& batch, const std::vector<result_chunk>& stored) {
+  void end_all(const std::vector<delivery>& batch) {
     std::vector<settlement> ends;
     for (const delivery& d : batch) {
       settlement& s = ends.emplace_back();
       s.token = d.token;
-      if (!d.refused) end_jobs(s, d.msg, stored);
+      // Jobs of a message that has come back may have finished, and keep their ends.
+      if (!d.refused && !d.is_settled) end_jobs(s, d.msg, d.ends);
     }
     acknowledge(ends);
   }

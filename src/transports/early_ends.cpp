@@ -32,10 +32,6 @@ void for_each_run(const jobs_by_line& jobs, const Visit& visit) {
   }
 }
 
-void append_with_id(std::string& to, const waiting_job& job) {
-  to.append(rewrite_line(job.text, job.id, job.retry_count, nullptr)).push_back('\n');
-}
-
 result_chunk cancelled_results(const message& m, const std::string& first_message, const jobs_by_line& jobs) {
   result_chunk chunk{first_message, m.reply, jobs.begin()->first, jobs.rbegin()->first, {}};
   for_each_run(jobs, [&chunk](std::uint32_t first, std::uint32_t count) {
@@ -87,7 +83,7 @@ std::vector<message> cancelled_notices(const message& m, const std::vector<waiti
   for (const waiting_job& job : jobs) {
     if (!job.ends) continue;
     ended_job ended;
-    ended.id = job.own_id.empty() ? job.id : job.own_id;
+    ended.id = job.line_id();
     ended.task = job.task;
     ended.queue = came_from;
     ended.state = "cancelled";
@@ -139,6 +135,11 @@ std::vector<waiting_job> jobs_of(const message& m) {
   return jobs;
 }
 
+void append_with_id(std::string& to, const waiting_job& job) {
+  to.append(job.task.empty() ? job.text : rewrite_line(job.text, job.line_id(), job.retry_count, nullptr))
+      .push_back('\n');
+}
+
 early_end end_cancelled(const message& m, const std::vector<waiting_job>& jobs, bool with_records, unix_ms now) {
   early_end end{{m}, {}};
   std::map<std::string, jobs_by_line> ending;
@@ -174,7 +175,6 @@ early_end end_cancelled(const message& m, const std::vector<waiting_job>& jobs, 
 early_end end_purged(const message& m, unix_ms now, const std::vector<result_chunk>& stored) {
   if (m.reply.empty() && m.headers.empty()) return {{m}, {}};
   std::vector<waiting_job> jobs = jobs_of(m);
-  const std::unordered_set<std::string_view> gone = noted_as_ended(m, stored);
   std::set<std::pair<std::string, unix_ms>> ended;  // with `id_since`, if the id is a chosen one
   for (result_chunk chunk : stored) {
     const unix_ms mark = take_mark(chunk);
@@ -183,8 +183,7 @@ early_end end_purged(const message& m, unix_ms now, const std::vector<result_chu
     });
   }
   for (waiting_job& job : jobs) {
-    job.ends = gone.count(job.own_id.empty() ? job.id : job.own_id) == 0 &&
-               ended.count({job.id, is_unique_id(job.message_id) ? 0 : id_since(job.text)}) == 0;
+    job.ends = ended.count({job.id, is_unique_id(job.message_id) ? 0 : id_since(job.text)}) == 0;
   }
   early_end end = end_cancelled(m, jobs, false, now);
   if (m.reply.empty()) end.change.results.clear();

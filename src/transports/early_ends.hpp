@@ -23,8 +23,12 @@ struct waiting_job {
 
   /// Whether it can have its id at another position.
   [[nodiscard]] bool may_move() const { return !task.empty() && own_id.empty(); }
+  /// The id that its handler sees.
+  [[nodiscard]] const std::string& line_id() const { return own_id.empty() ? id : own_id; }
 };
 [[nodiscard]] std::vector<waiting_job> jobs_of(const message& m);
+/// Appends the job's line for another message. It names its id there, if it can.
+void append_with_id(std::string& to, const waiting_job& job);
 
 struct early_end {
   waiting_change change;

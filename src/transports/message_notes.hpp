@@ -1,40 +1,34 @@
 /// The notes about a message in the store next to its broker (contracts/README.md, Notes of workers).
 #pragma once
 
-#include <algorithm>
+#include <chrono>
 #include <string>
 #include <string_view>
 #include <unordered_set>
 #include <vector>
 
 #include "message/message.hpp"
-#include "message/queue_names.hpp"
 
 namespace leveret::core {
 
+/// Notes that are stored like results are chunks for this address, which no program watches.
+inline constexpr const char* kNotesAddress = "leveret.notes";
+/// How long the notes `begun` and `moved` stay. A missing `begun` says nothing about a message that is older than half
+/// of this.
+inline constexpr std::chrono::hours kNoteKept{48};
+/// The note `moved` starts with this if no job is left in the message.
+inline constexpr const char* kAllMoved = "all ";
+
 /// Another program may use an id for several messages, and send one message to several queues.
-[[nodiscard]] inline std::string name_of_note(const char* kind, const message& m) {
-  return kind + ("\t" + base_queue(m.queue) + "\t" + m.id);
-}
+[[nodiscard]] std::string name_of_note(const char* kind, const message& m);
+[[nodiscard]] result_chunk note_chunk(const char* kind, const message& m, std::string data);
+/// The gate whose entries have the ids of the jobs that were parked from a message without a hand-over.
+[[nodiscard]] std::string parked_gate(const message& m);
 
 /// Adds the ids of a note, which has one in each line.
-inline void add_noted(std::unordered_set<std::string_view>& to, std::string_view ids) {
-  while (!ids.empty()) {
-    const std::size_t end = std::min(ids.find('\n'), ids.size() - 1);
-    to.insert(ids.substr(0, end));
-    ids.remove_prefix(end + 1);
-  }
-}
-
+void add_noted(std::unordered_set<std::string_view>& to, std::string_view ids);
 /// The ids of the jobs that have left the message. Valid as long as `chunks`.
-[[nodiscard]] inline std::unordered_set<std::string_view> noted_as_ended(const message& m,
-                                                                         const std::vector<result_chunk>& chunks) {
-  const std::string name = name_of_note("ended", m);
-  std::unordered_set<std::string_view> gone;
-  for (const result_chunk& chunk : chunks) {
-    if (chunk.id == name) add_noted(gone, chunk.data);
-  }
-  return gone;
-}
+[[nodiscard]] std::unordered_set<std::string_view> noted_as_ended(const message& m,
+                                                                  const std::vector<result_chunk>& chunks);
 
 }  // namespace leveret::core

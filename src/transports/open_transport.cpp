@@ -6,8 +6,9 @@
 #include "transports/postgresql/client/url.hpp"
 #include "transports/signing.hpp"
 #include "transports/transport.hpp"
+#include "transports/with_store/noting_transport.hpp"
 #include "transports/with_store/results_store.hpp"
-#include "transports/with_store/store_gates.hpp"
+#include "transports/with_store/sql_store.hpp"
 
 namespace leveret::core {
 namespace {
@@ -36,13 +37,14 @@ std::unique_ptr<backend> open_results_store(const std::string& url, loop& l, con
 }
 
 std::unique_ptr<transport> with_store(std::unique_ptr<transport> broker, const std::string& url,
-                                      std::shared_ptr<const signing_keys> keys, loop& l, const transport_limits& lim,
-                                      store_need need) {
+                                      const std::string& owner, std::shared_ptr<const signing_keys> keys, loop& l,
+                                      const transport_limits& lim, store_need need) {
   std::unique_ptr<transport> database = open_database(url, l, lim, need);
-  if (database) return with_gates(std::move(broker), std::move(database), std::move(keys), l, lim);
+  if (database) return with_sql_store(std::move(broker), std::move(database), owner, keys, l, lim);
   // Signatures are added last, because a message that claims a key may be published under another sender's message id.
   if (keys) broker = with_signatures(std::move(broker), std::move(keys));
-  return with_results(std::move(broker), open_redis(url, l, lim, need), l, lim);
+  broker = with_results(std::move(broker), open_redis(url, l, lim, need), l, lim);
+  return with_notes(std::move(broker), nullptr, std::make_shared<const open_calls>(l), lim);
 }
 
 std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const transport_limits& lim) {
@@ -55,7 +57,9 @@ std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const
   const broker_and_results split = split_results(std::string(trimmed(url)));
   std::shared_ptr<const signing_keys> keys = signing_keys_of_environment();
   std::unique_ptr<transport> broker = open_broker(split.broker, l, lim);
-  if (!split.results.empty()) return with_store(std::move(broker), split.results, std::move(keys), l, lim, need);
+  if (!split.results.empty()) {
+    return with_store(std::move(broker), split.results, owner_of_url(split.broker), std::move(keys), l, lim, need);
+  }
   return keys ? with_signatures(std::move(broker), std::move(keys)) : std::move(broker);
 }
 

@@ -81,15 +81,14 @@ class signed_transport final : public forwarding_transport,
   }
   void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) override {
     for (settlement& s : settlements) {
-      for (message& m : s.publish) keys_->sign(m);
-      for (message& m : s.notices) keys_->sign(m);
+      keys_->sign_all(s);
       if (!s.notices.empty()) s.sign_notice = [keys = keys_](message& m) { keys->sign(m); };
-      if (s.gates && !s.gates->parked.empty()) sign_all(s.changed_gates());
     }
     broker_->settle(std::move(settlements), std::move(then));
   }
   void change_gates(gate_changes changes, reply<gate_answer> then) override {
-    sign_all(changes);
+    for (staged_message& each : changes.staged) keys_->sign(each.msg);
+    for (parked_message& each : changes.parked) keys_->sign(each.msg);
     broker_->gates()->change_gates(std::move(changes), std::move(then));
   }
   // Nothing from a message without a valid signature gets one: its rest keeps the old one, and workers refuse it.
@@ -139,10 +138,6 @@ class signed_transport final : public forwarding_transport,
       if (fate.notice) keys->sign(*fate.notice);
       return fate;
     };
-  }
-  void sign_all(gate_changes& changes) const {
-    for (staged_message& each : changes.staged) keys_->sign(each.msg);
-    for (parked_message& each : changes.parked) keys_->sign(each.msg);
   }
 
   std::shared_ptr<const signing_keys> keys_;
@@ -218,6 +213,13 @@ void signing_keys::sign(message& m) const {
       std::remove_if(m.headers.begin(), m.headers.end(), [](const header& h) { return h.name == kHeaderSignature; }),
       m.headers.end());
   m.headers.push_back({kHeaderSignature, signature(keys_.front(), m)});
+}
+
+void signing_keys::sign_all(settlement& s) const {
+  for (message& m : s.publish) sign(m);
+  for (message& m : s.notices) sign(m);
+  if (!s.gates || s.gates->parked.empty()) return;
+  for (parked_message& each : s.changed_gates().parked) sign(each.msg);
 }
 
 signing_keys::verdict signing_keys::verify(const message& m) const {

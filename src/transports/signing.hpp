@@ -27,6 +27,7 @@ class signing_keys {
 
   /// Sets the signature header, and replaces an existing one.
   void sign(message& m) const;
+  void sign_all(settlement& s) const;
 
   struct verdict {
     const char* reason = nullptr;  ///< of the dead job; null: the signature is valid

@@ -49,6 +49,21 @@ void refuse_list(std::string_view rest) {
 
 }  // namespace
 
+std::size_t bytes_to_store(const settlement& s) {
+  constexpr std::size_t kGateRowBytes = 500;  // apart from its data
+  std::size_t bytes = 0;
+  for (const message& m : s.publish) bytes += m.data.size();
+  for (const message& m : s.notices) bytes += m.data.size();
+  for (const result_chunk& r : s.results) {
+    bytes += r.data.size() + (is_group_reply(r.reply) ? kGateRowBytes * (r.last_line - r.first_line + 1) : 0);
+  }
+  for (const result_chunk& r : s.records) bytes += r.data.size();
+  for (const dead_job& d : s.dead) bytes += d.record.size();
+  if (!s.gates) return bytes;
+  for (const parked_message& p : s.gates->parked) bytes += p.msg.data.size() + kGateRowBytes;
+  return bytes;
+}
+
 maybe_failure wrong_facts(const std::vector<fact>& changes, const transport_limits& lim) {
   for (const fact& f : changes) {
     const auto wrong = [&f](const std::string& why) {

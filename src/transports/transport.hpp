@@ -24,6 +24,7 @@
 #include "transports/parts/dead_jobs.hpp"
 #include "transports/parts/fact_store.hpp"
 #include "transports/parts/gate_store.hpp"
+#include "transports/parts/hand_over_store.hpp"
 #include "transports/parts/message_index.hpp"
 #include "transports/parts/result_store.hpp"
 #include "transports/parts/transaction_sender.hpp"
@@ -44,9 +45,11 @@ struct broker_behaviour {
   bool pushes_messages = false;
   /// `release` increases `delivery::returns`, as a crash does.
   bool release_counts_as_return = false;
-  /// A settlement that is not final replaces the content of its delivery in one transaction, and the message keeps its
-  /// place and its returns. False: the replacement is a new message.
+  /// A settlement that is not final replaces the content of its delivery, and the message keeps its place and its
+  /// returns. So a message that comes back says whether its job has begun. False: the replacement is a new message.
   bool replaces_in_place = false;
+  /// Also without `replaces_in_place`, it is cheap to replace a delivery's content by some of its lines.
+  bool has_checkpoints = false;
   /// The broker takes back a delivery that a live consumer keeps for too long (RabbitMQ's consumer_timeout).
   bool delivery_timeout = false;
   /// A reply address is a queue of one client, which expires unless the client watches it.
@@ -166,6 +169,8 @@ class backend : public parts::part {
   [[nodiscard]] virtual std::string where() const = 0;
   /// Null for a broker that only brings results to their senders.
   [[nodiscard]] virtual parts::result_store* results() { return nullptr; }
+  /// Null unless it can be the SQL store next to a broker.
+  [[nodiscard]] virtual parts::hand_over_store* hand_overs() { return nullptr; }
   /// Blocks. Accepts no new work, waits until accepted work is done or until `deadline`, then ends all threads.
   /// Unsettled deliveries return to their queues. When it returns, every open callback has been posted. Idempotent. Do
   /// not call it on the loop's thread.
@@ -225,10 +230,10 @@ class transport : public backend {
   /// them.
   virtual void unsubscribe(subscription_id id, done then) = 0;
 
-  /// Settles deliveries. SQLite and PostgreSQL do each settlement in one transaction. RabbitMQ publishes everything in
-  /// it, waits for the confirmations, and then acknowledges. Answers in the given order. A settlement that is not final
-  /// may publish too: its first message replaces the content of the delivery, which stays with the consumer, and the
-  /// others are published.
+  /// Settles deliveries. SQLite and PostgreSQL do each settlement in one transaction, also as a store. RabbitMQ alone
+  /// publishes everything in it, waits for the confirmations, and then acknowledges. Answers in the given order. A
+  /// settlement that is not final may publish too: its first message replaces the content of the delivery, which stays
+  /// with the consumer, and the others are published.
   virtual void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) = 0;
   /// Returns deliveries to their places in the queue. See `broker_behaviour::release_counts_as_return`.
   virtual void release(std::vector<delivery_token> tokens, done then) = 0;
@@ -266,6 +271,8 @@ class database_transport : public transport,
   parts::fact_store& facts() final { return *this; }
 };
 
+/// About what a database writes for a settlement.
+[[nodiscard]] std::size_t bytes_to_store(const settlement& s);
 /// Returns what is wrong with changes that were passed to `set_facts`, if anything.
 [[nodiscard]] maybe_failure wrong_facts(const std::vector<fact>& changes, const transport_limits& lim);
 /// Why the broker at `where` cannot do something, with the remedy.

@@ -1,7 +1,6 @@
 #include "worker/checkpoints.hpp"
 
 #include <algorithm>
-#include <iterator>
 #include <numeric>
 #include <string>
 
@@ -16,7 +15,7 @@ constexpr std::size_t kBytesPerMillisecond = 100;
 
 /// Whether storing a settlement twice does no harm.
 bool is_repeatable(const settlement& s) {
-  return s.keeps_content || (s.publish.size() <= 1 && s.dead.empty() && (!s.gates || s.gates->parked.empty()));
+  return s.publish.size() <= 1 && s.dead.empty() && (!s.gates || s.gates->parked.empty());
 }
 
 }  // namespace
@@ -54,11 +53,11 @@ bool checkpoints::make(held_delivery& a) {
 
 // A foreign object or an invalid line cannot carry an id. In a smaller message it would get the result of another job.
 bool checkpoints::can_drop_lines(held_delivery& a) {
-  if (!c_.can.replaces_in_place && !c_.notes_ends) return false;
+  if (!c_.can.replaces_in_place && !c_.can.has_checkpoints) return false;
   if (!a.has_stable_ids) {
     const work& w = *a.running;
     bool all = true;
-    for (std::uint32_t i = 0; all && i < w.lines() && (w.wants_results() || c_.notes_ends); ++i) {
+    for (std::uint32_t i = 0; all && i < w.lines() && (w.wants_results() || !c_.can.is_database); ++i) {
       static_cast<void>(c_.returner.identify(w.what().msg, w.line(i), i));
       all = c_.returner.identified() != nullptr && !c_.returner.identified()->foreign;
     }
@@ -97,19 +96,11 @@ bool checkpoints::settle_ended(held_delivery& a, bool gives_away) {
                        a.queue, m.id};
   // A message cannot be empty. The last jobs have ended in this moment, and the last settlement follows.
   if (kept.empty()) kept = {a.kept.back()};
-  if (c_.notes_ends) {
-    std::vector<std::uint32_t> gone;
-    std::set_difference(a.kept.begin(), a.kept.end(), kept.begin(), kept.end(), std::back_inserter(gone));
-    p.note = ids_of(w, gone, c_.returner);
-  }
   a.kept = std::move(kept);
-  p.plan.what.keeps_content = !c_.can.replaces_in_place && !gives_away;
-  if (!p.plan.what.keeps_content) {
-    message rest = with_only(m, a.kept, c_.returner);
-    // The rest returns to its queue only if this worker is lost, and then as a message without earlier returns.
-    if (!c_.can.replaces_in_place) charge_crashes(rest, crashes_of(w.what()) + 1);
-    p.plan.what.publish.insert(p.plan.what.publish.begin(), std::move(rest));
-  }
+  message rest = with_only(m, a.kept, c_.returner);
+  // The rest returns to its queue only if this worker is lost, and then as a message without earlier returns.
+  if (!c_.can.replaces_in_place) charge_crashes(rest, crashes_of(w.what()) + 1);
+  p.plan.what.publish.insert(p.plan.what.publish.begin(), std::move(rest));
   begin(a, std::move(p));
   return true;
 }
@@ -130,14 +121,14 @@ void checkpoints::on_answer(pending_settlement&& p, const settle_outcome& outcom
     return settler_.settle(std::move(p));
   }
   if (outcome.status == settle_status::failed && !a.lost) {
-    const bool again = is_repeatable(p.plan.what);
+    // Only a database cannot tell a repeated settlement from a new one.
+    const bool again = (!c_.can.is_database && can_drop_lines(a)) || is_repeatable(p.plan.what);
     c_.log.log(LEVERET_ERROR, again ? "results_not_stored" : "split_failed", w->what().msg.id,
                outcome.why + (again ? "; tried again" : "; its jobs that were started here run again"));
     if (again) return settler_.settle_again(std::move(p));
   }
   if (outcome.status == settle_status::settled) {
     settler_.count(p);
-    notes_.note_ended(w->what().msg, std::move(p.note));
   } else {
     a.doubtful = true;
     w->stop_starting();

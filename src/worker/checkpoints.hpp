@@ -1,11 +1,8 @@
 /// Settles the jobs of a message that have ended while others of it go on, so that a crash does not repeat them
 /// (docs/adr/0063-checkpoints.md). Also gives unstarted jobs to other workers. Used on the loop only.
 ///
-/// | the broker | a checkpoint |
-/// | --- | --- |
-/// | `replaces_in_place` | stores the outcomes, and leaves only the other jobs in the message, in one transaction |
-/// | has a store | stores the outcomes, and then notes which jobs have left the message (store_notes.hpp) |
-/// | neither | stores only results |
+/// A checkpoint stores the outcomes, and leaves only the other jobs in the message. If the broker has neither
+/// `replaces_in_place` nor `has_checkpoints`, it stores only results.
 ///
 /// A message that ends within `result_flush` gets none.
 #pragma once
@@ -15,16 +12,14 @@
 #include <utility>
 
 #include "worker/settler.hpp"
-#include "worker/store_notes.hpp"
 
 namespace leveret::core {
 
 class checkpoints {
  public:
   /// `on_ended` is called again for a work whose end has waited for a checkpoint.
-  checkpoints(tracker_context& context, held_deliveries& held, settler& settlements, store_notes& notes,
-              work::ended on_ended)
-      : c_(context), held_(held), settler_(settlements), notes_(notes), on_ended_(std::move(on_ended)) {}
+  checkpoints(tracker_context& context, held_deliveries& held, settler& settlements, work::ended on_ended)
+      : c_(context), held_(held), settler_(settlements), on_ended_(std::move(on_ended)) {}
 
   /// Call it when the pool has got a message of several jobs.
   void watch();
@@ -49,7 +44,6 @@ class checkpoints {
   tracker_context& c_;
   held_deliveries& held_;
   settler& settler_;
-  store_notes& notes_;
   const work::ended on_ended_;
   bool ticking_ = false;
 };

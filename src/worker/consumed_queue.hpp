@@ -74,7 +74,6 @@ struct held_delivery {
   bool for_turn = false;   ///< no other worker had room for it, so it waits here for its queue's turn
   bool republish = false;  ///< if none of its jobs starts, it is published again instead of released
   bool marked = false;     ///< its only job may be marked as begun
-  bool is_copy = false;    ///< that job has begun from another message with the same id
   bool ended = false;      ///< its work has ended, and waits for the checkpoint
   std::vector<job_steps> steps;
 

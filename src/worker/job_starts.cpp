@@ -5,14 +5,13 @@
 #include "message/claim.hpp"
 #include "message/crashes.hpp"
 #include "worker/ordered_work.hpp"
-#include "worker/redelivery.hpp"
 
 namespace leveret::core {
 
 std::shared_ptr<work> job_starts::start(const consumed_queue& queue, delivery&& d, work::ended on_ended) {
   if (!d.msg.headers.empty()) {
     const std::optional<claimed_key> key = key_of(d.msg);
-    const bool marks = (c_.can.replaces_in_place || c_.notes_begins) && starts_once(d.msg);
+    const bool marks = c_.can.replaces_in_place && starts_once(d.msg);
     if ((key || marks) && split_lines(d.msg.data.view()).size() == 2) {
       const auto before = [this, token = d.token, key](const answer& then) { before_begin(token, key, then); };
       return claimed_work::run(std::move(d), c_.handlers, c_.events, before, std::move(on_ended));
@@ -35,38 +34,22 @@ std::optional<claimed_key> job_starts::key_of(const message& m) {
   return claimed_key{claimed->key, claimed->job};
 }
 
-// From here on a job that may start only once counts as begun, whatever happens to this worker.
+// From here on a job that may start only once counts as begun, whatever happens to this worker. Not with the settler,
+// because this does not settle the running jobs.
 void job_starts::before_begin(delivery_token token, const std::optional<claimed_key>& key, const answer& then) {
   held_delivery& a = held_.at(token);
-  const message& m = a.running->what().msg;
-  a.marked = (c_.can.replaces_in_place || c_.notes_begins) && starts_once(m);
-  if (!a.marked || !c_.notes_begins) return store(a, key, then);
-  notes_.note_begin(a.running->what(), [this, token, key, then](bool is_first, const maybe_failure& why) {
-    if (why) return on_failure(token, "begin_not_noted", why->text, then);
-    const auto found = held_.find(token);
-    if (found == held_.end()) return then(key_answer::give_back);
-    if (is_first) return key ? store(found->second, key, then) : then(key_answer::start);
-    // A copy can go, because the other message gives the job its end. One that has come back may be that message.
-    const delivery& d = found->second.running->what();
-    found->second.is_copy = !d.redelivered && crashes_of(d) == 0;
-    found->second.doubtful = !found->second.is_copy;
-    then(key_answer::give_back);
-  });
-}
-
-// Not with the settler, because this does not settle the running jobs.
-void job_starts::store(held_delivery& a, const std::optional<claimed_key>& key, const answer& then) {
+  a.marked = c_.can.replaces_in_place && starts_once(a.running->what().msg);
   settlement s;
   s.token = a.running->token();
   s.final = false;
   if (key) s.released = {*key};
-  if (a.marked && c_.can.replaces_in_place) {
+  if (a.marked) {
     s.publish.push_back(a.running->what().msg);
     s.publish.back().queue = a.queue->name;
     s.publish.back().headers.push_back({kHeaderBegun, "1"});
   }
   const char* const event = key ? "key_not_let_go" : "begin_not_noted";
-  c_.broker.settle({s}, [this, token = s.token, event, then](const std::vector<settle_outcome>& outcomes) {
+  c_.broker.settle({s}, [this, token, event, then](const std::vector<settle_outcome>& outcomes) {
     const settle_outcome& outcome = outcomes.front();
     if (outcome.status == settle_status::failed) return on_failure(token, event, outcome.why, then);
     then(outcome.status == settle_status::settled ? key_answer::start : key_answer::give_back);

@@ -7,14 +7,14 @@
 #include <optional>
 
 #include "worker/claimed_work.hpp"
-#include "worker/store_notes.hpp"
+#include "worker/consumed_queue.hpp"
+#include "worker/tracker_context.hpp"
 
 namespace leveret::core {
 
 class job_starts {
  public:
-  job_starts(tracker_context& context, held_deliveries& held, store_notes& notes)
-      : c_(context), held_(held), notes_(notes) {}
+  job_starts(tracker_context& context, held_deliveries& held) : c_(context), held_(held) {}
 
   [[nodiscard]] std::shared_ptr<work> start(const consumed_queue& queue, delivery&& d, work::ended on_ended);
 
@@ -24,12 +24,10 @@ class job_starts {
   /// The key that the job has until it starts.
   [[nodiscard]] std::optional<claimed_key> key_of(const message& m);
   void before_begin(delivery_token token, const std::optional<claimed_key>& key, const answer& then);
-  void store(held_delivery& a, const std::optional<claimed_key>& key, const answer& then);
   void on_failure(delivery_token token, const char* event, const std::string& why, const answer& then);
 
   tracker_context& c_;
   held_deliveries& held_;
-  store_notes& notes_;
   bool keys_stay_logged_ = false;
 };
 

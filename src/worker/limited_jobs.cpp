@@ -65,7 +65,7 @@ void limited_jobs::report_starts() {
 }
 
 void limited_jobs::return_permits(planned& plan) {
-  if (permits_.empty() || plan.keeps_permits) return;
+  if (permits_.empty()) return;
   const auto held = permits_.find(plan.what.token);
   if (held == permits_.end()) return;
   const std::string& ticket = held->second.front().ticket;
@@ -128,7 +128,6 @@ void limited_jobs::park_next() {
   }
 }
 
-// A store next to the broker cannot fence it, so its jobs would be parked twice.
 bool limited_jobs::on_lost(delivery_token token) {
   permits_.erase(token);
   const auto is_it = [token](const limited_delivery& each) { return each.what.token == token; };

@@ -14,27 +14,6 @@
 #include "worker/redelivery.hpp"
 
 namespace leveret::core {
-namespace {
-
-/// A message that comes back later than this parks its jobs again.
-constexpr std::chrono::hours kParkedNoteStays{1};
-
-/// The note shares the store's transaction with the jobs, so it is there even if the broker gets no acknowledgement.
-void note_parked(settlement& s, const pending_settlement& p) {
-  if (!s.gates || s.gates->parked.empty() || !is_unique_id(p.message_id)) return;
-  gate_changes& gates = s.changed_gates();
-  const parked_message& first = gates.parked.front();
-  gate_entry note{parked_gate(*p.queue, p.message_id), first.ticket.empty() ? first.msg.id : first.ticket, {}};
-  for (const parked_message& each : gates.parked) note.value.append(each.job).push_back('\n');
-  gates.kept.push_back({note.gate, p.message_id, {}, kParkedNoteStays});
-  gates.entries.push_back(std::move(note));
-}
-
-}  // namespace
-
-std::string parked_gate(const consumed_queue& queue, const std::string& message_id) {
-  return "parked " + base_queue(queue.base_name()) + "\t" + message_id;
-}
 
 // Combines the queue without its shard, because a foreign exchange may send one message to several queues, and the
 // text. The text does not count if the id was made for a single publication. Other programs may use the id for what the
@@ -65,7 +44,7 @@ const std::string* settler::route_large(settlement& s, const consumed_queue& fro
     // A large job that has become small may be the first small one of its priority.
     if ((large || from.large) && needs_fact(m.queue) && !queues_.is_announced(m.queue)) unknown = &m.queue;
   };
-  const bool replaces = !s.final && !s.keeps_content && !s.publish.empty();
+  const bool replaces = !s.final && !s.publish.empty();
   if (replaces && from.large) s.publish.front().queue = from.name;
   for (std::size_t i = replaces ? 1 : 0; i < s.publish.size(); ++i) route(s.publish[i]);
   for (message& notice : s.notices) route(notice);
@@ -102,7 +81,6 @@ void settler::flush() {
   for (pending_settlement& p : *batch) {
     if (p.plan.what.final) faults::hit(faults::point::before_settle);
     what.push_back(p.plan.what);
-    if (c_.notes_ends) note_parked(what.back(), p);
   }
   c_.broker.settle(std::move(what), [this, batch](const std::vector<settle_outcome>& outcomes) {
     const loop::clock::time_point now = c_.events.now();
@@ -224,10 +202,16 @@ bool settler::give_back(consumed_queue& queue, const delivery& d, bool republish
   }
   bool releases = !c_.can.release_counts_as_return || queue.ordered || (!republish && crashes_of(d) == 0);
   if (c_.can.release_counts_as_return && starts_once(d.msg)) {
-    // A return is all that tells the next worker that the job may have begun, unless the store has a note of that.
-    releases = may_have_begun || (queue.ordered && c_.notes_begins);
+    // A return is all that tells the next worker that the job may have begun, unless a begin leaves a mark.
+    releases = may_have_begun || (queue.ordered && c_.can.replaces_in_place);
   }
-  releases ? release(d.token) : settle({plan_pass_on(d), &queue});
+  if (releases) {
+    release(d.token);
+  } else if (d.settles_atomically) {
+    move_on(queue, d, plan_return_as_new(d, c_.events.wall(), c_.random, c_.returner));
+  } else {
+    settle({plan_pass_on(d), &queue});
+  }
   return releases;
 }
 

@@ -24,15 +24,10 @@ struct pending_settlement {
   std::uint32_t lines = 0;   ///< 0: did not run here, and says nothing about the speed
   loop::clock::time_point since{};
   std::size_t parks = 0;  ///< jobs that wait for a permit afterwards
-  std::string note{};     ///< for the store, when this settlement is stored: see store_notes::note_ended
 };
 
 /// What a message must have in common with an earlier one, in addition to its id, to count as its copy.
 [[nodiscard]] std::size_t same_as(const consumed_queue& queue, const delivery& d);
-
-/// The gate whose entries have the ids of the jobs that were parked from a message, one in each line. The key is the
-/// ticket of the first one, or else the id of its new message.
-[[nodiscard]] std::string parked_gate(const consumed_queue& queue, const std::string& message_id);
 
 class settler {
  public:

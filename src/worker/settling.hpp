@@ -73,7 +73,6 @@ struct planned {
   bool unknown_task = false;       ///< this worker does not know the task of some job
   unix_ms last_retry_due = 0;      ///< of this settlement's retries with backoff; 0: none
   bool began = true;               ///< false: the job that has the delivery's permits has not run
-  bool keeps_permits = false;      ///< they have gone on with the job, in an earlier settlement
   std::vector<std::chrono::milliseconds> spans;  ///< of the limits for which it parks jobs
 
   [[nodiscard]] tally& of(task_key task);

@@ -237,7 +237,7 @@ void sharing::share(consumed_queue& queue, bool republish) {
 // Keeps few jobs that may start only once waiting in this worker, if the broker cannot mark the ones that have begun:
 // all of them are dead if the worker is killed. See docs/adr/0048.
 void sharing::hear_of_start_once(consumed_queue& queue) {
-  if (!c_.can.pushes_messages || c_.can.replaces_in_place) return;
+  if (!c_.can.pushes_messages || (c_.can.replaces_in_place && c_.can.is_database)) return;
   if (!std::exchange(queue.start_once, true)) queue.size.forget_pace();
   limit_start_once(queue, false);
 }

@@ -30,12 +30,12 @@ tracker::tracker(transport& t, loop& l, pool& p, tracker_settings settings, rand
            [this](const auto& last, bool stored, auto held, auto now) { on_settled(last, stored, held, now); },
            [this](delivery_token token) { limited_.forget(token, 0); }, [this] { look_for_ends(); }}),
       limited_(c_, queues_, held_, sharing_, settler_),
-      notes_(
+      returned_(
           c_, settler_,
           [this](consumed_queue& queue, delivery&& d, bool forgiven) { admit(queue, std::move(d), forgiven); },
           [this] { look_for_ends(); }),
-      checkpoints_(c_, held_, settler_, notes_, [this](const std::shared_ptr<work>& w) { on_ended(w); }),
-      starts_(c_, held_, notes_),
+      checkpoints_(c_, held_, settler_, [this](const std::shared_ptr<work>& w) { on_ended(w); }),
+      starts_(c_, held_),
       lost_(c_, held_),
       quarantine_(c_, queues_, held_, settler_,
                   [this](consumed_queue& queue, delivery&& d) { run(queue, std::move(d)); }),
@@ -64,6 +64,7 @@ void tracker::on_delivery(consumed_queue& queue, delivery&& d) {
     c_.log.log(LEVERET_WARNING, "message_refused", d.msg.id, d.refused ? d.refused->text : "it has too many lines");
     return settler_.settle({d.refused ? plan_refused(d, *d.refused, c_.returner) : plan_too_many_lines(d), &queue});
   }
+  if (d.is_settled) return drop_copy(queue, d);
   hear_of_ends(d, c_.settings.settling.ended_queue);
   if (!d.msg.headers.empty()) {
     queues_.hear_of_shards(queue, d.msg);
@@ -71,7 +72,7 @@ void tracker::on_delivery(consumed_queue& queue, delivery&& d) {
   }
   if (settled_ids_.contains(d.msg.id, same_as(queue, d))) return drop_copy(queue, d);
   if (d.was_returned()) sharing_.on_unclean_end(queue);
-  if (!notes_.check(queue, d)) admit(queue, std::move(d));
+  if (!returned_.check(queue, d)) admit(queue, std::move(d));
 }
 
 void tracker::drop_copy(consumed_queue& queue, const delivery& d) {
@@ -184,7 +185,6 @@ void tracker::settle(held_delivery& a) {
                        ran,
                        a.since};
   checkpoints_.add_records(p.plan.what, a);
-  notes_.note_retry(p.plan, w.what().msg);
   if (p.plan.unknown_task) ask_for_tasks();
   settler_.settle(std::move(p));
 }
@@ -218,7 +218,8 @@ void tracker::on_lost(consumed_queue& queue, const std::vector<delivery_token>& 
              std::to_string(tokens.size()) + " of " + queue.name + "; they will be handed out again");
   sharing_.on_unclean_end(queue);
   for (const delivery_token token : tokens) {
-    if (limited_.on_lost(token) || notes_.on_lost(token) || quarantine_.on_lost(token) || lost_.drop_waiting(token)) {
+    if (limited_.on_lost(token) || returned_.on_lost(token) || quarantine_.on_lost(token) ||
+        lost_.drop_waiting(token)) {
       continue;
     }
     const auto found = held_.find(token);
@@ -247,10 +248,9 @@ void tracker::give_back_unstarted(held_delivery& a, bool republish) {
 void tracker::give_back_whole(const held_delivery& a) {
   delivery d = a.running->what();
   d.token = a.running->token();
-  if (a.is_copy) return drop_copy(*a.queue, d);
   if (!a.marked) return give_back(*a.queue, d, a.republish);
   // Its job has not begun after all, so it continues without the mark.
-  if (c_.can.replaces_in_place) return settler_.settle({plan_pass_on(d), a.queue});
+  if (c_.can.is_database) return settler_.settle({plan_pass_on(d), a.queue});
   settler_.move_on(*a.queue, d, plan_return_as_new(d, c_.events.wall(), c_.random, c_.returner));
 }
 

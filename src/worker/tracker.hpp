@@ -22,9 +22,9 @@
 #include "worker/quarantine.hpp"
 #include "worker/recent_ids.hpp"
 #include "worker/redelivery.hpp"
+#include "worker/returned_deliveries.hpp"
 #include "worker/settler.hpp"
 #include "worker/sharing.hpp"
-#include "worker/store_notes.hpp"
 #include "worker/worker_report.hpp"
 
 namespace leveret::core {
@@ -65,8 +65,6 @@ class tracker {
   [[nodiscard]] std::vector<running_job> running(std::size_t most);
   /// The jobs in its messages, by queue.
   [[nodiscard]] std::vector<held_jobs> held();
-  /// See store_notes.hpp.
-  [[nodiscard]] bool notes_begins() const noexcept { return c_.notes_begins; }
   /// How many notes it has on permits. None while it has no delivery.
   [[nodiscard]] std::size_t gate_notes() const noexcept { return limited_.notes(); }
   /// Whether every queue is subscribed. The transport reports lost connections.
@@ -99,7 +97,7 @@ class tracker {
   void look_for_ends();
   void check_drained();
   [[nodiscard]] bool idle() const noexcept {
-    return held_.empty() && settler_.idle() && limited_.idle() && notes_.idle() && quarantine_.idle();
+    return held_.empty() && settler_.idle() && limited_.idle() && returned_.idle() && quarantine_.idle();
   }
 
   tracker_context c_;
@@ -109,7 +107,7 @@ class tracker {
   sharing sharing_;
   settler settler_;
   limited_jobs limited_;
-  store_notes notes_;
+  returned_deliveries returned_;
   checkpoints checkpoints_;
   job_starts starts_;
   lost_deliveries lost_;

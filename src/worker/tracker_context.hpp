@@ -58,9 +58,6 @@ struct tracker_context {
   const broker_behaviour can = broker.behaviour();
   const bool keeps_records = broker.results() != nullptr && broker.results()->wants_records();
   const std::chrono::milliseconds patience = can.remote ? settings.remote_patience : settings.patience;
-  /// What the broker cannot change in a message is noted in the store next to it (store_notes.hpp).
-  const bool notes_ends = !can.replaces_in_place && broker.results() != nullptr;
-  const bool notes_begins = !can.replaces_in_place && broker.gates() != nullptr;
   line_returner returner{};
   bool stopping = false;
 };

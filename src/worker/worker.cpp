@@ -225,7 +225,7 @@ struct worker::state {
     f.counts = decisions->counts();
     f.running = measured.with_starts(decisions->running(kReportedJobs), events.wall());
     f.held = reported = decisions->held();
-    f.notes_begins = decisions->notes_begins();
+    f.marks_begins = broker->behaviour().replaces_in_place && !broker->behaviour().is_database;
     f.measures = measured.json(handlers->times(), std::exchange(last_report, events.wall()));
     return f;
   }

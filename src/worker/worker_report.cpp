@@ -40,7 +40,7 @@ std::string worker_report(const worker_facts& facts) {
   out.raw_trusted("true");
   (void)out.key("stacks");  // older workers do not answer requests for stacks
   out.raw_trusted("true");
-  if (facts.notes_begins) {
+  if (facts.marks_begins) {
     (void)out.key("begins");
     out.raw_trusted("true");
   }
@@ -96,18 +96,6 @@ std::optional<std::string> tasks_of_live_worker(std::string_view report) {
     if (members.key() == "tasks") tasks = std::move(text);
   }
   return tasks;
-}
-
-begin_keeping begin_keeping_of(std::string_view report, const std::string& queue) {
-  begin_keeping found;
-  for (json::member_scanner members(report); members.next();) {
-    const std::string_view value = members.raw_value();
-    // Without the closing quote, so that its ordered queues count too.
-    if (members.key() == "queues") found.consumes = value.find('"' + queue) != std::string_view::npos;
-    if (members.key() == "begins") found.notes_begins = value == "true";
-    if (members.key() == "started") std::from_chars(value.data(), value.data() + value.size(), found.started);
-  }
-  return found;
 }
 
 std::string stack_answer(const std::string& worker, const std::optional<std::string>& stack) {

@@ -50,7 +50,7 @@ struct worker_facts {
   tally counts;
   std::vector<running_job> running;
   std::vector<held_jobs> held;
-  bool notes_begins = false;  ///< see store_notes.hpp
+  bool marks_begins = false;  ///< on a broker where other workers may not (message/crashes.hpp)
   std::string measures;       ///< JSON
 };
 
@@ -58,14 +58,6 @@ struct worker_facts {
 [[nodiscard]] std::string worker_report(const worker_facts& facts);
 /// The `tasks` of such a report. Nullopt if its worker has stopped, or if it has no such member.
 [[nodiscard]] std::optional<std::string> tasks_of_live_worker(std::string_view report);
-
-/// What such a report says about the jobs of a queue that may start only once.
-struct begin_keeping {
-  bool consumes = false;
-  bool notes_begins = false;
-  unix_ms started = 0;
-};
-[[nodiscard]] begin_keeping begin_keeping_of(std::string_view report, const std::string& queue);
 
 /// The value of a `kStackAnswerFact`, a JSON object. `stack` is what `handler_context::stack_of` has returned.
 [[nodiscard]] std::string stack_answer(const std::string& worker, const std::optional<std::string>& stack);

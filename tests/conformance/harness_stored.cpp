@@ -5,7 +5,7 @@
 #include "conformance/side.hpp"
 #include "cpp/support/folder.hpp"
 #include "cpp/support/program.hpp"
-#include "transports/with_store/store_gates.hpp"
+#include "transports/with_store/sql_store.hpp"
 
 namespace leveret::conformance {
 namespace {
@@ -16,7 +16,7 @@ class stored_harness final : public harness {
       : broker_(std::move(broker)), store_(std::move(store)) {}
 
   std::unique_ptr<core::transport> open(core::loop& l, const core::transport_limits& lim) override {
-    return core::with_store(broker_->open(l, lim), store_, nullptr, l, lim);
+    return core::with_store(broker_->open(l, lim), store_, "virtual host /", nullptr, l, lim);
   }
   std::string unique(const std::string& name) override { return broker_->unique(name); }
   std::unique_ptr<other_consumer> consume(const std::string& queue, core::window w) override {
@@ -34,7 +34,7 @@ class stored_harness final : public harness {
 kind rabbitmq_with_sqlite_kind() {
   kind k = rabbitmq_kind();
   k.name = "rabbitmq_with_sqlite";
-  k.promises.replay_claims = false;
+  k.promises.replay_claims = true;
   k.make = [make = k.make] {
     static const test::folder files;
     return std::make_unique<stored_harness>(make(), files.url("store.db"));
@@ -46,7 +46,7 @@ kind rabbitmq_with_postgresql_kind() {
   kind k = rabbitmq_kind();
   k.name = "rabbitmq_with_postgresql";
   k.promises.windows_by_loop = false;
-  k.promises.replay_claims = false;
+  k.promises.replay_claims = true;
   k.make = [make = k.make] {
     static const std::string store = testing_support::postgresql_server::shared().new_url();
     return std::make_unique<stored_harness>(make(), store);

@@ -40,7 +40,7 @@ class Abilities(NamedTuple):
     keeps_facts: bool
     """It stores pauses and schedules."""
     keeps_gates: bool
-    """It has steps, children and limits. Parked jobs can be read, even if other waiting jobs cannot."""
+    """It has steps, children and limits. Parked and scheduled jobs can be read, even if other waiting jobs cannot."""
 
 
 def abilities(client: Client) -> Abilities:

@@ -149,7 +149,8 @@ def _why_not_found(client: Client, view: JobView) -> str:
     if view.erased:
         return "it has finished, and was erased"
     if not can.shows_waiting_jobs:
-        return f"it waits, or {gone}; RabbitMQ can show only running{', parked' * can.keeps_gates} and dead jobs"
+        stored = ", scheduled, parked" if can.keeps_gates else ""
+        return f"it waits, or {gone}; RabbitMQ can show only running{stored} and dead jobs"
     return f"it {gone}" + f"; or it waits for a retry or has an id of its own: {CUT_SHORT}" * view.cut_short
 
 

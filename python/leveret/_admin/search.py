@@ -367,7 +367,7 @@ def _may_have(record: Record, meant: Filter) -> bool:
 
 def _shown_states(client: Client) -> list[str]:
     can = abilities(client)
-    shown = {"dead": True, "parked": can.keeps_gates}
+    shown = {"dead": True, "scheduled": can.keeps_gates, "parked": can.keeps_gates}
     return [state for state in STATES if shown.get(state, can.shows_waiting_jobs)]
 
 

@@ -10,7 +10,7 @@ from leveret._admin.lookup import has_place, look_up
 from leveret._admin.search import all_jobs
 from leveret._admin.wording import counted
 from leveret._base.errors import NotFound, Unsupported
-from leveret._jobs.states import FINAL, UNFINISHED
+from leveret._jobs.states import FINAL, FINISHED, UNFINISHED
 from leveret._jobs.steps_format import WOKEN
 
 if TYPE_CHECKING:
@@ -65,10 +65,12 @@ def _pages(client: Client, meant: Filter, until: int) -> Iterator[tuple[Matches,
     if wrong := [state for state in meant.states if state not in UNFINISHED]:
         raise ValueError(f"cannot cancel jobs that are {wrong[0]}: they have finished; choose another state")
     states = [state for state in UNFINISHED if state in (meant.states or UNFINISHED)]
-    if not abilities(client).shows_waiting_jobs and states != ["parked"]:
+    can = abilities(client)
+    if not can.shows_waiting_jobs and not (can.keeps_gates and {*states} <= {"scheduled", "parked"}):
+        but = ", except scheduled and parked ones (--state)" if can.keeps_gates else ""
         raise Unsupported(
-            "cannot cancel jobs by a filter: RabbitMQ cannot list jobs, except parked ones; cancel them by their ids, "
-            "or delete all queued jobs of a queue with leveret purge QUEUE"
+            f"cannot cancel jobs by a filter: RabbitMQ cannot list jobs{but}; cancel them by their ids, or delete all "
+            "queued jobs of a queue with leveret purge QUEUE"
         )
     seen: set[str] = set()  # a job that moves on is found again
     for state in states:
@@ -93,8 +95,12 @@ def delayed_message(client: Client, id_: str) -> tuple[Job, Message]:
     """Return a delayed or sleeping job with its message. Raises as `run_now` does."""
     cannot = f"cannot run the job {id_} now"
     job, message, _ = look_up(client, id_)
-    if not abilities(client).shows_waiting_jobs and (job is None or job.state != "parked"):
-        raise Unsupported(f"{cannot}: RabbitMQ cannot reach a scheduled job; cancel the job, and send it again")
+    is_hidden = message is None and (job is None or job.state not in FINISHED)
+    if not abilities(client).keeps_gates or (is_hidden and not abilities(client).shows_waiting_jobs):
+        raise Unsupported(
+            f"{cannot}: RabbitMQ cannot reach a scheduled job, unless it waits in a SQL store; cancel the job, and send "
+            "it again"
+        )
     if job is None:
         raise NotFound(f"{cannot}: {client.where()} has no trace of it; check its id")
     if not isinstance(job, Job) or message is None or not (job.state == "scheduled" or _sleeps(job, message)):
@@ -116,7 +122,7 @@ def run_now(client: Client, id_: str, *, with_others: bool = False) -> int:
         The number of jobs whose delay has ended.
 
     Raises:
-        Unsupported: On RabbitMQ, except for a sleep.
+        Unsupported: For a job that waits in RabbitMQ.
         NotFound: If there is no such job.
         ValueError: If it is not delayed, or shares its message without `with_others`.
     """

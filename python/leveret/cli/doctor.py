@@ -23,6 +23,7 @@ from leveret.cli import (
     _postgresql_server,
     _schedules_check,
     _service,
+    _store_owner,
     _streams,
     _unread_check,
 )
@@ -159,6 +160,7 @@ def examine(
         file = file_of(store) if store.startswith("sqlite:") else None
         has_store = examine_postgresql(checks, database, "results: ") if database else file and file.exists()
         if has_store and all(entry["status"] != FAILED for entry in checks.found):
+            checks.run("store", lambda: _store_owner.status(chosen))
             checks.run("waiting jobs", lambda: _gates_check.status(chosen))
         return checks
     can_open = examine_postgresql(checks, database) if database else path and examine_sqlite(checks, path, full=full)

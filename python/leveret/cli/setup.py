@@ -9,7 +9,7 @@ import click
 from leveret._admin.brokers import kind_of
 from leveret._admin.postgresql import Database, database_of
 from leveret._admin.queues import check_name, declare
-from leveret.cli import _common, _policies
+from leveret.cli import _common, _policies, _store_owner
 from leveret.cli.doctor import rabbitmq_version
 
 __all__ = ["command"]
@@ -39,6 +39,7 @@ __all__ = ["command"]
 @click.option("--sender", multiple=True, metavar="ROLE", help="Let it also send and cancel jobs, and read results.")
 @click.option("--worker", multiple=True, metavar="ROLE", help="Let it also run workers, and change dead jobs.")
 @click.option("--sql", is_flag=True, help="Print the SQL for PostgreSQL, without connecting.")
+@click.option("--take-store", is_flag=True, help="Take over a SQL store that keeps the jobs of another virtual host.")
 @_common.yes_option
 @_common.as_json
 def command(
@@ -51,6 +52,7 @@ def command(
     sender: tuple[str, ...],
     worker: tuple[str, ...],
     sql: bool,
+    take_store: bool,
     yes: bool,
     as_json: bool,
 ) -> int:
@@ -60,7 +62,7 @@ def command(
     results= names.
 
     On RabbitMQ it shows queues and policies, and asks before it creates them. Without the management plugin it prints
-    the rabbitmqctl commands for the policies.
+    the rabbitmqctl commands for the policies. From then on, a SQL store keeps the retries, delayed jobs and dead jobs.
     """
     from leveret import _core
 
@@ -86,6 +88,10 @@ def command(
         report = _set_up_rabbitmq(broker, names, longest_job, management, yes=yes, as_json=as_json)
         if db:
             report["results"] = _set_up_postgresql(db, in_database, roles, as_json=as_json)
+        if _store_owner.has_sql_store(chosen):
+            report["store"] = _store_owner.set_up(chosen, take=take_store)
+            if not as_json:
+                print(_common.plain(f"{report['store'][:1].upper()}{report['store'][1:]}."))
     elif db:
         report = _set_up_postgresql(db, in_database, roles, as_json=as_json)
     if as_json:

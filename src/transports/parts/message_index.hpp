@@ -21,7 +21,7 @@ struct browse_query {
   std::string cursor;  ///< of an earlier page's last entry; empty: start at the beginning
   std::size_t limit = 100;
   bool counts = true;     ///< false: `browsed_message::jobs_before` is not needed, which saves reading the queue
-  bool in_store = false;  ///< next to a broker: the store's messages, which have left a gate and wait for a worker
+  bool in_store = false;  ///< next to a broker: the store's messages are enough, also if it has only some in this state
 };
 struct browsed_message {
   std::string cursor;

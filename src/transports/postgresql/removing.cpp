@@ -126,7 +126,7 @@ std::uint64_t revise_step(requests& server, session& db, const std::string& queu
     }
     if (!fate.publish) continue;
     db.declare(fate.publish->queue);
-    add_message(messages, n, *fate.publish, server.events().wall());
+    add_message(messages, n, *fate.publish, server.events().wall(), fate.claim_prefix);
     if (const auto again = replayed_chunk(entry, *fate.publish)) add_result(results, n, *again, server.lim());
   }
   if (chosen.empty()) return 0;

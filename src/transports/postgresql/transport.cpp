@@ -12,6 +12,7 @@
 #include "transports/postgresql/driver/requests.hpp"
 #include "transports/postgresql/driver/results.hpp"
 #include "transports/postgresql/gates.hpp"
+#include "transports/postgresql/handing_over.hpp"
 #include "transports/postgresql/reading.hpp"
 #include "transports/postgresql/removing.hpp"
 
@@ -19,7 +20,7 @@ namespace leveret::core {
 namespace postgresql {
 namespace {
 
-class postgresql_transport final : public database_transport, parts::transaction_sender {
+class postgresql_transport final : public database_transport, parts::transaction_sender, parts::hand_over_store {
  public:
   postgresql_transport(const address& to, loop& l, const transport_limits& lim, store_need need)
       : driver_(to, l, lim, need),
@@ -32,6 +33,7 @@ class postgresql_transport final : public database_transport, parts::transaction
   ~postgresql_transport() override { driver_.close(driver_.now()); }
 
   parts::transaction_sender* transactions() override { return this; }
+  parts::hand_over_store* hand_overs() override { return this; }
   [[nodiscard]] broker_behaviour behaviour() const override {
     broker_behaviour how;
     how.is_database = true;
@@ -175,6 +177,9 @@ class postgresql_transport final : public database_transport, parts::transaction
     });
   }
 
+  void hand_over(handed_jobs jobs, reply<std::vector<std::string>> then) override {
+    postgresql::hand_over(requests_, std::move(jobs), std::move(then));
+  }
   void change_gates(gate_changes changes, reply<gate_answer> then) override {
     postgresql::change_gates(requests_, std::move(changes), std::move(then));
   }

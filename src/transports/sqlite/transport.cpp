@@ -19,11 +19,12 @@ namespace {
 
 using namespace sqlite;
 
-class sqlite_transport final : public database_transport {
+class sqlite_transport final : public database_transport, parts::hand_over_store {
  public:
   sqlite_transport(const location& at, loop& l, const transport_limits& lim)
       : at_(at), loop_(l), limits_(lim), writer_(at, l, lim) {}
 
+  parts::hand_over_store* hand_overs() override { return this; }
   [[nodiscard]] broker_behaviour behaviour() const override {
     broker_behaviour how;
     how.is_database = true;
@@ -199,8 +200,16 @@ class sqlite_transport final : public database_transport {
 
   void exchange(exchanged_value what, reply<std::string> then) override {
     const std::string doing = "change the key " + what.key;
-    change(doing, then,
-           [what = std::move(what)](store& db, const seat&, unix_ms now) { return db.exchange(what, now); });
+    const bool only_reads = what.expected == what.value;
+    auto work = [what = std::move(what)](store& db, const seat&, unix_ms now) { return db.exchange(what, now); };
+    only_reads ? look(doing, then, std::move(work)) : change(doing, then, std::move(work));
+  }
+
+  void hand_over(handed_jobs jobs, reply<std::vector<std::string>> then) override {
+    change("move jobs into the store", then,
+           [jobs = std::move(jobs), path = at_.path](store& db, const seat&, unix_ms now) {
+             return take_over(db, jobs, path, now);
+           });
   }
 
   void change_gates(gate_changes changes, reply<gate_answer> then) override {

@@ -156,7 +156,7 @@ TEST(sqlite_files, a_file_of_an_older_schema_is_brought_up_to_date_with_its_mess
     sqlite::connection db(f.file("jobs.db"));
     EXPECT_EQ(db.integer("PRAGMA user_version"), 5);
     EXPECT_EQ(db.integer("SELECT count(terminate) FROM cancelled"), 0);
-    EXPECT_EQ(db.integer("SELECT count(value) FROM once"), 0);
+    EXPECT_EQ(db.integer("SELECT count(value) FROM once WHERE n > 0"), 0);
     EXPECT_EQ(db.integer("SELECT count(value) FROM fact"), 0);
     EXPECT_EQ(db.integer("SELECT count(role) FROM leader"), 0);
   }

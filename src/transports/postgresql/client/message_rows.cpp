@@ -14,11 +14,11 @@ std::int64_t window_of(const claim& c, unix_ms now) {
   return c.expires > now ? std::min<unix_ms>(c.expires - now, INT64_MAX / 2) : 0;
 }
 
-void add_message(array& to, std::int64_t ref, const message& m, unix_ms now) {
+void add_message(array& to, std::int64_t ref, const message& m, unix_ms now, const std::string& claim_prefix) {
   const claim c = claim_of(m).value_or(claim{});
   const char* const until = c.until == held_until::window ? "window" : c.until == held_until::start ? "start" : "end";
   to.add_row(ref, word{m.queue}, m.id, m.reply, m.due, std::int64_t{m.jobs}, std::int64_t{m.priority}, word{until},
-             window_of(c, now), c.key, c.job, encode_headers(m.headers), m.data.view());
+             window_of(c, now), c.key, claim_prefix + c.job, encode_headers(m.headers), m.data.view());
 }
 
 void add_result(array& to, std::int64_t ref, const result_chunk& r, const transport_limits& lim) {

@@ -16,7 +16,7 @@ namespace leveret::core::postgresql {
 
 /// `now` is this program's time. The server gets the window of a key as a duration, so its clock may differ.
 [[nodiscard]] std::int64_t window_of(const claim& c, unix_ms now);
-void add_message(array& to, std::int64_t ref, const message& m, unix_ms now);
+void add_message(array& to, std::int64_t ref, const message& m, unix_ms now, const std::string& claim_prefix = {});
 void add_result(array& to, std::int64_t ref, const result_chunk& r, const transport_limits& lim);
 
 /// A row of v1_bodies, which has the message's number in its first column.

@@ -28,6 +28,8 @@ constexpr const char* kSqlFiles[] = {
     ,
 #include "transports/postgresql/sql/consuming.sql"
     ,
+#include "transports/postgresql/sql/handing_over.sql"
+    ,
 #include "transports/postgresql/sql/results.sql"
     ,
 #include "transports/postgresql/sql/removing.sql"

@@ -6,11 +6,9 @@
 #include <utility>
 
 #include "base/faults.hpp"
-#include "message/claim.hpp"
 #include "message/queue_names.hpp"
-#include "transports/join_notices.hpp"
-#include "transports/postgresql/client/gate_rows.hpp"
 #include "transports/postgresql/client/message_rows.hpp"
+#include "transports/postgresql/client/settlement_rows.hpp"
 #include "transports/postgresql/driver/consumer.hpp"
 
 namespace leveret::core::postgresql {
@@ -18,25 +16,9 @@ namespace {
 
 /// No more settlements join a round of this size.
 constexpr std::size_t kRoundBytes = 2u << 20;
-/// What a row of a gate counts for that size, apart from its data.
-constexpr std::size_t kGateRowBytes = 500;
 /// The messages that a round takes from one queue.
 constexpr std::int64_t kTakeAtOnce = 1024;
 constexpr std::chrono::milliseconds kRetryEnding{50};
-
-std::size_t bytes_of(const settlement& s) {
-  std::size_t bytes = 0;
-  for (const message& m : s.publish) bytes += m.data.size();
-  for (const message& m : s.notices) bytes += m.data.size();
-  for (const result_chunk& r : s.results) {
-    bytes += r.data.size() + (is_group_reply(r.reply) ? kGateRowBytes * (r.last_line - r.first_line + 1) : 0);
-  }
-  for (const result_chunk& r : s.records) bytes += r.data.size();
-  for (const dead_job& d : s.dead) bytes += d.record.size();
-  if (!s.gates) return bytes;
-  for (const parked_message& p : s.gates->parked) bytes += p.msg.data.size() + kGateRowBytes;
-  return bytes;
-}
 
 /// Declares the queues of dead jobs, notices and parked jobs. Returns what is wrong with the settlement, if anything.
 std::string check_queues(const settlement& s, session& db, const address& at) {
@@ -44,41 +26,23 @@ std::string check_queues(const settlement& s, session& db, const address& at) {
     if (m.id.empty()) return "cannot settle: a message for \"" + m.queue + "\" has no id";
     if (!db.has_queue(m.queue)) return no_queue("settle: cannot publish to \"" + m.queue + "\"", at).text;
   }
-  for (const message& m : s.notices) db.declare(m.queue);
-  for (const dead_job& d : s.dead) db.declare(d.queue);
-  if (s.gates) declare_queues(*s.gates, db);
+  declare_queues(s, db);
   return {};
 }
 
 /// The arguments of v1_round that say what is settled.
-struct settling {
+struct settling : settlement_rows {
   void add(std::int64_t ref, std::int64_t msg, const settlement& s, unix_ms now, const transport_limits& lim) {
     (s.final ? ended : stepped).add(msg);
-    if (s.gates) gates.add(*s.gates, now);
-    for (const result_chunk& r : s.results) {
-      add_result(results, 0, r, lim);
-      gates.add_ends(r);
-    }
-    for (const result_chunk& r : s.records) add_result(results, 0, r, lim);
-    for (const claimed_key& k : s.released) {
-      keys.add_row(ref, k.key, k.job, k.cancelled ? released_note(k.key) : std::string());
-    }
-    notices.insert(notices.end(), s.notices.begin(), s.notices.end());
-    if (!s.final && s.publish.empty()) return;
-    for (const message& m : s.publish) add_message(!s.final && &m == s.publish.data() ? parts : messages, msg, m, now);
-    for (const dead_job& d : s.dead) dead.add_row(word{d.queue}, d.id, d.record);
+    const bool replaces = !s.final && !s.publish.empty();
+    if (replaces) add_message(parts, msg, s.publish.front(), now);
+    settlement_rows::add(ref, s, replaces ? 1 : 0, now, lim);
   }
 
   array ended{array::of::numbers};
   array stepped{array::of::numbers};
   array released{array::of::numbers};
   array parts;
-  array messages;
-  array results;
-  array dead;
-  array keys;
-  gate_rows gates;
-  std::vector<message> notices;
 };
 
 }  // namespace
@@ -165,7 +129,7 @@ std::vector<consumer::ending_at> consumer::choose_endings(session& db) {
       if (chosen.empty()) return {e};
     } else {
       chosen.push_back(e);
-      bytes += bytes_of(e->what);
+      bytes += bytes_to_store(e->what);
     }
   }
   return chosen;
@@ -230,7 +194,7 @@ void consumer::round(session& db) {
     e->is_sent = true;
     ++ref;
   }
-  for (const message& m : join_notices(std::move(all.notices))) add_message(all.messages, 0, m, now);
+  all.add_notices(now);
   rows found;
   try {
     faults::hit(faults::point::before_commit);

@@ -104,7 +104,8 @@ BEGIN
     PERFORM store_results(results);
   END IF;
   FOREACH k IN ARRAY keys LOOP
-    DELETE FROM once WHERE key = k.key AND value = k.job AND NOT EXISTS (SELECT FROM once WHERE key = k.unless);
+    DELETE FROM once
+    WHERE key = k.key AND names_job(value, k.job) AND NOT EXISTS (SELECT FROM once WHERE key = k.unless);
   END LOOP;
   IF cardinality(dead_jobs) > 0 THEN
     INSERT INTO dead (queue, id, record) SELECT * FROM unnest(dead_jobs);

@@ -98,6 +98,7 @@ BEGIN
   -- Idempotency keys, and the job that has each.
   CREATE TABLE once (key bytea PRIMARY KEY, value bytea NOT NULL, expires bigint NOT NULL);
   CREATE INDEX ON once (expires);
+  INSERT INTO once VALUES ('owner of the store', 'new', 253402300799000);  -- see store_owner.hpp
 
   -- See gates.sql and parking.sql. `expires` is null while a gate has no lifetime of its own.
   CREATE TABLE gate (

@@ -4,6 +4,8 @@
 #include <leveret/error.hpp>
 #include <thread>
 
+#include "message/claim.hpp"
+#include "message/gates.hpp"
 #include "transports/sqlite/file/bell.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
 
@@ -243,6 +245,7 @@ void make_schema(connection& db, const std::string& path) {
     db.execute(kSchema4);
     db.execute(kSchema5);
     db.execute(kLaterIndexes);
+    statement(db, sql::kAddClaim).run(std::int64_t{0}, std::string(kOwnerKey), std::string(kNewStore), kNeverDue);
     db.execute(("PRAGMA application_id = " + std::to_string(kApplicationId)).c_str());
     set_version(db);
   } else {

@@ -312,6 +312,7 @@ class rebuild {
   }
 
   void claims() {
+    to_.execute("DELETE FROM once");  // the file is not a new store
     statement add(to_, sql::kAddClaim);
     for (const auto& [n, kept] : from_.rows_of(table::once)) {
       const auto r = pages_.read(kept.at);

@@ -181,8 +181,10 @@ class store {
 
   // Idempotency keys (store_claims.cpp).
   /// Reserves the key that a message claims. If another job has the key, returns that job.
-  [[nodiscard]] std::optional<std::string> find_other_holder(const message& m, unix_ms now);
+  [[nodiscard]] std::optional<std::string> find_other_holder(const message& m, unix_ms now,
+                                                             const std::string& claim_prefix = {});
   void release_key(const claimed_key& k);
+  void add_claim(const std::string& key, const std::string& value, unix_ms expires, unix_ms now);
   /// As result_store::exchange.
   [[nodiscard]] std::string exchange(const exchanged_value& what, unix_ms now);
 
@@ -278,7 +280,6 @@ class store {
   void add_delayed(unix_ms due, message_key msg, queue_key queue, std::int64_t jobs, std::int64_t bytes);
   /// Returns false if the message is not there.
   bool drop_delayed(unix_ms due, message_key msg, queue_key queue);
-  void add_claim(const std::string& key, const std::string& value, unix_ms expires, unix_ms now);
   /// Deletes the body of a message that did not run, and releases its key. Adds its permits to `freed`.
   void drop_unrun(message_key msg, std::vector<permits>& freed);
   /// As `purge_step`, for the messages that are not parked.

@@ -8,7 +8,7 @@
 
 namespace leveret::core::sqlite {
 
-std::optional<std::string> store::find_other_holder(const message& m, unix_ms now) {
+std::optional<std::string> store::find_other_holder(const message& m, unix_ms now, const std::string& claim_prefix) {
   const std::optional<core::claim> c = claim_of(m);
   if (!c || c->expires <= now) return std::nullopt;
   {
@@ -19,7 +19,7 @@ std::optional<std::string> store::find_other_holder(const message& m, unix_ms no
       return job;
     }
   }
-  add_claim(c->key, c->job, c->expires, now);
+  add_claim(c->key, claim_prefix + c->job, c->expires, now);
   return std::nullopt;
 }
 
@@ -30,7 +30,7 @@ void store::add_claim(const std::string& key, const std::string& value, unix_ms 
 
 void store::release_key(const claimed_key& k) {
   if (k.cancelled && holder_.query(released_note(k.key), std::int64_t{0}).next()) return;
-  drop_claim_.run(k.key, k.job);
+  drop_claim_of_job_.run(k.key, k.job);
 }
 
 void store::release_id(const cancellation& job, unix_ms now) {

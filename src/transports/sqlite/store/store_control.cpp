@@ -104,7 +104,7 @@ bool store::revise_step(revise_state& r, const std::string& name, const std::vec
     if (fate.stays) continue;
     if (fate.publish) {
       // The job gets its key again if no other job has it now. It is replayed in any case.
-      static_cast<void>(find_other_holder(*fate.publish, now));
+      static_cast<void>(find_other_holder(*fate.publish, now, fate.claim_prefix));
       publish(*fate.publish, declare(fate.publish->queue), now);
       if (const auto again = replayed_chunk(e, *fate.publish)) add_result(*again, now);
     }

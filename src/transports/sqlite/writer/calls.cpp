@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "message/queue_names.hpp"
+#include "transports/join_notices.hpp"
 
 namespace leveret::core::sqlite {
 
@@ -81,6 +82,44 @@ std::vector<result_chunk> read_results(store& db, const std::vector<std::string>
 void add_results(store& db, const std::vector<result_chunk>& results, unix_ms now) {
   for (const result_chunk& r : results) db.add_result(r, now);
   db.trim_results(now, std::max(kTrimAtOnce, 2 * results.size()));
+}
+
+void add_effects(store& db, const settlement& s, std::size_t first, unix_ms now) {
+  for (const claimed_key& key : s.released) db.release_key(key);
+  for (std::size_t i = first; i < s.publish.size(); ++i) db.publish(s.publish[i], db.declare(s.publish[i].queue), now);
+  for (const dead_job& d : s.dead) db.add_dead(d);
+  if (s.gates) db.gates().change(*s.gates, now);
+  for (const result_chunk& r : s.results) db.add_result(r, now);
+  for (const result_chunk& r : s.records) db.add_result(r, now);
+  if (const std::size_t added = s.results.size() + s.records.size(); added > 0) {
+    db.trim_results(now, std::max(kTrimAtOnce, 2 * added));
+  }
+}
+
+void add_notices(store& db, std::vector<message> notices, unix_ms now) {
+  for (const message& m : join_notices(std::move(notices))) db.publish(m, db.declare(m.queue), now);
+}
+
+or_failure<std::vector<std::string>> take_over(store& db, const handed_jobs& jobs, const std::string& path,
+                                               unix_ms now) {
+  std::vector<std::string> others;
+  for (const exchanged_value& note : jobs.notes) {
+    const std::string found = db.exchange({note.key, {}, {}, {}}, now);
+    others.push_back(found == note.expected ? std::string() : found);
+  }
+  if (std::any_of(others.begin(), others.end(), [](const std::string& each) { return !each.empty(); })) return others;
+  // These jobs are new to the file, so like a send they must leave the space that its own jobs need to end.
+  std::size_t bytes = 0;
+  for (const settlement& s : jobs.settlements) bytes += bytes_to_store(s);
+  if (2 * bytes > db.room()) return no_room(path);
+  for (const exchanged_value& note : jobs.notes) db.add_claim(note.key, note.value, now + note.ttl.count(), now);
+  std::vector<message> notices;
+  for (const settlement& s : jobs.settlements) {
+    add_effects(db, s, 0, now);
+    notices.insert(notices.end(), s.notices.begin(), s.notices.end());
+  }
+  add_notices(db, std::move(notices), now);
+  return std::vector<std::string>();
 }
 
 std::vector<cancel_outcome> cancel_jobs(store& db, const std::vector<cancellation>& jobs, unix_ms now) {

@@ -19,6 +19,12 @@ namespace leveret::core::sqlite {
                                                      unix_ms now);
 [[nodiscard]] std::vector<result_chunk> read_results(store& db, const std::vector<std::string>& message_ids);
 void add_results(store& db, const std::vector<result_chunk>& results, unix_ms now);
+/// Stores what follows from a settlement, without its notices and the messages of `publish` in front of `first`.
+void add_effects(store& db, const settlement& s, std::size_t first, unix_ms now);
+void add_notices(store& db, std::vector<message> notices, unix_ms now);
+/// As hand_over_store::hand_over. `path` is the file's.
+[[nodiscard]] or_failure<std::vector<std::string>> take_over(store& db, const handed_jobs& jobs,
+                                                             const std::string& path, unix_ms now);
 [[nodiscard]] std::vector<cancel_outcome> cancel_jobs(store& db, const std::vector<cancellation>& jobs, unix_ms now);
 [[nodiscard]] removal_op purging(const std::string& queue, transport::reply<std::uint64_t> then);
 [[nodiscard]] removal_op revising(const std::string& queue, std::vector<std::string> ids, dead_decision decide,

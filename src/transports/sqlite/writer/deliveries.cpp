@@ -5,7 +5,7 @@
 #include <string>
 #include <utility>
 
-#include "transports/join_notices.hpp"
+#include "transports/sqlite/writer/calls.hpp"
 
 namespace leveret::core::sqlite {
 
@@ -86,8 +86,7 @@ void deliveries::step(settle_op& op) {
     if (op.outcomes.back().status != settle_status::settled) continue;
     notices.insert(notices.end(), s.notices.begin(), s.notices.end());
   }
-  for (const message& m : join_notices(std::move(notices)))
-    file_.db.publish(m, file_.db.declare(m.queue), file_.events.wall());
+  add_notices(file_.db, std::move(notices), file_.events.wall());
 }
 
 settle_outcome deliveries::settle_one(settlement& s) {
@@ -114,21 +113,7 @@ settle_outcome deliveries::settle_one(settlement& s) {
                     : part  ? file_.db.replace(owner_.key(), l, s.publish.front())
                             : file_.db.holds(owner_.key(), l);
   if (!ours) return end(settle_status::fenced, "the delivery was lost and is another consumer's");
-  const unix_ms now = file_.events.wall();
-  for (const claimed_key& key : s.released) file_.db.release_key(key);
-  for (std::size_t i = part ? 1 : 0; i < s.publish.size(); ++i) {
-    // NOLINTNEXTLINE(bugprone-unchecked-optional-access): each queue was found above
-    file_.db.publish(s.publish[i], *file_.db.find_queue(s.publish[i].queue), now);
-  }
-  if (s.final || part) {
-    for (const dead_job& d : s.dead) file_.db.add_dead(d);
-  }
-  if (s.gates) file_.db.gates().change(*s.gates, now);
-  for (const result_chunk& r : s.results) file_.db.add_result(r, now);
-  for (const result_chunk& r : s.records) file_.db.add_result(r, now);
-  if (const std::size_t added = s.results.size() + s.records.size(); added > 0) {
-    file_.db.trim_results(now, std::max(kTrimAtOnce, 2 * added));
-  }
+  add_effects(file_.db, s, part ? 1 : 0, file_.events.wall());
   if (part) replaced_.emplace_back(s.token, l);
   return s.final ? end(settle_status::settled, {}) : settle_outcome{settle_status::settled, {}};
 }

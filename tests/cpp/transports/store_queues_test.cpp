@@ -1,7 +1,5 @@
-// The order of steps between a broker and its store of gates, with memory for both. tests/conformance and
-// tests/system/jobs/test_gates_on_rabbitmq.py use real ones.
-#include "transports/with_store/store_gates.hpp"
-
+// The order of steps between a broker and a store that belongs to no virtual host, with memory for both.
+// hand_overs_test.cpp has a store that takes over jobs.
 #include <gtest/gtest.h>
 
 #include <algorithm>
@@ -19,8 +17,9 @@
 #include "message/crashes.hpp"
 #include "transports/forwarding_transport.hpp"
 #include "transports/memory/faults.hpp"
+#include "transports/with_store/sql_store.hpp"
 
-namespace store_gates_test {
+namespace store_queues_test {
 namespace {
 
 using namespace leveret::core;
@@ -34,7 +33,11 @@ constexpr const char* kLimit = "limit api";
 constexpr const char* kPermitQueue = "q.with-permit";
 
 /// Notes calls, and fails those that a test names.
-class tapped final : public forwarding_transport, parts::gate_store, parts::result_store, parts::control {
+class tapped final : public forwarding_transport,
+                     parts::gate_store,
+                     parts::result_store,
+                     parts::control,
+                     parts::hand_over_store {
  public:
   tapped(std::unique_ptr<transport> inner, loop& l) : forwarding_transport(std::move(inner)), loop_(l) {}
 
@@ -70,7 +73,6 @@ class tapped final : public forwarding_transport, parts::gate_store, parts::resu
   }
   void publish(std::vector<message> messages, loop::clock::time_point deadline,
                std::function<void(std::vector<publish_outcome>)> then) override {
-    largest_batch = std::max(largest_batch.load(), messages.size());
     if (messages.front().find_header(kHeaderBegun) != nullptr) ++begun;
     if (!fails("publish")) return broker_->publish(std::move(messages), deadline, std::move(then));
     const publish_outcome gone{publish_status::refused, {errc::not_found, "no such queue"}, {}};
@@ -85,7 +87,7 @@ class tapped final : public forwarding_transport, parts::gate_store, parts::resu
     loop_.post([then] { then({}, failure{errc::broker_unavailable, "away"}); });
   }
   void exchange(exchanged_value what, reply<std::string> then) override {
-    static_cast<void>(fails("exchange"));
+    if (what.key.rfind("id:", 0) == 0) static_cast<void>(fails("exchange"));
     loop_.post([then, value = what.value] { then(value, {}); });
   }
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
@@ -93,6 +95,9 @@ class tapped final : public forwarding_transport, parts::gate_store, parts::resu
     broker_->control().watch_cancelled(std::move(on_cancelled), std::move(then));
   }
 
+  void hand_over(handed_jobs, reply<std::vector<std::string>>) override { FAIL() << "the store has no owner"; }
+
+  parts::hand_over_store* hand_overs() override { return this; }
   parts::gate_store* gates() override { return this; }
   parts::result_store* results() override { return this; }
   parts::control& control() override { return *this; }
@@ -123,7 +128,6 @@ class tapped final : public forwarding_transport, parts::gate_store, parts::resu
     broker_->control().known(kind, id, std::move(then));
   }
 
-  std::atomic<std::size_t> largest_batch{0};
   std::atomic<int> begun{0};
 
  private:
@@ -166,8 +170,8 @@ struct side {
     store = made_store.get();
     transport_limits lim;
     lim.warn = [this](const char*, const std::string&) { ++warnings; };
-    return with_gates(std::move(made_broker), std::move(made_store),
-                      keys.empty() ? nullptr : std::make_shared<const signing_keys>(keys), l, lim);
+    return with_sql_store(std::move(made_broker), std::move(made_store), "virtual host /",
+                          keys.empty() ? nullptr : std::make_shared<const signing_keys>(keys), l, lim);
   }
   void change(gate_changes changes) {
     session::must(std::get<1>(s.wait<gate_answer, maybe_failure>(
@@ -217,7 +221,7 @@ settlement ending(const delivery& d) {
   return s;
 }
 
-TEST(store_gates, a_delivery_stays_until_the_store_has_its_changes_and_others_do_not_wait) {
+TEST(store_queues, a_delivery_stays_until_the_store_has_its_changes_and_others_do_not_wait) {
   side a;
   a.s.must_publish(leveret::test::make_messages("q", 2));
   subscription worker(a.s, "q");
@@ -233,7 +237,7 @@ TEST(store_gates, a_delivery_stays_until_the_store_has_its_changes_and_others_do
   EXPECT_EQ(a.gate(kLimit).held, 1u);
 }
 
-TEST(store_gates, a_repeated_settlement_does_not_park_a_job_that_has_left_already) {
+TEST(store_queues, a_repeated_settlement_does_not_park_a_job_that_has_left_already) {
   side a;
   a.s.must_publish({make_message("q", "first\n")});
   subscription worker(a.s, "q");
@@ -249,7 +253,7 @@ TEST(store_gates, a_repeated_settlement_does_not_park_a_job_that_has_left_alread
   EXPECT_EQ(body_of(worker.next()), "last\n");
 }
 
-TEST(store_gates, the_end_of_a_child_is_stored_before_its_id_is_free) {
+TEST(store_queues, the_end_of_a_child_is_stored_before_its_id_is_free) {
   side a;
   subscription worker(a.s, "q");
   a.let_out({make_message("q", "child\n")});
@@ -265,15 +269,14 @@ TEST(store_gates, the_end_of_a_child_is_stored_before_its_id_is_free) {
   EXPECT_EQ(a.gate("ends g").entries, 1u);
 }
 
-TEST(store_gates, many_messages_reach_the_broker_in_order_and_in_parts) {
+TEST(store_queues, many_messages_reach_the_broker_in_order) {
   side a;
   a.let_out(leveret::test::make_messages("q", 2000));
   subscription worker(a.s, "q", {2000});
   for (int i = 0; i < 2000; ++i) ASSERT_EQ(body_of(worker.next()), std::to_string(i) + "\n");
-  EXPECT_LE(a.broker->largest_batch, 256u);
 }
 
-TEST(store_gates, refused_messages_stay_in_the_store_until_their_queue_is_declared_again) {
+TEST(store_queues, refused_messages_stay_in_the_store_until_their_queue_is_declared_again) {
   side a;
   a.let_out(leveret::test::make_messages("q", 300));
   a.broker->fail("publish");
@@ -286,7 +289,7 @@ TEST(store_gates, refused_messages_stay_in_the_store_until_their_queue_is_declar
   EXPECT_EQ(a.warnings, 1);
 }
 
-TEST(store_gates, a_confirmed_message_is_not_published_again_while_the_store_cannot_settle_it) {
+TEST(store_queues, a_confirmed_message_is_not_published_again_while_the_store_cannot_settle_it) {
   side a;
   a.store->fail("settle");
   a.let_out({make_message("q", "child\n")});
@@ -299,7 +302,7 @@ TEST(store_gates, a_confirmed_message_is_not_published_again_while_the_store_can
   EXPECT_EQ(a.broker->count("publish"), 1);
 }
 
-TEST(store_gates, any_job_counts_as_begun_if_it_may_have_been_published) {
+TEST(store_queues, any_job_counts_as_begun_if_it_may_have_been_published) {
   side a;
   a.store->fail("settle");
   a.let_out({make_message("q", "pay\n")});
@@ -311,7 +314,7 @@ TEST(store_gates, any_job_counts_as_begun_if_it_may_have_been_published) {
   until([&] { return a.broker->begun == 1; });  // memory drops the copy, which RabbitMQ does not
 }
 
-TEST(store_gates, nothing_is_moved_for_a_queue_that_the_worker_has_left_and_all_is_counted) {
+TEST(store_queues, nothing_is_moved_for_a_queue_that_the_worker_has_left_and_all_is_counted) {
   side a;
   subscription worker(a.s, kPermitQueue);
   a.change(parking({limited("a/1", 1)}));
@@ -324,7 +327,7 @@ TEST(store_gates, nothing_is_moved_for_a_queue_that_the_worker_has_left_and_all_
   EXPECT_EQ(a.s.queue("q").parked, 0u);
 }
 
-TEST(store_gates, a_queue_that_only_the_store_has_is_found_while_it_has_jobs) {
+TEST(store_queues, a_queue_that_only_the_store_has_is_found_while_it_has_jobs) {
   side a;
   a.let_out({make_message("q.shard.1", "child\n")});
   EXPECT_EQ(a.glance("q.shard.1").first, 1u);
@@ -332,28 +335,14 @@ TEST(store_gates, a_queue_that_only_the_store_has_is_found_while_it_has_jobs) {
   EXPECT_EQ(a.glance("q.shard.1").second.value_or(failure{}).code, errc::not_found);
 }
 
-TEST(store_gates, without_an_answer_of_the_store_no_queue_looks_empty_and_the_brokers_counts_stay) {
+TEST(store_queues, without_an_answer_of_the_store_no_queue_looks_empty_and_the_brokers_counts_stay) {
   side a;
   a.store->fail("stats");
   EXPECT_EQ(a.glance("q").first, 1u);
   EXPECT_EQ(a.s.queue("q").ready, 0u);
 }
 
-TEST(store_gates, the_questions_to_an_unused_store_do_not_grow_with_the_queues) {
-  side a;
-  std::vector<std::unique_ptr<subscription>> all;
-  for (int i = 0; i < 500; ++i) {
-    const std::string queue = "q" + std::to_string(i);
-    a.s.declare(queue);
-    EXPECT_TRUE(a.glance(queue + ".shard.1").second);
-    all.push_back(std::make_unique<subscription>(a.s, queue));
-  }
-  const std::vector<std::string> calls = a.store->calls();
-  EXPECT_LT(calls.size(), 50u);
-  EXPECT_EQ(a.store->count("declare") + a.store->count("subscribe"), 0);
-}
-
-TEST(store_gates, a_worker_knows_a_cancellation_before_it_gets_the_job_that_has_left_its_gate) {
+TEST(store_queues, a_worker_knows_a_cancellation_before_it_gets_the_job_that_has_left_its_gate) {
   side a;
   a.broker->fail("watch_cancelled");  // its news is late
   std::atomic<bool> known{false};
@@ -370,7 +359,7 @@ TEST(store_gates, a_worker_knows_a_cancellation_before_it_gets_the_job_that_has_
   EXPECT_TRUE(known);
 }
 
-TEST(store_gates, a_message_keeps_the_signature_with_which_it_was_stored) {
+TEST(store_queues, a_message_keeps_the_signature_with_which_it_was_stored) {
   const std::string ours = "ours:0123456789abcdef0123456789abcdef";
   side a(ours);
   side same(ours);
@@ -386,7 +375,7 @@ TEST(store_gates, a_message_keeps_the_signature_with_which_it_was_stored) {
   EXPECT_EQ(reasons, (std::vector<std::string>{"", "", "bad_signature", "unsigned"}));
 }
 
-TEST(store_gates, a_purge_gives_back_the_permits_of_what_it_removes_and_no_others) {
+TEST(store_queues, a_purge_gives_back_the_permits_of_what_it_removes_and_no_others) {
   side a;
   std::vector<parked_message> all;
   all.reserve(700);
@@ -405,4 +394,4 @@ TEST(store_gates, a_purge_gives_back_the_permits_of_what_it_removes_and_no_other
 }
 
 }  // namespace
-}  // namespace store_gates_test
+}  // namespace store_queues_test

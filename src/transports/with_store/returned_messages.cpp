@@ -1,0 +1,239 @@
+#include "transports/with_store/returned_messages.hpp"
+
+#include <algorithm>
+#include <charconv>
+#include <chrono>
+#include <set>
+#include <unordered_set>
+#include <utility>
+
+#include "codec/scanner.hpp"
+#include "message/crashes.hpp"
+#include "message/ids.hpp"
+#include "message/queue_names.hpp"
+#include "transports/early_ends.hpp"
+#include "transports/message_notes.hpp"
+
+namespace leveret::core {
+namespace {
+
+/// The broker keeps the reports of workers for an hour.
+constexpr unix_ms kReportsReach = unix_ms{55} * 60'000;
+/// The time between two reports, and what clocks may differ by.
+constexpr unix_ms kReportsSlack = 30'000;
+constexpr std::chrono::milliseconds kReadNotesAgain{250};
+constexpr std::chrono::milliseconds kAwaitSettlement{5};
+
+/// Whether each worker that can have held the message notes begins. Older workers and those without a store do not.
+bool all_note_begins(const std::vector<report>& workers, const message& m, unix_ms now) {
+  const unix_ms since = std::max(time_of(m.id), m.due);
+  if (!is_unique_id(m.id) || std::chrono::milliseconds(now - since) > kNoteKept / 2) return false;
+  // Without the closing quote, so that its ordered queues count too.
+  const std::string queue = '"' + std::string(unordered_queue(without_shard(base_queue(m.queue))));
+  // A worker that has consumed for all that time would have got a message that came back before.
+  bool reaches = now - since < kReportsReach;
+  for (const report& each : workers) {
+    bool consumes = false;
+    bool notes = false;
+    unix_ms started = 0;
+    for (json::member_scanner members(each.body); members.next();) {
+      const std::string_view value = members.raw_value();
+      if (members.key() == "queues") consumes = value.find(queue) != std::string_view::npos;
+      if (members.key() == "begins") notes = value == "true";
+      if (members.key() == "started") std::from_chars(value.data(), value.data() + value.size(), started);
+    }
+    if (consumes && !notes && each.time + kReportsSlack >= since) return false;
+    reaches = reaches || (consumes && notes && now - started >= kReportsReach);
+  }
+  return reaches;
+}
+
+bool has_left_gate(const message& m) {
+  return m.find_header(kHeaderPermit) != nullptr || m.find_header(kHeaderSteps) != nullptr;
+}
+
+/// Removes the jobs that have left the message. Returns false if no job remains.
+bool drop_noted(message& m, const std::unordered_set<std::string_view>& gone) {
+  if (gone.empty()) return true;
+  std::vector<waiting_job> jobs = jobs_of(m);
+  const auto is_gone = [&gone](const waiting_job& job) { return gone.count(job.line_id()) != 0; };
+  const auto first_gone = std::remove_if(jobs.begin(), jobs.end(), is_gone);
+  if (first_gone == jobs.begin()) return false;
+  if (first_gone == jobs.end()) return true;
+  jobs.erase(first_gone, jobs.end());
+  std::string lines;
+  for (const waiting_job& job : jobs) append_with_id(lines, job);
+  m.data = body(lines);
+  m.jobs = static_cast<std::uint32_t>(jobs.size());
+  return true;
+}
+
+}  // namespace
+
+returned_messages::returned_messages(transport& broker, transport* sql, const open_calls& calls,
+                                     const transport_limits& lim, listener tell)
+    : broker_(broker), sql_(sql), calls_(calls), warn_(lim.warn), tell_(std::move(tell)) {}
+
+bool returned_messages::has_past(const delivery& d) {
+  if (d.refused) return false;  // not even its id can be trusted
+  if (d.redelivered || d.returns > 0) return true;
+  const message& m = d.msg;
+  return m.find_header(kHeaderCrashes) != nullptr || m.find_header(kHeaderBegun) != nullptr || has_left_gate(m);
+}
+
+void returned_messages::check(receiver to, delivery d) {
+  waiting_.push_back({{std::move(to), std::move(d)}});
+  if (!std::exchange(is_due_, true)) calls_.events().post(calls_.guarded([this] { check_waiting(); }));
+}
+
+bool returned_messages::on_lost(delivery_token token) {
+  for (std::vector<checked>* const all : {&waiting_, &checking_}) {
+    for (checked& each : *all) {
+      if (each.what.token == token) return each.lost = true;
+    }
+  }
+  return false;
+}
+
+void returned_messages::finish(const receiver& to, std::function<void()> then) {
+  const auto is_its = [&to](const checked& each) { return each.to == to; };
+  if (std::none_of(waiting_.begin(), waiting_.end(), is_its) &&
+      std::none_of(checking_.begin(), checking_.end(), is_its))
+    return then();
+  finishing_.emplace_back(to, std::move(then));
+}
+
+std::size_t returned_messages::count_of(const std::string& queue) const {
+  const auto is_its = [&queue](const checked& each) { return each.what.msg.queue == queue; };
+  return static_cast<std::size_t>(std::count_if(waiting_.begin(), waiting_.end(), is_its) +
+                                  std::count_if(checking_.begin(), checking_.end(), is_its));
+}
+
+void returned_messages::check_waiting() {
+  for (checked& each : std::exchange(waiting_, {})) {
+    if (!each.lost) (tell_.is_settling(each.what.msg) ? waiting_ : checking_).push_back(std::move(each));
+  }
+  if (checking_.empty()) return end_round(false);
+  const auto all = std::make_shared<answers>(answers{calls_.begin()});
+  std::set<std::string> ids;
+  bool any_once = false;
+  bool any_from_gate = false;
+  for (checked& each : checking_) {
+    const message& m = each.what.msg;
+    for (std::string& id : ids_of_ends(m)) ids.insert(std::move(id));
+    if (sql_ == nullptr) continue;
+    any_from_gate = any_from_gate || has_left_gate(m);
+    read_key(name_of_note("moved", m), all, [&each](std::string value) { each.note = std::move(value); });
+    if (is_unique_id(m.id)) read_parked(each, all, {});
+    if (!starts_once(m)) continue;
+    any_once = true;
+    ids.insert(name_of_note("retried", m));
+    read_key(name_of_note("begun", m), all, [&each](const std::string& value) { each.begun = !value.empty(); });
+  }
+  if (any_once) {
+    ++all->open;
+    broker_.control().known(kReportPastWorker, "", [this, all](std::vector<report> workers, const maybe_failure& why) {
+      if (!why) all->workers = std::move(workers);
+      on_answer(all, {});
+    });
+  }
+  if (any_from_gate && on_cancelled_) {
+    ++all->open;
+    sql_->control().watch_cancelled(on_cancelled_, [this, all](const maybe_failure&) { on_answer(all, {}); });
+  }
+  broker_.results()->fetch({ids.begin(), ids.end()}, [this, all](std::vector<result_chunk> chunks, const auto& why) {
+    all->chunks = std::move(chunks);
+    for (checked& each : checking_) {
+      if (starts_once(each.what.msg)) prevent_retry(each, all);
+    }
+    on_answer(all, why);
+  });
+}
+
+void returned_messages::read_key(const std::string& key, const answers_ptr& all,
+                                 std::function<void(std::string)> then) {
+  ++all->open;
+  broker_.results()->exchange({key, {}, {}, {}}, [this, all, then = std::move(then)](std::string value, auto why) {
+    then(std::move(value));
+    on_answer(all, why);
+  });
+}
+
+void returned_messages::read_parked(checked& one, const answers_ptr& all, std::string from) {
+  const auto on_page = [this, all, &one](const entry_page& page, const maybe_failure& why) {
+    for (const gate_entry& note : page.entries) one.parked += note.value;
+    if (page.more) read_parked(one, all, page.entries.back().key + ' ');
+    on_answer(all, why);
+  };
+  ++all->open;
+  sql_->gates()->read_entries({parked_gate(one.what.msg), {}, std::move(from)}, on_page);
+}
+
+// The broker may not have got the job's next message. So this writes that message's note `begun`, which makes it a
+// copy, unless its job has begun already.
+void returned_messages::prevent_retry(checked& one, const answers_ptr& all) {
+  const std::string name = name_of_note("retried", one.what.msg);
+  const auto note = std::find_if(all->chunks.begin(), all->chunks.end(), [&](const auto& c) { return c.id == name; });
+  if (note == all->chunks.end()) return;
+  ++all->open;
+  broker_.results()->exchange({note->data, {}, one.what.msg.id, kNoteKept},
+                              [this, all, &one](const std::string& value, const maybe_failure& why) {
+                                one.retry_has_begun = !why && value != one.what.msg.id;
+                                on_answer(all, why);
+                              });
+}
+
+void returned_messages::on_answer(const answers_ptr& all, const maybe_failure& why) {
+  if (why) all->why = why;
+  if (--all->open > 0 || calls_.has_ended()) return;
+  if (all->why && !has_failed_ && warn_) {
+    warn_("notes_not_read", all->why->text + "; messages that have come back wait until that works");
+  }
+  has_failed_ = all->why.has_value();
+  for (checked& each : std::exchange(checking_, {})) {
+    if (!each.lost) has_failed_ ? waiting_.push_back(std::move(each)) : decide(std::move(each), *all);
+  }
+  end_round(has_failed_);
+}
+
+void returned_messages::end_round(bool has_failed) {
+  for (auto& [to, then] : std::exchange(finishing_, {})) {
+    std::vector<delivery_token> tokens;
+    for (checked& each : std::exchange(waiting_, {})) {
+      if (has_failed && each.to == to) {
+        tokens.push_back(each.what.token);
+      } else {
+        waiting_.push_back(std::move(each));
+      }
+    }
+    if (!tokens.empty()) broker_.release(std::move(tokens), [](const maybe_failure&) {});
+    finish(to, std::move(then));
+  }
+  is_due_ = !waiting_.empty();
+  if (!is_due_) return;
+  calls_.events().after(has_failed ? kReadNotesAgain : kAwaitSettlement, calls_.guarded([this] { check_waiting(); }));
+}
+
+void returned_messages::decide(checked&& one, const answers& all) const {
+  delivery& d = one.what;
+  message whole = d.msg;
+  std::unordered_set<std::string_view> gone = noted_as_ended(whole, all.chunks);
+  add_noted(gone, one.parked);
+  d.is_settled = one.retry_has_begun || one.note.rfind(kAllMoved, 0) == 0 || !drop_noted(d.msg, gone);
+  if (!d.is_settled && !whole.reply.empty() && is_unique_id(whole.id)) {
+    const std::vector<std::string> own = ids_of_ends(d.msg);
+    for (const result_chunk& chunk : all.chunks) {
+      if (chunk.reply != kNotesAddress && std::binary_search(own.begin(), own.end(), chunk.id)) d.ends.push_back(chunk);
+    }
+  }
+  if (sql_ != nullptr && starts_once(whole) && whole.jobs <= 1) {
+    if (!one.begun && all.workers && all_note_begins(*all.workers, whole, calls_.events().wall())) {
+      d.returns = 0;
+    } else if (one.begun || d.was_returned()) {
+      d.msg.headers.push_back({kHeaderBegun, "1"});
+    }
+  }
+  tell_.on_read(std::move(one), std::move(whole));
+}
+
+}  // namespace leveret::core

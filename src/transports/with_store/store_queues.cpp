@@ -1,0 +1,152 @@
+#include "transports/with_store/store_queues.hpp"
+
+#include <algorithm>
+#include <chrono>
+#include <utility>
+
+#include "base/faults.hpp"
+#include "message/crashes.hpp"
+#include "message/queue_names.hpp"
+
+namespace leveret::core {
+namespace {
+
+constexpr std::chrono::seconds kLookAtStore{1};
+/// For messages that are published to the broker.
+constexpr window kPublishWindow{256, 2u << 20};
+/// After this time without a confirmation, another worker may try.
+constexpr std::chrono::seconds kPublishPatience{30};
+
+}  // namespace
+
+void store_queues::follow(subscription_id id, const std::string& queue, window w, subscriber events) {
+  const auto s = std::make_shared<source>(source{queue, w, std::move(events)});
+  sources_.emplace(id, s);
+  if (!std::exchange(is_looking_, true)) return look();
+  sql_.owner.refresh(sql_.calls.guarded([this, s] { update(s); }));
+}
+
+void store_queues::resize(subscription_id id, window w) {
+  const auto found = sources_.find(id);
+  if (found == sources_.end()) return;
+  found->second->wanted = w;
+  if (found->second->subscription != 0) update(found->second);
+}
+
+void store_queues::unfollow(subscription_id id) {
+  const auto ended = sources_.extract(id);
+  if (!ended) return;
+  ended.mapped()->is_followed = false;
+  unsubscribe(*ended.mapped());
+}
+
+void store_queues::unfollow_all() {
+  while (!sources_.empty()) unfollow(sources_.begin()->first);
+}
+
+void store_queues::tell_cancelled(std::function<void(cancelled_job)> on_cancelled) {
+  on_cancelled_ = std::move(on_cancelled);
+}
+
+bool store_queues::publishes(const std::string& queue) const { return is_ordered(queue) || !sql_.owner.is_own(); }
+
+// The store's owner and the broker's health change without an event.
+void store_queues::look() {
+  is_looking_ = !sources_.empty();
+  if (!is_looking_) return;
+  sql_.owner.refresh(sql_.calls.guarded([this] {
+    if (sql_.owner.is_foreign() && warn_ && !std::exchange(has_warned_of_owner_, true)) {
+      warn_("store_is_foreign",
+            sql_.store.where() +
+                " keeps the jobs of another virtual host, so this worker takes none from it; give "
+                "this one a store of its own, or run leveret setup --take-store if the other one is gone");
+    }
+    for (const auto& each : sources_) update(each.second);
+    sql_.calls.events().after(kLookAtStore, sql_.calls.guarded([this] { look(); }));
+  }));
+}
+
+void store_queues::update(const source_ptr& s) {
+  if (!s->is_followed || !sql_.owner.may_work()) return unsubscribe(*s);
+  if (s->subscription != 0) {
+    const window w = window_of(*s);
+    if (w.messages != s->given.messages || w.bytes != s->given.bytes) sql_.store.resize(s->subscription, s->given = w);
+  } else if (!std::exchange(s->is_declaring, true)) {
+    sql_.store.declare(s->queue, sql_.calls.guarded([this, s](transport::declared, const maybe_failure& why) {
+      s->is_declaring = false;
+      if (!why && s->is_followed) subscribe(s);
+    }));
+  }
+}
+
+// A worker that is cut off from the broker does not learn of pauses, so it leaves the store's jobs to others.
+window store_queues::window_of(const source& s) const {
+  if (sql_.broker.how_it_is().state == health_state::connecting) return {0, s.wanted.bytes};
+  if (publishes(s.queue)) return kPublishWindow;
+  const window& w = s.wanted;
+  return {w.most == 0 ? w.messages : std::min(w.messages, w.most), std::max<std::uint64_t>(w.bytes / 2, 1)};
+}
+
+void store_queues::subscribe(const source_ptr& s) {
+  if (on_cancelled_ && !std::exchange(watches_cancelled_, true)) {
+    sql_.store.control().watch_cancelled(on_cancelled_, [](const maybe_failure&) {});
+  }
+  const auto id = std::make_shared<subscription_id>(0);
+  subscriber own;
+  own.on_delivery = sql_.calls.guarded([this, s, id](delivery d) {
+    if (s->subscription != *id) return release(d.token);
+    if (publishes(s->queue) && !d.refused) return publish(s, std::move(d));
+    d.settles_atomically = true;
+    s->events.on_delivery(std::move(d));
+  });
+  own.on_lost = sql_.calls.guarded([this, s](std::vector<delivery_token> tokens) {
+    if (!publishes(s->queue)) s->events.on_lost(std::move(tokens));
+  });
+  own.on_ended = [s, id](const failure&) {
+    if (s->subscription == *id) s->subscription = 0;  // until the next look
+  };
+  s->given = window_of(*s);
+  s->subscription = *id = sql_.store.subscribe(s->queue, s->given, std::move(own));
+}
+
+void store_queues::unsubscribe(source& s) {
+  if (s.subscription != 0) sql_.store.unsubscribe(std::exchange(s.subscription, 0), [](const maybe_failure&) {});
+}
+
+void store_queues::publish(const source_ptr& s, delivery d) {
+  loop& events = sql_.calls.events();
+  // The broker would delay it again if this machine's clock is behind the store's.
+  d.msg.due = std::min(d.msg.due, events.wall());
+  // A worker that has died may have published it already.
+  if (d.returns > 0 && d.msg.find_header(kHeaderBegun) == nullptr) d.msg.headers.push_back({kHeaderBegun, "1"});
+  const auto then = [this, s, token = d.token, open = sql_.calls.begin()](const auto& outcomes) {
+    const publish_outcome& outcome = outcomes.front();
+    const bool had_failed = std::exchange(s->is_failing, outcome.status != publish_status::accepted);
+    if (!s->is_failing) {
+      faults::hit(faults::point::before_mark);
+      return remove(token, open);
+    }
+    unsubscribe(*s);  // until the next look
+    release(token);
+    if (outcome.why.code == errc::not_found) sql_.broker.declare(s->queue, [](auto, const maybe_failure&) {});
+    if (had_failed || outcome.why.code == errc::closed || !warn_) return;
+    warn_("jobs_stay_in_store", "cannot move jobs of \"" + s->queue + "\" from " + sql_.store.where() + " to " +
+                                    sql_.broker.where() + ": " + outcome.why.text + "; tried again each second");
+  };
+  sql_.broker.publish({std::move(d.msg)}, events.now() + kPublishPatience, sql_.calls.guarded(then));
+}
+
+void store_queues::remove(delivery_token token, const open_calls::call& open) {
+  settlement nothing;
+  nothing.token = token;
+  sql_.store.settle({std::move(nothing)}, sql_.calls.guarded([this, token, open](const auto& outcomes) {
+    if (outcomes.front().status != settle_status::failed) return;
+    sql_.calls.events().after(kLookAtStore, sql_.calls.guarded([this, token, open] { remove(token, open); }));
+  }));
+}
+
+void store_queues::release(delivery_token token) {
+  sql_.store.release({token}, [](const maybe_failure&) {});
+}
+
+}  // namespace leveret::core

@@ -1,0 +1,325 @@
+// How jobs cross from a broker into a real SQL store. The broker is in memory, so that a test can fail its calls.
+#include <gtest/gtest.h>
+
+#include <atomic>
+#include <memory>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "cpp/support/folder.hpp"
+#include "cpp/support/program.hpp"
+#include "cpp/support/session.hpp"
+#include "message/claim.hpp"
+#include "message/crashes.hpp"
+#include "message/ids.hpp"
+#include "message/queue_names.hpp"
+#include "transports/forwarding_transport.hpp"
+#include "transports/memory/faults.hpp"
+#include "transports/with_store/sql_store.hpp"
+
+namespace hand_overs_test {
+namespace {
+
+using namespace leveret::core;
+using leveret::errc;
+using leveret::test::body_of;
+using leveret::test::session;
+using leveret::test::subscription;
+
+std::string line(int n) { return R"({"task":"t","args":[)" + std::to_string(n) + "]}\n"; }
+std::string line_with_id(const message& of, int n) {
+  return R"({"task":"t","args":[)" + std::to_string(n) + R"(],"id":")" + of.id + "/" + std::to_string(n) + "\"}\n";
+}
+
+message jobs(const std::string& lines, const std::string& queue = "q") {
+  message m;
+  m.id = make_message_id(wall_clock_now(), system_random());
+  m.queue = queue;
+  m.data = body(lines);
+  m.jobs = static_cast<std::uint32_t>(split_lines(lines).size() - 1);
+  return m;
+}
+
+message next_week(const std::string& lines, const std::string& queue = "q") {
+  message m = jobs(lines, queue);
+  m.due = wall_clock_now() + unix_ms{7} * 86'400'000;
+  return m;
+}
+
+settlement retrying(const delivery& d) {
+  settlement s;
+  s.token = d.token;
+  s.publish.push_back(next_week(line(1), d.msg.queue));
+  return s;
+}
+
+/// A broker that fails the next settlements, or a store that loses its answers or is down.
+class faulty final : public forwarding_transport, parts::hand_over_store {
+ public:
+  faulty(std::unique_ptr<transport> inner, loop& l) : forwarding_transport(std::move(inner)), loop_(l) {}
+
+  transport& inner() { return *broker_; }
+  parts::hand_over_store* hand_overs() override { return this; }
+  [[nodiscard]] health how_it_is() const override { return is_down ? health{health_state::connecting, {}} : health{}; }
+  void settle(std::vector<settlement> all, std::function<void(std::vector<settle_outcome>)> then) override {
+    if (!fails) return broker_->settle(std::move(all), std::move(then));
+    loop_.post([then, size = all.size()] { then(std::vector<settle_outcome>(size, {settle_status::failed, "away"})); });
+  }
+  void hand_over(handed_jobs handed, reply<std::vector<std::string>> then) override {
+    ++transactions;
+    broker_->hand_overs()->hand_over(std::move(handed), [this, then](auto others, const maybe_failure& why) {
+      then(std::move(others), loses_answers ? failure{errc::broker_unavailable, "away"} : why);
+    });
+  }
+
+  std::atomic<bool> fails{false};
+  std::atomic<bool> loses_answers{false};
+  std::atomic<bool> is_down{false};
+  std::atomic<int> transactions{0};
+
+ private:
+  loop& loop_;
+};
+
+class hand_overs : public testing::TestWithParam<const char*> {
+ protected:
+  /// Sides with the same `host` have the same broker. All have the same store.
+  struct side {
+    side(const hand_overs& test, const std::string& host)
+        : s([&](loop& l) {
+            auto made_broker = std::make_unique<faulty>(open_memory("memory://" + test.name_ + host, l, {}), l);
+            auto made_store = std::make_unique<faulty>(open_transport(test.store_, l, {}), l);
+            broker = made_broker.get();
+            store = made_store.get();
+            return with_sql_store(std::move(made_broker), std::move(made_store), host, nullptr, l, {});
+          }) {
+      s.declare("q");
+    }
+
+    faulty* broker = nullptr;
+    faulty* store = nullptr;
+    session s;
+  };
+
+  /// What the store and the broker of the host "a" have themselves.
+  [[nodiscard]] queue_stats in_store(const std::string& queue = "q") const { return counts_at(store_, queue); }
+  [[nodiscard]] queue_stats in_broker(const std::string& queue = "q") const {
+    return counts_at("memory://" + name_ + "a", queue);
+  }
+
+ private:
+  static queue_stats counts_at(const std::string& url, const std::string& queue) {
+    session plain([&](loop& l) { return open_transport(url, l, {}); });
+    plain.declare(queue);
+    return plain.queue(queue);
+  }
+
+  const leveret::test::folder files_;
+  const std::string name_ = make_message_id(wall_clock_now(), system_random());
+  const std::string store_ = GetParam() == std::string("sqlite")
+                                 ? files_.url("store.db")
+                                 : leveret::testing_support::postgresql_server::shared().new_url();
+};
+
+TEST_P(hand_overs, retries_dead_jobs_and_delayed_sends_wait_in_the_store) {
+  side a(*this, "a");
+  a.s.must_publish({jobs(line(1) + line(2)), next_week(line(3))});
+  subscription worker(a.s, "q");
+  settlement s = retrying(worker.next());
+  s.dead.push_back({"q", "dead/1", R"({"id":"dead/1"})"});
+  EXPECT_EQ(a.s.settle(s).status, settle_status::settled);
+  EXPECT_EQ(in_store().delayed, 2u);
+  EXPECT_EQ(in_store().dead, 1u);
+  EXPECT_EQ(in_broker().delayed, 0u);
+  EXPECT_EQ(in_broker().running, 0u);
+  EXPECT_EQ(a.s.queue("q").delayed_jobs, 2u);
+  EXPECT_EQ(a.s.dead("q", {}, 10).first.entries.size(), 1u);
+}
+
+TEST_P(hand_overs, a_message_whose_jobs_succeed_needs_none) {
+  side a(*this, "a");
+  a.s.must_publish({jobs(line(1))});
+  subscription worker(a.s, "q");
+  const delivery d = worker.next();
+  settlement s;
+  s.token = d.token;
+  s.results.push_back({d.msg.id, "reply", 1, 1, "{\"line\":1,\"result\":7}\n"});
+  EXPECT_EQ(a.s.settle(s).status, settle_status::settled);
+  EXPECT_EQ(a.store->transactions, 0);
+  EXPECT_EQ(a.s.fetch({d.msg.id}).size(), 1u);
+}
+
+TEST_P(hand_overs, a_job_in_the_store_is_delivered_from_there) {
+  side a(*this, "a");
+  a.s.must_publish({jobs(line(1))});
+  subscription worker(a.s, "q");
+  settlement s = retrying(worker.next());
+  s.publish.front().due = 0;
+  EXPECT_EQ(a.s.settle(s).status, settle_status::settled);
+  const delivery again = worker.next();
+  EXPECT_EQ(again.msg.id, s.publish.front().id);
+  EXPECT_EQ(in_store().running, 1u);
+  EXPECT_EQ(in_broker().running, 0u);
+  EXPECT_EQ(a.s.settle(again).status, settle_status::settled);
+  EXPECT_EQ(in_store().running, 0u);
+}
+
+TEST_P(hand_overs, one_that_is_repeated_stores_its_jobs_once) {
+  side a(*this, "a");
+  a.s.must_publish({jobs(line(1))});
+  subscription worker(a.s, "q");
+  settlement s;
+  s.token = worker.next().token;
+  s.dead.push_back({"q", "dead/1", R"({"id":"dead/1"})"});
+  s.results.push_back({"dead", "reply", 1, 1, "{\"line\":1,\"state\":\"dead\"}\n"});
+  a.store->loses_answers = true;
+  EXPECT_EQ(a.s.settle(s).status, settle_status::failed);
+  a.store->loses_answers = false;
+  a.broker->fails = true;
+  EXPECT_EQ(a.s.settle(s).status, settle_status::failed);
+  a.broker->fails = false;
+  EXPECT_EQ(a.s.settle(s).status, settle_status::settled);
+  EXPECT_EQ(in_store().dead, 1u);
+}
+
+TEST_P(hand_overs, a_message_that_comes_back_afterwards_has_no_jobs) {
+  for (const bool has_own_id : {false, true}) {
+    side a(*this, "a");
+    message m = jobs("{\"plain\":1}\n");
+    if (has_own_id) m.id = "order 7";
+    a.s.must_publish({m});
+    subscription worker(a.s, "q");
+    a.broker->fails = true;
+    EXPECT_EQ(a.s.settle(retrying(worker.next())).status, settle_status::failed);
+    a.broker->fails = false;
+    lose_memory_deliveries(a.broker->inner());
+    const delivery again = worker.next();
+    EXPECT_TRUE(again.is_settled);
+    a.s.settle(again);
+  }
+}
+
+TEST_P(hand_overs, another_program_may_send_an_equal_message_again) {
+  side a(*this, "a");
+  subscription worker(a.s, "q");
+  for (int i = 0; i < 2; ++i) {
+    message m = jobs("{\"plain\":1}\n");
+    m.id = "refresh";
+    a.s.must_publish({m});
+    EXPECT_EQ(a.s.settle(retrying(worker.next())).status, settle_status::settled);
+  }
+  EXPECT_EQ(in_store().delayed, 2u);
+}
+
+TEST_P(hand_overs, a_message_comes_back_without_the_jobs_of_its_checkpoints) {
+  side a(*this, "a");
+  const message m = jobs(line(1) + line(2) + line(3));
+  a.s.must_publish({m});
+  subscription worker(a.s, "q");
+  for (const std::string& left : {line_with_id(m, 2) + line_with_id(m, 3), line_with_id(m, 3)}) {
+    settlement s = retrying(worker.next());
+    s.final = false;
+    s.publish.insert(s.publish.begin(), m)->data = body(left);
+    EXPECT_EQ(a.s.settle(s).status, settle_status::settled);
+    lose_memory_deliveries(a.broker->inner());
+  }
+  const delivery last = worker.next();
+  EXPECT_EQ(last.msg.jobs, 1u);
+  EXPECT_NE(body_of(last).find(m.id + "/3"), std::string::npos);
+  EXPECT_EQ(a.s.settle(retrying(last)).status, settle_status::settled);
+  EXPECT_EQ(in_store().delayed, 3u);
+}
+
+TEST_P(hand_overs, of_two_copies_only_one_goes_on_also_among_others) {
+  side a(*this, "a");
+  const message m = jobs(line(1));
+  a.s.must_publish({m});
+  subscription worker(a.s, "q");
+  EXPECT_EQ(a.s.settle(retrying(worker.next())).status, settle_status::settled);
+  a.s.must_publish({jobs(line(2)), m, jobs(line(3))});
+  std::vector<settlement> all;
+  for (const delivery& d : worker.next(3)) all.push_back(retrying(d));
+  std::vector<settle_status> outcomes;
+  for (const settle_outcome& each : a.s.settle(all)) outcomes.push_back(each.status);
+  EXPECT_EQ(outcomes, (std::vector{settle_status::settled, settle_status::fenced, settle_status::settled}));
+  EXPECT_EQ(in_store().delayed, 3u);
+}
+
+TEST_P(hand_overs, a_payment_that_has_begun_says_so_when_it_comes_back) {
+  side a(*this, "a");
+  message m = jobs(line(1));
+  m.headers.push_back({kHeaderMaxCrashes, "1"});
+  a.s.must_publish({m});
+  subscription worker(a.s, "q");
+  static_cast<void>(worker.next());
+  lose_memory_deliveries(a.broker->inner());
+  const delivery unbegun = worker.next();
+  EXPECT_EQ(unbegun.msg.find_header(kHeaderBegun), nullptr);
+  settlement begin;
+  begin.token = unbegun.token;
+  begin.final = false;
+  begin.publish.emplace_back(m).headers.push_back({kHeaderBegun, "1"});
+  EXPECT_EQ(a.s.settle(begin).status, settle_status::settled);
+  lose_memory_deliveries(a.broker->inner());
+  EXPECT_NE(worker.next().msg.find_header(kHeaderBegun), nullptr);
+}
+
+TEST_P(hand_overs, a_job_frees_its_key_when_it_ends_in_the_store) {
+  side a(*this, "a");
+  const auto send = [&a] {
+    message m = jobs(line(1));
+    m.due = wall_clock_now() + 50;
+    m.headers.push_back({kHeaderClaim, claim_text({held_until::end, m.due + 600'000, m.id + "/1", "key"})});
+    return a.s.publish(m).existing;
+  };
+  EXPECT_EQ(send(), "");
+  subscription worker(a.s, "q");
+  const delivery d = worker.next();
+  EXPECT_EQ(send(), d.msg.id + "/1");
+  settlement s;
+  s.token = d.token;
+  s.released.push_back({"key", d.msg.id + "/1"});
+  EXPECT_EQ(a.s.settle(s).status, settle_status::settled);
+  EXPECT_EQ(send(), "");
+}
+
+TEST_P(hand_overs, ordered_jobs_and_those_that_need_no_store_while_it_is_down_stay_with_the_broker) {
+  side a(*this, "a");
+  const std::string ordered = ordered_queue("q", 0);
+  a.s.declare(ordered);
+  a.s.must_publish({jobs(line(1), ordered), next_week(line(2), ordered)});
+  subscription in_order(a.s, ordered);
+  EXPECT_EQ(a.s.settle(retrying(in_order.next())).status, settle_status::settled);
+  EXPECT_EQ(in_broker(ordered).delayed, 2u);
+  a.store->is_down = true;
+  a.s.must_publish({jobs(line(1)), next_week(line(2))});
+  subscription worker(a.s, "q");
+  EXPECT_EQ(a.s.settle(retrying(worker.next())).status, settle_status::settled);
+  EXPECT_EQ(in_broker().delayed, 2u);
+  EXPECT_EQ(a.store->transactions, 0);
+}
+
+TEST_P(hand_overs, another_virtual_host_neither_sees_nor_adds_jobs_until_it_parks_one) {
+  side b(*this, "b");
+  b.s.must_publish({next_week(line(1))});
+  side a(*this, "a");
+  a.s.must_publish({next_week(line(2))});
+  EXPECT_EQ(in_store().delayed, 1u);
+  EXPECT_EQ(in_broker().delayed, 1u);
+  EXPECT_EQ(a.s.purge("q").first, 1u);
+  EXPECT_EQ(in_store().delayed, 1u);
+
+  a.s.must_publish({jobs(line(3))});
+  subscription worker(a.s, "q");
+  settlement s;
+  s.token = worker.next().token;
+  s.changed_gates().parked.push_back({jobs(line(4)), "a/1", 0, {"job a/1 0"}});
+  EXPECT_EQ(a.s.settle(s).status, settle_status::settled);
+  EXPECT_EQ(body_of(worker.next()), line(4));
+}
+
+INSTANTIATE_TEST_SUITE_P(stores, hand_overs, testing::Values("sqlite", "postgresql"));
+
+}  // namespace
+}  // namespace hand_overs_test
