@@ -94,6 +94,7 @@ nav:
       - postgresql.md
       - rabbitmq.md
       - rabbitmq-differences.md
+      - rabbitmq-without-sql.md
       - rabbitmq-clusters.md
       - redis.md
       - security.md

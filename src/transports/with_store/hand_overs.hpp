@@ -1,4 +1,4 @@
-/// The one step by which jobs cross from the broker to its SQL store (docs/adr/0066-rabbitmq-carries-a-job-once.md).
+/// The one step by which jobs cross from the broker to its SQL store (docs/adr/0067-rabbitmq-carries-a-job-once.md).
 /// Hand-overs that wait at the same time share a transaction. Used on the loop only.
 #pragma once
 

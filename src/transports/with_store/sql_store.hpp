@@ -1,4 +1,4 @@
-/// A broker with a SQL store next to it (docs/adr/0066-rabbitmq-carries-a-job-once.md).
+/// A broker with a SQL store next to it (docs/adr/0067-rabbitmq-carries-a-job-once.md).
 ///
 /// The broker carries a job's first delivery. A job that does not end there moves into the store, and is then a job of
 /// that SQL broker. Delayed jobs, children and replays start there. From the outside to the inside:
