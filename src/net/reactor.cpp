@@ -8,10 +8,17 @@
 #include <algorithm>
 #include <cerrno>
 #include <system_error>
+#include <utility>
 
 #include "base/signals_blocked.hpp"
 
 namespace leveret::core::net {
+namespace {
+
+// The reactor to which the current thread is lent, until a post would have woken it.
+thread_local const reactor* lent_to = nullptr;
+
+}  // namespace
 
 reactor::reactor() : event_(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)) {
   if (event_ < 0) throw std::system_error(errno, std::generic_category(), "cannot make an eventfd for a connection");
@@ -30,17 +37,49 @@ void reactor::start(const std::string& name) {
 }
 
 void reactor::post(task t) {
-  bool wake = false;
   {
     const std::lock_guard lock(mutex_);
     if (stopping_) return;
-    wake = posted_.empty() && !looks_away_;
     posted_.push_back(std::move(t));
+    if (posted_.size() > 1 || looks_away_) return;
   }
-  if (wake) {
-    const std::uint64_t one = 1;
-    [[maybe_unused]] const ssize_t written = ::write(event_, &one, sizeof one);  // full: the thread is awake already
+  if (lent_to == this) {
+    lent_to = nullptr;
+  } else {
+    wake();
   }
+}
+
+void reactor::wake() const {
+  const std::uint64_t one = 1;
+  [[maybe_unused]] const ssize_t written = ::write(event_, &one, sizeof one);  // full: the thread is awake already
+}
+
+void reactor::lend_thread(const std::function<void()>& hand_over) {
+  lent_to = this;
+  try {
+    hand_over();
+    if (std::exchange(lent_to, nullptr) == this || run_in_place()) return;
+  } catch (...) {
+    lent_to = nullptr;
+    wake();
+    throw;
+  }
+  wake();
+}
+
+// Returns whether the thread can sleep on.
+bool reactor::run_in_place() {
+  const std::unique_lock in_round(round_mutex_, std::try_to_lock);
+  if (!in_round.owns_lock() || !std::exchange(polls_, false)) return false;
+  run_posted();
+  run_round_end();
+  std::vector<pollfd> descriptors;
+  std::vector<pollable*> owners;
+  prepare(descriptors, owners);
+  const auto is_same = [](const pollfd& a, const pollfd& b) { return a.fd == b.fd && a.events == b.events; };
+  polls_ = owners == owners_ && std::equal(descriptors.begin(), descriptors.end(), descriptors_.begin(), is_same);
+  return polls_ && round_end_.empty() && (timers_.empty() || timers_.begin()->first.first >= polls_until_);
 }
 
 void reactor::stop() {
@@ -48,8 +87,7 @@ void reactor::stop() {
     const std::lock_guard lock(mutex_);
     stopping_ = true;
   }
-  const std::uint64_t one = 1;
-  [[maybe_unused]] const ssize_t written = ::write(event_, &one, sizeof one);
+  wake();
   if (thread_.joinable()) thread_.join();
 }
 
@@ -121,9 +159,22 @@ bool reactor::look_away() {
   return true;
 }
 
+void reactor::prepare(std::vector<pollfd>& descriptors, std::vector<pollable*>& owners) {
+  pollables_.erase(std::remove(pollables_.begin(), pollables_.end(), nullptr), pollables_.end());
+  descriptors.assign(1, pollfd{event_, POLLIN, 0});
+  owners.assign(1, nullptr);
+  for (std::size_t i = 0; i < pollables_.size(); ++i) {  // NOLINT(modernize-loop-convert): it may grow meanwhile
+    pollable* const p = pollables_[i];
+    if (p == nullptr) continue;
+    const auto [descriptor, events] = p->prepare();
+    if (descriptor < 0) continue;
+    descriptors.push_back(pollfd{descriptor, events, 0});
+    owners.push_back(p);
+  }
+}
+
 void reactor::run() {
-  std::vector<pollfd> descriptors;
-  std::vector<pollable*> owners;
+  std::unique_lock in_round(round_mutex_);
   while (true) {
     run_posted();
     run_timers();
@@ -132,17 +183,7 @@ void reactor::run() {
       const std::lock_guard lock(mutex_);
       if (stopping_ && posted_.empty()) break;
     }
-    pollables_.erase(std::remove(pollables_.begin(), pollables_.end(), nullptr), pollables_.end());
-    descriptors.assign(1, pollfd{event_, POLLIN, 0});
-    owners.assign(1, nullptr);
-    for (std::size_t i = 0; i < pollables_.size(); ++i) {  // NOLINT(modernize-loop-convert): it may grow meanwhile
-      pollable* const p = pollables_[i];
-      if (p == nullptr) continue;
-      const auto [descriptor, events] = p->prepare();
-      if (descriptor < 0) continue;
-      descriptors.push_back(pollfd{descriptor, events, 0});
-      owners.push_back(p);
-    }
+    prepare(descriptors_, owners_);
     const bool looked_away = look_away();
     // `prepare` may have found work for this round (a lost connection), and other threads may have posted.
     int timeout = -1;
@@ -153,16 +194,21 @@ void reactor::run() {
           std::chrono::ceil<std::chrono::milliseconds>(timers_.begin()->first.first - clock::now()).count();
       timeout = static_cast<int>(std::clamp<std::int64_t>(wait, 0, 60'000));
     }
-    if (::poll(descriptors.data(), descriptors.size(), timeout) <= 0) continue;
-    if (descriptors[0].revents != 0) {
+    polls_ = true;
+    polls_until_ = timers_.empty() ? clock::time_point::max() : timers_.begin()->first.first;
+    in_round.unlock();
+    const int ready = ::poll(descriptors_.data(), descriptors_.size(), timeout);
+    in_round.lock();
+    if (!std::exchange(polls_, false) || ready <= 0) continue;
+    if (descriptors_[0].revents != 0) {
       std::uint64_t count = 0;
       [[maybe_unused]] const ssize_t got = ::read(event_, &count, sizeof count);
     }
-    for (std::size_t i = 1; i < descriptors.size(); ++i) {
-      if (descriptors[i].revents == 0) continue;
+    for (std::size_t i = 1; i < descriptors_.size(); ++i) {
+      if (descriptors_[i].revents == 0) continue;
       // Callbacks of an earlier one may have removed this one.
-      if (std::find(pollables_.begin(), pollables_.end(), owners[i]) == pollables_.end()) continue;
-      owners[i]->ready(descriptors[i].revents);
+      if (std::find(pollables_.begin(), pollables_.end(), owners_[i]) == pollables_.end()) continue;
+      owners_[i]->ready(descriptors_[i].revents);
     }
   }
   // Cleared here, because what the tasks own (connections, for example) removes itself from the list of pollables.

@@ -1,10 +1,14 @@
 /// The I/O thread for connections to a server: one poll() over its few sockets, an eventfd for posts from other
 /// threads, and timers. Connections and everything that uses them (on RabbitMQ the publisher, consumers and operations)
-/// run on this one thread, so none of them needs a lock. Other threads enter only through `post`.
+/// run on this one thread, so none of them needs a lock. Other threads enter only through `post`, or take the
+/// thread's place while it sleeps (`lend_thread`).
 #pragma once
+
+#include <poll.h>
 
 #include <chrono>
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <mutex>
 #include <string>
@@ -45,6 +49,10 @@ class reactor {
   void start(const std::string& name);
   /// Any thread. After `stop`, the task is dropped.
   void post(task t);
+  /// Calls `hand_over`. If that posts while the I/O thread sleeps, the calling thread runs the posts and writes their
+  /// output itself, and the I/O thread sleeps on until the answer comes. The caller must not hold a lock. Not with TLS,
+  /// whose writes may raise SIGPIPE in the caller's thread.
+  void lend_thread(const std::function<void()>& hand_over);
   /// Ends the thread after the current round. Earlier posts still run. Any thread but its own.
   void stop();
 
@@ -70,12 +78,22 @@ class reactor {
   void run_timers();
   void run_round_end();
   bool look_away();
+  void wake() const;
+  void prepare(std::vector<pollfd>& descriptors, std::vector<pollable*>& owners);
+  [[nodiscard]] bool run_in_place();
 
   int event_ = -1;
   std::mutex mutex_;  // guards the next three; a leaf, never held while a task runs
   std::vector<task> posted_;
   bool stopping_ = false;
   bool looks_away_ = false;  // the thread pauses, and need not be woken because it continues by itself
+
+  /// Guards everything below. The thread holds it except in poll(), and only the thread ever waits for it.
+  std::mutex round_mutex_;
+  std::vector<pollfd> descriptors_;  // of that poll()
+  std::vector<pollable*> owners_;
+  bool polls_ = false;  // the thread is in poll(), and its descriptors are still the right ones
+  clock::time_point polls_until_{};
 
   clock::duration moderated_{};
   std::map<std::pair<clock::time_point, timer_id>, task> timers_;

@@ -17,6 +17,7 @@
 #include <system_error>
 #include <thread>
 
+#include "base/signals_blocked.hpp"
 #include "base/typed_text.hpp"
 
 namespace leveret::core::net {
@@ -140,7 +141,7 @@ void socket::open(std::function<void()> wake) {
   }
   lookup_->target = &reactor_;
   lookup_->wake = std::move(wake);
-  // The new thread inherits the blocked signals of this one.
+  const signals_blocked blocked;  // for the new thread; this one may be the program's (reactor::lend_thread)
   std::thread([shared = lookup_, host = where_.host, port = where_.port] {
     std::vector<address> found;
     const int status = resolve(host, port, 0, found);

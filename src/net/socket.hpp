@@ -55,6 +55,8 @@ class socket {
   [[nodiscard]] io write(const iovec* parts, int count, std::size_t& size);
   /// Whether there is buffered input that polling `descriptor` does not report.
   [[nodiscard]] bool holds_input() const noexcept;
+  /// Whether a read of this size has emptied the socket, so that another one before the next poll() would be wasted.
+  [[nodiscard]] bool was_all(std::size_t size) const noexcept { return tls_ == nullptr && size < 4096; }
   void close();
 
  private:

@@ -191,11 +191,15 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
     // The loop's clock may belong to a test, and the I/O thread uses a real one.
     const auto until = reactor::clock::now() + (deadline - loop_.now());
     const auto shared = std::make_shared<std::vector<message>>(std::move(messages));
-    run([this, shared, until, tell = on_loop(std::move(then))](bool open) {
-      if (open) return sender_.publish(std::move(*shared), until, tell);
+    run([this, shared, until, then = std::move(then)](bool open) {
+      if (open) return sender_.publish(std::move(*shared), until, on_loop(then, true));
       publish_outcome never{publish_status::refused, closed_failure("publish"), {}};
-      tell(std::vector<publish_outcome>(shared->size(), never));
+      on_loop(then)(std::vector<publish_outcome>(shared->size(), never));
     });
+  }
+
+  void lend_thread(const std::function<void()>& hand_over) override {
+    servers_.front().tls || loop_.on_loop() ? hand_over() : reactor_.lend_thread(hand_over);
   }
 
   subscription_id subscribe(const std::string& queue, window w, subscriber events) override {
@@ -231,7 +235,11 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
 
   void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) override {
     const auto shared = std::make_shared<std::vector<settlement>>(std::move(settlements));
-    run([this, shared, tell = on_loop(std::move(then))](bool open) {
+    run([this, shared, then = std::move(then)](bool open) {
+      // A worker logs retries and dead jobs. A log that blocks must not stop this thread's heartbeats.
+      const auto is_quiet = [](const settlement& s) { return s.publish.empty() && s.dead.empty(); };
+      const bool is_short = open && std::all_of(shared->begin(), shared->end(), is_quiet);
+      const auto tell = on_loop(then, is_short);
       if (open) return dead_losses_.settle(std::move(*shared), tell);
       settle_outcome never{settle_status::failed, closed_failure("settle a delivery").text};
       tell(std::vector<settle_outcome>(shared->size(), never));
@@ -379,11 +387,15 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
     for (const auto& call : calls) call(false);
   }
 
-  /// Returns a callback for any thread, which calls `then` on the loop.
+  /// Returns a callback for any thread, which calls `then` on the loop. If `then` `is_short`, the callback is for the
+  /// I/O thread only, which may run it in the loop's place.
   template <class... T>
-  [[nodiscard]] std::function<void(T...)> on_loop(std::function<void(T...)> then) {
-    return [this, then = std::move(then)](T... values) {
-      loop_.post([then, all = std::make_tuple(std::move(values)...)]() mutable { std::apply(then, std::move(all)); });
+  [[nodiscard]] std::function<void(T...)> on_loop(std::function<void(T...)> then, bool is_short = false) {
+    return [this, is_short, then = std::move(then)](T... values) {
+      loop::task call = [then, all = std::make_tuple(std::move(values)...)]() mutable {
+        std::apply(then, std::move(all));
+      };
+      is_short ? loop_.post_or_run(std::move(call)) : loop_.post(std::move(call));
     };
   }
 

@@ -8,8 +8,11 @@
 
 #include <chrono>
 #include <cstdint>
+#include <functional>
 #include <future>
+#include <memory>
 #include <stdexcept>
+#include <thread>
 #include <utility>
 
 namespace leveret::core::net::reactor_test {
@@ -112,6 +115,52 @@ TEST(reactor, a_pause_does_not_outlive_what_is_posted_again_and_again) {
   }
   EXPECT_EQ(ran, 200);
   r.stop();
+}
+
+namespace {
+
+/// Runs `task` in a round of the calling thread. That needs a reactor that sleeps, so it tries until then.
+void run_lent(reactor& r, const std::function<void()>& task) {
+  const std::thread::id own = std::this_thread::get_id();
+  for (bool was_lent = false; !was_lent; std::this_thread::yield()) {
+    const auto ran = std::make_shared<std::promise<bool>>();
+    r.lend_thread([&] {
+      r.post([&task, own, ran] {
+        if (std::this_thread::get_id() == own) task();
+        ran->set_value(std::this_thread::get_id() == own);
+      });
+    });
+    was_lent = get(ran->get_future());
+  }
+}
+
+}  // namespace
+
+TEST(reactor, notices_the_sockets_timers_and_posts_that_a_lent_thread_has_added) {
+  source input;
+  std::promise<void> timer;
+  std::promise<void> posted;
+  reactor r;
+  r.start("reactor");
+  run_lent(r, [&] { r.add(&input); });
+  get(input.seen.get_future());
+  run_lent(r, [&] { r.after(milliseconds(1), [&] { timer.set_value(); }); });
+  get(timer.get_future());
+  run_lent(r, [&] { r.post([&] { posted.set_value(); }); });
+  get(posted.get_future());
+}
+
+TEST(reactor, runs_what_was_posted_before_a_hand_over_threw) {
+  std::promise<void> posted;
+  reactor r;
+  r.start("reactor");
+  run_lent(r, [] {});
+  const auto hand_over = [&] {
+    r.post([&] { posted.set_value(); });
+    throw std::runtime_error("closed");
+  };
+  EXPECT_THROW(r.lend_thread(hand_over), std::runtime_error);
+  get(posted.get_future());
 }
 
 }  // namespace leveret::core::net::reactor_test

@@ -231,7 +231,7 @@ void connection::read() {
       body_end_ = body_left_ == 0;
     }
     in_end_ += size - to_body;
-    if (!parse()) return;
+    if (!parse() || socket_.was_all(size)) return;
   }
   // TLS may have decrypted bytes that poll() does not know.
   if (socket_.holds_input()) {

@@ -163,7 +163,7 @@ void connection::read() {
     }
     last_sign_ = net::reactor::clock::now();
     replies_.feed(in_.data(), size);
-    if (!take_replies()) return;
+    if (!take_replies() || socket_.was_all(size)) return;
   }
   // poll() reports data that is still in the socket, but TLS may have decrypted bytes that poll() does not know.
   if (socket_.holds_input()) {

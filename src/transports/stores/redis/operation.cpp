@@ -142,8 +142,8 @@ void operation::set_failure(std::size_t index, errc code, const std::string& why
   outcomes_[index] = failure{code, "cannot " + doing(index) + " in " + where + ": " + why};
 }
 
-void operation::tell(loop& to) {
-  to.post([answer = std::move(then), outcomes = std::move(outcomes_)]() mutable { answer(std::move(outcomes)); });
+loop::task operation::telling() {
+  return [answer = std::move(then), outcomes = std::move(outcomes_)]() mutable { answer(std::move(outcomes)); };
 }
 
 maybe_failure first_failure(const std::vector<maybe_failure>& all) {

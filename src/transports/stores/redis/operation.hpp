@@ -42,8 +42,8 @@ class operation {
   /// Fails everything that has no reply.
   void fail(errc code, const std::string& why, const std::string& where);
 
-  /// Calls back, on the loop.
-  void tell(loop& to);
+  /// The task that calls back, for the loop.
+  [[nodiscard]] loop::task telling();
 
   // These get the index of a command.
   std::function<std::string(std::size_t)> doing;  ///< for errors

@@ -115,7 +115,7 @@ class redis_store final : public backend, parts::result_store {
 
   void refuse_closed(operation& op) {
     op.fail(errc::closed, "the store is closed; open it again", where_);
-    op.tell(loop_);
+    loop_.post(op.telling());
   }
 
   void take_calls() {
@@ -128,7 +128,7 @@ class redis_store final : public backend, parts::result_store {
       if (phase_ != phase::open) {
         refuse_closed(*op);
       } else if (op->all_answered()) {
-        op->tell(loop_);  // nothing was asked for
+        loop_.post(op->telling());  // nothing was asked for
       } else {
         op->deadline = reactor_.after(limits_.connect_timeout, [this, op] { too_late(op); });
         open_.insert(op);
@@ -168,7 +168,7 @@ class redis_store final : public backend, parts::result_store {
     op->ended = true;
     reactor_.cancel(op->deadline);
     open_.erase(op);
-    op->tell(loop_);
+    loop_.post_or_run(op->telling());
   }
 
   void too_late(const operation_ptr& op) {
