@@ -43,6 +43,8 @@ _SHARED_WAIT = 0.5
 """Seconds after which a waiting thread checks whether another thread or an event loop received its result."""
 _SHARED_FOR = 1.0
 """Seconds in which jobs that are looked up share their message's results. Another program may erase some of them."""
+_SHORTEST_PAUSE = 0.002
+"""Seconds between the first requests of a wait to a store."""
 _AHEAD = 100
 """For how many jobs `look_ahead` asks the store."""
 _TOLD_AFTER = 1.0
@@ -144,7 +146,8 @@ class Outcomes:
         deadline = None if timeout is None else time.monotonic() + timeout
         self.kept.notice_fork()
         replayed = False
-        told_at = time.monotonic() + _TOLD_AFTER
+        began = time.monotonic()
+        told_at = began + _TOLD_AFTER
         watch = Watch(self, message, line)
         while not (watch.is_due() and (row := watch.look())):
             left = _SHARED_WAIT if deadline is None else min(deadline - time.monotonic(), _SHARED_WAIT)
@@ -169,7 +172,7 @@ class Outcomes:
                 replayed = True
                 continue
             try:
-                chunks = self._take(message, left)
+                chunks = self._take(message, left, time.monotonic() - began)
             finally:
                 with self.kept.changed:
                     part.taking = False
@@ -279,15 +282,15 @@ class Outcomes:
         stored = self._is_stored(message)
         return (self.connection.client() if stored else self._client), stored
 
-    def _take(self, message: int, seconds: float) -> list[bytes]:
-        """Wait up to `seconds` for outcomes of one message, and return the new ones."""
+    def _take(self, message: int, seconds: float, waited: float) -> list[bytes]:
+        """Wait up to `seconds` for outcomes of one message, and return the new ones. A short wait asks more often."""
         ids = [self.messages[message][0]]
         if not self._is_stored(message):
             return [chunk for _, _, _, chunk in wait(lambda limit: self._client.take_results(ids, limit), seconds)]
         # The store returns everything that it has each time, so known chunks are left out.
         chunks = self.kept.unknown(message, [chunk for _, _, _, chunk in self.connection.client().fetch_results(ids)])
         if not chunks:
-            time.sleep(min(seconds, LOOK_AGAIN))
+            time.sleep(min(seconds, LOOK_AGAIN, _SHORTEST_PAUSE + waited / 8))
         return chunks
 
     def _is_pushed(self, message: int) -> bool:
