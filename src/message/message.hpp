@@ -26,6 +26,8 @@ inline constexpr const char* kHeaderCrashes = "x-leveret-crashes";  ///< crashes
 inline constexpr const char* kHeaderSuspect = "x-leveret-suspect";  ///< "batch" or "single", see tracker.hpp
 inline constexpr const char* kHeaderMaxCrashes = "x-leveret-max-crashes";  ///< 1: no fault starts a job twice
 inline constexpr const char* kHeaderEnded = "x-leveret-ended";             ///< the queue for notices of its ended jobs
+/// The sender reads the results from the store, so a worker with a store need not push them through the broker.
+inline constexpr const char* kHeaderNoPush = "x-leveret-no-push";
 
 struct header {
   std::string name;
@@ -69,6 +71,7 @@ struct result_chunk {
   std::uint32_t last_line = 0;
   std::string data;
   std::vector<start> starts = {};  ///< in any order; only for notices of ended jobs, and not stored
+  bool push = true;                ///< false: once a store has it, it need not go to `reply` (kHeaderNoPush)
 };
 
 /// Identifies one delivery at the transport that made it. The transport object never reuses it.

@@ -25,6 +25,7 @@ client::client(const std::string& url, client_options options) : state_(std::mak
   state_->broker = open_transport(url, state_->events, state_->options.lim, store_need::later);
   state_->keeps_results = state_->broker->results() != nullptr;
   state_->makes_queue = state_->broker->behaviour().reply_queues;
+  state_->has_store = state_->makes_queue && state_->keeps_results;
 }
 
 client::~client() { close(std::chrono::milliseconds(0)); }

@@ -121,7 +121,8 @@ class client {
   [[nodiscard]] std::optional<sending_query> query_to_send(const std::vector<unsent_job>& jobs, bool wait);
 
   /// The result chunks of these messages that have come since the last call. Waits for the first one until `deadline`.
-  /// Empty if the deadline has passed. Each chunk is returned once. Throws broker_unavailable, closed.
+  /// Empty if the deadline has passed. Each chunk is returned once, unless it comes from RabbitMQ and its store: there,
+  /// the first messages get their results soonest (store_looks.hpp). Throws broker_unavailable, closed.
   [[nodiscard]] std::vector<result_chunk> take_results(const std::vector<std::string>& message_ids,
                                                        clock::time_point deadline);
   /// The results of these messages are not needed any more. Drops those that have come, and those that will come.

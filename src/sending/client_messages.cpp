@@ -107,10 +107,17 @@ void client::state::publish(const envelope& e, std::string_view lines, std::uint
                             const on_answer& then) {
   const clock::time_point deadline = since + options.publish_deadline;
   const std::uint32_t shard = take_shard(e);
-  const message m = compose(e, shard, lines, jobs);
+  message m = compose(e, shard, lines, jobs);
   const bool chosen = !e.chosen_id.empty();
   const published made{chosen ? e.chosen_id : m.id, chosen && keeps_results ? 0 : jobs};
-  if (!m.reply.empty() && made.jobs != 0) want(made.id, chosen ? id_since(m.data.view()) : 0);
+  bool is_waived = false;
+  if (has_store && !m.reply.empty()) {
+    const std::lock_guard<std::mutex> lock(mutex);
+    // The result of a chosen id is always looked up. Its push only tells when the job's progress can be dropped.
+    is_waived = chosen ? progress.empty() : !options.takes_results || looks.waive();
+  }
+  if (is_waived) m.headers.push_back({kHeaderNoPush, "1"});
+  if (!m.reply.empty() && made.jobs != 0) want(made.id, chosen ? id_since(m.data.view()) : 0, is_waived);
   if (e.shards == 1) {
     publish(m, made, deadline, true, then);
     return;

@@ -53,7 +53,12 @@ std::vector<result_chunk> client::take_results(const std::vector<std::string>& m
   };
   s.broker->expect_results(deadline);
   std::unique_lock<std::mutex> lock(s.mutex);
-  s.results_came.wait_until(lock, deadline, take);
+  for (bool is_over = false; !is_over;) {
+    const clock::time_point until = s.has_store ? std::min(deadline, s.look_in_store(message_ids, lock)) : deadline;
+    ++s.looks.waits;
+    is_over = s.results_came.wait_until(lock, until, take) || until == deadline;
+    --s.looks.waits;
+  }
   if (taken.empty() && s.closed) throw leveret::closed("closed while waiting for results from " + s.broker->where());
   if (taken.empty() && s.not_watching) throw_error(s.not_watching->code, s.not_watching->text);
   return taken;
@@ -187,7 +192,7 @@ void client::state::watch_results() {
 }
 
 void client::state::on_result(result_chunk chunk) {
-  const std::lock_guard<std::mutex> lock(mutex);
+  std::unique_lock<std::mutex> lock(mutex);
   // The results of such jobs are read from the store, so no caller says when their progress can be dropped.
   const auto is_looked_up = [this](std::string_view message) { return keeps_results && !is_unique_id(message); };
   if (chunk.first_line == 0) {  // progress
@@ -198,6 +203,15 @@ void client::state::on_result(result_chunk chunk) {
     progress[std::string(message)][line] = std::move(chunk.data);
     results_came.notify_all();
     return;
+  }
+  if (has_store && is_unique_id(chunk.id) && looks.take_turn_to_compare()) {
+    const auto compared = [this](const std::vector<result_chunk>& stored, const maybe_failure& /*why*/) {
+      const std::lock_guard<std::mutex> held(mutex);
+      looks.has_workers_store = looks.has_workers_store || !stored.empty();
+    };
+    lock.unlock();
+    ask_or_fail([&](transport& t) { t.results()->fetch({chunk.id}, compared); }, [](const maybe_failure&) {});
+    lock.lock();
   }
   if (is_looked_up(chunk.id) && progress.count(chunk.id) != 0) {
     finished_with_progress.push_back(chunk.id);
@@ -211,16 +225,55 @@ void client::state::on_result(result_chunk chunk) {
   if (const unix_ms since = take_mark(chunk);
       since != 0 && since < found->second.id_since && chunk.data == kCancelledAlone)
     return;
+  if (has_store) {
+    found->second.in_store.add(chunk);
+    found->second.in_store.looked = clock::now();
+  }
   found->second.came.push_back(std::move(chunk));
+  lock.unlock();  // or the woken thread would sleep again for the lock
   results_came.notify_all();
 }
 
-void client::state::want(const std::string& id, unix_ms id_since) {
+client::clock::time_point client::state::look_in_store(const std::vector<std::string>& message_ids,
+                                                       std::unique_lock<std::mutex>& lock) {
+  store_looks::pass pass(looks);
+  std::vector<std::string> due;
+  for (const std::string& id : message_ids) {
+    const auto found = wanted.find(id);
+    if (found != wanted.end() && pass.take_turn(found->second.in_store)) due.push_back(id);
+  }
+  if (due.empty()) return pass.next_pass();
+  // After a failure the wait goes on, as it does while the broker is away.
+  const auto answered = [this, due](std::vector<result_chunk> chunks, const maybe_failure& /*why*/) {
+    std::unique_lock<std::mutex> held(mutex);
+    for (const std::string& id : due) {
+      if (const auto found = wanted.find(id); found != wanted.end()) found->second.in_store.is_asked = false;
+    }
+    bool has_news = false;
+    for (result_chunk& chunk : chunks) {
+      const auto found = wanted.find(chunk.id);
+      if (found == wanted.end() || !found->second.in_store.add(chunk)) continue;
+      found->second.came.push_back(std::move(chunk));
+      has_news = true;
+    }
+    if (!has_news) return;
+    looks.found = clock::now();
+    held.unlock();
+    results_came.notify_all();
+  };
+  lock.unlock();
+  ask_or_fail([&](transport& t) { t.results()->fetch(due, answered); }, [](const maybe_failure&) {});
+  lock.lock();
+  return pass.next_pass();
+}
+
+void client::state::want(const std::string& id, unix_ms id_since, bool is_waived) {
   if (!options.takes_results) return;
   const std::lock_guard<std::mutex> lock(mutex);
   wanted_results& results = wanted[id];
   ++results.sends;
   results.id_since = id_since;
+  results.in_store.is_waived = is_waived;
   const auto is_cancelled = [](const result_chunk& end) { return end.data == kCancelledAlone; };
   results.came.erase(std::remove_if(results.came.begin(), results.came.end(), is_cancelled), results.came.end());
 }

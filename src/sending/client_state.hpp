@@ -27,6 +27,7 @@
 #include "sending/chosen_id.hpp"
 #include "sending/client.hpp"
 #include "sending/staggered_wakeup.hpp"
+#include "sending/store_looks.hpp"
 
 namespace leveret::core {
 
@@ -54,7 +55,9 @@ struct client::state final : message_publisher {
     std::vector<result_chunk> came;
     std::uint32_t sends = 0;  ///< that have not forgotten them; several if a chosen id was used again
     unix_ms id_since = 0;     ///< of the newest send
+    store_looks::entry in_store;
   };
+  store_looks looks;  ///< used if the client `has_store`
   std::unordered_map<std::string, wanted_results> wanted;
   /// The latest progress of jobs by message and line, on brokers that send it with results.
   std::unordered_map<std::string, std::map<std::uint32_t, std::string>> progress;
@@ -66,6 +69,7 @@ struct client::state final : message_publisher {
   bool keeps_results = false;  ///< the broker stores results for later queries, so they need not be read
   id_clock ids;
   bool makes_queue = false;          ///< the broker creates a queue for the results of this client alone
+  bool has_store = false;            ///< results come through that queue, and are in a store too
   staggered_wakeup senders{events};  // threads that wait for a single job to be stored
   coalescer one_by_one;              // last, because its calls use everything above
 
@@ -191,8 +195,10 @@ struct client::state final : message_publisher {
   /// delay the others.
   void watch_results();
   void on_result(result_chunk chunk);
+  /// Asks the store for those messages whose turn it is, without waiting. Returns when to call it again.
+  clock::time_point look_in_store(const std::vector<std::string>& message_ids, std::unique_lock<std::mutex>& lock);
   /// Keeps the results of a message for `take_results`, until `unwant`.
-  void want(const std::string& id, unix_ms id_since = 0);
+  void want(const std::string& id, unix_ms id_since = 0, bool is_waived = false);
   void unwant(const std::string& id);
 };
 

@@ -160,9 +160,11 @@ std::vector<std::uint32_t> lines_of(const message& m) {
 }
 
 /// Creates notices for the ended jobs in `failures` and the results. Afterwards drops results that no sender wants.
+/// Marks those that need no push.
 void tell_ends(planned& plan, const work& w, const std::vector<failed_line>& failures, unix_ms now,
                line_returner& returner) {
   const message& m = w.what().msg;
+  for (result_chunk& result : plan.what.results) result.push = m.find_header(kHeaderNoPush) == nullptr;
   if (m.headers.empty() || m.find_header(kHeaderEnded) == nullptr) return;
   plan.ended.add(w, plan.what.results, failures, now, returner);
   if (m.reply.empty()) plan.what.results.clear();

@@ -355,6 +355,9 @@ class storing_transport final : public forwarding_transport, parts::result_store
         if (why && failed == nullptr) failed = &*why;
       }
       if (failed == nullptr) {
+        std::vector<result_chunk>& pushed = waiting.settlements[i].results;
+        const auto is_waived = [](const result_chunk& each) { return !each.push; };
+        pushed.erase(std::remove_if(pushed.begin(), pushed.end(), is_waived), pushed.end());
         stored.add(waiting.places[i], std::move(waiting.settlements[i]));
       } else {
         all.outcomes[waiting.places[i]] = {settle_status::failed, failed->text};
