@@ -64,7 +64,7 @@ class Row:
     @property
     def less_is_better(self) -> bool:
         """Whether the figures are times, memory or load."""
-        return self.unit in {"µs", "ms", "MB", "MiB", "queries/s", "queries/job", "bytes/s"}
+        return self.unit in {"µs", "ms", "MB", "MiB", "queries/s", "queries/job", "frames/100 jobs", "bytes/s"}
 
     @property
     def best(self) -> float:

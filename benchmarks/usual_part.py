@@ -25,6 +25,7 @@ from environments import python_and_version
 from latency_part import percentile
 from measure import Contender, NotMeasuredError, Row, compare, last_lines, processor_seconds, running, sharing, tree
 from peers_part import CELERY, DRAMATIQ, HUEY, OURS, PROCESSES, TASKIQ, Peer
+from support.amqp_proxy import AmqpProxy
 from support.postgresql_server import PostgresServer
 from support.rabbitmq_node import RabbitNode
 from support.redis_server import RedisServer
@@ -42,6 +43,9 @@ USUAL = 4
 SEND, SLOW_SEND = f"a send of {RATES[USUAL]}, median", f"a send of {RATES[USUAL]}, 99th percentile"
 CALM, START, MEMORY = "send to start when calm, median", "a worker's start", "an idle worker's memory"
 UNITS = dict.fromkeys(RATES.values(), "jobs/s") | dict.fromkeys((SEND, SLOW_SEND, CALM, START), "µs") | {MEMORY: "MB"}
+FRAMES = f"AMQP frames of {RATES[USUAL]} and their worker"
+FRAME_JOBS = 200
+"""Jobs of each sender whose frames are counted, after a tenth as many."""
 CALM_JOBS = 11
 WARM_UP = 3
 """Jobs of each sender before a rate is measured."""
@@ -88,8 +92,9 @@ ENTRIES = (
 REFERENCE = f"dramatiq, {REDIS}"
 AS_DURABLE = {SQLITE: (SQLITE, SYNCED_REDIS), POSTGRESQL: (POSTGRESQL,), RABBITMQ: (RABBITMQ,)}
 """For each of Leveret's brokers: the brokers of the task queues that it is compared with."""
-TIMES_AS_FAST = {SQLITE: 2, POSTGRESQL: 1.25, RABBITMQ: 1.25}
-MOST_PROCESSOR_TIME = 0.6
+TIMES_AS_FAST = {SQLITE: 3, POSTGRESQL: 3, RABBITMQ: 1.75}
+MOST_PROCESSOR_TIME = {SQLITE: 0.6, POSTGRESQL: 0.6, RABBITMQ: 0.55}
+MOST_FRAMES = 8
 AGAINST_REFERENCE = {RATES[USUAL]: 1.5, START: 1, MEMORY: 0.9}
 """Leveret's targets on SQLite. All targets are ratios of medians."""
 
@@ -173,12 +178,25 @@ class Round(peers_part.Round):
             raise NotMeasuredError(f"of {self._sent:,} jobs {count:,} were executed, not all of them once")
         return found
 
+    def frames(self) -> tuple[float, float]:
+        """Count the frames of 100 jobs in a proxy. The proxy takes processor time, so nothing else is measured."""
+        assert isinstance(self._server, RabbitNode)  # noqa: S101 - for the type checker
+        with self._own_queue(), AmqpProxy(self._server, lambda frame, send: send(frame)) as proxy:
+            self._url = self.environ["BENCH_URL"] = self._url.replace(self._server.url, proxy.url)
+            command = self._worker(), self._log, self.environ, self._folder
+            with self._producer("site_senders.py") as senders, running(*command, grace=0.5):
+                for jobs in (FRAME_JOBS // 10, FRAME_JOBS):
+                    before = proxy.frames
+                    self._step(senders, "send", USUAL, jobs)
+                    self._executed(self._sent)
+                return 100 * (proxy.frames - before) / (USUAL * FRAME_JOBS), 0.0
+
     def _check_results(self, senders: subprocess.Popen[str]) -> None:
         count = max(RATES)
         last = self._jobs // count
         if (read := self._step(senders, "read", count, 0)) != [last] * count:
             raise NotMeasuredError(f"the senders' last results are {read}, not {last}")
-        # RabbitMQ also pushes Leveret's results to their senders.
+        # RabbitMQ may also push Leveret's results to their senders.
         if isinstance(self._store, RedisServer) and (keys := int(self._store.cli("DBSIZE"))) < self._jobs:
             raise NotMeasuredError(f"Redis has only {keys:,} keys for {self._sent:,} results")
 
@@ -191,7 +209,11 @@ def contenders(entry: Entry, servers: Mapping[str, Server], folder: Path) -> lis
     row = functools.partial(Row, "usual", name=entry.name, version=version, command="suite.py usual", jobs=entry.jobs)
     rows = {name: row(name, unit=unit, reference=REFERENCE, not_measured=failure) for name, unit in UNITS.items()}
     rows[RATES[1]].note = entry.note
-    return sharing(rows, lambda: Round(entry, python, servers, folder).figures())
+    found = sharing(rows, lambda: Round(entry, python, servers, folder).figures())
+    if entry.broker == RABBITMQ and peer in {OURS, DRAMATIQ}:
+        frames = row(FRAMES, unit="frames/100 jobs", reference=f"dramatiq, {RABBITMQ}", not_measured=failure)
+        found.append(Contender(frames, lambda: Round(entry, python, servers, folder).frames()))
+    return found
 
 
 def measured(rows: list[Row], comparison: str) -> dict[str, Row]:
@@ -221,7 +243,9 @@ def judge(rows: list[Row]) -> None:
             note(ours, ours.median / fastest.median, least, f"the rate of {fastest.name}", at_most=False)
             thriftiest = min(others, key=lambda row: row.cpu_s_per_million or 0)
             share = (ours.cpu_s_per_million or 0) / (thriftiest.cpu_s_per_million or 1)
-            note(ours, share, MOST_PROCESSOR_TIME, f"the processor time of {thriftiest.name}", at_most=True)
+            note(ours, share, MOST_PROCESSOR_TIME[broker], f"the processor time of {thriftiest.name}", at_most=True)
+    if counted := measured(rows, FRAMES).get(f"leveret, {RABBITMQ}"):
+        note(counted, counted.median / 100, MOST_FRAMES, "as many frames as jobs", at_most=True)
     for (comparison, target), what in zip(AGAINST_REFERENCE.items(), ("rate", "start time", "memory"), strict=True):
         found = measured(rows, comparison)
         if (mine := found.get(f"leveret, {SQLITE}")) and (theirs := found.get(REFERENCE)):
@@ -268,4 +292,4 @@ def measure(node: RabbitNode, rounds: int, say: Callable[[str], None]) -> list[R
         servers: dict[str, Server] = {RABBITMQ: node, POSTGRESQL: postgresql, REDIS: redis, SYNCED_REDIS: synced}
         rows = compare([each for entry in ENTRIES for each in contenders(entry, servers, Path(temporary))], rounds, say)
     judge(rows)
-    return [row for comparison in UNITS for row in rows if row.comparison == comparison]
+    return [row for comparison in (*UNITS, FRAMES) for row in rows if row.comparison == comparison]

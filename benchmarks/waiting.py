@@ -6,6 +6,8 @@ children      100,000 children with results of 1 KB, against the same jobs whose
 steps         commits for a step
 calls         processor time of a job with 1,000 calls against 100; statements of a job with five
 workflows     the server's processor time for 300 jobs of ten steps, against DBOS; only on PostgreSQL
+store         processor time of a parent with one child and of a limited job, on RabbitMQ with a PostgreSQL store,
+              against PostgreSQL alone; only with --broker postgresql
 idle          statements and runs while 10,000 jobs are parked, against 10
 parking       parking 100,000 jobs of one key, and when another key's job starts
 rate          at_most(10, per=1) for 30 s, with an outage of the store and one of the worker
@@ -34,6 +36,7 @@ from environments import environment
 from leveret._tasks.publishing import connection_of
 from measure import LEVERET, ROOT, NotMeasuredError, answer_of, compiled, last_lines, processor_seconds, running, tree
 from support.postgresql_server import PostgresServer
+from support.rabbitmq_node import RabbitNode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -69,12 +72,14 @@ class Figure(NamedTuple):
 class Site:
     """An empty broker, to which the tasks of waiting_app.py are sent, and a folder for its workers."""
 
-    def __init__(self, folder: Path, server: PostgresServer | None, *, counted: bool) -> None:
-        """Use a SQLite file if there is no server."""
+    def __init__(self, folder: Path, server: PostgresServer | None, node: RabbitNode | None, *, counted: bool) -> None:
+        """Use a SQLite file if there is no server. With a `node`, the server or the file is its store."""
         self._folder = folder
         self._server = server
-        self.servers = [server.pid] if server else []
+        self.servers = [each.pid for each in (server, node) if each]
         self.url = server.url if server else f"sqlite:///{folder}/jobs.db"
+        if node:
+            self.url = f"{node.url}?results={self.url}"
         self._statements = folder / "statements"
         self._environment = {**os.environ, "PYTHONPATH": str(ROOT / "benchmarks"), "LEVERET_URL": self.url}
         if counted and not server:
@@ -129,13 +134,13 @@ class Site:
 
 
 @contextmanager
-def site_on(broker: str, *, counted: bool = False) -> Iterator[Site]:
+def site_on(broker: str, node: RabbitNode | None = None, *, counted: bool = False) -> Iterator[Site]:
     """Make a site, and remove it afterwards. `counted`: it counts statements, which takes time."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="leveret-bench-")))
         config = ["log_statement = all"] * counted
         server = stack.enter_context(PostgresServer(*config)) if broker == "postgresql" else None
-        site = Site(folder, server, counted=counted)
+        site = Site(folder, server, node, counted=counted)
         stack.enter_context(connection_of(tasks.app).redirected(site.url))
         yield site
 
@@ -228,6 +233,34 @@ def workflows(broker: str, jobs: int = 300) -> list[Figure]:
         Figure("the server's processor seconds with DBOS", float(str(theirs))),
         Figure("the server's processor seconds with Leveret", ours, most=float(str(theirs))),
     ]
+
+
+def store(broker: str, jobs: int = 500) -> list[Figure]:
+    """Send jobs one by one and read their results. The processor time is that of all programs and servers."""
+    if broker != "postgresql":
+        return []
+    tasks_by_name = {"a parent with one child": tasks.agent, "a limited job": tasks.limited}
+
+    def milliseconds(node: RabbitNode | None) -> Iterator[float]:
+        with site_on(broker, node) as site, site.worker(threads=8) as worker:
+            for task in tasks_by_name.values():
+                for count in (20, jobs):  # the first warms up
+                    before = processor_seconds([worker, *site.servers]) + time.process_time()
+                    for job in [task.send(1) for _ in range(count)]:
+                        job.result(PATIENCE)
+                yield (processor_seconds([worker, *site.servers]) + time.process_time() - before) / jobs * 1000
+
+    alone = list(milliseconds(None))
+    with RabbitNode() as node:
+        stored = list(milliseconds(node))
+    figures = []
+    for name, without, with_node in zip(tasks_by_name, alone, stored, strict=True):
+        figures += [
+            Figure(f"processor ms of {name} on PostgreSQL", without),
+            Figure(f"processor ms of {name} on RabbitMQ with that store", with_node),
+            Figure("their ratio", with_node / without, most=1.2),
+        ]
+    return figures
 
 
 def idle(broker: str, jobs: int = 10_000, seconds: float = 10.0) -> list[Figure]:
@@ -333,6 +366,7 @@ PARTS: dict[str, Callable[[str], list[Figure]]] = {
     "steps": steps,
     "calls": calls,
     "workflows": workflows,
+    "store": store,
     "idle": idle,
     "parking": parking,
     "rate": rate,

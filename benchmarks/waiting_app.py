@@ -54,6 +54,12 @@ def agent(calls: int) -> int:
     return sum(job.call(f"turn {n}", echo.args(n)) for n in range(calls))
 
 
+@app.task(limit=at_most(2))
+def limited(n: int) -> int:
+    """Return the number."""
+    return n
+
+
 @app.task
 def listener() -> None:
     """Wait for a month."""

@@ -42,6 +42,8 @@ class AmqpProxy:
         self._server = socket.create_server(("127.0.0.1", 0))
         self._sockets: list[socket.socket] = []
         self._held: dict[tuple[socket.socket, int, int], bytes] = {}
+        self.frames = 0
+        """How many frames the clients and the broker have sent."""
         self.url = f"amqp://guest:guest@127.0.0.1:{self._server.getsockname()[1]}/"
 
     def __enter__(self) -> Self:
@@ -79,6 +81,7 @@ class AmqpProxy:
             broker.sendall(frames.read(8))  # the protocol's name
             while True:
                 frame = _read(frames)
+                self.frames += 1
                 broker.sendall(bytes(frame))
                 if frame.method == ACK:
                     last, multiple = struct.unpack(">QB", frame.payload[4:])
@@ -96,6 +99,7 @@ class AmqpProxy:
         with contextlib.suppress(OSError, struct.error), broker.makefile("rb") as frames:
             while True:
                 frame = _read(frames)
+                self.frames += 1
                 if frame.method == DELIVER:
                     (tag,) = struct.unpack_from(">Q", frame.payload, 5 + frame.payload[4])
                     self._held[client, frame.channel, tag] = frame.payload

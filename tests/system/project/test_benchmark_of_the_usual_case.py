@@ -56,15 +56,17 @@ def rows_with(rates):
 def test_targets_are_judged_against_the_best_that_is_as_durable_and_the_manual_gets_the_medians(tmp_path):
     rates = {"leveret, SQLite": 3_000, "dramatiq, Redis": 2_500, "celery, Redis synced": 1_500}
     rows = rows_with(rates | {"taskiq, RabbitMQ": 1_250, "pgqueuer, PostgreSQL, no results": None})
+    rows.append(measure.Row("usual", part.FRAMES, "leveret, RabbitMQ", "1", "x", 1, rates=[730]))
     part.judge(rows)
     assert [target.removeprefix("Target ") for row in rows for target in row.targets] == [
-        "met: leveret, SQLite has at least 2 times the rate of celery, Redis synced; measured 2.00.",
+        "missed: leveret, SQLite has at least 3 times the rate of celery, Redis synced; measured 2.00.",
         "met: leveret, SQLite has at most 0.6 times the processor time of celery, Redis synced; measured 0.50.",
         "missed: leveret, SQLite has at least 1.5 times the rate of dramatiq, Redis; measured 1.20.",
         "met: leveret, SQLite has at most 1 times the start time of dramatiq, Redis; measured 1.00.",
         "missed: leveret, SQLite has at most 0.9 times the memory of dramatiq, Redis; measured 1.00.",
-        "missed: leveret, RabbitMQ has at least 1.25 times the rate of taskiq, RabbitMQ; measured 0.80.",
-        "missed: leveret, RabbitMQ has at most 0.6 times the processor time of taskiq, RabbitMQ; measured 1.25.",
+        "missed: leveret, RabbitMQ has at least 1.75 times the rate of taskiq, RabbitMQ; measured 0.80.",
+        "missed: leveret, RabbitMQ has at most 0.55 times the processor time of taskiq, RabbitMQ; measured 1.25.",
+        "met: leveret, RabbitMQ has at most 8 times as many frames as jobs; measured 7.30.",
     ]
     page, summary = tmp_path / "benchmarks.md", tmp_path / "performance.md"
     page.write_text(suite.MARK * 2)
