@@ -459,7 +459,7 @@ class noting_transport final : public forwarding_transport, parts::control {
 std::vector<result_chunk> to_push(const std::vector<result_chunk>& results) {
   std::vector<result_chunk> pushed;
   std::copy_if(results.begin(), results.end(), std::back_inserter(pushed),
-               [](const result_chunk& chunk) { return !is_group_reply(chunk.reply); });
+               [](const result_chunk& chunk) { return chunk.push && !is_group_reply(chunk.reply); });
   return pushed;
 }
 
