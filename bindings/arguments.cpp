@@ -1,8 +1,10 @@
 #include "arguments.hpp"
 
+#include <algorithm>
 #include <leveret/base64.hpp>
 #include <utility>
 
+#include "codec/record_lines.hpp"
 #include "handlers/plugin.hpp"
 
 namespace leveret::bindings {
@@ -27,7 +29,7 @@ nb::object take_raised() {
 binder::binder(const python_handler& handler, const core::decoded_job& job, argument_list& out)
     : handler_(handler), job_(job), out_(out) {}
 
-bool binder::bind() { return job_.foreign ? take_foreign() : take_positional() && take_named(); }
+bool binder::bind() { return job_.has_whole() ? take_foreign() : take_positional() && take_named(job_.kwargs); }
 
 bool binder::refuse(std::string why) {
   why_ = std::move(why);
@@ -35,13 +37,25 @@ bool binder::refuse(std::string why) {
 }
 
 bool binder::take_foreign() {
+  const auto required = [](const std::vector<parameter_in>& all) {
+    return std::count_if(all.begin(), all.end(), [](const parameter_in& each) { return each.required; });
+  };
+  if (required(handler_.positional) + required(handler_.keyword_only) > 1) {
+    keywords_ = core::host_functions().size_of(job_.whole);
+    return take_named(job_.whole);
+  }
   const parameter_in* p = !handler_.positional.empty() ? &handler_.positional[0]
                           : handler_.var_positional    ? &*handler_.var_positional
                                                        : nullptr;
   if (p == nullptr)
     return refuse("args: a default task gets the whole JSON object, but this function has no parameter for it");
   PyObject* value = make(*p, core::decode_value(job_.whole));
-  if (value == nullptr) return mismatched("the object");
+  if (value == nullptr) {
+    static_cast<void>(mismatched("the object"));
+    if (core::member_of(core::to_json(job_.whole), p->name).empty()) return false;
+    return refuse(why_ + "; the parameter \"" + p->name +
+                  "\" gets the whole object: take a dict or a class, or require two or more parameters");
+  }
   out_.push(value);
   positional_ = 1;
   return complete();
@@ -76,11 +90,11 @@ bool binder::take_positional() {
   return true;
 }
 
-bool binder::take_named() {
+bool binder::take_named(leveret_value object) {
   if (keywords_ != 0) {
     const leveret_host& host = core::host_functions();
     leveret_iterator each;
-    host.begin(job_.kwargs, &each);
+    host.begin(object, &each);
     leveret_string key;
     leveret_value raw;
     std::vector<nb::object> names;
@@ -90,12 +104,13 @@ bool binder::take_named() {
       const std::string_view name(key.data, key.size);
       std::size_t position = 0;
       const parameter_in* p = find(name, position);
+      if (p == nullptr && job_.has_whole()) continue;
       if (p == nullptr) return refuse("kwargs." + std::string(name) + ": there is no such argument");
       if (position < positional_) {
         return refuse("kwargs." + std::string(name) + ": given in args[" + std::to_string(position) + "] already");
       }
       PyObject* made = job_.value_types ? make_typed(*p, value, "kwargs", text(name)) : make(*p, value);
-      if (made == nullptr) return mismatched("kwargs." + std::string(name));
+      if (made == nullptr) return mismatched((job_.has_whole() ? "the object." : "kwargs.") + std::string(name));
       out_.push(made);
       names.push_back(p->name == name ? p->name_object : text(name));
     }
@@ -109,14 +124,22 @@ bool binder::take_named() {
 }
 
 bool binder::complete() {
+  const auto missing = [this](const parameter_in& p, const std::string& place) {
+    return refuse(job_.has_whole()
+                      ? "the object." + p.name + ": missing; send this key, or give the parameter a default"
+                      : place + ": missing, and it has no default");
+  };
   for (std::size_t i = positional_; i < handler_.positional.size(); ++i) {
     const parameter_in& p = handler_.positional[i];
     if (p.required && (i < handler_.positional_only || !named(p))) {
-      return refuse("args[" + std::to_string(i) + "] (\"" + p.name + "\"): missing, and it has no default");
+      if (job_.has_whole() && i < handler_.positional_only) {
+        return refuse("the object." + p.name + ": a key cannot fill a positional-only parameter; remove the /");
+      }
+      return missing(p, "args[" + std::to_string(i) + "] (\"" + p.name + "\")");
     }
   }
   for (const parameter_in& p : handler_.keyword_only) {
-    if (p.required && !named(p)) return refuse("kwargs." + p.name + ": missing, and it has no default");
+    if (p.required && !named(p)) return missing(p, "kwargs." + p.name);
   }
   return true;
 }

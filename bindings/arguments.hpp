@@ -122,7 +122,8 @@ class binder {
   [[nodiscard]] bool mismatched(const std::string& place);
   [[nodiscard]] bool take_foreign();
   [[nodiscard]] bool take_positional();
-  [[nodiscard]] bool take_named();
+  /// Takes the members of `object` as named arguments. A foreign object may have more of them.
+  [[nodiscard]] bool take_named(leveret_value object);
   [[nodiscard]] bool complete();
   [[nodiscard]] bool named(const parameter_in& p) const;
   [[nodiscard]] const parameter_in* find(std::string_view name, std::size_t& position) const;

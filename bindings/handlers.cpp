@@ -136,7 +136,7 @@ nb::object current_job_of(running_job& job) {
     job.flag->message_id = frame.message_id;
     job.flag->line = frame.line;
     job.flag->worker = frame.worker;
-    if (!frame.job->foreign) job.flag->first_since = core::first_since(frame.job_id, frame.line);
+    if (!frame.job->has_whole()) job.flag->first_since = core::first_since(frame.job_id, frame.line);
     job.flag->stopping.store(frame.stopping, std::memory_order_release);
   }
   const nb::object deadline = frame.deadline == 0 ? nb::none() : nb::object(nb::int_(frame.deadline));

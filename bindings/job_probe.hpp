@@ -28,7 +28,7 @@ struct stop_flag {
   std::string message_id;
   std::string_view line;  // only read while `stopping` is set, like the next one
   std::string_view worker;
-  std::optional<core::unix_ms> first_since;  // none for a foreign object, whose id changes with its message
+  std::optional<core::unix_ms> first_since;  // none for a foreign object, whose id a kill may change
   bool kept_step = false;
   nb::object steps;  // the attempt's leveret._tasks.steps.Steps, from its first step until the handler has ended
 };

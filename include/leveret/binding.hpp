@@ -162,7 +162,8 @@ class parameter_list {
     return true;
   }
 
-  /// For a job from another program, the whole object is the first argument.
+  /// For a job from another program, the whole object is the first argument. If two or more are required, each is the
+  /// member of its name.
   [[nodiscard]] bool read_whole(reader& in, void* const* slots, bool* given) const {
     leveret_value whole;
     if (all_.empty()) {
@@ -170,8 +171,36 @@ class parameter_list {
       return in.why.in_root("job");
     }
     (void)in.host->foreign(in.call, &whole);
+    std::size_t required = 0;
+    for (const parameter& each : all_) required += each.required() ? 1U : 0U;
+    if (required > 1 && named_) return read_members(in, whole, slots, given) || in.why.in_root("job");
     given[0] = true;
-    return all_[0].read(in, whole, slots[0]) || in.why.in_root("job");
+    if (all_[0].read(in, whole, slots[0])) return true;
+    leveret_value member;
+    if (named_ && !in.why.inside() && find_member(in, whole, all_[0].name, member)) {
+      in.why.set("the parameter \"" + std::string(all_[0].name) +
+                 "\" gets the whole object, which does not fit; take a struct, or require two or more parameters");
+    }
+    return in.why.in_root("job");
+  }
+  [[nodiscard]] bool read_members(reader& in, leveret_value whole, void* const* slots, bool* given) const {
+    for (std::size_t i = 0; i < all_.size(); ++i) {
+      leveret_value member;
+      given[i] = find_member(in, whole, all_[i].name, member);
+      if (given[i] ? all_[i].read(in, member, slots[i]) : !all_[i].required()) continue;
+      if (!given[i]) in.why.set("missing; send this key, or give the parameter a default");
+      in.why.in_member(all_[i].name);
+      return false;
+    }
+    return true;
+  }
+  [[nodiscard]] static bool find_member(reader& in, leveret_value object, std::string_view name, leveret_value& value) {
+    leveret_iterator at;
+    in.host->begin(object, &at);
+    for (leveret_string key; in.host->next(&at, &key, &value) != 0;) {
+      if (std::string_view(key.data, key.size) == name) return true;
+    }
+    return false;
   }
 
   std::vector<parameter> all_;

@@ -24,6 +24,7 @@ inline constexpr std::size_t kMaxRewrittenBytes = kMaxLineBytes + (32u << 10);
 /// Of a notice, which has a job's line and its result.
 inline constexpr std::size_t kMaxNoticeBytes = 2 * kMaxValueBytes + kSmallBytes;
 inline constexpr std::size_t kMaxTaskNameBytes = 255;
+inline constexpr std::size_t kMaxJobIdBytes = 255;
 inline constexpr std::size_t kMaxDepth = 128;  ///< the job object has depth 1
 inline constexpr std::uint32_t kMaxRetryCount = 1'000'000;
 
@@ -67,13 +68,19 @@ struct decoded_job {
   std::optional<std::int64_t> hard_limit_ms;
   std::optional<std::int64_t> soft_limit_ms;  ///< its Python handler is interrupted after this time
   std::optional<unix_ms> expires_at;          ///< the job must not start from then on
-  leveret_value whole{};                      ///< foreign only
+  leveret_value whole{};                      ///< a foreign object, also one that a worker has wrapped
   leveret_value args{};
   leveret_value kwargs{};
   /// An object with the types of arguments that JSON has no type for. For handlers that have such types.
   std::optional<leveret_value> value_types;
   /// An object with headers from the application that sent the job.
   std::optional<leveret_value> headers;
+
+  [[nodiscard]] bool has_whole() const noexcept { return whole.document != nullptr; }
+  /// The task that runs the job in a worker with this default task, which may be empty.
+  [[nodiscard]] std::string_view task_with(std::string_view default_task) const noexcept {
+    return has_whole() && !default_task.empty() ? default_task : task;
+  }
 };
 
 /// Decodes lines. Each thread needs its own, because it has the parser's buffers.
@@ -183,10 +190,11 @@ inline constexpr std::string_view kCrashError = "crashed: ";
 
 /// The line for the job's next publication. It has the same fields (unknown ones byte for byte), an explicit `id` and
 /// the given `retry_count`. `attempt`, if any, is added to `errors`, which keeps the newest 16, or fewer if the line
-/// would get too long. Error texts are cut at 1 KiB. `decode` must have accepted `line`. The result has no newline. In
-/// a foreign object only `retry_count` changes, because the object is its handler's argument.
+/// would get too long. Error texts are cut at 1 KiB. `decode` must have accepted `line`. The result has no newline.
+/// In a foreign object only `retry_count` changes, because the object is its handler's argument. To keep its id and its
+/// errors, it is wrapped in a job of `default_task`, if there is one (foreign.hpp).
 [[nodiscard]] std::string rewrite_line(std::string_view line, std::string_view id, std::uint32_t retry_count,
-                                       const failed_attempt* attempt);
+                                       const failed_attempt* attempt, std::string_view default_task = {});
 
 /// New arguments for a job: JSON texts, or empty for none.
 struct other_arguments {

@@ -32,7 +32,6 @@ static_assert(simdjson::SIMDJSON_PADDING <= body::kPadding, "a body must have th
 
 constexpr std::size_t kInitialCapacity = 4096;
 
-constexpr std::size_t kMaxIdBytes = 255;
 constexpr std::int64_t kMaxDeadlineMs = (std::int64_t{1} << 53) - 1;  // exact in the numbers of every JSON library
 
 /// The most bytes that a line may have. Its first bytes tell whether a worker has written it.
@@ -62,13 +61,14 @@ enum field : std::size_t {
   kKey,
   kThen,
   kHeaders,
+  kForeignObject,
   kFieldCount,
   kUnknown = kFieldCount
 };
 constexpr std::string_view kFieldNames[kFieldCount] = {"task",          "id",          "args",        "kwargs",
                                                        "retry_count",   "max_retries", "deadline_ms", "hard_limit_ms",
                                                        "soft_limit_ms", "errors",      "expires_at",  "value_types",
-                                                       "key",           "then",        "headers"};
+                                                       "key",           "then",        "headers",     "foreign_object"};
 constexpr std::uint32_t bit(field f) noexcept { return std::uint32_t{1} << f; }
 
 field find_field(std::string_view key) noexcept {
@@ -93,6 +93,8 @@ field find_field(std::string_view key) noexcept {
                                     : kUnknown;
     case 13:
       return key == "hard_limit_ms" ? kHardLimitMs : key == "soft_limit_ms" ? kSoftLimitMs : kUnknown;
+    case 14:
+      return key == "foreign_object" ? kForeignObject : kUnknown;
     default:
       return kUnknown;
   }
@@ -129,7 +131,7 @@ void identify(std::string_view line, refused_line& why) {
   why.task.clear();
   why.id.clear();
   const auto read = [](std::string_view literal, std::string& out) {
-    if (!json::unescape(literal, out) || out.size() > kMaxIdBytes || !json::is_utf8(out)) out.clear();
+    if (!json::unescape(literal, out) || out.size() > kMaxJobIdBytes || !json::is_utf8(out)) out.clear();
   };
   bool task = false;
   bool id = false;
@@ -158,6 +160,9 @@ bool explain(std::string_view line, refusal found, std::string_view name, const 
   if (const std::size_t feed = line.find('\n'); feed != std::string_view::npos) {
     return refuse(why, refusal::not_json,
                   "a line feed at byte " + std::to_string(feed) + " of the line; write a job without line breaks");
+  }
+  if (line == "{") {
+    return refuse(why, refusal::not_json, "the line has only \"{\"; write a job on one line, without indentation");
   }
   if (found == refusal::none) {
     const json::fault fault = json::check_grammar(line);
@@ -374,6 +379,10 @@ bool line_codec::state::read_job(const tape& nodes, decoded_job& out, refused_li
     const char type = nodes.type(values[kArgs]);
     if (type == '[') {
       out.args = to_value(parser.doc, values[kArgs]);
+      const bool wraps = has(kForeignObject) && nodes.type(values[kForeignObject]) == 't';
+      if (wraps && nodes.count(values[kArgs]) == 1 && nodes.type(values[kArgs] + 1) == '{') {
+        out.whole = to_value(parser.doc, values[kArgs] + 1);
+      }
     } else if (type != 'n') {
       return bad(kArgs, "an array", why);
     }
@@ -407,7 +416,7 @@ bool line_codec::state::read_rare_fields(const tape& nodes, decoded_job& out, re
   if (has(kId)) {
     if (nodes.type(values[kId]) != '"') return bad(kId, "a string of 1 to 255 bytes", why);
     out.id = nodes.string(values[kId]);
-    if (out.id.empty() || out.id.size() > kMaxIdBytes) return bad(kId, "a string of 1 to 255 bytes", why);
+    if (out.id.empty() || out.id.size() > kMaxJobIdBytes) return bad(kId, "a string of 1 to 255 bytes", why);
   }
   std::int64_t number = 0;
   if (has(kMaxRetries)) {
@@ -471,7 +480,7 @@ bool line_codec::state::read_foreign(const tape& nodes, decoded_job& out, refuse
   const std::size_t at = values[kId];
   if (nodes.type(at) == '"') {
     out.id = nodes.string(at);
-    if (out.id.size() > kMaxIdBytes) out.id = {};
+    if (out.id.size() > kMaxJobIdBytes) out.id = {};
   } else if (nodes.type(at) == 'l' || nodes.type(at) == 'u') {
     label = nodes.type(at) == 'l' ? std::to_string(nodes.integer(at)) : std::to_string(nodes.uinteger(at));
     out.id = label;

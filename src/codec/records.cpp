@@ -13,7 +13,10 @@
 #include <leveret/base64.hpp>
 #endif
 
+#include "codec/foreign.hpp"
+#include "codec/json_fields.hpp"
 #include "codec/notices.hpp"
+#include "codec/record_lines.hpp"
 #include "codec/scanner.hpp"
 
 namespace leveret::core {
@@ -227,19 +230,24 @@ std::string last_error(std::string_view line) {
 }
 
 std::string rewrite_line(std::string_view line, std::string_view id, std::uint32_t retry_count,
-                         const failed_attempt* attempt) {
+                         const failed_attempt* attempt, std::string_view default_task) {
   line = without_cr(line);
   // Two passes, because the existing fields decide what is written first.
   bool foreign = true;
+  bool wraps = false;
   bool has_retry_count = false;
   std::string_view errors;
   for (json::member_scanner members(line); members.next();) {
     if (members.key() == "task") foreign = false;
+    if (members.key() == "foreign_object") wraps = !wrapped_object(line).empty();
     if (members.key() == "retry_count") has_retry_count = true;
     if (members.key() == "errors") errors = members.raw_value();
   }
-  // A foreign object is its handler's argument, so nothing may be added.
-  if (foreign) attempt = nullptr;
+  if (foreign) {
+    const std::string job = wrap_foreign(line, id, default_task);
+    if (!job.empty()) return rewrite_line(job, id, retry_count, attempt);
+    attempt = nullptr;  // the object is its handler's argument, so nothing may be added
+  }
 
   std::string out;
   out.reserve(line.size() + id.size() + 32 +
@@ -260,6 +268,8 @@ std::string rewrite_line(std::string_view line, std::string_view id, std::uint32
     out.push_back(':');
     if (members.key() == "retry_count") {
       json::append_unsigned(out, retry_count);
+    } else if (wraps && members.key() == "args") {
+      out.append("[").append(with_retry_count(wrapped_object(line), retry_count)).append("]");
     } else {
       out.append(members.raw_value());
     }
@@ -306,7 +316,8 @@ std::string with_arguments(std::string_view line, const other_arguments& other) 
   };
   for (json::member_scanner members(line); members.next();) {
     const std::string& key = members.key();
-    if (key != "args" && key != "kwargs" && key != "value_types") add(members.raw_key(), members.raw_value());
+    if (key == "args" || key == "kwargs" || key == "value_types" || key == "foreign_object") continue;
+    add(members.raw_key(), members.raw_value());
   }
   if (!other.args.empty()) add(R"("args")", other.args);
   if (!other.kwargs.empty()) add(R"("kwargs")", other.kwargs);
@@ -328,9 +339,8 @@ std::string dead_record(std::string_view id, std::string_view task, std::string_
   std::string_view errors;
   // A malformed line may contain anything, so only members of a valid object are copied.
   if (utf8 && json::check_value(line, kMaxDepth) == refusal::none) {
-    for (json::member_scanner members(line); members.next();) {
-      if (members.key() == "errors") errors = members.raw_value();
-    }
+    if (!member_of(line, "task").empty()) errors = member_of(line, "errors");  // not those of a foreign object
+    if (const std::string_view object = wrapped_object(line); !object.empty()) line = object;
   }
   std::string out;
   out.reserve(line.size() + line.size() / 4 + 256 + error.size());
@@ -519,7 +529,7 @@ std::optional<replayed_job> replay_record(std::string_view record) {
   line_codec codec;
   refused_line why;
   if (job.id.empty() || line.empty() || !codec.check(line, why)) return std::nullopt;
-  job.line = rewrite_line(line, job.id, 0, nullptr);
+  job.line = rewrite_line(line, job.id, 0, nullptr, json::text_of(member_of(record, "task")));
   drop_expiry(job.line);
   return job;
 }

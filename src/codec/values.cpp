@@ -299,7 +299,7 @@ leveret_value empty_object() { return the_empties().object; }
 
 std::size_t read_arguments(const decoded_job& job, leveret_value* values, std::size_t most,
                            std::size_t* keywords) noexcept {
-  if (job.foreign) return LEVERET_FOREIGN;
+  if (job.has_whole()) return LEVERET_FOREIGN;
   *keywords = tape_of(job.kwargs.document).count(job.kwargs.index);
   const tape nodes = tape_of(job.args.document);
   const std::size_t count = nodes.count(job.args.index);
@@ -320,7 +320,7 @@ leveret_argument decode_value(leveret_value value) noexcept {
 
 std::size_t decode_arguments(const decoded_job& job, leveret_argument* arguments, std::size_t most,
                              std::size_t* keywords) noexcept {
-  if (job.foreign) return LEVERET_FOREIGN;
+  if (job.has_whole()) return LEVERET_FOREIGN;
   *keywords = tape_of(job.kwargs.document).count(job.kwargs.index);
   const tape nodes = tape_of(job.args.document);
   const std::size_t count = nodes.count(job.args.index);

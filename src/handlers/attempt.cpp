@@ -76,7 +76,7 @@ struct running_attempt {
     parked.next_retry_count = retry_count;
     parked.id = who.id;
     parked.task = task;
-    parked.text = rewrite_line(line, who.id, retry_count, nullptr);
+    parked.text = rewrite_line(line, who.id, retry_count, nullptr, task);
     parked.wait = wait;
     parked.wait.due = std::min({wait.due, expires_at.value_or(kNeverDue), kNeverDue - 1});
     faults::hit(faults::point::after_result);
@@ -159,7 +159,7 @@ struct running_attempt {
     retry.error = failure;
     retry.task = task;
     const failed_attempt attempt{time.wall(), settings.worker, retry.error};
-    retry.text = rewrite_line(line, who.id, retry.next_retry_count, charged ? &attempt : nullptr);
+    retry.text = rewrite_line(line, who.id, retry.next_retry_count, charged ? &attempt : nullptr, task);
     if (outcome == LEVERET_RETRY_AFTER && next && next->other_arguments) {
       retry.text = with_arguments(retry.text, {next->args, next->kwargs, next->value_types});
       if (retry.text.size() > kMaxLineBytes) {
@@ -347,15 +347,9 @@ running_attempt attempt_runner::current() const {
           started_};
 }
 
-std::string_view attempt_runner::task_name() const { return job_.foreign ? settings_.default_task : job_.task; }
+std::string_view attempt_runner::task_name() const { return job_.task_with(settings_.default_task); }
 
 [[gnu::noinline]] bool attempt_runner::may_start(outcome_sink& sink) {
-  if (job_.foreign && settings_.default_task.empty()) {
-    current().end_dead(
-        sink, kReasonMalformed,
-        "the object has no \"task\"; name a default task for this queue (--default-task) to run such jobs", false);
-    return false;
-  }
   if (job_.expires_at && loop_.wall() >= *job_.expires_at) {
     if (job_.retry_count > 0) {
       current().end_otherwise(sink, line_fate::expired, last_error(frame_.line), job_.retry_count);
@@ -391,12 +385,14 @@ inline bool attempt_runner::is_cancelled() const {
 [[gnu::noinline]] void attempt_runner::end_unknown(outcome_sink& sink) const {
   const std::string_view name = task_name();
   const unix_ms since = message_.unknown_since != 0 ? message_.unknown_since : loop_.wall();
+  const std::string patience = std::to_string(settings_.unknown_task_patience.count() / 60'000) + " minutes";
   if (loop_.wall() - since >= settings_.unknown_task_patience.count()) {
-    current().end_dead(sink, kReasonUnknownTask,
-                       "no worker knew the task \"" + std::string(name) + "\" for " +
-                           std::to_string(settings_.unknown_task_patience.count() / 60'000) +
-                           " minutes; known here: " + settings_.tasks->names(),
-                       false);
+    const std::string error =
+        job_.foreign
+            ? "the object has no \"task\"; name a default task for this queue (--default-task) to run such jobs"
+            : "no worker knew the task \"" + std::string(name) + "\" for " + patience +
+                  "; known here: " + settings_.tasks->names();
+    current().end_dead(sink, job_.foreign ? kReasonMalformed : kReasonUnknownTask, error, false);
     return;
   }
   failed_line put_back;
@@ -404,8 +400,14 @@ inline bool attempt_runner::is_cancelled() const {
   put_back.id = who_.id;
   put_back.next_retry_count = job_.retry_count;
   put_back.task = name;
-  put_back.error = "unknown task \"" + std::string(name) + "\"";
-  put_back.text = rewrite_line(frame_.line, who_.id, job_.retry_count, nullptr);
+  if (job_.foreign) {
+    put_back.error =
+        "a JSON object without a task is dead unless a worker starts with --default-task NAME within " + patience;
+    put_back.text = frame_.line;
+  } else {
+    put_back.error = "unknown task \"" + std::string(name) + "\"";
+    put_back.text = rewrite_line(frame_.line, who_.id, job_.retry_count, nullptr);
+  }
   sink.failed(who_, std::move(put_back), {}, 0);
 }
 
@@ -490,8 +492,8 @@ line_returner::returned line_returner::give_back(const message& m, std::string_v
     return out;
   }
   out.id = !job_.foreign && !job_.id.empty() ? std::string(job_.id) : make_job_id(m.id, index + 1);
-  out.task = job_.task;
-  out.text = rewrite_line(line, out.id, job_.retry_count, nullptr);
+  out.task = job_.task_with(default_task_);
+  out.text = rewrite_line(line, out.id, job_.retry_count, nullptr, default_task_);
   return out;
 }
 
@@ -521,7 +523,7 @@ line_returner::charged line_returner::charge(const message& m, std::string_view 
   out.who = identify(m, line, index);
   const bool readable = readable_;  // it was readable when it ran
   const std::uint32_t retry_count = readable ? job_.retry_count : 0;
-  const std::string_view name = !readable ? std::string_view() : job_.foreign ? settings.default_task : job_.task;
+  const std::string_view name = readable ? job_.task_with(settings.default_task) : std::string_view();
   const registered_task* task = settings.tasks->find(name);
   const bool again = readable && count_crashes(line) + 1 < max_crashes &&
                      (kept_step || may_retry(settings.retries, retry_count, job_.max_retries.value_or(-1),
@@ -536,7 +538,7 @@ line_returner::charged line_returner::charge(const message& m, std::string_view 
   if (again) {
     f.fate = line_fate::retry;
     f.next_retry_count = retry_count + 1;
-    f.text = rewrite_line(line, id_, f.next_retry_count, &attempt);
+    f.text = rewrite_line(line, id_, f.next_retry_count, &attempt, name);
   } else {
     f.fate = line_fate::dead;
     f.reason = reason;

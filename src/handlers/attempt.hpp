@@ -8,6 +8,7 @@
 #include <memory>
 #include <string>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 #include "base/loop.hpp"
@@ -24,7 +25,7 @@ namespace leveret::core {
 /// Settings that all attempts of a worker share. Constant while the pool runs, except for `stopping`.
 struct run_settings {
   const registry* tasks = nullptr;
-  std::string default_task;  ///< runs foreign objects; empty: they are dead
+  std::string default_task;  ///< runs foreign objects; empty: they wait for another worker
   retry_policy retries;
   shared_times* parked_times = nullptr;  ///< for attempts that continue without a thread; null: not measured
   job_control* control = nullptr;        ///< null: no job is ever cancelled, and progress is dropped
@@ -137,7 +138,7 @@ class attempt_runner final : deferring {
   [[nodiscard]] std::string_view id_of(std::uint32_t number);
   [[nodiscard]] struct running_attempt current() const;
   [[nodiscard]] std::string_view task_name() const;
-  /// Returns false if the job has ended without running, because there is no such task, or because its time is over.
+  /// Returns false if the job has ended without running, because its time is over.
   [[nodiscard]] bool may_start(outcome_sink& sink);
   [[nodiscard]] bool is_behind();
   [[nodiscard]] bool is_cancelled() const;
@@ -190,6 +191,8 @@ class line_returner {
     std::string error;
     const char* reason = "";  ///< only for dead lines
   };
+  /// Foreign objects keep their ids only as jobs of a task (codec/foreign.hpp).
+  void set_default_task(std::string name) { default_task_ = std::move(name); }
   [[nodiscard]] returned give_back(const message& m, std::string_view line, std::uint32_t index);
   /// The dead record of a job that crashed its worker too often.
   [[nodiscard]] returned crashed(const message& m, std::string_view line, std::uint32_t index, std::int32_t crashes);
@@ -222,6 +225,7 @@ class line_returner {
   line_codec codec_;
   decoded_job job_;
   refused_line refused_;
+  std::string default_task_;
   std::string id_;
   bool readable_ = false;  // of the line that `identify` read last
 };

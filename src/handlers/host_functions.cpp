@@ -139,7 +139,7 @@ leveret_host make_host_functions() noexcept {
   host.args = [](leveret_call* call) { return call->job->args; };
   host.kwargs = [](leveret_call* call) { return call->job->kwargs; };
   host.foreign = [](leveret_call* call, leveret_value* whole) {
-    if (!call->job->foreign) return 0;
+    if (!call->job->has_whole()) return 0;
     *whole = call->job->whole;
     return 1;
   };

@@ -5,6 +5,7 @@
 #include <stdexcept>
 #include <tuple>
 
+#include "codec/foreign.hpp"
 #include "codec/scanner.hpp"
 #include "message/gates.hpp"
 
@@ -77,8 +78,8 @@ std::string task_limit::gate_of(std::string_view line, bool foreign) const {
     value = member_of(member_of(line, "headers"), header);
   } else if (key.empty()) {
     return gates;
-  } else if (foreign) {
-    value = member_of(line, key);
+  } else if (const std::string_view object = foreign ? line : wrapped_object(line); !object.empty()) {
+    value = member_of(object, key);
   } else {
     value = element_of(member_of(line, "args"), position);
     if (value.empty()) value = member_of(member_of(line, "kwargs"), key);

@@ -139,7 +139,7 @@ job_watchdog::watched_line job_watchdog::watch(packed_line line) {
   decoded_job job;
   refused_line refused;
   if (!codec_.decode(text, job, refused)) return watched;
-  const auto found = tasks_.find(job.foreign ? std::string_view(pool_.settings_.default_task) : job.task);
+  const auto found = tasks_.find(job.task_with(pool_.settings_.default_task));
   if (found == tasks_.end()) return watched;
   watched.limits = found->second;
   watched.job = pool_.returner_.identify(block.owner->what().msg, text, index).id;

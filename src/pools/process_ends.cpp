@@ -240,8 +240,7 @@ void process_pool::end_terminated(const placed_block& block, std::uint32_t line,
   gone.fate = line_fate::cancelled;
   gone.id = who.id;
   gone.error = killed.error + ": process " + std::to_string(end.pid) + " was killed for it" + stack_text(&killed);
-  if (const decoded_job* const job = returner_.identified())
-    gone.task = job->foreign ? settings_.default_task : job->task;
+  if (const decoded_job* const job = returner_.identified()) gone.task = job->task_with(settings_.default_task);
   gone.started = add_time(end, pack(block.view.head().key, line), gone.task);
   w.fail(std::move(gone), who.result_id, who.result_line, {}, 0);
 }

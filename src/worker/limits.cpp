@@ -4,6 +4,7 @@
 #include <cstring>
 #include <utility>
 
+#include "codec/foreign.hpp"
 #include "codec/id_since.hpp"
 #include "message/packer.hpp"
 #include "message/queue_names.hpp"
@@ -58,7 +59,7 @@ bool task_limits::may_concern(const message& m) const {
 const registered_task* task_limits::task_of(const line_returner& returner) const {
   const decoded_job* const job = returner.identified();
   if (job == nullptr || tasks_ == nullptr) return nullptr;
-  return tasks_->find(job->foreign ? std::string_view(default_task_) : job->task);
+  return tasks_->find(job->task_with(default_task_));
 }
 
 std::vector<std::string> task_limits::gates_of(const message& m, std::string_view line,
@@ -106,11 +107,11 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
     }
     parked_message& p = parked.emplace_back();
     const decoded_job& job = *returner.identified();
-    // A foreign object is its handler's argument, so it stays as it is.
-    std::string text = job.foreign ? std::string(line) : rewrite_line(line, who.id, job.retry_count, nullptr);
+    std::string text = rewrite_line(line, who.id, job.retry_count, nullptr, default_task_);
+    const bool has_id = !job.foreign || !wrapped_object(text).empty();
     p.msg = single_message(m, queue, std::move(text), now, random);
     p.msg.due = kNeverDue;
-    p.job = job.foreign ? make_job_id(p.msg.id, 1) : std::string(who.id);  // as the worker will know it
+    p.job = has_id ? std::string(who.id) : make_job_id(p.msg.id, 1);  // as the worker will know it
     p.since = id_since(line);
     p.until.gate = wanted[next];
     p.ticket = held && next > 0 ? held->ticket : p.msg.id;

@@ -20,6 +20,8 @@
 #include "base/thread_loop.hpp"
 #include "base/wall_clock.hpp"
 #include "codec/notices.hpp"
+#include "codec/record_lines.hpp"
+#include "codec/scanner.hpp"
 #include "handlers/cancelled_jobs.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
@@ -51,6 +53,23 @@ std::vector<std::string> subscribed_queues(const worker_options& options) {
   return {names.begin(), names.end()};
 }
 
+namespace {
+
+/// Refuses a default task that would make every object dead.
+void check_default_task(const registered_task& task) {
+  const std::string_view args = member_of(task.signature, "args");
+  int unnamed = 0;
+  for (json::element_scanner each(args); each.next();) {
+    if (member_of(each.raw_value(), "name") == "null" && member_of(each.raw_value(), "required") == "true") ++unnamed;
+  }
+  if (unnamed < 2 && args != "[]") return;
+  throw std::invalid_argument(
+      "cannot start a worker: the default task \"" + task.name + "\" cannot take a JSON object; " +
+      (unnamed < 2 ? "give it a parameter" : "name its parameters after the keys, with leveret::arg in tasks.add"));
+}
+
+}  // namespace
+
 void check_worker_options(const worker_options& options, const registry& tasks) {
   if (tasks.tasks().empty()) {
     throw std::invalid_argument("cannot start a worker: no task is registered; name a plugin that registers some");
@@ -59,6 +78,7 @@ void check_worker_options(const worker_options& options, const registry& tasks) 
     throw std::invalid_argument("cannot start a worker: the default task \"" + options.default_task +
                                 "\" is not among its tasks: " + tasks.names());
   }
+  if (!options.default_task.empty()) check_default_task(*tasks.find(options.default_task));
   for (const std::string& queue : options.queues) check_queue_name(queue);
   for (const std::string& queue : options.first_queues) check_queue_name(queue);
   if (options.max_memory > 0 && options.max_memory < kLeastMemory) {

@@ -254,7 +254,7 @@ def _start_again(variables: list[str]) -> int:
     default="",
     envvar="LEVERET_DEFAULT_TASK",
     metavar="NAME",
-    help='The task for JSON objects without a "task". The object is its only argument.',
+    help='The task for JSON objects without a "task". It gets the object, or its keys if it needs two or more.',
 )
 @click.option(
     "--reload-dir",

@@ -602,6 +602,18 @@ TEST(Rewrite, OfAForeignObjectOnlyTheRetryCountChanges) {
   EXPECT_EQ(rewrite_line("{}", "m/1", 1, &attempt), R"({"retry_count":1})");
 }
 
+TEST(Rewrite, AForeignObjectKeepsItsIdInAJobOfTheDefaultTask) {
+  const std::string job = rewrite_line("{}", "m/1", 1, nullptr, "w");
+  EXPECT_EQ(job, R"({"id":"m/1","task":"w","args":[{"retry_count":1}],"foreign_object":true,"retry_count":1})");
+  const auto replayed = replay_record(dead_record("m/1", "w", "q", kReasonException, "e", nullptr, job));
+  EXPECT_EQ(replayed.value_or(replayed_job()).line,
+            R"({"id":"m/1","task":"w","args":[{"retry_count":0}],"foreign_object":true,"retry_count":0})");
+  EXPECT_EQ(rewrite_line("{}", std::string(256, 'm'), 1, nullptr, "w"), R"({"retry_count":1})");
+  const auto nested = [](std::size_t n) { return R"({"a":)" + std::string(n, '[') + std::string(n, ']') + "}"; };
+  EXPECT_EQ(verdict(rewrite_line(nested(125), "m/1", 1, nullptr, "w")), "accepted");
+  EXPECT_EQ(verdict(rewrite_line(nested(126), "m/1", 1, nullptr, "w")), "accepted");
+}
+
 TEST(Rewrite, AFailedAttemptIsAppended) {
   const failed_attempt attempt{1'709'210'096'789, "host-1", "boom \xff"};
   EXPECT_EQ(

@@ -107,7 +107,7 @@ TEST(binding, references_and_values) {
             R"("ab2")");
 }
 
-TEST(binding, a_foreign_object_is_the_one_argument) {
+TEST(binding, a_foreign_object_is_the_one_argument_or_has_all_of_them) {
   leveret::core::registry tasks;
   register_into(tasks, [](leveret::task_set& set) {
     set.add("map", [](const std::map<std::string, int>& all) { return all.at("value"); });
@@ -118,6 +118,8 @@ TEST(binding, a_foreign_object_is_the_one_argument) {
         arg("n") = 2);
     set.add("two", [](const leveret::json&, int) {});
     set.add("none", [] {});
+    set.add("keys", [](int id, int value, int n) { return id + value + n; }, arg("id"), arg("value"), arg("n") = 2);
+    set.add("key", [](int value) { return value; }, arg("value"));
   });
   caller call(tasks);
   const std::string line = R"({"id":1,"value":7,"retry_count":0})";
@@ -127,6 +129,14 @@ TEST(binding, a_foreign_object_is_the_one_argument) {
   expect_refused(call.call_line(line, "inside"), "job.id: expected string, got integer");
   expect_refused(call.call_line(line, "two"), "args[1]: missing");
   expect_refused(call.call_line(line, "none"), "job: the default task takes no argument");
+  EXPECT_EQ(call.call_line(line, "keys").result, "10");
+  expect_refused(call.call_line(R"({"id":1})", "keys"),
+                 "job.value: missing; send this key, or give the parameter a default");
+  expect_refused(call.call_line(R"({"id":1,"value":"7"})", "keys"), "job.value: expected integer, got string");
+  expect_refused(
+      call.call_line(line, "key"),
+      "job: the parameter \"value\" gets the whole object, which does not fit; take a struct, or require two "
+      "or more parameters");
 }
 
 int twice(int x) { return 2 * x; }

@@ -122,7 +122,7 @@ def test_one_bad_line_is_dead_alone_and_its_neighbours_run(node: RabbitNode, tmp
         b'{"task":"effect","args":[1],"retry_count":-1}',
         b'{"task":"effect","args":[1],"args":[2],"retry_count":0}',
         b'\xff{"task":"effect"}',
-        b'{"id":7,"value":1,"retry_count":0}',
+        b"{",
         b'{"task":"effect","retry_count":0,"key":"k"}',
     ]
     lines = [line for pair in zip(good, bad[:4], strict=True) for line in pair] + bad[4:]
@@ -132,6 +132,7 @@ def test_one_bad_line_is_dead_alone_and_its_neighbours_run(node: RabbitNode, tmp
     assert broker.times_run() == dict.fromkeys(range(5), 1)
     dead = broker.dead()
     assert sorted(record["reason"] for record in dead) == ["malformed"] * 6 + ["unsupported_field"]
+    assert any("on one line" in record["error"] for record in dead)
     assert any("body_base64" in record for record in dead), "what is not UTF-8 is kept as it came"
 
 

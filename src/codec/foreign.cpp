@@ -1,0 +1,40 @@
+#include "codec/foreign.hpp"
+
+#include "codec/codec.hpp"
+#include "codec/record_lines.hpp"
+#include "codec/scanner.hpp"
+
+namespace leveret::core {
+
+std::string wrap_foreign(std::string_view object, std::string_view id, std::string_view task) {
+  // Another program may have chosen any message id.
+  if (task.empty() || id.size() > kMaxJobIdBytes || !json::is_utf8(id)) return {};
+  if (json::nesting(object, kMaxDepth) + 2 > kMaxDepth) return {};
+  std::string job = R"({"task":)";
+  json::append_string_lossy(job, task);
+  job.append(R"(,"args":[)").append(object).append(R"(],"foreign_object":true})");
+  return job;
+}
+
+std::string_view wrapped_object(std::string_view line) {
+  if (line.find(R"("foreign_object")") == std::string_view::npos) return {};  // much faster than the scanner
+  if (member_of(line, "foreign_object") != "true" || member_of(line, "task").empty()) return {};
+  json::element_scanner args(member_of(line, "args"));
+  const std::string_view first = args.next() ? args.raw_value() : std::string_view();
+  return first.substr(0, 1) == "{" && !args.next() ? first : std::string_view();
+}
+
+std::string with_retry_count(std::string_view object, std::uint32_t retry_count) {
+  const std::string count = std::to_string(retry_count);
+  const std::string_view old = member_of(object, "retry_count");
+  std::string out(object);
+  if (!old.empty()) {
+    out.replace(static_cast<std::size_t>(old.data() - object.data()), old.size(), count);
+  } else if (retry_count > 0) {
+    const bool has_members = json::member_scanner(object).next();
+    out.insert(out.rfind('}'), (has_members ? R"(,"retry_count":)" : R"("retry_count":)") + count);
+  }
+  return out;
+}
+
+}  // namespace leveret::core

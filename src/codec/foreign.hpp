@@ -1,0 +1,19 @@
+/// A foreign object has no room for an id and for errors. So a worker that publishes it again wraps it in a job:
+/// `{"id":…,"task":"work","args":[{…}],"foreign_object":true,"retry_count":1}`. Older workers ignore the mark, and pass
+/// the same object to the same task.
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <string_view>
+
+namespace leveret::core {
+
+/// The job for a foreign object, still without its id. Empty if there is no task, or the job would be refused.
+[[nodiscard]] std::string wrap_foreign(std::string_view object, std::string_view id, std::string_view task);
+/// The foreign object that a valid line wraps. Empty if it wraps none.
+[[nodiscard]] std::string_view wrapped_object(std::string_view line);
+/// The foreign object with another `retry_count`.
+[[nodiscard]] std::string with_retry_count(std::string_view object, std::uint32_t retry_count);
+
+}  // namespace leveret::core
