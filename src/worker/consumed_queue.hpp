@@ -45,7 +45,12 @@ struct consumed_queue {
   start_window size{1};
   loop::clock::time_point last_settled{};
   std::uint32_t together = 0;  ///< its messages in the settlements that are being answered
+  /// Returned messages in a row from a queue that does not count returns.
+  std::uint64_t uncounted = 0;
 
+  /// Whether more have come than a crashed worker returns. After its own crash, RabbitMQ marks all messages of a
+  /// classic queue as returned. If one of them does crash this worker, it is among the first that the next worker gets.
+  [[nodiscard]] bool all_seem_returned(std::uint32_t prefetch) const noexcept { return uncounted > prefetch; }
   /// The queue to which it belongs, or itself.
   [[nodiscard]] const consumed_queue& head() const noexcept { return shard_of == nullptr ? *this : *shard_of; }
   /// One name for a queue and all its shards, priorities and suspects.

@@ -134,13 +134,19 @@ void consumed_queues::subscribe_next(std::size_t index, std::function<void(maybe
                                        "Leveret declares; delete it, or send to another queue"});
       return;
     }
-    const auto begin = [this, index, is, ready = std::move(ready)]() mutable {
+    const bool for_others = !c_.can.is_database && !c_.settings.settling.default_task.empty();
+    if (for_others && is.ours && queue.may_have_shards()) {
+      c_.log.log(LEVERET_INFO, "queue_of_leveret", {},
+                 "Leveret has created \"" + queue.name +
+                     "\"; other programs must declare it with passive=True, or RabbitMQ refuses them with 406");
+    }
+    const auto begin = [this, index, ready = std::move(ready)]() mutable {
       // The worker has stopped in the meantime. A new subscription would never end, and would return messages forever.
       if (c_.stopping) {
         ready(std::nullopt);
         return;
       }
-      subscribe_declared(*queues_[index], is);
+      subscribe_declared(*queues_[index]);
       subscribe_next(index + 1, std::move(ready));
     };
     const auto go_on = [this, &queue, begin] { look_for_priorities(queue, begin); };
@@ -236,12 +242,10 @@ void consumed_queues::subscribe(consumed_queue& queue) {
   ++subscribed_;
 }
 
-consumed_queue* consumed_queues::subscribe_declared(consumed_queue& queue, const transport::declared& is) {
+consumed_queue* consumed_queues::subscribe_declared(consumed_queue& queue) {
   consumed_queue* suspects = nullptr;
-  if (queue.shard_of != nullptr) queue.isolate = is.ours && queue.shard_of->isolate;  // with the suspects of that queue
-  // A queue that was declared by others has no suspects queue. If the broker does not count deliveries, there is no
-  // need for one.
-  if (is.ours && !queue.isolate && queue.may_have_shards()) {
+  if (queue.shard_of != nullptr) queue.isolate = queue.shard_of->isolate;  // with the suspects of that queue
+  if (!queue.isolate && queue.may_have_shards()) {
     queue.isolate = true;
     suspects = &add_queue(suspects_queue(base_queue(queue.name)), nullptr, true);
   }
@@ -258,14 +262,14 @@ consumed_queue* consumed_queues::subscribe_declared(consumed_queue& queue, const
 
 void consumed_queues::consume(consumed_queue& queue) {
   if (c_.stopping) return;
-  c_.broker.declare(queue.name, [this, &queue](transport::declared is, maybe_failure failed) {
+  c_.broker.declare(queue.name, [this, &queue](transport::declared, maybe_failure failed) {
     if (c_.stopping) return;
     if (failed) {
       ++subscribed_;  // on_subscription_ended subtracts it again
       on_subscription_ended(queue, *failed);
       return;
     }
-    if (consumed_queue* const suspects = subscribe_declared(queue, is)) consume(*suspects);
+    if (consumed_queue* const suspects = subscribe_declared(queue)) consume(*suspects);
   });
 }
 

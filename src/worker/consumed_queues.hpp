@@ -60,7 +60,7 @@ class consumed_queues {
   void subscribe_next(std::size_t index, std::function<void(maybe_failure)> ready);
   /// Subscribes to an existing queue, once. Returns the queue for its suspects if that is new and must still be
   /// consumed.
-  consumed_queue* subscribe_declared(consumed_queue& queue, const transport::declared& is);
+  consumed_queue* subscribe_declared(consumed_queue& queue);
   /// Declares a queue and subscribes. Tries again every second until this succeeds.
   void consume(consumed_queue& queue);
   void subscribe(consumed_queue& queue);

@@ -4,6 +4,7 @@
 #include <iterator>
 
 #include "message/crashes.hpp"
+#include "worker/redelivery.hpp"
 
 namespace leveret::core {
 
@@ -89,6 +90,35 @@ bool lost_deliveries::runs_job_of(const held_delivery& a, const message& m) cons
   return std::any_of(running.begin(), running.end(), [&](std::uint32_t i) {
     const std::string_view id = c_.returner.identify(w.what().msg, w.line(i), i).id;
     return m.data.view().find('"' + std::string(id) + '"') != std::string_view::npos;
+  });
+}
+
+void lost_deliveries::begin_move(delivery_token token) {
+  if (!c_.can.is_database) moving_.insert(token);
+}
+
+void lost_deliveries::end_move(delivery_token token, std::function<void()> then) {
+  constexpr std::chrono::milliseconds kAckLeaves{50};
+  if (moving_.count(token) == 0) return;
+  c_.events.after(kAckLeaves, [this, token, then = std::move(then)] {
+    moving_.erase(token);
+    if (moving_.empty()) then();
+  });
+}
+
+bool lost_deliveries::keep_behind_moves(consumed_queue& queue, delivery& d) {
+  if (moving_.empty() || (!queue.suspects && crashes_of(d) == 0)) return false;
+  waiting_.push_back({&queue, std::move(d)});
+  return true;
+}
+
+void lost_deliveries::log_copy(const std::string& message_id) {
+  constexpr std::chrono::seconds kTogether{5};
+  if (copies_++ > 0) return;
+  c_.log.log(LEVERET_INFO, "duplicate_message", message_id, "its jobs have run already; acknowledged");
+  c_.events.after(kTogether, [this] {
+    const std::uint64_t more = std::exchange(copies_, 0) - 1;
+    if (more > 0) c_.log.log(LEVERET_INFO, "duplicate_message", {}, "and " + std::to_string(more) + " more messages");
   });
 }
 

@@ -7,9 +7,11 @@
 
 #include <cstdint>
 #include <deque>
+#include <functional>
 #include <optional>
 #include <string>
 #include <unordered_map>
+#include <unordered_set>
 #include <utility>
 #include <vector>
 
@@ -41,10 +43,20 @@ class lost_deliveries {
   [[nodiscard]] held_delivery* resume(const consumed_queue& queue, const delivery& d);
   /// Returns true if `d` must wait for lost jobs that still run, and keeps it.
   bool keep_waiting(consumed_queue& queue, delivery& d);
+  /// The delivery is being replaced by a new message, because it may have crashed a worker.
+  void begin_move(delivery_token token);
+  /// Calls `then` if no other one is left, once the acknowledgement has had time to leave.
+  void end_move(delivery_token token, std::function<void()> then);
+  /// Returns true if `d` may crash this worker while moves are under way, and keeps it. The broker would return the
+  /// deliveries that are not acknowledged yet, and their jobs would exist twice.
+  bool keep_behind_moves(consumed_queue& queue, delivery& d);
+  /// Logs a message that has come again after its end. Thousands may follow, so these share a line.
+  void log_copy(const std::string& message_id);
   /// The deliveries that wait, of this queue or of all.
   [[nodiscard]] std::vector<waiting_delivery> take_waiting(const consumed_queue* queue = nullptr);
   /// Returns true if the delivery was waiting.
   bool drop_waiting(delivery_token token);
+  [[nodiscard]] bool idle() const noexcept { return waiting_.empty(); }
 
  private:
   [[nodiscard]] bool is_as_left(const held_delivery& a, const consumed_queue& queue, const delivery& d) const;
@@ -55,6 +67,8 @@ class lost_deliveries {
   std::size_t running_ = 0;  ///< lost deliveries in `held_`
   held_deliveries ended_;
   std::vector<waiting_delivery> waiting_;
+  std::unordered_set<delivery_token> moving_;
+  std::uint64_t copies_ = 0;                               ///< since the last line about one
   std::unordered_map<std::string, std::int32_t> excused_;  ///< returns, by message id
 };
 

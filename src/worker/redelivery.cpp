@@ -19,7 +19,7 @@ std::int32_t crashes_of(const delivery& d) {
   if (const std::string* text = d.msg.find_header(kHeaderCrashes)) {
     std::from_chars(text->data(), text->data() + text->size(), carried);
   }
-  const std::int64_t all = std::int64_t{std::max(d.returns, 0)} + std::max(carried, 0);
+  const std::int64_t all = std::int64_t{std::max(d.returns, d.was_returned() ? 1 : 0)} + std::max(carried, 0);
   return static_cast<std::int32_t>(std::min<std::int64_t>(all, INT32_MAX));  // any program may have written the header
 }
 
@@ -54,13 +54,13 @@ redelivery_action on_return(const delivery& d, bool suspects, bool isolate, std:
     if (d.msg.find_header(kHeaderBegun) != nullptr || (d.was_returned() && !noted))
       return redelivery_action::dead_crashed;
   }
-  if (!suspects) {
-    return isolate && crashes_of(d) > kReturnsInPlace ? redelivery_action::move_to_suspects : redelivery_action::run;
-  }
+  const bool uncounted = d.returns < 0 && d.redelivered && (isolate || suspects);
+  const redelivery_action go_on = uncounted ? redelivery_action::count_return : redelivery_action::run;
+  if (!suspects) return isolate && crashes_of(d) > kReturnsInPlace ? redelivery_action::move_to_suspects : go_on;
   const std::string* kind = d.msg.find_header(kHeaderSuspect);
   const bool single = kind != nullptr && *kind == kSuspectSingle;
   const std::int32_t crashes = crashes_of(d);
-  if (single) return crashes >= max_crashes ? redelivery_action::dead_crashed : redelivery_action::run;
+  if (single) return crashes >= max_crashes ? redelivery_action::dead_crashed : go_on;
   return crashes > 0 ? redelivery_action::split_into_singles : redelivery_action::run;
 }
 

@@ -6,6 +6,9 @@
 /// consumes with a window of one message. If it crashes a worker there too, it is split into single jobs. From then on
 /// a crash counts only for one job, and after `max_crashes` of them the job is dead.
 ///
+/// A classic queue of RabbitMQ tells only that a message was returned, and not how often. Such a message is published
+/// again with the count in a header, before it runs.
+///
 /// A job that no fault may start twice is dead as soon as it may have begun (message/crashes.hpp).
 #pragma once
 
@@ -16,7 +19,7 @@
 
 namespace leveret::core {
 
-enum class redelivery_action { run, move_to_suspects, split_into_singles, dead_crashed };
+enum class redelivery_action { run, count_return, move_to_suspects, split_into_singles, dead_crashed };
 
 inline constexpr std::int32_t kReturnsInPlace = 2;
 inline constexpr const char* kSuspectBatch = "batch";
@@ -24,8 +27,8 @@ inline constexpr const char* kSuspectSingle = "single";
 /// How many entries the steps of the message's only job had when its crashes were last forgiven.
 inline constexpr const char* kHeaderKept = "x-leveret-steps-kept";
 
-/// The crashes of a delivery: those that the broker counted, and those from before the last clean return. 0 if the
-/// broker does not count.
+/// The crashes of a delivery: those that the broker counted, and those from before the last clean return. A
+/// return that the broker has not counted is one.
 [[nodiscard]] std::int32_t crashes_of(const delivery& d);
 
 /// Adds them to a message that is published again.
@@ -38,7 +41,7 @@ bool forgive_crashes(delivery& d, bool suspects, std::uint64_t entries);
 /// Whether a suspect has crashed a worker in quarantine, or would be dead after doing so (quarantine.hpp).
 [[nodiscard]] bool must_run_alone(const delivery& d, std::int32_t max_crashes);
 
-/// `suspects`: the delivery came from a suspects queue. `isolate`: the queue has one, because Leveret declared it.
+/// `suspects`: the delivery came from a suspects queue. `isolate`: the queue has one.
 /// `max_crashes`: the worker's limit, which a message can override. `marks_begin`: workers mark a message when its
 /// job begins, which needs `broker_behaviour::replaces_in_place`.
 [[nodiscard]] redelivery_action on_return(const delivery& d, bool suspects, bool isolate, std::int32_t max_crashes,

@@ -26,6 +26,12 @@ void sharing::on_settled(consumed_queue& queue, std::uint32_t held, loop::clock:
 }
 
 void sharing::on_unclean_end(consumed_queue& queue) {
+  if (queue.uncounted == c_.settings.most.messages + std::uint64_t{1}) {
+    c_.log.log(LEVERET_WARNING, "jobs_may_repeat", {},
+               "RabbitMQ delivers many messages of \"" + queue.name +
+                   "\" again; after its crash a classic queue also repeats finished jobs, so prefer a quorum queue");
+  }
+  if (queue.all_seem_returned(c_.settings.most.messages)) return;
   if (queue.size.unclean() && !queue.suspects && !queue.ordered) queues_.resize(queue);
 }
 

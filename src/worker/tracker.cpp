@@ -40,7 +40,9 @@ tracker::tracker(transport& t, loop& l, pool& p, tracker_settings settings, rand
       quarantine_(c_, queues_, held_, settler_,
                   [this](consumed_queue& queue, delivery&& d) { run(queue, std::move(d)); }),
       burst_(c_, queues_, settler_, limited_, [this] { return idle(); }),
-      settled_ids_(c_.settings.deduplication) {}
+      settled_ids_(c_.settings.deduplication) {
+  c_.returner.set_default_task(c_.settings.settling.default_task);
+}
 
 void tracker::start(std::function<void(maybe_failure)> ready) {
   if (maybe_failure why = limited_.unsupported()) return ready(std::move(why));
@@ -71,12 +73,13 @@ void tracker::on_delivery(consumed_queue& queue, delivery&& d) {
     limited_.note_permits(d);  // a copy may have got permits of its own
   }
   if (settled_ids_.contains(d.msg.id, same_as(queue, d))) return drop_copy(queue, d);
+  if (d.returns < 0) queue.uncounted = d.redelivered ? queue.uncounted + 1 : 0;
   if (d.was_returned()) sharing_.on_unclean_end(queue);
   if (!returned_.check(queue, d)) admit(queue, std::move(d));
 }
 
 void tracker::drop_copy(consumed_queue& queue, const delivery& d) {
-  c_.log.log(LEVERET_INFO, "duplicate_message", d.msg.id, "its jobs have run already; acknowledged");
+  lost_.log_copy(d.msg.id);
   planned nothing;
   nothing.what.token = d.token;
   nothing.began = false;
@@ -95,11 +98,17 @@ void tracker::admit(consumed_queue& queue, delivery&& d, bool forgiven) {
   if (forgiven) return settler_.move_on(queue, d, plan_return_as_new(d, c_.events.wall(), c_.random, c_.returner));
   const redelivery_action action =
       on_return(d, queue.suspects, queue.isolate, c_.settings.max_crashes, c_.can.replaces_in_place);
-  if (action != redelivery_action::run) return set_aside(queue, d, action);
+  const bool needless = action == redelivery_action::count_return && queue.all_seem_returned(c_.settings.most.messages);
+  if (action != redelivery_action::run && !needless) return set_aside(queue, d, action);
+  if (lost_.keep_behind_moves(queue, d)) return;
   if (!limited_.park(queue, d) && !quarantine_.keep(queue, d)) run(queue, std::move(d));
 }
 
 void tracker::set_aside(consumed_queue& queue, const delivery& d, redelivery_action action) {
+  lost_.begin_move(d.token);
+  if (action == redelivery_action::count_return) {
+    return settler_.move_on(queue, d, plan_return_as_new(d, c_.events.wall(), c_.random, c_.returner));
+  }
   if (action == redelivery_action::dead_crashed) {
     return settler_.move_on(queue, d, plan_crashed(d, crashes_of(d), c_.returner));
   }
@@ -191,6 +200,10 @@ void tracker::settle(held_delivery& a) {
 
 void tracker::on_settled(const pending_settlement& p, bool stored, std::uint32_t held, loop::clock::time_point now) {
   limited_.forget(p.plan.what.token, p.parks);
+  lost_.end_move(p.plan.what.token, [this] {
+    for (auto& [queue, d] : lost_.take_waiting()) admit(*queue, std::move(d));
+    look_for_ends();
+  });
   if (!stored) return;
   if (!p.message_id.empty()) settled_ids_.add(p.message_id, p.same);
   lost_.forget(p.message_id);

@@ -97,7 +97,8 @@ class tracker {
   void look_for_ends();
   void check_drained();
   [[nodiscard]] bool idle() const noexcept {
-    return held_.empty() && settler_.idle() && limited_.idle() && returned_.idle() && quarantine_.idle();
+    return held_.empty() && settler_.idle() && limited_.idle() && returned_.idle() && quarantine_.idle() &&
+           lost_.idle();
   }
 
   tracker_context c_;

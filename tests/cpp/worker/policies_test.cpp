@@ -74,7 +74,17 @@ TEST(settling, jobs_that_the_broker_never_takes_again_are_dead_and_their_sender_
 TEST(redelivery, a_message_runs_in_place_twice_and_then_moves_to_the_suspects) {
   for (const int n : {-1, 0, 1, 2}) EXPECT_EQ(on_return(returned(n), false, true, 3), redelivery_action::run) << n;
   EXPECT_EQ(on_return(returned(3), false, true, 3), redelivery_action::move_to_suspects);
-  EXPECT_EQ(on_return(returned(9), false, false, 3), redelivery_action::run) << "a foreign queue has no suspects";
+  EXPECT_EQ(on_return(returned(9), false, false, 3), redelivery_action::run) << "an ordered queue has no suspects";
+}
+
+TEST(redelivery, a_return_that_the_broker_does_not_count_is_counted_in_a_copy) {
+  for (const char* const before : {"0", "1", "2"}) {
+    delivery d = returned(-1, {{kHeaderCrashes, before}});
+    EXPECT_EQ(on_return(d, false, true, 3), redelivery_action::run);
+    d.redelivered = true;
+    EXPECT_EQ(on_return(d, false, true, 3),
+              before[0] == '2' ? redelivery_action::move_to_suspects : redelivery_action::count_return);
+  }
 }
 
 TEST(redelivery, a_job_that_may_start_once_is_dead_when_it_may_have_begun) {
