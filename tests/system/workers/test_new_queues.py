@@ -8,7 +8,7 @@ from pathlib import Path
 import leveret
 import pika
 import pytest
-from support.processes import PATIENCE, until
+from support.processes import PATIENCE, Broker, until
 from support.rabbitmq_node import ELECT_LEADERS, RabbitNode
 
 pytestmark = pytest.mark.long("holds up the broker, or starts many workers")
@@ -93,7 +93,7 @@ def test_queues_are_created_without_a_permission_for_the_count_of_creations(node
 
 
 @pytest.mark.nightly("starts a server twice")
-def test_the_manuals_command_starts_a_queue_that_a_crash_has_left_without_a_leader():
+def test_the_manuals_command_starts_a_queue_that_a_crash_has_left_without_a_leader(effects, tmp_path):
     assert f"rabbitmqctl eval '{ELECT_LEADERS}'" in (Path(__file__).parents[3] / "docs/rabbitmq.md").read_text()
     with RabbitNode() as node:
         run_a_job(node.url, "mail")
@@ -103,5 +103,7 @@ def test_the_manuals_command_starts_a_queue_that_a_crash_has_left_without_a_lead
         node.start()
         with pytest.raises(leveret.Error), leveret.App(node.url, publish_deadline=3) as app:
             app.send_task("double", (1,), queue="mail", ignore_result=True)
+        with Broker(f"{node.url}?heartbeat=1", "mail", tmp_path).worker(effects) as worker:
+            worker.wait_log(f"rabbitmqctl eval '{ELECT_LEADERS}'")
         node.ctl("eval", ELECT_LEADERS)
         assert run_a_job(node.url, "mail") == 42

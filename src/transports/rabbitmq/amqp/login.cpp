@@ -44,6 +44,11 @@ std::string remedy_of(const std::string& text, const std::string& vhost) {
 void connection::start_ok(const amqp_connection_start_t& start) {
   const std::string product = find_text(start.server_properties, "product");
   server_ = product + " " + find_text(start.server_properties, "version");
+  if (product == "LavinMQ") {
+    lose({errc::broker_unavailable,
+          "the server is " + server_ + ", whose streams lack what workers need for schedules; use RabbitMQ"});
+    return;
+  }
   const std::string_view mechanisms = as_view(start.mechanisms);
   if (mechanisms.find("PLAIN") == std::string_view::npos) {
     lose({errc::broker_unavailable, "the broker offers no login by password (PLAIN), only " + std::string(mechanisms)});

@@ -20,7 +20,15 @@ constexpr std::size_t kLooksAtOnce = 32;
 consumers::consumers(reactor& r, link& l, loop& to, operations& ops, const transport_limits& lim, random_source random)
     : context_{r, l, to, ops, lim, std::move(random)} {
   link::user u;
+  u.on_down = [this](const failure& why) {
+    lost_at_ = reactor::clock::now();
+    context_.warn("connection_lost", "RabbitMQ at " + why.text + "; connecting again");
+  };
   u.on_up = [this] {
+    if (const auto lost = std::exchange(lost_at_, std::nullopt)) {
+      context_.warn("connection_restored",
+                    "connected to RabbitMQ again after " + in_seconds(reactor::clock::now() - *lost));
+    }
     for (const auto& [id, s] : std::unordered_map(subs_.by_id())) s->start();
   };
   u.is_stuck = [this] { return is_stuck(); };

@@ -6,6 +6,7 @@
 #pragma once
 
 #include <functional>
+#include <optional>
 #include <string>
 #include <utility>
 #include <vector>
@@ -69,6 +70,7 @@ class consumers {
   subscriptions subs_{context_, handed_};
   ordered_members members_{context_, subs_};
   running_rests rests_{context_, subs_, handed_};
+  std::optional<reactor::clock::time_point> lost_at_;  // of the connection, while there is none
   reactor::timer_id watch_ = 0;
   std::uint64_t watched_ = 0;      // how often its timer has fired
   bool all_had_problems_ = false;  // at the link's last check

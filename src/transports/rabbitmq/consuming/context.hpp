@@ -3,6 +3,7 @@
 
 #include <memory>
 #include <string>
+#include <utility>
 
 #include "transports/rabbitmq/amqp/link.hpp"
 #include "transports/rabbitmq/operations/operations.hpp"
@@ -21,6 +22,11 @@ struct consumer_context {
   const transport_limits lim;
   const random_source random;
   bool draining = false;
+
+  /// Adds a line to a worker's log.
+  void warn(const char* event, std::string text) const {
+    if (lim.warn && !draining) events.post([to = lim.warn, event, text = std::move(text)] { to(event, text); });
+  }
 };
 
 /// What a subscription lets its parts read.

@@ -194,6 +194,10 @@ void subscription::watch(std::uint64_t round, std::size_t turns) {
   if (is_.stopping || renewing_ || context_.broker.up() == nullptr) return;
   const channel_ptr ch = current_;
   const auto heartbeat = context_.lim.heartbeat;
+  if (!is_.problem.empty() && reactor::clock::now() >= warns_again_) {
+    warns_again_ = reactor::clock::now() + std::chrono::minutes(1);
+    context_.warn("queue_not_consumed", "cannot consume queue \"" + is_.queue + "\": " + is_.problem + kWithoutLeader);
+  }
   if (ch && ch->state().confirmed) return ch->watch().check(heartbeat, round, turns);
   const auto waited = reactor::clock::now() - waits_since_;
   if (waited > heartbeat && is_.problem.empty()) {

@@ -98,6 +98,7 @@ class subscription : public std::enable_shared_from_this<subscription> {
   std::uint32_t failures_ = 0;
   reactor::timer_id timer_ = 0;
   reactor::clock::time_point waits_since_ = reactor::clock::now();  // for the broker's confirmation that it consumes
+  reactor::clock::time_point warns_again_;                          // of its problem
 };
 
 /// Owns the subscriptions, and their open channels, which may last longer.

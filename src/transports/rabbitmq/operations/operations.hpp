@@ -20,6 +20,10 @@ namespace leveret::core::rabbitmq {
 inline constexpr std::chrono::seconds kOperationTimeout{30};
 inline constexpr const char* kNoChannel =
     "no channel of the connection is free; give each worker fewer queues, or raise channel_max in rabbitmq.conf";
+/// Follows an error about a queue that does not answer.
+inline constexpr const char* kWithoutLeader =
+    "; the queue may have no leader: start all servers, and if one crashed in the queue's first second, run "
+    "rabbitmqctl eval '[ra:trigger_election(amqqueue:get_pid(Q)) || Q <- rabbit_amqqueue:list_by_type(quorum)].'";
 
 class operations;
 

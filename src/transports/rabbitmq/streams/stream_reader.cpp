@@ -227,7 +227,10 @@ void stream_reader::on_closed(std::uint16_t code, const std::string& text) {
   if (code == AMQP_ACCESS_REFUSED) {
     fail({errc::refused, cannot + " (" + std::to_string(code) + "); " + access_remedy(code, text, "read")});
   } else if (text.find(kOffset) != std::string::npos) {
-    fail({errc::refused, cannot + "; it is not a stream: delete that queue. " + kNeedsStreams});
+    // Only RabbitMQ's own words tell that a queue of another type has the name.
+    const bool is_queue = text.find("of queue type rabbit_classic") != std::string::npos ||
+                          text.find("of queue type rabbit_quorum") != std::string::npos;
+    fail({errc::refused, cannot + (is_queue ? "; it is not a stream: delete that queue. " : ". ") + kNeedsStreams});
   }
 }
 
