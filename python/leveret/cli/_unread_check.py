@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from leveret._admin.queues import QueueStats
     from leveret._core import Client
 
-__all__ = ["status"]
+__all__ = ["noted_queues", "status"]
 
 _PATIENCE = 1.0
 """Seconds for asking for queues one by one. A startup probe that runs the command has 5."""
@@ -32,7 +32,7 @@ def status(url: str, named: Sequence[str]) -> tuple[str, str]:
     """Return the status and what was found, for the named queues or for all."""
     client = _common.client(url)
     try:
-        found, left_out = _queues(client, named)
+        found, left_out = noted_queues(client, named)
         idle = [queue for queue in with_pauses(client, found) if queue.waiting and queue.consumers == 0]
         unread = {main_queue(queue.name) for queue in idle if not queue.paused}
         if unread:  # a busy worker may have stopped consuming for a moment
@@ -51,7 +51,7 @@ def status(url: str, named: Sequence[str]) -> tuple[str, str]:
     )
 
 
-def _queues(client: Client, named: Sequence[str]) -> tuple[list[QueueStats], int]:
+def noted_queues(client: Client, named: Sequence[str]) -> tuple[list[QueueStats], int]:
     """Return the statistics of the queues to check, and how many were left out for lack of time."""
 
     def is_meant(name: str) -> bool:

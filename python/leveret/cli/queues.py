@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from leveret._admin.brokers import store_outage
+from leveret._admin.brokers import abilities, store_outage
+from leveret._admin.names import main_queue
 from leveret._admin.queues import list_queues
-from leveret.cli import _common
+from leveret.cli import _common, _unread_check
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -72,8 +73,9 @@ def _serve_metrics(address: str, url: str, names: list[str]) -> None:
 def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, serve: str | None, as_json: bool) -> None:
     """Show how many jobs of QUEUEs are queued, scheduled, running or dead.
 
-    Without names, it shows all queues. RabbitMQ cannot list its queues: there it shows `default`, `native` and those
-    that workers read. A dash means that the broker cannot tell.
+    Without names, it shows all queues. RabbitMQ cannot list its queues: there it shows `default`, `native`, those
+    that workers read, and other queues of Leveret's programs in which jobs wait. A dash means that the broker
+    cannot tell.
 
     `queued` includes the jobs that workers have received and not started; workers report these every 5 seconds.
     RabbitMQ counts messages, which have one job or many, so there a number may be "at least".
@@ -84,13 +86,18 @@ def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, se
         _serve_metrics(serve, _common.shared_url(url), [*names, *queues] or ["default", "native"])
         return
     broker = _common.existing_broker(url)
-    found = list_queues(broker, [*names, *queues])
+    named, lists = [*names, *queues], abilities(broker).lists_queues
+    noted = [] if named or lists else _unread_check.noted_queues(broker, ())[0]
+    found = list_queues(broker, named, likely=[main_queue(each.name) for each in noted if each.waiting])
     if outage := store_outage(broker):
         print(f"leveret queues: parked jobs are not counted, because {_common.plain(outage)}", file=sys.stderr)
     if as_json:
         _common.emit({"url": _common.shown_url(url), "queues": [queue.as_json() for queue in found]})
     elif not found:
-        print(f"no queues at {broker.where()}")
+        unlisted = (
+            "" if lists else " that Leveret has used; RabbitMQ cannot list others, so name them: leveret queues NAME"
+        )
+        print(f"no queues at {broker.where()}{unlisted}")
     else:
         columns = queue_columns(list(filter(_common.in_table, found)))
         _common.print_table(list(columns), list(zip(*columns.values(), strict=True)), title=broker.where())

@@ -7,12 +7,18 @@ from typing import Any
 import click
 
 from leveret._admin.brokers import kind_of
+from leveret._admin.names import suspects_queue
 from leveret._admin.postgresql import Database, database_of
 from leveret._admin.queues import check_name, declare
 from leveret.cli import _common, _policies, _store_owner
 from leveret.cli.doctor import rabbitmq_version
 
 __all__ = ["command"]
+
+_OF_OTHERS = (
+    "If a program without Leveret declares one of these queues, name that with --external-queue instead, or let the "
+    "program declare it with passive=True. Otherwise RabbitMQ refuses the program with 406."
+)
 
 
 @click.command("setup", epilog="Example: leveret setup amqp://admin:password@localhost --queue mail --yes")
@@ -25,6 +31,14 @@ __all__ = ["command"]
     metavar="QUEUE",
     callback=_common.names,
     help="The queue to create; can be repeated. Default: default and native.",
+)
+@click.option(
+    "--external-queue",
+    "external",
+    multiple=True,
+    metavar="QUEUE",
+    callback=_common.names,
+    help="As --queue, but on RabbitMQ a program without Leveret declares the queue itself.",
 )
 @click.option(
     "--longest-job",
@@ -46,6 +60,7 @@ def command(
     address: str | None,
     url: str | None,
     queues: tuple[str, ...],
+    external: tuple[str, ...],
     longest_job: float,
     management: str | None,
     reader: tuple[str, ...],
@@ -74,7 +89,7 @@ def command(
         raise ValueError(f"{failing}: only PostgreSQL and RabbitMQ need it; use a postgresql:// or amqp:// URL")
     if db is None and (sql or any(roles.values())):
         raise ValueError(f"{failing}: --sql, --reader, --sender and --worker are for PostgreSQL; leave them out")
-    names = list(dict.fromkeys(queues or ("default", "native")))
+    names = list(dict.fromkeys((*queues, *external) or ("default", "native")))
     in_database = [] if is_rabbitmq else names
     for name in in_database:
         check_name(name)
@@ -85,7 +100,7 @@ def command(
             print(report["sql"], end="")
     elif is_rabbitmq:
         broker = _core.split_results(chosen)[0] if db else chosen
-        report = _set_up_rabbitmq(broker, names, longest_job, management, yes=yes, as_json=as_json)
+        report = _set_up_rabbitmq(broker, names, longest_job, management, external=external, yes=yes, as_json=as_json)
         if db:
             report["results"] = _set_up_postgresql(db, in_database, roles, as_json=as_json)
         if _store_owner.has_sql_store(chosen):
@@ -112,7 +127,14 @@ def _set_up_postgresql(db: Database, names: list[str], roles: dict[str, list[str
 
 
 def _set_up_rabbitmq(
-    chosen: str, names: list[str], longest_job: float, management: str | None, *, yes: bool, as_json: bool
+    chosen: str,
+    names: list[str],
+    longest_job: float,
+    management: str | None,
+    *,
+    external: tuple[str, ...],
+    yes: bool,
+    as_json: bool,
 ) -> dict[str, Any]:
     server = rabbitmq_version(chosen)
     version = _policies.version_of(server)
@@ -125,6 +147,10 @@ def _set_up_rabbitmq(
     if not as_json:
         print(f"{server}, {_common.shown_url(chosen)}")
         print(f"queues: {', '.join(names)}, each with .dead and .suspects")
+        for name in external:
+            print(f"{name} itself is left to the program that declares it. Run that before the workers.")
+        if len(names) > len(external):
+            print(_OF_OTHERS)
         rows = [
             [policy.name, policy.pattern, str(policy.definition), policy.priority, states[policy.name]]
             for policy in wanted
@@ -132,7 +158,7 @@ def _set_up_rabbitmq(
         _common.print_table(["policy", "pattern", "definition", "priority", "found"], rows)
     if not yes:
         _common.confirm("create these", "Create them?")
-    _declare(chosen, names)
+    _declare(chosen, names, external)
     commands = [_policies.set_command(policy, _policies.vhost_of(chosen)) for policy in wanted] if absent else []
     for policy in wanted:
         if not absent and states[policy.name] != "as it should be":
@@ -142,11 +168,14 @@ def _set_up_rabbitmq(
     return {"server": server, "queues": names, "policies": states, "commands": commands}
 
 
-def _declare(url: str, names: list[str]) -> None:
+def _declare(url: str, names: list[str], external: tuple[str, ...]) -> None:
     broker = _common.client(url)
     try:
         for name in names:
-            declare(broker, name)
+            if name in external:
+                broker.declare(suspects_queue(name))
+            else:
+                declare(broker, name)
     finally:
         broker.close(1.0)
 
