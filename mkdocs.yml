@@ -85,6 +85,7 @@ nav:
       - notebooks.md
       - celery.md
       - celery-own-api.md
+      - other-programs.md
       - examples.md
   - Production:
       - guarantees.md
