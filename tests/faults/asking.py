@@ -48,7 +48,7 @@ MEANINGS = {
 def _state(day: Day, job: Sent) -> str | None:
     if job.handle is not None and "ignore_result" not in job.features:
         return job.handle.state()
-    return day.app.job(job.id).state() if "sql" in day.plan.has else None
+    return day.app.job(job.id).state() if "store" in day.plan.has else None
 
 
 def _find_job(day: Day, job: Sent) -> str:
@@ -137,12 +137,12 @@ class Way(NamedTuple):
 
 WAYS = {
     "job.state()": Way(_each(_state), "", 16, in_motion=True),
-    "find_job": Way(_each(_find_job), "sql", 16, in_motion=True),
-    "Celery": Way(_each(_celery), "sql", 16, in_motion=True),
-    "Django": Way(_each(_django), "sql", 16, in_motion=True),
-    "jobs show": Way(_each(_jobs_show), "sql processes", 3),
-    "the dashboard": Way(_each(_dashboard), "sql processes", 4),
-    "C++": Way(_native, "sql processes", 16),
+    "find_job": Way(_each(_find_job), "store", 16, in_motion=True),
+    "Celery": Way(_each(_celery), "store", 16, in_motion=True),
+    "Django": Way(_each(_django), "store", 16, in_motion=True),
+    "jobs show": Way(_each(_jobs_show), "store processes", 3),
+    "the dashboard": Way(_each(_dashboard), "store processes", 4),
+    "C++": Way(_native, "store processes", 16),
     "app.jobs()": Way(_lists, "sql", None),
     "the dead list": Way(_dead_list, "", None),
     "the SQL view": Way(_view, "postgresql", None),

@@ -15,6 +15,7 @@ from support.postgresql_server import PostgresServer
 from support.processes import until
 from support.proxy import ProxyProcess
 from support.rabbitmq_node import ELECT_LEADERS, RabbitNode
+from support.redis_server import RedisServer
 
 if TYPE_CHECKING:
     import random
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 
     Fault = Callable[[random.Random, Callable[[float], object]], None]
 
-__all__ = ["FaultyBroker", "FaultyHost", "FaultyPair", "FaultyPostgres", "FaultyRabbit", "FaultySqlite"]
+__all__ = ["FaultyBroker", "FaultyHost", "FaultyPair", "FaultyPostgres", "FaultyRabbit", "FaultyRedis", "FaultySqlite"]
 
 _TRANSACTION = """if True:
     import sqlite3, sys, time
@@ -416,6 +417,56 @@ class FaultyPostgres(FaultyServer):
         """End the proxies and the servers."""
         super().stop()
         self._first.stop()
+
+
+class FaultyRedis(FaultyServer):
+    """A private Redis server behind a proxy, as RabbitMQ's store. It syncs each write, so a crash loses nothing."""
+
+    heals_within = 15.0  # the 10 s that a command may stay without an answer, and 5 s
+
+    def __init__(self) -> None:
+        """Make it; `start` starts it."""
+        super().__init__()
+        self._server = RedisServer()
+
+    def start(self) -> None:
+        """Start the server and the proxy."""
+        self._server.start()
+        self._proxies.append(ProxyProcess(self._server.port))
+
+    @property
+    def url(self) -> str:
+        """The server's URL through the proxy."""
+        return f"redis://127.0.0.1:{self._proxies[0].port}"
+
+    @property
+    def direct_url(self) -> str:
+        """The server's URL without the proxy."""
+        return self._server.url
+
+    def faults(self) -> dict[str, tuple[float, Fault]]:
+        """Return the network and server faults."""
+        return {**super().faults(), "server stalls": (1.0, self._pause), "server killed": (1.5, self._kill)}
+
+    def _pause(self, chance: random.Random, wait: Callable[[float], object]) -> None:
+        self._server.pause()
+        try:
+            wait(chance.uniform(0.1, 2))
+        finally:
+            self._server.resume()
+
+    def _kill(self, _chance: random.Random, _wait: Callable[[float], object]) -> None:
+        self._server.kill()
+        self._server.start()
+
+    def empty(self) -> None:
+        """Delete all keys."""
+        self._server.cli("FLUSHALL")
+
+    def stop(self) -> None:
+        """End proxy and server."""
+        super().stop()
+        self._server.stop()
 
 
 class FaultyPair(FaultyBroker):

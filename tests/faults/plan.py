@@ -21,13 +21,18 @@ NEXT_WEEK = 7 * 86_400
 PERMITS = 2
 
 SETUPS = {
-    "memory": {"sql"},
-    "sqlite": {"processes", "sql", "sqlite"},
-    "postgresql": {"processes", "sql", "postgresql", "network"},
+    "memory": {"store", "sql"},
+    "sqlite": {"processes", "store", "sql", "sqlite"},
+    "postgresql": {"processes", "store", "sql", "postgresql", "network"},
     "rabbitmq": {"processes", "rabbitmq", "network"},
-    "rabbitmq+store": {"processes", "rabbitmq", "network", "sql"},
+    "rabbitmq+store": {"processes", "rabbitmq", "network", "store", "sql"},
+    "rabbitmq+redis": {"processes", "rabbitmq", "network", "store"},
 }
-"""What each set-up has. Features and actions name what they need. "sql" stands for keys, steps and look-ups by id."""
+"""What each set-up has. Features and actions name what they need.
+
+"store" stands for results by id and idempotency keys. "sql" adds steps, children, limits, lists and notes of begins.
+"""
+STORES = {"rabbitmq+store": ("sqlite", "postgresql"), "rabbitmq+redis": ("redis",)}
 NETWORKS = {"loopback": "delay 0 0", "50 ms away": "delay 0.025 1", "late now and then": "delay 0.05 0.05"}
 """The command for the proxies between workers and their broker."""
 
@@ -68,9 +73,9 @@ _OTHER_TASKS = "celery chain django native"
 FEATURES = {
     "send_many": Feature(0.55, days=1),
     "threads": Feature(0.5, excludes="send_many", most=60),
-    "celery": Feature(0.15, needs="sql", excludes="send_many", most=30, days=0.3),
+    "celery": Feature(0.15, needs="store", excludes="send_many", most=30, days=0.3),
     "chain": Feature(0.15, needs="sql", excludes="send_many celery", most=4, days=0.3),
-    "django": Feature(0.25, needs="sql processes", excludes="send_many celery chain", most=20, days=0.15),
+    "django": Feature(0.25, needs="store processes", excludes="send_many celery chain", most=20, days=0.15),
     "native": Feature(0.2, lambda *_: {"queue": NATIVE_QUEUE}, "processes", "celery chain django", days=0.4),
     "order": Feature(
         0.2, lambda chance, _: {"queue": QUEUES[0], "key": chance.randrange(3)}, "", _OTHER_TASKS, 40, days=0.25
@@ -88,11 +93,13 @@ FEATURES = {
     "priority": Feature(
         0.3, lambda chance, _: {"priority": chance.choice(("high", "low"))}, excludes="celery chain django order"
     ),
-    "idempotency_key": Feature(0.3, lambda _, name: {"idempotency_key": name}, "sql", "send_many celery chain django"),
+    "idempotency_key": Feature(
+        0.3, lambda _, name: {"idempotency_key": name}, "store", "send_many celery chain django"
+    ),
     "unique_until": Feature(
         0.3,
         lambda _, name: {"unique_until": "end", "idempotency_key": name},
-        "sql",
+        "store",
         "send_many celery chain django idempotency_key",
     ),
     "id": Feature(0.3, lambda _, name: {"id": f"id-{name}"}, excludes="send_many celery chain django"),
@@ -136,7 +143,7 @@ class Plan:
 
     setup: str
     store: str
-    """Of RabbitMQ: "sqlite" or "postgresql", or empty."""
+    """Of RabbitMQ: one of STORES, or empty."""
     network: str
     workers: int
     threads: int
@@ -220,7 +227,7 @@ def make_plan(chance: Random, setup: str, operators: Mapping[str, Odds], faults:
     has = SETUPS[setup]
     plan = Plan(
         setup=setup,
-        store=chance.choice(("sqlite", "postgresql")) if setup == "rabbitmq+store" else "",
+        store=chance.choice(STORES[setup]) if setup in STORES else "",
         network=chance.choice([*NETWORKS]) if "network" in has else "loopback",
         workers=chance.choice((1, 1, 2, 3)),
         threads=chance.choice((1, 2, 4, 4)),

@@ -18,7 +18,7 @@ from support.processes import LEVERET, until
 
 from faults.application import SETTINGS, Site
 from faults.asking import NATIVE, WAYS, answers
-from faults.brokers import FaultyHost, FaultyPair, FaultyPostgres, FaultyRabbit, FaultySqlite
+from faults.brokers import FaultyHost, FaultyPair, FaultyPostgres, FaultyRabbit, FaultyRedis, FaultySqlite
 from faults.cast import Actor, children_of
 from faults.day import Day
 from faults.ledger import HOLD, LEDGER
@@ -47,7 +47,11 @@ ASKS_EVERY = 0.1
 def broker_of(plan: Plan, folder: Path, virtual_host: str) -> FaultyBroker:
     """Return what a day needs. `virtual_host` is a URL on the RabbitMQ node that days share."""
     replica = next((kind for action, kind in REPLICAS.items() if action in plan.actions), None)
-    databases = {"sqlite": lambda: FaultySqlite(folder), "postgresql": lambda: FaultyPostgres(replica)}
+    databases = {
+        "sqlite": lambda: FaultySqlite(folder),
+        "postgresql": lambda: FaultyPostgres(replica),
+        "redis": FaultyRedis,
+    }
     if "rabbitmq" not in plan.has:
         return databases[plan.setup]()
     rabbit = FaultyRabbit() if OWN_NODE in plan.actions else FaultyHost(virtual_host)

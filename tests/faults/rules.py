@@ -69,6 +69,18 @@ def _was_cut_off(story: Story, breach: Breach) -> bool:
     return any(run.began < fault.time + CUT_OFF and fault.since < run.left for run in runs for fault in outages)
 
 
+def _lacks_begins(story: Story, breach: Breach) -> bool:
+    """Redis knows which jobs have finished. But a payment whose message returns is dead, even if its retry is sent."""
+    life = story.lives[breach.job]
+    has_retry = any(
+        run.how == "raised" and not life.has_failed_for_good(run) and _is_near(story, run, fault)
+        for run in life.runs
+        for fault in story.faults
+        if fault.since < breach.time
+    )
+    return breach.kind == "unbegun" or (life.starts_once and breach.rule == 3 and has_retry)
+
+
 def _lacks_store(story: Story, breach: Breach) -> bool:
     if "sql" in story.day.has or breach.kind in {"beside itself", "started again", "innocent"}:
         return False
@@ -76,6 +88,8 @@ def _lacks_store(story: Story, breach: Breach) -> bool:
         return breach.kind == "dead twice" and not story.is_calm(breach.time)
     if breach.kind == "crossed a pause":
         return True
+    if "store" in story.day.has:
+        return _lacks_begins(story, breach)
     replayed = breach.rule == 5 and story.lives[breach.job].times_of("replay", "mark done", "drop", "erase")
     return breach.rule in {2, 3, 4, 5} and bool(replayed or not story.is_calm(breach.time))
 
@@ -216,7 +230,7 @@ def check_unbegun(story: Story) -> Iterator[Breach]:
     ]
     if len(dead) > story.day.threads * len(story.faults):
         text = f"it is one of {len(dead)} jobs that are dead and had not begun, with {story.day.threads} threads"
-        yield Breach(4, dead[-1].name, text)
+        yield Breach(4, dead[-1].name, text, "unbegun")
 
 
 def check_quarantine(story: Story) -> Iterator[Breach]:

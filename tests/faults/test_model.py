@@ -23,6 +23,7 @@ SEEDS = {
     "postgresql": (0, 1, 2, 3),
     "rabbitmq": (0, 1, 2, 3),
     "rabbitmq+store": (0, 1, 2, 3),
+    "rabbitmq+redis": (0, 1, 2, 3),
 }
 """Odd ones have faults."""
 

@@ -120,8 +120,10 @@ BROKEN = {
     "repeated long after its end": (2, Book().send().run().later().fault().run()),
     "beside itself": (2, Book("rabbitmq").send().begin().fault("outage").begin().leave().leave()),
     "dead of another's crashes": (2, Book().send().begin().fault("job", "b kills worker").saw("dead")),
+    "repeated although Redis knows its end": (2, Book("rabbitmq+redis").send().run().later().fault().run()),
     "runs after its end": (3, Book().send().run().saw("succeeded", "ended").fault().run()),
     "paid and dead": (3, Book("rabbitmq+store").send("payment").run().saw("succeeded").fault().saw("dead")),
+    "paid and dead with Redis": (3, Book("rabbitmq+redis").send("payment").run().saw("succeeded").fault().saw("dead")),
     "a replay of a success": (3, Book().send().run().saw("succeeded").do("replay").run()),
     "a payment starts twice": (4, Book("rabbitmq").send("payment").begin().fault().run()),
     "more dead payments than threads": (4, Book("rabbitmq+store").dead_unbegun(2)),
@@ -211,6 +213,17 @@ def test_a_pause_excuses_only_a_payment_of_that_moment_without_a_store() -> None
     assert excuses_of(Book("rabbitmq").send("payment").do("pause").saw("dead")).startswith("RabbitMQ without")
     assert rules_of(Book("rabbitmq").send("payment").later().do("pause").saw("dead")) == {1}
     assert rules_of(Book("rabbitmq+store").send("payment").do("pause").saw("dead")) == {1}
+
+
+def test_redis_excuses_only_what_follows_from_not_knowing_that_a_payment_has_begun() -> None:
+    def retried(setup: str) -> Book:
+        return Book(setup).send("payment").run("raised").fault().saw("dead").run(attempt=1)
+
+    assert excuses_of(Book("rabbitmq+redis").dead_unbegun(2)).startswith("RabbitMQ without")
+    assert excuses_of(retried("rabbitmq+redis")).startswith("RabbitMQ without")
+    assert rules_of(retried("rabbitmq+store")) == {3}
+    assert rules_of(Book("rabbitmq+redis").send("payment").run().later().fault().saw("dead")) == {4}
+    assert rules_of(Book("rabbitmq+redis").send().fault().ask("replayed")) == {5}
 
 
 def test_a_report_has_the_rule_and_the_ledger_of_one_job() -> None:
