@@ -18,8 +18,9 @@ from leveret._tasks.publishing import connection_of
 from faults.application import TASK_SETTINGS
 from faults.asking import listed
 from faults.cast import children_of
-from faults.lives import REWIND
-from faults.plan import QUEUES, RETRIES, Job, Odds, plan_send
+from faults.lives import REWIND, STARTS_ONCE
+from faults.plan import QUEUES, RETRIES, SECONDS, Job, Odds, plan_long_batch, plan_send, plan_targets
+from faults.rules import LAST_SECOND
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from typing import TypeVar
 
     from faults.day import Day
+    from faults.ledger import Entry
     from faults.real_day import RealDay
 
     T = TypeVar("T")
@@ -247,6 +249,16 @@ def fail_over(day: RealDay, _chance: Random) -> None:
         day.broker.fail_over()
 
 
+def take_store_down(day: RealDay, chance: Random) -> None:
+    """Take RabbitMQ's store away for longer than rule 2 reaches back. Perhaps messages return during that time."""
+    day.send(plan_send(chance, _new_name(day), day.plan, 0.8))
+    with _fault(day, "store: down", "outage"), day.broker.down():
+        day.wait(chance.uniform(0.1, 1))
+        if chance.random() < 0.5:
+            kill_worker(day, chance)
+        day.wait(LAST_SECOND + day.slack)
+
+
 def _go_on_in_vain(day: RealDay, chance: Random) -> None:
     if chance.random() < 0.5:
         day.send(plan_send(chance, "lost", day.plan, 0.3))
@@ -274,8 +286,83 @@ def restore_backup(day: RealDay, chance: Random) -> None:
         day.start_worker()
 
 
+# Aimed kills. A kill at a random time hardly ever meets the milliseconds in which a job moves.
+
+
+def _new_name(day: Day) -> str:
+    """Return a name for the jobs that a fault sends."""
+    return f"fault{len(day.story().faults)}"
+
+
+def _send_and_follow(day: Day, jobs: Sequence[Job]) -> Iterator[tuple[Entry, Entry, str]]:
+    """Send jobs, and yield whenever a handler of any job begins or leaves. Give up in time: queues may be paused.
+
+    Yields the job's entry `sending`, the run's entry `began`, and "began" or how the handler has left.
+    """
+    entries, deadline = day.ledger.read(), time.monotonic() + SECONDS
+    planned = {each.job: each for each in entries if each.what == "sending"}
+    runs = {each.run: each for each in entries if each.what == "began"}
+    day.send(jobs)
+    while time.monotonic() < deadline:
+        for entry in day.ledger.news():
+            if entry.what == "sending":
+                planned[entry.job] = entry
+            elif entry.what in {"began", "left"}:
+                yield planned[entry.job], runs.setdefault(entry.run, entry), getattr(entry, "how", "began")
+        time.sleep(0.0005)
+
+
+def _kill_after(day: RealDay, chance: Random, name: str, runs: Iterator[Entry], seconds: float) -> None:
+    """Kill the worker of the first of the runs, some time after it is yielded. Without a run, kill any worker."""
+    worker = next((worker for run in runs for worker in day.workers if worker.pid == run.worker), None)
+    if worker is None:
+        kill_worker(day, chance)
+        return
+    day.wait(seconds)
+    with _fault(day, f"worker killed {name}", "kill"):
+        worker.signal(signal.SIGKILL)
+
+
+def _move_of(planned: Entry, run: Entry, how: str) -> str:
+    if how == "raised":
+        return "retry" if run.attempt < planned.options["max_retries"] else "death"
+    if how == "began" and STARTS_ONCE & {*planned.features}:
+        return "payment"
+    return "parking" if how == "waits" else ""
+
+
+def kill_at(move: str, day: RealDay, chance: Random) -> None:
+    """Kill a worker while it stores a move of any job, or runs a payment. Send some jobs that will make this move."""
+    wanted = {
+        "parking": [chance.choice(("sleep", "children"))],
+        "payment": ["payment" if "payment" in day.plan.features else "max_crashes"],
+    }
+    jobs = plan_targets(chance, _new_name(day), day.plan, *wanted.get(move, ()))
+    for job in jobs[::2]:
+        job.seconds = 0.3
+        job.fails = {"retry": 1, "death": RETRIES + 1}.get(move, 0)
+        job.options |= {"max_retries": 0} if move == "death" else {}
+    # A move takes a few round trips. That of a job in a batch waits for a checkpoint.
+    longest = chance.choice((0.002, 0.01, 0.1)) if day.plan.network == "loopback" else 0.15
+    runs = (run for planned, run, how in _send_and_follow(day, jobs) if _move_of(planned, run, how) == move)
+    _kill_after(day, chance, f"at a {move}", runs, chance.uniform(0, longest))
+
+
+def kill_in_long_batch(day: RealDay, chance: Random) -> None:
+    """Kill a worker that holds a message whose other jobs have finished too long ago for rule 2 to allow a repeat."""
+    too_long = LAST_SECOND + day.slack + 0.2
+    jobs = plan_long_batch(chance, _new_name(day), day.plan, too_long + 0.5)
+    runs = (run for _, run, _ in _send_and_follow(day, jobs) if run.job == jobs[-1].name)
+    _kill_after(day, chance, "in a long batch", runs, too_long)
+
+
 FAULTS = {
     "kill a worker": Action(Odds(6), kill_worker),
+    "kill in a long batch": Action(Odds(6), kill_in_long_batch),
+    "kill at a payment": Action(Odds(4), partial(kill_at, "payment")),
+    "kill at a retry": Action(Odds(2), partial(kill_at, "retry")),
+    "kill at a death": Action(Odds(2), partial(kill_at, "death")),
+    "kill at a parking": Action(Odds(2, "sql"), partial(kill_at, "parking")),
     "kill a child": Action(Odds(2), kill_child),
     "stall a worker": Action(Odds(1), stall_worker),
     "stop impatiently": Action(Odds(1), stop_impatiently),
@@ -284,6 +371,7 @@ FAULTS = {
     "break the file": Action(Odds(2, "sqlite"), partial(break_broker, ("",))),
     "break the network or a server": Action(Odds(8, "network"), partial(break_broker, ("",))),
     "break RabbitMQ's server": Action(Odds(0.6, "rabbitmq"), partial(break_broker, ("server", "memory"))),
+    "take the store down": Action(Odds(4, "rabbitmq store"), take_store_down),
     "fail over": Action(Odds(1, "postgresql", once=True), fail_over),
     "fail over with loss": Action(Odds(3, "postgresql", once=True), fail_over_with_loss),
     "restore PostgreSQL": Action(Odds(2, "postgresql", once=True), restore_backup),

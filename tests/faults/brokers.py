@@ -7,6 +7,7 @@ import sqlite3
 import subprocess
 import sys
 from abc import ABC, abstractmethod
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -19,7 +20,8 @@ from support.redis_server import RedisServer
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
+    from contextlib import AbstractContextManager
 
     Fault = Callable[[random.Random, Callable[[float], object]], None]
 
@@ -32,6 +34,13 @@ _TRANSACTION = """if True:
     db.execute("SELECT count(*) FROM queue").fetchall()
     time.sleep(float(sys.argv[3]))
     db.execute("ROLLBACK")
+"""
+_LOCK = """if True:
+    import sqlite3, sys
+    db = sqlite3.connect(sys.argv[1], isolation_level=None, timeout=20)
+    db.execute("BEGIN IMMEDIATE")
+    print(flush=True)
+    sys.stdin.read()
 """
 _BACKUP = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=20).execute('VACUUM INTO ?', sys.argv[2:])"
 _STRAYS = """
@@ -65,6 +74,10 @@ class FaultyBroker(ABC):
     def single_faults(self) -> dict[str, Fault]:
         """Return the faults that each run has once, in its middle."""
         return {}
+
+    @abstractmethod
+    def down(self) -> AbstractContextManager[None]:
+        """Let workers store nothing for the time of a `with` block."""
 
     def tell(self, command: str) -> None:  # noqa: B027 - a file has none
         """Give the proxies a command."""
@@ -113,6 +126,14 @@ class FaultySqlite(FaultyBroker):
             "long reader": (1.0, self._read),
             "foreign writer": (1.0, self._write),
         }
+
+    @contextmanager
+    def down(self) -> Iterator[None]:
+        """Let another program hold the lock for writing."""
+        command = [sys.executable, "-c", _LOCK, self._file]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+            assert holder.stdout.readline(), f"cannot lock {self._file}"
+            yield
 
     def empty(self) -> None:
         """Remove the file and its sidecars."""
@@ -177,6 +198,16 @@ class FaultyServer(FaultyBroker):
             "network stalls": (2.0, self._stall),
             "network lost": (0.6, self._lose),
         }
+
+    @contextmanager
+    def down(self) -> Iterator[None]:
+        """End all connections, and refuse new ones."""
+        self.tell("refuse")
+        self.tell("reset")
+        try:
+            yield
+        finally:
+            self.tell("accept")
 
     def _stall(self, chance: random.Random, wait: Callable[[float], object]) -> None:
         self.tell("blackhole " + chance.choice(("up", "down", "both")))
@@ -496,6 +527,10 @@ class FaultyPair(FaultyBroker):
         """Return a crash of RabbitMQ, and the store's own."""
         of_store = {f"store: {name}": fault for name, fault in self._store.single_faults().items()}
         return {"server killed": self._broker.faults()["server killed"][1], **of_store}
+
+    def down(self) -> AbstractContextManager[None]:
+        """Take the store down, and leave RabbitMQ alone."""
+        return self._store.down()
 
     def tell(self, command: str) -> None:
         """Give the proxies of both a command."""

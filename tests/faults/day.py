@@ -73,6 +73,7 @@ class Day(ABC):
         self.plan = plan
         self.folder = folder
         self.site = site
+        self.slack = slack
         self.app = site.app
         self.ledger = site.ledger
         self.queues = [*QUEUES, *([NATIVE_QUEUE] if "native" in plan.features else [])]

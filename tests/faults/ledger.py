@@ -66,6 +66,13 @@ class Ledger:
 
     def read(self) -> list[Entry]:
         """Return all entries by their times, without those that a kill has cut short. For one thread only."""
+        self.news()
+        self._entries.sort(key=lambda entry: entry.time)
+        return list(self._entries)
+
+    def news(self) -> list[Entry]:
+        """Return the entries that were written since the last call of this or of `read`."""
+        known = len(self._entries)
         with self._path.open("rb") as file:
             file.seek(self._read)
             whole, newline, _ = file.read().rpartition(b"\n")
@@ -73,8 +80,7 @@ class Ledger:
         for line in filter(None, whole.split(b"\n")):
             with suppress(ValueError):
                 self._entries.append(Entry(**json.loads(line)))
-        self._entries.sort(key=lambda entry: entry.time)
-        return list(self._entries)
+        return self._entries[known:]
 
 
 def ledger_of(job: str, entries: Iterable[Entry]) -> list[str]:

@@ -5,7 +5,7 @@ To add a feature of jobs, add a row to FEATURES. What operators do and what brea
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -179,9 +179,9 @@ def _times(chance: Random, count: int, work: float) -> list[float]:
     return [round(seconds * shorter, 4) for seconds in times]
 
 
-def plan_send(chance: Random, name: str, plan: Plan, work: float) -> tuple[Job, ...]:
-    """Plan the jobs of one send. They keep all threads busy for at most `work` seconds."""
-    features = _features(chance, plan.features)
+def plan_send(chance: Random, name: str, plan: Plan, work: float, wanted: Iterable[str] = ()) -> tuple[Job, ...]:
+    """Plan the jobs of one send, with the `wanted` features and others. They take at most `work` seconds."""
+    features = list(dict.fromkeys([*_features(chance, plan.features), *wanted]))
     sizes = (3, 20, 60, 300) if "send_many" in features else (1, 3, 10, 40)
     count = min(chance.choice(sizes[: 4 if "processes" in plan.has else 2]), *(FEATURES[f].most for f in features), 300)
     side_by_side = 1 if "order" in features else PERMITS if "limit" in features else plan.threads
@@ -197,6 +197,20 @@ def plan_send(chance: Random, name: str, plan: Plan, work: float) -> tuple[Job, 
             job.children = _children(chance, job)
         jobs.append(job)
     return tuple(jobs)
+
+
+def plan_targets(chance: Random, name: str, plan: Plan, *wanted: str) -> tuple[Job, ...]:
+    """Plan a few jobs for an aimed kill. They have no feature that would keep them from starting soon."""
+    prompt = {"send_many", "limit", "steps", "ended", "payment", "max_crashes", "priority", "ignore_result"}
+    return plan_send(chance, name, replace(plan, features=[f for f in plan.features if f in prompt]), 0.3, wanted)[:6]
+
+
+def plan_long_batch(chance: Random, name: str, plan: Plan, seconds: float) -> tuple[Job, ...]:
+    """Plan one message of quick jobs, and a last job that takes `seconds`."""
+    features = ["send_many", *_features(chance, (f for f in plan.features if f in {"steps", "ended", "ignore_result"}))]
+    options = {"queue": chance.choice(QUEUES), "max_retries": RETRIES, "ignore_result": "ignore_result" in features}
+    times = [*chance.choices((0.0, 0.0, 0.03), k=10), seconds]
+    return tuple(Job(f"{name}-{number}", features, options, each) for number, each in enumerate(times))
 
 
 def _children(chance: Random, parent: Job) -> list[Job]:
@@ -245,7 +259,7 @@ def make_plan(chance: Random, setup: str, operators: Mapping[str, Odds], faults:
         add(0, SECONDS - 1, "send", plan_send(chance, name, plan, 0.8))
     for action in _actions(chance, operators, has, chance.randint(1, 9)):
         add(0.1, SECONDS, action)
-    for action in _actions(chance, faults, has, chance.choice((1, 1, 2, 4))) if faults else ():
+    for action in _actions(chance, faults, has, chance.choice((1, 2, 3, 5))) if faults else ():
         add(1, SECONDS, action)
     plan.steps.sort(key=lambda step: step.time)
     plan.features = [name for name in plan.features if any(name in job.features for s in plan.steps for job in s.jobs)]

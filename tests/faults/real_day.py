@@ -71,7 +71,6 @@ class RealDay(Day):
         self._stopping: list[Actor] = []
         self._logs: dict[Actor, Path] = {}
         self._suspected: set[str] = set()
-        self._slack = slack
         self._asking = threading.RLock()
         self._over = threading.Event()
         self._connections = ExitStack()
@@ -227,7 +226,7 @@ class RealDay(Day):
         size, since, pause = 0, 0.0, QUIET
         faults = {fault.name for fault in self.story().faults}
         healing = LEASE if any("sidecar lost" in name for name in faults) else self.broker.heals_within
-        patience = PATIENCE + 4 * self._slack + (healing if faults else 0)
+        patience = PATIENCE + 4 * self.slack + (healing if faults else 0)
         while True:
             time.sleep(0.1)
             if size != (size := ledger.stat().st_size):

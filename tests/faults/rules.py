@@ -105,6 +105,22 @@ def _has_two_copies(story: Story, breach: Breach) -> bool:
     return any(fault.since - margin < end < min(fault.time, breach.time) for end in ends for fault in story.faults)
 
 
+def _returned_without_redis(story: Story, breach: Breach) -> bool:
+    """Tell whether the job's message may have returned while Redis could not say which of its jobs had finished."""
+    if "store" not in story.day.has or "sql" in story.day.has or breach.rule not in {2, 3}:
+        return False
+    life = story.lives[breach.job]
+    if life.starts_once or breach.kind in {"innocent", "beside itself"}:
+        return False
+    outages = [fault for fault in life.faults if fault.name.startswith("store: ") and fault.since < breach.time]
+    returns = [fault for fault in life.faults if not fault.name.startswith("store: ")]
+    return any(
+        outage.since < other.time + CUT_OFF and other.since < outage.time + story.day.slack
+        for outage in outages
+        for other in returns
+    )
+
+
 def _was_rewound(story: Story, breach: Breach) -> bool:
     rewinds = [fault for fault in story.lives[breach.job].faults if fault.kind == REWIND] if breach.job else []
     covered = breach.rule in {2, 3, 4, 8} or breach.kind == "went back"
@@ -117,7 +133,9 @@ EXCEPTIONS: dict[str, Callable[[Story, Breach], bool]] = {
         "rabbitmq" in story.day.has and breach.kind == "blind"
     ),
     "RabbitMQ without a SQL store does not know which jobs have begun or finished": _lacks_store,
-    "RabbitMQ and its store do not change in one transaction": _has_two_copies,
+    "RabbitMQ and its store do not change in one transaction": lambda story, breach: (
+        _has_two_copies(story, breach) or _returned_without_redis(story, breach)
+    ),
     "PostgreSQL's counts above 10,000 are approximate": lambda story, breach: (
         "postgresql" in story.day.has and breach.kind == "large count"
     ),
@@ -155,16 +173,19 @@ def _repeats(life: Life) -> Iterator[tuple[list[Run], Run]]:
 
 
 def check_runs(life: Life) -> Iterator[Breach]:
-    """Check that a job ran no more often than it may."""
+    """Check that a job ran no more often than it may. A run that has met a fault allows one repeat."""
     story = life.story
+    allowed = 0
     for before, run in _repeats(life):
         faults = [fault for fault in story.faults if fault.since < run.began]
         if not faults:
             yield Breach(1, life.name, "it ran twice", time=run.began)
         elif life.starts_once:
             yield Breach(4, life.name, "it started twice", "started again", run.began)
-        elif not any(_is_near(story, each, fault) for each in before for fault in faults):
-            yield Breach(2, life.name, "it ran again, and no fault was near its earlier runs", time=run.began)
+        elif allowed < sum(any(_is_near(story, each, fault) for fault in faults) for each in before):
+            allowed += 1
+        else:
+            yield Breach(2, life.name, "it ran again, and no fault was near the run that it repeats", time=run.began)
     for first, second in combinations(life.runs, 2):
         if first.worker == second.worker and second.began < first.left < math.inf:
             yield Breach(2, life.name, "one worker ran it twice at the same time", "beside itself", second.began)

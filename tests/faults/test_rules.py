@@ -97,6 +97,7 @@ GOOD = {
     "a replay": Book().send().run("raised").run("raised", 1).saw("dead").do("replay").run().saw("succeeded"),
     "marked as done": Book().send().run("raised").run("raised", 1).saw("dead").do("mark done").saw("succeeded"),
     "killed while it runs": Book().send().begin().later().fault().run(),
+    "killed twice": Book().send().begin().fault().later().begin().fault().run(),
     "killed just after it": Book().send().run().fault().run(),
     "a payment that is killed": Book().send("payment").begin().fault().saw("dead").rest("dead", last=True, dead=1),
     "a payment that was about to begin": Book().dead_unbegun(1),
@@ -118,6 +119,7 @@ BROKEN = {
     "in quarantine": (1, Book().note("quarantine", "", line="moved_to_suspects")),
     "two jobs for a key": (1, Book().send().note("sent again", duplicate=False, ended=False)),
     "repeated long after its end": (2, Book().send().run().later().fault().run()),
+    "repeated twice for one fault": (2, Book().send().begin().fault().later().run().later().run()),
     "beside itself": (2, Book("rabbitmq").send().begin().fault("outage").begin().leave().leave()),
     "dead of another's crashes": (2, Book().send().begin().fault("job", "b kills worker").saw("dead")),
     "repeated although Redis knows its end": (2, Book("rabbitmq+redis").send().run().later().fault().run()),
@@ -226,6 +228,15 @@ def test_redis_excuses_only_what_follows_from_not_knowing_that_a_payment_has_beg
     assert rules_of(Book("rabbitmq+redis").send().fault().ask("replayed")) == {5}
 
 
+def test_an_outage_of_redis_excuses_a_repeat_only_if_a_message_returns_meanwhile() -> None:
+    def finished() -> Book:
+        return Book("rabbitmq+redis").send().run().later().fault("outage", "store: down")
+
+    assert excuses_of(finished().fault().run()).startswith("RabbitMQ and its store")
+    assert rules_of(finished().run()) == {2}
+    assert rules_of(finished().later().fault().run()) == {2}
+
+
 def test_a_report_has_the_rule_and_the_ledger_of_one_job() -> None:
     story = Story(Book().send(job="other").run().send().run().later().fault(name="worker killed").run().entries)
     lines = report(story, judge(story)).splitlines()
@@ -240,6 +251,16 @@ def test_a_line_that_a_kill_has_cut_short_is_left_out(tmp_path: Path) -> None:
         file.write('\n{"time": 1')
     assert len(ledger.read()) == 1
     ledger.note("sent", "b")
+    assert [entry.job for entry in ledger.read()] == ["a", "b"]
+
+
+def test_news_of_a_ledger_come_once_and_stay_in_it(tmp_path: Path) -> None:
+    ledger = Ledger(tmp_path)
+    ledger.note("sent", "a")
+    ledger.read()
+    ledger.note("sent", "b")
+    assert [entry.job for entry in ledger.news()] == ["b"]
+    assert ledger.news() == []
     assert [entry.job for entry in ledger.read()] == ["a", "b"]
 
 
