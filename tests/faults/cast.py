@@ -48,7 +48,8 @@ class Actor:
         self._thread.start()
 
     def _run(self) -> None:
-        environment = {**os.environ, "PYTHONPATH": str(TESTS)}
+        inherited = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))  # scripts/mutants sets it
+        environment = {**os.environ, "PYTHONPATH": os.pathsep.join([*map(os.path.abspath, inherited), str(TESTS)])}
         while not self._retired.is_set():
             with self._log.open("ab") as log, self._lock:
                 if self._retired.is_set():

@@ -34,7 +34,7 @@ from faults.asking import NATIVE
 from faults.day import plan_of, report
 from faults.plan import SETUPS
 from faults.real_day import OWN_NODE, RealDay, broker_of
-from faults.rules import judge
+from faults.rules import RULES, judge
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -130,6 +130,8 @@ def parse() -> argparse.Namespace:
     parser.add_argument("setups", nargs="*", metavar="SETUP", help=f"of {', '.join(REAL_SETUPS)}; without: all")
     parser.add_argument("--days", type=int, default=10, help="for each set-up")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1_000_000))
+    parser.add_argument("--step", type=int, default=1, help="between seeds: with 2, all days or none have faults")
+    parser.add_argument("--until-rule", type=int, choices=RULES, help="stop after the first day that breaks this rule")
     parser.add_argument("--repeat", type=int, default=1, help="how often each day is lived through")
     parser.add_argument("--parallel", type=int, default=4 * len(os.sched_getaffinity(0)), help="days side by side")
     parser.add_argument("--slack", type=float, default=SLACK, help="seconds by which a busy machine may be late")
@@ -147,7 +149,7 @@ def main() -> int:
     if arguments.inside:
         _live(arguments.setups[0], arguments.seed, Path(arguments.inside[0]), arguments.inside[1], arguments.slack)
         return 0
-    seeds = range(arguments.seed, arguments.seed + arguments.days)
+    seeds = range(arguments.seed, arguments.seed + arguments.days * arguments.step, arguments.step)
     days = [(setup, seed) for seed in seeds for setup in arguments.setups] * arguments.repeat
     outcomes = []
     for outcome in live_days(days, arguments.parallel, arguments.slack):
@@ -156,6 +158,8 @@ def main() -> int:
         faults = ", ".join(dict.fromkeys(outcome.faults)) or "no fault"
         print(f"{outcome.setup} {outcome.seed}: {verdict}; {outcome.jobs} jobs, {outcome.seconds:.0f} s, {faults}")
         print(outcome.failure, end="\n\n" if outcome.failure else "", flush=True)
+        if arguments.until_rule in outcome.rules:
+            break
     for name, count in sum((Counter(each.excused) for each in outcomes), Counter()).items():
         print(f"known exception, for {count:,} jobs or counts: {name}")
     for setup in arguments.setups:

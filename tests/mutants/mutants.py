@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-__all__ = ["MUTANTS", "Mutant"]
+__all__ = ["MUTANTS", "Mutant", "RuleMutant"]
 
 
 class Mutant(NamedTuple):
@@ -21,6 +21,18 @@ class Mutant(NamedTuple):
     """Of its tests, as gtest filters them."""
     also: tuple[str, ...] = ()
     """Programs that the test starts."""
+
+
+class RuleMutant(NamedTuple):
+    """A fault in one file that the model test must report as a breach of one rule of docs/guarantees.md."""
+
+    name: str
+    file: str
+    old: str
+    new: str
+    rule: int
+    needs_faults: bool = False
+    """Whether only days with faults can show it."""
 
 
 MUTANTS = (
@@ -410,5 +422,66 @@ MUTANTS = (
         "append_nothings(out, line_at(begin), many);",
         "append_nothings(out, line_at(begin), many - 1);",
         "result_collector_test",
+    ),
+    RuleMutant(
+        "rule 1: a checkpoint also publishes the rest of its message",
+        "src/transports/sqlite/writer/deliveries.cpp",
+        "std::size_t i = part ? 1 : 0;",
+        "std::size_t i = part && s.results.empty() ? 1 : 0;",
+        rule=1,
+    ),
+    RuleMutant(
+        "rule 2: no checkpoints",
+        "src/worker/checkpoints.cpp",
+        "if (!std::exchange(ticking_, true))",
+        "if (std::exchange(ticking_, false))",
+        rule=2,
+        needs_faults=True,
+    ),
+    RuleMutant(
+        "rule 3: jobs stay in their message when their results are stored",
+        "src/transports/sqlite/store/store.cpp",
+        "bool store::replace(owner_key owner, lease& l, const message& m) {\n",
+        "bool store::replace(owner_key owner, lease& l, const message& m) {\n"
+        "  if (std::int64_t{m.jobs} < l.jobs) return holds(owner, l);\n",
+        rule=3,
+        needs_faults=True,
+    ),
+    RuleMutant(
+        "rule 4: the mark of a begin is not stored",
+        "src/transports/sqlite/store/store.cpp",
+        "bool store::replace(owner_key owner, lease& l, const message& m) {\n",
+        "bool store::replace(owner_key owner, lease& l, const message& m) {\n"
+        "  if (std::int64_t{m.jobs} == l.jobs) return holds(owner, l);\n",
+        rule=4,
+        needs_faults=True,
+    ),
+    RuleMutant(
+        "rule 5: a sender calls each job without a result queued",
+        "python/leveret/_jobs/outcomes.py",
+        "self.connection.client().look_up(self.job_id(message, line)).state if row is None",
+        '"queued" if row is None',
+        rule=5,
+    ),
+    RuleMutant(
+        "rule 6: queued messages are counted as jobs",
+        "src/transports/sqlite/store/store_records.cpp",
+        "s.ready_jobs = static_cast<std::uint64_t>(r.count(3));",
+        "s.ready_jobs = s.ready;",
+        rule=6,
+    ),
+    RuleMutant(
+        "rule 7: a told value does not wake its job",
+        "python/leveret/_tasks/waits.py",
+        "steps.waiting(why, until, gate, keys=(first, behind))",
+        "steps.waiting(why, until)",
+        rule=7,
+    ),
+    RuleMutant(
+        "rule 8: a kept step runs again",
+        "python/leveret/_tasks/step_functions.py",
+        "    if kept is not None:\n        return _value(steps, name, kept, codec)\n    with steps.begun():\n",
+        "    with steps.begun():\n",
+        rule=8,
     ),
 )
