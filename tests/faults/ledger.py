@@ -18,6 +18,7 @@
 | done | an operator, after it | the same |
 | fault | whoever breaks something | `name`, `kind` |
 | quarantine | the day, from a worker's log | `line` |
+| restless | the day, if it has waited in vain for a rest | |
 | rest | the day, while no job moves | `counts`, `permits`; `alive`: processes; `last`: whether the day is over |
 
 Each has a `time` on the machine's monotonic clock. `asked`, `fault` and `rest` also have `since`, when they began.

@@ -41,6 +41,8 @@ LEASE = 35.0
 """Seconds after which a killed worker's jobs start again if SQLite's sidecar, which shows the kill, was deleted."""
 QUIET = 0.4
 """Seconds without any run after which the jobs may be at rest."""
+RESTLESS = 150.0
+"""Seconds after which jobs that still run go round in circles. The work of a day takes a fifth of this."""
 ASKS_EVERY = 0.1
 
 
@@ -227,7 +229,8 @@ class RealDay(Day):
         faults = {fault.name for fault in self.story().faults}
         healing = LEASE if any("sidecar lost" in name for name in faults) else self.broker.heals_within
         patience = PATIENCE + 4 * self.slack + (healing if faults else 0)
-        while True:
+        deadline = time.monotonic() + (0 if self.story().others["restless"] else RESTLESS + patience)
+        while time.monotonic() < deadline:
             time.sleep(0.1)
             if size != (size := ledger.stat().st_size):
                 since, pause = time.monotonic(), QUIET
@@ -239,6 +242,8 @@ class RealDay(Day):
                 entries, breaches = self.look(last=last, alive=alive)
                 if entries and (not breaches or quiet > patience):
                     return entries
+        self.ledger.note("restless")
+        return []
 
     def _is_busy(self, alive: set[int]) -> bool:
         return any(not run.how and run.process in alive for life in self.story().lives.values() for run in life.runs)

@@ -364,6 +364,13 @@ def check_rest(story: Story, rest: Entry) -> Iterator[Breach]:
         yield Breach(7, "", f"permits are still held or waited for: {rest.permits}")
 
 
+def check_restless(story: Story) -> Iterator[Breach]:
+    """Check that the day came to rest. If not, the job with the most runs is probably the reason."""
+    for entry in story.others["restless"]:
+        life = max(story.lives.values(), key=lambda life: len(life.runs))
+        yield Breach(7, life.name, f"the jobs do not come to rest, and it ran {len(life.runs)} times", time=entry.time)
+
+
 def check_keys(life: Life) -> Iterator[Breach]:
     """Check the second sends with a job's idempotency key."""
     for again in life.entries["sent again"]:
@@ -404,6 +411,7 @@ CHECKS: tuple[Callable[[Story], Iterator[Breach]], ...] = (
     *map(_for_each_job, (check_runs, check_one_end, check_reasons, check_answers, check_keys, check_workflow)),
     check_unbegun,
     check_quarantine,
+    check_restless,
     lambda story: (breach for rest in story.others["rest"] for breach in check_rest(story, rest)),
 )
 

@@ -142,6 +142,7 @@ BROKEN = {
     "cancelled and counted": (6, Book().send().do("cancel").saw("cancelled").rest(ready_jobs=1)),
     "messages are left": (6, Book("rabbitmq").rest(last=True, ready_jobs=1)),
     "parked for good": (7, Book().send().run("waits").rest("parked", last=True)),
+    "waits again and again": (7, Book().send().run("waits").run("waits").note("restless", "")),
     "lost": (7, Book("rabbitmq").send().rest("pending", last=True)),
     "a sender waits": (7, Book().send().note("awaits").do("purge", queue="q").rest("unknown", last=True)),
     "not heard of": (7, Book().send("ended").run().rest("succeeded", last=True)),
