@@ -424,10 +424,10 @@ MUTANTS = (
         "result_collector_test",
     ),
     RuleMutant(
-        "rule 1: a checkpoint also publishes the rest of its message",
-        "src/transports/sqlite/writer/deliveries.cpp",
-        "std::size_t i = part ? 1 : 0;",
-        "std::size_t i = part && s.results.empty() ? 1 : 0;",
+        "rule 1: a job gets a retry too many",
+        "python/leveret/_options/options.py",
+        '("max_retries", _count)',
+        '("max_retries", lambda value, name: _count(value, name) + 1)',
         rule=1,
     ),
     RuleMutant(
