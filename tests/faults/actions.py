@@ -348,6 +348,12 @@ def kill_at(move: str, day: RealDay, chance: Random) -> None:
     _kill_after(day, chance, f"at a {move}", runs, chance.uniform(0, longest))
 
 
+def kill_at_each_move(day: RealDay, chance: Random) -> None:
+    """Kill at each kind of move in turn. On RabbitMQ a move has several parts, and a kill may come between them."""
+    for move in ("retry", "death", "parking")[: 3 if "sql" in day.plan.has else 2]:
+        kill_at(move, day, chance)
+
+
 def kill_in_long_batch(day: RealDay, chance: Random) -> None:
     """Kill a worker that holds a message whose other jobs have finished too long ago for rule 2 to allow a repeat."""
     too_long = LAST_SECOND + day.slack + 0.2
@@ -363,6 +369,7 @@ FAULTS = {
     "kill at a retry": Action(Odds(2), partial(kill_at, "retry")),
     "kill at a death": Action(Odds(2), partial(kill_at, "death")),
     "kill at a parking": Action(Odds(2, "sql"), partial(kill_at, "parking")),
+    "kill at each move": Action(Odds(7, "rabbitmq"), kill_at_each_move),
     "kill a child": Action(Odds(2), kill_child),
     "stall a worker": Action(Odds(1), stall_worker),
     "stop impatiently": Action(Odds(1), stop_impatiently),
