@@ -19,7 +19,7 @@ from faults.application import TASK_SETTINGS
 from faults.asking import listed
 from faults.cast import children_of
 from faults.lives import REWIND, STARTS_ONCE
-from faults.plan import QUEUES, RETRIES, SECONDS, Job, Odds, plan_long_batch, plan_send, plan_targets
+from faults.plan import QUEUES, RETRIES, SECONDS, Job, Odds, plan_batch, plan_send, plan_targets
 from faults.rules import LAST_SECOND
 
 if TYPE_CHECKING:
@@ -133,18 +133,39 @@ def send_again(day: Day, chance: Random) -> None:
         day.ledger.note("sent again", life.name, duplicate=sent.handle.duplicate, ended=ended)
 
 
-def clear_up(day: Day, chance: Random) -> None:
-    """Pause all queues, do several things to their jobs, and look at the outcome."""
+@contextmanager
+def _all_paused(day: Day) -> Iterator[None]:
     with day.doing("pause", paused="all"):
         for queue in day.queues:
             day.app.pause(queue)
     day.wait(0.5)
-    for action in (replay, cancel, drop, purge):
-        if chance.random() < 0.5:
-            action(day, chance)
-    day.stand_still()
+    yield
     for queue in day.queues:
         day.app.resume(queue)
+
+
+def _send_backlog(day: Day, chance: Random) -> None:
+    """Send a batch that stays queued if its queue is paused, so that counts of jobs and of messages differ."""
+    day.send(plan_batch(chance, f"backlog{len(day.sends)}", day.plan, 0))
+
+
+def look(day: Day, chance: Random) -> None:
+    """Look at all jobs as they are, or with a backlog in paused queues."""
+    if chance.random() < 0.3:
+        day.stand_still()
+        return
+    with _all_paused(day):
+        _send_backlog(day, chance)
+        day.stand_still()
+
+
+def clear_up(day: Day, chance: Random) -> None:
+    """Pause all queues, do several things to their jobs, and look at the outcome."""
+    with _all_paused(day):
+        for action in (_send_backlog, replay, cancel, drop, purge):
+            if chance.random() < 0.5:
+                action(day, chance)
+        day.stand_still()
 
 
 def restart(day: RealDay, chance: Random) -> None:
@@ -171,7 +192,7 @@ OPERATORS = {
     "erase": Action(Odds(1, "store"), erase),
     "tell": Action(Odds(1, "sql"), tell),
     "send again": Action(Odds(1.5, "store"), send_again),
-    "look": Action(Odds(1.5), lambda day, _chance: day.stand_still()),
+    "look": Action(Odds(1.5), look),
     "clear up": Action(Odds(1), clear_up),
     "more workers": Action(Odds(1, "processes"), lambda day, _chance: day.start_worker()),
     "fewer workers": Action(Odds(1, "processes"), fewer_workers),
@@ -357,7 +378,7 @@ def kill_at_each_move(day: RealDay, chance: Random) -> None:
 def kill_in_long_batch(day: RealDay, chance: Random) -> None:
     """Kill a worker that holds a message whose other jobs have finished too long ago for rule 2 to allow a repeat."""
     too_long = LAST_SECOND + day.slack + 0.2
-    jobs = plan_long_batch(chance, _new_name(day), day.plan, too_long + 0.5)
+    jobs = plan_batch(chance, _new_name(day), day.plan, too_long + 0.5)
     runs = (run for _, run, _ in _send_and_follow(day, jobs) if run.job == jobs[-1].name)
     _kill_after(day, chance, "in a long batch", runs, too_long)
 

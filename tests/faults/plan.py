@@ -205,7 +205,7 @@ def plan_targets(chance: Random, name: str, plan: Plan, *wanted: str) -> tuple[J
     return plan_send(chance, name, replace(plan, features=[f for f in plan.features if f in prompt]), 0.3, wanted)[:6]
 
 
-def plan_long_batch(chance: Random, name: str, plan: Plan, seconds: float) -> tuple[Job, ...]:
+def plan_batch(chance: Random, name: str, plan: Plan, seconds: float) -> tuple[Job, ...]:
     """Plan one message of quick jobs, and a last job that takes `seconds`."""
     features = ["send_many", *_features(chance, (f for f in plan.features if f in {"steps", "ended", "ignore_result"}))]
     options = {"queue": chance.choice(QUEUES), "max_retries": RETRIES, "ignore_result": "ignore_result" in features}
