@@ -94,31 +94,26 @@ def _lacks_store(story: Story, breach: Breach) -> bool:
     return breach.rule in {2, 3, 4, 5} and bool(replayed or not story.is_calm(breach.time))
 
 
+def _may_go_back(life: Life) -> bool:
+    """Tell whether the job's retry or delay may be in RabbitMQ and not in a store."""
+    if "sql" not in life.story.day.has or "order" in life.planned.features:
+        return True
+    has_no_result = "ignore_result" in life.planned.features
+    is_down = any(fault.name.startswith("store: ") for fault in life.faults)
+    return is_down and (has_no_result or "delay" in life.planned.options)
+
+
 def _has_two_copies(story: Story, breach: Breach) -> bool:
     """Tell whether a fault may have come between the job's retry or wait and the acknowledgement of its message."""
     if "rabbitmq" not in story.day.has or breach.rule not in {2, 3} or breach.kind == "innocent":
         return False
     life = story.lives[breach.job]
+    if not _may_go_back(life):
+        return False
     ways = {"waits"} if life.starts_once and "limit" not in life.planned.features else {"waits", "raised"}
     ends = [run.left for run in life.runs if run.how in ways]
     margin = LAST_SECOND + story.day.slack
     return any(fault.since - margin < end < min(fault.time, breach.time) for end in ends for fault in story.faults)
-
-
-def _returned_without_redis(story: Story, breach: Breach) -> bool:
-    """Tell whether the job's message may have returned while Redis could not say which of its jobs had finished."""
-    if "store" not in story.day.has or "sql" in story.day.has or breach.rule not in {2, 3}:
-        return False
-    life = story.lives[breach.job]
-    if life.starts_once or breach.kind in {"innocent", "beside itself"}:
-        return False
-    outages = [fault for fault in life.faults if fault.name.startswith("store: ") and fault.since < breach.time]
-    returns = [fault for fault in life.faults if not fault.name.startswith("store: ")]
-    return any(
-        outage.since < other.time + CUT_OFF and other.since < outage.time + story.day.slack
-        for outage in outages
-        for other in returns
-    )
 
 
 def _was_rewound(story: Story, breach: Breach) -> bool:
@@ -133,9 +128,7 @@ EXCEPTIONS: dict[str, Callable[[Story, Breach], bool]] = {
         "rabbitmq" in story.day.has and breach.kind == "blind"
     ),
     "RabbitMQ without a SQL store does not know which jobs have begun or finished": _lacks_store,
-    "RabbitMQ and its store do not change in one transaction": lambda story, breach: (
-        _has_two_copies(story, breach) or _returned_without_redis(story, breach)
-    ),
+    "RabbitMQ and its store do not change in one transaction": _has_two_copies,
     "PostgreSQL's counts above 10,000 are approximate": lambda story, breach: (
         "postgresql" in story.day.has and breach.kind == "large count"
     ),
@@ -295,6 +288,12 @@ def check_answers(life: Life) -> Iterator[Breach]:
             yield Breach(5, life.name, f"{said} after its end", "went back", asked.time)
 
 
+def _is_in_store(life: Life, possible: set[str]) -> bool:
+    """Tell whether an unfinished job has certainly left RabbitMQ, or has never been there."""
+    has_moved = "scheduled" in possible or any(run.how for run in life.runs)
+    return has_moved and possible <= UNFINISHED and not _may_go_back(life)
+
+
 def _at_rest(life: Life, rest: Entry) -> tuple[set[str], list[Breach]]:
     """Return the states that ledger and answers leave for a job, and what is wrong with the answers."""
     answers = [asked for asked in life.entries["asked"] if asked.since >= rest.since]
@@ -307,7 +306,8 @@ def _at_rest(life: Life, rest: Entry) -> tuple[set[str], list[Breach]]:
     if exactly:
         return exactly, []
     blindly = _held(STATES.intersection(*(_blindly(life, asked) for asked in answers))) & possible
-    return blindly or possible, [Breach(5, life.name, text, "blind" if blindly else "", rest.time)]
+    kind = "blind" if blindly and not _is_in_store(life, possible) else ""
+    return blindly or possible, [Breach(5, life.name, text, kind, rest.time)]
 
 
 def _was_cancelled_in_a_run(life: Life) -> bool:
@@ -319,6 +319,8 @@ def _was_cancelled_in_a_run(life: Life) -> bool:
 def _check_counts(story: Story, rest: Entry, states: dict[str, set[str]]) -> Iterator[Breach]:
     chains = sum("chain" in life.planned.features for life in story.lives.values())  # each has a job of Leveret's own
     late = 0 if rest.last else sum(map(_was_cancelled_in_a_run, story.lives.values()))
+    delayed = (life for life in story.lives.values() if "delay" in life.planned.options or life.runs)
+    exact = {"dead", "parked"} if any(map(_may_go_back, delayed)) else {"dead", "parked", "scheduled"}
     for count, state in COUNTED.items():
         dropped = {name for name in states if story.lives[name].times_of("drop")} if state == "dead" else set()
         least = sum(each == {state} for name, each in states.items() if name not in dropped)
@@ -327,7 +329,7 @@ def _check_counts(story: Story, rest: Entry, states: dict[str, set[str]]) -> Ite
             least = most = 0
         found = rest.counts[count]
         if not least <= found <= most:
-            is_vague = state not in {"dead", "parked"} and not (rest.last and found)
+            is_vague = state not in exact and not (rest.last and found)
             kind = "large count" if least > EXACT_UP_TO else "unfinished count" if is_vague else ""
             kind = "dead twice" if state == "dead" and found > most else kind
             kind = "cancelled late" if state in {"queued", "scheduled"} and most < found <= most + late else kind

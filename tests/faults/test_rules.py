@@ -13,7 +13,7 @@ from faults.day import report
 from faults.ledger import LEDGER, Entry, Ledger
 from faults.lives import REWIND, Story
 from faults.model import REAL_SETUPS, plan_for
-from faults.plan import FEATURES, NETWORKS, SETUPS
+from faults.plan import FEATURES, NETWORKS, NEXT_WEEK, SETUPS
 from faults.rules import COUNTED, EXCEPTIONS, RULES, judge
 
 if TYPE_CHECKING:
@@ -229,13 +229,25 @@ def test_redis_excuses_only_what_follows_from_not_knowing_that_a_payment_has_beg
     assert rules_of(Book("rabbitmq+redis").send().fault().ask("replayed")) == {5}
 
 
-def test_an_outage_of_redis_excuses_a_repeat_only_if_a_message_returns_meanwhile() -> None:
-    def finished() -> Book:
-        return Book("rabbitmq+redis").send().run().later().fault("outage", "store: down")
+def test_a_sql_store_leaves_two_copies_only_of_a_job_that_goes_back_to_rabbitmq() -> None:
+    def retried_twice(book: Book) -> Book:
+        return book.run("raised").fault().run(attempt=1).saw("succeeded").later().run(attempt=1)
 
-    assert excuses_of(finished().fault().run()).startswith("RabbitMQ and its store")
-    assert rules_of(finished().run()) == {2}
-    assert rules_of(finished().later().fault().run()) == {2}
+    def without_store(*features: str) -> Book:
+        return Book("rabbitmq+store").send(*features).fault("outage", "store: down").later()
+
+    for book in (Book("rabbitmq+redis").send(), Book("rabbitmq+store").send("order"), without_store("ignore_result")):
+        assert excuses_of(retried_twice(book)).startswith("RabbitMQ and its store")
+    for book in (Book("rabbitmq+store").send(), without_store()):
+        assert rules_of(retried_twice(book)) == {2, 3}
+
+
+def test_with_a_sql_store_a_scheduled_job_is_seen_and_counted() -> None:
+    def scheduled(*features: str) -> Book:
+        return Book("rabbitmq+store").send(*features, delay=NEXT_WEEK).rest("pending")
+
+    assert rules_of(scheduled()) == {5, 6}
+    assert rules_of(scheduled("order")) == set()
 
 
 def test_a_report_has_the_rule_and_the_ledger_of_one_job() -> None:
