@@ -165,7 +165,7 @@ void settler::log_unknown(const failed_line& line) {
   constexpr std::chrono::minutes kAgainAfter{1};
   if (unknown_logged_.empty()) c_.events.after(kAgainAfter, [this] { unknown_logged_.clear(); });
   if (!unknown_logged_.insert(line.task).second) return;
-  c_.log.log(LEVERET_INFO, "job_returned", line.id,
+  c_.log.log(line.task.empty() ? LEVERET_WARNING : LEVERET_INFO, "job_returned", line.id,
              line.error + ": it goes back to the queue, for a worker that knows it");
 }
 

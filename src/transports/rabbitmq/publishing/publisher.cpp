@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <charconv>
 
+#include "transports/rabbitmq/operations/operations.hpp"
+
 namespace leveret::core::rabbitmq {
 namespace {
 
@@ -285,7 +287,7 @@ publish_end publisher::unanswered(const outgoing& message) const {
     } else if (link_.blocked()) {
       why = link_.detail();
     } else if (why.empty()) {
-      why = "the broker did not answer in time";
+      why = std::string("the broker did not answer in time") + kWithoutLeader;
     }
   }
   e.outcome.why.code = message.sent ? errc::unknown_outcome : errc::broker_unavailable;
