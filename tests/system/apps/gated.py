@@ -81,3 +81,11 @@ def nap(n: int) -> None:
     """Sleep without a thread."""
     leveret.current_job().sleep("nap", 1)
     note(f"nap {n}")
+
+
+@app.task
+def halfway() -> None:
+    """Report progress until the file `go` exists."""
+    while not Path("go").exists():
+        leveret.current_job().set_progress(0.5)
+        time.sleep(0.05)

@@ -218,4 +218,4 @@ def test_a_store_beside_rabbitmq_is_checked_and_set_up(server, node):
     with library.App(node.url, results=store) as app:
         first, again = (app.send_task("greet", queue=queue, idempotency_key="k") for _ in range(2))
         assert first.id == again.id
-    assert server.sql(f"SELECT count(*) FROM {schema}.once") == "1"  # noqa: S608
+    assert server.sql(f"SELECT count(*) FROM {schema}.once") == "2"  # noqa: S608 - and the store's owner

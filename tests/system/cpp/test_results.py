@@ -98,7 +98,7 @@ def test_a_program_gets_results_and_failures(plugin: Path, program: Path, broker
         assert "sends results only to the program that sent the job; keep them in a store" in said.pop("unsupported")
     else:
         assert said.pop("found") == "10"
-    assert said.pop("state") == ("pending false" if broker.startswith("rabbitmq") else "scheduled true")
+    assert said.pop("state") == ("pending false" if broker in {"rabbitmq", "rabbitmq with redis"} else "scheduled true")
     assert said == {
         "one": "10 true succeeded",
         "json": "[1,2]",

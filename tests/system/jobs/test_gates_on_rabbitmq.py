@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import os
 import signal
 from collections import Counter
-from urllib.parse import quote, urlsplit
+from urllib.parse import urlsplit
 
 import leveret
 import pytest
-from faults.pointed import pointed_package
 from leveret import _core
-from support.paths import APPS
-from support.processes import PATIENCE, Worker, until
+from support.processes import PATIENCE, until
 from support.proxy import ProxyProcess
 from support.redis_server import RedisServer
+from support.store_site import Site, create_without_owner, open_site
 from support.streams import Host
 
 pytestmark = pytest.mark.long("has a virtual host and a store of its own, and starts workers")
@@ -24,62 +22,22 @@ OLD = "old:geheim-0123456789abcdef-0123456789"
 NEW = "new:geheim-fedcba9876543210-fedcba9876"
 
 
-class Site:
-    """A virtual host with a store, for the tasks of apps/gated.py."""
-
-    def __init__(self, host, store, folder):
-        self.host, self.store, self.folder = host, store, folder
-        self.url = f"{host.url}?results={quote(store, safe='')}"
-
-    def worker(self, *words, url=None, fault="", banner=True):
-        path = f"{pointed_package()}{os.pathsep}{APPS}" if fault else str(APPS)
-        environment = {**os.environ, "PYTHONPATH": path, "LEVERET_FAULT_POINT": fault}
-        environment["LEVERET_URL"] = url or self.url
-        words = ("--processes", "1", "--threads", "2", *words)
-        return Worker("gated:app", *words, environment=environment, cwd=self.folder, banner=banner)
-
-    def burst(self, *words):
-        with self.worker("--burst", *words) as worker:
-            return worker.summary()
-
-    def send(self, task, *args, chosen=None, **kwargs):
-        return self.app.send_task(task, args, kwargs, queue="default", id=chosen)
-
-    def notes(self):
-        file = self.folder / "notes"
-        return file.read_text().splitlines() if file.exists() else []
-
-    def count(self, state, queue="default"):
-        return self.client.stats(queue)[0][state]
-
-    def at_rabbitmq(self, queue):
-        with self.host.client() as plain:
-            return plain.stats(queue)[0]["ready"]
-
-    def permits(self):
-        """Return how many permits are held, and how many jobs wait for one."""
-        gates = self.client.read_gates(prefix="limit ")
-        return sum(gate[7] for gate in gates), sum(gate[8] for gate in gates)
-
-    def parked(self, task, *args):
-        job = self.send(task, *args)
-        until(lambda: self.client.browse("", "parked", job.id, "", 1)[0], "the job is parked")
-        return job
-
-
 @pytest.fixture(params=["sqlite", "postgresql"])
 def store(request, tmp_path):
     return f"sqlite:///{tmp_path}/s.db" if request.param == "sqlite" else request.getfixturevalue("postgres").new_url()
 
 
 @pytest.fixture
-def site(node, store, tmp_path, monkeypatch):
+def site(request, node, store, tmp_path, monkeypatch):
     monkeypatch.delenv("LEVERET_SIGNING_KEYS", raising=False)
-    site = Site(Host(node), store, tmp_path)
-    site.client = _core.Client(site.url, PATIENCE, 65536)
-    with leveret.App(site.url) as site.app:
-        yield site
-    site.client.close(PATIENCE)
+    if getattr(request, "param", "") == "no owner":
+        create_without_owner(store)
+    with open_site(node, store, tmp_path) as made:
+        yield made
+
+
+without_owner = pytest.mark.parametrize("site", ["no owner"], indirect=True)
+with_and_without_owner = pytest.mark.parametrize("site", ["owner", "no owner"], indirect=True)
 
 
 @pytest.mark.each_broker_in_ci
@@ -111,7 +69,11 @@ def test_results_and_progress_of_children_go_to_no_queue_and_a_replay_keeps_thei
 
 
 @pytest.mark.nightly("builds a core with fault points")
-@pytest.mark.parametrize("fault", ["before_mark:KILL:1", "before_ack:KILL:1", "before_ack:KILL:3"])
+@pytest.mark.parametrize(
+    ("site", "fault"),
+    [("owner", "before_ack:KILL:1"), ("no owner", "before_mark:KILL:1"), ("no owner", "before_ack:KILL:3")],
+    indirect=["site"],
+)
 def test_a_kill_between_store_and_broker_loses_no_child_and_sends_none_twice(site, fault):
     job = site.send("parent", [2, 3, 4])
     with site.worker(fault=fault, banner=False) as killed:
@@ -125,7 +87,11 @@ def test_a_kill_between_store_and_broker_loses_no_child_and_sends_none_twice(sit
 
 
 @pytest.mark.nightly("builds a core with fault points")
-@pytest.mark.parametrize("fault", ["before_ack:KILL:1", "before_mark:KILL:1", "before_ack:KILL:10"])
+@pytest.mark.parametrize(
+    ("site", "fault"),
+    [("owner", "before_ack:KILL:1"), ("no owner", "before_mark:KILL:1"), ("no owner", "before_ack:KILL:10")],
+    indirect=["site"],
+)
 def test_a_kill_between_store_and_broker_leaks_no_permit(site, fault):
     jobs = [site.send("export", n) for n in range(8)]
     with site.worker(fault=fault, banner=False) as killed:
@@ -136,6 +102,7 @@ def test_a_kill_between_store_and_broker_leaks_no_permit(site, fault):
         worker.stop()
 
 
+@with_and_without_owner
 @pytest.mark.parametrize("how", ["returned", "relayed again"])
 @pytest.mark.parametrize("task", ["export", "nap"])
 def test_a_job_that_has_gone_into_the_store_does_not_run_from_its_old_message(site, task, how):
@@ -148,9 +115,6 @@ def test_a_job_that_has_gone_into_the_store_does_not_run_from_its_old_message(si
     assert f"{task} 7" in before
     if how == "relayed again":
         properties.headers = {**(properties.headers or {}), "x-leveret-begun": "1"}
-    if (task, how) == ("nap", "returned"):  # the job's note is behind a full page
-        [gate] = site.client.read_gates(prefix="parked ")
-        site.client.keep_entry(gate[0], gate[1], "0", b"x" * (2 << 20) + b"\n")
     with site.host.channel() as channel:
         channel.confirm_delivery()
         channel.basic_publish("", "default", body, properties)
@@ -161,14 +125,14 @@ def test_a_job_that_has_gone_into_the_store_does_not_run_from_its_old_message(si
 
 
 @pytest.mark.nightly("builds a core with fault points")
-@pytest.mark.parametrize("fault", ["before_ack:KILL:1", "before_ack:KILL:2"])
-def test_a_job_whose_worker_is_killed_while_parking_it_runs_once_and_with_its_permits(site, fault):
+@with_and_without_owner
+def test_a_job_whose_worker_is_killed_while_parking_it_runs_once_and_with_its_permits(site):
     job = site.send("upload")
-    with site.worker(fault=fault, banner=False) as killed:
+    with site.worker(fault="before_ack:KILL:1", banner=False) as killed:
         killed.wait(-signal.SIGKILL)
-    with site.worker("--log-level", "info") as worker:
-        worker.wait_log("parked_before")
+    with site.worker() as worker:
         until(site.notes, "the job runs")
+        until(lambda: site.at_rabbitmq("default") == 0, "the worker has the old message")
         assert site.permits() == (2, 0)
         (site.folder / "go").touch()
         job.result(PATIENCE)
@@ -193,7 +157,7 @@ def test_a_job_that_is_let_out_stays_in_the_store_while_its_queue_is_paused_or_g
         worker.stop()
 
 
-@pytest.mark.nightly("tests/cpp/transports/store_gates_test.cpp has a broker that refuses")
+@pytest.mark.nightly("tests/cpp/transports/store_queues_test.cpp has a broker that refuses")
 def test_a_job_goes_on_after_an_outage_of_rabbitmq_during_which_it_was_let_out(site):
     port = urlsplit(site.url).port
     with ProxyProcess(port) as proxy, site.worker(url=site.url.replace(f":{port}", f":{proxy.port}", 1)) as worker:
@@ -201,8 +165,7 @@ def test_a_job_goes_on_after_an_outage_of_rabbitmq_during_which_it_was_let_out(s
         proxy.tell("refuse")
         proxy.tell("reset")
         job.tell("answer", "yes")
-        with leveret.App(site.store) as store:
-            until(lambda: store.queues()[0].running == 1, "the worker has taken it from the store")
+        worker.wait_log("connection_lost")
         proxy.tell("accept")
         assert job.result(PATIENCE) == "yes"
         worker.stop()
@@ -223,6 +186,7 @@ def test_a_job_goes_on_after_an_outage_of_the_store_during_which_it_was_let_out(
         worker.stop()
 
 
+@with_and_without_owner
 def test_cancelled_jobs_leave_their_gates_and_do_not_start(site):
     with site.worker("--threads", "4") as worker:
         running = [site.send("export", n, held=True) for n in range(3)]
@@ -233,12 +197,14 @@ def test_cancelled_jobs_leave_their_gates_and_do_not_start(site):
         until(lambda: site.permits() == (3, 0) and site.count("ready", PERMITS) == 0, "they have left")
         (site.folder / "go").touch()
         assert [job.result(PATIENCE) for job in running] == [0, 1, 2]
-        counts = worker.stop()
-    assert counts["cancelled"] + site.burst()["cancelled"] == 11
+        worker.stop()
+    site.burst()
+    assert {job.state() for job in parked} == {"cancelled"}
     assert Counter(line.split()[0] for line in site.notes()) == {"export": 3, "asked": 1, "begun": 1}
     assert site.permits() == (0, 0)
 
 
+@without_owner
 def test_a_purge_gives_back_the_permits_of_the_jobs_that_it_removes_and_no_others(site):
     with site.worker("--threads", "1", "--prefetch", "1") as worker:
         site.send("export", 0, held=True)
@@ -255,6 +221,7 @@ def test_a_purge_gives_back_the_permits_of_the_jobs_that_it_removes_and_no_other
     assert site.permits() == (0, 0)
 
 
+@without_owner
 def test_a_job_that_rabbitmq_makes_dead_says_that_it_keeps_its_permit(site):
     site.host.set_policy("with-permit$", "message-ttl", 50)
     with site.worker("--threads", "1", "--prefetch", "1"):

@@ -13,6 +13,7 @@ import leveret
 import numpy as np
 import pytest
 from leveret._tasks.publishing import connection_of
+from leveret.cli._store_owner import has_sql_store
 from support.processes import PATIENCE, Worker, until
 from support.processes import leveret as command
 
@@ -131,7 +132,7 @@ def test_large_dead_jobs_are_listed_by_their_start_and_replayed_whole(app, broke
         jobs = edit.send_many([("ann", page)] * 4)
         until(lambda: all(job.state() == "dead" for job in jobs), "their deaths")
         client = connection_of(app).client()
-        in_a_page = 4 if broker.url.startswith("amqp") else 2
+        in_a_page = 4 if broker.url.startswith("amqp") and not has_sql_store(broker.url) else 2
         until(lambda: len(client.dead(broker.queue, "", 100)[0]) == in_a_page, "their records, which follow results")
         assert shown("dead", "list", "--queue", broker.queue).count("OSError") == 4
         assert "(7,200,002 bytes)" in shown("dead", "show", jobs[0].id, "--queue", broker.queue)

@@ -13,6 +13,7 @@ import psycopg
 import pytest
 from support.amqp_proxy import ACK, AmqpProxy
 from support.processes import PATIENCE, Worker, leveret, until
+from support.store_site import create_without_owner
 
 pytestmark = pytest.mark.long("starts several workers, or kills them")
 
@@ -77,6 +78,15 @@ def site(node, tmp_path):
 @pytest.fixture
 def with_store(node, tmp_path):
     made = Site(f"{node.url}?results=sqlite:///{tmp_path}/store.db", tmp_path)
+    with made.tasks.app:
+        yield made
+
+
+@pytest.fixture
+def without_owner(node, tmp_path):
+    """With a store, and with its retries in RabbitMQ."""
+    create_without_owner(store := f"sqlite:///{tmp_path}/store.db")
+    made = Site(f"{node.url}?results={store}", tmp_path)
     with made.tasks.app:
         yield made
 
@@ -169,19 +179,19 @@ def killed_after_a_retry(site, node):
             worker.kill()
 
 
-def test_a_payment_whose_retry_has_begun_is_not_dead_after_a_kill(with_store, node) -> None:
-    site = with_store
+def test_a_payment_whose_retry_has_begun_is_not_dead_after_a_kill(without_owner, node) -> None:
+    site = without_owner
     with killed_after_a_retry(site, node), site.worker() as other:
         until(lambda: site.begun() == ["0", "1"], "the retry runs")
         other.process.terminate()
         other.summary()
     with site.worker() as worker:
-        worker.wait_log("retried_before")
+        worker.wait_log("duplicate_message")
         assert list(site.tasks.app.jobs(state="dead", queue=site.queue)) == []
 
 
-def test_a_payment_that_is_dead_after_a_kill_is_not_retried(with_store, node) -> None:
-    site = with_store
+def test_a_payment_that_is_dead_after_a_kill_is_not_retried(without_owner, node) -> None:
+    site = without_owner
     with killed_after_a_retry(site, node):
         pass
     until(lambda: site.in_the_broker() == 2, "the payment is back, in front of its retry")
