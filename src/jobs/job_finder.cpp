@@ -1,6 +1,7 @@
 #include "jobs/job_finder.hpp"
 
 #include <algorithm>
+#include <charconv>
 #include <map>
 #include <optional>
 #include <set>
@@ -63,6 +64,7 @@ class look_up {
     find_messages(false);
     if (can_.browse_live || (can_.gates && how_.lines && !how_.quick)) search();
     for (auto& [id, job] : jobs_) decide(id, job);
+    if (!can_.browse_live) doubt_purged();
     if (!can_.browse_live && how_.starts) add_reported();
     if (can_.gates) add_starts();
   }
@@ -222,6 +224,26 @@ class look_up {
     view.due = message.msg.due;
     view.finished = 0;
     if (!job.is_held() && job.is_cancelled()) view.state = job_state::cancelled;
+  }
+
+  /// A purge cannot read an ordered queue that has a consumer, so it may have removed a job without a trace. The fact
+  /// `purged/QUEUE` has the time of the last one.
+  void doubt_purged() {
+    std::optional<changed_facts> known;
+    for (auto& [id, job] : jobs_) {
+      job_view& view = job.view;
+      if (view.state != job_state::queued || view.message || !is_ordered(view.queue)) continue;
+      if (!known) known = broker().facts(0);
+      const std::string name = "purged/" + std::string(unordered_queue(view.queue));
+      for (const fact& each : known->facts) {
+        if (each.name != name || !each.value) continue;
+        unix_ms purged = 0;
+        std::from_chars(each.value->data(), each.value->data() + each.value->size(), purged);
+        if (purged < view.recorded) continue;
+        view.state = job_state::pending;
+        view.traced = false;
+      }
+    }
   }
 
   /// Step 5 at a broker that does not show its messages.

@@ -6,6 +6,7 @@
 #include <utility>
 #include <vector>
 
+#include "codec/codec.hpp"
 #include "message/claim.hpp"
 #include "transports/early_ends.hpp"
 
@@ -69,9 +70,11 @@ class consuming_purge : public std::enable_shared_from_this<consuming_purge> {
     early_end end = end_purged(m, loop_.wall(), stored);
     s.results = std::move(end.change.results);
     s.notices = std::move(end.change.notices);
+    s.dead = std::move(end.dead);
     const bool has_keys = broker_.results() != nullptr;
     if (const std::optional<claim> key = claim_of(m); key && key->until != held_until::window && has_keys) {
       s.released.push_back({key->key, key->job});
+      for (dead_job& dead : s.dead) add_claim_to_record(dead.record, claim_text(*key));
     }
     const std::optional<permits> held = permits_of(m);
     if (broker_.gates() == nullptr || (!held && end.finished.empty())) return;

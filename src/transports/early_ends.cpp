@@ -14,6 +14,7 @@
 #include "message/packer.hpp"
 #include "message/queue_names.hpp"
 #include "transports/message_notes.hpp"
+#include "transports/stored_jobs.hpp"
 
 namespace leveret::core {
 namespace {
@@ -175,17 +176,26 @@ early_end end_cancelled(const message& m, const std::vector<waiting_job>& jobs, 
 early_end end_purged(const message& m, unix_ms now, const std::vector<result_chunk>& stored) {
   if (m.reply.empty() && m.headers.empty()) return {{m}, {}};
   std::vector<waiting_job> jobs = jobs_of(m);
-  std::set<std::pair<std::string, unix_ms>> ended;  // with `id_since`, if the id is a chosen one
+  std::map<std::pair<std::string, unix_ms>, job_result> ended;  // with `id_since`, if the id is a chosen one
   for (result_chunk chunk : stored) {
     const unix_ms mark = take_mark(chunk);
     read_results(chunk.data, [&](std::uint32_t line, const job_result& result) {
-      if (result.state != job_state::pending) ended.emplace(make_job_id(chunk.id, line), mark);
+      job_result& known = ended.try_emplace({make_job_id(chunk.id, line), mark}, result).first->second;
+      if (replaces_result(result.state, known.state)) known = result;
     });
   }
+  std::vector<dead_job> dead;
   for (waiting_job& job : jobs) {
-    job.ends = ended.count({job.id, is_unique_id(job.message_id) ? 0 : id_since(job.text)}) == 0;
+    const auto found = ended.find({job.id, is_unique_id(job.message_id) ? 0 : id_since(job.text)});
+    job.ends = found == ended.end() || found->second.state == job_state::pending;
+    if (job.ends || found->second.state != job_state::dead) continue;
+    const job_result& why = found->second;
+    std::string record =
+        dead_record(job.line_id(), job.task, base_queue(m.queue), why.reason, why.error, nullptr, job.text);
+    dead.push_back(dead_job_of(m, job.line_id(), std::move(record), now));
   }
   early_end end = end_cancelled(m, jobs, false, now);
+  end.dead = std::move(dead);
   if (m.reply.empty()) end.change.results.clear();
   return end;
 }

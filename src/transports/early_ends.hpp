@@ -33,6 +33,8 @@ void append_with_id(std::string& to, const waiting_job& job);
 struct early_end {
   waiting_change change;
   std::vector<std::string> finished;  ///< for `gate_changes::finished`
+  /// Jobs whose stored result is dead. Their worker may have been killed before the broker had their records.
+  std::vector<dead_job> dead{};
 };
 
 /// Ends the jobs that are marked. The others must be able to move. Like a worker, it makes a record only if the message

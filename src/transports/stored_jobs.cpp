@@ -7,7 +7,9 @@
 #include "codec/codec.hpp"
 #include "codec/id_since.hpp"
 #include "codec/scanner.hpp"
+#include "message/crashes.hpp"
 #include "message/ids.hpp"
+#include "message/queue_names.hpp"
 
 namespace leveret::core {
 namespace {
@@ -135,6 +137,14 @@ dead_members read_dead_record(std::string_view record) {
     for (json::element_scanner each(members.raw_value()); each.next();) ++dead.attempts;
   }
   return dead;
+}
+
+dead_job dead_job_of(const message& m, std::string id, std::string record, unix_ms now) {
+  add_reply_to_record(record, m.reply);
+  if (const std::string* const queue = m.find_header(kHeaderEnded)) add_ended_to_record(record, *queue);
+  if (const std::string* const most = m.find_header(kHeaderMaxCrashes)) add_max_crashes_to_record(record, *most);
+  add_time_to_record(record, now);
+  return {base_queue(m.queue), std::move(id), std::move(record)};
 }
 
 }  // namespace leveret::core

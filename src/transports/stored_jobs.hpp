@@ -29,5 +29,7 @@ struct dead_members {
   std::uint32_t attempts = 0;
 };
 [[nodiscard]] dead_members read_dead_record(std::string_view record);
+/// A job of `m` that dies now. Its record gets what a replay needs from the message, except the job's claim.
+[[nodiscard]] dead_job dead_job_of(const message& m, std::string id, std::string record, unix_ms now);
 
 }  // namespace leveret::core

@@ -10,6 +10,7 @@
 #include "message/crashes.hpp"
 #include "message/packer.hpp"
 #include "message/queue_names.hpp"
+#include "transports/stored_jobs.hpp"
 #include "worker/job_records.hpp"
 #include "worker/redelivery.hpp"
 #include "worker/waits.hpp"
@@ -56,22 +57,12 @@ std::vector<header> lasting_headers(const message& m) {
   return kept;
 }
 
-std::string header_of(const message& m, const char* name) {
-  const std::string* const text = m.headers.empty() ? nullptr : m.find_header(name);
-  return text == nullptr ? std::string() : *text;
-}
-
 /// When a worker dies, all its messages count as begun. So a job that must not start twice does not share a message.
 std::uint32_t most_jobs(const message& m) { return starts_once(m) ? 1 : UINT32_MAX; }
 
-/// Adds the record of a dead job to the settlement, with everything that a replay needs from its message.
 void keep_dead(planned& plan, const message& m, const std::string& id, std::string_view task, std::string record,
                unix_ms now) {
-  add_reply_to_record(record, m.reply);
-  add_ended_to_record(record, header_of(m, kHeaderEnded));
-  add_max_crashes_to_record(record, header_of(m, kHeaderMaxCrashes));
-  add_time_to_record(record, now);
-  plan.what.dead.push_back({base_queue(m.queue), id, std::move(record)});
+  plan.what.dead.push_back(dead_job_of(m, id, std::move(record), now));
   ++plan.counts.dead;
   ++plan.of(key_of(task)).dead;
 }
