@@ -7,12 +7,19 @@
 #include "worker/ordered_work.hpp"
 
 namespace leveret::core {
+namespace {
+
+/// Without `replaces_in_place` a missing mark proves nothing, but a mark still keeps a copy of the job from starting.
+bool gets_mark(const broker_behaviour& can, const message& m) {
+  return (can.replaces_in_place || can.has_checkpoints) && starts_once(m);
+}
+
+}  // namespace
 
 std::shared_ptr<work> job_starts::start(const consumed_queue& queue, delivery&& d, work::ended on_ended) {
   if (!d.msg.headers.empty()) {
     const std::optional<claimed_key> key = key_of(d.msg);
-    const bool marks = c_.can.replaces_in_place && starts_once(d.msg);
-    if ((key || marks) && split_lines(d.msg.data.view()).size() == 2) {
+    if ((key || gets_mark(c_.can, d.msg)) && split_lines(d.msg.data.view()).size() == 2) {
       const auto before = [this, token = d.token, key](const answer& then) { before_begin(token, key, then); };
       return claimed_work::run(std::move(d), c_.handlers, c_.events, before, std::move(on_ended));
     }
@@ -38,7 +45,7 @@ std::optional<claimed_key> job_starts::key_of(const message& m) {
 // because this does not settle the running jobs.
 void job_starts::before_begin(delivery_token token, const std::optional<claimed_key>& key, const answer& then) {
   held_delivery& a = held_.at(token);
-  a.marked = c_.can.replaces_in_place && starts_once(a.running->what().msg);
+  a.marked = gets_mark(c_.can, a.running->what().msg);
   settlement s;
   s.token = a.running->token();
   s.final = false;

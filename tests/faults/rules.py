@@ -69,8 +69,12 @@ def _was_cut_off(story: Story, breach: Breach) -> bool:
     return any(run.began < fault.time + CUT_OFF and fault.since < run.left for run in runs for fault in outages)
 
 
+def _lost_store(life: Life) -> bool:
+    return any(fault.name.startswith("store: ") for fault in life.faults)
+
+
 def _lacks_begins(story: Story, breach: Breach) -> bool:
-    """Redis knows which jobs have finished. But a payment whose message returns is dead, even if its retry is sent."""
+    """Redis knows which jobs have finished. While it is down, it does not learn that the retry of a payment begins."""
     life = story.lives[breach.job]
     has_retry = any(
         run.how == "raised" and not life.has_failed_for_good(run) and _is_near(story, run, fault)
@@ -78,7 +82,7 @@ def _lacks_begins(story: Story, breach: Breach) -> bool:
         for fault in story.faults
         if fault.since < breach.time
     )
-    return breach.kind == "unbegun" or (life.starts_once and breach.rule == 3 and has_retry)
+    return breach.kind == "unbegun" or (life.starts_once and breach.rule == 3 and has_retry and _lost_store(life))
 
 
 def _lacks_store(story: Story, breach: Breach) -> bool:
@@ -99,8 +103,7 @@ def _may_go_back(life: Life) -> bool:
     if "sql" not in life.story.day.has or "order" in life.planned.features:
         return True
     has_no_result = "ignore_result" in life.planned.features
-    is_down = any(fault.name.startswith("store: ") for fault in life.faults)
-    return is_down and (has_no_result or "delay" in life.planned.options)
+    return _lost_store(life) and (has_no_result or "delay" in life.planned.options)
 
 
 def _has_two_copies(story: Story, breach: Breach) -> bool:

@@ -219,12 +219,12 @@ def test_a_pause_excuses_only_a_payment_of_that_moment_without_a_store() -> None
 
 
 def test_redis_excuses_only_what_follows_from_not_knowing_that_a_payment_has_begun() -> None:
-    def retried(setup: str) -> Book:
-        return Book(setup).send("payment").run("raised").fault().saw("dead").run(attempt=1)
+    def retried(setup: str, *fault: str) -> Book:
+        return Book(setup).send("payment").run("raised").fault(*fault).saw("dead").run(attempt=1)
 
     assert excuses_of(Book("rabbitmq+redis").dead_unbegun(2)).startswith("RabbitMQ without")
-    assert excuses_of(retried("rabbitmq+redis")).startswith("RabbitMQ without")
-    assert rules_of(retried("rabbitmq+store")) == {3}
+    assert excuses_of(retried("rabbitmq+redis", "outage", "store: down")).startswith("RabbitMQ without")
+    assert rules_of(retried("rabbitmq+store")) == rules_of(retried("rabbitmq+redis")) == {3}
     assert rules_of(Book("rabbitmq+redis").send("payment").run().later().fault().saw("dead")) == {4}
     assert rules_of(Book("rabbitmq+redis").send().fault().ask("replayed")) == {5}
 

@@ -44,6 +44,8 @@ class AmqpProxy:
         self._held: dict[tuple[socket.socket, int, int], bytes] = {}
         self.frames = 0
         """How many frames the clients and the broker have sent."""
+        self.loses_acks_of: str | None = None
+        """A queue. The next acknowledgement for it is lost with its connection."""
         self.url = f"amqp://guest:guest@127.0.0.1:{self._server.getsockname()[1]}/"
 
     def __enter__(self) -> Self:
@@ -82,11 +84,15 @@ class AmqpProxy:
             while True:
                 frame = _read(frames)
                 self.frames += 1
-                broker.sendall(bytes(frame))
                 if frame.method == ACK:
                     last, multiple = struct.unpack(">QB", frame.payload[4:])
+                    delivery = self._held.get((client, frame.channel, last), b"")
+                    if self.loses_acks_of and delivery.endswith(self.loses_acks_of.encode()):
+                        self.loses_acks_of = None
+                        break
                     for tag in range(1 if multiple else last, last + 1):
                         self._held.pop((client, frame.channel, tag), None)
+                broker.sendall(bytes(frame))
         _end(broker)
 
     def _down(self, client: socket.socket, broker: socket.socket) -> None:

@@ -59,7 +59,8 @@ struct noted_settlement {
   std::function<void(settle_outcome)> then;
   /// The content that replaces the delivery's, if a note can say so. Then it is not in `what.publish`.
   std::optional<message> rest{};
-  std::optional<result_chunk> ended{};  ///< that note
+  std::optional<result_chunk> ended{};      ///< that note
+  std::optional<result_chunk> published{};  ///< the note that the broker has the next message of a job with a mark
 
   [[nodiscard]] bool has_only_results() const {
     return what.publish.empty() && what.dead.empty() && what.notices.empty() && !what.gates && !rest &&
@@ -309,8 +310,8 @@ class noting_transport final : public forwarding_transport, parts::control {
     broker_->settle({std::move(nothing)}, answer);
   }
 
-  [[nodiscard]] bool marks_begin(const noted_settlement& s, const carried& c) const {
-    return sql_ != nullptr && !s.what.final && starts_once(c.whole) && s.what.publish.size() == 1 &&
+  [[nodiscard]] static bool marks_begin(const noted_settlement& s, const carried& c) {
+    return !s.what.final && starts_once(c.whole) && s.what.publish.size() == 1 &&
            s.what.publish.front().find_header(kHeaderBegun) != nullptr;
   }
 
@@ -319,16 +320,18 @@ class noting_transport final : public forwarding_transport, parts::control {
     const std::string mark = make_job_id(mark_, static_cast<std::uint32_t>(s.what.token));
     s.what.publish.clear();
     auto go_on = [this, mark, s](const std::string& value, const maybe_failure& why) mutable {
-      if (why) return s.then({settle_status::failed, why->text});
-      if (const auto found = held_.find(s.what.token); found != held_.end()) {
+      if (why && sql_ != nullptr) return s.then({settle_status::failed, why->text});
+      if (const auto found = held_.find(s.what.token); !why && found != held_.end()) {
         found->second.is_overtaken = value != mark;
         // A copy can go, because the other message gives the job its end. One that has come back may be that message.
         found->second.is_copy = value != mark && !found->second.came_back;
       }
       route({std::move(s)});
     };
-    // Other programs may use an id again, so a message of theirs that comes back always counts as begun.
-    if (!is_unique_id(c.whole.id)) return go_on(mark, {});
+    // Other programs may use an id again, so a message of theirs that comes back always counts as begun. With Redis
+    // all messages do, so their jobs need not wait for it.
+    const bool lacks_redis = sql_ == nullptr && how_it_is().state == health_state::connecting;
+    if (!is_unique_id(c.whole.id) || lacks_redis) return go_on(mark, {});
     broker_->results()->exchange({name_of_note("begun", c.whole), {}, mark, kNoteKept}, go_on);
   }
 
@@ -402,7 +405,7 @@ class noting_transport final : public forwarding_transport, parts::control {
       going.push_back(std::exchange(s.what, {}));
       s.what.token = going.back().token;
       going.back().gates = nullptr;
-      if (!going.back().publish.empty()) prepare_messages(going.back(), s.rest);
+      if (!going.back().publish.empty()) prepare_messages(going.back(), s);
       s.what.keeps_content = going.back().keeps_content;
     }
     const auto answered = std::make_shared<std::vector<noted_settlement>>(std::move(all));
@@ -411,22 +414,23 @@ class noting_transport final : public forwarding_transport, parts::control {
     });
   }
 
-  void prepare_messages(settlement& going, const std::optional<message>& rest) const {
+  void prepare_messages(settlement& going, noted_settlement& s) const {
     const auto found = held_.find(going.token);
     if (found == held_.end()) return;
     const message& from = found->second.whole;
     // Jobs that go to other workers must not come back with the message, whatever happens to the note.
     const auto is_given_away = [](const message& m) { return m.due == 0; };
-    if (rest && std::any_of(going.publish.begin(), going.publish.end(), is_given_away)) {
-      going.publish.insert(going.publish.begin(), *rest);
+    if (s.rest && std::any_of(going.publish.begin(), going.publish.end(), is_given_away)) {
+      going.publish.insert(going.publish.begin(), *s.rest);
       going.keeps_content = false;
     }
     // Among the records, because the store has those before the broker has the message. If the old one comes back all
     // the same, the job goes on in only one of them.
     const message& next = going.publish.front();
-    if (sql_ != nullptr && going.final && going.publish.size() == 1 && starts_once(from) && from.jobs <= 1 &&
-        is_unique_id(from.id) && next.id != from.id) {
+    if (going.final && going.publish.size() == 1 && starts_once(from) && from.jobs <= 1 && is_unique_id(from.id) &&
+        next.id != from.id) {
       going.records.push_back(note_chunk("retried", from, name_of_note("begun", next)));
+      s.published = note_chunk("published", from, next.id);
     }
   }
 
@@ -440,6 +444,9 @@ class noting_transport final : public forwarding_transport, parts::control {
           if (why && warn) warn("ends_not_noted", why->text + "; finished jobs may run again if this worker is killed");
         });
       }
+    }
+    if (s.published && outcome.status == settle_status::settled && !calls_->has_ended()) {
+      broker_->results()->keep_results({*s.published}, [](const maybe_failure&) {});  // or the job may be dead
     }
     std::exchange(s.then, nullptr)(std::move(outcome));
   }

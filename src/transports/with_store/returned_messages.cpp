@@ -121,13 +121,13 @@ void returned_messages::check_waiting() {
   for (checked& each : checking_) {
     const message& m = each.what.msg;
     for (std::string& id : ids_of_ends(m)) ids.insert(std::move(id));
+    if (starts_once(m)) ids.insert({name_of_note("retried", m), name_of_note("published", m)});
     if (sql_ == nullptr) continue;
     any_from_gate = any_from_gate || has_left_gate(m);
     read_key(name_of_note("moved", m), all, [&each](std::string value) { each.note = std::move(value); });
     if (is_unique_id(m.id)) read_parked(each, all, {});
     if (!starts_once(m)) continue;
     any_once = true;
-    ids.insert(name_of_note("retried", m));
     read_key(name_of_note("begun", m), all, [&each](const std::string& value) { each.begun = !value.empty(); });
   }
   if (any_once) {
@@ -172,13 +172,18 @@ void returned_messages::read_parked(checked& one, const answers_ptr& all, std::s
 // The broker may not have got the job's next message. So this writes that message's note `begun`, which makes it a
 // copy, unless its job has begun already.
 void returned_messages::prevent_retry(checked& one, const answers_ptr& all) {
-  const std::string name = name_of_note("retried", one.what.msg);
-  const auto note = std::find_if(all->chunks.begin(), all->chunks.end(), [&](const auto& c) { return c.id == name; });
-  if (note == all->chunks.end()) return;
+  const auto find_note = [&](const char* kind) {
+    const std::string name = name_of_note(kind, one.what.msg);
+    return std::find_if(all->chunks.begin(), all->chunks.end(), [&name](const auto& c) { return c.id == name; });
+  };
+  const auto note = find_note("retried");
+  one.retry_goes_on = find_note("published") != all->chunks.end();
+  if (note == all->chunks.end() || one.retry_goes_on) return;
+  ++one.what.session;  // this undoes the message's settlement, so its worker must not take it for a copy
   ++all->open;
   broker_.results()->exchange({note->data, {}, one.what.msg.id, kNoteKept},
                               [this, all, &one](const std::string& value, const maybe_failure& why) {
-                                one.retry_has_begun = !why && value != one.what.msg.id;
+                                one.retry_goes_on = !why && value != one.what.msg.id;
                                 on_answer(all, why);
                               });
 }
@@ -219,7 +224,7 @@ void returned_messages::decide(checked&& one, const answers& all) const {
   message whole = d.msg;
   std::unordered_set<std::string_view> gone = noted_as_ended(whole, all.chunks);
   add_noted(gone, one.parked);
-  d.is_settled = one.retry_has_begun || one.note.rfind(kAllMoved, 0) == 0 || !drop_noted(d.msg, gone);
+  d.is_settled = one.retry_goes_on || one.note.rfind(kAllMoved, 0) == 0 || !drop_noted(d.msg, gone);
   if (!d.is_settled && !whole.reply.empty() && is_unique_id(whole.id)) {
     const std::vector<std::string> own = ids_of_ends(d.msg);
     for (const result_chunk& chunk : all.chunks) {

@@ -49,7 +49,7 @@ class returned_messages {
   struct checked : returned {
     bool lost = false;
     bool begun = false;
-    bool retry_has_begun = false;
+    bool retry_goes_on = false;
     std::string parked{};  ///< the ids of its jobs in the gate `parked`
   };
   /// The answers for `checking_`.

@@ -6,13 +6,15 @@ import os
 import runpy
 import sqlite3
 import uuid
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from types import SimpleNamespace
 
+import pika
 import psycopg
 import pytest
 from support.amqp_proxy import ACK, AmqpProxy
 from support.processes import PATIENCE, Worker, leveret, until
+from support.redis_server import RedisServer
 from support.store_site import create_without_owner
 
 pytestmark = pytest.mark.long("starts several workers, or kills them")
@@ -38,9 +40,10 @@ def fails_once() -> None:
     work(str(attempt := leveret.current_job().retry_count))
     assert attempt > 0
 
-@app.task(name="ordered", queue={queue!r}, key="key", ordered=True)
+@app.task(name="ordered", queue={queue!r}, key="key", ordered=True, backoff=(0.01, 0.01))
 def ordered(key: str, name: str) -> None:
     work(name)
+    assert name != "fails"
 """
 
 
@@ -82,13 +85,17 @@ def with_store(node, tmp_path):
         yield made
 
 
-@pytest.fixture
-def without_owner(node, tmp_path):
-    """With a store, and with its retries in RabbitMQ."""
-    create_without_owner(store := f"sqlite:///{tmp_path}/store.db")
-    made = Site(f"{node.url}?results={store}", tmp_path)
-    with made.tasks.app:
-        yield made
+@pytest.fixture(params=["no owner", "redis"])
+def retrying_in_broker(request, node, tmp_path):
+    """With a store that keeps no retries."""
+    with ExitStack() as stack:
+        if request.param == "redis":
+            store = stack.enter_context(RedisServer()).url
+        else:
+            create_without_owner(store := f"sqlite:///{tmp_path}/store.db")
+        made = Site(f"{node.url}?results={store}", tmp_path)
+        with made.tasks.app:
+            yield made
 
 
 def test_ordered_jobs_go_on_after_a_pause(site) -> None:
@@ -179,8 +186,8 @@ def killed_after_a_retry(site, node):
             worker.kill()
 
 
-def test_a_payment_whose_retry_has_begun_is_not_dead_after_a_kill(without_owner, node) -> None:
-    site = without_owner
+def test_a_payment_whose_retry_has_begun_is_not_dead_after_a_kill(retrying_in_broker, node) -> None:
+    site = retrying_in_broker
     with killed_after_a_retry(site, node), site.worker() as other:
         until(lambda: site.begun() == ["0", "1"], "the retry runs")
         other.process.terminate()
@@ -190,8 +197,8 @@ def test_a_payment_whose_retry_has_begun_is_not_dead_after_a_kill(without_owner,
         assert list(site.tasks.app.jobs(state="dead", queue=site.queue)) == []
 
 
-def test_a_payment_that_is_dead_after_a_kill_is_not_retried(without_owner, node) -> None:
-    site = without_owner
+def test_a_payment_that_is_dead_after_a_kill_is_not_retried(retrying_in_broker, node) -> None:
+    site = retrying_in_broker
     with killed_after_a_retry(site, node):
         pass
     until(lambda: site.in_the_broker() == 2, "the payment is back, in front of its retry")
@@ -199,6 +206,42 @@ def test_a_payment_that_is_dead_after_a_kill_is_not_retried(without_owner, node)
         worker.wait_log("job_dead")
         until(lambda: "1" in site.begun() or "duplicate_message" in "".join(worker.log), "the retry has come")
     assert site.begun() == ["0"]
+
+
+def test_a_payment_is_retried_although_its_acknowledgement_is_lost(retrying_in_broker, node) -> None:
+    site = retrying_in_broker
+    with AmqpProxy(node, lambda frame, send: send(frame)) as proxy:
+        proxy.loses_acks_of = site.queue
+        environment = {**os.environ, "OTHER_URL": site.url.replace(node.url, proxy.url)}
+        with site.worker("--prefetch", "1", environment=environment):
+            assert site.ends([site.tasks.fails_once.options(max_crashes=1).send()]) == ["succeeded"]
+    assert (site.begun(), proxy.loses_acks_of) == (["0", "1"], None)
+
+
+def test_an_ordered_retry_that_a_purge_could_not_read_is_not_called_queued(with_store) -> None:
+    site = with_store
+    retried, _ = site.tasks.ordered.send("k", "fails"), site.tasks.ordered.send("k", "held")
+    with site.worker():
+        until(lambda: "held" in site.begun() and retried.state() == "queued", "the retry waits")
+        until(lambda: any(queue.ready for queue in site.tasks.app.queues()), "it is in its queue")
+        leveret("purge", site.queue, "--yes", "--url", site.url)
+        assert retried.state() == "pending"
+
+
+def test_a_purge_keeps_a_dead_job_whose_worker_has_stored_only_its_result(retrying_in_broker, node) -> None:
+    site = retrying_in_broker
+    job = site.tasks.fails_once.options(max_retries=0).send()
+    with pika.BlockingConnection(pika.URLParameters(node.url)) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        _, properties, body = channel.basic_get(site.queue)  # it returns when the connection closes
+        channel.basic_publish("", site.queue, body, properties)
+        with site.worker("--burst") as worker:
+            assert worker.summary()["dead"] == 1
+        channel.queue_purge(f"{site.queue}.dead")
+    until(lambda: site.in_the_broker() == 1, "the message is back")
+    leveret("purge", site.queue, "--yes", "--url", site.url)
+    assert [each.id for each in site.tasks.app.jobs(state="dead", queue=site.queue)] == [job.id]
 
 
 @pytest.mark.parametrize("ignore_result", [False, True])
