@@ -276,17 +276,17 @@ void init_client(nb::module_& m) {
       .def(
           "browse",
           [](const client_handle& self, const std::string& queue, const std::string& state, const std::string& id,
-             const std::string& cursor, std::size_t limit, bool counts) {
-            core::browse_query query{queue, state_of(state), id, cursor, limit, counts};
+             const std::string& cursor, std::size_t limit, bool counts, bool in_store) {
+            core::browse_query query{queue, state_of(state), id, cursor, limit, counts, in_store};
             const core::message_page page = without_gil(self, [&](core::client& c) { return c.browse(query); });
             list_of<any_dict> entries;
             for (const core::browsed_message& entry : page.entries) entries.append(message_to_python(entry));
             return std::pair(entries, page.more);
           },
           nb::arg("queue"), nb::arg("state"), nb::arg("id"), nb::arg("cursor"), nb::arg("limit"),
-          nb::arg("counts") = true,
+          nb::arg("counts") = true, nb::arg("in_store") = false,
           "Messages that are `ready`, `delayed`, `running` or `parked`, and whether there are more. Without `counts`, "
-          "`jobs_before` may be missing.")
+          "`jobs_before` may be missing. With `in_store`, those in the SQL store of RabbitMQ are enough.")
       .def("end_delay", blocking(&core::client::end_delay), nb::arg("queue"), nb::arg("message"),
            "Makes a delayed message ready now. Returns false if the queue has no such delayed message.")
       .def("progress", blocking(&core::client::progress), nb::arg("id"),

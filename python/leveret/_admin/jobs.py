@@ -277,11 +277,13 @@ def browse(client: Client, queue: str, state: str, limit: int, id_: str = "") ->
     return msgspec.convert(client.browse(queue, STATES[state], id_, "", limit)[0], list[Message])
 
 
-def messages(client: Client, queue: str, state: str, cursor: str = "", page: int = 100) -> Iterator[Message]:
-    """Yield the messages of a queue in a state, page by page."""
+def messages(  # noqa: PLR0913 - those of Client.browse
+    client: Client, queue: str, state: str, cursor: str = "", page: int = 100, *, in_store: bool = False
+) -> Iterator[Message]:
+    """Yield the messages of a queue in a state, page by page. `in_store`: those in RabbitMQ's SQL store are enough."""
     more = True
     while more:
-        entries, more = client.browse(queue, STATES[state], "", cursor, page)
+        entries, more = client.browse(queue, STATES[state], "", cursor, page, in_store=in_store)
         if not entries:
             return
         yield from msgspec.convert(entries, list[Message])

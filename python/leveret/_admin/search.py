@@ -285,7 +285,7 @@ def list_jobs(client: Client, meant: Filter, limit: int, search: Search) -> list
         NotFound: For a named queue that is not there.
         Unsupported: For a named state that the broker cannot show.
     """
-    states = [state for state in STATES if state in (meant.states or _shown_states(client))]
+    states = [state for state in STATES if state in (meant.states or _shown_states(client, meant))]
     queues = known_queues(client, meant.queues, likely=meant.likely_queues)
     reader = ahead(client, queues)
     found: list[Job] = []
@@ -307,7 +307,7 @@ def list_jobs(client: Client, meant: Filter, limit: int, search: Search) -> list
 
 def all_jobs(client: Client, meant: Filter) -> Iterator[Job]:
     """Yield every matching job in the order of `find_jobs`, while the search goes on. Raises as `list_jobs` does."""
-    states = [state for state in STATES if state in (meant.states or _shown_states(client))]
+    states = [state for state in STATES if state in (meant.states or _shown_states(client, meant))]
     search = Search(math.inf)
     stats = known_queues(client, meant.queues, likely=meant.likely_queues)
     reader = ahead(client, stats)
@@ -365,8 +365,11 @@ def _may_have(record: Record, meant: Filter) -> bool:
     )
 
 
-def _shown_states(client: Client) -> list[str]:
+def _shown_states(client: Client, meant: Filter) -> list[str]:
     can = abilities(client)
+    # A SQL store has only some queued and running jobs. A list of one of these states would seem to be complete.
+    if can.keeps_gates and not meant.states:
+        return [*STATES]
     shown = {"dead": True, "scheduled": can.keeps_gates, "parked": can.keeps_gates}
     return [state for state in STATES if shown.get(state, can.shows_waiting_jobs)]
 
@@ -388,7 +391,7 @@ def find_jobs(client: Client, meant: Filter, limit: int = 100, after: str = "", 
         NotFound: For a named queue that is not there.
         ValueError: If `after` is not what an earlier page gave.
     """
-    states = [state for state in _shown_states(client) if state in (meant.states or STATES)]
+    states = [state for state in _shown_states(client, meant) if state in (meant.states or STATES)]
     search = Search(patience, renews=not meant.contains)
     search.place = _read_place(after) if after else None
     jobs: list[Job] = []
@@ -471,7 +474,9 @@ def _search(  # noqa: PLR0913, PLR0917 - two callers
     cursor = search.place.cursor
     if state != "dead":
         page = _PAGE if meant.all else _MANY
-        found = search.through(name, stored, of, messages(client, name, stored, cursor, page))
+        found = search.through(
+            name, stored, of, messages(client, name, stored, cursor, page, in_store=not meant.states)
+        )
         if stored == "scheduled":  # they come by their due times
             now = time.time() * 1000
             found = (takewhile if state == _DUE else dropwhile)(lambda message: message.due <= now, found)
@@ -547,8 +552,11 @@ def unseen(client: Client, meant: Filter) -> list[str]:
     finished = meant.finished_states
     in_queues = not meant.states or set(meant.states) != set(finished)
     if not can.shows_waiting_jobs and in_queues:
-        shown = _shown_states(client) + (["finished"] if finished and can.keeps_results else [])
-        said.append(f"RabbitMQ can show only {joined(shown)} jobs.")
+        shown = _shown_states(client, Filter(states=[*STATES])) + (
+            ["finished"] if finished and can.keeps_results else []
+        )
+        stored = ", and the retries, children and replays in its store" if can.keeps_gates and not meant.states else ""
+        said.append(f"RabbitMQ can show only {joined(shown)} jobs{stored}.")
     if finished and not can.keeps_results:
         said.append(f"{_NO_STORE}.")
     elif finished and not client.capabilities()["records"]:

@@ -98,8 +98,8 @@ def delayed_message(client: Client, id_: str) -> tuple[Job, Message]:
     is_hidden = message is None and (job is None or job.state not in FINISHED)
     if not abilities(client).keeps_gates or (is_hidden and not abilities(client).shows_waiting_jobs):
         raise Unsupported(
-            f"{cannot}: RabbitMQ cannot reach a scheduled job, unless it waits in a SQL store; cancel the job, and send "
-            "it again"
+            f"{cannot}: RabbitMQ cannot reach a scheduled job, unless it waits in a SQL store; cancel the job, and "
+            "send it again"
         )
     if job is None:
         raise NotFound(f"{cannot}: {client.where()} has no trace of it; check its id")

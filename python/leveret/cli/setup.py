@@ -103,15 +103,21 @@ def command(
         report = _set_up_rabbitmq(broker, names, longest_job, management, external=external, yes=yes, as_json=as_json)
         if db:
             report["results"] = _set_up_postgresql(db, in_database, roles, as_json=as_json)
-        if _store_owner.has_sql_store(chosen):
-            report["store"] = _store_owner.set_up(chosen, take=take_store)
-            if not as_json:
-                print(_common.plain(f"{report['store'][:1].upper()}{report['store'][1:]}."))
+        report |= _set_up_store(chosen, take=take_store, as_json=as_json)
     elif db:
         report = _set_up_postgresql(db, in_database, roles, as_json=as_json)
     if as_json:
         _common.emit(report)
     return 0
+
+
+def _set_up_store(url: str, *, take: bool, as_json: bool) -> dict[str, str]:
+    if not _store_owner.has_sql_store(url):
+        return {}
+    said = _store_owner.set_up(url, take=take)
+    if not as_json:
+        print(_common.plain(f"{said[:1].upper()}{said[1:]}."))
+    return {"store": said}
 
 
 def _set_up_postgresql(db: Database, names: list[str], roles: dict[str, list[str]], *, as_json: bool) -> dict[str, Any]:

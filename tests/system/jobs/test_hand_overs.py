@@ -60,6 +60,9 @@ def test_a_dead_job_and_its_replay_never_go_back_to_rabbitmq(site):
     (site.folder / "repaired").touch()
     assert site.client.replay("default", [], all=True) == 1
     assert (site.at_rabbitmq("default"), site.count("ready")) == (0, 1)
+    assert [job.state for job in site.app.jobs(task="child")] == ["queued"]
+    with pytest.raises(leveret.Unsupported, match="does not show them"):
+        list(site.app.jobs(state="queued"))
     assert site.burst()["succeeded"] == 1
 
 

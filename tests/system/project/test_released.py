@@ -17,6 +17,7 @@ import leveret as package
 import leveret.dashboard
 import pika
 import pytest
+from leveret import _core
 from released import api, recording
 from support import processes
 from support.paths import ROOT
@@ -163,7 +164,7 @@ def test_scheduled_and_dead_jobs_stay_reachable_when_the_store_takes_over(releas
     recording.restore(recording.load(folder), vhost)
     copy_sqlite(folder / "store.sqlite", tmp_path / "store.db")
     url = f"{vhost}?results=sqlite:///{tmp_path}/store.db"
-    assert package._core.other_owner(url) == ""
+    assert _core.other_owner(url) == ""
     processes.leveret("setup", url, "--yes", "--management", f"http://127.0.0.1:{free_port()}")
     run_program(folder, url)
     with closing(sqlite3.connect(tmp_path / "store.db")) as store:
