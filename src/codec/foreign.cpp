@@ -1,5 +1,7 @@
 #include "codec/foreign.hpp"
 
+#include <algorithm>
+
 #include "codec/codec.hpp"
 #include "codec/record_lines.hpp"
 #include "codec/scanner.hpp"
@@ -22,6 +24,17 @@ std::string_view wrapped_object(std::string_view line) {
   json::element_scanner args(member_of(line, "args"));
   const std::string_view first = args.next() ? args.raw_value() : std::string_view();
   return first.substr(0, 1) == "{" && !args.next() ? first : std::string_view();
+}
+
+std::string joined_object(std::string_view data) {
+  const std::size_t first = data.find_first_not_of(" \t\r\n");
+  if (first == std::string_view::npos || data[first] != '{') return {};
+  const std::string_view object = data.substr(first, data.find_last_not_of(" \t\r\n") + 1 - first);
+  if (object.find('\n') == std::string_view::npos || !json::is_utf8(object)) return {};
+  if (json::nesting(object, kMaxDepth + 1) > kMaxDepth || json::check_grammar(object).code != refusal::none) return {};
+  std::string line(object);
+  std::replace(line.begin(), line.end(), '\n', ' ');
+  return line;
 }
 
 std::string with_retry_count(std::string_view object, std::uint32_t retry_count) {

@@ -13,6 +13,8 @@ namespace leveret::core {
 [[nodiscard]] std::string wrap_foreign(std::string_view object, std::string_view id, std::string_view task);
 /// The foreign object that a valid line wraps. Empty if it wraps none.
 [[nodiscard]] std::string_view wrapped_object(std::string_view line);
+/// The body in one line, if it is one JSON object that is written over several. Otherwise empty.
+[[nodiscard]] std::string joined_object(std::string_view data);
 /// The foreign object with another `retry_count`.
 [[nodiscard]] std::string with_retry_count(std::string_view object, std::uint32_t retry_count);
 

@@ -60,13 +60,13 @@ def limited(id: int, value: int) -> None:
 class Site(Broker):
     """A queue in a virtual host of its own, and a directory with the tasks above."""
 
-    def publish(self, *objects):
+    def publish(self, *objects, indent=None):
         with pika.BlockingConnection(pika.URLParameters(self.url)) as connection:
             channel = connection.channel()
             channel.queue_declare(self.queue, durable=True)
             channel.confirm_delivery()
             for each in objects:
-                channel.basic_publish("", self.queue, json.dumps(each))
+                channel.basic_publish("", self.queue, json.dumps(each, indent=indent))
 
     def python(self, *words, banner=True):
         (self.folder / "tasks.py").write_text(TASKS + LIMITED * ("limited" in words))
@@ -139,6 +139,13 @@ def test_a_plain_job_keeps_its_id_and_its_errors_through_retries_and_a_replay(si
         run("dead", "replay", "--all", "--yes", "--queue", site.queue, "--url", site.url)
         until(lambda: len(site.ran()) == 6, "it has had three more attempts")
     assert {id_ for id_, _ in site.ran()} == {dead["id"]}
+
+
+def test_an_object_over_several_lines_is_one_job(site):
+    site.publish({"id": 1, "value": 7, "unit": "a\nb", "more": [{}]}, indent=2)
+    with site.python("--default-task", "keys", "--burst") as worker:
+        assert worker.summary()["dead"] == 0
+    assert [values for _, *values in site.ran()] == [[1, 7, "a\nb"]]
 
 
 def test_a_plain_job_keeps_its_id_while_it_waits_for_a_permit(tmp_path):

@@ -2,9 +2,11 @@
 
 #include <algorithm>
 
+#include "codec/foreign.hpp"
 #include "message/crashes.hpp"
 #include "transports/rabbitmq/consuming/moderation.hpp"
 #include "transports/rabbitmq/consuming/subscription.hpp"
+#include "transports/signing.hpp"
 
 namespace leveret::core::rabbitmq {
 
@@ -47,6 +49,9 @@ delivery deliveries::add(const channel_ptr& from, incoming&& message) {
   d.msg.due = p.due;
   d.msg.reply = std::move(p.reply_to);
   d.msg.headers = std::move(p.headers);
+  if (d.msg.jobs == 0 && d.msg.find_header(kHeaderSignature) == nullptr) {
+    if (const std::string line = joined_object(d.msg.data.view()); !line.empty()) d.msg.data = body(line);
+  }
   return d;
 }
 
