@@ -404,6 +404,8 @@ def _of_queued(look: _Look) -> str:
         return f'No worker takes jobs from its queue "{look.name}"{_others(look.workers)}. {_start(look.name)}'
     task = look.job.task
     readers = look.readers
+    if readers and not abilities(look.client).shows_waiting_jobs and not any(worker.begins for worker in readers):
+        return f'It waits in the store, which the workers of its queue "{look.name}" lack: add results= to their URL.'
     if readers and task and not any(worker.has_task(task) for worker in readers):
         return f'No worker of its queue "{look.name}" has its task "{task}": start or update one that has it.'
     return _of_place(look) + _busy(readers)

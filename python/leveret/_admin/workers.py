@@ -63,6 +63,8 @@ class WorkerReport(msgspec.Struct, frozen=True):
     """Workers of older versions do not tell."""
     gates: bool = False
     """Whether it applies limits and counts the ends of children. Workers of older versions do not."""
+    begins: bool = False
+    """Whether it has a SQL store next to RabbitMQ. Workers of older versions do not tell."""
     stacks: bool = False
     """Whether it tells where a handler is. Workers of older versions do not."""
     measures: dict[str, Any] = {}

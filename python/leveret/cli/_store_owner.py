@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from leveret import _core
 from leveret._admin.brokers import kind_of
+from leveret._admin.wording import first_of
+from leveret._admin.workers import workers
+from leveret.cli import _common
 
 __all__ = ["has_sql_store", "set_up", "status"]
 
+_NAMED = 3
 _KEEPS = "the store keeps the retries, delayed jobs and dead jobs of this virtual host"
 
 
@@ -19,7 +23,7 @@ def status(url: str) -> tuple[str, str]:
     """Return the status and what was found."""
     owner = _core.other_owner(url)
     if owner is None:
-        return "ok", _KEEPS
+        return _of_workers(url)
     if owner:
         return "warning", (
             f"the store keeps the jobs of the {owner}, so retries, delayed jobs and dead jobs of this one stay in "
@@ -29,6 +33,20 @@ def status(url: str) -> tuple[str, str]:
         "retries, delayed jobs and dead jobs stay in RabbitMQ, where a kill can leave two copies of a job, because the "
         "store is of an earlier release or two virtual hosts use it; upgrade all programs, give each virtual host its "
         "own store, and run leveret setup"
+    )
+
+
+def _of_workers(url: str) -> tuple[str, str]:
+    client = _common.client(url)
+    try:
+        without = [worker.name for worker in workers(client) if not worker.begins]
+    finally:
+        client.close(0)
+    if not without:
+        return "ok", _KEEPS
+    return "warning", (
+        f"{_KEEPS}, and these workers do not read it: {first_of(without, _NAMED)}; add results= to their URL, or "
+        "upgrade them"
     )
 
 

@@ -238,8 +238,9 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
 
   void add_counts(queue_stats& to, const queue_stats& stored) const {
     const bool is_passing = queues_.publishes(to.queue);
-    // Workers report what they run. A message that one moves to the broker counts as ready.
-    to.ready += stored.ready + (is_passing ? stored.running.value_or(0) : 0);
+    // Workers report what they run. A message that one moves to the broker counts as ready. So does each of the
+    // store's jobs, because only that count has the delayed ones that are due.
+    to.ready += std::max(stored.ready, stored.ready_jobs.value_or(0)) + (is_passing ? stored.running.value_or(0) : 0);
     to.parked = stored.parked.value_or(0);
     if (stored.dead.value_or(0) > 0) to.dead = to.dead.value_or(0) + stored.dead.value_or(0);
     // The broker cannot count its own delayed messages, so 0 would be wrong if it may have some.

@@ -66,6 +66,15 @@ def test_a_dead_job_and_its_replay_never_go_back_to_rabbitmq(site):
     assert site.burst()["succeeded"] == 1
 
 
+def test_due_jobs_are_counted_and_a_worker_without_the_store_is_named(site):
+    job = site.app.send_task("child", [2], queue="default", delay=1)
+    with site.worker(url=site.host.url):
+        until(lambda: job.state() == "queued" and site.app.workers(), "the job is due")
+        assert (site.app.queues()[0].ready, [each.id for each in site.app.jobs()]) == (1, [job.id])
+        assert "add results=" in command("jobs", "why", job.id, "--url", site.url).stdout
+        assert "add results=" in store_check(site)["detail"]
+
+
 def test_another_program_sees_the_progress_of_a_job_from_rabbitmq(site):
     with site.worker(), leveret.App(site.url) as other:
         job = site.send("halfway")
