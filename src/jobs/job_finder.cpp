@@ -64,8 +64,10 @@ class look_up {
     find_messages(false);
     if (can_.browse_live || (can_.gates && how_.lines && !how_.quick)) search();
     for (auto& [id, job] : jobs_) decide(id, job);
-    if (!can_.browse_live) doubt_purged();
-    if (!can_.browse_live && how_.starts) add_reported();
+    if (!can_.browse_live && how_.starts) {
+      doubt_purged();
+      add_reported();
+    }
     if (can_.gates) add_starts();
   }
 

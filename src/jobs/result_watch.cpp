@@ -121,6 +121,10 @@ std::string why_no_result(client& broker, const job_view& job, std::string task,
     return where +
            ": the broker has no trace of the job; it was never sent there, or its result was not kept or has expired";
   }
+  // Each question would wait for the connection, long after the caller's timeout.
+  if (const health now = broker.how_it_is(); now.state == health_state::connecting) {
+    return where + ": the connection is lost (" + now.detail + "); wait again when it is back";
+  }
   if (!job.line.empty()) task = json::text_of(member_of(job.line, "task"));
   const bool is_sender = !queue.empty();
   if (!is_sender) queue = base_queue(job.queue);

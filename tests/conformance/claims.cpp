@@ -436,6 +436,17 @@ TEST_P(store_claims, a_sender_whose_deadline_comes_first_is_told_that_nothing_wa
   EXPECT_EQ(exchanged(s, key, "", ""), sending);
 }
 
+TEST_P(store_claims, a_sender_with_a_short_deadline_takes_over_an_old_mark) {
+  side s(broker(), patient(broker()));
+  const std::string queue = declared(s);
+  const std::string key = fresh_key();
+  const std::string old = "01936c7a-0000-7000-8000-000000000000";
+  const std::string sending = "?" + old + "/1 " + old;
+  EXPECT_EQ(exchanged(s, key, "", sending), sending);
+  EXPECT_EQ(s.publish(claiming(s, queue, key)).existing, old + "/1");
+  EXPECT_EQ(exchanged(s, key, "", ""), "!" + old + "/1");
+}
+
 // Its worker was faster than its sender.
 TEST_P(store_claims, a_job_that_ends_before_its_sender_has_noted_it_lets_its_key_go) {
   side s(broker(), impatient(broker()));

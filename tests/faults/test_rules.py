@@ -156,7 +156,7 @@ EXCUSED: dict[str, tuple[str, Callable[[Book], Book]]] = {
     "RabbitMQ counts messages": ("rabbitmq+store", lambda book: book.send().rest()),
     "RabbitMQ cannot look": ("rabbitmq+store", lambda book: book.send().ask("pending")),
     "RabbitMQ without a SQL store": ("rabbitmq", lambda book: book.send().run().later().fault().run()),
-    "RabbitMQ and its store": ("rabbitmq+store", lambda book: book.send().run("raised").fault().saw("dead").run()),
+    "RabbitMQ and its store": ("rabbitmq+redis", lambda book: book.send().run("raised").fault().saw("dead").run()),
     "PostgreSQL's counts": ("postgresql", lambda book: book.many(10_001, lambda _: None).rest(ready_jobs=10_000)),
 }
 
@@ -239,7 +239,7 @@ def test_a_sql_store_leaves_two_copies_only_of_a_job_that_goes_back_to_rabbitmq(
     for book in (Book("rabbitmq+redis").send(), Book("rabbitmq+store").send("order"), without_store("ignore_result")):
         assert excuses_of(retried_twice(book)).startswith("RabbitMQ and its store")
     for book in (Book("rabbitmq+store").send(), without_store()):
-        assert rules_of(retried_twice(book)) == {2, 3}
+        assert rules_of(retried_twice(book)) == {3}
 
 
 def test_with_a_sql_store_a_scheduled_job_is_seen_and_counted() -> None:

@@ -127,6 +127,12 @@ void store_claims::wait(const attempt_ptr& a, const std::string& value, const st
   if (value != a->seen) {
     a->seen = value;
     a->since = now;
+    // A sender that has no time for a whole lease and its send would fail each time. So it trusts the other one's
+    // clock.
+    const unix_ms marked = time_of(std::string_view(value).substr(value.find(' ') + 1));
+    if (marked != 0 && a->deadline - now < 2 * lease_) {
+      a->since -= std::chrono::milliseconds(std::max<unix_ms>(loop_.wall() - marked, 0));
+    }
   }
   if (now - a->since >= lease_) {
     take_over(a, value, job);

@@ -25,7 +25,18 @@ class delaying_transport final : public forwarding_transport {
       return broker_->publish(std::move(messages), deadline, std::move(then));
     }
     sql_.calls.on_loop([this, messages = std::move(messages), deadline, then = std::move(then)] {
-      sql_.owner.refresh([this, messages, deadline, then] { divide(messages, deadline, then); });
+      // A store that hangs must leave time for the broker.
+      loop& events = sql_.calls.events();
+      const auto is_late = std::make_shared<bool>(false);
+      const loop::timer_id timer = events.after((deadline - events.now()) / 2, sql_.calls.guarded([=] {
+        *is_late = true;
+        broker_->publish(messages, deadline, then);
+      }));
+      sql_.owner.refresh([=, &events] {
+        if (*is_late) return;
+        events.cancel(timer);
+        divide(messages, deadline, then);
+      });
     });
   }
 

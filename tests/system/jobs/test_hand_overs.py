@@ -38,6 +38,12 @@ def die(site):
         return "RabbitMQ" if plain.stats("default")[0]["dead"] else "store"
 
 
+def queued_in_store(site):
+    job = site.app.send_task("child", [2], queue="default", delay=NEXT_WEEK)
+    command("jobs", "run-now", job.id, "--url", site.url)
+    return job
+
+
 def store_check(site):
     said = command("doctor", "--url", site.url, "--management", f"http://127.0.0.1:{free_port()}", "--json").stdout
     return next(each for each in json.loads(said)["checks"] if each["check"] == "store")
@@ -67,8 +73,11 @@ def test_a_dead_job_and_its_replay_never_go_back_to_rabbitmq(site):
 
 
 def test_due_jobs_are_counted_and_a_worker_without_the_store_is_named(site):
-    job = site.app.send_task("child", [2], queue="default", delay=1)
-    with site.worker(url=site.host.url):
+    site.app.queues()  # connecting must not take the whole delay
+    job = site.app.send_task("child", [2], queue="default", delay=2)
+    without_store = leveret.App(site.host.url)
+    without_store.task(name="child")(lambda n: n)
+    with without_store, without_store.worker():
         until(lambda: job.state() == "queued" and site.app.workers(), "the job is due")
         assert (site.app.queues()[0].ready, [each.id for each in site.app.jobs()]) == (1, [job.id])
         assert "add results=" in command("jobs", "why", job.id, "--url", site.url).stdout
@@ -98,7 +107,7 @@ def test_an_older_store_keeps_jobs_only_after_setup(node, store, tmp_path):
 
 
 def test_a_second_virtual_host_leaves_the_jobs_of_the_first_alone_until_it_takes_the_store(site, node):
-    job = site.app.send_task("child", [2], queue="default", delay=0.01)
+    job = queued_in_store(site)
     with open_site(node, site.store, site.folder) as second:
         assert second.burst()["succeeded"] == 0
         command("setup", second.url, "--yes")
@@ -124,3 +133,28 @@ def test_while_the_store_is_down_a_returned_message_waits_and_a_new_one_runs(sit
             assert [line.split()[1] for line in site.notes()] == ["3"]
             proxy.tell("accept")
             until(lambda: len(site.notes()) == 2, "the returned job runs")
+
+
+@pytest.mark.parametrize("store", ["postgresql"], indirect=True)
+def test_a_delayed_send_goes_to_rabbitmq_in_time_if_the_store_hangs(site):
+    port = urlsplit(site.store).port
+    with ProxyProcess(port) as proxy:
+        app = leveret.App(site.url.replace(f"%3A{port}", f"%3A{proxy.port}"), publish_deadline=10)
+        app.send_task("child", [1], queue="default")
+        proxy.tell("blackhole both")
+        app.send_task("child", [2], queue="default", delay=1)
+        proxy.tell("pass")
+        app.close()
+    until(lambda: site.at_rabbitmq("default") == 2, "both jobs are in RabbitMQ")
+
+
+@pytest.mark.parametrize("store", ["sqlite"], indirect=True)
+def test_a_timeout_names_a_lost_connection_and_does_not_wait_for_it(site):
+    port = urlsplit(site.url).port
+    with ProxyProcess(port) as proxy, leveret.App(site.url.replace(f":{port}", f":{proxy.port}", 1)) as app:
+        job = app.send_task("child", [1], queue="default")
+        proxy.tell("refuse")
+        proxy.tell("reset")
+        with pytest.raises(leveret.ResultTimeout, match="the connection is lost"):
+            job.result(2)
+        proxy.tell("accept")

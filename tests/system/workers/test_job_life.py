@@ -204,7 +204,7 @@ def test_a_payment_that_is_dead_after_a_kill_is_not_retried(retrying_in_broker, 
     until(lambda: site.in_the_broker() == 2, "the payment is back, in front of its retry")
     with site.worker("--prefetch", "1") as worker:
         worker.wait_log("job_dead")
-        until(lambda: "1" in site.begun() or "duplicate_message" in "".join(worker.log), "the retry has come")
+        until(lambda: "1" in site.begun() or "settle_fenced" in "".join(worker.log), "the retry has come")
     assert site.begun() == ["0"]
 
 
