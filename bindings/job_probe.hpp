@@ -30,7 +30,7 @@ struct stop_flag {
   std::string_view worker;
   std::optional<core::unix_ms> first_since;  // none for a foreign object, whose id a kill may change
   bool kept_step = false;
-  nb::object steps;  // the attempt's leveret._tasks.steps.Steps, from its first step until the handler has ended
+  nb::object steps;  // the attempt's leveret._workflows.steps.Steps, from its first step until the handler has ended
 };
 
 class job_probe {

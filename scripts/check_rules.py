@@ -63,7 +63,7 @@ _core _moved
 _base _types
 _options
 _jobs
-errors
+_workflows errors
 _tasks
 _admin _handlers logs
 otel schedules

@@ -19,11 +19,11 @@ from leveret._base import process_one as _process_one  # noqa: F401 # pyright: i
 from leveret._jobs.job import Ended, Job, Jobs, JobState, Progress
 from leveret._options.limits import Limit, at_most
 from leveret._options.options import Priority, UniqueUntil
-from leveret._tasks.children import Children
 from leveret._tasks.current_job import CurrentJob, current_job
 from leveret._tasks.declare import NativeDecorator, TaskDecorator, native, task
 from leveret._tasks.middleware import EndedJob, Middleware, Outgoing
 from leveret._tasks.task import Args, NativeTask, Sender, Task
+from leveret._workflows.children import Children
 from leveret.app import App
 from leveret.errors import (
     BrokerUnavailable,

@@ -18,12 +18,12 @@ from opentelemetry.trace import SpanContext, SpanKind, StatusCode, TraceState
 from leveret import _core
 from leveret._base.errors import RetryAfter
 from leveret._handlers.observers import flushes, watching
-from leveret._tasks.child_jobs import tracers
 from leveret._tasks.current_job import current_job
 from leveret._tasks.middleware import Middleware
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.sender import Sender
 from leveret._tasks.spec import spec_of
+from leveret._workflows.child_jobs import tracers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping

@@ -472,14 +472,14 @@ MUTANTS = (
     ),
     RuleMutant(
         "rule 7: a told value does not wake its job",
-        "python/leveret/_tasks/waits.py",
+        "python/leveret/_workflows/waits.py",
         "steps.waiting(why, until, gate, keys=(first, behind))",
         "steps.waiting(why, until)",
         rule=7,
     ),
     RuleMutant(
         "rule 8: a kept step runs again",
-        "python/leveret/_tasks/step_functions.py",
+        "python/leveret/_workflows/step_functions.py",
         "    if kept is not None:\n        return _value(steps, name, kept, codec)\n    with steps.begun():\n",
         "    with steps.begun():\n",
         rule=8,

@@ -119,7 +119,7 @@ class Coroutines:
             return loop
         import asyncio
 
-        from leveret._base.branches import watch
+        from leveret._workflows.branches import watch
 
         with self._lock:
             if self._loop is None:

@@ -24,7 +24,6 @@ import msgspec
 from leveret._base.django_care import cared_for
 from leveret._base.durations import milliseconds
 from leveret._base.errors import Reject, RetryAfter
-from leveret._base.waiting import is_final, is_wait, leaves
 from leveret._base.worker_loops import worker_loops
 from leveret._handlers.coroutines import Coroutines
 from leveret._handlers.middleware_chain import surrounded
@@ -44,15 +43,16 @@ from leveret._types.decoding import mismatch
 from leveret._types.describing import describer_of
 from leveret._types.encoding import to_builtins
 from leveret._types.names import type_words
+from leveret._workflows.waiting import is_final, is_wait, leaves
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
     from typing import Self
 
-    from leveret._base.waiting import Wait
-    from leveret._tasks.mistakes import Mistake
     from leveret._tasks.registry import AnyApp
-    from leveret._tasks.steps import Steps
+    from leveret._workflows.mistakes import Mistake
+    from leveret._workflows.steps import Steps
+    from leveret._workflows.waiting import Wait
 
 __all__ = ["FAILED", "REJECTED", "RETRY_AFTER", "Handler", "Handlers", "Told", "Verdict", "prepare"]
 

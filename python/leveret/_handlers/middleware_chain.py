@@ -7,9 +7,9 @@ from contextlib import AsyncExitStack, ExitStack
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from leveret._base.errors import Reject, RetryAfter, make_ordinary
-from leveret._base.waiting import is_wait
 from leveret._tasks.current_job import current_job
 from leveret._tasks.middleware import Middleware, that_define
+from leveret._workflows.waiting import is_wait
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 import sentry_sdk
 
 from leveret._base.errors import Reject, RetryAfter
-from leveret._base.waiting import is_final
 from leveret._tasks.middleware import Middleware
+from leveret._workflows.waiting import is_final
 
 if TYPE_CHECKING:
     from collections.abc import Generator

@@ -9,7 +9,7 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 | `until N NAME` | `until`: the deadline of a run's N-th wait for a value or for children, counted from 1 |
 | `ended N NAME` | `timed_out`: whether children were unfinished when a run first found that deadline passed |
 | `woken NAME` | empty: an operator has ended this sleep |
-| `result N NAME` | not JSON: a copy of the children's ends after that wait, as leveret._tasks.child_ends writes it |
+| `result N NAME` | not JSON: a copy of the children's ends after that wait, see leveret._workflows.child_ends |
 """
 
 from __future__ import annotations

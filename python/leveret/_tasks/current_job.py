@@ -8,14 +8,14 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 
 from leveret._base.job_ids import shown_id
-from leveret._tasks.children import MONTH, Children
+from leveret._workflows.children import MONTH, Children
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable
     from datetime import datetime, timedelta
 
     from leveret._core import JobProbe
-    from leveret._tasks.steps import Steps
+    from leveret._workflows.steps import Steps
 
 __all__ = ["CurrentJob", "current_job"]
 
@@ -205,7 +205,7 @@ class CurrentJob:
             raise RuntimeError(f"cannot use the steps of {self!r}: only its Python handler can, while it runs")
         steps: Steps | None = self._probe.steps()
         if steps is None:
-            from leveret._tasks.steps import Steps
+            from leveret._workflows.steps import Steps
 
             self._probe.set_steps(Steps(self, self._id, self._probe, self._spec))
             return self._steps
@@ -229,7 +229,7 @@ class CurrentJob:
             Unsupported: If the broker cannot keep steps, or the job is one of `--default-task`.
                 The function has not run.
         """
-        from leveret._tasks.step_functions import step
+        from leveret._workflows.step_functions import step
 
         steps = self._steps
         result: _R = steps.blocking("step", step, steps, name, function, args, kwargs, name=name)
@@ -247,7 +247,7 @@ class CurrentJob:
         Several steps may run at the same time. If one coroutine waits or fails, the steps that others have begun finish
         before the run ends, unless a `TaskGroup` cancels them after a failure.
         """
-        from leveret._tasks.step_functions import step_async
+        from leveret._workflows.step_functions import step_async
 
         steps = self._steps
         return await steps.awaiting(step_async, steps, name, function, args, kwargs, method="step", name=name)
@@ -261,7 +261,7 @@ class CurrentJob:
         If it follows an exception from outside the steps, later runs get that exception from their next new call, until
         they reach this undo. In a branch of a `gather`, that needs an earlier call in the same branch.
         """
-        from leveret._tasks.step_functions import step
+        from leveret._workflows.step_functions import step
 
         steps = self._steps
         result: _R = steps.blocking("undo", step, steps, name, function, args, kwargs, name=name)
@@ -279,7 +279,7 @@ class CurrentJob:
         It first waits for the threads of steps that have timed out, and for the steps that a failed `gather` has left
         running. Those branches begin no further step.
         """
-        from leveret._tasks.step_functions import step_async
+        from leveret._workflows.step_functions import step_async
 
         steps = self._steps
         return await steps.awaiting(step_async, steps, name, function, args, kwargs, method="undo", name=name)
@@ -292,15 +292,15 @@ class CurrentJob:
         Raises:
             Unsupported: If the job's queue is ordered. Such jobs cannot wait.
         """
-        from leveret._tasks.waits import sleep
+        from leveret._workflows.waits import sleep
 
         steps = self._steps
         steps.blocking("sleep", sleep, steps, name, time, name=name)
 
     async def sleep_async(self, name: str, time: float | timedelta | datetime, /) -> None:
         """Do what `sleep` does, without blocking the event loop."""
-        from leveret._tasks.child_jobs import in_thread
-        from leveret._tasks.waits import sleep
+        from leveret._workflows.child_jobs import in_thread
+        from leveret._workflows.waits import sleep
 
         steps = self._steps
         await steps.awaiting(in_thread, sleep, steps, name, time, method="sleep", name=name)
@@ -337,7 +337,7 @@ class CurrentJob:
             TimedOut: After the timeout, if there is no default. If the handler does not catch it, the job is dead.
             ResultMismatch: If no told value fits `type`. The job is dead too: tell one that fits, and replay it.
         """
-        from leveret._tasks.waits import receive
+        from leveret._workflows.waits import receive
 
         steps = self._steps
         return steps.blocking(
@@ -364,8 +364,8 @@ class CurrentJob:
         default: Any = _RAISE,
     ) -> Any:
         """Do what `receive` does, without blocking the event loop."""
-        from leveret._tasks.child_jobs import in_thread
-        from leveret._tasks.waits import receive
+        from leveret._workflows.child_jobs import in_thread
+        from leveret._workflows.waits import receive
 
         steps = self._steps
         given = () if default is _RAISE else (default,)
@@ -392,7 +392,7 @@ class CurrentJob:
             TypeError, ValueError: As in `send`. Also if a task is ordered or has an idempotency key, or an unfinished
                 job has the id that was chosen for a child. No child was sent.
         """
-        from leveret._tasks.child_jobs import start
+        from leveret._workflows.child_jobs import start
 
         steps = self._steps
         return Children(steps.blocking("start", start, steps, name, jobs, name=name))
@@ -405,7 +405,7 @@ class CurrentJob:
     async def start_async(self, name: str, jobs: Iterable[_AnyCall], /) -> Children[Any]: ...
     async def start_async(self, name: str, jobs: Iterable[Any], /) -> Children[Any]:
         """Do what `start` does, without blocking the event loop. Another thread reads `jobs`."""
-        from leveret._tasks.child_jobs import in_thread, start
+        from leveret._workflows.child_jobs import in_thread, start
 
         steps = self._steps
         return Children(await steps.awaiting(in_thread, start, steps, name, jobs, method="start", name=name))
@@ -423,7 +423,7 @@ class CurrentJob:
         steps = self._steps
         if replay := steps.replay_of(name):
             return replay().result
-        from leveret._tasks.child_jobs import call
+        from leveret._workflows.child_jobs import call
 
         return steps.blocking("call", call, steps, name, job, timeout, name=name)
 
@@ -440,7 +440,7 @@ class CurrentJob:
         steps = self._steps
         if replay := steps.replay_of(name, is_async=True):
             return replay().result
-        from leveret._tasks.child_jobs import call, in_thread
+        from leveret._workflows.child_jobs import call, in_thread
 
         return await steps.awaiting(in_thread, call, steps, name, job, timeout, method="call", name=name)
 

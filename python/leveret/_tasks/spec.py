@@ -12,12 +12,13 @@ from leveret._options.options import check_id, stored_id
 from leveret._options.settings import NO_POLICY, OneSend
 from leveret._tasks.current_job import current_job
 from leveret._tasks.middleware import Outgoing, ended_queue, that_define
-from leveret._tasks.publishing import connection_of, load_all
+from leveret._tasks.publishing import connection_of, including, load_all
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from leveret._core import Envelope, LineWriter
+    from leveret._jobs.connection import Connection
     from leveret._options.settings import Policy, Settings
     from leveret._tasks.cron import When
     from leveret._tasks.publishing import Connected, SendingConnection
@@ -129,6 +130,19 @@ class Spec:
                 remedy = "declare it with @app.task, or move it to a module of its own and include that in an app"
             raise Unsupported(f'cannot send "{self.name}": no app includes it; {remedy}')
         return connection_of(app)
+
+    def worker_connection(self) -> Connection:
+        """Return the connection to the broker from which this process's worker takes the task's jobs."""
+        own = self._connection()
+        return own.of_worker or own
+
+    def returns_of(self, task: str) -> Any:
+        """Return the type of the results of another task at that broker. Any if no app of this process has the task."""
+        apps: list[Any] = [self.app, *including]
+        url = self.worker_connection().broker_url()
+        known = (app.tasks[task] for app in apps if task in app.tasks and connection_of(app).broker_url() == url)
+        declared = next(known, None)
+        return Any if declared is None else spec_of(declared).compiled().returns
 
     def settle(self, name: str, settings: Settings) -> None:
         """Take the name and the settings that its app gives a task."""

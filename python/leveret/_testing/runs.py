@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 
 from leveret._base.job_ids import shown_id, split_id
-from leveret._base.waiting import leaves
 from leveret._handlers.ended_hooks import ENDED_TASK
 from leveret._handlers.handler import REJECTED, RETRY_AFTER, Verdict
 from leveret._jobs.steps_format import sent_children
@@ -27,16 +26,17 @@ from leveret._tasks.current_job import current, current_job
 from leveret._tasks.publishing import connection_of
 from leveret._testing.sent import level_of_caller
 from leveret._types.reference_codec import split_lines
+from leveret._workflows.waiting import leaves
 from leveret.errors import JobDead, Reject, RetryAfter, Waiting
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator
     from contextvars import Context
 
-    from leveret._base.waiting import Wait
     from leveret._core import Client, PendingJob, TestWorker
     from leveret._handlers.handler import Handler
     from leveret._testing.sent import Sent
+    from leveret._workflows.waiting import Wait
 
 __all__ = ["MOST_RETRIES", "Runs"]
 

@@ -14,11 +14,11 @@ from django.utils import timezone
 
 from leveret._admin.records import note_start
 from leveret._base.errors import Error, Reject, RetryAfter
-from leveret._base.waiting import is_final, is_wait
 from leveret._jobs.step_values import codec_of
 from leveret._tasks.current_job import current_job
 from leveret._tasks.spec import spec_of
 from leveret._types.annotations import signature_of
+from leveret._workflows.waiting import is_final, is_wait
 from leveret.django._framework import TaskContext, TaskError, TaskResultStatus, signals
 from leveret.django._site import site_app
 from leveret.django._task_results import plain, result_of, waiting_job

@@ -13,15 +13,15 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, cast
 
 from leveret._jobs.job import Job, Jobs
-from leveret._jobs.sent_jobs import read_sent, write_sent
 from leveret._jobs.step_values import codec_of, returned_by
 from leveret._jobs.steps_format import Step, read_step
+from leveret._workflows.sent_jobs import read_sent, write_sent
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from leveret._jobs.step_values import Codec
-    from leveret._tasks.steps import Steps
+    from leveret._workflows.steps import Steps
 
 __all__ = ["step", "step_async"]
 
@@ -43,7 +43,7 @@ def _codec(steps: Steps, name: str, function: Any) -> Codec:
 
 def _value(steps: Steps, name: str, kept: Step, codec: Codec) -> Any:
     def returns(task: str) -> Any:
-        known = cast("Any", steps.app).tasks.get(task)
+        known = steps.spec.app.tasks.get(task)
         return Any if known is None else known._spec.compiled().returns  # noqa: SLF001 - `spec_of` would close a circle of imports
 
     return read_sent(kept.result, steps.connection, returns) if kept.sent else steps.value("step", name, kept, codec)

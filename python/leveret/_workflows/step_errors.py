@@ -27,9 +27,9 @@ from typing import TYPE_CHECKING, Any, cast
 import msgspec
 
 from leveret._base.errors import ordinary
-from leveret._base.waiting import final
 from leveret._jobs.step_values import codec_of
 from leveret._jobs.steps_format import Step
+from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -16,26 +16,25 @@ from leveret._base.awaiting import callers_loop
 from leveret._base.clock import now
 from leveret._base.errors import JobDead, JobFailed, NotFound, ResultMismatch, StorageFailed, TimedOut
 from leveret._base.job_ids import shown_id
-from leveret._base.waiting import final
 from leveret._jobs.job import Ended, Job
 from leveret._jobs.outcomes import Outcomes
 from leveret._jobs.result_chunks import ChunkReader, Row
 from leveret._jobs.states import UNFINISHED
 from leveret._jobs.steps_format import ENDED, RESULT, STEP, Step, read_step
 from leveret._structs import Gate
-from leveret._tasks.child_ends import each_child, read_copy, read_ends, read_few, write_copy
-from leveret._tasks.publishing import connection_of, including
-from leveret._tasks.waits import deadline, timeout_of
 from leveret._types.objects import MOST_CLASSES
 from leveret._types.signature import is_hashable
+from leveret._workflows.child_ends import each_child, read_copy, read_ends, read_few, write_copy
+from leveret._workflows.waiting import final
+from leveret._workflows.waits import deadline, timeout_of
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
     from contextlib import AbstractContextManager
 
-    from leveret._tasks.child_ends import End
-    from leveret._tasks.steps import Steps
-    from leveret._tasks.waits import Timeout
+    from leveret._workflows.child_ends import End
+    from leveret._workflows.steps import Steps
+    from leveret._workflows.waits import Timeout
 
 __all__ = ["Group", "Later", "call", "in_thread", "start", "tracers"]
 
@@ -305,11 +304,7 @@ class Group:
     def _reader(self, task: str) -> tuple[Any, ChunkReader]:
         """Return the type of a task's results, and their reader."""
         if task not in self._readers:
-            apps: list[Any] = [self.steps.app, *including]
-            url = self.steps.connection.broker_url()
-            known = (app.tasks[task] for app in apps if task in app.tasks and connection_of(app).broker_url() == url)
-            declared = next(known, None)
-            returns = Any if declared is None else declared._spec.compiled().returns  # noqa: SLF001 - as above
+            returns = self.steps.spec.returns_of(task)
             self._readers[task] = returns, _reader_of(returns) if is_hashable(returns) else ChunkReader(returns)
         return self._readers[task]
 

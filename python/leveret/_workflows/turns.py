@@ -12,12 +12,12 @@ import math
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from leveret._base.branches import branch, left_behind, seconds_left, tick
+from leveret._workflows.branches import branch, left_behind, seconds_left, tick
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from leveret._tasks.failures import Call
+    from leveret._workflows.failures import Call
 
 __all__ = ["LAST", "Turns"]
 

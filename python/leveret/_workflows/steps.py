@@ -8,12 +8,11 @@ import sys
 import time
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
 from leveret._base.blocking import new_lock, warn_of_blocking
-from leveret._base.branches import is_raced, left_behind, timers_around
 from leveret._base.clock import now
 from leveret._base.errors import (
     BrokerUnavailable,
@@ -25,24 +24,25 @@ from leveret._base.errors import (
     Unsupported,
     Waiting,
 )
-from leveret._base.waiting import Wait, final, is_wait, wait_of
-from leveret._jobs.step_errors import KeptError, read_error
 from leveret._jobs.steps_format import STEP, UNTIL, Step, check_name, read_step
-from leveret._tasks.failures import Call, Failures
-from leveret._tasks.kept import BYTES, Kept
-from leveret._tasks.mistakes import Mistake
-from leveret._tasks.publishing import connection_of
-from leveret._tasks.running_steps import RunningSteps
-from leveret._tasks.turns import LAST, Turns
-from leveret._tasks.undos import Undos
+from leveret._workflows.branches import is_raced, left_behind, timers_around
+from leveret._workflows.failures import Call, Failures
+from leveret._workflows.kept import BYTES, Kept
+from leveret._workflows.mistakes import Mistake
+from leveret._workflows.running_steps import RunningSteps
+from leveret._workflows.step_errors import KeptError, read_error
+from leveret._workflows.turns import LAST, Turns
+from leveret._workflows.undos import Undos
+from leveret._workflows.waiting import Wait, final, is_wait, wait_of
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator, Sequence
 
-    from leveret._base.branches import Timer
     from leveret._core import Client, JobProbe
+    from leveret._jobs.connection import Connection
     from leveret._jobs.step_values import Codec
     from leveret._jobs.steps_format import Kind
+    from leveret._workflows.branches import Timer
 
 __all__ = ["Steps"]
 
@@ -85,10 +85,9 @@ class Steps:
             )
         self.job = job
         self.id = full_id
-        self.app = spec.app
+        self.spec = spec
         self.gate, self.first_since, self.since = used
-        own = connection_of(cast("Any", spec.app))
-        self.connection = own.of_worker or own
+        self.connection: Connection = spec.worker_connection()
         self.advanced = False
         """Whether this run has kept a new step."""
         self.outages: list[BaseException] = []

@@ -14,8 +14,8 @@ from leveret import at_most, current_job
 from leveret._admin.diagnose import why
 from leveret._admin.waiting_jobs import run_now
 from leveret._jobs.steps_format import FAILED, STEP
-from leveret._tasks import child_jobs, kept, steps
 from leveret._tasks.publishing import connection_of
+from leveret._workflows import child_jobs, kept, steps
 from leveret.testing import Engine
 
 DAY = 86_400

@@ -20,9 +20,9 @@ from typing import NamedTuple
 
 import leveret
 import pytest
-from leveret._base.waiting import leaves
 from leveret._tasks.publishing import connection_of
-from leveret._tasks.steps import Steps
+from leveret._workflows.steps import Steps
+from leveret._workflows.waiting import leaves
 from leveret.testing import Engine
 
 PROGRAMS = int(os.environ.get("PROGRAMS", "60"))

@@ -9,12 +9,12 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from leveret._base.branches import seconds_left, timers_around
+from leveret._workflows.branches import seconds_left, timers_around
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
-    from leveret._base.branches import Timer
+    from leveret._workflows.branches import Timer
 
 __all__ = ["RunningSteps"]
 

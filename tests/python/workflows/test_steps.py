@@ -16,8 +16,8 @@ import pytest
 from leveret import current_job
 from leveret._base.clock import now
 from leveret._jobs.steps_format import entries, last_gates
-from leveret._tasks import steps
 from leveret._tasks.publishing import connection_of
+from leveret._workflows import steps
 from leveret.testing import Engine
 from support.processes import until
 

@@ -21,19 +21,19 @@ from typing import TYPE_CHECKING, Any, Protocol
 import msgspec
 
 from leveret._base.blocking import new_lock
-from leveret._base.branches import branch, is_older_sibling, is_within, tick
 from leveret._base.errors import BrokerUnavailable, JobFailed, SoftTimeLimit, TimedOut
-from leveret._base.waiting import final, leaves
-from leveret._jobs.step_errors import KeptError, lost_class, read_entry, with_error
 from leveret._jobs.steps_format import FAILED, STEP
-from leveret._tasks.mistakes import Mistake
+from leveret._workflows.branches import branch, is_older_sibling, is_within, tick
+from leveret._workflows.mistakes import Mistake
+from leveret._workflows.step_errors import KeptError, lost_class, read_entry, with_error
+from leveret._workflows.waiting import final, leaves
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from leveret._base.branches import Timer
     from leveret._core import Client
-    from leveret._tasks.kept import Kept
+    from leveret._workflows.branches import Timer
+    from leveret._workflows.kept import Kept
 
 __all__ = ["Call", "Failures"]
 

@@ -10,13 +10,13 @@ import threading
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from leveret._base.branches import is_within
-from leveret._base.waiting import final
-from leveret._jobs.step_errors import KeptError, lost_class, read_error, with_error
+from leveret._workflows.branches import is_within
+from leveret._workflows.step_errors import KeptError, lost_class, read_error, with_error
+from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:
-    from leveret._base.branches import Branch
-    from leveret._tasks.failures import Call, Failures
+    from leveret._workflows.branches import Branch
+    from leveret._workflows.failures import Call, Failures
 
 __all__ = ["Undos"]
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from leveret._jobs.step_values import Codec
     from leveret._jobs.steps_format import Kind
-    from leveret._tasks.steps import Steps
+    from leveret._workflows.steps import Steps
 
 __all__ = ["Timeout", "deadline", "receive", "sleep", "timeout_of"]
 

@@ -1,0 +1,1 @@
+"""How a running job keeps its steps, waits, and has children."""
