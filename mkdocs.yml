@@ -62,6 +62,7 @@ nav:
       - periodic-tasks.md
       - workflows.md
       - steps.md
+      - changing-workflows.md
       - rate-limits.md
       - priorities.md
       - ordering.md

@@ -77,6 +77,11 @@ class Step(msgspec.Struct, omit_defaults=True):
     only: tuple[str, str] | None = None
     """The queue and the task of an only child, which saves reading the gate `sent`."""
 
+    @property
+    def has_one_result(self) -> bool:
+        """Whether both `step` and `call` can use it, so that a deployment may change one into the other."""
+        return self.children == 1 or (self.kind == "step" and not self.sent)
+
 
 read_step = msgspec.json.Decoder(Step).decode
 

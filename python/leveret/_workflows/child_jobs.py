@@ -20,6 +20,7 @@ from leveret._jobs.job import Ended, Job
 from leveret._jobs.outcomes import Outcomes
 from leveret._jobs.result_chunks import ChunkReader, Row
 from leveret._jobs.states import UNFINISHED
+from leveret._jobs.step_values import codec_of, returned_by
 from leveret._jobs.steps_format import ENDED, RESULT, STEP, Step, read_step
 from leveret._structs import Gate
 from leveret._types.objects import MOST_CLASSES
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
     from contextlib import AbstractContextManager
 
+    from leveret._jobs.step_values import Codec
     from leveret._workflows.child_ends import End
     from leveret._workflows.steps import Steps
     from leveret._workflows.waits import Timeout
@@ -64,9 +66,13 @@ async def in_thread(function: Callable[..., Any], *args: Any) -> Any:
     return await asyncio.to_thread(run, asyncio.get_running_loop())
 
 
-def start(steps: Steps, name: str, jobs: Iterable[Any], timeout: int | None = None) -> Group:
-    """Do what `CurrentJob.start` describes. A `call` has a `timeout`, in milliseconds."""
-    kept = steps.begin("start", name)
+def start(steps: Steps, name: str, jobs: Iterable[Any]) -> Group:
+    """Do what `CurrentJob.start` describes."""
+    return _group(steps, name, steps.begin("start", name), jobs)
+
+
+def _group(steps: Steps, name: str, kept: Step | None, jobs: Iterable[Any], timeout: int | None = None) -> Group:
+    """Send the children unless their step is kept. A `call` has a `timeout`, in milliseconds."""
     is_new = kept is None
     if kept is None:
         try:
@@ -82,7 +88,11 @@ def start(steps: Steps, name: str, jobs: Iterable[Any], timeout: int | None = No
 def call(steps: Steps, name: str, job: Any, timeout: Timeout) -> Any:
     """Do what `CurrentJob.call` describes."""
     steps.check_may_wait("wait for a child")
-    return start(steps, name, (job,), timeout_of(steps, "start", name, 1, timeout)).result(timeout)
+    kept = steps.begin("start", name, for_result=True)
+    if kept is not None and kept.kind == "step":  # earlier code has done the child's work itself
+        spec = _spec_of_child(steps, name, job, None)
+        return steps.value("start", name, kept, codec_of(returned_by(spec.function) if spec.typed else Any))
+    return _group(steps, name, kept, (job,), timeout_of(steps, "start", name, 1, timeout)).result(timeout)
 
 
 def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any], Any] | None, until: int) -> Step:
@@ -204,6 +214,14 @@ class Group:
             reader = self._reader(self._few[0].task)[1]
             self.steps.kept.calls[self.name] = reader.parser(self._copy, self._copy.index(b"\n") + 1)
         return value
+
+    def as_step(self, codec: Codec, timeout: Timeout) -> Any:
+        """Return the result of the only child to a step that has taken the place of its `call`."""
+        results = self.results(timeout)
+        if codec is codec_of(Any):
+            return next(results)
+        (end,) = self._few or read_ends(self.steps.client, self._group, self.name)
+        return self.steps.value("step", self.name, read_step(end.row), codec)
 
     def _values(self) -> Iterator[Any]:
         try:

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any, cast
 from leveret._jobs.job import Job, Jobs
 from leveret._jobs.step_values import codec_of, returned_by
 from leveret._jobs.steps_format import Step, read_step
+from leveret._workflows.child_jobs import Group
+from leveret._workflows.children import MONTH
 from leveret._workflows.sent_jobs import read_sent, write_sent
 
 if TYPE_CHECKING:
@@ -46,6 +48,8 @@ def _value(steps: Steps, name: str, kept: Step, codec: Codec) -> Any:
         known = steps.spec.app.tasks.get(task)
         return Any if known is None else known._spec.compiled().returns  # noqa: SLF001 - `spec_of` would close a circle of imports
 
+    if kept.children:  # earlier code has given the work to a child, and has kept the deadline of its wait
+        return Group(steps, name, kept, is_new=False).as_step(codec, MONTH)
     return read_sent(kept.result, steps.connection, returns) if kept.sent else steps.value("step", name, kept, codec)
 
 
@@ -67,7 +71,7 @@ def _finish(steps: Steps, name: str, value: Any, codec: Codec) -> Any:
 
 def step(steps: Steps, name: str, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     """Do what `CurrentJob.step` describes."""
-    kept = steps.begin("step", name)
+    kept = steps.begin("step", name, for_result=True)
     codec = _codec(steps, name, function)
     if kept is not None:
         return _value(steps, name, kept, codec)
@@ -85,10 +89,12 @@ async def step_async(
 ) -> Any:
     """Do what `CurrentJob.step_async` describes."""
     if steps.caught:
-        kept = await asyncio.to_thread(steps.begin, "step", name)
+        kept = await asyncio.to_thread(steps.begin, "step", name, for_result=True)
     else:
-        kept = steps.begin("step", name)
+        kept = steps.begin("step", name, for_result=True)
     codec = _codec(steps, name, function)
+    if kept is not None and kept.children:
+        return await asyncio.to_thread(_value, steps, name, kept, codec)
     if kept is not None:
         return _value(steps, name, kept, codec)
 

@@ -222,7 +222,10 @@ class Steps:
         call.earlier = self.failures.earlier(call.name)
         if not call.name or _inside.get() is not None:
             return None
-        return self._undos.meet(call, is_new=call.earlier is None and self.read(call.key) is None)
+        kept = self.read(call.key)
+        if call.method in {"step", "undo"} and kept and kept.startswith(b'{"kind":"start"'):
+            call.method = "call"  # it waits for the child that earlier code has sent
+        return self._undos.meet(call, is_new=call.earlier is None and kept is None)
 
     def _raise_earlier(self, call: Call) -> None:
         if call.earlier is not None and not call.earlier.is_found:
@@ -392,8 +395,11 @@ class Steps:
             self._names.add(name)
         return True
 
-    def begin(self, kind: Kind, name: str) -> Step | None:
-        """Return the step of this name if it is kept. Otherwise make sure that there is room for it."""
+    def begin(self, kind: Kind, name: str, *, for_result: bool = False) -> Step | None:
+        """Return the step of this name if it is kept. Otherwise make sure that there is room for it.
+
+        `for_result`: the caller needs one result, whether a function or a child has given it.
+        """
         kept = self.find(STEP + name)
         self._close_caught()
         if kept is None:
@@ -404,7 +410,7 @@ class Steps:
                 raise self.waiting("for another worker, because this one stops", now())
             self.reserve(STEP, kind, name)
             self._add_bytes(kind, name, 0)
-        return kept and self._of_kind(kept, kind, name)
+        return kept if kept is None or (for_result and kept.has_one_result) else self._of_kind(kept, kind, name)
 
     def set_progress(self, report: str) -> None:
         """Report progress, but not while the run repeats kept steps: it would go backwards."""

@@ -1,7 +1,7 @@
 """Generated workflows under failures, kills, outages, stops and replays have the effects of one run of their function.
 
 A seed makes a program. Its faults come from the seed too, but threads decide where they strike. `PROGRAMS=2000` in the
-environment tries more seeds.
+environment tries more seeds. Half of the programs are deployed anew for each run.
 """
 
 # ruff: noqa: ASYNC109 - `timeout` is the asyncio.Timeout around a block
@@ -92,6 +92,7 @@ class Ledger:
         """(what, name, the steps of whose failure its caller knew)"""
         self.sent_at = {}
         """How many events there were when each child was sent. It runs later, also if its call was cancelled."""
+        self.deploys = program.random.random() < 0.5
         self.relied_on = set()
         """Steps after whose failure the program has tried more than plain steps."""
 
@@ -100,6 +101,13 @@ class Ledger:
             self.faults -= 1
             return True
         return False
+
+    def deployed(self, kind, name):
+        """Return a call's method in this run. A step that never fails may change, and a child that has run."""
+        may_change = name in self.sent_at if kind == "call" else not self.program.plans[name].failures
+        if self.deploys and may_change and kind in {"step", "call"}:
+            return self.program.random.choice(("step", "call"))
+        return kind
 
     def work(self, name, knows):
         """Return whether a step works this time."""
@@ -146,6 +154,7 @@ class Run:
             raise
 
     async def call(self, kind, name, knows, timeout):
+        kind = self.ledger.deployed(kind, name)
         if kind != "step":
             self.ledger.relied_on |= knows
         if kind == "sleep":
