@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.brokers import abilities
-from leveret._admin.jobs import Job
+from leveret._admin.jobs import NEVER, Job
 from leveret._admin.lookup import has_place, look_up
 from leveret._admin.search import all_jobs
 from leveret._admin.wording import counted
 from leveret._base.errors import NotFound, Unsupported
 from leveret._jobs.states import FINAL, FINISHED, UNFINISHED
-from leveret._jobs.steps_format import WOKEN
+from leveret._jobs.steps_format import WAKE_UP, WOKEN, entries
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -87,12 +87,22 @@ def _pages(client: Client, meant: Filter, until: int) -> Iterator[tuple[Matches,
             yield Matches(len(kept) - running, running, len(page) - len(placed)), kept
 
 
-def _sleeps(job: Job, message: Message) -> bool:
-    return job.state == "parked" and message.gate_key.startswith(WOKEN) and message.gate.startswith("job ")
+def _can_wake(job: Job, message: Message) -> bool:
+    sleeps = message.gate_key.startswith(WOKEN) and message.gate.startswith("job ")
+    return job.state == "parked" and (sleeps or message.gate.startswith("told "))
+
+
+def _waking_key(client: Client, message: Message) -> str:
+    """Return the key of an entry for which a parked message leaves its gate."""
+    if not message.gate.startswith("told "):
+        return message.gate_key
+    prefix = message.gate_key.partition("\n")[0] + WAKE_UP
+    last = next((key for key, _, _, _ in entries(client, message.gate, prefix, limit=1)), "")
+    return f"{prefix}{int(last.removeprefix(prefix)) - 1 if last.startswith(prefix) else NEVER}"
 
 
 def delayed_message(client: Client, id_: str) -> tuple[Job, Message]:
-    """Return a delayed or sleeping job with its message. Raises as `run_now` does."""
+    """Return a job that `run_now` can wake, with its message. Raises as `run_now` does."""
     cannot = f"cannot run the job {id_} now"
     job, message, _ = look_up(client, id_)
     is_hidden = message is None and (job is None or job.state not in FINISHED)
@@ -103,7 +113,7 @@ def delayed_message(client: Client, id_: str) -> tuple[Job, Message]:
         )
     if job is None:
         raise NotFound(f"{cannot}: {client.where()} has no trace of it; check its id")
-    if not isinstance(job, Job) or message is None or not (job.state == "scheduled" or _sleeps(job, message)):
+    if not isinstance(job, Job) or message is None or not (job.state == "scheduled" or _can_wake(job, message)):
         raise ValueError(
             f"{cannot}: its state is {job.state}, and it has no delay or sleep to end; see leveret jobs why {id_}"
         )
@@ -112,6 +122,8 @@ def delayed_message(client: Client, id_: str) -> tuple[Job, Message]:
 
 def run_now(client: Client, id_: str, *, with_others: bool = False) -> int:
     """End the delay of a job or of its next attempt, or its sleep. It then waits behind the queued jobs.
+
+    A job that waits to be told a value runs too. It waits again if its code still asks for the value.
 
     Args:
         client: The connection.
@@ -133,7 +145,7 @@ def run_now(client: Client, id_: str, *, with_others: bool = False) -> int:
             "message; add --with-others to run them all now"
         )
     if job.state == "parked":
-        client.keep_entry(message.gate, job.id, message.gate_key, b"{}")
+        client.keep_entry(message.gate, job.id, _waking_key(client, message), b"{}")
     elif not client.end_delay(job.queue, message.id):
         raise ValueError(f"cannot run the job {id_} now: its delay has just ended; see leveret jobs why {id_}")
     return message.jobs

@@ -10,6 +10,8 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 | `ended N NAME` | `timed_out`: whether children were unfinished when a run first found that deadline passed |
 | `woken NAME` | empty: an operator has ended this sleep |
 | `result N NAME` | not JSON: a copy of the children's ends after that wait, see leveret._workflows.child_ends |
+
+The gate `told ID` has the values of `tell`. Each key is a name, a line feed and a time. `WAKE_UP` describes its others.
 """
 
 from __future__ import annotations
@@ -30,6 +32,7 @@ __all__ = [
     "RESULT",
     "STEP",
     "UNTIL",
+    "WAKE_UP",
     "WOKEN",
     "Kind",
     "SentChildren",
@@ -48,6 +51,12 @@ UNTIL = "until "
 ENDED = "ended "
 RESULT = "result "
 WOKEN = "woken "
+WAKE_UP = "\n~"
+"""Follows the name in the key of an empty entry of `told ID`, by which an operator lets a job run without a value.
+
+Then comes a number that falls. So the key is behind all values and before earlier wake-ups, and a job can wait again
+for the keys before it.
+"""
 _NUMBERED = (UNTIL, ENDED, RESULT)
 OF_A_NAME = (STEP, *(f"{prefix}1 " for prefix in _NUMBERED))
 """How the keys begin that a run asks for together. It always has the `failed` entries."""

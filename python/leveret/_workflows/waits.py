@@ -9,7 +9,7 @@ from leveret._base.clock import now
 from leveret._base.durations import duration, milliseconds, moment
 from leveret._base.errors import ResultMismatch, TimedOut
 from leveret._jobs.step_values import codec_of
-from leveret._jobs.steps_format import STEP, UNTIL, WOKEN, Step, entries, read_step
+from leveret._jobs.steps_format import STEP, UNTIL, WAKE_UP, WOKEN, Step, entries, read_step
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -84,7 +84,8 @@ def _told(steps: Steps, name: str, codec: Codec, timeout: int) -> bytes:
     kept = steps.find(f"{UNTIL}1 {name}")
     wrong = None
     for key, value, _, told_at in entries(steps.client, gate, first, limit=1):
-        if key >= behind:
+        if key >= name + WAKE_UP:
+            behind = min(key, behind)
             break
         if wrong is None and kept is not None and told_at > kept.until:  # but a correction is never too late
             return _TIMED_OUT

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import leveret
 from leveret._admin.steps import steps_gate
 from leveret._base.job_ids import split_id
-from leveret._jobs.steps_format import STEP, entries
+from leveret._jobs.steps_format import STEP, WAKE_UP, entries
 from leveret._tasks.publishing import connection_of
 from leveret.celery import _flows, _walking, states
 from leveret.celery._failures import End, end_of, marker
@@ -52,8 +52,8 @@ class Abandoned(leveret.Middleware):
             self._leave_out(left, marker(end), process.flows or job.queue)
             if left and end.state == states.FAILURE and "errbacks" not in done:
                 self._call_back(left, root, end)
-        for _, order, _, _ in entries(client, f"told {own}", _walking.ORDER) if "part" in chain else ():
-            if walker := decoded(order.decode()).get("walker"):
+        for key, order, _, _ in entries(client, f"told {own}", _walking.ORDER) if "part" in chain else ():
+            if WAKE_UP not in key and (walker := decoded(order.decode()).get("walker")):
                 with suppress(leveret.NotFound):  # it was purged too
                     native.job(walker).tell(chain["id"], marker(end))
 

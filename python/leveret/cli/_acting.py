@@ -42,7 +42,11 @@ def stack(job: str, url: str | None, as_json: bool) -> None:
 @_common.url_option
 @_common.as_json
 def run_now(job: str, with_others: bool, url: str | None, as_json: bool) -> None:
-    """End the delay of the job JOB, the wait for its next attempt, or its sleep. RabbitMQ needs a SQL store."""
+    """End the delay of the job JOB, the wait for its next attempt, or its sleep.
+
+    A job that waits in `receive` runs too, and waits again unless a deployment has removed that call. RabbitMQ needs a
+    SQL store.
+    """
     queued = waiting_jobs.run_now(_common.existing_broker(url, grace=5.0), job, with_others=with_others)
     line = f"{job}: queued{f', with {_jobs(queued - 1)} more' if queued > 1 else ''}"
     _common.report(url, {"job": job, "queued": queued}, line, as_json=as_json)

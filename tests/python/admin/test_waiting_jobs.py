@@ -134,10 +134,30 @@ def test_jobs_that_share_a_delay_run_now_only_together(app):
 
 
 @both
+@pytest.mark.parametrize(("chosen", "is_removed"), [(None, True), (None, False), ("order-17", False)])
+def test_a_job_in_receive_runs_now_and_waits_again_unless_the_call_is_gone(app, chosen, is_removed):
+    runs = []
+
+    @app.task
+    def ask() -> str:
+        runs.append(1)
+        return "gone" if is_removed and len(runs) > 3 else leveret.current_job().receive("answer")
+
+    job, deadlines = ask.options(id=chosen).send(), set()
+    with app.worker(threads=1):
+        for count in (1, 2, 3):
+            until(lambda count=count: len(runs) == count and job.state() == "parked", "its wait")
+            deadlines.add(waiting_jobs.look_up(client(app), job.id).job.due)
+            assert run_now(client(app), job.id) if count < 3 or is_removed else job.tell("answer", "told")
+        assert job.result(PATIENCE) == ("gone" if is_removed else "told")
+    assert (len(runs), len(deadlines)) == (4, 1)
+
+
+@both
 def test_only_a_delay_can_be_ended(app):
     @app.task
     def ask() -> None:
-        leveret.current_job().receive("answer")
+        leveret.current_job().call("child", app.tasks["mail"].options(delay=3600).args(1))
 
     parked = ask.send()
     with app.worker(threads=1):

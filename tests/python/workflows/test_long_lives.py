@@ -397,5 +397,6 @@ def test_an_operator_ends_one_sleep_for_good_but_no_other_wait(app, calls):
             assert run_now(client_of(app), job.id) == 1
             engine.run_until_idle()
             assert list(calls.elements()) == woken
-        with pytest.raises(ValueError, match="no delay or sleep"):
-            run_now(client_of(app), job.id)
+        run_now(client_of(app), job.id)
+        engine.run_until_idle()
+        assert 'waits to be told "woken nap"' in why(client_of(app), job.id)
