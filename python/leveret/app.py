@@ -420,6 +420,7 @@ class App:
         state: JobState | None = None,
         queue: str | None = None,
         contains: str | None = None,
+        version: int | None = None,
     ) -> Iterator[JobInfo]:
         """Yield the jobs that match all given arguments. The broker is read in pages while you iterate.
 
@@ -434,6 +435,7 @@ class App:
             state: Any but `pending` and `unknown`.
             queue: The name of their queue.
             contains: A part of their arguments as JSON, or `name=value`, in upper or lower case.
+            version: Their `CurrentJob.version`. A job that has stored no step has none.
 
         Raises:
             NotFound: While you iterate, if there is no such queue.
@@ -442,7 +444,8 @@ class App:
         from leveret._admin.job_info import job_infos
 
         name: Any = getattr(task, "name", task)
-        return job_infos(self._connection.client(), self.tasks, task=name, state=state, queue=queue, contains=contains)
+        client = self._connection.client()
+        return job_infos(client, self.tasks, version, task=name, state=state, queue=queue, contains=contains)
 
     def mark_done(self, id: str | UUID, /, result: object = None) -> None:  # noqa: A002 - as above
         """Make a dead job a succeeded one without running it, for example a payment that did go through.

@@ -16,6 +16,7 @@ from leveret._admin.names import main_queue
 from leveret._admin.search import all_jobs, filter_of_arguments
 from leveret._base.job_ids import shown_id
 from leveret._jobs.states import JobState  # noqa: TC001 - pydantic reads the annotations
+from leveret._options.options import checked
 from leveret._tasks.spec import spec_of
 from leveret._types.arguments import JobLine, arguments, parameters_of
 from leveret._types.objects import MOST_CLASSES
@@ -78,9 +79,11 @@ def job_info(client: Client, id_: str, tasks: Mapping[str, Any]) -> JobInfo | No
     return None if found is None else _info(client, found, id_, tasks)
 
 
-def job_infos(client: Client, tasks: Mapping[str, Any], **given: str | None) -> Iterator[JobInfo]:
+def job_infos(
+    client: Client, tasks: Mapping[str, Any], version: int | None = None, **given: str | None
+) -> Iterator[JobInfo]:
     """Return what `App.jobs` yields. `given` has its `task`, `state`, `queue` and `contains`."""
-    meant = filter_of_arguments("list", tasks, given)
+    meant = filter_of_arguments("list", tasks, given)._replace(**checked({"version": version}))
     return (_info(client, job, job.id, tasks) for job in all_jobs(client, meant))
 
 

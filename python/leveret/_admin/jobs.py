@@ -101,6 +101,12 @@ class Job(NamedTuple):
         return _time_in(self.line, "id_since")
 
     @property
+    def steps_gate(self) -> str:
+        """Where its steps are, if it has some: `steps_gate` of src/message/gates.hpp."""
+        first = 0 if is_made(self.id) else _fields(self.line).get("first_since", self.since)
+        return f"job {self.id} {first}"
+
+    @property
     def is_cut(self) -> bool:
         """Whether it is a large job, of which only the start is here."""
         return b',"cut_from":' in self.line[-32:]

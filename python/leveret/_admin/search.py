@@ -24,6 +24,7 @@ from leveret._admin.lookup import has_place
 from leveret._admin.names import main_queue
 from leveret._admin.queues import has_some, known_queues
 from leveret._admin.read_ahead import ahead
+from leveret._admin.versions import of_version
 from leveret._admin.wording import joined
 from leveret._base.errors import Unsupported
 from leveret._jobs.states import FINAL
@@ -97,12 +98,14 @@ class Filter(NamedTuple):
     """Removes hidden values. Texts are compared with what it returns, so that a search confirms no guess."""
     known: Mapping[str, Any] = MappingProxyType({})
     """The app's tasks, which know the names of positional arguments."""
+    version: int | None = None
+    """The one with which their workflow has begun. `fits` does not look at it, because only the store has it."""
 
     @property
     def all(self) -> bool:
         """Whether every job in the selected queues and states matches."""
-        texts = self.error or self.contains or self.cause
-        return not (self.tasks or self.reasons or texts or self.ids or self.newer or self.older is not None)
+        more = self.error or self.contains or self.cause or self.version
+        return not (self.tasks or self.reasons or more or self.ids or self.newer or self.older is not None)
 
     @property
     def finished_states(self) -> list[str]:
@@ -340,7 +343,7 @@ def finished_jobs(client: Client, meant: Filter, search: Search) -> Iterator[Job
                 if (not queues or main_queue(each.view.queue) in queues) and meant.may_fit_lines(each.view.line):
                     job = each.job()
                     search.place = _Place(_RECORDS, "", record.cursor, record.message, each.number)
-                    if meant.fits(job):
+                    if meant.fits(job) and of_version(client, [job], meant.version):
                         yield job
         if after is None:
             return
@@ -487,8 +490,8 @@ def _search(  # noqa: PLR0913, PLR0917 - two callers
     texts = search.through(name, state, of, heapq.merge(*streams, key=_number)) if can.numbers_dead_jobs else streams[0]
     for cursor, text in texts:
         search.place = here._replace(cursor=cursor)
-        if dead := meant.match_record(text):
-            yield dead.job()
+        if (dead := meant.match_record(text)) and of_version(client, [job := dead.job()], meant.version):
+            yield job
 
 
 def dead_records(client: Client, queue: str, cursor: str, meant: Filter, limit: int) -> Iterator[tuple[str, str]]:
@@ -507,6 +510,8 @@ def _meant_in(client: Client, found: Iterator[Message], meant: Filter, search: S
     wanted = "queued" if at.state in _STORED_AS else at.state
     while group := list(islice(found, _PAGE) if is_held else _page_of_jobs(found)):
         read = [(message, _fitting(message, meant, search, at, wanted)) for message in group]
+        ids = of_version(client, [job for _, jobs in read for _, job in jobs], meant.version)
+        read = [(message, [each for each in jobs if each[1].id in ids]) for message, jobs in read]
         # A job that was cancelled while a worker had it may still be in a message.
         states = _states_of(client, [job for _, jobs in read for _, job in jobs])
         for message, jobs in read:

@@ -23,7 +23,7 @@ import msgspec
 
 from leveret._base.django_care import cared_for
 from leveret._base.durations import milliseconds
-from leveret._base.errors import Reject, RetryAfter
+from leveret._base.errors import Reject, RetryAfter, Unsupported
 from leveret._base.worker_loops import worker_loops
 from leveret._handlers.coroutines import Coroutines
 from leveret._handlers.middleware_chain import surrounded
@@ -158,7 +158,7 @@ class Handler:
     def _around(self, function: Callable[..., Any], soft_limit_ms: int | None) -> Callable[..., Any]:
         """Return the function wrapped in its time limit, the app's and the task's middleware, and the job observers."""
         if self.spawn is not None:
-            function = _finishing_steps(function, self._warn_of_mistakes)
+            function = _finishing_steps(function, self._warn_of_mistakes, has_versions=self.spec.policy.version > 1)
         if soft_limit_ms is not None:
             from leveret._handlers.interrupts import limited
 
@@ -180,6 +180,7 @@ class Handler:
 
     def failed(self, error: BaseException, retry_count: int, last_attempt: bool, steps: Steps | None = None) -> Verdict:  # noqa: FBT001 - the extension module calls it
         """Return the verdict on an attempt that raised `error`. `steps` is None if it has used none."""
+        error = (steps and steps.version.refusal) or error
         if steps is not None and self.spawn is None:
             steps.finish_steps(error)
         if steps is not None and steps.wait is not None and is_wait(error):
@@ -262,12 +263,17 @@ class Handler:
         return Verdict(RETRY_AFTER, cut(because(asked), LONGEST_TEXT), delay, None if again == NextAttempt() else again)
 
 
-def _finishing_steps(function: Callable[..., Any], then: Callable[[Steps], None]) -> Callable[..., Any]:
+def _finishing_steps(
+    function: Callable[..., Any], then: Callable[[Steps], None], *, has_versions: bool
+) -> Callable[..., Any]:
     """Return a coroutine function that ends only after the steps that have begun are finished."""
 
     async def call(*args: Any, **kwargs: Any) -> Any:
         raised = None
         try:
+            if has_versions:  # so that `job.version` does not block the event loop
+                with suppress(Unsupported):
+                    await import_module("asyncio").to_thread(lambda: current.get().version)
             return await function(*args, **kwargs)
         except BaseException as error:
             raised = error

@@ -8,6 +8,8 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 | `failed NAME` | the exception of a step, if the handler has caught it and gone on. Empty if it has then raised it |
 | `until N NAME` | `until`: the deadline of a run's N-th wait for a value or for children, counted from 1 |
 | `ended N NAME` | `timed_out`: whether children were unfinished when a run first found that deadline passed |
+| `version` | a number: the task's version when the job stored its first entry. Left out for 1 |
+| `returned …` | `until`: when workers with a lower version stop returning the job, see leveret._workflows.versions |
 | `woken NAME` | empty: an operator has ended this sleep |
 | `result N NAME` | not JSON: a copy of the children's ends after that wait, see leveret._workflows.child_ends |
 
@@ -32,6 +34,7 @@ __all__ = [
     "RESULT",
     "STEP",
     "UNTIL",
+    "VERSION",
     "WAKE_UP",
     "WOKEN",
     "Kind",
@@ -51,6 +54,7 @@ UNTIL = "until "
 ENDED = "ended "
 RESULT = "result "
 WOKEN = "woken "
+VERSION = "version"
 WAKE_UP = "\n~"
 """Follows the name in the key of an empty entry of `told ID`, by which an operator lets a job run without a value.
 

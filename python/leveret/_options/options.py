@@ -312,6 +312,7 @@ CHECKS: dict[str, tuple[str, Callable[[Any, str], Any]]] = {
     "transaction": ("transaction", lambda value, _: None if value is False else Transaction(value)),
     "typed": ("typed", _bool),
     "unique_until": ("until", _until),
+    "version": ("version", partial(_count, least=1)),
 }
 """For each option: its field in `Settings`, `Policy` or `Once`, and what makes the field of its value and its name."""
 

@@ -175,6 +175,7 @@ class Policy(NamedTuple):
     typed: bool = True
     """Whether the function's annotations count."""
     limits: tuple[Limit, ...] = ()
+    version: int = 1
 
     def rejects(self, error: BaseException) -> bool:
         """Tell whether a job is dead after this exception, however many retries are left."""

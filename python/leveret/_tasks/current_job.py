@@ -199,6 +199,17 @@ class CurrentJob:
         return bool(steps and steps.wait)
 
     @property
+    def version(self) -> int:
+        """The `version` that the task had when this job stored its first step, child or wait. Until then, today's.
+
+        Write `if job.version >= 2:` around steps that older jobs must leave out. It needs a broker that keeps steps.
+        """
+        steps = self._steps
+        with steps.noting_outage():
+            _ = steps.kept
+        return steps.version.number
+
+    @property
     def _steps(self) -> Steps:
         """The steps of this run. The worker keeps them, because threads may have different objects for one job."""
         if self._spec is None or not self._probe.running():

@@ -57,6 +57,12 @@ class NativeSettings(CommonSettings, _OwnSettings, total=False):
 class TaskSettings(NativeSettings, DefaultSettings, total=False):
     """The keyword arguments of `App.task` and `leveret.task`: how jobs are sent, and how a Python worker runs them."""
 
+    version: int | None
+    """The version of a workflow's code, 1 by default. A job keeps the one with which it began, as `CurrentJob.version`.
+
+    A worker whose task has a lower version returns such a job to its queue. After 10 minutes of that, the job is dead.
+    """
+
 
 class TaskDecorator(Protocol):
     """What `app.task(…)` returns: a decorator that makes a function a `Task`."""

@@ -121,6 +121,7 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
     kept = Step("start", group=sender.group(), children=children, until=until, only=only)
     for copy in _take_copies(steps):
         sender.keep(*copy)
+    steps.version.store()
     status, detail = sender.finish(STEP + name, msgspec.json.encode(kept))
     if status == "cancelled":
         raise steps.cancellation()
@@ -314,7 +315,7 @@ class Group:
         copy, totals = write_copy(ends), self.steps.kept.totals
         if len(copy) <= _LARGEST_COPY and totals[RESULT] + len(copy) <= _MOST_COPIED:
             for earlier in _take_copies(self.steps):
-                self.steps.client.keep_entry(self.steps.gate, self.steps.id, *earlier)
+                self.steps.write(*earlier)
             self.steps.copies = {key: copy}  # the next start stores it; without one, later runs read this group again
             totals[RESULT] += len(copy)
             self._copy = copy

@@ -31,7 +31,6 @@ from leveret._workflows.waiting import final, leaves
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from leveret._core import Client
     from leveret._workflows.branches import Timer
     from leveret._workflows.kept import Kept
 
@@ -41,16 +40,13 @@ __all__ = ["Call", "Failures"]
 class _Steps(Protocol):
     """What is needed of `Steps`."""
 
-    id: str
-    gate: str
     job: Any
     mistakes: set[Mistake]
 
     @property
-    def client(self) -> Client: ...
-    @property
     def kept(self) -> Kept: ...
     def read(self, key: str) -> bytes | None: ...
+    def write(self, key: str, value: bytes, *, failed: bool = ...) -> bytes | None: ...
     def count_failure(self) -> None: ...
 
 
@@ -275,8 +271,7 @@ class Failures:
 
     def store(self, name: str, entry: KeptError) -> None:
         """Store a failure. An empty one takes it back. The store lets nothing replace a final one."""
-        steps, data = self._steps, msgspec.json.encode(entry)
-        steps.client.keep_entry(steps.gate, steps.id, FAILED + name, data, failed=not entry.is_final)
+        self._steps.write(FAILED + name, msgspec.json.encode(entry), failed=not entry.is_final)
 
     def earlier(self, name: str) -> KeptError | None:
         """Return the failure that an earlier run has kept under a name. Blocks unless the entries have been read."""

@@ -25,3 +25,7 @@ class Mistake(Enum):
     timeout_around_wait = (
         "waits inside a timeout of asyncio, which does not run while the job is parked; pass timeout=… to the wait"
     )
+    newer_version = (
+        "has jobs that began with a higher version than this worker has, so it returns them to their queue; start a "
+        "worker with that version within 10 minutes, or they are dead"
+    )

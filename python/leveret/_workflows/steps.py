@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import sys
-import time
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -29,10 +27,12 @@ from leveret._workflows.branches import is_raced, left_behind, timers_around
 from leveret._workflows.failures import Call, Failures
 from leveret._workflows.kept import BYTES, Kept
 from leveret._workflows.mistakes import Mistake
+from leveret._workflows.progress import HeldProgress
 from leveret._workflows.running_steps import RunningSteps
 from leveret._workflows.step_errors import KeptError, read_error
 from leveret._workflows.turns import LAST, Turns
 from leveret._workflows.undos import Undos
+from leveret._workflows.versions import Version
 from leveret._workflows.waiting import Wait, final, is_wait, wait_of
 
 if TYPE_CHECKING:
@@ -58,8 +58,6 @@ _KINDS: dict[str, Any] = {"undo": "step", "call": "start"}
 """For the methods that keep steps of another kind than their name."""
 _SPARE = 0.25
 """Seconds of a worker's grace in which no step begins."""
-_REPLAY_PAUSE = 1.0
-"""Seconds without a call after which a run counts as having passed its kept steps."""
 
 _inside: ContextVar[str | None] = ContextVar("leveret.step", default=None)
 """The name of the step whose function runs."""
@@ -99,6 +97,7 @@ class Steps:
         self.caught: set[str] = set()
         """The gates of children whose failure the handler has got as an exception."""
         self.failures = Failures(self)
+        self.version = Version(self, spec.policy.version)
         self.is_typed: bool = spec.typed
         self.running = RunningSteps()
         self.copies: dict[str, bytes] = {}
@@ -123,10 +122,7 @@ class Steps:
         self._never_twice = spec.settings.max_crashes == 1 and job.last_attempt and job.retry_count == 0
         self._turns: dict[asyncio.AbstractEventLoop, Turns] = {}
         self._is_ending = False
-        self._progress: str | None = None
-        """The last report that `set_progress` has held back."""
-        self._replayed = 0, 0.0
-        """How many names the run had used at a report, and since when."""
+        self._progress = HeldProgress(probe)
 
     # Calls of the handler
 
@@ -318,6 +314,8 @@ class Steps:
 
     def _check_going(self) -> None:
         """Raise if the run is over. A step in a `finally` block does not run for a wait, but in a later run."""
+        if self.version.refusal is not None:
+            raise self.version.refusal
         if self.wait is not None:
             error = self.swallowed() if _stopped.get() is self._mark and not is_wait(sys.exception()) else None
             raise error or Waiting(self._why, self.wait)
@@ -332,7 +330,7 @@ class Steps:
     def swallowed(self) -> BaseException | None:
         """Return the error for a handler that goes on although its job has to wait, or past an undo."""
         if self.wait is None:
-            return self._undos.skipped()
+            return self.version.refusal or self._undos.skipped()
         self.advanced, self.job.last_attempt = False, self._last_attempt  # this mistake counts as an attempt
         return RuntimeError(
             f'the handler of "{self.job.task}" has caught leveret.Waiting and gone on, although {self._why}; raise '
@@ -348,11 +346,11 @@ class Steps:
 
     @property
     def kept(self) -> Kept:
-        """The job's entries. The first use reads them, and raises Unsupported if the broker keeps none."""
+        """The job's entries. The first use reads them. Raises Unsupported if the broker keeps none, or as `Version`."""
         if self._kept is None:
             with self._reading:
                 try:
-                    self._kept = self._kept or Kept(self.connection, self.client, self.gate)
+                    self._kept = self._kept or self.version.accept(Kept(self.connection, self.client, self.gate))
                 except Unsupported as error:
                     raise final(error) from None
         return self._kept
@@ -403,7 +401,7 @@ class Steps:
         kept = self.find(STEP + name)
         self._close_caught()
         if kept is None:
-            self._catch_up()
+            self._progress.catch_up()
             if self._probe.cancelled() and not self.job._has_seen_cancellation:  # noqa: SLF001 - its own steps
                 raise self.cancellation()
             if kind == "step" and self._grace_is_short() and _inside.get() is None and not self._is_ordered:
@@ -414,20 +412,7 @@ class Steps:
 
     def set_progress(self, report: str) -> None:
         """Report progress, but not while the run repeats kept steps: it would go backwards."""
-        names, since = self._replayed
-        if names != len(self._names) and since != math.inf:
-            self._replayed = _, since = len(self._names), time.monotonic()
-        # Some kept steps are never met: those inside others, and those that a deployment has removed.
-        is_behind = self._kept is not None and len(self._names) < self._kept.totals[STEP] + len(self._kept.failed)
-        self._progress = report
-        if not (is_behind and 0 <= time.monotonic() - since < _REPLAY_PAUSE):
-            self._catch_up()
-
-    def _catch_up(self) -> None:
-        self._replayed = 0, math.inf
-        if (report := self._progress) is not None:
-            self._progress = None
-            self._probe.set_progress(report)
+        self._progress.report(report, len(self._names), self._kept)
 
     def _grace_is_short(self) -> bool:
         """Tell whether the worker stops, and might cut off a step that is somewhat slower than the slowest so far."""
@@ -482,16 +467,21 @@ class Steps:
                 )
             self._bytes += size
 
+    def write(self, key: str, value: bytes, *, failed: bool = False) -> bytes | None:
+        """Store an entry, and return the value that was there first. Only a `failed` one is replaced."""
+        self.version.store()
+        return self.client.keep_entry(self.gate, self.id, key, value, failed)
+
     def keep(self, key: str, value: Step) -> Step:
         """Keep an entry, and return the one that was stored first."""
         data = msgspec.json.encode(value)
-        return read_step(self.client.keep_entry(self.gate, self.id, key, data) or data)
+        return read_step(self.write(key, data) or data)
 
     def keep_step(self, kind: Kind, name: str, members: bytes) -> Step | None:
         """Keep a JSON object as a step. Return the step of another run if that was first."""
         data = b'{"kind":"%s",%s' % (kind.encode(), members[1:])
         self._add_bytes(kind, name, len(data))
-        earlier = self.client.keep_entry(self.gate, self.id, STEP + name, data)
+        earlier = self.write(STEP + name, data)
         self.advance()
         return None if earlier is None else self._of_kind(read_step(earlier), kind, name)
 
@@ -587,5 +577,5 @@ class Steps:
 
     def waiting(self, why: str, due: int, gate: str = "", count: int = 0, keys: tuple[str, str] = ("", "")) -> Waiting:
         """Return the exception that parks the job until `due`, or until a gate has `count` entries or one of `keys`."""
-        self._catch_up()
+        self._progress.catch_up()
         return Waiting(f"the job waits {why}", Wait(self.gate, gate or self.gate, count, *keys, due))

@@ -60,6 +60,9 @@ for _each in _acting.COMMANDS:
     help="Only jobs in this state; can be repeated.",
 )
 @_search.filter_options
+@click.option(
+    "--version", type=click.IntRange(1), metavar="N", help="Only workflows that have begun with this version."
+)
 @_common.limit_option(100, "Jobs of each queue to list.")
 @_search.patience_option
 @_common.as_json
@@ -69,21 +72,22 @@ def show_jobs(
     url: str | None,
     states: tuple[str, ...],
     meant: Filter,
+    version: int | None,
     limit: int,
     patience: float,
     as_json: bool,
 ) -> None:
     """List the jobs of QUEUEs that are queued, scheduled, parked, running or dead.
 
-    With --state or --contains it also lists finished jobs, newest first. --contains searches to the end, unless
-    --patience is given.
+    With --state or --contains it also lists finished jobs, newest first. --contains and --version search to the end,
+    unless --patience is given.
 
     RabbitMQ can list only dead jobs, and parked and finished ones if it has a store.
     """
     broker = _common.existing_broker(url)
     is_default = click.get_current_context().get_parameter_source("patience") is ParameterSource.DEFAULT
-    search = Search(math.inf if meant.contains and is_default else patience)
-    meant = meant._replace(queues=[*names, *queues], states=states)
+    search = Search(math.inf if (meant.contains or version) and is_default else patience)
+    meant = meant._replace(queues=[*names, *queues], states=states, version=version)
     batches = _batches(broker, meant, limit, search)
     if as_json:
         jobs = [job.as_json() for found in batches for job in found]
@@ -96,7 +100,7 @@ def show_jobs(
         if title is not None:
             print(f"no {'' if meant.all else 'such '}jobs at {title}")
         _search.say(search, limit)
-        for note in unseen(broker, meant) if meant.contains else ():
+        for note in unseen(broker, meant) if meant.contains or version else ():
             print(note)
 
 

@@ -1,0 +1,31 @@
+"""The versions with which workflows have begun."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from leveret._admin.brokers import abilities
+from leveret._jobs.steps_format import VERSION
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from leveret._admin.jobs import Job
+    from leveret._core import Client
+
+__all__ = ["of_version", "versions_at"]
+
+
+def versions_at(client: Client, gates: Sequence[str]) -> dict[str, int]:
+    """Return the versions of jobs by the gates of their steps. A job that has stored nothing has none yet."""
+    found = client.read_gates(gates, limit=len(gates)) if gates and abilities(client).keeps_gates else []
+    pages = {gate.name: client.read_entries(gate.name, [VERSION])[0] for gate in found if gate.entries}
+    return {gate: int(page[0][1]) if page else 1 for gate, page in pages.items()}
+
+
+def of_version(client: Client, jobs: Sequence[Job], version: int | None) -> set[str]:
+    """Return the ids of the jobs that have a version. With None, those of all."""
+    if version is None:
+        return {job.id for job in jobs}
+    versions = versions_at(client, [job.steps_gate for job in jobs])
+    return {job.id for job in jobs if versions.get(job.steps_gate) == version}

@@ -1,0 +1,84 @@
+"""The version with which a job has begun, and what a worker does whose task has a lower one."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Protocol
+
+from leveret._base.clock import now
+from leveret._base.errors import Reject, RetryAfter
+from leveret._jobs.steps_format import VERSION, Step, entries
+from leveret._workflows.mistakes import Mistake
+
+if TYPE_CHECKING:
+    from leveret._core import Client
+    from leveret._workflows.kept import Kept
+
+__all__ = ["Version"]
+
+_RETURNED = "returned "
+_PATIENCE = 600_000
+"""Milliseconds for which a job waits for a newer worker, as `unknown_task_patience` of src/handlers/attempt.hpp."""
+_SHORTEST, _LONGEST = 1, 15
+"""Seconds after which a returned job is due again."""
+
+
+class _Steps(Protocol):
+    """What is needed of `Steps`."""
+
+    id: str
+    gate: str
+    since: int
+    job: Any
+    mistakes: set[Mistake]
+
+    @property
+    def client(self) -> Client: ...
+    def keep(self, key: str, value: Step) -> Step: ...
+
+
+class Version:
+    """The version of a job in one run."""
+
+    def __init__(self, steps: _Steps, declared: int) -> None:
+        """Begin with the version of this worker's task."""
+        self.number = declared
+        """That of the job, after `accept`."""
+        self.refusal: Reject | RetryAfter | None = None
+        """Set if this run must not go on. It decides the outcome, whatever the handler makes of it."""
+        self._steps = steps
+        self._must_store = False
+
+    def accept(self, kept: Kept) -> Kept:
+        """Take the version from the job's entries, and return them. Raises `refusal` if the job is too new."""
+        stored = int(kept.values.get(VERSION, 1)) if kept.values else self.number
+        if stored > self.number:
+            self.refusal = self._too_new(stored)
+            raise self.refusal
+        self.number, self._must_store = stored, stored > 1 and not kept.values
+        return kept
+
+    def store(self) -> None:
+        """Store the version before the job's first entry. Until then, each run may have another one."""
+        if self._must_store:
+            steps = self._steps
+            earlier = steps.client.keep_entry(steps.gate, steps.id, VERSION, b"%d" % self.number)
+            if earlier is not None and int(earlier) != self.number:  # the job runs twice, and the other run was first
+                self.refusal = RetryAfter(0, charged=False)
+                raise self.refusal
+            self._must_store = False
+
+    def _too_new(self, stored: int) -> Reject | RetryAfter:
+        steps = self._steps
+        steps.mistakes.add(Mistake.newer_version)
+        # A replay, or a newer worker that has run the job, changes the key. So the patience begins again.
+        others = sum(not key.startswith(_RETURNED) for key, _, _, _ in entries(steps.client, steps.gate))
+        told = sum(gate.entries for gate in steps.client.read_gates([f"told {steps.id}"]))
+        key = f"{_RETURNED}{steps.since} {steps.job.retry_count} {others + told}"
+        left = steps.keep(key, Step(until=now() + _PATIENCE)).until - now()
+        if left > 0:
+            return RetryAfter(min(max((_PATIENCE - left) / 1000, _SHORTEST), _LONGEST), charged=False)
+        return Reject(
+            f'cannot go on with this job of "{steps.job.task}": it has begun with version {stored}, this worker has '
+            f"version {self.number}, and no newer worker took it for {_PATIENCE // 60_000} minutes; deploy version "
+            f"{stored} or later, and replay the job"
+        )
