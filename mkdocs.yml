@@ -91,6 +91,7 @@ nav:
   - Production:
       - guarantees.md
       - deployment.md
+      - checking-deployments.md
       - monitoring.md
       - sqlite.md
       - postgresql.md

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from leveret._admin.brokers import abilities
-from leveret._jobs.steps_format import VERSION
+from leveret._jobs.steps_format import VERSION, VERSIONS, entries
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -13,7 +13,13 @@ if TYPE_CHECKING:
     from leveret._admin.jobs import Job
     from leveret._core import Client
 
-__all__ = ["of_version", "versions_at"]
+__all__ = ["highest_versions", "of_version", "versions_at"]
+
+
+def highest_versions(client: Client) -> dict[str, int]:
+    """Return for each task the highest version with which a job has begun, if that is above 1."""
+    keys = (key.split(" ", 1) for key, _, _, _ in entries(client, VERSIONS))
+    return dict(sorted((task, int(version)) for version, task in keys))
 
 
 def versions_at(client: Client, gates: Sequence[str]) -> dict[str, int]:

@@ -35,6 +35,7 @@ __all__ = [
     "STEP",
     "UNTIL",
     "VERSION",
+    "VERSIONS",
     "WAKE_UP",
     "WOKEN",
     "Kind",
@@ -55,6 +56,8 @@ ENDED = "ended "
 RESULT = "result "
 WOKEN = "woken "
 VERSION = "version"
+VERSIONS = "versions"
+"""The gate with an empty entry `N TASK` for each version above 1 with which a job has begun."""
 WAKE_UP = "\n~"
 """Follows the name in the key of an empty entry of `told ID`, by which an operator lets a job run without a value.
 

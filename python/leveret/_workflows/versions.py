@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from leveret._base.clock import now
 from leveret._base.errors import Reject, RetryAfter
-from leveret._jobs.steps_format import VERSION, Step, entries
+from leveret._jobs.steps_format import VERSION, VERSIONS, Step, entries
 from leveret._workflows.mistakes import Mistake
 
 if TYPE_CHECKING:
@@ -20,6 +20,10 @@ _PATIENCE = 600_000
 """Milliseconds for which a job waits for a newer worker, as `unknown_task_patience` of src/handlers/attempt.hpp."""
 _SHORTEST, _LONGEST = 1, 15
 """Seconds after which a returned job is due again."""
+_HOUR = 3_600_000
+
+_announced: dict[tuple[str, str], int] = {}
+"""By broker and key: when this process last wrote an entry of `VERSIONS`. Writing it again keeps the gate."""
 
 
 class _Steps(Protocol):
@@ -61,11 +65,19 @@ class Version:
         """Store the version before the job's first entry. Until then, each run may have another one."""
         if self._must_store:
             steps = self._steps
+            self._announce()
             earlier = steps.client.keep_entry(steps.gate, steps.id, VERSION, b"%d" % self.number)
             if earlier is not None and int(earlier) != self.number:  # the job runs twice, and the other run was first
                 self.refusal = RetryAfter(0, charged=False)
                 raise self.refusal
             self._must_store = False
+
+    def _announce(self) -> None:
+        """Note that the task has jobs of this version, so that `leveret check` asks only such tasks' jobs."""
+        client, key = self._steps.client, f"{self.number} {self._steps.job.task}"
+        if now() - _announced.get((client.where(), key), 0) > _HOUR:
+            client.keep_entry(VERSIONS, VERSIONS, key, b"{}")
+            _announced[client.where(), key] = now()
 
     def _too_new(self, stored: int) -> Reject | RetryAfter:
         steps = self._steps

@@ -41,7 +41,7 @@ COMMANDS = {
     "doctor": "Find out why something does not work.",
     "config": "Show the settings, or the options for C++ compilers.",
     "build": "Compile C++ tasks to a plugin or a program.",
-    "check": "Compare C++ tasks with their declarations in Python.",
+    "check": "Compare tasks with waiting jobs, or with their C++ code.",
     "backup": "Copy a SQLite file that is in use.",
     "recover": "Save the jobs of a damaged SQLite file.",
     "setup": "Prepare PostgreSQL or RabbitMQ.",

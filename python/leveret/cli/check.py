@@ -1,13 +1,18 @@
-"""`leveret check`: whether apps and plugins agree on their native tasks."""
+"""`leveret check`: whether apps and plugins agree on their native tasks, and can run the jobs that wait."""
 
 from __future__ import annotations
 
 import inspect
 import json
+import sys
+from contextlib import redirect_stdout
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from leveret._admin.deployment_check import DeploymentCheck, Report
+from leveret._admin.wording import counted
+from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Task
 from leveret._types.annotations import signature_of
@@ -34,30 +39,69 @@ class _Parameter(NamedTuple):
 
 @click.command("check", epilog="Example: leveret check tasks:app work.so")
 @click.argument("targets", nargs=-1, required=True, metavar="APP|PLUGIN...")
+@click.option("--waiting", is_flag=True, help="Name the unfinished jobs that this code would refuse or leave behind.")
+@click.option(
+    "--queue",
+    "queues",
+    multiple=True,
+    metavar="QUEUE",
+    callback=_common.names,
+    help="With --waiting: only jobs of this queue, which workers will read; can be repeated.",
+)
+@_common.plain_url_option
 @_common.as_json
-def command(targets: tuple[str, ...], as_json: bool) -> int:
+def command(targets: tuple[str, ...], waiting: bool, queues: tuple[str, ...], url: str | None, as_json: bool) -> int:
     """Compare the @app.native tasks of APPs (module:name) with the C++ functions of PLUGINs.
 
     It lists tasks that no plugin has, and differences in arguments and results by which jobs would fail. The exit code
     is 1 if there is one.
+
+    With --waiting it reads the broker's unfinished jobs, and needs no PLUGIN. Run it with the new code before a
+    deployment. It changes nothing. The exit code is 1 if a job could not run.
     """
     from leveret import _core
     from leveret._programs.loading import is_app, load_app
 
-    apps = [load_app(target) for target in targets if is_app(target)]
+    if not waiting and (queues or _common.url_given(url)):
+        raise click.UsageError("--queue and --url need --waiting.")
+    with redirect_stdout(sys.stderr):
+        apps = [load_app(target) for target in targets if is_app(target)]
+        checked = sum(len(app.load()) for app in apps)
     plugins = [target for target in targets if not is_app(target)]
-    if not apps or not plugins:
+    if not apps or not (plugins or waiting):
         raise ValueError("missing an app (module:name) or a plugin (a file): leveret check tasks:app work.so")
     registered: dict[str, Any] = {task["name"]: task for task in _core.load_plugins(plugins)}
-    found = [(name, what) for app in apps for name, what in _problems(app, registered)]
-    checked = sum(len(app.load()) for app in apps)
-    if as_json:
-        _common.emit({"tasks": checked, "mismatches": [{"task": name, "what": what} for name, what in found]})
-    else:
-        for name, what in found:
-            print(f"{name}: {what}")
-        print(f"{len(registered)} tasks in plugins, {checked} in apps, {len(found)} mismatches")
-    return 1 if found else 0
+    found = [(name, what) for app in apps for name, what in _problems(app, registered)] if plugins else []
+    facts: dict[str, Any] = {"tasks": checked, "mismatches": [{"task": name, "what": what} for name, what in found]}
+    lines = [f"{name}: {what}" for name, what in found]
+    if plugins:
+        lines.append(f"{len(registered)} tasks in plugins, {checked} in apps, {len(found)} mismatches")
+    if waiting:
+        url = _common.url_given(url) or _url_of(apps)
+        broker = _common.existing_broker(url)
+        check = DeploymentCheck(broker, apps, {name: task["queue"] for name, task in registered.items()}, queues)
+        with _common.Progress(shown=not as_json) as bars:
+            report = check.run(bars.report("checking"))
+        problems = [each._asdict() for each in report.problems]
+        facts |= {"url": _common.shown_url(url), **report._asdict(), "problems": problems}
+        lines += _lines_of(report, broker.where())
+    print(_common.json_text(facts) if as_json else "\n".join(map(_common.plain, lines)))
+    return 1 if found or facts.get("problems") else 0
+
+
+def _url_of(apps: Sequence[App]) -> str:
+    url, *others = {connection_of(app).broker_url() for app in apps}
+    if others:
+        raise ValueError("cannot check the waiting jobs: the apps have different brokers; choose one with --url")
+    return url
+
+
+def _lines_of(report: Report, where: str) -> Iterator[str]:
+    for each in report.problems:
+        yield f"{each.task or '(no task)'}: {counted(each.jobs, 'job')} in {each.queue}, such as {each.example}"
+        yield f"  {each.reason}: {each.what}"
+    yield f"checked {counted(report.jobs, 'job')} at {where}: {sum(each.jobs for each in report.problems):,} cannot run"
+    yield from (f"not checked: {what}" for what in report.unseen)
 
 
 def _problems(app: App, registered: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
