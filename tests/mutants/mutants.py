@@ -259,8 +259,8 @@ MUTANTS = (
     ),
     Mutant(
         "SQLite: results in no transaction",
-        "src/transports/sqlite/writer/deliveries.cpp",
-        "  for (const result_chunk& r : s.results) file_.db.add_result(r, now);\n",
+        "src/transports/sqlite/writer/calls.cpp",
+        "  for (const result_chunk& r : s.results) db.add_result(r, now);\n",
         "",
         "conformance_test",
         "*/sqlite",

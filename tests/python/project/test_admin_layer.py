@@ -14,7 +14,7 @@ FILES = sorted(
     for folder in ("cli", "dashboard", "_monitoring")
     for file in (PACKAGE / folder).rglob("*.py")
 )
-CHECK_A_BROKER = {"cli/doctor.py", "cli/setup.py", "cli/_policies.py", "cli/_redis.py"}
+CHECK_A_BROKER = {"cli/doctor.py", "cli/setup.py", "cli/_policies.py", "cli/_redis.py", "cli/_store_owner.py"}
 """They check or set up one kind of broker, so they may know it and the names of its queues."""
 
 METHODS = {"capabilities", "stats", "dead", "find_dead", "browse", "known", "facts", "progress"}
