@@ -167,7 +167,7 @@ def test_who_asks_for_a_replayed_job_hears_how_it_ended(node: RabbitNode, queue:
         with app.worker(queues=[queue]):
             with pytest.raises(leveret.JobDead):
                 job.result(PATIENCE)
-            assert answer("dead", "replay", job.id, "--queue", queue, "--yes", "--url", node.url)["replayed"] == 1
+            assert answer("dead", "replay", job.id, "--queue", queue, "--yes", "--url", url)["replayed"] == 1
             until(lambda: job.state() == "succeeded")
             assert job.result(PATIENCE) == 7
         if results:

@@ -133,12 +133,14 @@ def test_a_bad_line_fails_no_view(url, app):
     query(url, "UPDATE leveret.body SET id = '\\xff', data = %s, jobs = %s", b"\n".join(lines), len(lines))
     assert query(url, "SELECT task, args, retry_count FROM leveret.jobs ORDER BY id") == list(lines.values())
     with app.worker():
-        until(lambda: query(url, "SELECT * FROM leveret.jobs") == [], "all have ended")
+        left = "SELECT args FROM leveret.jobs"
+        until(lambda: query(url, left) == [([{"order": 17}],)], "only the object waits, for a default task")
+    assert app.client().purge("default") == 1
     query(url, "INSERT INTO leveret.dead (queue, id, record) VALUES ('default', '\\xff', '\\x00')")
     query(url, "INSERT INTO leveret.report VALUES ('worker', '', 0, 9e18, '{\"state\":1,\"queues\":2,\"pid\":[]}')")
-    assert len(query(url, "SELECT * FROM leveret.dead_jobs")) == 7
+    assert len(query(url, "SELECT * FROM leveret.dead_jobs")) == 6
     assert len(query(url, "SELECT * FROM leveret.workers")) == 1
-    assert query(url, COUNTS) == [(0, 0, 0, 7, 0, False)]
+    assert query(url, COUNTS) == [(0, 0, 0, 6, 0, False)]
 
 
 @pytest.mark.parametrize("view", ["jobs", "dead_jobs", "queues", "workers"])
