@@ -118,18 +118,15 @@ void returned_messages::check_waiting() {
   std::set<std::string> ids;
   bool any_once = false;
   bool any_from_gate = false;
-  for (checked& each : checking_) {
+  for (const checked& each : checking_) {
     const message& m = each.what.msg;
     for (std::string& id : ids_of_ends(m)) ids.insert(std::move(id));
     if (starts_once(m)) ids.insert({name_of_note("retried", m), name_of_note("published", m)});
     if (sql_ == nullptr) continue;
     any_from_gate = any_from_gate || has_left_gate(m);
-    read_key(name_of_note("moved", m), all, [&each](std::string value) { each.note = std::move(value); });
-    if (is_unique_id(m.id)) read_parked(each, all, {});
-    if (!starts_once(m)) continue;
-    any_once = true;
-    read_key(name_of_note("begun", m), all, [&each](const std::string& value) { each.begun = !value.empty(); });
+    any_once = any_once || starts_once(m);
   }
+  if (sql_ != nullptr) read_notes(0, all);
   if (any_once) {
     ++all->open;
     broker_.control().known(kReportPastWorker, "", [this, all](std::vector<report> workers, const maybe_failure& why) {
@@ -150,11 +147,25 @@ void returned_messages::check_waiting() {
   });
 }
 
+// One message after the other, because hand-overs wait for the same connection.
+void returned_messages::read_notes(std::size_t place, const answers_ptr& all) {
+  checked& one = checking_[place];
+  const message& m = one.what.msg;
+  if (is_unique_id(m.id)) read_parked(one, all, {});
+  if (starts_once(m)) {
+    read_key(name_of_note("begun", m), all, [&one](const std::string& value) { one.begun = !value.empty(); });
+  }
+  read_key(name_of_note("moved", m), all, [this, &one, place, all](std::string value) {
+    one.note = std::move(value);
+    if (place + 1 < checking_.size() && !calls_.has_ended()) read_notes(place + 1, all);
+  });
+}
+
 void returned_messages::read_key(const std::string& key, const answers_ptr& all,
                                  std::function<void(std::string)> then) {
   ++all->open;
   broker_.results()->exchange({key, {}, {}, {}}, [this, all, then = std::move(then)](std::string value, auto why) {
-    then(std::move(value));
+    if (!why) then(std::move(value));
     on_answer(all, why);
   });
 }

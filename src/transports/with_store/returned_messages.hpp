@@ -63,6 +63,7 @@ class returned_messages {
   using answers_ptr = std::shared_ptr<answers>;
 
   void check_waiting();
+  void read_notes(std::size_t place, const answers_ptr& all);
   void read_key(const std::string& key, const answers_ptr& all, std::function<void(std::string)> then);
   void read_parked(checked& one, const answers_ptr& all, std::string from);
   void prevent_retry(checked& one, const answers_ptr& all);

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <atomic>
 #include <string>
-#include <unordered_set>
 #include <utility>
 #include <vector>
 
@@ -188,15 +187,16 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
   // A sender whose result is not pushed after all finds it in the store.
   void settle_in_store(std::vector<settlement> all, std::function<void(std::vector<settle_outcome>)> then) {
     for (const settlement& s : all) {
-      const auto is_new = [this](const message& m) { return declared_.count(m.queue) == 0; };
+      const auto is_new = [this](const message& m) { return !queues_.is_declared(m.queue); };
       const auto first = std::find_if(s.publish.begin(), s.publish.end(), is_new);
       if (first == s.publish.end()) continue;
-      return sql_->store.declare(first->queue, [this, queue = first->queue, all, then, open = calls_->begin()](
-                                                   declared, const maybe_failure& why) {
-        if (why) return then(std::vector<settle_outcome>(all.size(), {settle_status::failed, why->text}));
-        declared_.insert(queue);
-        settle_in_store(all, then);
-      });
+      return queues_.declare(first->queue,
+                             [this, all, then, calls = calls_, open = calls_->begin()](const maybe_failure& why) {
+                               if (why || calls->has_ended())
+                                 return then(std::vector<settle_outcome>(
+                                     all.size(), {settle_status::failed, why ? why->text : "the transport is closed"}));
+                               settle_in_store(all, then);
+                             });
     }
     std::vector<std::vector<result_chunk>> results;
     results.reserve(all.size());
@@ -253,8 +253,7 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
 
   const std::shared_ptr<const open_calls> calls_;
   const std::unique_ptr<sql_store> sql_;
-  store_queues queues_;                       // used on the loop, like the next one
-  std::unordered_set<std::string> declared_;  // in the store
+  store_queues queues_;  // used on the loop
   both_dead_jobs dead_;
   std::atomic<bool> is_closed_{false};
 };

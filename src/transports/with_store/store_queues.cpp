@@ -61,7 +61,10 @@ void store_queues::look() {
                 " keeps the jobs of another virtual host, so this worker takes none from it; give "
                 "this one a store of its own, or run leveret setup --take-store if the other one is gone");
     }
-    for (const auto& each : sources_) update(each.second);
+    for (const auto& each : sources_) {
+      each.second->has_asked = false;
+      update(each.second);
+    }
     sql_.calls.events().after(kLookAtStore, sql_.calls.guarded([this] { look(); }));
   }));
 }
@@ -71,12 +74,23 @@ void store_queues::update(const source_ptr& s) {
   if (s->subscription != 0) {
     const window w = window_of(*s);
     if (w.messages != s->given.messages || w.bytes != s->given.bytes) sql_.store.resize(s->subscription, s->given = w);
-  } else if (!std::exchange(s->is_declaring, true)) {
-    sql_.store.declare(s->queue, sql_.calls.guarded([this, s](transport::declared, const maybe_failure& why) {
-      s->is_declaring = false;
-      if (!why && s->is_followed) subscribe(s);
+  } else if (is_declared(s->queue)) {
+    subscribe(s);
+  } else if (!s->has_asked && !std::exchange(is_declaring_, true)) {
+    s->has_asked = true;
+    declare(s->queue, sql_.calls.guarded([this](const maybe_failure&) {
+      is_declaring_ = false;
+      for (const auto& each : sources_) update(each.second);
     }));
   }
+}
+
+void store_queues::declare(const std::string& queue, transport::done then) {
+  sql_.store.declare(queue, [add = sql_.calls.guarded([this, queue] { declared_.insert(queue); }),
+                             then = std::move(then)](transport::declared, const maybe_failure& why) {
+    if (!why) add();
+    then(why);
+  });
 }
 
 // A worker that is cut off from the broker does not learn of pauses, so it leaves the store's jobs to others.
@@ -102,9 +116,10 @@ void store_queues::subscribe(const source_ptr& s) {
   own.on_lost = sql_.calls.guarded([this, s](std::vector<delivery_token> tokens) {
     if (!publishes(s->queue)) s->events.on_lost(std::move(tokens));
   });
-  own.on_ended = [s, id](const failure&) {
+  own.on_ended = sql_.calls.guarded([this, s, id](const failure&) {
+    declared_.erase(s->queue);
     if (s->subscription == *id) s->subscription = 0;  // until the next look
-  };
+  });
   s->given = window_of(*s);
   s->subscription = *id = sql_.store.subscribe(s->queue, s->given, std::move(own));
 }

@@ -10,6 +10,7 @@
 #include <map>
 #include <memory>
 #include <string>
+#include <unordered_set>
 
 #include "transports/with_store/noting_transport.hpp"
 
@@ -29,6 +30,9 @@ class store_queues {
   void tell_cancelled(std::function<void(cancelled_job)> on_cancelled);
 
   [[nodiscard]] bool publishes(const std::string& queue) const;
+  [[nodiscard]] bool is_declared(const std::string& queue) const { return declared_.count(queue) != 0; }
+  /// Declares a queue in the store.
+  void declare(const std::string& queue, transport::done then);
 
  private:
   struct source {
@@ -36,7 +40,7 @@ class store_queues {
     window wanted;
     subscriber events;
     bool is_followed = true;
-    bool is_declaring = false;
+    bool has_asked = false;            ///< for its queue, since the last look
     subscription_id subscription = 0;  ///< in the store
     window given{};
     bool is_failing = false;  ///< the broker has refused a message, and the log says so
@@ -56,6 +60,8 @@ class store_queues {
   const std::function<void(const char*, const std::string&)> warn_;
   std::map<subscription_id, source_ptr> sources_;
   std::function<void(cancelled_job)> on_cancelled_;
+  std::unordered_set<std::string> declared_;
+  bool is_declaring_ = false;  // one queue at a time, because hand-overs wait for the same connection
   bool watches_cancelled_ = false;
   bool is_looking_ = false;
   bool has_warned_of_owner_ = false;
