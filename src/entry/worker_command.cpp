@@ -255,6 +255,9 @@ std::unique_ptr<process_pool> start_processes(const worker_command_options& opti
   if (const auto kept = described.facts.find(kFactKeepFinished); kept != described.facts.end()) {
     chosen.lim.keep_finished = std::chrono::seconds(std::stoll(kept->second));
   }
+  if (const auto name = described.facts.find(kFactApplication); name != described.facts.end()) {
+    chosen.application = name->second;
+  }
   const auto names_in = [&described](const char* fact) {
     std::vector<std::string> names;
     const auto found = described.facts.find(fact);
@@ -305,6 +308,10 @@ int run(const worker_command_options& options, const registry& own_tasks) {
   }
   const registry& tasks = processes ? tasks_of_processes : own_tasks;
   if (chosen.url.empty()) chosen.url = default_url();
+  if (chosen.application.empty() && !tasks.tasks().empty()) {
+    const std::string& plugin = tasks.tasks().front()->source;
+    chosen.application = plugin.substr(plugin.rfind('/') + 1);
+  }
   worker w(std::move(chosen), tasks, log, std::move(processes));
   w.start();
   if (!options.quiet && signals_seen == 0) {

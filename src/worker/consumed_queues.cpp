@@ -78,6 +78,21 @@ void consumed_queues::find_priorities(std::set<std::string> queues) {
   if (!queues_.empty() && !c_.stopping) add_priorities();
 }
 
+void consumed_queues::set_former(const std::set<std::string>& queues) {
+  const std::size_t before = queues_.size();
+  for (const std::string& name : queues) {
+    if (!has_queue(queues_, name)) former_.emplace(add_queue(name).name, true);
+  }
+  for (auto& [name, wanted] : former_) wanted = queues.count(name) != 0;
+  const bool was_starting = std::exchange(starting_, true);
+  add_priorities();
+  if (was_starting) return;  // `subscribe_next` will handle them
+  subscribe_next(before, [this](const maybe_failure&) {
+    starting_ = false;
+    if (!c_.stopping) follow_pauses();  // which tries again what has failed, and logs why
+  });
+}
+
 // Any program may write this fact, so only queues that belong to one of this worker's queues are consumed.
 void consumed_queues::add_priorities() {
   std::unordered_set<std::string_view> here;
@@ -288,6 +303,10 @@ void consumed_queues::on_subscription_ended(consumed_queue& queue, const failure
 
 bool consumed_queues::is_paused(const consumed_queue& queue) const {
   if (only_ != nullptr && &queue != only_) return true;
+  if (!former_.empty()) {
+    const auto found = former_.find(queue.base_name());
+    if (found != former_.end() && !found->second) return true;
+  }
   if (paused_.empty()) return false;
   if (paused_.count(kEveryQueue) != 0) return true;
   return paused_.count(known_name(queue.head().name)) != 0;

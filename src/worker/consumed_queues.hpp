@@ -3,6 +3,7 @@
 #pragma once
 
 #include <functional>
+#include <map>
 #include <memory>
 #include <set>
 #include <string>
@@ -35,6 +36,8 @@ class consumed_queues {
   void consume_only(const consumed_queue* queue);
   /// These queues exist for jobs of high or low priority, or with permits. Consumes those that belong to its queues.
   void find_priorities(std::set<std::string> queues);
+  /// Consumes these queues too, with all that belongs to them, until a call does not name them any more.
+  void set_former(const std::set<std::string>& queues);
   /// Makes sure that all workers find a queue for large jobs, or for jobs with permits.
   void announce(const std::string& name, const transport::done& then);
   void consume_too(const std::string& name);
@@ -74,8 +77,9 @@ class consumed_queues {
   tracker_context& c_;
   const listener tell_;
   std::vector<std::unique_ptr<consumed_queue>> queues_;
-  std::set<std::string> paused_;      ///< paused queues, by the names that users know
-  std::set<std::string> priorities_;  ///< queues of high or low priority and of permits, of any worker
+  std::set<std::string> paused_;        ///< paused queues, by the names that users know
+  std::set<std::string> priorities_;    ///< queues of high or low priority and of permits, of any worker
+  std::map<std::string, bool> former_;  ///< all that `set_former` has added, and whether they are still wanted
   const consumed_queue* only_ = nullptr;
   std::size_t subscribed_ = 0;
   bool starting_ = false;    ///< subscribes to `queues_`, one after another

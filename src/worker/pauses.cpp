@@ -56,12 +56,17 @@ void pauses::take(const changed_facts& found) {
     names_.clear();
     all_.clear();
   }
+  std::map<std::string, std::string>& declared = declared_ && !found.all ? *declared_ : declared_.emplace();
   bool priorities = found.all;
   for (const fact& f : found.facts) {
     priorities = priorities || f.name.compare(0, kPriorityFact.size(), kPriorityFact) == 0;
     f.value ? (void)names_.insert(f.name) : (void)names_.erase(f.name);
     if (f.value && tell_request_ && f.name.compare(0, kStackRequestFact.size(), kStackRequestFact) == 0) {
       tell_request_(f.name.substr(kStackRequestFact.size()), *f.value);
+    }
+    if (f.name.compare(0, kDeclaredFact.size(), kDeclaredFact) == 0) {
+      const std::string name = f.name.substr(kDeclaredFact.size());
+      f.value ? (void)declared.insert_or_assign(name, *f.value) : (void)declared.erase(name);
     }
     if (f.name.compare(0, kPauseFact.size(), kPauseFact) != 0) continue;
     std::string queue = f.name.substr(kPauseFact.size());

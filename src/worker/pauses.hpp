@@ -1,6 +1,6 @@
 /// The paused queues: the facts `pause/QUEUE`, whose JSON has the end of the pause (`until`, in milliseconds since
-/// 1970, or null). Also reads the queues of priorities and the requests for stacks, which are facts too. Used on the
-/// loop only.
+/// 1970, or null). Also reads the queues of priorities and of tasks, and the requests for stacks, which are facts too.
+/// Used on the loop only.
 #pragma once
 
 #include <chrono>
@@ -21,6 +21,8 @@ inline constexpr std::string_view kPauseFact = "pause/";
 /// the job stores an answer with the same name, and the program removes both.
 inline constexpr std::string_view kStackRequestFact = "stack/request/";
 inline constexpr std::string_view kStackAnswerFact = "stack/answer/";
+/// Followed by `QUEUE/APPLICATION`. The value is a JSON array of the tasks that have ever declared the queue.
+inline constexpr std::string_view kDeclaredFact = "declared/";
 /// Among the paused queues, this stands for all.
 inline constexpr const char* kEveryQueue = "*";
 
@@ -47,6 +49,8 @@ class pauses {
   void hold();
   void stop() noexcept { stopped_ = true; }
 
+  /// The facts of kDeclaredFact, without that prefix. Nullopt until the facts have been read.
+  [[nodiscard]] const std::optional<std::map<std::string, std::string>>& declared() const noexcept { return declared_; }
   /// Whether there is a fact whose name starts with `prefix`.
   [[nodiscard]] bool has_fact(std::string_view prefix) const;
 
@@ -61,6 +65,7 @@ class pauses {
   std::set<std::string, std::less<>> names_;           // of all facts
   std::map<std::string, std::optional<unix_ms>> all_;  // by queue: when the pause ends
   std::set<std::string> paused_;
+  std::optional<std::map<std::string, std::string>> declared_;
   std::function<void(std::set<std::string>)> tell_priorities_;
   std::function<void(const std::string&, const std::string&)> tell_request_;
   std::uint64_t timers_ = 0;

@@ -8,7 +8,6 @@
 #include <condition_variable>
 #include <cstdio>
 #include <future>
-#include <map>
 #include <mutex>
 #include <random>
 #include <set>
@@ -29,8 +28,10 @@
 #include "transports/default_url.hpp"
 #include "worker/cancellation_watch.hpp"
 #include "worker/ended_jobs.hpp"
+#include "worker/former_queues.hpp"
 #include "worker/measures.hpp"
 #include "worker/pauses.hpp"
+#include "worker/progress_box.hpp"
 #include "worker/tracker.hpp"
 
 namespace leveret::core {
@@ -119,30 +120,6 @@ constexpr std::chrono::milliseconds kLookForStop{100};
 std::mutex newest_mutex;
 void* newest = nullptr;
 
-/// Keeps the latest progress of each job until the loop sends it.
-class progress_box {
- public:
-  struct note {
-    std::string reply;
-    std::string body;
-  };
-  /// Returns true if the box was empty, so that the caller must make the loop read it soon. Any thread.
-  bool put(std::string_view job_id, std::string_view reply, std::string_view body) {
-    const std::lock_guard<std::mutex> lock(mutex_);
-    const bool first = notes_.empty();
-    notes_[std::string(job_id)] = {std::string(reply), std::string(body)};
-    return first;
-  }
-  [[nodiscard]] std::map<std::string, note> take() {
-    const std::lock_guard<std::mutex> lock(mutex_);
-    return std::exchange(notes_, {});
-  }
-
- private:
-  std::mutex mutex_;  // a leaf
-  std::map<std::string, note> notes_;
-};
-
 }  // namespace
 
 struct worker::state {
@@ -182,6 +159,7 @@ struct worker::state {
   const std::string report_id = make_message_id(wall_clock_now(), system_random());
   measures measured{tasks};
   unix_ms started = 0;
+  bool has_given_queues = false;
   bool reports_ended = false;  // used on the loop, like the next one
   bool report_failed = false;
   unix_ms last_report = 0;
@@ -194,6 +172,7 @@ struct worker::state {
   std::unique_ptr<pool> handlers;
   std::unique_ptr<tracker> decisions;
   std::unique_ptr<pauses> paused;
+  std::unique_ptr<former_queues> former;
   std::unique_ptr<cancellation_watch> cancellations;
 
   mutable std::mutex mutex;  // guards everything below; never locked during calls
@@ -237,7 +216,8 @@ struct worker::state {
     worker_facts f;
     f.name = report_name;
     f.queues = options.queues;
-    for (const std::string& queue : options.ordered) f.queues.push_back(ordered_members_queue(queue) + ".*");
+    for (const std::string& queue : options.ordered) f.queues.push_back(all_ordered(queue));
+    f.former_queues.assign(former->read().begin(), former->read().end());
     f.tasks = tasks.names();
     f.threads = handlers->handler_threads();
     f.started = started;
@@ -310,7 +290,8 @@ struct worker::state {
 
 worker::worker(worker_options options, const registry& tasks, log_sink& log, std::unique_ptr<process_pool> processes) {
   check_worker_options(options, tasks);
-  if (options.queues.empty()) options.queues = queues_of(tasks);
+  const bool has_given_queues = !options.queues.empty();
+  if (!has_given_queues) options.queues = queues_of(tasks);
   std::sort(options.queues.begin(), options.queues.end());
   options.queues.erase(std::unique(options.queues.begin(), options.queues.end()), options.queues.end());
   for (const std::string& queue : options.ordered_by_tasks) {
@@ -321,6 +302,7 @@ worker::worker(worker_options options, const registry& tasks, log_sink& log, std
   if (options.threads == 0) options.threads = usable_cores();
   if (options.name.empty()) options.name = default_worker_name();
   state_ = std::make_shared<state>(std::move(options), tasks, log);
+  state_->has_given_queues = has_given_queues;
   run_settings& run = state_->running;
   run.tasks = &tasks;
   run.default_task = state_->options.default_task;
@@ -386,6 +368,8 @@ void worker::start() {
   s.paused = std::make_unique<pauses>(*s.broker, s.events,
                                       [&s](const std::set<std::string>& queues) { s.decisions->set_paused(queues); });
   s.paused->on_priorities([&s](std::set<std::string> queues) { s.decisions->find_priorities(std::move(queues)); });
+  s.former = std::make_unique<former_queues>(*s.broker, s.events, s.log, *s.paused, *s.decisions);
+  s.former->declare(s.options, s.tasks, s.has_given_queues);
   s.paused->on_stack_request([&s](const std::string& request, const std::string& id) { s.tell_stack(request, id); });
   s.cancellations = std::make_unique<cancellation_watch>(
       s.events, s.log, coarse_wall_now,
@@ -408,8 +392,9 @@ void worker::start() {
       }
       if (s.options.on_finished) s.options.on_finished();
     });
-    s.decisions->before_empty(
-        [&s](const std::function<void()>& then) { s.paused->look([then](const maybe_failure&) { then(); }); });
+    s.decisions->before_empty([&s](const std::function<void()>& then) {
+      s.paused->look([&s, then](const maybe_failure&) { s.former->look(then); });
+    });
     // Cancelled jobs and paused queues must be known before the first delivery.
     const auto begin = [&s, ready, open = std::make_shared<int>(2), unknown = std::make_shared<maybe_failure>()](
                            const char* event, const maybe_failure& why) {
@@ -441,6 +426,7 @@ void worker::start() {
   s.events.post([&s] {
     s.started = s.events.wall();
     if (s.options.report_every.count() > 0) s.report_itself();
+    s.former->follow();
   });
   const std::lock_guard<std::mutex> lock(newest_mutex);
   newest = state_.get();
@@ -492,6 +478,7 @@ worker_summary worker::stop(std::chrono::milliseconds grace) {
     s.jobs.stops_at.store(end, std::memory_order_release);
     s.handlers->set_grace_end(end);
     s.paused->stop();
+    s.former->stop();
     s.decisions->stop([&s] {
       const std::lock_guard<std::mutex> lock(s.mutex);
       s.drained = true;

@@ -22,9 +22,12 @@ namespace leveret::core {
 inline constexpr const char* kFactStartOnce = "start_once";
 /// Another one: `transport_limits::keep_finished`, in seconds.
 inline constexpr const char* kFactKeepFinished = "keep_finished";
+/// Another one: `worker_options::application`.
+inline constexpr const char* kFactApplication = "application";
 
 struct worker_options {
   std::string url;
+  std::string application;  ///< whose former queues it reads (former_queues.hpp); empty: it neither notes nor reads any
   std::vector<std::string> queues;  ///< empty: those of the registered tasks
   /// Queues whose ordered queues (ordered.hpp) are consumed too.
   std::vector<std::string> ordered;

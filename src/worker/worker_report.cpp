@@ -48,7 +48,14 @@ std::string worker_report(const worker_facts& facts) {
   (void)out.key("queues");
   out.begin_array();
   for (const std::string& queue : facts.queues) out.string_lossy(queue);
+  for (const std::string& queue : facts.former_queues) out.string_lossy(queue);
   out.end_array();
+  if (!facts.former_queues.empty()) {
+    (void)out.key("former_queues");
+    out.begin_array();
+    for (const std::string& queue : facts.former_queues) out.string_lossy(queue);
+    out.end_array();
+  }
   text("tasks", facts.tasks);
   number("threads", facts.threads);
   (void)out.key("started");

@@ -50,8 +50,9 @@ struct worker_facts {
   tally counts;
   std::vector<running_job> running;
   std::vector<held_jobs> held;
-  bool marks_begins = false;  ///< on a broker where other workers may not (message/crashes.hpp)
-  std::string measures;       ///< JSON
+  bool marks_begins = false;               ///< on a broker where other workers may not (message/crashes.hpp)
+  std::string measures;                    ///< JSON
+  std::vector<std::string> former_queues;  ///< it reads these too (former_queues.hpp)
 };
 
 /// A JSON object. docs/json-output.md has its schema (`leveret inspect workers --json`).

@@ -126,6 +126,9 @@ class Broker:
 class Worker:
     """A `leveret worker` process. Its standard error is kept in `log`."""
 
+    started = 0
+    """How many this program has started."""
+
     def __init__(
         self,
         plugin: Path | str,
@@ -135,6 +138,7 @@ class Worker:
         cwd: Path | None = None,
     ) -> None:
         """Start it and wait for the last line of its banner, which it prints once it consumes."""
+        Worker.started += 1
         command = [str(LEVERET), "worker", str(plugin), *words, "--json"]
         self.process = subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment, cwd=cwd

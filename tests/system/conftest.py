@@ -6,21 +6,38 @@ import uuid
 from typing import TYPE_CHECKING
 
 import pytest
+from leveret import _core
 from support.compiled import compiled
 from support.paths import PLUGINS, PROGRAMS
-from support.processes import Broker
+from support.processes import PATIENCE, Broker, Worker
 from support.rabbitmq_node import RabbitNode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+_shared_urls: list[str] = []
+
 
 @pytest.fixture(scope="session")
 def node() -> Iterator[RabbitNode]:
     """A RabbitMQ node for the whole run; each test has a queue of its own."""
     with RabbitNode() as running:
+        _shared_urls.append(running.url)
         yield running
+
+
+@pytest.fixture(autouse=True)
+def _forget_declared_queues(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Keeps later workers on the shared node from taking a test's queues for former queues of their tasks."""
+    before = Worker.started
+    yield
+    had_workers = Worker.started > before or request.path.parent.name == "schedules"  # those start their own
+    for url in _shared_urls if had_workers and "node" in request.fixturenames else ():
+        client = _core.Client(url, PATIENCE, 65536)
+        if notes := [(name, None) for name, value, _ in client.facts(0)[2] if value and name.startswith("declared/")]:
+            client.set_facts(notes)
+        client.close(PATIENCE)
 
 
 @pytest.fixture(scope="session")

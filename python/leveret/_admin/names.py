@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 
 __all__ = [
+    "as_reported",
     "dead_queue",
     "is_notice",
     "is_ordered",
@@ -38,6 +39,11 @@ def main_queue(name: str) -> str:
 def ordered_queue(name: str, shard: int) -> str:
     """Return one of the parts for jobs with an ordering key."""
     return f"{name}.ordered.{shard}"
+
+
+def as_reported(name: str) -> str:
+    """Return the name under which workers report a part of a queue. They may read a queue without its ordered jobs."""
+    return main_queue(name) + (".ordered.*" if is_ordered(name) or name.endswith("*") else "")
 
 
 def is_ordered(name: str) -> bool:

@@ -19,6 +19,7 @@ from leveret._handlers.observers import flush
 from leveret._jobs.connection import Connection
 from leveret._programs.app_settings import Reporter, SettingsChanged, load_apps
 from leveret._programs.loading import is_app
+from leveret._tasks.middleware import outermost_package
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.registry import has_schedules, ordered_queues
 from leveret._tasks.spec import spec_of
@@ -133,6 +134,12 @@ def _start_once(apps: Sequence[AnyApp]) -> list[str]:
     return sorted({task.queue for task in tasks if spec_of(task).settings.max_crashes == 1})
 
 
+def _application(app: Any) -> str:
+    """Return an app's name, or else the package of its first task. As `application_of`, which imports too much."""
+    packages = (outermost_package(str(spec_of(task).function.__module__)) for task in app.tasks.values())
+    return app._name or next(packages, "")  # noqa: SLF001 - not for users
+
+
 def _instrument() -> None:
     """Set up OpenTelemetry as `opentelemetry-instrument` did in the worker. Its older versions leave that to us."""
     if "leveret.otel" not in sys.modules:
@@ -182,6 +189,8 @@ def _tell_facts(child: PoolChild, apps: Sequence[AnyApp], handlers: Handlers) ->
     """Tell the worker what it must know of its apps."""
     _agree_on_broker(child, apps)
     _agree_on_records(child, apps)
+    if apps:
+        child.tell("application", _application(apps[0]))
     for fact, queues in (
         ("ordered", ordered_queues(*apps)),
         ("ended", getattr(handlers, "ended_queues", ())),

@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 from leveret._admin.brokers import abilities
-from leveret._admin.names import is_notice, main_queue
+from leveret._admin.names import as_reported, is_notice, main_queue
 from leveret._admin.queue_notes import notes_of
 from leveret._admin.queues import known_queues, maybe, with_pauses
 from leveret._admin.wording import first_of
@@ -34,9 +34,9 @@ def status(url: str, named: Sequence[str]) -> tuple[str, str]:
     try:
         found, left_out = noted_queues(client, named)
         idle = [queue for queue in with_pauses(client, found) if queue.waiting and queue.consumers == 0]
-        unread = {main_queue(queue.name) for queue in idle if not queue.paused}
+        unread = {as_reported(queue.name) for queue in idle if not queue.paused}
         if unread:  # a busy worker may have stopped consuming for a moment
-            unread.difference_update(*(worker.main_queues for worker in workers(client)))
+            unread.difference_update(*(map(as_reported, worker.queues) for worker in workers(client)))
     except Error as error:  # a role that only sends needs no right to count
         return "ok", f"not checked: {error}"
     finally:
@@ -45,9 +45,10 @@ def status(url: str, named: Sequence[str]) -> tuple[str, str]:
     if not unread:
         return "ok", f"no jobs wait without a worker{rest}"
     names = sorted(unread)
+    option = "--ordered" if names[0].endswith("*") else "--queue"
     return "warning", (
         f"jobs wait in {first_of(names, _NAMED)}, which no worker reads; start one by "
-        f"{worker_command('--queue', names[0])}, and see that the app imports the module of their tasks{rest}"
+        f"{worker_command(option, main_queue(names[0]))}, and see that the app imports the module of their tasks{rest}"
     )
 
 

@@ -104,7 +104,7 @@ def _start_again(variables: list[str]) -> int:
     envvar="LEVERET_QUEUE",
     metavar="QUEUE",
     callback=_common.names,
-    help="The queues to read: a,b or repeated. Default: the queues of the tasks.",
+    help="The queues to read: a,b or repeated. Default: the queues of the tasks, and their former ones.",
 )
 @click.option(
     "--processes",

@@ -1,0 +1,156 @@
+"""What a deployment does to waiting jobs: the table of docs/deployment.md, row by row."""
+
+import json
+import re
+import sys
+import textwrap
+import types
+import uuid
+from contextlib import ExitStack
+from urllib.parse import quote
+
+import leveret
+import pytest
+from leveret.cli import _unread_check
+from support.paths import ROOT
+from support.processes import PATIENCE, Worker, until
+from support.processes import leveret as command
+
+LONG = pytest.mark.long("starts the workers of several versions")
+WITH_STORES = ["sqlite", *(pytest.param(each, marks=pytest.mark.nightly) for each in ("postgresql", "rabbitmq+store"))]
+EACH_BROKER = pytest.mark.parametrize("site", [*WITH_STORES, pytest.param("rabbitmq", marks=LONG)], indirect=True)
+TESTED = set()
+
+
+def row(change):
+    """Say which row of the table a test belongs to."""
+    TESTED.add(change)
+    return lambda test: test
+
+
+@pytest.fixture
+def site(request, url_on, tmp_path, monkeypatch):
+    """Returns a function that makes a version of an application from the code of its tasks."""
+    broker = getattr(request, "param", "sqlite")
+    url = request.getfixturevalue("node").add_vhost(uuid.uuid4().hex) if "rabbitmq" in broker else url_on(broker)
+    url += f"?results={quote(url_on('sqlite'), safe='')}" if broker.endswith("+store") else ""
+    monkeypatch.chdir(tmp_path)
+
+    def version(code, name="shop"):
+        module = types.ModuleType(f"version_{uuid.uuid4().hex}")
+        code = f"import time, leveret\napp = leveret.App({url!r}, name={name!r})\n{textwrap.dedent(code)}"
+        (tmp_path / f"{module.__name__}.py").write_text(code)
+        monkeypatch.setitem(sys.modules, module.__name__, module)
+        exec(code, vars(module))  # noqa: S102 - the test's own code
+        module.url = url
+        apps.enter_context(module.app)
+        return module
+
+    with ExitStack() as apps:
+        yield version
+
+
+def mail(settings="", parameters="to", body="return to"):
+    return f"@app.task({settings})\ndef mail({parameters}): {body}\n"
+
+
+def start(version, *words):
+    return Worker(f"{version.__name__}:app", "--threads", "1", *words)
+
+
+def burst(version, *words):
+    """Run a worker until its queues are empty, and return how many jobs have succeeded."""
+    with start(version, "--burst", *words) as worker:
+        return worker.summary()["succeeded"]
+
+
+def test_each_row_of_the_table_has_a_test():
+    table = (ROOT / "docs/deployment.md").read_text().partition("| change |")[2]
+    assert set(re.findall(r"^\| (.+?) \|", table, re.MULTILINE)) - {"---"} == TESTED
+
+
+@row("a task is added")
+@row("a task is removed or renamed")
+def test_a_job_waits_for_a_version_that_has_its_task(site):
+    knowing, other = site(mail()), site(mail("name='other'"))
+    job = knowing.mail.send("ann")
+    assert other.app.worker().run_until_idle(PATIENCE).returned
+    with knowing.app.worker():
+        assert job.result(PATIENCE) == "ann"
+
+
+@row("a task gets another queue")
+@EACH_BROKER
+def test_jobs_in_a_former_queue_run_but_not_those_in_a_queue_that_a_send_chose(site):
+    old, new = site(mail("queue='old'")), site(mail("queue='new'"))
+    burst(old)
+    old.mail.options(queue="apart").send("eve")
+    for options in ({}, {"priority": "high"}, {"shards": 2}, {"shards": 2}):
+        old.mail.options(**options).send("ann")
+    assert burst(new) == 4
+
+
+@LONG
+@pytest.mark.parametrize("site", WITH_STORES, indirect=True)
+def test_a_job_in_a_former_queue_does_not_keep_its_unique_key(site):
+    old, new = (site(mail(f"queue={queue!r}, unique_until='end', limit=leveret.at_most(1)")) for queue in "ab")
+    burst(old)
+    old.mail.send("ann")
+    assert new.mail.send("ann").duplicate
+    assert burst(new) == 1
+    assert not new.mail.send("ann").duplicate
+
+
+@pytest.mark.nightly("a worker that reads a former queue looks again after a minute")
+@EACH_BROKER
+def test_a_former_queue_is_read_only_while_no_running_worker_declares_it(site):
+    old, new = (site(mail(f"queue={queue!r}", "", f"return {queue!r}")) for queue in ("old", "new"))
+
+    def former():
+        reports = json.loads(command("inspect", "workers", "--json", "--url", old.url).stdout)["workers"]
+        return [queue for each in reports for queue in each.get("former_queues", ())]
+
+    with start(old) as first, start(new):
+        assert {old.mail.send().result(PATIENCE) for _ in range(30)} == {"old"}
+        first.stop()
+        assert old.mail.send().result(PATIENCE) == "new"
+        until(lambda: former() == ["old"], "the worker reports the queue")
+        with start(old):
+            until(lambda: not former(), "the worker has given up the queue")
+            assert {old.mail.send().result(PATIENCE) for _ in range(30)} == {"old"}
+
+
+@LONG
+def test_a_former_queue_is_left_alone_with_given_queues_and_among_applications(site):
+    old, new = site(mail("queue='old'")), site(mail("queue='new'"))
+    burst(old)
+    old.mail.send("ann")
+    assert burst(new, "--queue", "new") == 0
+    assert burst(site(mail("queue='new'"), name="blog")) == 0
+    burst(site(mail("queue='old'"), name="blog"), "--queue", "other")
+    assert burst(new) == 0
+
+
+@row("`ordered=True` is removed")
+@pytest.mark.parametrize("site", WITH_STORES, indirect=True)
+def test_ordered_jobs_run_after_their_task_is_no_longer_ordered(site):
+    old, new = site(mail("ordered=True, key='to'")), site(mail(body="return time.monotonic()"))
+    burst(old)
+    jobs = [old.mail.send("ann") for _ in range(5)]
+    with new.app.worker():
+        new.mail.send("bob").result(PATIENCE)
+        until(lambda: "--ordered default" in _unread_check.status(new.url, [])[1], "doctor names the jobs")
+    with start(new, "--queue", "default"):
+        times = [job.result(PATIENCE) for job in jobs]
+    assert times == sorted(times)
+
+
+@row("the last task of a queue is removed")
+@pytest.mark.parametrize("site", WITH_STORES, indirect=True)
+def test_jobs_that_no_version_reads_are_named(site):
+    old, new = site(mail("queue='old', priority='low'")), site(mail("name='other'"))
+    burst(old)
+    old.mail.send("ann")
+    with start(new) as worker:
+        worker.wait_log('queue_not_read jobs wait in "old"')
+        assert _unread_check.status(new.url, [])[1].startswith("jobs wait in old,")
