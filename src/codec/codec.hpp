@@ -63,6 +63,7 @@ struct decoded_job {
   std::string_view id;  ///< explicit id; empty: `<message id>/<line>`; foreign: the label as text
   std::uint32_t retry_count = 0;
   std::optional<std::int32_t> max_retries;
+  bool retries_of_task = false;             ///< `max_retries` is from the sender's declaration; undefined without that
   std::optional<std::int64_t> deadline_ms;  ///< relative: the attempt should end within this time
   /// Its process is killed after this time. Otherwise the task's limit applies.
   std::optional<std::int64_t> hard_limit_ms;
@@ -77,6 +78,10 @@ struct decoded_job {
   std::optional<leveret_value> headers;
 
   [[nodiscard]] bool has_whole() const noexcept { return whole.document != nullptr; }
+  /// The job's limit of retries in a worker whose task has this one. -1: none.
+  [[nodiscard]] std::int32_t retries_with(std::int32_t of_task) const noexcept {
+    return retries_of_task && of_task >= 0 ? -1 : max_retries.value_or(-1);
+  }
   /// The task that runs the job in a worker with this default task, which may be empty.
   [[nodiscard]] std::string_view task_with(std::string_view default_task) const noexcept {
     return has_whole() && !default_task.empty() ? default_task : task;

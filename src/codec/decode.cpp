@@ -62,13 +62,27 @@ enum field : std::size_t {
   kThen,
   kHeaders,
   kForeignObject,
+  kRetriesOfTask,
   kFieldCount,
   kUnknown = kFieldCount
 };
-constexpr std::string_view kFieldNames[kFieldCount] = {"task",          "id",          "args",        "kwargs",
-                                                       "retry_count",   "max_retries", "deadline_ms", "hard_limit_ms",
-                                                       "soft_limit_ms", "errors",      "expires_at",  "value_types",
-                                                       "key",           "then",        "headers",     "foreign_object"};
+constexpr std::string_view kFieldNames[kFieldCount] = {"task",
+                                                       "id",
+                                                       "args",
+                                                       "kwargs",
+                                                       "retry_count",
+                                                       "max_retries",
+                                                       "deadline_ms",
+                                                       "hard_limit_ms",
+                                                       "soft_limit_ms",
+                                                       "errors",
+                                                       "expires_at",
+                                                       "value_types",
+                                                       "key",
+                                                       "then",
+                                                       "headers",
+                                                       "foreign_object",
+                                                       "retries_of_task"};
 constexpr std::uint32_t bit(field f) noexcept { return std::uint32_t{1} << f; }
 
 field find_field(std::string_view key) noexcept {
@@ -95,6 +109,8 @@ field find_field(std::string_view key) noexcept {
       return key == "hard_limit_ms" ? kHardLimitMs : key == "soft_limit_ms" ? kSoftLimitMs : kUnknown;
     case 14:
       return key == "foreign_object" ? kForeignObject : kUnknown;
+    case 15:
+      return key == "retries_of_task" ? kRetriesOfTask : kUnknown;
     default:
       return kUnknown;
   }
@@ -424,6 +440,7 @@ bool line_codec::state::read_rare_fields(const tape& nodes, decoded_job& out, re
       return bad(kMaxRetries, "an integer from 0 to 2147483647", why);
     }
     out.max_retries = static_cast<std::int32_t>(number);
+    out.retries_of_task = has(kRetriesOfTask) && nodes.type(values[kRetriesOfTask]) == 't';
   }
   if (has(kDeadlineMs)) {
     if (!read_integer(nodes, values[kDeadlineMs], 1, kMaxDeadlineMs, number)) {

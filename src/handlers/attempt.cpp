@@ -334,6 +334,7 @@ std::string_view attempt_runner::id_of(std::uint32_t number) {
 
 /// For failures, and for handlers that continue without their thread. Most lines do not need it.
 running_attempt attempt_runner::current() const {
+  const std::int32_t of_task = task_ != nullptr ? task_->max_retries : -1;
   return {settings_,
           loop_,
           who_,
@@ -341,8 +342,8 @@ running_attempt attempt_runner::current() const {
           task_name(),
           frame_.line,
           job_.retry_count,
-          job_.max_retries.value_or(-1),
-          task_ != nullptr ? task_->max_retries : -1,
+          job_.retries_with(of_task),
+          of_task,
           job_.expires_at,
           started_};
 }
@@ -525,9 +526,9 @@ line_returner::charged line_returner::charge(const message& m, std::string_view 
   const std::uint32_t retry_count = readable ? job_.retry_count : 0;
   const std::string_view name = readable ? job_.task_with(settings.default_task) : std::string_view();
   const registered_task* task = settings.tasks->find(name);
+  const std::int32_t of_task = task != nullptr ? task->max_retries : -1;
   const bool again = readable && count_crashes(line) + 1 < max_crashes &&
-                     (kept_step || may_retry(settings.retries, retry_count, job_.max_retries.value_or(-1),
-                                             task != nullptr ? task->max_retries : -1));
+                     (kept_step || may_retry(settings.retries, retry_count, job_.retries_with(of_task), of_task));
   failed_line& f = out.failure;
   f.id = id_;
   f.task = name;

@@ -95,7 +95,7 @@ struct leveret_call {
   /// Whether a failure of this attempt would end the job.
   [[nodiscard]] bool last_attempt() const noexcept {
     return retries == nullptr ||
-           !leveret::core::may_retry(*retries, job->retry_count, job->max_retries.value_or(-1), task_retries);
+           !leveret::core::may_retry(*retries, job->retry_count, job->retries_with(task_retries), task_retries);
   }
   void reset() {
     result.clear();

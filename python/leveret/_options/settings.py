@@ -52,17 +52,19 @@ class Settings(NamedTuple):
     priority: Priority = "normal"
     headers: Mapping[str, Any] = NO_HEADERS
     """Values that travel with the jobs."""
+    retries_of_task: bool = False
+    """Whether `max_retries` is from a declaration and not from a send. A worker then prefers its own task's."""
     transaction: Transaction | None = None
     """It stays the last one: see `Spec.find_route`."""
 
     def declared(self) -> Settings:
         """Return these settings as those of a task. Raises TypeError if `transaction` is not a connection."""
         if self.transaction is None:
-            return self
+            return self._replace(retries_of_task=True)
         from leveret._base.drivers import driver_class
 
         driver_class(self.transaction.given)
-        return self._replace(transaction=self.transaction._replace(required=False))
+        return self._replace(retries_of_task=True, transaction=self.transaction._replace(required=False))
 
     def key_of(self, task: str) -> KeyOf:
         """Return the function that gives a job's ordering key. Raises ValueError if there is none."""
@@ -109,6 +111,7 @@ class Settings(NamedTuple):
         fields = {
             "retry_count": self.retry_count,
             "max_retries": self.max_retries,
+            "retries_of_task": True if self.retries_of_task and self.max_retries is not None else None,
             "deadline_ms": self.deadline_ms,
             "hard_limit_ms": self.hard_limit_ms,
             "soft_limit_ms": self.soft_limit_ms,
@@ -131,6 +134,7 @@ class Settings(NamedTuple):
             changes["at_ms"] = None
         elif "at_ms" in changes:
             changes["delay_ms"] = 0
+        changes["retries_of_task"] = self.retries_of_task and "max_retries" not in changes
         if "queue" in changes:
             changes.setdefault("shards", 1)
         if once != (None, None, None):

@@ -32,6 +32,7 @@ OPTIONAL: Final = (
     "args",
     "kwargs",
     "max_retries",
+    "retries_of_task",
     "deadline_ms",
     "hard_limit_ms",
     "soft_limit_ms",

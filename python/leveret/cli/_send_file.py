@@ -171,6 +171,8 @@ class _Job(NamedTuple):
         args, kwargs = (
             msgspec.json.decode(members.pop(name, none)) for name, none in (("args", b"[]"), ("kwargs", b"{}"))
         )
+        if "max_retries" in members:
+            members.setdefault("retries_of_task", msgspec.Raw(b"false"))
         if "headers" in members:
             sender = sender.options(headers=msgspec.json.decode(members.pop("headers")))
         if "id" in members and b"/" not in bytes(members["id"]):  # with a slash it is copied from an earlier job

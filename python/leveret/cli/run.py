@@ -124,7 +124,7 @@ def _run(app: App | None, plugins: Sequence[str], job: str, line: dict[str, Any]
     if task not in known:
         raise ValueError(f'there is no task "{task}" here; there are: {", ".join(sorted(known)) or "none"}')
     message = job.rpartition("/")[0]
-    line["max_retries"] = 0
+    line |= {"max_retries": 0, "retries_of_task": False}
     app = app or App()
     # The end is printed by itself, so the log has only what the handler writes.
     with Engine(app, queues=[_QUEUE], plugins=plugins, log_level="task") as engine:

@@ -130,6 +130,8 @@ class LeveretBackend(BaseTaskBackend):
         app, at = site_app(), task.run_after
         args, kwargs, headers = plain(args), plain(kwargs), header_of(task)
         options: Any = {name: value for name, value in self._settings.items() if name in SendOptions.__optional_keys__}
+        if task.backend == _tasks[mark_of(task.module_path)].backend:
+            del options["max_retries"]  # it is the task's own, which a deployment may change
         sender = app.tasks[task.module_path].options(
             queue=str(task.queue_name),
             priority="high" if task.priority > 0 else "low" if task.priority < 0 else "normal",

@@ -110,7 +110,8 @@ def test_the_members_of_a_line_and_the_options_win_over_the_task(send) -> None:
         {"task": "resize", "args": ["b"], "max_retries": None},
     ]
     assert send(jobs, "--queue", "other")["queue"] == "other"
-    assert [(job["max_retries"], job.get("id")) for job in waiting("other")] == [(1, "file-1/1"), (7, None)]
+    found = [(job["max_retries"], job["retries_of_task"], job.get("id")) for job in waiting("other")]
+    assert found == [(1, False, "file-1/1"), (7, True, None)]
 
 
 def test_wrong_arguments_are_named_by_their_line_and_nothing_is_sent(send, tmp_path) -> None:

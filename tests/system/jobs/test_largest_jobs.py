@@ -48,7 +48,7 @@ def test_a_large_job_is_retried_dies_is_replayed_and_ends_with_a_large_result(br
             raise ConnectionError("not yet")
         return "y" * (size - 2)
 
-    text = "x" * (size - len('{"task":"work","args":[""],"retry_count":0,"max_retries":2}'))
+    text = "x" * (size - len('{"task":"work","args":[""],"retry_count":0,"max_retries":2,"retries_of_task":true}'))
     with app, app.worker():
         heard.failures = 1
         job = work.send(text)

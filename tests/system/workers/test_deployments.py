@@ -154,3 +154,49 @@ def test_jobs_that_no_version_reads_are_named(site):
     with start(new) as worker:
         worker.wait_log('queue_not_read jobs wait in "old"')
         assert _unread_check.status(new.url, [])[1].startswith("jobs wait in old,")
+
+
+def death(job):
+    with pytest.raises(leveret.JobDead) as caught:
+        job.result(PATIENCE)
+    return caught.value
+
+
+@row("`max_retries` changes")
+@pytest.mark.parametrize(("new", "of_send", "attempts"), [(0, None, 1), (2, None, 3), (None, None, 2), (0, 1, 2)])
+def test_a_job_follows_the_retries_of_its_send_or_else_of_the_newest_task(site, new, of_send, attempts):
+    job = site(mail("max_retries=1")).mail.options(max_retries=of_send, priority="low").send("ann")
+    fail = "raise OSError(f'last: {leveret.current_job().last_attempt}')"
+    with site(mail(f"max_retries={new}, backoff=lambda _: 0", body=fail)).app.worker():
+        dead = death(job)
+    assert (dead.attempts, "last: True" in dead.error) == (attempts, True)
+
+
+@LONG
+def test_a_replayed_job_that_crashes_follows_the_new_retries(site):
+    old = site(mail("max_retries=10", body="raise leveret.Reject('not yet')"))
+    job = old.mail.send("ann")
+    old.app.worker().run_until_idle(PATIENCE)
+    command("dead", "replay", job.id, "--yes", "--url", old.url, "--queue", "default")
+    with start(site(mail("max_retries=0", body="import os; os._exit(3)")), "--burst") as worker:
+        counts = worker.summary()
+    assert (counts["retried"], counts["dead"]) == (0, 1)
+
+
+@row("`backoff`, `retry_on`, `reject_on` or a time limit changes")
+@pytest.mark.parametrize(
+    ("setting", "attempts"), [("backoff=lambda _: 0", 2), ("retry_on=KeyError", 1), ("reject_on=Exception", 1)]
+)
+def test_a_job_is_run_as_the_new_task_says(site, setting, attempts):
+    job = site(mail("soft_limit=3600, backoff=lambda _: 3600")).mail.send("ann")
+    with site(mail(f"max_retries=1, soft_limit=0.01, {setting}", body="\n while True: time.sleep(0.001)")).app.worker():
+        assert death(job).attempts == attempts
+
+
+@row("`expires`, `ignore_result` or `max_crashes` changes")
+@LONG
+def test_a_job_keeps_how_it_was_sent(site):
+    job = site(mail("max_crashes=1")).mail.send("ann")
+    with start(site(mail("max_crashes=3, expires=0.001, ignore_result=True", body="import os; os._exit(3)"))):
+        dead = death(job)
+    assert (dead.reason, dead.attempts) == ("crashed", 1)
