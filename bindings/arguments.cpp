@@ -170,11 +170,13 @@ PyObject* binder::make_typed(const parameter_in& p, const leveret_argument& valu
     if (!types_.is_valid()) {
       const std::string json = core::to_json(*job_.value_types);
       types_ = typed.attr("parse")(nb::bytes(json.data(), json.size()));
+      names_class_ = json.find(R"(["class",)") != std::string::npos;
     }
     const nb::object type = types_.attr("get")(list, nb::dict()).attr("get")(place);
     if (type.is_none()) return make(p, value);
     const std::string json = core::to_json(value.value);
-    return typed.attr("read")(nb::bytes(json.data(), json.size()), type, p.decode).release().ptr();
+    const nb::bytes bytes(json.data(), json.size());
+    return with_fields_checked(p, bytes, typed.attr("read")(bytes, type, p.decode).release().ptr(), names_class_);
   } catch (nb::python_error& wrong) {  // the text of another program is this job's own error
     wrong.restore();
     return nullptr;
@@ -217,9 +219,26 @@ PyObject* binder::make(const parameter_in& p, const leveret_argument& value) {
   const std::string json = core::to_json(value.value);
   const nb::object bytes = nb::steal(PyBytes_FromStringAndSize(json.data(), static_cast<Py_ssize_t>(json.size())));
   if (!bytes.is_valid()) return nullptr;
-  if (!core::has_packed_array(json)) return call_one(p.decode, bytes);
+  if (!core::has_packed_array(json)) return with_fields_checked(p, bytes, call_one(p.decode, bytes));
   const nb::object read = nb::module_::import_("leveret._types.type_tags").attr("read_packed");
-  return PyObject_CallFunctionObjArgs(read.ptr(), bytes.ptr(), p.decode.ptr(), nullptr);
+  return with_fields_checked(p, bytes, PyObject_CallFunctionObjArgs(read.ptr(), bytes.ptr(), p.decode.ptr(), nullptr));
+}
+
+PyObject* binder::with_fields_checked(const parameter_in& p, nb::handle json, PyObject* made, bool names_class) const {
+  // The handler of another program's objects takes only the keys that it needs.
+  if (made == nullptr || job_.has_whole() || (p.quick_check.is_none() && !names_class)) return made;
+  const auto module = [] { return nb::module_::import_("leveret._types.dropped_fields"); };
+  try {
+    if (!p.quick_check.is_valid()) {
+      p.quick_check = nb::none();  // it stays so if the annotation has no check
+      p.quick_check = module().attr("quick_check")(p.decode);
+    }
+    if (!names_class && (p.quick_check.is_none() || nb::steal(call_one(p.quick_check, json)).is_valid())) return made;
+    PyErr_Clear();
+    module().attr("name_dropped")(text(handler_.name), p.name_object, json, nb::handle(made));
+  } catch (const nb::python_error&) {  // NOLINT(bugprone-empty-catch): a class's own code may raise; the job still runs
+  }
+  return made;
 }
 
 bool binder::mismatched(const std::string& place) {

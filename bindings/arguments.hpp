@@ -34,6 +34,7 @@ struct parameter_in {
   std::uint8_t mask = 0;
   nb::object decode;  ///< callable(bytes) -> value
   bool required = true;
+  mutable nb::object quick_check;  ///< of leveret._types.dropped_fields, after its first use
 };
 
 struct python_handler {
@@ -131,13 +132,17 @@ class binder {
   /// As `make`, for jobs with `value_types`: the type of this value is under `place` in the object `list`.
   [[nodiscard]] PyObject* make_typed(const parameter_in& p, const leveret_argument& value, const char* list,
                                      const nb::object& place);
+  /// Logs the fields of `json` that `made` lacks, and returns `made`, which may be null. With `names_class`, the job's
+  /// types may have chosen another class than the annotation.
+  PyObject* with_fields_checked(const parameter_in& p, nb::handle json, PyObject* made, bool names_class = false) const;
 
   const python_handler& handler_;
   const core::decoded_job& job_;
   argument_list& out_;
   std::size_t positional_ = 0;
   std::size_t keywords_ = 0;
-  nb::object types_;  ///< the job's `value_types`, a dict, after the first use
+  nb::object types_;          ///< the job's `value_types`, a dict, after the first use
+  bool names_class_ = false;  ///< they name a class
   nb::object names_;
   std::string why_;
 };

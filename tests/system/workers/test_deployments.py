@@ -200,3 +200,57 @@ def test_a_job_keeps_how_it_was_sent(site):
     with start(site(mail("max_crashes=3, expires=0.001, ignore_result=True", body="import os; os._exit(3)"))):
         dead = death(job)
     assert (dead.reason, dead.attempts) == ("crashed", 1)
+
+
+CLEANUP = """
+import dataclasses, datetime, typing, msgspec, pydantic
+{head}
+    days: int
+    more: typing.Any
+    {field}
+@dataclasses.dataclass
+class Plan:
+    first: Cleanup | None = None
+    then: "Plan | None" = None
+@app.task(name="{name}")
+def clean(what: {annotation}): ...
+def send(more=None, **given):
+    one = Cleanup(days=17, more=more, **given)
+    return clean.send({value})
+"""
+DATACLASS = "@dataclasses.dataclass\nclass Cleanup:"
+
+
+@row("a class of an argument gets or loses a field with a default")
+@pytest.mark.parametrize("more", [{"any": 1}, (1, 2)], ids=["plain", "with types"])
+@pytest.mark.parametrize(
+    "case",
+    [
+        (DATACLASS, "Cleanup", "one"),
+        (DATACLASS, "dict[int, list[Cleanup | None]]", "{1: [None, one]}"),
+        (DATACLASS, "tuple[int, Cleanup]", "(1, one)"),
+        (DATACLASS, "Plan", "Plan(then=Plan(one))"),
+        (DATACLASS, "Cleanup | list[Cleanup]", "[one]"),
+        ("class Cleanup(pydantic.BaseModel):", "Cleanup", "one"),
+        ("class Cleanup(msgspec.Struct, tag=True):", "Cleanup", "one"),
+        ("class Cleanup(typing.TypedDict, total=False):", "Cleanup", "one"),
+    ],
+)
+@pytest.mark.parametrize("site", ["memory"], indirect=True)
+def test_a_dropped_field_is_named_once_and_its_job_runs(site, caplog, case, more):
+    head, annotation, value = case
+    parts = {"head": head, "annotation": annotation, "value": value, "name": uuid.uuid4().hex}
+    old, new = (site(CLEANUP.format(field=field, **parts)) for field in ("", "only_count: bool = False"))
+
+    def warnings():
+        return [each.getMessage() for each in caplog.records if getattr(each, "event", "") == "field_dropped"]
+
+    with new.app.worker():
+        old.send(more).result(PATIENCE)
+        new.send(more, only_count=True).result(PATIENCE)
+    assert not warnings()
+    with old.app.worker():
+        for _ in range(2):
+            new.send(more, only_count=True).result(PATIENCE)
+    (text,) = warnings()
+    assert """without the field 'only_count' of their argument "what",""" in text
