@@ -79,6 +79,7 @@ bool binder::take_positional() {
     } else if (handler_.var_positional) {
       p = &*handler_.var_positional;
     } else {
+      lacks_parameter_ = true;
       return refuse("args: expected at most " + std::to_string(known) + ", got " + std::to_string(given));
     }
     PyObject* made =
@@ -105,6 +106,7 @@ bool binder::take_named(leveret_value object) {
       std::size_t position = 0;
       const parameter_in* p = find(name, position);
       if (p == nullptr && job_.has_whole()) continue;
+      lacks_parameter_ = p == nullptr;
       if (p == nullptr) return refuse("kwargs." + std::string(name) + ": there is no such argument");
       if (position < positional_) {
         return refuse("kwargs." + std::string(name) + ": given in args[" + std::to_string(position) + "] already");

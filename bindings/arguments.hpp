@@ -117,6 +117,8 @@ class binder {
   [[nodiscard]] std::size_t positional() const noexcept { return positional_; }
   [[nodiscard]] PyObject* names() const noexcept { return names_.ptr(); }
   [[nodiscard]] const std::string& why() const noexcept { return why_; }
+  /// Whether the reason is an argument for which the function has no parameter.
+  [[nodiscard]] bool lacks_parameter() const noexcept { return lacks_parameter_; }
 
  private:
   [[nodiscard]] bool refuse(std::string why);
@@ -145,6 +147,7 @@ class binder {
   bool names_class_ = false;  ///< they name a class
   nb::object names_;
   std::string why_;
+  bool lacks_parameter_ = false;
 };
 
 }  // namespace leveret::bindings

@@ -418,7 +418,10 @@ leveret_outcome defer(const python_handler& handler, leveret_call* frame, job_sc
 leveret_outcome run(const python_handler& handler, leveret_call* frame) {
   argument_list arguments;
   binder bound(handler, *frame->job, arguments);
-  if (!bound.bind()) return fail_for_good(handler, frame, LEVERET_BAD_ARGUMENTS, bound.why());
+  if (!bound.bind()) {
+    if (bound.lacks_parameter() && frame->deferring->leave_to_other_version(bound.why())) return LEVERET_FAILED;
+    return fail_for_good(handler, frame, LEVERET_BAD_ARGUMENTS, bound.why());
+  }
 
   running_job job{frame, &handler, &arguments, &bound, nullptr};
   job_scope scope(handler, job);

@@ -51,6 +51,7 @@ struct line_writer::call {
   encoder enc;
   std::string arg_types;    ///< members of `value_types`, each followed by a comma
   std::string kwarg_types;  ///< the same for keyword arguments
+  bool has_optional = false;
 
   [[nodiscard]] PyObject* arg(std::size_t i) const { return NB_TUPLE_GET_ITEM(args, static_cast<Py_ssize_t>(i)); }
   [[gnu::noinline]] void append_types() const {
@@ -97,6 +98,7 @@ bool line_writer::write(core::text_buffer& out, PyObject* args, PyObject* kwargs
     out.truncate(start);
     return false;
   }
+  if (c.has_optional && sig_->marks) out.append(R"(,"checked":true)");
   if (!c.arg_types.empty() || !c.kwarg_types.empty()) c.append_types();
   if (fields != nullptr && !write_fields(out, fields)) {
     out.truncate(start);
@@ -145,6 +147,7 @@ bool line_writer::refuse_value(const call& c, const place& where) const {
 
 bool line_writer::write_value(call& c, const parameter& p, PyObject* value, const place& where) const {
   const std::size_t start = c.out.size();
+  c.has_optional = c.has_optional || !p.required;
   const bool exact = (p.mask & mask_of(value)) != 0;
   nb::object type;
   if (!(exact ? c.enc.write(value, 3) : c.enc.write_described(value, 3, p.types, type))) {
@@ -282,13 +285,14 @@ void init_signature(nb::module_& m) {
   nb::class_<signature>(m, "Signature", "A task's signature, compiled by leveret._types.signature.")
       .def(
           "__init__",
-          [](signature* self, const std::string& task, bool native, const nb::object& to_builtins) {
+          [](signature* self, const std::string& task, bool native, const nb::object& to_builtins, bool marks) {
             new (self) signature();
             self->task = task;
             self->native = native;
+            self->marks = marks;
             self->to_builtins = to_builtins;
           },
-          nb::arg("task"), nb::arg("native"), nb::arg("to_builtins"))
+          nb::arg("task"), nb::arg("native"), nb::arg("to_builtins"), nb::arg("marks") = false)
       .def(
           "add",
           [](signature& self, const std::string& kind, const std::string& name, int mask, const nb::object& check,

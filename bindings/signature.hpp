@@ -31,6 +31,7 @@ struct parameter {
 struct signature {
   std::string task;
   bool native = false;  ///< resolve names and defaults here, for handlers in C++
+  bool marks = false;   ///< a call with an optional argument gets `checked` (contracts/README.md)
   std::vector<parameter> positional;
   std::size_t positional_only = 0;  ///< the number of parameters that cannot be given by name
   std::vector<parameter> keyword_only;

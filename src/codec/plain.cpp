@@ -11,6 +11,7 @@ namespace {
 static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "the first of eight bytes is the lowest");
 
 constexpr char kArgsKey[] = R"(,"args":[)";
+constexpr char kChecked[] = R"(,"checked":true)";
 constexpr char kHeadersKey[] = R"(,"headers":{)";
 constexpr char kRetryCountKey[] = R"(,"retry_count":)";
 constexpr char kFirstAttempt[] = R"(,"retry_count":0})";
@@ -244,6 +245,7 @@ bool plain_reader::read(std::string_view line, std::uint64_t* words, std::uint8_
   if (out.args) {
     if (!read_arguments(from, writer(words, strings))) return false;
     if (from.take_end(kFirstAttempt)) return true;
+    if (!from.beyond() && from.take(kChecked) && from.take_end(kFirstAttempt)) return true;
     const std::size_t behind = from.taken(line);
     if (from.take(kHeadersKey)) {
       out.headers = behind;

@@ -8,6 +8,7 @@
 #include "base/faults.hpp"
 #include "codec/id_since.hpp"
 #include "codec/progressed.hpp"
+#include "codec/record_lines.hpp"
 #include "message/crashes.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
@@ -385,9 +386,8 @@ inline bool attempt_runner::is_cancelled() const {
 
 [[gnu::noinline]] void attempt_runner::end_unknown(outcome_sink& sink) const {
   const std::string_view name = task_name();
-  const unix_ms since = message_.unknown_since != 0 ? message_.unknown_since : loop_.wall();
   const std::string patience = std::to_string(settings_.unknown_task_patience.count() / 60'000) + " minutes";
-  if (loop_.wall() - since >= settings_.unknown_task_patience.count()) {
+  if (has_waited_enough()) {
     const std::string error =
         job_.foreign
             ? "the object has no \"task\"; name a default task for this queue (--default-task) to run such jobs"
@@ -396,20 +396,35 @@ inline bool attempt_runner::is_cancelled() const {
     current().end_dead(sink, job_.foreign ? kReasonMalformed : kReasonUnknownTask, error, false);
     return;
   }
-  failed_line put_back;
-  put_back.fate = line_fate::put_back;
-  put_back.id = who_.id;
-  put_back.next_retry_count = job_.retry_count;
-  put_back.task = name;
-  if (job_.foreign) {
-    put_back.error =
-        "a JSON object without a task is dead unless a worker starts with --default-task NAME within " + patience;
-    put_back.text = frame_.line;
-  } else {
-    put_back.error = "unknown task \"" + std::string(name) + "\"";
-    put_back.text = rewrite_line(frame_.line, who_.id, job_.retry_count, nullptr);
-  }
-  sink.failed(who_, std::move(put_back), {}, 0);
+  if (!job_.foreign) return put_back(sink, kReasonUnknownTask, "unknown task \"" + std::string(name) + "\"");
+  put_back(sink, kReasonMalformed,
+           "a JSON object without a task is dead unless a worker starts with --default-task NAME within " + patience);
+}
+
+bool attempt_runner::has_waited_enough() const {
+  const unix_ms waited = message_.unknown_since != 0 ? loop_.wall() - message_.unknown_since : 0;
+  return waited >= settings_.unknown_task_patience.count();
+}
+
+void attempt_runner::put_back(outcome_sink& sink, const char* reason, std::string error) const {
+  failed_line line;
+  line.fate = line_fate::put_back;
+  line.id = who_.id;
+  line.next_retry_count = job_.retry_count;
+  line.task = task_name();
+  line.reason = reason;
+  line.error = std::move(error);
+  line.text = job_.foreign ? std::string(frame_.line) : rewrite_line(frame_.line, who_.id, job_.retry_count, nullptr);
+  sink.failed(who_, std::move(line), {}, 0);
+}
+
+// An ordered job would lose its place.
+bool attempt_runner::leave_to_other_version(std::string_view why) {
+  if (!settings_.has_other_versions || is_ordered(message_.queue) || has_waited_enough()) return false;
+  if (member_of(frame_.line, "checked") != "true") return false;
+  put_back(*std::exchange(sink_, nullptr), kReasonBadArguments,
+           "unknown argument of \"" + task_->name + "\" (" + std::string(why) + ")");
+  return true;
 }
 
 [[gnu::noinline]] void attempt_runner::end_failed(outcome_sink& sink, leveret_outcome outcome) const {

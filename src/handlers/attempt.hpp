@@ -31,6 +31,7 @@ struct run_settings {
   job_control* control = nullptr;        ///< null: no job is ever cancelled, and progress is dropped
   std::string worker;                    ///< the worker's name in records
   std::chrono::milliseconds unknown_task_patience{600'000};
+  bool has_other_versions = true;  ///< false: no other worker can come for a job with an unknown argument
   log_sink* log = nullptr;
   std::atomic<bool> stopping{false};
   /// The flag that handlers see. In a child process, it belongs to the worker process.
@@ -43,7 +44,7 @@ enum class line_fate : std::uint8_t {
   retry,        ///< published again after a backoff
   retry_after,  ///< published again after `delay`
   parked,       ///< parked as `wait` says, not counted as an attempt
-  put_back,     ///< this worker does not know the task: published again, not counted as an attempt
+  put_back,     ///< this worker does not know the task or an argument: published again, not counted
   expired,      ///< ended without running, because its time was over
   cancelled,    ///< ended without running, because it was cancelled
   dead
@@ -57,7 +58,7 @@ struct failed_line {
   unix_ms started = 0;  ///< for an ended job: when its last attempt began; 0: unknown
   std::string id;       ///< the job's id
   std::string text;     ///< the line for the next publication, or the dead record
-  std::string reason;   ///< for the log; only for dead jobs
+  std::string reason;   ///< of a dead job, or what a job that is put back would die of
   std::string error;
   std::string task;  ///< if it is known
   job_wait wait;
@@ -150,10 +151,13 @@ class attempt_runner final : deferring {
   void end_refused(std::uint32_t index, outcome_sink& sink);
   void end_cancelled(outcome_sink& sink) const;
   void end_unknown(outcome_sink& sink) const;
+  [[nodiscard]] bool has_waited_enough() const;
+  void put_back(outcome_sink& sink, const char* reason, std::string error) const;
   void end_failed(outcome_sink& sink, leveret_outcome outcome) const;
   void* handler_of(const registered_task& task);
   void enter(handler_context* context);
   std::unique_ptr<pending_attempt> defer() override;
+  bool leave_to_other_version(std::string_view why) override;
 
   const run_settings& settings_;
   const loop& loop_;

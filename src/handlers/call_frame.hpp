@@ -63,6 +63,9 @@ class deferring {
   /// Call it inside `call`, at most once. Then the return value of `call` is ignored, and its arguments become invalid
   /// afterwards.
   virtual std::unique_ptr<pending_attempt> defer() = 0;
+  /// Returns the job to its queue if another version of its task has accepted the arguments, and the job may still
+  /// wait. Then it returns true, and the return value of `call` is ignored.
+  [[nodiscard]] virtual bool leave_to_other_version(std::string_view why) = 0;
 };
 
 }  // namespace leveret::core

@@ -261,6 +261,7 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   s.broker = open_memory(options.url, s.events, options.lim);
   if (options.nests) s.broker = std::make_unique<watched_broker>(std::move(s.broker), s.settled);
   s.running.control = &s.jobs;
+  s.running.has_other_versions = false;
   s.runs = std::make_unique<inline_pool>(s.running, s.events, options.nests);
   tracker_settings settings;
   checked.queues = options.queues.empty() ? queues_of(tasks) : std::move(options.queues);

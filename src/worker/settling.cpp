@@ -189,6 +189,11 @@ bool names_task(const std::string& tasks, const std::string& error) {
   return false;
 }
 
+/// Whether a running worker may know a job that was put back. Reports name tasks, but not their parameters.
+bool is_known_elsewhere(const failed_line& line, const settling_settings& settings) {
+  return line.reason != kReasonBadArguments && (!settings.known_tasks || names_task(*settings.known_tasks, line.error));
+}
+
 /// Counts by task. A message usually has a single task, which the pool has noted. Otherwise its lines are read again.
 void count_succeeded(planned& plan, const work& w, const std::string& default_task, line_returner& returner) {
   if (plan.counts.succeeded == 0) return;
@@ -244,8 +249,7 @@ void plan_failures(planned& plan, const message& m, std::vector<failed_line>& fa
         ++plan.of(task).parked;
         break;
       case line_fate::put_back:
-        (!settings.known_tasks || names_task(*settings.known_tasks, line.error) ? put_back_soon : put_back)
-            .add(line.text);
+        (is_known_elsewhere(line, settings) ? put_back_soon : put_back).add(line.text);
         plan.unknown_task = true;
         note_again(plan, std::move(line));
         ++plan.counts.returned;

@@ -33,6 +33,7 @@ OPTIONAL: Final = (
     "kwargs",
     "max_retries",
     "retries_of_task",
+    "checked",
     "deadline_ms",
     "hard_limit_ms",
     "soft_limit_ms",

@@ -70,7 +70,7 @@ def compile_signature(function: Callable[..., Any], task: str, *, native: bool, 
     Raises:
         ValueError: If a default of a native task cannot be sent.
     """
-    compiled = _core.Signature(task, native, to_builtins)
+    compiled = _core.Signature(task, native, to_builtins, marks=typed and not native)  # a stub may be mistaken
     hints = hints_of(function) if typed else {}
     for name, parameter in signature_of(function).parameters.items():
         required = parameter.default is inspect.Parameter.empty

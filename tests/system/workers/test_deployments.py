@@ -4,14 +4,17 @@ import json
 import re
 import sys
 import textwrap
+import time
 import types
 import uuid
 from contextlib import ExitStack
 from urllib.parse import quote
 
 import leveret
+import pika
 import pytest
 from leveret.cli import _unread_check
+from leveret.testing import Engine
 from support.paths import ROOT
 from support.processes import PATIENCE, Worker, until
 from support.processes import leveret as command
@@ -254,3 +257,57 @@ def test_a_dropped_field_is_named_once_and_its_job_runs(site, caplog, case, more
             new.send(more, only_count=True).result(PATIENCE)
     (text,) = warnings()
     assert """without the field 'only_count' of their argument "what",""" in text
+
+
+@row("an optional parameter is added")
+@row("an optional parameter is removed")
+@EACH_BROKER
+def test_a_job_waits_for_a_version_that_knows_its_argument(site):
+    once = "max_retries=0, max_crashes=1"
+    old, new = site(mail(once)), site(mail(once, "to, language='en'", "return language"))
+    jobs = [new.mail.send("ann", language="de"), new.mail.send("ann", "fr")]
+    with start(old) as worker:
+        assert new.mail.send("bob").result(PATIENCE) == "bob"
+        worker.wait_log('unknown argument of "mail"')
+        assert worker.stop()["dead"] == 0
+    jobs.append(old.mail.send("eve"))
+    with new.app.worker():
+        assert [job.result(PATIENCE) for job in jobs] == ["de", "fr", "en"]
+
+
+@LONG
+@pytest.mark.parametrize("site", ["rabbitmq"], indirect=True)
+def test_a_job_with_an_unknown_argument_is_dead_after_ten_minutes(site):
+    old = site(mail())
+    line = b'{"task":"mail","args":["ann","de"],"checked":true,"retry_count":0}'
+    with start(old) as worker, pika.BlockingConnection(pika.URLParameters(old.url)) as other:
+        headers = {"x-leveret-unknown-since": str(int(time.time() - 600) * 1000)}
+        other.channel().basic_publish("", "default", line, pika.BasicProperties(headers=headers))
+        worker.wait_log("bad_arguments")
+
+
+@row("a required parameter is added or removed, or a type changes")
+@pytest.mark.parametrize(
+    ("settings", "of_sender", "of_worker"),
+    [
+        ("", "to, language", "to"),
+        ("", "to, language=''", "to, language, more"),
+        ("", "to, language=''", "to, language: int = 0"),
+        ("ordered=True, key='to'", "to, language=''", "to"),
+        ("typed=False", "to, language=''", "to"),
+    ],
+)
+def test_other_arguments_that_do_not_fit_are_dead_immediately(site, settings, of_sender, of_worker):
+    job = site(mail(settings, of_sender)).mail.send("ann", "de")
+    with site(mail(settings, of_worker)).app.worker():
+        assert death(job).reason == "bad_arguments"
+
+
+def test_the_test_engine_waits_for_no_other_version(site):
+    version = site(mail(parameters="to, language=''"))
+    del version.app.tasks["mail"]
+    version.app.task(name="mail")(lambda to: to)
+    with Engine(version.app) as engine:
+        job = version.mail.send("ann", "de")
+        engine.run_until_idle()
+        assert job.state() == "dead"
