@@ -80,6 +80,7 @@ class python_context final : public core::handler_context {
     PyGILState_Release(PyGILState_UNLOCKED);
   }
   void interrupt(std::string_view job_id) override { interrupt_job(job_id); }
+  void interrupt_all() override { interrupt_job({}); }
   [[nodiscard]] std::optional<std::string> stack_of(std::string_view job_id) override { return stack_of_job(job_id); }
 
  private:
@@ -201,6 +202,7 @@ core::next_attempt next_of(nb::handle said) {
 verdict judge(const python_handler& handler, nb::handle raised, std::uint32_t retry_count, bool last_attempt,
               const nb::object& steps, bool kept_step) {
   verdict v;
+  if (core::is_cut_off()) return v;  // as after a kill, the failure leaves no trace in the job's steps
   try {
     const nb::object judged = handler.failed(raised, retry_count, last_attempt, steps.is_valid() ? steps : nb::none());
     v.outcome = static_cast<leveret_outcome>(field<int>(judged, "outcome"));
@@ -307,9 +309,9 @@ class pending_job {
 
   /// Whether the coroutine must not start yet.
   [[nodiscard]] bool must_wait() const { return attempt_ && flag_->control != nullptr && flag_->control->is_behind(); }
-  /// Returns true if the job has ended, because it was cancelled before its coroutine started.
+  /// Returns true if the job has ended, because it was cancelled or cut off before its coroutine started.
   bool end_if_cancelled() {
-    if (!job_probe(flag_).cancelled()) return false;
+    if (!job_probe(flag_).cancelled() && !core::is_cut_off()) return false;
     finish(LEVERET_FAILED, {}, {}, 0);  // a failure of a cancelled job ends it as cancelled
     return true;
   }

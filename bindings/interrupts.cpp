@@ -48,6 +48,12 @@ struct interrupts {
     if (!error.is_none()) thread->raise(error.ptr());
     return nb::int_(thread->ident_);
   }
+  static void raise_in_jobs(nb::handle error) {
+    const std::lock_guard<std::mutex> lock(all().mutex);
+    for (interruptible_thread* const each : all().threads) {
+      if (!each->job_.empty()) each->raise(error.ptr());
+    }
+  }
   static void raise_in_thread(unsigned long ident, nb::handle error) {
     interruptible_thread* const thread =
         all().find([ident](const interruptible_thread* each) { return each->ident_ == ident; });
@@ -145,7 +151,8 @@ void interrupt_job(std::string_view job_id) {
     outlive_python([&job] {
       const nb::gil_scoped_acquire held;
       try {
-        nb::module_::import_("leveret._handlers.interrupts").attr("cancel")(job);
+        const nb::module_ module = nb::module_::import_("leveret._handlers.interrupts");
+        job.empty() ? module.attr("cut_off")() : module.attr("cancel")(job);
       } catch (nb::python_error& error) {
         error.discard_as_unraisable("leveret._handlers.interrupts.cancel");
       }
@@ -177,6 +184,9 @@ void init_interrupts(nb::module_& m) {
         nb::sig("def raise_in_job(job: str, error: type[BaseException] | None) -> int | None"),
         "Raises an exception in the thread that runs a job. Returns that thread's identity, or None if no thread runs "
         "the job.");
+  m.def("raise_in_jobs", &interrupts::raise_in_jobs, nb::arg("error"),
+        nb::sig("def raise_in_jobs(error: type[BaseException]) -> None"),
+        "Raises an exception in each thread that runs a job.");
   m.def("raise_in_thread", &interrupts::raise_in_thread, nb::arg("thread"), nb::arg("error").none(),
         nb::sig("def raise_in_thread(thread: int, error: type[BaseException] | None) -> None"),
         "Raises an exception in a thread. None withdraws an exception that has not been raised yet.");

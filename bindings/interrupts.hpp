@@ -45,8 +45,8 @@ inline interruptible_thread& this_interruptible() {
   return thread;
 }
 
-/// Makes `leveret._handlers.interrupts` raise JobCancelled in the job's handler, on a separate thread. Any thread,
-/// without the lock.
+/// Makes `leveret._handlers.interrupts` raise JobCancelled in the job's handler, on a separate thread. An empty id
+/// cuts off all handlers. Any thread, without the lock.
 void interrupt_job(std::string_view job_id);
 
 /// Asks `leveret._handlers.stacks`, as `handler_context::stack_of` describes. Any thread, without the lock.

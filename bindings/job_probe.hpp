@@ -14,6 +14,7 @@
 #include "codec/progressed.hpp"
 #include "handlers/job_control.hpp"
 #include "message/gates.hpp"
+#include "pools/child.hpp"
 
 namespace leveret::bindings {
 
@@ -70,7 +71,10 @@ class job_probe {
   void set_steps(nb::object steps) const {
     if (running() && !flag_->steps.is_valid()) flag_->steps = std::move(steps);
   }
-  [[nodiscard]] bool running() const noexcept { return flag_->stopping.load(std::memory_order_acquire) != nullptr; }
+  /// False also while the handler cleans up after the grace period, so that no step begins.
+  [[nodiscard]] bool running() const noexcept {
+    return flag_->stopping.load(std::memory_order_acquire) != nullptr && !core::is_cut_off();
+  }
 
  private:
   std::shared_ptr<stop_flag> flag_;

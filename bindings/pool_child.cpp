@@ -6,6 +6,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <csignal>
 #include <cstdio>
 #include <memory>
@@ -53,7 +54,7 @@ class pool_child {
 
   void tell(const std::string& name, const std::string& value) { child_->tell(name, value); }
   [[nodiscard]] bool alone() const noexcept { return child_->count_threads() == 1; }
-  void serve() {
+  bool serve() {
     child_->start();
     {
       const gil_released released;
@@ -63,13 +64,17 @@ class pool_child {
         if (PyErr_CheckSignals() != 0) PyErr_WriteUnraisable(nullptr);
       });
     }
+    auto end = core::loop::clock::time_point::max();
     for (bool ended = false; !ended;) {
+      if (core::is_cut_off()) end = std::min(end, core::loop::clock::now() + core::kHandlersCleanupTime);
+      if (core::loop::clock::now() >= end) return false;
       {
         const gil_released released;
         ended = child_->wait_ended(kSignalSliceMs);
       }
       if (PyErr_CheckSignals() != 0) throw nb::python_error();
     }
+    return true;
   }
 
  private:
@@ -84,6 +89,8 @@ void init_pool_child(nb::module_& m) {
   init_interrupts(m);
   m.def("follow_parent", &core::follow_parent, nb::arg("memory"),
         "Makes the system kill this process when its parent exits. Leaves signals that reach both to the parent.");
+  m.def("is_cut_off", &core::is_cut_off,
+        "Whether the grace period has ended, so that no outcome of this process counts.");
   m.def("wait_to_load", &core::wait_to_load, nb::arg("memory"), nb::arg("child"), nb::call_guard<gil_released>(),
         "Waits until the worker's first process has loaded its tasks. Returns False if the worker ends instead.");
   m.def("next_child", &core::next_child, nb::arg("socket"), nb::call_guard<gil_released>(),
@@ -142,7 +149,9 @@ void init_pool_child(nb::module_& m) {
       .def("tell", &pool_child::tell, nb::arg("name"), nb::arg("value"),
            "Reports a fact about this process to the worker. Call it before `serve`.")
       .def_prop_ro("alone", &pool_child::alone, "Whether one thread runs all handlers: the one that calls `serve`.")
-      .def("serve", &pool_child::serve, "Runs handlers until the worker ends or replaces this process.");
+      .def("serve", &pool_child::serve,
+           "Runs handlers until the worker ends or replaces this process. Returns False if some still run after they "
+           "were cut off. Then this object cannot be destroyed.");
 }
 
 }  // namespace leveret::bindings

@@ -34,6 +34,8 @@ class handler_context {
   /// The job was cancelled by force. If its handler runs in this context, it should end soon. Any thread. Does not
   /// block.
   virtual void interrupt(std::string_view /*job_id*/) {}
+  /// The same for all of its handlers, because the process is about to be killed.
+  virtual void interrupt_all() {}
   /// Where the job's handler is now, as text. Empty if it does not run in this context. Nullopt if the context does not
   /// answer within some seconds. Blocks until then. Any thread outside of the context.
   [[nodiscard]] virtual std::optional<std::string> stack_of(std::string_view /*job_id*/) { return std::string(); }

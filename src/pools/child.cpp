@@ -2,7 +2,6 @@
 
 #include <pthread.h>
 #include <sys/mman.h>
-#include <sys/prctl.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -61,32 +60,18 @@ void on_fault(int signal) {
   (void)raise(signal);
 }
 
-// Whether this process is a copy of a child: a handler has forked, and only the forking thread exists here.
-std::atomic<bool> is_copy{false};
+// Why this process reports no outcomes. In a copy, a handler has forked, and only the forking thread exists.
+enum class silence { none, copy, cut_off };
+std::atomic<silence> why_silent{silence::none};
 
 void note_copy() {
-  is_copy.store(true, std::memory_order_relaxed);
+  why_silent.store(silence::copy, std::memory_order_relaxed);
   take_signals_back();
 }
 
 }  // namespace
 
-void follow_parent(int memory) {
-  prctl(PR_SET_PDEATHSIG, SIGKILL);
-  pid_t parent = 0;
-  if (pread(memory, &parent, sizeof parent, offsetof(shared_header, parent)) != sizeof parent || getppid() != parent) {
-    throw std::runtime_error("cannot join the pool: its worker has ended");
-  }
-  leave_signals_to_parent();
-}
-
-bool wait_to_load(int memory, std::uint32_t index) {
-  if (index == 0) return true;
-  const shared_state state(dup(memory));
-  const shared_header& h = state.header();
-  while (h.may_load.load(std::memory_order_seq_cst) == 0) futex_wait(h.may_load, 0);
-  return h.closed.load(std::memory_order_seq_cst) == 0;
-}
+bool is_cut_off() noexcept { return why_silent.load(std::memory_order_acquire) == silence::cut_off; }
 
 // ---- outcomes ----
 
@@ -96,16 +81,20 @@ class pool_child::parked_sink final : public outcome_sink {
       : child_(child), slot_(slot), block_(block), line_(line), wants_results_(block.head().wants_results != 0) {}
 
   void succeeded(const job_identity& who, std::string_view json, unix_ms started) override {
-    child_.check_copy();
+    const bool silent = child_.is_silent();
     const std::lock_guard<std::mutex> lock(child_.parked_mutex_);
+    if (--child_.parked_running_ == 0) child_.parked_ended_.notify_all();
+    if (silent) return;
     begin_end();
     if (wants_results_) child_.parked_out_.result(line_, who, json, started);
     end();
   }
   void failed(const job_identity& who, failed_line failure, std::string_view dead_reason,
               std::uint32_t attempts) override {
-    child_.check_copy();
+    const bool silent = child_.is_silent();
     const std::lock_guard<std::mutex> lock(child_.parked_mutex_);
+    if (--child_.parked_running_ == 0) child_.parked_ended_.notify_all();
+    if (silent) return;
     begin_end();
     child_.parked_out_.failure(line_, who, failure, dead_reason, attempts);
     end();
@@ -157,7 +146,7 @@ class pool_child::line_sink final : public outcome_sink {
     limited_ = true;
   }
   void succeeded(const job_identity& who, std::string_view json, unix_ms started) override {
-    child_.check_copy();
+    if (child_.is_silent()) return;
     if (limited_) end_limit();
     if (wants_results_) {
       // Nearly all results belong to their own message, whose id the worker process has.
@@ -169,7 +158,7 @@ class pool_child::line_sink final : public outcome_sink {
   }
   void failed(const job_identity& who, failed_line failure, std::string_view dead_reason,
               std::uint32_t attempts) override {
-    child_.check_copy();
+    if (child_.is_silent()) return;
     if (limited_) end_limit();
     out_.failure(pack(key_, line_), who, failure, dead_reason, attempts);
     block_view::set_bit(ended_, line_);
@@ -324,6 +313,7 @@ void pool_child::watch_interrupts() {
   std::uint64_t next = h.interrupted.load(std::memory_order_acquire);
   while (!over_.load(std::memory_order_relaxed)) {
     const std::uint32_t seen = h.interrupts.load(std::memory_order_seq_cst);
+    if (h.cut_off.load(std::memory_order_seq_cst)) return cut_off(contexts);
     const std::uint64_t all = h.interrupted.load(std::memory_order_acquire);
     next = std::max(next, all > kInterruptedIds ? all - kInterruptedIds : 0);
     for (; next < all; ++next) {
@@ -342,6 +332,13 @@ void pool_child::watch_interrupts() {
   }
 }
 
+void pool_child::cut_off(const std::vector<handler_context*>& contexts) {
+  if (contexts.empty()) end_copy_();
+  leave();  // first, so that a thread whose outcome is dropped takes no other line
+  why_silent.store(silence::cut_off, std::memory_order_seq_cst);
+  for (handler_context* const context : contexts) context->interrupt_all();
+}
+
 bool pool_child::wait_ended(std::uint32_t milliseconds) {
   {
     std::unique_lock<std::mutex> lock(ended_mutex_);
@@ -349,14 +346,17 @@ bool pool_child::wait_ended(std::uint32_t milliseconds) {
       return false;
     }
   }
-  const std::lock_guard<std::mutex> lock(parked_mutex_);
-  return parked_free_.size() == state_.header().parked;
+  std::unique_lock<std::mutex> lock(parked_mutex_);
+  return parked_ended_.wait_for(lock, std::chrono::milliseconds(milliseconds), [this] { return parked_running_ == 0; });
 }
 
 bool pool_child::retired() const noexcept { return state_.child(index_).is_leaving(); }
 
 void pool_child::count_line() noexcept {
-  if (++taken_ < max_jobs_) return;
+  if (++taken_ >= max_jobs_) leave();
+}
+
+void pool_child::leave() noexcept {
   state_.child(index_).used_up.store(1, std::memory_order_seq_cst);
   state_.lane(lane_).bell.fetch_add(1, std::memory_order_seq_cst);
   futex_wake(state_.lane(lane_).bell, INT_MAX);  // its other threads end
@@ -549,13 +549,16 @@ bool pool_child::run_block(std::uint32_t writer, attempt_runner& runner, block_v
     runner.run({body + offsets[line], offsets[line + 1] - 1 - offsets[line]}, block.index(line), sink);
   }
   runner.end();
+  if (is_cut_off()) return false;  // its line counts as running, since it may be one that must not start twice
   w.running.store(0, std::memory_order_release);
   check_complete(block);
   return all;
 }
 
-void pool_child::check_copy() const {
-  if (is_copy.load(std::memory_order_relaxed)) end_copy_();
+bool pool_child::is_silent() const {
+  if (why_silent.load(std::memory_order_relaxed) == silence::none) return false;
+  if (!is_cut_off()) end_copy_();
+  return true;
 }
 
 void pool_child::check_complete(block_view block) const noexcept {
@@ -569,6 +572,7 @@ shared_parked* pool_child::park(packed_line line, std::int64_t limit) {
   if (parked_free_.empty()) return nullptr;
   shared_parked& slot = state_.parked(index_, parked_free_.back());
   parked_free_.pop_back();
+  ++parked_running_;
   slot.limit.store(limit, std::memory_order_relaxed);
   slot.running.store(line, std::memory_order_release);
   return &slot;

@@ -28,12 +28,16 @@ void follow_parent(int memory);
 /// closed, because it could not. Throws std::runtime_error.
 [[nodiscard]] bool wait_to_load(int memory, std::uint32_t index);
 
+/// Whether this process is a child whose grace period has ended (pool::cut_off). It reports no more outcomes.
+[[nodiscard]] bool is_cut_off() noexcept;
+
 /// Runs until the worker process tells it to stop.
 class pool_child {
  public:
   /// Joins the pool. `memory` and `news` are descriptors that the process was started with. `tasks` and `log` must
   /// outlive this object. `end_copy` ends the process. It is called if a handler has forked and returns in the copy,
-  /// because the copy must not report an outcome. Throws std::runtime_error.
+  /// because the copy must not report an outcome, and if the child is cut off and cannot interrupt its handlers. Throws
+  /// std::runtime_error.
   pool_child(int memory, int news, std::uint32_t index, const registry& tasks, log_sink& log,
              std::function<void()> end_copy);
   ~pool_child();
@@ -87,7 +91,10 @@ class pool_child {
   /// Counts a line that was taken, and retires this child if it is its last.
   void count_line() noexcept;
   void check_complete(block_view block) const noexcept;
-  void check_copy() const;
+  /// Whether outcomes are dropped. Does not return in a copy.
+  [[nodiscard]] bool is_silent() const;
+  void cut_off(const std::vector<handler_context*>& contexts);
+  void leave() noexcept;
   shared_parked* park(packed_line line, std::int64_t limit);
   void unpark(shared_parked& slot);
 
@@ -108,6 +115,8 @@ class pool_child {
   std::mutex parked_mutex_;  // guards the writer for parked attempts (ring, bitmaps, `at`) and their slots
   outcome_writer parked_out_;
   std::vector<std::uint32_t> parked_free_;
+  std::uint32_t parked_running_ = 0;  // an attempt whose outcome is dropped keeps its slot, but does not count here
+  std::condition_variable parked_ended_;
 
   std::mutex ended_mutex_;  // guards `running_threads_`
   std::condition_variable ended_;

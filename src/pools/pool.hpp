@@ -78,6 +78,9 @@ class pool {
   [[nodiscard]] virtual child_deaths deaths() const { return {}; }
   /// The flag with which handlers see that the worker is stopping.
   [[nodiscard]] virtual std::atomic<bool>& stopping() = 0;
+  /// Interrupts the running handlers, and gives them a moment to clean up, unless `hurried` returns true. Their lines
+  /// count as running until they are abandoned, whatever the handlers do. Blocks. Not on the loop.
+  virtual void cut_off(const std::function<bool()>& /*hurried*/) {}
   /// Ends the running lines by force, after all works were abandoned. Returns true if nothing is running any more, and
   /// false if the pool cannot end them. Not on the loop.
   [[nodiscard]] virtual bool abandon() = 0;

@@ -402,6 +402,19 @@ void process_pool::ring(std::uint32_t lane, int sleepers) noexcept {
 
 // ---- ending ----
 
+void process_pool::cut_off(const std::function<bool()>& hurried) {
+  if (hurried()) return;
+  closing_ = true;
+  shared_header& h = state_.header();
+  h.cut_off.store(true, std::memory_order_seq_cst);
+  h.interrupts.fetch_add(1, std::memory_order_seq_cst);
+  futex_wake(h.interrupts, INT_MAX);
+  for (const auto end = clock::now() + kCleanupTime; clock::now() < end && !hurried();) {
+    std::unique_lock<std::mutex> lock(mutex_);
+    if (changed_.wait_until(lock, std::min(end, clock::now() + settings_.tick), [this] { return alive_ == 0; })) return;
+  }
+}
+
 bool process_pool::abandon() {
   closing_ = true;
   processes_->stop();

@@ -121,6 +121,7 @@ class process_pool final : public pool {
   }
   [[nodiscard]] bool kill_job(std::string_view job_id) override;
   void find_stack(const std::string& job_id, const stack_reply& then) override { watchdog_.find_stack(job_id, then); }
+  void cut_off(const std::function<bool()>& hurried) override;
   /// Kills the children. When it returns, nothing is running.
   [[nodiscard]] bool abandon() override;
   void stop() override;

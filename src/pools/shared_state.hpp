@@ -36,6 +36,7 @@
 #pragma once
 
 #include <atomic>
+#include <chrono>
 #include <cstddef>
 #include <cstdint>
 #include <string>
@@ -62,6 +63,9 @@ inline constexpr std::uint64_t kLaneEntries = 1024;
 inline constexpr std::size_t kRingBytes = 256u << 10;
 inline constexpr std::uint64_t kInterruptedIds = 64;
 inline constexpr std::uint32_t kNoChild = UINT32_MAX;
+/// How long children may clean up after the grace period, and how much of that their handlers get.
+inline constexpr std::chrono::milliseconds kCleanupTime{2'000};
+inline constexpr std::chrono::milliseconds kHandlersCleanupTime{1'000};
 /// Address space, not memory: pages that were never written cost nothing.
 inline constexpr std::size_t kArenaBytes = 512u << 20;
 
@@ -122,6 +126,7 @@ struct shared_header {
   std::atomic<std::uint32_t> news;      ///< 1: the worker process was notified, and has not started to look
   std::atomic<std::uint32_t> may_load;  ///< a futex; 1: the first child has been ready, or the pool is closed
   std::atomic<unix_ms> grace_end;       ///< see job_control
+  std::atomic<bool> cut_off;            ///< see pool::cut_off; `interrupts` changes afterwards
 
   // Read whenever lines are taken, so it is separate from what changes often.
   alignas(64) std::atomic<std::uint32_t> queues[kPriorities];  ///< how many lanes of queues are in use

@@ -492,6 +492,11 @@ worker_summary worker::stop(std::chrono::milliseconds grace) {
     exceeded = !s.drained;
   }
   if (exceeded) {
+    // First, so that no other worker starts a job that still frees its locks here.
+    s.handlers->cut_off([&s] {
+      const std::lock_guard<std::mutex> lock(s.mutex);
+      return s.hurried;
+    });
     // Running jobs return to the queue without counting as an attempt. This may take a moment, but not forever.
     s.events.post([&s] { s.decisions->abandon(); });
     std::unique_lock<std::mutex> lock(s.mutex);

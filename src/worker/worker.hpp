@@ -89,8 +89,8 @@ class worker {
   /// Waits until the burst has finished or until `deadline`. Returns whether it has finished.
   bool wait_finished(std::chrono::steady_clock::time_point deadline);
   /// Stops receiving, lets running jobs finish within `grace`, returns the others to the queue, and closes. Blocks.
-  /// Idempotent. After the grace period, running jobs return to the queue too. Processes are killed, but threads
-  /// continue: then the program must end soon, and the tasks, their state and the log must exist until it does.
+  /// Idempotent. After the grace period, running jobs return to the queue too. Processes clean up and are killed, but
+  /// threads continue: then the program must end soon, and the tasks, their state and the log must exist until it does.
   worker_summary stop(std::chrono::milliseconds grace);
   /// Ends the grace period of a running stop. Any thread.
   void hurry();

@@ -25,7 +25,7 @@ from leveret._tasks.current_job import current, current_job
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["cancel", "interrupt_by_signal", "limited", "options"]
+__all__ = ["cancel", "cut_off", "interrupt_by_signal", "limited", "options"]
 
 options = {"interrupts": "catchable"}
 """What `leveret worker --interrupts` says for this process."""
@@ -237,6 +237,13 @@ def cancel(job: str) -> None:
         _cancelling.add(job)
         # A Python thread, because it may still wait when the interpreter ends.
         start_thread(partial(_insist, job), "leveret-cancel")
+
+
+def cut_off() -> None:
+    """Make all handlers clean up, because the grace period has ended. `except Exception` does not catch this."""
+    cancel_coroutines(lambda _: True)
+    if options["interrupts"] != "off":
+        _core.raise_in_jobs(SystemExit)
 
 
 def _insist(job: str) -> None:

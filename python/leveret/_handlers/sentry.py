@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import sentry_sdk
 
+from leveret import _core
 from leveret._base.errors import Reject, RetryAfter
 from leveret._tasks.middleware import Middleware
 from leveret._workflows.waiting import is_final
@@ -85,7 +86,7 @@ class Failures(Middleware):
 
     def _ends(self, job: CurrentJob, error: BaseException) -> bool:
         """Tell whether the job is dead after this exception."""
-        if job.cancelled:
+        if job.cancelled or _core.is_cut_off():
             return False
         if isinstance(error, Reject):
             return True

@@ -286,9 +286,12 @@ def _serve(arguments: _Arguments) -> None:
 
             interrupt_by_signal()
         with passing_on(lines, arguments.log_format):
-            child.serve()
-        del child
+            have_ended = child.serve()
+        if have_ended:
+            del child
     flush()
+    if not have_ended:
+        os._exit(1)  # an ordinary exit would wait for the handlers
 
 
 def main(words: Sequence[str]) -> NoReturn:

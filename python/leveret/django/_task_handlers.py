@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
+from leveret import _core
 from leveret._admin.records import note_start
 from leveret._base.errors import Error, Reject, RetryAfter
 from leveret._jobs.step_values import codec_of
@@ -70,7 +71,7 @@ class _Attempt:
             self._finish(TaskResultStatus.FAILED)
 
     def _is_last(self, error: BaseException) -> bool:
-        if is_wait(error):
+        if is_wait(error) or _core.is_cut_off():
             return False
         if isinstance(error, RetryAfter):
             return self._job.last_attempt and error.charged and error.limited

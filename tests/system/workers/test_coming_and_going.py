@@ -1,0 +1,123 @@
+"""Processes that end while a long job runs in them."""
+
+import signal
+from pathlib import Path
+
+import leveret
+import pytest
+from support.processes import PATIENCE, Worker, until
+
+LONG = pytest.mark.long("waits for a worker's time to pass")
+TASKS = """
+import asyncio, contextlib, os, time
+import leveret
+
+def note(text):
+    with open("notes", "a") as file:
+        print(text, file=file)
+
+@contextlib.contextmanager
+def lifespan(app):
+    yield
+    note("left")
+
+app = leveret.App(lifespan=lifespan, defaults={"max_retries": 0})
+
+@app.task
+def plain():
+    try:
+        note("begun")
+        while not os.path.exists("done"):
+            time.sleep(0.01)
+        return leveret.current_job().retry_count
+    finally:
+        note("cleaned")
+
+@app.task
+async def coroutine():
+    try:
+        note("begun")
+        while not os.path.exists("done"):
+            await asyncio.sleep(0.01)
+        return leveret.current_job().retry_count
+    except asyncio.CancelledError:
+        await asyncio.sleep(0)
+        note("cleaned")
+        return "half of it"
+
+@app.task
+def stuck():
+    os.system("echo begun >> notes; exec sleep 3600")
+
+@app.task
+def workflow():
+    job = leveret.current_job()
+    try:
+        return job.step("work", lambda: plain())
+    except BaseException:
+        job.undo("refund", note, "refunded")
+        raise
+"""
+
+
+@pytest.fixture
+def app(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("LEVERET_URL", f"sqlite:///{tmp_path}/jobs.db")
+    Path("going.py").write_text(TASKS)
+    Path("notes").touch()
+    with leveret.App(defaults={"queue": "default"}) as opened:
+        yield opened
+
+
+def notes():
+    return Path("notes").read_text().split()
+
+
+def cut_off(*words):
+    with Worker("going:app", "--grace", "0", *words) as worker:
+        until(notes, "the job runs")
+        worker.signal(signal.SIGTERM)
+        return worker.summary(expect=1)
+
+
+@pytest.mark.parametrize(
+    ("task", "words"),
+    [
+        ("coroutine", ["--threads=2"]),
+        pytest.param("plain", ["--threads=1", "--preload"], marks=LONG),
+        pytest.param("workflow", ["--threads=2"], marks=LONG),
+    ],
+)
+def test_after_the_grace_handlers_and_the_lifespan_clean_up_and_no_attempt_counts(app, task, words):
+    job = app.send_task(task)
+    cut_off(*words)
+    assert notes() == ["begun", "cleaned", "left"]
+    Path("done").touch()
+    with Worker("going:app"):
+        assert job.result(PATIENCE) == 0
+
+
+@LONG
+@pytest.mark.parametrize("task", ["plain", "coroutine"])
+def test_a_job_that_must_not_start_twice_is_dead_after_its_cleanup(app, task):
+    job = app.send_task(task, max_crashes=1)
+    cut_off()
+    assert (job.state(), notes()) == ("dead", ["begun", "cleaned", "left"])
+
+
+@LONG
+def test_a_handler_that_cannot_be_interrupted_holds_up_neither_the_lifespan_nor_the_stop(app):
+    job = app.send_task("stuck")
+    cut_off("--threads=2")
+    assert (job.state(), notes()) == ("queued", ["begun", "left"])
+
+
+@LONG
+def test_a_second_signal_skips_the_cleanup(app):
+    app.send_task("coroutine")
+    with Worker("going:app", "--grace", "600") as worker:
+        until(notes, "the job runs")
+        until(lambda: worker.signal(signal.SIGTERM) or worker.process.poll() is not None, "the worker has ended")
+        worker.wait(expect=1)
+    assert notes() == ["begun"]
