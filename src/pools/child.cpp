@@ -226,7 +226,7 @@ pool_child::pool_child(int memory, int news, std::uint32_t index, const registry
     : state_(memory),
       news_(news),
       index_(index),
-      lane_(index + 1 == state_.header().processes ? kQuarantineLane : kQueueLane),
+      lane_(index == state_.header().quarantine ? kQuarantineLane : kQueueLane),
       end_copy_(std::move(end_copy)),
       clock_(std::make_unique<clock_only>()),
       jobs_(std::make_unique<jobs_of_child>(*this)),

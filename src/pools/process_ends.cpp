@@ -255,6 +255,7 @@ void process_pool::respawn(std::uint32_t child) {
   if (child == quarantine()) {
     if (waiting_.count(kQuarantineLane) == 0 && !is_quarantine_used()) return;  // started when it is needed
   }
+  if (child == extra() && !needs_extra_) return;
   if (failures == 0) {
     start_child(child);
     return;
@@ -271,7 +272,8 @@ void process_pool::respawn(std::uint32_t child) {
 }
 
 void process_pool::check_recycling() {
-  for (std::uint32_t child = 0; child < settings_.processes; ++child) {
+  for (std::uint32_t child = 0; child < statuses_.size(); ++child) {
+    if (child == quarantine()) continue;
     if (settings_.max_bytes_per_child == 0 || !statuses_[child].running || state_.child(child).is_leaving()) continue;
     std::uint64_t started = 0;
     for (std::uint32_t t = 0; t < settings_.threads; ++t) {
@@ -291,6 +293,26 @@ void process_pool::check_recycling() {
   if (idle && loop_->now() - quarantine_used_ > std::chrono::seconds(30)) {
     state_.child(quarantine()).retired.store(1, std::memory_order_seq_cst);
     ring(kQuarantineLane, INT_MAX);
+  }
+}
+
+void process_pool::check_extra() {
+  if (extra() >= statuses_.size()) return;
+  const clock::time_point now = clock::now();
+  std::optional<std::uint32_t> slow;
+  for (std::uint32_t child = 0; child < settings_.processes; ++child) {
+    process_status& status = statuses_[child];
+    if (!status.running || !state_.child(child).is_leaving()) status.last_open = now;
+    if (now - status.last_open > settings_.extra_after && !stopping().load()) slow = child;
+  }
+  const bool needed = std::exchange(needs_extra_, slow.has_value());
+  if (slow && !needed) {
+    log_->log(LEVERET_INFO, "extra_child", {},
+              "process " + std::to_string(processes_->pid(*slow)) +
+                  " is replaced when its jobs have finished; an extra process takes new jobs until then");
+    start_child(extra());  // if the last one still runs, `respawn` does it
+  } else if (!slow && statuses_[extra()].running && state_.child(extra()).retired.exchange(1) == 0) {
+    ring(kQueueLane, INT_MAX);
   }
 }
 

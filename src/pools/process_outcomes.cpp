@@ -152,6 +152,7 @@ void process_pool::tick() {
   if (closing_) return;
   watchdog_.check();
   check_recycling();
+  check_extra();
   note_loading();
 }
 

@@ -28,6 +28,12 @@ void copy_name(char* to, std::size_t room, const std::string& from, const char* 
   std::memcpy(to, from.c_str(), from.size() + 1);
 }
 
+/// With one thread there is no extra child, because its user may rely on one job at a time.
+std::uint32_t most_children(const process_settings& settings) {
+  const bool recycles = settings.max_jobs_per_child != 0 || settings.max_bytes_per_child != 0;
+  return settings.processes + (recycles && settings.threads > 1 ? 2 : 1);
+}
+
 std::uint64_t arena_bytes(const shared_state& state) {
   const auto all = static_cast<std::int64_t>(state.header().bytes - state.arena());
   return static_cast<std::uint64_t>(faults::threshold("LEVERET_ARENA_BYTES", all));
@@ -37,10 +43,10 @@ std::uint64_t arena_bytes(const shared_state& state) {
 
 process_pool::process_pool(process_settings settings)
     : settings_(std::move(settings)),
-      state_(shared_state::shape{settings_.processes + 1, settings_.threads, settings_.parked}),
+      state_(shared_state::shape{most_children(settings_), settings_.threads, settings_.parked}),
       arena_(state_.arena(), arena_bytes(state_)),
       readers_(state_.writers()),
-      statuses_(settings_.processes + 1) {
+      statuses_(most_children(settings_)) {
   shared_header& h = state_.header();
   copy_name(h.worker, sizeof h.worker, settings_.worker, "worker's name");
   copy_name(h.default_task, sizeof h.default_task, settings_.default_task, "default task's name");
@@ -49,6 +55,7 @@ process_pool::process_pool(process_settings settings)
   h.backoff_cap_ms = settings_.retries.backoff_cap.count();
   h.unknown_task_patience_ms = run_settings{}.unknown_task_patience.count();
   h.max_jobs_per_child = settings_.max_jobs_per_child;
+  h.quarantine = quarantine();
   h.bodies = bodies_.memory();
   h.bodies_bytes = bodies_.bytes();
   charging_.retries = settings_.retries;
@@ -198,7 +205,7 @@ void process_pool::start_child(std::uint32_t child) {
   statuses_[child] = {};
   watchdog_.reset(child);
   statuses_[child].running = true;
-  statuses_[child].started = clock::now();
+  statuses_[child].started = statuses_[child].last_open = clock::now();
   state_.child(child).state.store(static_cast<std::uint32_t>(child_state::starting), std::memory_order_relaxed);
   state_.child(child).used_up.store(0, std::memory_order_relaxed);
   state_.child(child).retired.store(0, std::memory_order_seq_cst);
@@ -220,19 +227,19 @@ std::vector<pid_t> process_pool::pids() const {
 
 std::optional<std::uint32_t> process_pool::busy_threads() const {
   std::uint32_t busy = 0;
-  for (std::uint32_t child = 0; child < settings_.processes; ++child) {
-    if (!statuses_[child].running) continue;
+  for (std::uint32_t child = 0; child < statuses_.size(); ++child) {
+    if (child == quarantine() || !statuses_[child].running) continue;
     for (std::uint32_t t = 0; t < settings_.threads; ++t) {
       if (state_.writer(state_.first_writer(child) + t).running.load(std::memory_order_relaxed) != 0) ++busy;
     }
   }
-  return busy;
+  return std::min(busy, handler_threads());
 }
 
 bool process_pool::has_free_thread() const {
-  for (std::uint32_t child = 0; child < settings_.processes; ++child) {
+  for (std::uint32_t child = 0; child < statuses_.size(); ++child) {
     const shared_child& c = state_.child(child);
-    if (!statuses_[child].running || c.is_leaving()) continue;
+    if (child == quarantine() || !statuses_[child].running || c.is_leaving()) continue;
     if (static_cast<child_state>(c.state.load(std::memory_order_relaxed)) != child_state::ready) continue;
     for (std::uint32_t t = 0; t < settings_.threads; ++t) {
       if (state_.writer(state_.first_writer(child) + t).running.load(std::memory_order_relaxed) == 0) return true;

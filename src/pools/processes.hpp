@@ -68,8 +68,10 @@ struct process_settings {
   std::function<bool()> stopped;   ///< called while children start: returns whether they are no longer needed
   std::function<void()> on_ready;  ///< called at each tick at which a child is ready; may be null
   std::chrono::milliseconds drain_patience{1'000};  ///< how long the other lines of a killed child may take to finish
-  bool adopt = false;                               ///< as in child_processes
-  bool preload = false;                             ///< a template forks the children; needs `adopt`
+  /// If children are replaced and one takes longer than this to finish its lines, an extra child runs meanwhile.
+  std::chrono::milliseconds extra_after{5'000};
+  bool adopt = false;      ///< as in child_processes
+  bool preload = false;    ///< a template forks the children; needs `adopt`
   bool interrupts = true;  ///< false: hard limits and cancellations by force end no running job
   std::chrono::milliseconds tick{100};
 };
@@ -156,6 +158,7 @@ class process_pool final : public pool {
     bool running = false;
     std::uint32_t failures = 0;  // failed starts in a row
     clock::time_point started{};
+    clock::time_point last_open{};      // the last tick at which it was not leaving
     std::chrono::seconds next_note{5};  // after `started`: when the log says that it still loads
   };
 
@@ -191,9 +194,12 @@ class process_pool final : public pool {
   /// Logs the children that have been loading for long.
   void note_loading();
   void check_recycling();
+  /// Starts or retires the extra child.
+  void check_extra();
   /// The memory that belongs only to this process.
   [[nodiscard]] static std::uint64_t resident_bytes(pid_t pid);
   [[nodiscard]] std::uint32_t quarantine() const noexcept { return settings_.processes; }
+  [[nodiscard]] std::uint32_t extra() const noexcept { return settings_.processes + 1; }
 
   const process_settings settings_;
   const shared_bodies bodies_;
@@ -221,6 +227,7 @@ class process_pool final : public pool {
   loop::timer_id turn_timer_ = 0;
   std::atomic<bool> closing_{false};
   bool defers_ = false;
+  bool needs_extra_ = false;
 
   // ---- shared with the thread that watches the children ----
   std::mutex news_mutex_;  // keeps the loop attached while that thread works in its place; taken before mutex_

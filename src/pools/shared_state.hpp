@@ -104,7 +104,7 @@ struct shared_lane {
 struct shared_header {
   std::uint64_t magic;
   std::uint64_t bytes;
-  std::uint32_t processes;  ///< the last one is the quarantine child
+  std::uint32_t processes;  ///< including the quarantine child and the extra one
   std::uint32_t threads;    ///< in each child
   std::uint32_t parked;     ///< attempts in each child that may continue without a thread
   std::int32_t parent;      ///< the worker process's id
@@ -115,6 +115,7 @@ struct shared_header {
   std::int64_t backoff_cap_ms;
   std::int64_t unknown_task_patience_ms;
   std::uint64_t max_jobs_per_child;  ///< 0: no limit
+  std::uint32_t quarantine;          ///< the number of that child
   char worker[512];
   char default_task[256];
 

@@ -46,6 +46,10 @@ async def coroutine():
         return "half of it"
 
 @app.task
+def process():
+    return int(os.environ["LEVERET_PROCESS_NUMBER"]), os.getpid()
+
+@app.task
 def stuck():
     os.system("echo begun >> notes; exec sleep 3600")
 
@@ -121,3 +125,30 @@ def test_a_second_signal_skips_the_cleanup(app):
         until(lambda: worker.signal(signal.SIGTERM) or worker.process.poll() is not None, "the worker has ended")
         worker.wait(expect=1)
     assert notes() == ["begun"]
+
+
+@LONG
+@pytest.mark.parametrize(
+    "words",
+    [["--max-jobs-per-child=2"], pytest.param(["--max-memory-per-child=1", "--preload"], marks=pytest.mark.nightly)],
+)
+def test_an_extra_process_takes_jobs_while_a_long_one_delays_a_replacement(app, words):
+    def process():
+        return app.send_task("process").result(PATIENCE)
+
+    long = app.send_task("plain")
+    with Worker("going:app", "--threads=2", *words):
+        until(notes, "the long job runs")
+        until(lambda: process()[0] == 2, "the extra process runs jobs")
+        first = process()
+        until(lambda: process() != first, "it is replaced like any other")
+        Path("done").touch()
+        assert long.result(PATIENCE) == 0
+        until(lambda: [process()[0] for _ in range(5)] == [0] * 5, "the extra process has ended")
+
+
+@pytest.mark.nightly("waits for something that must not happen")
+def test_with_one_thread_there_is_no_extra_process(app):
+    app.send_task("plain")
+    with Worker("going:app", "--threads=1", "--max-jobs-per-child=1"), pytest.raises(leveret.ResultTimeout):
+        app.send_task("process").result(8)
