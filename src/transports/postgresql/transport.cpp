@@ -27,8 +27,10 @@ class postgresql_transport final : public database_transport, parts::transaction
         results_(driver_),
         consumer_(driver_, results_),
         publisher_(driver_),
-        requests_(driver_) {
-    driver_.start({&consumer_, &publisher_, &requests_, &results_});
+        requests_(driver_),
+        hand_overs_(driver_) {
+    // A kill repeats the jobs that wait for a hand-over, so these get every other turn.
+    driver_.start({&consumer_, &hand_overs_, &publisher_, &requests_, &hand_overs_, &results_, &hand_overs_});
   }
   ~postgresql_transport() override { driver_.close(driver_.now()); }
 
@@ -178,7 +180,7 @@ class postgresql_transport final : public database_transport, parts::transaction
   }
 
   void hand_over(handed_jobs jobs, reply<std::vector<std::string>> then) override {
-    postgresql::hand_over(requests_, std::move(jobs), std::move(then));
+    postgresql::hand_over(hand_overs_, std::move(jobs), std::move(then));
   }
   void change_gates(gate_changes changes, reply<gate_answer> then) override {
     postgresql::change_gates(requests_, std::move(changes), std::move(then));
@@ -257,6 +259,7 @@ class postgresql_transport final : public database_transport, parts::transaction
   consumer consumer_;
   publisher publisher_;
   requests requests_;
+  requests hand_overs_;
   queue_counter counter_;
   std::atomic<subscription_id> last_subscription_{0};
 };

@@ -189,7 +189,9 @@ class noting_transport final : public forwarding_transport, parts::control {
         begin_settling(all.back());
       }
       const auto is_plain = [](const noted_settlement& s) { return s.has_only_results(); };
-      if (sql_ == nullptr || std::all_of(all.begin(), all.end(), is_plain)) return route(std::move(all));
+      // While a program consumes, store_queues keeps the owner recent.
+      const bool knows_way = sql_ == nullptr || sql_->owner.hands_over();
+      if (knows_way || std::all_of(all.begin(), all.end(), is_plain)) return route(std::move(all));
       sql_->owner.refresh([this, all = std::move(all)]() mutable { route(std::move(all)); });
     });
   }
