@@ -333,7 +333,7 @@ def test_a_job_whose_success_is_stored_is_not_replayed(shop, tmp_path):
 
 
 @pytest.mark.parametrize("setup", STORED)
-@pytest.mark.parametrize("count", [10, 900])  # SQLite packs the record of so many
+@pytest.mark.parametrize("count", [10, 700])  # SQLite packs the record of so many, which fill one message
 def test_erasing_jobs_leaves_the_others_of_their_message_whole(shop, count):
     jobs = shop.echo.send_many((f"bad {n}." if n == 7 else f"text {n}.",) for n in range(count))
     shop.kill(jobs[7])
