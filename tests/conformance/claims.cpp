@@ -443,7 +443,7 @@ TEST_P(store_claims, a_sender_with_a_short_deadline_takes_over_an_old_mark) {
   const std::string old = "01936c7a-0000-7000-8000-000000000000";
   const std::string sending = "?" + old + "/1 " + old;
   EXPECT_EQ(exchanged(s, key, "", sending), sending);
-  EXPECT_EQ(s.publish(claiming(s, queue, key)).existing, old + "/1");
+  EXPECT_EQ(s.publish({claiming(s, queue, key)}).front().existing, old + "/1");
   EXPECT_EQ(exchanged(s, key, "", ""), "!" + old + "/1");
 }
 

@@ -7,6 +7,7 @@
 #include <utility>
 #include <vector>
 
+#include "codec/codec.hpp"
 #include "cpp/support/folder.hpp"
 #include "cpp/support/program.hpp"
 #include "cpp/support/session.hpp"
