@@ -52,9 +52,10 @@ faults: ## break workers and brokers while jobs run: SQLite, PostgreSQL and Rabb
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python tests/faults/run.py $(ARGS)
 
-model: ## hold DAYS=50 new days of a site on each set-up against the rules of a job's life; ARGS="rabbitmq --seed 7"
+model: ## hold DAYS=50 new days of a site on each set-up against the rules of a job's life, without and with a deployment; ARGS="rabbitmq --seed 7"
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python tests/faults/model.py --days $(DAYS) $(ARGS)
+	@.venv/bin/python tests/faults/model.py --days $(DAYS) --deploy $(ARGS)
 
 soak: ## run make model, faults for MINUTES=10 per broker, break workflows, then cut RabbitMQ sessions after each of their first CUTS=65536 bytes
 	@$(MAKE) model ARGS=

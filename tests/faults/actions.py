@@ -77,7 +77,8 @@ def _dead(day: Day, chance: Random) -> dict[str, leveret.JobInfo]:
     return chosen
 
 
-def _selection(day: Day, jobs: dict[str, leveret.JobInfo]) -> Selection:
+def selection(day: Day, jobs: dict[str, leveret.JobInfo]) -> Selection:
+    """Select dead jobs."""
     meant = Filter(queues=sorted({job.queue for job in jobs.values()}), ids=[job.id for job in jobs.values()])
     return Selection(connection_of(day.app).client(), meant)
 
@@ -88,14 +89,14 @@ def replay(day: Day, chance: Random) -> None:
         for name in jobs:
             (day.folder / f"mended-{name}").touch()
         with day.doing("replay", jobs=[*jobs]):
-            _selection(day, jobs).run_again()
+            selection(day, jobs).run_again()
 
 
 def drop(day: Day, chance: Random) -> None:
     """Delete some dead jobs."""
     if jobs := _dead(day, chance):
         with day.doing("drop", jobs=[*jobs]):
-            _selection(day, jobs).drop()
+            selection(day, jobs).drop()
 
 
 def mark_done(day: Day, chance: Random) -> None:

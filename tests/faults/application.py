@@ -95,7 +95,7 @@ class Site:
             return self.work(name, planned)
 
         async def work_async(name: str, planned: dict[str, Any]) -> str:
-            with self._run(name, planned):
+            with self.run(name, planned):
                 await asyncio.sleep(planned["seconds"] * self._takes_time)
                 while (self._folder / HOLD).exists():  # noqa: ASYNC110 - another process removes it
                     await asyncio.sleep(0.1)
@@ -147,11 +147,11 @@ class Site:
         self.apps.append(leveret.django.app)
 
     @contextmanager
-    def _run(self, name: str, planned: Planned) -> Iterator[str]:
+    def run(self, name: str, planned: Planned, **fields: Any) -> Iterator[str]:
         """Note a run of a handler, and fail it if that is planned."""
         job, run, how = leveret.current_job(), os.urandom(3).hex(), "raised"
         where = {"worker": os.getppid(), "process": os.getpid()}
-        self.ledger.note("began", name, run=run, attempt=job.retry_count, **where, id=job.id)
+        self.ledger.note("began", name, run=run, attempt=job.retry_count, **where, id=job.id, **fields)
         try:
             _check_load(planned.get("load", LOAD))
             yield run
@@ -175,7 +175,7 @@ class Site:
 
     def work(self, name: str, planned: Planned) -> str:
         """Be the handler of a job."""
-        with self._run(name, planned) as run:
+        with self.run(name, planned) as run:
             job, features = leveret.current_job(), planned["features"]
 
             def keep(step: str, value: object) -> None:
@@ -241,10 +241,15 @@ def django_work(name: str, planned: Planned) -> str:
     return _sites[0].work(name, planned)
 
 
+def site_of_worker() -> Site:
+    """Return the site of a process that runs in a day's folder."""
+    if not _sites:
+        _sites.append(Site(Path.cwd(), **json.loads(Path(SETTINGS).read_text())))
+    return _sites[0]
+
+
 def __getattr__(name: str) -> leveret.App:
     """Return the apps for `leveret worker faults.application:app0 faults.application:app1`, in a day's folder."""
     if name not in {"app0", "app1"}:
         raise AttributeError(name)
-    site = _sites[0] if _sites else Site(Path.cwd(), **json.loads(Path(SETTINGS).read_text()))
-    _sites.append(site)
-    return site.apps[int(name[-1])]
+    return site_of_worker().apps[int(name[-1])]

@@ -16,7 +16,7 @@ from support.processes import until
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Actor", "children_of"]
+__all__ = ["Actor", "children_of", "environment"]
 
 TESTS = Path(__file__).resolve().parent.parent
 _AGAIN = 0.2
@@ -31,6 +31,12 @@ def children_of(pid: int) -> list[int]:
         for thread in Path(f"/proc/{pid}/task").iterdir():
             found += [int(child) for child in (thread / "children").read_text().split()]
     return found
+
+
+def environment() -> dict[str, str]:
+    """Return the variables for a process that imports modules of the tests."""
+    inherited = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))  # scripts/mutants sets it
+    return {**os.environ, "PYTHONPATH": os.pathsep.join([*map(os.path.abspath, inherited), str(TESTS)])}
 
 
 class Actor:
@@ -48,14 +54,12 @@ class Actor:
         self._thread.start()
 
     def _run(self) -> None:
-        inherited = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))  # scripts/mutants sets it
-        environment = {**os.environ, "PYTHONPATH": os.pathsep.join([*map(os.path.abspath, inherited), str(TESTS)])}
         while not self._retired.is_set():
             with self._log.open("ab") as log, self._lock:
                 if self._retired.is_set():
                     return
                 self._process = subprocess.Popen(
-                    self._command(), stdout=log, stderr=log, env=environment, cwd=self._log.parent
+                    self._command(), stdout=log, stderr=log, env=environment(), cwd=self._log.parent
                 )
                 self.starts += 1
             self._process.wait()

@@ -19,6 +19,7 @@ from leveret._admin.names import main_queue
 from faults.actions import ACTIONS, FAULTS, OPERATORS
 from faults.application import note_sending, task_name, with_load
 from faults.asking import WAYS, answers
+from faults.deploy_rules import RULE, WORDS
 from faults.ledger import Entry, ledger_of
 from faults.lives import FINISHED, Story
 from faults.plan import NATIVE_QUEUE, QUEUES, make_plan
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
 
     from faults.application import Site
     from faults.plan import Job, Plan
+
+ALL_RULES = RULES | {RULE: WORDS}
 
 
 def plan_of(chance: Random, setup: str, *, faults: bool) -> Plan:
@@ -43,7 +46,7 @@ def report(story: Story, verdict: Verdict) -> str:
     lines = []
     for rule in sorted({breach.rule for breach in verdict.breaches}):
         breaches = [breach for breach in verdict.breaches if breach.rule == rule]
-        lines += [f"rule {rule}: {RULES[rule]}", *(f"  {each.job or 'all'}: {each.text}" for each in breaches[:4])]
+        lines += [f"rule {rule}: {ALL_RULES[rule]}", *(f"  {each.job or 'all'}: {each.text}" for each in breaches[:4])]
         lines += [f"  and {len(breaches) - 4} more"] if len(breaches) > 4 else []
         lines += [f"  the ledger of {breaches[0].job or 'the day'}:"]
         lines += [f"  {line}" for line in ledger_of(breaches[0].job, story.entries)]
@@ -114,7 +117,7 @@ class Day(ABC):
         heapq.heappush(self._agenda, (self._now + seconds, next(self._numbers), do))
 
     def live(self) -> None:
-        """Do all steps. Then end the waits that only an operator can end, and let all jobs finish."""
+        """Do all steps, and end the day."""
         for step in self.plan.steps:
             do = (
                 partial(self.send, step.jobs)
@@ -128,6 +131,10 @@ class Day(ABC):
                 self.wait(due - self._now)
                 self._now = due
             do()
+        self.end()
+
+    def end(self) -> None:
+        """End the waits that only an operator can end, and let all jobs finish."""
         self.tell([job for job in self.jobs if "receive" in job.features])
         self.cancel([job for job in self.jobs if "next_week" in job.features])
         self.stand_still(last=True)

@@ -22,6 +22,7 @@
 | rest | the day, while no job moves | `counts`, `permits`; `alive`: processes; `last`: whether the day is over |
 
 Each has a `time` on the machine's monotonic clock. `asked`, `fault` and `rest` also have `since`, when they began.
+deploy_rules.py lists what a deployment adds.
 """
 
 from __future__ import annotations
@@ -93,6 +94,8 @@ def ledger_of(job: str, entries: Iterable[Entry]) -> list[str]:
         if entry.job not in {job, ""} or not any(
             job.startswith(f"{name}.") or job == name for name in fields.pop("jobs", [job])
         ):
+            continue
+        if entry.what in {"releases", "tick"}:
             continue
         if entry.what == "asked":
             if answers.get(entry.way) == entry.answer:

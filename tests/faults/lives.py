@@ -20,6 +20,8 @@ FINISHED = frozenset({"succeeded", "dead", "expired", "cancelled"})
 STATES = UNFINISHED | FINISHED | {"unknown"}
 STARTS_ONCE = {"payment", "max_crashes", "celery"}
 """The features that mean `max_crashes=1`."""
+MISFIT = "misfit"
+"""The feature of a job whose arguments one of the day's releases refuses. deploy_rules.py checks its death."""
 REWIND = "rewind"
 """The kind of fault after which the broker lacks its last commits."""
 OUTCOMES = {
@@ -40,6 +42,8 @@ class Run:
     attempt: int
     worker: int
     process: int
+    retries: int
+    """Those of the job's send, or else of the task in this worker's release."""
     left: float = math.inf
     """Stays infinite if its process was killed."""
     how: str = ""
@@ -81,7 +85,11 @@ class Life:
     @cached_property
     def runs(self) -> list[Run]:
         """In the order in which they began."""
-        runs = {each.run: Run(each.time, each.attempt, each.worker, each.process) for each in self.entries["began"]}
+        retries = self.planned.options["max_retries"]
+        runs = {
+            each.run: Run(each.time, each.attempt, each.worker, each.process, getattr(each, "retries", retries))
+            for each in self.entries["began"]
+        }
         for each in self.entries["left"]:
             runs[each.run].left, runs[each.run].how = each.time, each.how
         for each in {each.step: each for each in reversed(self.entries["kept"])}.values():
@@ -118,8 +126,9 @@ class Life:
 
     @cached_property
     def outcomes(self) -> set[str]:
-        """The states that it may have without running: by an operator's action, or because it expires."""
+        """The states that it may have without running: by an operator's action, or because it expires or is refused."""
         states = {state for each in self.actions for state in OUTCOMES.get(each.action, ())}
+        states |= {"dead"} if MISFIT in self.planned.features else set()
         return states | ({"expired"} if "expires" in self.planned.options else set())
 
     @property
@@ -129,7 +138,7 @@ class Life:
 
     def has_failed_for_good(self, run: Run) -> bool:
         """Tell whether no retry follows a run."""
-        return run.how == "raised" and run.attempt >= self.planned.options["max_retries"]
+        return run.how == "raised" and run.attempt >= run.retries
 
     def possible(self, rest: Entry) -> set[str]:
         """Return the states that it may have at rest. It is `running` only while its handler runs."""

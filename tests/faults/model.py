@@ -1,10 +1,12 @@
 """The model test: lives through a site's days, and holds what happened to each job against the rules of rules.py.
 
-    python tests/faults/model.py [SETUP…] [--days 10] [--seed N] [--parallel 8]
+    python tests/faults/model.py [SETUP…] [--days 10] [--seed N] [--parallel 8] [--deploy]
 
 A seed makes a day: jobs with random combinations of features, and what operators do. Odd seeds also have faults. The
 days have the seeds from --seed on, by default from a random one. Which events coincide depends on the machine, so a
 failure may need several tries: --repeat. The exit code is 1 if a rule was broken.
+
+With --deploy, a second release of the application is rolled out during each day, and sometimes rolled back.
 """
 
 from __future__ import annotations
@@ -31,14 +33,18 @@ from support.compiled import compiled
 from support.rabbitmq_node import RabbitNode
 
 from faults.asking import NATIVE
-from faults.day import plan_of, report
+from faults.changes import plan_deployment
+from faults.day import ALL_RULES, plan_of, report
+from faults.deploy_day import DeployDay
+from faults.deploy_rules import check_deployment
 from faults.plan import SETUPS
 from faults.real_day import OWN_NODE, RealDay, broker_of
-from faults.rules import RULES, judge
+from faults.rules import judge
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from faults.changes import Deployment
     from faults.plan import Plan
 
 REAL_SETUPS = [name for name, has in SETUPS.items() if "processes" in has]
@@ -67,29 +73,37 @@ def plan_for(setup: str, seed: int) -> Plan:
     return plan_of(random.Random(f"{setup} {seed}"), setup, faults=seed % 2 == 1)
 
 
-def _live(setup: str, seed: int, folder: Path, virtual_host: str, slack: float) -> None:
+def deployment_for(setup: str, seed: int) -> Deployment:
+    """Return what --deploy adds to the day of a seed."""
+    return plan_deployment(random.Random(f"deploy {setup} {seed}"), plan_for(setup, seed))
+
+
+def _live(setup: str, seed: int, inside: Sequence[str], slack: float, *, deploy: bool) -> None:
     """Live through a day in this process, and write the outcome into its folder."""
-    plan = plan_for(setup, seed)
+    plan, folder, virtual_host = plan_for(setup, seed), Path(inside[0]), inside[1]
     broker = broker_of(plan, folder, virtual_host)
     try:
         broker.start()
-        day = RealDay(plan, folder, broker, slack)
+        given = plan, folder, broker, slack
+        day = DeployDay(*given, deployment_for(setup, seed)) if deploy else RealDay(*given)
         day.live()
         integrity = broker.integrity()
     finally:
         broker.stop()
     story = day.story()
     verdict = judge(story)
+    verdict.breaches.extend(check_deployment(story))
     failure = report(story, verdict) + ("" if integrity == "ok" else f"\nthe broker's data is damaged: {integrity}")
     faults, rules = [fault.name for fault in story.faults], sorted({breach.rule for breach in verdict.breaches})
     outcome = Outcome(setup, seed, len(story.lives), faults, rules, verdict.excused, failure)
     (folder / OUTCOME).write_text(json.dumps(outcome))
 
 
-def _one(setup: str, seed: int, node: RabbitNode | None, slack: float) -> Outcome:
+def _one(setup: str, seed: int, node: RabbitNode | None, slack: float, *, deploy: bool) -> Outcome:
     folder, began, plan = Path(tempfile.mkdtemp(prefix="leveret-day-")), time.monotonic(), plan_for(setup, seed)
     url = node.add_vhost(folder.name) if node and "rabbitmq" in plan.has and OWN_NODE not in plan.actions else ""
-    command = [sys.executable, __file__, setup, f"--seed={seed}", f"--slack={slack}", "--in", folder, url]
+    day = [setup, "--seed", str(seed), *(["--deploy"] if deploy else [])]
+    command = [sys.executable, __file__, *day, f"--slack={slack}", "--in", folder, url]
     environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}  # compiling would take a third of a day's time
     with (
         (folder / "day.log").open("w") as log,
@@ -106,14 +120,18 @@ def _one(setup: str, seed: int, node: RabbitNode | None, slack: float) -> Outcom
         outcome = Outcome(setup, seed, failure=f"the day did not end:\n{(folder / 'day.log').read_text()[-3000:]}")
     if outcome.failure:
         about = f"{plan.workers} workers with {plan.threads} threads, {plan.network}, store: {plan.store or 'none'}"
-        again = f"again: python tests/faults/model.py {setup} --seed {seed} --days 1; ledger and logs: {folder}"
+        for number, changes in enumerate(deployment_for(setup, seed).changes if deploy else ()):
+            about += f"\ntask{number}: {', '.join(changes)}"
+        again = f"again: python tests/faults/model.py {' '.join(day)} --days 1; ledger and logs: {folder}"
         outcome = outcome._replace(failure=f"{setup}, seed {seed}: {about}\n{outcome.failure}\n{again}")
     else:
         shutil.rmtree(folder)
     return outcome._replace(seconds=time.monotonic() - began)
 
 
-def live_days(days: Sequence[tuple[str, int]], parallel: int, slack: float = SLACK) -> Iterator[Outcome]:
+def live_days(
+    days: Sequence[tuple[str, int]], parallel: int, slack: float = SLACK, *, deploy: bool = False
+) -> Iterator[Outcome]:
     """Live through days side by side, given as set-ups and seeds. Yield their outcomes in the same order."""
     compiled(NATIVE)
     compiled(NATIVE, exe=True)
@@ -121,7 +139,7 @@ def live_days(days: Sequence[tuple[str, int]], parallel: int, slack: float = SLA
         node = stack.enter_context(RabbitNode()) if any("rabbitmq" in SETUPS[setup] for setup, _ in days) else None
         pool = ThreadPoolExecutor(parallel)
         stack.callback(pool.shutdown, cancel_futures=True)
-        yield from pool.map(lambda day: _one(*day, node, slack), days)
+        yield from pool.map(lambda day: _one(*day, node, slack, deploy=deploy), days)
 
 
 def parse() -> argparse.Namespace:
@@ -130,8 +148,11 @@ def parse() -> argparse.Namespace:
     parser.add_argument("setups", nargs="*", metavar="SETUP", help=f"of {', '.join(REAL_SETUPS)}; without: all")
     parser.add_argument("--days", type=int, default=10, help="for each set-up")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1_000_000))
+    parser.add_argument("--deploy", action="store_true", help="roll out a second release during each day")
     parser.add_argument("--step", type=int, default=1, help="between seeds: with 2, all days or none have faults")
-    parser.add_argument("--until-rule", type=int, choices=RULES, help="stop after the first day that breaks this rule")
+    parser.add_argument(
+        "--until-rule", type=int, choices=ALL_RULES, help="stop after the first day that breaks this rule"
+    )
     parser.add_argument("--repeat", type=int, default=1, help="how often each day is lived through")
     parser.add_argument("--parallel", type=int, default=4 * len(os.sched_getaffinity(0)), help="days side by side")
     parser.add_argument("--slack", type=float, default=SLACK, help="seconds by which a busy machine may be late")
@@ -147,12 +168,12 @@ def main() -> int:
     """Live through the days that were asked for."""
     arguments = parse()
     if arguments.inside:
-        _live(arguments.setups[0], arguments.seed, Path(arguments.inside[0]), arguments.inside[1], arguments.slack)
+        _live(arguments.setups[0], arguments.seed, arguments.inside, arguments.slack, deploy=arguments.deploy)
         return 0
     seeds = range(arguments.seed, arguments.seed + arguments.days * arguments.step, arguments.step)
     days = [(setup, seed) for seed in seeds for setup in arguments.setups] * arguments.repeat
     outcomes = []
-    for outcome in live_days(days, arguments.parallel, arguments.slack):
+    for outcome in live_days(days, arguments.parallel, arguments.slack, deploy=arguments.deploy):
         outcomes.append(outcome)
         verdict = f"FAILED, rules {list(outcome.rules)}" if outcome.failure else "good"
         faults = ", ".join(dict.fromkeys(outcome.faults)) or "no fault"

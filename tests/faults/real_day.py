@@ -63,6 +63,8 @@ def broker_of(plan: Plan, folder: Path, virtual_host: str) -> FaultyBroker:
 class RealDay(Day):
     """Senders and operators reach the broker directly, and workers through its proxies."""
 
+    worker_options: tuple[str, ...] = ("--no-schedules",)
+
     def __init__(self, plan: Plan, folder: Path, broker: FaultyBroker, slack: float) -> None:
         """Prepare it, with a broker that runs."""
         super().__init__(plan, folder, Site(folder, broker.direct_url, plan.features), slack)
@@ -99,11 +101,15 @@ class RealDay(Day):
 
     # Workers
 
+    def programs(self) -> list[str]:
+        """Return the apps and plugins that a worker loads."""
+        apps = [f"faults.application:app{n}" for n in range(len(self.site.apps))]
+        return apps + ([str(compiled(NATIVE))] if "native" in self.plan.features else [])
+
     def start_worker(self) -> Actor:
         """Start a worker, which is started again whenever it exits."""
-        words = [str(LEVERET), "worker", *(f"faults.application:app{n}" for n in range(len(self.site.apps)))]
-        words += [str(compiled(NATIVE))] if "native" in self.plan.features else []
-        words += ["--threads", str(self.plan.threads), "--concurrency", "4", "--grace", "300", "--no-schedules"]
+        words = [str(LEVERET), "worker", *self.programs(), *self.worker_options]
+        words += ["--threads", str(self.plan.threads), "--concurrency", "4", "--grace", "300"]
         log = self.folder / f"worker{len(self._logs)}.log"
         log.touch()
         self.workers.append(Actor(lambda: [*words, "--log-level", "info"], log))
@@ -132,7 +138,7 @@ class RealDay(Day):
         return count
 
     def _read_logs(self) -> None:
-        lines = {line for log in self._logs.values() for line in log.read_text().splitlines() if "suspects" in line}
+        lines = {line for log in [*self._logs.values()] for line in log.read_text().splitlines() if "suspects" in line}
         for line in lines - self._suspected:
             if "moved_to_suspects" in line:
                 self.ledger.note("quarantine", line=line)
@@ -223,12 +229,16 @@ class RealDay(Day):
             self.note_all(self._look_patiently(last=last))
         (self.folder / HOLD).unlink(missing_ok=True)
 
+    def patience(self) -> float:
+        """Return the seconds without any run after which the answers must be right."""
+        faults = {fault.name for fault in self.story().faults}
+        healing = LEASE if any("sidecar lost" in name for name in faults) else self.broker.heals_within
+        return PATIENCE + 4 * self.slack + (healing if faults else 0)
+
     def _look_patiently(self, *, last: bool) -> list[Any]:
         ledger = self.folder / LEDGER
         size, since, pause = 0, 0.0, QUIET
-        faults = {fault.name for fault in self.story().faults}
-        healing = LEASE if any("sidecar lost" in name for name in faults) else self.broker.heals_within
-        patience = PATIENCE + 4 * self.slack + (healing if faults else 0)
+        patience = self.patience()
         deadline = time.monotonic() + (0 if self.story().others["restless"] else RESTLESS + patience)
         while time.monotonic() < deadline:
             time.sleep(0.1)

@@ -202,7 +202,7 @@ def check_one_end(life: Life) -> Iterator[Breach]:
 
 def _crashed(life: Life) -> float | None:
     """Return when a job was seen dead although it had retries left."""
-    if any(map(life.has_failed_for_good, life.runs)):
+    if "dead" in life.outcomes or any(map(life.has_failed_for_good, life.runs)):
         return None
     return next((time for time, state, _ in life.ends if state == "dead"), None)
 

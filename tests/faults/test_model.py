@@ -41,6 +41,14 @@ def test_fixed_days_keep_the_rules() -> None:
     assert sum(outcome.jobs for outcome in outcomes) > 1000
 
 
+@pytest.mark.nightly("takes minutes, and what coincides in a day differs from run to run")
+@pytest.mark.timeout(1800)
+def test_fixed_days_with_a_deployment_keep_the_rules() -> None:
+    days = [(setup, seed) for setup in ("rabbitmq+store", "postgresql", "sqlite") for seed in SEEDS[setup]]
+    failures = [outcome.failure for outcome in live_days(days, parallel=4, slack=2, deploy=True) if outcome.failure]
+    assert not failures, "\n\n".join(failures)
+
+
 def live_in_memory(plan: Plan) -> None:
     with tempfile.TemporaryDirectory() as folder:
         day = EngineDay(plan, Path(folder))
