@@ -14,6 +14,8 @@ namespace {
 constexpr std::string_view kAllOrdered = ".ordered.*";
 /// Reading the reports of all workers is not cheap, so it is rare while no deployment is under way.
 constexpr std::chrono::minutes kLookWhenSettled{1};
+/// A deployment is taken to be under way for so long after the worker has found other former queues than before.
+constexpr std::chrono::minutes kRollout{2};
 
 std::set<std::string> strings_in(std::string_view array) {
   std::set<std::string> all;
@@ -52,14 +54,20 @@ void former_queues::declare(const worker_options& options, const registry& tasks
 
 void former_queues::follow() {
   if (stopped_) return;
-  look([this] { loop_.after(is_settled_ ? kLookWhenSettled : kReportEvery, [this] { follow(); }); });
+  look([this] { loop_.after(kReportEvery, [this] { follow(); }); });
 }
 
 void former_queues::look(const std::function<void()>& then) {
   const std::optional<notes>& noted = facts_.declared();
   if (stopped_ || !noted) return then();
-  note(*noted);
   std::map<std::string, bool> queues = candidates(*noted);
+  if (std::exchange(candidates_, queues) != queues) {
+    rollout_ends_ = loop_.now() + kRollout;
+  } else if (is_settled_ && loop_.now() < looked_ + kLookWhenSettled) {
+    return then();
+  }
+  looked_ = loop_.now();
+  note(*noted);
   is_settled_ = queues.empty() && read_.empty();
   if (is_settled_) return then();
   auto on_reports = [this, queues = std::move(queues), then](const auto& workers, const maybe_failure& why) {
@@ -128,7 +136,8 @@ void former_queues::decide(const std::map<std::string, bool>& queues, const std:
   is_settled_ = true;
   for (const auto& [queue, may_read] : queues) {
     if (!may_read || taken.count(queue) != 0) {
-      is_settled_ = is_settled_ && !may_read;
+      const bool may_warn_soon = silent_.count(queue) == 0 && loop_.now() < rollout_ends_;
+      is_settled_ = is_settled_ && !may_read && !may_warn_soon;
       if (read_by_any.count(queue) == 0) warn_if_jobs_wait(queue);
       continue;
     }
@@ -155,9 +164,10 @@ void former_queues::warn_if_jobs_wait(const std::string& queue) {
                            (base == queue ? "--queue " : "--ordered ") + base;
   for (const std::string& part : parts) {
     if (silent_.count(part) != 0) continue;
-    broker_.glance(part, [this, queue, part, text](const std::vector<queue_stats>& found, const maybe_failure& why) {
+    broker_.stats(part, [this, queue, part, text](const std::vector<queue_stats>& found, const maybe_failure& why) {
       if (why && why->code == errc::not_found) silent_.insert(part);  // RabbitMQ logs each such question
-      if (found.empty() || found.front().ready == 0 || found.front().consumers.value_or(0) != 0) return;
+      if (found.empty() || found.front().consumers.value_or(0) != 0) return;
+      if (found.front().ready + found.front().delayed.value_or(0) + found.front().parked.value_or(0) == 0) return;
       if (silent_.insert(queue).second) log_.log(LEVERET_WARNING, "queue_not_read", {}, text);
     });
   }

@@ -55,6 +55,9 @@ class former_queues {
   std::set<std::string> own_;  // what it reads anyway
   std::set<std::string> read_;
   std::set<std::string> silent_;  // queues of which it has warned, or that do not exist
+  std::map<std::string, bool> candidates_;
+  loop::clock::time_point looked_;
+  loop::clock::time_point rollout_ends_;
   bool has_given_queues_ = false;
   bool is_settled_ = false;  // it waits for no other worker to go
   bool has_failed_ = false;

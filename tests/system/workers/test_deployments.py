@@ -159,6 +159,27 @@ def test_jobs_that_no_version_reads_are_named(site):
         assert _unread_check.status(new.url, [])[1].startswith("jobs wait in old,")
 
 
+@pytest.mark.nightly("waits for a worker's next look at the queues")
+@pytest.mark.parametrize("site", WITH_STORES, indirect=True)
+def test_scheduled_jobs_are_named_soon_after_the_last_worker_of_their_queue_has_stopped(site):
+    old, new = site(mail("queue='old'")), site(mail("name='other'"))
+    old.mail.options(delay=3600).send("ann")
+    with start(old) as first, start(new) as second:
+        first.stop()
+        stopped = time.monotonic()
+        second.wait_log('queue_not_read jobs wait in "old"')
+        assert time.monotonic() - stopped < 30
+
+
+@pytest.mark.nightly("waits for a worker's next look at the queues")
+@pytest.mark.parametrize("site", WITH_STORES, indirect=True)
+def test_a_running_worker_soon_reads_the_queue_of_a_version_that_was_rolled_back(site):
+    old, new = site(mail("queue='old'")), site(mail("queue='new'"))
+    with start(old):
+        burst(new)
+        assert new.mail.send("ann").result(30) == "ann"
+
+
 def death(job):
     with pytest.raises(leveret.JobDead) as caught:
         job.result(PATIENCE)
