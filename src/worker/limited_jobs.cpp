@@ -22,6 +22,17 @@ bool has_ticket(const message& m, const std::string& ticket) {
 
 bool rests(const returned_permit& permit) { return permit.rest.count() > 0; }
 
+/// Whether this worker has the permit's limit or the job's task, so that jobs which it can run may wait for the permit.
+bool is_wanted(const returned_permit& permit) { return permit.most != 0; }
+
+/// Takes the permits from a job that no running worker is known to accept. It would keep them for minutes.
+void give_up_turn(message& m) {
+  if (!m.rough_due || m.find_header(kHeaderUnknownSince) == nullptr || !permits_of(m)) return;
+  m.queue = origin_of(m);
+  const auto is_permit = [](const header& h) { return h.name == kHeaderPermit; };
+  m.headers.erase(std::remove_if(m.headers.begin(), m.headers.end(), is_permit), m.headers.end());
+}
+
 }  // namespace
 
 maybe_failure limited_jobs::unsupported() const {
@@ -68,6 +79,9 @@ void limited_jobs::return_permits(planned& plan) {
   if (permits_.empty()) return;
   const auto held = permits_.find(plan.what.token);
   if (held == permits_.end()) return;
+  if (plan.unknown_task && std::any_of(held->second.begin(), held->second.end(), is_wanted)) {
+    for (message& m : plan.what.publish) give_up_turn(m);
+  }
   const std::string& ticket = held->second.front().ticket;
   const auto goes_on = [&ticket](const message& m) { return has_ticket(m, ticket); };
   const auto waits_on = [&ticket](const parked_message& p) { return p.ticket == ticket; };

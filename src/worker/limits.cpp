@@ -119,6 +119,9 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
     const task_limit& limit = *std::find_if(task->limits.begin(), task->limits.end(), is_next);
     p.most = limit.most;
     if (m.find_header(kHeaderResumes) != nullptr) p.msg.headers.push_back({kHeaderResumes, "1"});
+    if (const std::string* const since = m.find_header(kHeaderUnknownSince)) {  // or it would be returned forever
+      p.msg.headers.push_back({kHeaderUnknownSince, *since});
+    }
     wanted.resize(next + 1);
     p.msg.headers.push_back({kHeaderPermit, permits_text({p.ticket, origin_of(m), std::move(wanted)})});
     if (std::find(spans.begin(), spans.end(), limit.per) == spans.end()) spans.push_back(limit.per);

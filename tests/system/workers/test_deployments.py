@@ -297,11 +297,28 @@ def test_a_job_waits_for_a_version_that_knows_its_argument(site):
 
 
 @LONG
-@pytest.mark.parametrize("site", ["rabbitmq"], indirect=True)
-def test_a_job_with_an_unknown_argument_is_dead_after_ten_minutes(site):
-    old = site(mail())
+@pytest.mark.parametrize("site", WITH_STORES, indirect=True)
+def test_a_job_with_an_unknown_argument_does_not_keep_its_permit(site):
+    old, new = (site(mail("limit=leveret.at_most(1)", parameters)) for parameters in ("to, language=''", "to"))
+    returned = old.mail.send("ann", "de")
+    with start(new) as worker:
+        worker.wait_log("job_returned")
+        assert new.mail.send("bob").result(PATIENCE) == "bob"
+        worker.stop()
+    with start(old):
+        assert returned.result(PATIENCE) == "ann"
+
+
+@LONG
+@pytest.mark.parametrize(
+    ("site", "settings"),
+    [("rabbitmq", ""), pytest.param("rabbitmq+store", "limit=leveret.at_most(1)", marks=pytest.mark.nightly)],
+    indirect=["site"],
+)
+def test_a_job_with_an_unknown_argument_is_dead_after_ten_minutes(site, settings):
+    old = site(mail(settings))
     line = b'{"task":"mail","args":["ann","de"],"checked":true,"retry_count":0}'
-    with start(old) as worker, pika.BlockingConnection(pika.URLParameters(old.url)) as other:
+    with start(old) as worker, pika.BlockingConnection(pika.URLParameters(old.url.partition("?")[0])) as other:
         headers = {"x-leveret-unknown-since": str(int(time.time() - 600) * 1000)}
         other.channel().basic_publish("", "default", line, pika.BasicProperties(headers=headers))
         worker.wait_log("bad_arguments")
