@@ -58,6 +58,8 @@ _MOST_SINGLE = 2_000
 _CONFIRMS_EVERY = 200
 """After so many jobs have passed middleware, which may be slow, the leadership is renewed."""
 _MOST_NAMES = 3
+_RETURNED_FOR = 10 * _MINUTE
+"""How long a job waits for a worker that knows its arguments: `unknown_task_patience` of src/handlers/attempt.hpp."""
 
 _log = logging.getLogger("leveret.schedules")
 
@@ -485,7 +487,7 @@ class Scheduler:
             lasts = max(each.entry.following for each in jobs) - now + _HOUR
             claim = (definition.once or (f"0::schedule {tick_key}", 0, lasts)) if can["claims"] else None
             to = definition.envelope(message, claim, first.chosen, want_results=can["fetch"] or not definition.overlap)
-            lines = b"".join([each.entry.definition.body(now, each.line) for each in jobs])
+            lines = b"".join([_body(each, now) for each in jobs])
             client.send_line_soon(lines, to, answers, ticket, jobs=len(jobs))
             on_their_way += 1
         take(0)
@@ -530,6 +532,17 @@ class Scheduler:
         entry.asked = self._now
         _go_on(entry)
         self._unsaved.add(entry.definition.name)
+
+
+def _body(job: Sending, now: int) -> bytes:
+    """Return a tick's job. It may wait for a worker that knows its arguments only if that skips no later tick."""
+    definition = job.entry.definition
+    line = job.line or definition.line
+    if '"checked"' in line and not definition.overlap and job.entry.following < now + _RETURNED_FOR:
+        fields = msgspec.json.decode(line, type=dict[str, msgspec.Raw])
+        fields.pop("checked", None)
+        line = msgspec.json.encode(fields).decode()
+    return definition.body(now, line)
 
 
 def _go_on(entry: Entry) -> None:

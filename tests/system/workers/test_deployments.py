@@ -13,7 +13,9 @@ from urllib.parse import quote
 import leveret
 import pika
 import pytest
+from leveret._tasks.publishing import connection_of
 from leveret.cli import _unread_check
+from leveret.schedules.scheduler import Scheduler
 from leveret.testing import Engine
 from support.paths import ROOT
 from support.processes import PATIENCE, Worker, until
@@ -307,6 +309,20 @@ def test_a_job_with_an_unknown_argument_does_not_keep_its_permit(site):
         worker.stop()
     with start(old):
         assert returned.result(PATIENCE) == "ann"
+
+
+@pytest.mark.parametrize(
+    ("every", "waits"), [({"minutes": 9}, False), ({"hours": 1}, True), ({"minutes": 9, "overlap": True}, True)]
+)
+def test_a_scheduled_job_with_an_unknown_argument_waits_only_if_it_delays_no_other(site, every, waits):
+    old = site(mail(parameters="to, language=''"))
+    old.app.schedules.add("news", leveret.every(**every), old.mail.args("ann", "de"))
+    scheduler, client = Scheduler(), connection_of(old.app).client()
+    due = scheduler.step(int(time.time() * 1000), client)
+    if not list(old.app.jobs()):
+        scheduler.step(due, client)
+    counts = site(mail()).app.worker().run_until_idle(PATIENCE)
+    assert (bool(counts.returned), counts.dead) == (waits, 0 if waits else 1)
 
 
 @LONG
