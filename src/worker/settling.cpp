@@ -224,6 +224,7 @@ void plan_failures(planned& plan, const message& m, std::vector<failed_line>& fa
   const packer none(kBatchBytes, most_jobs(m));
   packer put_back = none;
   packer put_back_soon = none;  // another worker knows the task
+  bool unknown_argument = false;
   for (failed_line& line : failures) {
     const task_key task = key_of(line.task);
     switch (line.fate) {
@@ -251,6 +252,7 @@ void plan_failures(planned& plan, const message& m, std::vector<failed_line>& fa
       case line_fate::put_back:
         (is_known_elsewhere(line, settings) ? put_back_soon : put_back).add(line.text);
         plan.unknown_task = true;
+        unknown_argument = unknown_argument || line.reason == kReasonBadArguments;
         note_again(plan, std::move(line));
         ++plan.counts.returned;
         ++plan.of(task).returned;
@@ -301,7 +303,10 @@ void plan_failures(planned& plan, const message& m, std::vector<failed_line>& fa
   // No worker can run these, so they stay out of the way: each wait is as long as all earlier ones.
   const std::chrono::milliseconds age(now - since);
   shared.rough_due = true;
-  shared.due = now + std::clamp(age, settings.unknown_first, settings.unknown_longest).count();
+  // Reports do not show who knows an argument. Such a job may need many tries to reach one new worker among old ones,
+  // so its waits grow more slowly.
+  shared.due =
+      now + std::clamp(unknown_argument ? age / 32 : age, settings.unknown_first, settings.unknown_longest).count();
   publish_all(plan.what, put_back, shared, now, random);
   // These may reach the wrong worker several times. They do not expire while the right worker is alive.
   const std::chrono::milliseconds soon = std::clamp(age / 32, settings.put_back_soon, settings.put_back_delay);

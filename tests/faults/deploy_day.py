@@ -232,6 +232,8 @@ class DeployDay(RealDay):
         """Follow the warnings' advice. The eight rules then show that no job was lost while it could not run."""
         codes = [code for both in self._deployment.tasks if both[release].name for code in both if code.name]
         queues = {f"--queue={code.queue}" for code in codes} | {f"--ordered={c.queue}" for c in codes if c.ordered}
+        for worker in self.workers[1:]:  # a returned job finds the right worker by chance
+            self.stop_worker(worker)
         self._of_new_workers, self.worker_options = release, ("--no-schedules", *sorted(queues))
         self.await_worker(self.start_worker())
 

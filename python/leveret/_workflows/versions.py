@@ -20,6 +20,8 @@ _PATIENCE = 600_000
 """Milliseconds for which a job waits for a newer worker, as `unknown_task_patience` of src/handlers/attempt.hpp."""
 _SHORTEST, _LONGEST = 1, 15
 """Seconds after which a returned job is due again."""
+_SHARE = 1 / 32
+"""Of its wait so far, between these two. It may need many tries to reach one new worker among old ones."""
 _HOUR = 3_600_000
 
 _announced: dict[tuple[str, str], int] = {}
@@ -88,7 +90,7 @@ class Version:
         key = f"{_RETURNED}{steps.since} {steps.job.retry_count} {others + told}"
         left = steps.keep(key, Step(until=now() + _PATIENCE)).until - now()
         if left > 0:
-            return RetryAfter(min(max((_PATIENCE - left) / 1000, _SHORTEST), _LONGEST), charged=False)
+            return RetryAfter(min(max((_PATIENCE - left) / 1000 * _SHARE, _SHORTEST), _LONGEST), charged=False)
         return Reject(
             f'cannot go on with this job of "{steps.job.task}": it has begun with version {stored}, this worker has '
             f"version {self.number}, and no newer worker took it for {_PATIENCE // 60_000} minutes; deploy version "

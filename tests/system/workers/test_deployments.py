@@ -13,6 +13,7 @@ from urllib.parse import quote
 import leveret
 import pika
 import pytest
+from leveret._admin.jobs import messages
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _unread_check
 from leveret.schedules.scheduler import Scheduler
@@ -296,6 +297,24 @@ def test_a_job_waits_for_a_version_that_knows_its_argument(site):
     jobs.append(old.mail.send("eve"))
     with new.app.worker():
         assert [job.result(PATIENCE) for job in jobs] == ["de", "fr", "en"]
+
+
+@pytest.mark.nightly("waits for a dozen returns")
+@pytest.mark.parametrize("given", [("ann", "de"), ("ann",)], ids=["argument", "version"])
+def test_a_returned_job_gets_many_tries_to_reach_one_new_worker_among_old_ones(site, given):
+    body = "leveret.current_job().receive('go')"
+    old, new = site(mail(body=body)), site(mail("version=2", "to, language=''", body))
+    job = new.mail.send(*given)
+    new.app.worker().run_until_idle(PATIENCE)
+    job.tell("go", 1)
+    returns = set()
+
+    def tries():
+        returns.update(each.id for each in messages(connection_of(old.app).client(), "default", "scheduled"))
+        return len(returns)
+
+    with start(old):
+        until(lambda: tries() >= 12, "the job has come back a dozen times", patience=60)
 
 
 @LONG
