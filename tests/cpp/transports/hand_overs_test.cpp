@@ -28,9 +28,10 @@ using leveret::test::body_of;
 using leveret::test::session;
 using leveret::test::subscription;
 
-std::string line(int n) { return R"({"task":"t","args":[)" + std::to_string(n) + "]}\n"; }
+std::string line(int n) { return R"({"task":"t","retry_count":0,"args":[)" + std::to_string(n) + "]}\n"; }
 std::string line_with_id(const message& of, int n) {
-  return R"({"task":"t","args":[)" + std::to_string(n) + R"(],"id":")" + of.id + "/" + std::to_string(n) + "\"}\n";
+  return R"({"task":"t","retry_count":0,"args":[)" + std::to_string(n) + R"(],"id":")" + of.id + "/" +
+         std::to_string(n) + "\"}\n";
 }
 
 message jobs(const std::string& lines, const std::string& queue = "q") {
@@ -55,7 +56,8 @@ settlement retrying(const delivery& d) {
   return s;
 }
 
-/// A broker that fails the next settlements, or a store that loses its answers or is down.
+/// A broker that fails the next settlements, or a store that loses its answers or is down. Memory drops a second
+/// message with an id, and RabbitMQ does not. So an id arrives without what follows a `#` in it.
 class faulty final : public forwarding_transport, parts::hand_over_store {
  public:
   faulty(std::unique_ptr<transport> inner, loop& l) : forwarding_transport(std::move(inner)), loop_(l) {}
@@ -66,6 +68,13 @@ class faulty final : public forwarding_transport, parts::hand_over_store {
   void settle(std::vector<settlement> all, std::function<void(std::vector<settle_outcome>)> then) override {
     if (!fails) return broker_->settle(std::move(all), std::move(then));
     loop_.post([then, size = all.size()] { then(std::vector<settle_outcome>(size, {settle_status::failed, "away"})); });
+  }
+  subscription_id subscribe(const std::string& queue, window w, subscriber events) override {
+    events.on_delivery = [next = events.on_delivery](delivery d) {
+      d.msg.id = d.msg.id.substr(0, d.msg.id.find('#'));
+      next(std::move(d));
+    };
+    return broker_->subscribe(queue, w, std::move(events));
   }
   void hand_over(handed_jobs handed, reply<std::vector<std::string>> then) override {
     ++transactions;
@@ -206,7 +215,7 @@ TEST_P(hand_overs, another_program_may_send_an_equal_message_again) {
   subscription worker(a.s, "q");
   for (int i = 0; i < 2; ++i) {
     message m = jobs("{\"plain\":1}\n");
-    m.id = "refresh";
+    m.id = "refresh#" + std::to_string(i);
     a.s.must_publish({m});
     EXPECT_EQ(a.s.settle(retrying(worker.next())).status, settle_status::settled);
   }
@@ -238,7 +247,9 @@ TEST_P(hand_overs, of_two_copies_only_one_goes_on_also_among_others) {
   a.s.must_publish({m});
   subscription worker(a.s, "q");
   EXPECT_EQ(a.s.settle(retrying(worker.next())).status, settle_status::settled);
-  a.s.must_publish({jobs(line(2)), m, jobs(line(3))});
+  message copy = m;
+  copy.id += "#copy";
+  a.s.must_publish({jobs(line(2)), copy, jobs(line(3))});
   std::vector<settlement> all;
   for (const delivery& d : worker.next(3)) all.push_back(retrying(d));
   std::vector<settle_status> outcomes;

@@ -372,6 +372,7 @@ TEST(store_queues, a_message_keeps_the_signature_with_which_it_was_stored) {
   subscription worker(a.s, kPermitQueue);
   std::vector<std::string> reasons;
   for (const delivery& d : worker.next(4)) reasons.push_back(d.refused ? d.refused->reason : "");
+  std::sort(reasons.begin(), reasons.end());  // refused ones do not go through the broker
   EXPECT_EQ(reasons, (std::vector<std::string>{"", "", "bad_signature", "unsigned"}));
 }
 
