@@ -125,10 +125,29 @@ bool returned_deliveries::settle_finished(consumed_queue& queue, delivery& d) {
   delivery charged = d;  // its other jobs go on in a new message
   if (crashes_of(d) > 0) charge_crashes(charged.msg, crashes_of(d));
   stored_work stored(std::move(charged), ends, c_.returner);
-  // Nothing can be published in front of an ordered queue, so such a message runs as a whole.
-  if (stored.unstarted().size() == stored.lines() || (!stored.unstarted().empty() && queue.ordered)) return false;
+  if (stored.unstarted().size() == stored.lines()) return false;
   c_.log.log(LEVERET_INFO, "finished_before", d.msg.id, "its finished jobs do not run again");
-  settler_.move_on(queue, d, plan_settlement(stored, c_.settings.settling, c_.events.wall(), c_.random, c_.returner));
+  const unix_ms now = c_.events.wall();
+  planned plan = plan_settlement(stored, c_.settings.settling, now, c_.random, c_.returner);
+  if (stored.unstarted().empty() || !queue.ordered) {
+    settler_.move_on(queue, d, std::move(plan));
+    return true;
+  }
+  // Nothing can be published in front of an ordered queue, so its other jobs stay in the message, as at a checkpoint.
+  const message rest = with_only(d.msg, stored.unstarted(), c_.returner);
+  plan.what.final = false;
+  plan.what.publish = {rest};
+  plan.what.notices = plan.ended.take(now, c_.random);
+  tell_own(plan.what.notices, c_.settings.first, now, c_.random);
+  const delivery_token token = d.token;
+  checking_.emplace(token, std::move(d));
+  c_.broker.settle({std::move(plan.what)}, [this, &queue, token, rest](const std::vector<settle_outcome>& outcomes) {
+    if (auto one = checking_.extract(token)) {
+      if (outcomes.front().status == settle_status::settled) one.mapped().msg = rest;
+      go_on_(queue, std::move(one.mapped()), false);
+    }
+    on_checked_();
+  });
   return true;
 }
 

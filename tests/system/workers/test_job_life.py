@@ -258,3 +258,18 @@ def test_with_a_store_a_kill_repeats_no_finished_job_of_a_batch(with_store, igno
     with site.worker():
         until(lambda: "c" in site.begun(), "the last job runs")
     assert site.begun() == ["a", "b", "held", "held", "c"]
+
+
+def test_a_kill_between_results_and_their_note_repeats_no_ordered_job(with_store) -> None:
+    site = with_store
+    jobs = site.tasks.ordered.send_many([("k", "a"), ("k", "held"), ("k", "b")])
+    with site.worker() as worker:
+        jobs[0].result(PATIENCE)
+        until(lambda: "held" in site.begun(), "the second job runs")
+        worker.kill()
+    with closing(sqlite3.connect(site.folder / "store.db")) as store, store:  # Redis gets the note after the results
+        assert store.execute("DELETE FROM result WHERE CAST(id AS TEXT) LIKE 'ended%'").rowcount
+    site.gate.touch()
+    with site.worker():
+        assert site.ends(jobs) == ["succeeded"] * 3
+    assert site.begun() == ["a", "held", "held", "b"]
