@@ -87,7 +87,9 @@ void add_results(store& db, const std::vector<result_chunk>& results, unix_ms no
 void add_effects(store& db, const settlement& s, std::size_t first, unix_ms now) {
   for (const claimed_key& key : s.released) db.release_key(key);
   for (std::size_t i = first; i < s.publish.size(); ++i) db.publish(s.publish[i], db.declare(s.publish[i].queue), now);
-  for (const dead_job& d : s.dead) db.add_dead(d);
+  if (s.final || s.keeps_content || first > 0) {  // otherwise its jobs stay in their message
+    for (const dead_job& d : s.dead) db.add_dead(d);
+  }
   if (s.gates) db.gates().change(*s.gates, now);
   for (const result_chunk& r : s.results) db.add_result(r, now);
   for (const result_chunk& r : s.records) db.add_result(r, now);
