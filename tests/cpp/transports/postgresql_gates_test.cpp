@@ -152,7 +152,7 @@ TEST_F(postgresql_gates, gates_staged_children_and_keys_get_their_lifetimes) {
   };
   EXPECT_EQ(days("gate WHERE expires IS NOT NULL ORDER BY name"), "366 1");
   EXPECT_EQ(days("staged"), "1");
-  EXPECT_EQ(days("once"), "2");
+  EXPECT_EQ(days("once WHERE key = 'id:a'"), "2");
 
   gate_changes returning;
   returning.returned = {{"limit a", once.ticket, 0, std::chrono::hours(72)}};

@@ -209,6 +209,7 @@ def test_an_idle_sender_closes_its_connection_and_sends_again(site, monkeypatch)
 
 @pytest.mark.long("a worker cleans every 5 s")
 def test_a_worker_removes_what_has_expired_and_nothing_else(site):
+    site.sql("DELETE FROM once")  # the mark of a new store, which never expires
     # More of each than one step removes. The last row has not expired.
     rows = f"(SELECT n, n::text::bytea AS id, now_ms() - (n < 6000)::int * 40::bigint * {DAY} + {DAY} AS t"
     rows += " FROM generate_series(1, 6000) n) r"
