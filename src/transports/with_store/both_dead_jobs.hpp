@@ -30,7 +30,8 @@ class both_dead_jobs final : public parts::dead_jobs {
 /// Returns the callback for an answer of the broker. It passes that answer and a callback to `ask_store`, and gives
 /// `then` the sum of both answers. A queue is missing only if both lack it.
 template <class T, class Ask, class Add>
-[[nodiscard]] transport::reply<T> adding_store(sql_store& sql, transport::reply<T> then, Ask ask_store, Add add) {
+[[nodiscard]] transport::reply<T> adding_store(sql_store& sql, transport::reply<T> then, const Ask& ask_store,
+                                               Add add) {
   return [&sql, then = std::move(then), ask_store, add, open = sql.calls.begin()](T first, const maybe_failure& why) {
     if (why && !is_missing(why)) return then(std::move(first), why);
     sql.owner.refresh([=, &sql] {

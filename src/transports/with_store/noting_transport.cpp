@@ -284,7 +284,9 @@ class noting_transport final : public forwarding_transport, parts::control {
       carried& c = found->second;
       if (s.has_only_results()) {
         plain.push_back(std::move(s));
-      } else if (marks_begin(s, c)) {
+        continue;
+      }
+      if (marks_begin(s, c)) {
         note_begin(std::move(s), c);
       } else if (find_leavers(s, c); may_hand_over(s, c)) {
         hand_over(std::move(s), c);
@@ -359,7 +361,7 @@ class noting_transport final : public forwarding_transport, parts::control {
                       const auto found = held_.find(s.what.token);
                       if (found == held_.end()) return fence(std::move(s));
                       carried& from = found->second;
-                      if (is_stored) return acknowledge(std::move(s), mark);
+                      if (is_stored) return acknowledge(s, mark);
                       from.is_overtaken = !why;
                       if (!why) return fence(std::move(s));
                       from.store_has_failed = true;
@@ -368,7 +370,7 @@ class noting_transport final : public forwarding_transport, parts::control {
   }
 
   /// After a hand-over the jobs are safe, also if the delivery was lost.
-  void acknowledge(noted_settlement s, const std::string& mark) {
+  void acknowledge(const noted_settlement& s, const std::string& mark) {
     settlement last;
     last.token = s.what.token;
     last.final = s.what.final;
@@ -439,7 +441,7 @@ class noting_transport final : public forwarding_transport, parts::control {
   void on_settled(noted_settlement& s, settle_outcome outcome) {
     if (outcome.refused && s.what.keeps_content) ++*outcome.refused;  // the caller counts the replacement too
     const auto found = s.rest && !calls_->has_ended() ? held_.find(s.what.token) : held_.end();
-    if (found != held_.end() && outcome.status == settle_status::settled) {
+    if (s.rest && found != held_.end() && outcome.status == settle_status::settled) {
       found->second.left = s.rest->data;
       if (s.ended && is_unique_id(found->second.whole.id)) {
         broker_->results()->keep_results({*s.ended}, [warn = warn_](const maybe_failure& why) {

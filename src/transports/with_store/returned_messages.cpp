@@ -164,10 +164,11 @@ void returned_messages::read_notes(std::size_t place, const answers_ptr& all) {
 void returned_messages::read_key(const std::string& key, const answers_ptr& all,
                                  std::function<void(std::string)> then) {
   ++all->open;
-  broker_.results()->exchange({key, {}, {}, {}}, [this, all, then = std::move(then)](std::string value, auto why) {
-    if (!why) then(std::move(value));
-    on_answer(all, why);
-  });
+  broker_.results()->exchange({key, {}, {}, {}},
+                              [this, all, then = std::move(then)](std::string value, const auto& why) {
+                                if (!why) then(std::move(value));
+                                on_answer(all, why);
+                              });
 }
 
 void returned_messages::read_parked(checked& one, const answers_ptr& all, std::string from) {
