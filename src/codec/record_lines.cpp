@@ -27,6 +27,7 @@ job_record read_record(std::string_view data) {
     if (key == "message") record.message = json::text_of(value);
     if (key == "due") record.due = json::number_of<unix_ms>(value);
     if (key == "running") record.running = value == "true";
+    if (key == "left") record.left = value == "true";
     if (key == "interrupted") record.interrupted = json::text_of(value);
     if (key != "ended") continue;
     for (json::element_scanner each(value); each.next();) record.ended.push_back(read_start(each.raw_value()));

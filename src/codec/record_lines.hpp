@@ -19,6 +19,7 @@ struct job_record {
   std::string message;                     ///< the message in which jobs continue
   unix_ms due = 0;                         ///< of that message
   bool running = false;
+  bool left = false;        ///< runs that began before `time` are over
   std::string interrupted;  ///< the error with which the handler of a cancelled job has ended
   std::string_view lines;   ///< of jobs; it points into the record
 };

@@ -1,5 +1,6 @@
 #include "jobs/job_history.hpp"
 
+#include <algorithm>
 #include <set>
 #include <utility>
 
@@ -76,8 +77,9 @@ void add_record(histories& jobs, const std::string& message, const result_chunk&
       job.finished = record.time;
     });
   }
-  if (record.message.empty() && record.interrupted.empty()) return;
+  if (record.message.empty() && record.interrupted.empty() && !record.left) return;
   for_lines(jobs, chunk.first_line, std::uint64_t{chunk.last_line} + 1, [&](job_view& job) {
+    if (record.left) job.recorded = std::max(job.recorded, record.time);
     if (!record.message.empty()) job.moves.push_back(record.message);
     if (!record.interrupted.empty() && record.time >= time_of(job.sent_in)) job.interrupted = record.interrupted;
   });

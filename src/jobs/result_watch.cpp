@@ -140,7 +140,11 @@ std::string why_no_result(client& broker, const job_view& job, std::string task,
     const std::optional<std::uint64_t> consumers = stats.empty() ? std::nullopt : stats.front().consumers;
     if (!consumers) return where;
     const std::string said = where + ": " + workers_take(*consumers) + " jobs" + of_queue;
-    if (*consumers == 0) return said + other_queues(workers) + "; start one: leveret worker";
+    // The workers of a paused queue are no consumers.
+    const bool has_worker = std::any_of(workers.begin(), workers.end(), [&queue](const live_worker& each) {
+      return std::find(each.queues.begin(), each.queues.end(), queue) != each.queues.end();
+    });
+    if (*consumers == 0 && !has_worker) return said + other_queues(workers) + "; start one: leveret worker";
     return said + "; ask why the job waits: leveret jobs why " + job.id.shown();
   } catch (const error& wrong) {
     return where + "; cannot find out whether a worker takes jobs" + of_queue + ": " + wrong.what();

@@ -140,6 +140,16 @@ void checkpoints::on_answer(pending_settlement&& p, const settle_outcome& outcom
 
 void checkpoints::add_records(settlement& s, held_delivery& a) {
   const work& w = *a.running;
+  if (!a.reported.empty()) {
+    const std::vector<std::uint32_t> running = s.final ? std::vector<std::uint32_t>() : w.running_lines(w.lines());
+    for (const std::uint32_t line : std::exchange(a.reported, {})) {
+      if (std::find(running.begin(), running.end(), line) != running.end()) {
+        a.reported.insert(line);
+      } else {
+        record_left(c_.broker, with_only(w.what().msg, {line}, c_.returner), c_.events.wall() + 1, c_.returner);
+      }
+    }
+  }
   if (w.what().msg.reply.empty()) return;
   if (!c_.keeps_records) return s.records.clear();
   const unix_ms now = c_.events.wall();

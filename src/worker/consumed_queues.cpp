@@ -359,6 +359,11 @@ void consumed_queues::unsubscribe(consumed_queue& queue) {
   });
 }
 
+void consumed_queues::pass_turn(consumed_queue& queue) {
+  const bool has_turn = queue.ordered && c_.can.pushes_messages && queue.subscription != 0;
+  if (has_turn && !c_.stopping && !is_paused(queue)) unsubscribe(queue);  // which subscribes again
+}
+
 void consumed_queues::stop() {
   for (const auto& queue : queues_) {
     if (queue->subscription != 0) unsubscribe(*queue);

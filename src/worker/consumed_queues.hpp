@@ -41,6 +41,9 @@ class consumed_queues {
   /// Makes sure that all workers find a queue for large jobs, or for jobs with permits.
   void announce(const std::string& name, const transport::done& then);
   void consume_too(const std::string& name);
+  /// A broker that pushes gives an ordered queue to one consumer for good. This lets the next one have it. Call it
+  /// before the queue's delivery is settled.
+  void pass_turn(consumed_queue& queue);
   void hear_of_shards(consumed_queue& queue, const message& m);
   /// Tells the broker the queue's current window.
   void resize(const consumed_queue& queue);

@@ -138,6 +138,18 @@ void record_moves(settlement& s, const message& from, bool with_lines, unix_ms n
   }
 }
 
+void record_left(transport& broker, const message& m, unix_ms time, line_returner& returner) {
+  if (broker.how_it_is().state == health_state::connecting) return;
+  std::vector<result_chunk> records;
+  for (const auto& [first_message, lines] : by_first_message(m, returner)) {
+    json_writer head = begin_head(time, m.queue);
+    (void)head.key("left");
+    head.boolean(true);
+    records.push_back(record_chunk(first_message, lines.first, lines.last, record_of(head, {})));
+  }
+  broker.results()->keep_results(std::move(records), [](const maybe_failure&) {});  // reports expire by themselves
+}
+
 void record_interruption(settlement& s, const failed_line& cancelled, std::string_view queue, unix_ms now) {
   std::string_view first_message;
   std::uint32_t line = 0;

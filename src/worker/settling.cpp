@@ -252,6 +252,7 @@ void plan_failures(planned& plan, const message& m, std::vector<failed_line>& fa
       case line_fate::put_back:
         (is_known_elsewhere(line, settings) ? put_back_soon : put_back).add(line.text);
         plan.unknown_task = true;
+        plan.known_elsewhere = plan.known_elsewhere || is_known_elsewhere(line, settings);
         unknown_argument = unknown_argument || line.reason == kReasonBadArguments;
         note_again(plan, std::move(line));
         ++plan.counts.returned;

@@ -71,6 +71,7 @@ struct planned {
   std::vector<failed_line> dead;   ///< for the log; `text` was moved away
   std::vector<failed_line> again;  ///< the jobs that will be tried again, with their delays; without `text`
   bool unknown_task = false;       ///< this worker does not know the task of some job
+  bool known_elsewhere = false;    ///< another worker may know that task
   unix_ms last_retry_due = 0;      ///< of this settlement's retries with backoff; 0: none
   bool began = true;               ///< false: the job that has the delivery's permits has not run
   std::vector<std::chrono::milliseconds> spans;  ///< of the limits for which it parks jobs

@@ -9,9 +9,17 @@
 #include "message/crashes.hpp"
 #include "message/queue_names.hpp"
 #include "worker/ended_jobs.hpp"
+#include "worker/job_records.hpp"
 #include "worker/redelivery.hpp"
 
 namespace leveret::core {
+namespace {
+
+bool is_known_by_reports(const tracker_context& c, const message& m) {
+  return m.reply.empty() && c.keeps_records && !c.can.is_database;
+}
+
+}  // namespace
 
 tracker::tracker(transport& t, loop& l, pool& p, tracker_settings settings, random_source random, log_sink& log,
                  std::atomic<bool>& stopping)
@@ -92,6 +100,10 @@ void tracker::admit(consumed_queue& queue, delivery&& d, bool forgiven) {
     if (a->ended) return on_ended(std::shared_ptr<work>(a->running));
     checkpoints_.watch();
     return give_back_unstarted(*a, true);
+  }
+  // The last report of a killed worker stays for some time.
+  if (is_known_by_reports(c_, d.msg) && (d.was_returned() || crashes_of(d) > 0)) {
+    record_left(c_.broker, d.msg, c_.events.wall() - 1, c_.returner);
   }
   if (c_.stopping || queues_.is_paused(queue)) return give_back(queue, d, false);
   if (lost_.keep_waiting(queue, d)) return;
@@ -195,6 +207,7 @@ void tracker::settle(held_delivery& a) {
                        a.since};
   checkpoints_.add_records(p.plan.what, a);
   if (p.plan.unknown_task) ask_for_tasks();
+  if (p.plan.known_elsewhere) queues_.pass_turn(*a.queue);
   settler_.settle(std::move(p));
 }
 
@@ -325,12 +338,13 @@ std::vector<running_job> tracker::running(std::size_t most) {
   std::vector<running_job> jobs;
   for (const delivery_token token : tokens) {
     if (jobs.size() >= most) break;
-    const held_delivery& a = held_.at(token);
+    held_delivery& a = held_.at(token);
     const unix_ms since =
         c_.events.wall() - std::chrono::duration_cast<std::chrono::milliseconds>(c_.events.now() - a.since).count();
     for (const std::uint32_t line : a.running->running_lines(most - jobs.size())) {
       jobs.push_back(reader_.read(a.running->what().msg.id, a.running->line(line), line));
       jobs.back().since = since;
+      if (is_known_by_reports(c_, a.running->what().msg)) a.reported.insert(line);
     }
   }
   return jobs;

@@ -91,6 +91,38 @@ def test_another_program_sees_the_progress_of_a_job_from_rabbitmq(site):
         (site.folder / "go").touch()
 
 
+@pytest.mark.each_broker_in_ci
+@pytest.mark.parametrize("store", ["sqlite"], indirect=True)
+def test_a_killed_workers_report_does_not_keep_a_job_without_a_result_running(site):
+    job = site.app.send_task("halfway", queue="default", ignore_result=True)
+    with site.worker() as killed:
+        until(lambda: job.state() == "running", "a report names the job")
+        killed.kill()
+    (site.folder / "go").touch()
+    until(lambda: site.burst()["succeeded"], "the job has come back")
+    assert job.state() == "pending"
+
+
+@pytest.mark.each_broker_in_ci
+@pytest.mark.parametrize("store", ["sqlite"], indirect=True)
+def test_a_job_without_a_result_is_not_running_until_the_next_report(site):
+    job = site.app.send_task("halfway", queue="default", ignore_result=True)
+    with site.worker("--threads", "1"):
+        until(lambda: job.state() == "running", "a report names the job")
+        (site.folder / "go").touch()
+        for number in (1, 2):  # the first may end in the same moment
+            site.send("child", number).result(PATIENCE)
+        assert job.state() == "pending"
+
+
+def test_a_timeout_on_a_paused_queue_does_not_ask_for_another_worker(site):
+    site.app.pause("default")
+    with site.worker():
+        until(site.app.workers, "the worker has reported")
+        with pytest.raises(leveret.ResultTimeout, match="leveret jobs why"):
+            site.send("child", 1).result(0.1)
+
+
 def test_an_older_store_keeps_jobs_only_after_setup(node, store, tmp_path):
     create_without_owner(store)
     with open_site(node, store, tmp_path) as site:
