@@ -305,6 +305,14 @@ void process_pool::check_extra() {
     if (!status.running || !state_.child(child).is_leaving()) status.last_open = now;
     if (now - status.last_open > settings_.extra_after && !stopping().load()) slow = child;
   }
+  process_status& spare = statuses_[extra()];
+  if (!slow || !spare.running || !state_.child(extra()).is_leaving()) spare.last_open = now;
+  if (now - spare.last_open > settings_.extra_after) {
+    spare.last_open = clock::time_point::max();  // warns once
+    log_->log(LEVERET_WARNING, "replacements_wait", {},
+              "long jobs delay the replacement of a process and of the extra one, so neither takes new jobs; give long "
+              "jobs a worker of their own, or replace processes less often");
+  }
   const bool needed = std::exchange(needs_extra_, slow.has_value());
   if (slow && !needed) {
     log_->log(LEVERET_INFO, "extra_child", {},

@@ -1,6 +1,7 @@
 #include "worker/former_queues.hpp"
 
 #include <algorithm>
+#include <memory>
 #include <utility>
 
 #include "codec/notices.hpp"
@@ -45,7 +46,9 @@ void former_queues::declare(const worker_options& options, const registry& tasks
   for (const auto& task : tasks.tasks()) {
     if (task->name == kEndedTask) continue;
     tasks_.insert(task->name);
-    declared_[task->queue.empty() ? kNativeQueue : task->queue].insert(task->name);
+    const std::string queue = task->queue.empty() ? kNativeQueue : task->queue;
+    declared_[queue].insert(task->name);
+    rates_.declare(*task, queue);
   }
   for (const std::string& queue : options.ordered_by_tasks) declared_[all_ordered(queue)] = declared_[queue];
   own_.insert(options.queues.begin(), options.queues.end());
@@ -68,6 +71,7 @@ void former_queues::look(const std::function<void()>& then) {
   }
   looked_ = loop_.now();
   note(*noted);
+  rates_.look();
   is_settled_ = queues.empty() && read_.empty();
   if (is_settled_) return then();
   auto on_reports = [this, queues = std::move(queues), then](const auto& workers, const maybe_failure& why) {
@@ -146,8 +150,24 @@ void former_queues::decide(const std::map<std::string, bool>& queues, const std:
     if (before.count(queue) != 0) continue;
     log_.log(LEVERET_INFO, "former_queue", {},
              "this worker also reads \"" + queue + "\", which another version of its tasks has declared");
+    warn_if_overtaken(queue);
   }
   if (read_ != before) decisions_.set_former(parts);
+}
+
+void former_queues::warn_if_overtaken(const std::string& queue) {
+  const auto has_order = [](const auto& each) { return without_all_ordered(each.first) != each.first; };
+  if (without_all_ordered(queue) == queue || std::none_of(declared_.begin(), declared_.end(), has_order)) return;
+  const auto has_warned = std::make_shared<bool>(false);
+  for (const std::string& part : noted_parts(queue)) {
+    broker_.glance(part, [this, queue, has_warned](const std::vector<queue_stats>& found, const maybe_failure&) {
+      if (found.empty() || found.front().ready == 0 || std::exchange(*has_warned, true)) return;
+      log_.log(LEVERET_WARNING, "order_not_kept", {},
+               "ordered jobs still wait in \"" + queue +
+                   "\", and newer jobs of their tasks may overtake them; to prevent that, pause the new queue until "
+                   "they have finished");
+    });
+  }
 }
 
 void former_queues::warn_if_jobs_wait(const std::string& queue) {

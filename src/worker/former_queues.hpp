@@ -12,6 +12,7 @@
 #include <string>
 #include <vector>
 
+#include "worker/former_rates.hpp"
 #include "worker/pauses.hpp"
 #include "worker/tracker.hpp"
 #include "worker/worker.hpp"
@@ -32,7 +33,10 @@ class former_queues {
   void look(const std::function<void()>& then);
   /// Looks now and from time to time, until `stop`.
   void follow();
-  void stop() noexcept { stopped_ = true; }
+  void stop() noexcept {
+    stopped_ = true;
+    rates_.stop();
+  }
   [[nodiscard]] const std::set<std::string>& read() const noexcept { return read_; }
 
  private:
@@ -43,12 +47,14 @@ class former_queues {
   [[nodiscard]] std::map<std::string, bool> candidates(const notes& noted) const;
   void decide(const std::map<std::string, bool>& queues, const std::vector<report>& workers);
   void warn_if_jobs_wait(const std::string& queue);
+  void warn_if_overtaken(const std::string& queue);
 
   transport& broker_;
   loop& loop_;
   log_sink& log_;
   const pauses& facts_;
   tracker& decisions_;
+  former_rates rates_{broker_, loop_, log_};
   std::string application_;
   std::map<std::string, std::set<std::string>> declared_;  // the tasks by queue
   std::set<std::string> tasks_;

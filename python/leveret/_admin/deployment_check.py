@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -12,6 +13,7 @@ from leveret import _core
 from leveret._admin.argument_check import ArgumentCheck
 from leveret._admin.brokers import abilities
 from leveret._admin.jobs import job_of, messages
+from leveret._admin.limits import LIMIT
 from leveret._admin.lookup import has_place
 from leveret._admin.names import is_notice, is_ordered, main_queue
 from leveret._admin.queue_notes import notes_of
@@ -20,6 +22,7 @@ from leveret._admin.versions import highest_versions, versions_at
 from leveret._admin.wording import counted
 from leveret._admin.workers import workers
 from leveret._base.clock import now
+from leveret._base.durations import milliseconds
 from leveret._base.errors import Unsupported
 from leveret._base.job_ids import shown_id
 from leveret._jobs.states import FINISHED
@@ -82,6 +85,7 @@ class _Job(NamedTuple):
     message: str
     text: bytes
     line: _Line
+    gate: str
 
 
 class _Fault(NamedTuple):
@@ -128,22 +132,24 @@ class DeploymentCheck:
         }
         """The versions of the tasks that have had a higher one. Each of their jobs takes a question to the store."""
         self._read = {*named, *self._queues.values(), *(queue + _ORDERED for queue in ordered_queues(*apps))}
-        self._read |= self._former_queues(application_of(apps[0])) | self._queues_given_to_workers()
+        self._former = self._former_queues(application_of(apps[0]))
+        self._read |= {*self._former, *self._queues_given_to_workers()}
+        self._specs = specs
         self._seen: set[str] = set()  # a job that moves on is found again
         self._unchecked = Counter[str]()
         self._problems: dict[tuple[str, ...], Problem] = {}
 
-    def _former_queues(self, application: str) -> set[str]:
-        """Return the queues that the new workers take over, as src/worker/former_queues.hpp describes."""
-        own, of_others = set[str](), set[str]()
+    def _former_queues(self, application: str) -> dict[str, set[str]]:
+        """Return the queues that the new workers take over, with their tasks: see src/worker/former_queues.hpp."""
+        own, of_others = dict[str, set[str]](), set[str]()
         for name, value, _ in self._client.facts(0)[2]:
             if name.startswith(_DECLARED) and value is not None:
                 _, queue, owner = name.split("/", 2)
                 if owner != application:
                     of_others.add(queue)
-                elif self._queues.keys() & msgspec.json.decode(value, type=set[str]):
-                    own.add(queue)
-        return own - of_others
+                elif tasks := self._queues.keys() & msgspec.json.decode(value, type=set[str]):
+                    own[queue] = tasks
+        return {queue: tasks for queue, tasks in own.items() if queue not in of_others}
 
     def _queues_given_to_workers(self) -> set[str]:
         """Return the queues that running workers read because of their options, and so will read with any code."""
@@ -169,7 +175,10 @@ class DeploymentCheck:
         unseen = ["changed steps of workflows, which show only when a job runs"]
         unseen += [f"the arguments of {counted(count, 'job')} {kind}" for kind, count in self._unchecked.items()]
         if not shows_all:
-            unseen.append("jobs that are still in RabbitMQ, which does not show them: leveret queues counts them")
+            left = max(total - len(self._seen), 0)
+            unseen.append(
+                f"jobs that are still in RabbitMQ, which does not show them: about {counted(left, 'message')}"
+            )
         return Report(len(self._seen), sorted(self._problems.values(), key=lambda each: -each.jobs), unseen)
 
     def _jobs(self, queue: str) -> Iterator[_Job]:
@@ -185,12 +194,23 @@ class DeploymentCheck:
                     id_ = (line.task and line.id) or f"{message.id}/{number}"
                     if id_ not in self._seen:
                         self._seen.add(id_)
-                        yield _Job(id_, message.id, text, line)
+                        yield _Job(id_, message.id, text, line, message.gate)
 
     def _check(self, queue: str, jobs: list[_Job]) -> None:
         unread, too_new, time = self._unread(queue), self._too_new(jobs), now()
         jobs = [job for job in jobs if job.line.expires_at is None or time < job.line.expires_at]
-        found = [(job, fault) for job in jobs if (fault := self._fault(job) or too_new.get(job.id) or unread)]
+        moved = self._moved(queue)
+        found = [
+            (job, fault)
+            for job in jobs
+            if (
+                fault := self._fault(job)
+                or too_new.get(job.id)
+                or unread
+                or moved.get(job.line.task)
+                or self._rate(job)
+            )
+        ]
         # A message still has the lines of jobs that were cancelled, or that its worker has finished.
         ids = [job.id for job, _ in found if has_place(job.id)]
         states = self._client.job_states(ids, list({job.message for job, _ in found})) if ids else []
@@ -225,6 +245,31 @@ class DeploymentCheck:
         option, jobs = ("--ordered", "ordered jobs") if is_ordered(queue) else ("--queue", "jobs")
         what = f"no worker would read the {jobs} of this queue; start one with {option} {main_queue(queue)}"
         return _Fault("queue_not_read", what, option)
+
+    def _moved(self, queue: str) -> dict[str, _Fault]:
+        """Return a fault for each ordered task whose new jobs would overtake those in this queue."""
+        what = "new jobs would overtake them, because the task has another queue; let them finish before you move it"
+        return {
+            task: _Fault("order_not_kept", what)
+            for task in self._specs.keys() & self._former.get(_as_declared(queue), set())
+            if is_ordered(queue) and self._specs[task].settings.ordered and self._queues[task] != main_queue(queue)
+        }
+
+    def _rate(self, job: _Job) -> _Fault | None:
+        """Return a fault if the job waits for a rate that its task no longer has."""
+        if not job.gate.startswith(LIMIT) or job.line.task not in self._arguments:
+            return None
+        name, per, by, _ = job.gate.removeprefix(LIMIT).rsplit("\t", 3)
+        for limit in self._specs[job.line.task].policy.limits:
+            key = limit.key or limit.header or ""
+            same_gate = (limit.name or job.line.task, "*" if key and limit.name else key) == (name, by)
+            if same_gate and limit.per and milliseconds(limit.per, "per") == int(per):
+                return None
+        what = (
+            "they would go on waiting for a rate that the task no longer has; after the deployment, run leveret limits "
+            f"release --name {shlex.quote(name)}"
+        )
+        return _Fault("former_rate", what, name) if int(per) else None
 
     def _too_new(self, jobs: list[_Job]) -> dict[str, _Fault]:
         gates = {job_of(job.text, job.id, "", "").steps_gate: job for job in jobs if job.line.task in self._lowered}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -13,6 +13,7 @@ from leveret._jobs.steps_format import Step, read_step
 from leveret._types.annotations import hints_of
 from leveret._types.decoding import decode_hook, mismatch, readable
 from leveret._types.describing import describer_of
+from leveret._types.dropped_fields import name_dropped_of_step, quick_check
 from leveret._types.encoding import to_builtins
 from leveret._types.equality import is_same
 from leveret._types.objects import MOST_CLASSES
@@ -54,7 +55,7 @@ class Codec:
                 f"the value has {len(data) - _FRAME:,} bytes as JSON, and at most 64 MiB are kept; store "
                 "it elsewhere, and pass where it is"
             )
-        back = self.read(read_step(data))
+        back = self._decode(read_step(data))
         if not (is_same(value, back, only_fields=True, or_equal=True) or _is_equal(value, back)):
             raise TypeError(
                 f"the value, of type {type(value).__name__}, would come back as a different one, of type "
@@ -64,6 +65,25 @@ class Codec:
 
     def read(self, kept: Step) -> Any:
         """Return a kept value. Raises TypeError if it does not fit the annotation."""
+        value = self._decode(kept)
+        self.name_dropped(kept, value)
+        return value
+
+    def name_dropped(self, kept: Step, value: Any) -> None:
+        """Log the fields that a kept value has, and the `value` that was read from it has not."""
+        with suppress(Exception):  # a class's own code may raise; the job still runs
+            if kept.value_type is None:
+                with suppress(msgspec.ValidationError):
+                    if self._check_fields:
+                        self._check_fields(bytes(kept.result))
+                    return
+            name_dropped_of_step(bytes(kept.result), value)
+
+    @cached_property
+    def _check_fields(self) -> Callable[[bytes], object] | None:
+        return quick_check(self._decoder.decode)
+
+    def _decode(self, kept: Step) -> Any:
         if kept.value_type is not None:
             with suppress(Exception):  # then only the JSON counts, as for the result of a job
                 return restore(msgspec.json.decode(kept.result), kept.value_type, self._shape)

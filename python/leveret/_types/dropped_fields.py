@@ -1,4 +1,4 @@
-"""Names the fields of an argument that its class lacks in this worker. `bindings/arguments.cpp` calls this.
+"""Names the fields of a stored value that its class lacks in this worker. `bindings/arguments.cpp` calls this too.
 
 The job runs all the same, because a worker cannot tell a new field from one that was removed.
 """
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from leveret._types.shapes import Shape
 
-__all__ = ["name_dropped", "quick_check"]
+__all__ = ["name_dropped", "name_dropped_of_step", "quick_check"]
 
 _log = logging.getLogger("leveret.worker")
 
@@ -70,6 +70,12 @@ def name_dropped(task: str, parameter: str, data: bytes, value: object) -> None:
         _warn(task, parameter, kind, field)
 
 
+def name_dropped_of_step(data: bytes, value: object) -> None:
+    """Do the same for the result of a step or a child, or for a value that a job was told."""
+    for kind, field in set(_dropped(msgspec.json.decode(data), value)):
+        _warn_of_step(kind, field)
+
+
 def _dropped(form: Any, value: Any) -> Iterator[tuple[str, str]]:
     """Yield the class and the name of each field that was dropped."""
     kind = class_of(value)
@@ -100,6 +106,17 @@ def _warn(task: str, parameter: str, kind: str, field: str) -> None:
         task,
         field,
         parameter,
+        kind,
+        extra={"event": "field_dropped"},
+    )
+
+
+@functools.lru_cache(MOST_CLASSES)
+def _warn_of_step(kind: str, field: str) -> None:
+    _log.warning(
+        "workflows go on without the field %r of a value that they have stored, because this worker's %s has no such "
+        "field; if they need it, keep the field until they have finished",
+        field,
         kind,
         extra={"event": "field_dropped"},
     )

@@ -28,7 +28,7 @@ def test_the_check_reads_the_store_and_a_job_goes_on_without_its_receive(node, t
         words = ("check", "tasks:app", "--waiting", "--json", "--url")
         said = json.loads(command(*words, site.url, cwd=tmp_path, expect=1).stdout)
         assert [(each["reason"], each["jobs"]) for each in said["problems"]] == [("unknown_task", 3)]
-        assert "still in RabbitMQ" in said["unseen"][-1]
+        assert "still in RabbitMQ, which does not show them: about 1 message" in said["unseen"][-1]
         assert "with a SQL store" in command(*words, site.host.url, cwd=tmp_path, expect=2).stderr
 
         run_now(site.client, parked.id)

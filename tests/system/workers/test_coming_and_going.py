@@ -147,6 +147,15 @@ def test_an_extra_process_takes_jobs_while_a_long_one_delays_a_replacement(app, 
         until(lambda: [process()[0] for _ in range(5)] == [0] * 5, "the extra process has ended")
 
 
+@pytest.mark.nightly("waits twice for 5 s")
+def test_a_long_job_in_the_extra_process_too_is_named(app):
+    with Worker("going:app", "--threads=2", "--processes=1", "--max-jobs-per-child=1") as worker:
+        for event in ("extra_child", "replacements_wait"):
+            app.send_task("plain")
+            worker.wait_log(event)
+        Path("done").touch()
+
+
 @pytest.mark.nightly("waits for something that must not happen")
 def test_with_one_thread_there_is_no_extra_process(app):
     app.send_task("plain")

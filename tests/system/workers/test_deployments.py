@@ -13,6 +13,7 @@ from urllib.parse import quote
 import leveret
 import pika
 import pytest
+from leveret._admin.deployment_check import DeploymentCheck
 from leveret._admin.jobs import messages
 from leveret._tasks.publishing import connection_of
 from leveret.cli import _unread_check
@@ -25,7 +26,22 @@ from support.processes import leveret as command
 LONG = pytest.mark.long("starts the workers of several versions")
 WITH_STORES = ["sqlite", *(pytest.param(each, marks=pytest.mark.nightly) for each in ("postgresql", "rabbitmq+store"))]
 EACH_BROKER = pytest.mark.parametrize("site", [*WITH_STORES, pytest.param("rabbitmq", marks=LONG)], indirect=True)
-TESTED = set()
+ELSEWHERE = {
+    "a schedule is added or changed": "test_new_and_changed_schedules_do_not_run_at_once",
+    "a schedule is removed": "test_a_removed_or_renamed_schedule_does_not_run_at_the_next_start",
+    "a step is added or renamed": "test_a_deployment_may_add_drop_and_move_steps",
+    "a step is removed or moved": "test_a_deployment_may_add_drop_and_move_steps",
+    "a step's name gets another result type, or another kind of call": (
+        "test_a_kept_step_of_another_kind_or_type_makes_the_job_dead"
+    ),
+    "a step becomes a child": "test_a_step_that_becomes_a_child_keeps_its_result",
+    "a child becomes a step": "test_a_child_that_becomes_a_step_gives_its_result",
+    "a `receive` is removed": "test_a_job_in_receive_runs_now_and_waits_again_unless_the_call_is_gone",
+    "`version` is raised": "test_a_job_keeps_the_version_of_its_first_call",
+    "`version` is lowered": "test_a_lower_version_returns_a_job_for_ten_minutes_and_a_replay_goes_on",
+}
+"""The rows whose tests are in tests/python."""
+TESTED = {*ELSEWHERE}
 
 
 def row(change):
@@ -70,9 +86,16 @@ def burst(version, *words):
         return worker.summary()["succeeded"]
 
 
+def problems(version):
+    report = DeploymentCheck(connection_of(version.app).client(), [version.app], {}, []).run(lambda *_: None)
+    return [(each.reason, each.jobs) for each in report.problems]
+
+
 def test_each_row_of_the_table_has_a_test():
     table = (ROOT / "docs/deployment.md").read_text().partition("| change |")[2]
     assert set(re.findall(r"^\| (.+?) \|", table, re.MULTILINE)) - {"---"} == TESTED
+    others = "".join(each.read_text() for each in (ROOT / "tests/python").rglob("test_*.py"))
+    assert [name for name in ELSEWHERE.values() if f"def {name}(" not in others] == []
 
 
 @row("a task is added")
@@ -149,6 +172,110 @@ def test_ordered_jobs_run_after_their_task_is_no_longer_ordered(site):
     with start(new, "--queue", "default"):
         times = [job.result(PATIENCE) for job in jobs]
     assert times == sorted(times)
+
+
+@EACH_BROKER
+def test_an_ordered_job_reaches_its_worker_although_an_older_one_has_the_queue(site):
+    old, new = (site(mail(f"name={name!r}, ordered=True, key='to'")) for name in ("old", "new"))
+    with old.app.worker():
+        assert old.mail.send("ann").result(PATIENCE) == "ann"
+        with new.app.worker():
+            assert [each.mail.send("ann").result(PATIENCE) for each in (new, old)] == ["ann", "ann"]
+
+
+@row("`ordered=True` is added")
+@row("`unique_until` is added or removed")
+@pytest.mark.parametrize(
+    "settings", [("", "ordered=True, key='to'"), ("", "unique_until='end'"), ("unique_until='end'", "")]
+)
+def test_jobs_with_and_without_a_key_all_run(site, settings):
+    old, new = (site(mail(each)) for each in settings)
+    jobs = [old.mail.send("ann"), new.mail.send("ann")]
+    assert new.app.worker().run_until_idle(PATIENCE).succeeded == len(jobs)
+
+
+@row("a limit is added")
+@row("a limit is removed")
+def test_waiting_jobs_follow_a_new_limit_and_can_be_released_from_a_former_one(site):
+    free, limited = site(mail()), site(mail("limit=leveret.at_most(1, per=3600, name='post')"))
+    jobs = [free.mail.send(to) for to in ("ann", "bob", "eve")]
+    assert limited.app.worker().run_until_idle(PATIENCE).succeeded == 1
+    assert free.app.worker().run_until_idle(PATIENCE).succeeded == 0
+    command("limits", "release", "--name", "post", "--yes", "--url", free.url)
+    with free.app.worker():
+        assert [job.result(PATIENCE) for job in jobs] == ["ann", "bob", "eve"]
+
+
+@row("a unique task gets a parameter or a field")
+@pytest.mark.parametrize("key", [None, "to"])
+def test_only_a_declared_key_outlasts_a_new_parameter(site, key):
+    old, new = (site(mail(f"unique_until='end', idempotency_key={key!r}", each)) for each in ("to", "to, copy=0"))
+    old.mail.send("ann")
+    assert new.mail.send("ann").duplicate is bool(key)
+
+
+@row("a parameter is inserted before others")
+def test_an_argument_keeps_its_position_or_its_name(site):
+    old, new = site(mail("", "to, copies=0")), site(mail("", "to, fee=0, copies=0", "return [fee, copies]"))
+    jobs = [old.mail.send("ann", 2), old.mail.send("ann", copies=2)]
+    with new.app.worker():
+        assert [job.result(PATIENCE) for job in jobs] == [[2, 0], [0, 2]]
+
+
+@row("a class that forbids unknown fields gets or loses one")
+def test_a_strict_class_refuses_the_field_of_another_version(site):
+    code = "import msgspec\nclass To(msgspec.Struct, forbid_unknown_fields=True): {}\n" + mail("", "to: To", "pass")
+    old, new = site(code.format("name: str")), site(code.format("name: str; title: str = ''"))
+    job = new.mail.send(new.To("ann"))
+    with old.app.worker(), pytest.raises(leveret.JobDead, match="title"):
+        job.result(PATIENCE)
+
+
+@row("an ordered task gets another queue")
+@LONG
+def test_the_check_and_the_worker_say_that_a_moved_task_loses_its_order(site):
+    old, new = (site(mail(f"queue={queue!r}, ordered=True, key='to'")) for queue in ("old", "new"))
+    burst(old)
+    job = old.mail.send("ann")
+    assert (problems(old), problems(new)) == ([], [("order_not_kept", 1)])
+    with start(new) as worker:
+        worker.wait_log("order_not_kept")
+        assert job.result(PATIENCE) == "ann"
+
+
+@LONG
+@pytest.mark.parametrize("site", WITH_STORES, indirect=True)
+@pytest.mark.parametrize(("before", "after"), [("", "None"), ("key='to', name='post'", "leveret.at_most(9, per=1)")])
+def test_the_check_and_the_worker_name_jobs_behind_a_former_rate(site, before, after):
+    old, new = site(mail(f"limit=leveret.at_most(1, per=3600, {before})")), site(mail(f"limit={after}"))
+    old.mail.send_many([("ann",)] * 3)
+    assert burst(old) == 1
+    assert (problems(old), problems(new)) == ([], [("former_rate", 2)])
+    with start(old) as same, start(new) as worker:
+        worker.wait_log(f"leveret limits release --name {'post' if before else 'mail'}")
+        assert "former_rate" not in "".join(same.log)
+
+
+@row("the result of a step, or a told value, gets or loses a field with a default")
+def test_a_stored_value_gets_a_new_field_and_a_lost_one_is_named(site, caplog):
+    code = """
+        import dataclasses
+        @dataclasses.dataclass
+        class Offer: {}
+        def offer() -> Offer: return Offer()
+        @app.task
+        def sell():
+            made = leveret.current_job().step("offer", offer)
+            leveret.current_job().receive("answer", type=Offer)
+            return dataclasses.asdict(made)
+    """
+    old, new = site(code.format("price: int = 1; fee: int = 0")), site(code.format("price: int = 2; tax: int = 3"))
+    job = old.sell.send()
+    old.app.worker().run_until_idle(PATIENCE)
+    job.tell("answer", {"tip": 1})
+    with new.app.worker():
+        assert job.result(PATIENCE) == {"price": 1, "tax": 3}
+    assert re.findall(r"without the field '(\w+)'", caplog.text) == ["fee", "tip"]
 
 
 @row("the last task of a queue is removed")
