@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <chrono>
 #include <cstdio>
+#include <cstdlib>
 #include <ctime>
 #include <stdexcept>
 
@@ -88,6 +89,15 @@ std::string stamp_now() {
   return {stamp, size};
 }
 
+/// Whether the program that started this worker wants an event as an error. The variable has names between commas.
+bool is_raised_to_error(std::string_view event) {
+  static const std::string events = [] {
+    const char* const given = std::getenv("_LEVERET_ERROR_EVENTS");
+    return given == nullptr ? std::string() : ',' + std::string(given) + ',';
+  }();
+  return !events.empty() && events.find(',' + std::string(event) + ',') != std::string::npos;
+}
+
 }  // namespace
 
 leveret_log_level log_level_of(const std::string& name) {
@@ -108,6 +118,7 @@ stderr_log::stderr_log(const std::string& level, const std::string& format, cons
 }
 
 void stderr_log::log(leveret_log_level level, std::string_view event, std::string_view job, std::string_view text) {
+  if (is_raised_to_error(event)) level = LEVERET_ERROR;
   if (level < least_ || (only_tasks_ && event != "task_log")) return;
   job = shown_id(job);
   const std::string stamp = stamp_now();
