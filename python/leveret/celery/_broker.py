@@ -23,6 +23,7 @@ from leveret._tasks.spec import spec_of
 from leveret.celery import _flows, _periodic, _running, _walking, signals
 from leveret.celery._abandoned import Abandoned
 from leveret.celery._failures import revoked
+from leveret.celery._noting import doctor_goes_on
 from leveret.celery._refusals import refusal
 from leveret.celery._routes import routed
 from leveret.celery._sending import HEADER, MOST_RETRIES, level_of, sender_for
@@ -30,7 +31,7 @@ from leveret.celery._settings import as_seconds
 from leveret.celery._state import process, stored_id
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Generator
+    from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 
 __all__ = ["KEEP_DEAD", "Broker", "lifespan_around"]
 
@@ -192,7 +193,8 @@ class Broker:
             tasks = self._app.tasks
             if len(self._declared) != len(tasks):
                 for name in sorted(tasks.keys() - self._declared):
-                    self._declare(native, tasks[name])
+                    with doctor_goes_on():
+                        self._declare(native, tasks[name])
                     self._declared.add(name)
             if _flows.WALK not in native.tasks:
                 self._declare_own(native)
@@ -287,23 +289,39 @@ class Broker:
             self._senders[task] = options, sender
         return sender
 
+    def purge(self, queues: Iterable[str]) -> int:
+        """Delete the jobs that wait in queues, and return how many. Raises Unsupported for a queue of Celery's."""
+        from leveret._admin.purge import purge
+
+        for queue in (names := list(queues)):
+            self.check_queue(queue)
+        return sum(purge(connection_of(self.native).client(), queue).jobs for queue in names)
+
+    def refusal_of_queue(self, queue: str) -> leveret.Unsupported | None:
+        """Return the error for a queue of RabbitMQ that exists although Leveret has not declared it."""
+        connection = connection_of(self.native)
+        with suppress(leveret.NotFound, leveret.PublishRefused):  # a sender may lack the permission to look
+            with suppress(leveret.NotFound):
+                connection.client().stats(f"{queue}.dead")  # Leveret declares this one only with its own queue
+                return None
+            connection.client().stats(queue)
+            name = "task_default_queue" if queue == self._app.conf.task_default_queue else "task_routes"
+            return refusal(
+                f'the queue "{queue}" of {connection.url}',
+                remedy=f"Leveret has not declared it, so it may be Celery's; choose another name with the setting "
+                f"{name}, give Leveret a virtual host of its own, or delete the queue once it is empty",
+            )
+        return None
+
     def check_queue(self, queue: str) -> None:
         """Raise Unsupported for a queue of RabbitMQ that Leveret has not declared. Each name is checked once."""
         if queue in self._own_queues:
             return
         connection = connection_of(self.native)
         if connection.broker_url().startswith("amqp"):
-            client = connection.client()
-            client.declare(queue)
-            try:
-                with suppress(leveret.PublishRefused):  # a sender may lack the permission to look
-                    client.stats(f"{queue}.dead")  # Leveret declares this one only together with its own queue
-            except leveret.NotFound:
-                raise refusal(
-                    f'the queue "{queue}" of {connection.url}',
-                    remedy="Leveret has not declared it, so it may be Celery's; give Leveret a virtual host of its "
-                    "own, or delete the queue once it is empty",
-                ) from None
+            connection.client().declare(queue)
+            if error := self.refusal_of_queue(queue):
+                raise error
         self._own_queues.add(queue)
 
     def check_connected(self, task: str) -> None:

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, cast
 
 import leveret
 from leveret.celery import exceptions, states
-from leveret.celery._values import decoded, encoded
+from leveret.celery._values import arrived, decoded, encoded, sendable
 
 __all__ = [
     "NOTE",
@@ -154,14 +154,14 @@ def marker(end: End) -> dict[str, Any]:
     elif isinstance(end.value, End):  # what `update_state` said before `Ignore`
         told["last"] = marker(end.value)
     elif end.value is not None:
-        told["meta"] = encoded(end.value)
+        told["meta"] = encoded(sendable(end.value))
     return {_MARK: json.dumps(told)}
 
 
 def end_of_value(value: Any) -> End:
     """Return the end of a job that has returned this value."""
     if type(value) is not dict or _MARK not in value:
-        return End(states.SUCCESS, value)
+        return End(states.SUCCESS, arrived(value))
     told = json.loads(cast("dict[str, str]", value)[_MARK])
     if "last" in told:
         return End(told["state"], end_of_value(told["last"]))

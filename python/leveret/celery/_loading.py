@@ -11,10 +11,13 @@ from pathlib import Path
 from types import ModuleType, SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+from leveret._handlers.worker_logs import handlers_of
 from leveret._programs.output import OWN_HANDLER
 from leveret.celery import signals
 from leveret.celery._forgotten import forgotten_tasks, other_integrations
 from leveret.celery._imports import by_name, import_if_there
+from leveret.celery._noting import doctor_goes_on
+from leveret.celery._refusals import refusal
 from leveret.celery._state import process
 from leveret.celery.app.base import Celery
 from leveret.celery.utils.log import TaskFormatter, task_logger
@@ -24,10 +27,11 @@ from leveret.logs import JobFilter, JsonFormatter
 if TYPE_CHECKING:
     import leveret
 
-__all__ = ["VARIABLE", "find_app", "import_tasks", "load", "shut_down"]
+__all__ = ["POOLS", "VARIABLE", "find_app", "import_tasks", "load", "pool_of", "shut_down"]
 
 VARIABLE = "_LEVERET_CELERY"
 """The environment variable in which the command tells its processes what it was given, as JSON."""
+POOLS = {"prefork": "prefork", "processes": "prefork", "solo": "solo", "threads": "threads"}
 _HEARS_SHUTDOWN = "hears-shutdown"
 
 _log = logging.getLogger("leveret.celery")
@@ -65,6 +69,24 @@ def find_app(given: dict[str, Any]) -> Any:
     return app
 
 
+def pool_of(conf: Any) -> str:
+    """Return the pool of `worker_pool`. Raises Unsupported for others."""
+    if (pool := POOLS.get(str(conf.worker_pool))) is None:
+        raise refusal(f"the pool {conf.worker_pool}", remedy="use --pool threads with a high -c")
+    return pool
+
+
+def _log_through_celery() -> None:
+    """Put Leveret's loggers below those on which a site listens to Celery, unless it has set them up itself."""
+    top = logging.getLogger("leveret")
+    for name, other in (("celery", "celery"), ("schedules", "celery.beat"), ("worker", "celery.worker")):
+        own, parent = top.getChild(name), logging.getLogger(other)
+        is_heard = not all(isinstance(each, logging.NullHandler) for each in handlers_of(parent))
+        if is_heard and top.propagate and not (top.handlers or own.handlers):
+            own.parent = parent
+            own.setLevel(own.level or top.level)
+
+
 def _set_up_logging(conf: Any, level: int, file: str | None, log_format: str) -> None:
     """Do what Celery's worker does, unless a receiver of `setup_logging` wants to."""
     root = logging.getLogger()
@@ -92,7 +114,7 @@ def _set_up_logging(conf: Any, level: int, file: str | None, log_format: str) ->
 def _warn(app: Any, native: leveret.App, given: dict[str, Any]) -> None:
     """Log what people should know at the start."""
     _log.disabled = False  # logging.config.dictConfig disables all loggers that it does not name
-    for text in (*other_integrations(app.conf), *app.conf.misnamed()):
+    for text in (*other_integrations(app.conf), *app.conf.warnings()):
         _log.warning("%s", text)
     if ignored := app.conf.ignored():
         _log.info("these settings have no effect with Leveret: %s", ", ".join(ignored))
@@ -145,6 +167,7 @@ def load(given: dict[str, Any]) -> leveret.App:
             for queue in given.get("queues") or {task.queue for task in native.tasks.values()}:
                 app.broker.check_queue(queue)
     _set_up_logging(app.conf, given["level"], given.get("logfile"), given.get("log_format", "text"))
+    _log_through_celery()
     if given.get("preload"):
         _be_main_process()
     if is_first:
@@ -162,7 +185,8 @@ def import_tasks(app: Any, *, views: bool = False) -> None:
         site = import_module("leveret.celery._django")
         site.installed_apps()  # which sets Django up
         if views:
-            site.import_views()
+            with doctor_goes_on():
+                site.import_views()
     app.import_task_modules()
 
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from leveret.celery._routes import routed
 from leveret.celery._state import uuid
 from leveret.celery._trees import tasks
-from leveret.celery._values import decoded, encoded
+from leveret.celery._values import arrived, decoded, encoded, for_each, sendable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -40,8 +40,9 @@ def packed(node: Node) -> Node:
     if "job" in node:
         found["job"] = packed(node["job"])
     if node.get("args") or node.get("kwargs"):
+        found["args"], found["kwargs"] = for_each(sendable, node["args"], node["kwargs"])
         try:
-            text = encoded([node["args"], node["kwargs"]])
+            text = encoded([found["args"], found["kwargs"]])
         except (TypeError, ValueError) as error:
             kind = TypeError if isinstance(error, TypeError) else ValueError
             raise kind(f'cannot send "{node["task"]}" in a chain, a chord or a link: {error}') from None
@@ -55,7 +56,7 @@ def unpacked(node: Node, *, plain: bool = False) -> Node:
     if "encoded" not in node:
         return node
     found = dict(node)
-    found["args"], found["kwargs"] = decoded(found.pop("encoded"), plain=plain)
+    found["args"], found["kwargs"] = for_each(arrived, *decoded(found.pop("encoded"), plain=plain))
     return found
 
 

@@ -10,24 +10,31 @@ from weakref import WeakSet
 
 from leveret._tasks.schedule import fitting_name
 from leveret.celery import _sending
+from leveret.celery._noting import doctor_goes_on
 from leveret.celery._refusals import refusal
 from leveret.celery._settings import as_seconds
+from leveret.celery._values import for_each, sendable
 from leveret.celery.schedules import crontab, maybe_schedule
 
 if TYPE_CHECKING:
     import leveret
 
-__all__ = ["copy_to_table", "declare", "uses_table", "zone_of"]
+__all__ = ["copy_to_table", "declare", "entries_for_table", "is_scheduler", "uses_table", "zone_of"]
 
 _OWN = {"celery.beat.PersistentScheduler", "celery.beat.Scheduler"}
 _OF_TABLE = {"django", "django_celery_beat.schedulers.DatabaseScheduler"}
 _declared: WeakSet[leveret.App] = WeakSet()
 
 
+def is_scheduler(name: object) -> bool:
+    """Tell whether a name is that of a scheduler which is supported."""
+    return str(name).replace(":", ".") in _OWN | _OF_TABLE
+
+
 def uses_table(conf: Any) -> bool:
     """Tell whether `beat_scheduler` is that of django-celery-beat. Raises Unsupported unless it is that or Celery's."""
     name = str(conf.beat_scheduler).replace(":", ".")
-    if name not in _OWN | _OF_TABLE:
+    if not is_scheduler(name):
         raise refusal(f"the scheduler {conf.beat_scheduler}", "beat_scheduler")
     return name in _OF_TABLE
 
@@ -43,40 +50,59 @@ def _entries(conf: Any) -> dict[str, Any]:
     """Return the entries of `beat_schedule`, each with all its keys."""
     found: dict[str, Any] = {}
     for given, entry in conf.beat_schedule.items():
-        if entry.get("relative"):
-            raise refusal(f'"relative" in the schedule "{given}"', "relative")
-        name = fitting_name(given)  # that of `add_periodic_task` has all the arguments
-        found[name] = {"task": entry["task"], "schedule": maybe_schedule(entry["schedule"])}
-        found[name] |= {"args": list(entry.get("args") or ()), "kwargs": dict(entry.get("kwargs") or {})}
-        options = dict[str, Any](entry.get("options") or ())
-        found[name]["options"] = {key: value for key, value in options.items() if value is not None}
+        with doctor_goes_on():
+            if entry.get("relative"):
+                raise refusal(f'"relative" in the schedule "{given}"', "relative")
+            name = fitting_name(given)  # that of `add_periodic_task` has all the arguments
+            options = dict[str, Any](entry.get("options") or ())
+            found[name] = {
+                "task": entry["task"],
+                "schedule": maybe_schedule(entry["schedule"]),
+                "args": list(entry.get("args") or ()),
+                "kwargs": dict(entry.get("kwargs") or {}),
+                "options": {key: value for key, value in options.items() if value is not None},
+            }
     return found
 
 
 def declare(app: Any, native: leveret.App) -> None:
     """Give Leveret's app the entries, once. Raises Unsupported for what cannot be followed."""
-    conf = app.conf
-    if native in _declared or uses_table(conf):
+    if native in _declared or uses_table(app.conf):
         return
-    zone, missed = zone_of(conf), as_seconds(conf.beat_cron_starting_deadline)
-    for name, entry in _entries(conf).items():
-        task, given = app.tasks.get(entry["task"]), entry["options"]
-        if given.keys() & {"countdown", "eta", "link", "link_error", "task_id"}:
-            raise refusal(f'the options of the schedule "{name}"', remedy="let a task send the job with these options")
-        own = {key: getattr(task, key, None) for key in ("expires", "priority", "queue")}
-        options = _sending.translated(app, entry["task"], own | given, entry)
-        kept = options["headers"][_sending.HEADER]
-        kept["due"] = {key: kept[key] for key in ("priority", "soft_time_limit", "time_limit") if key in kept}
-        job = _sending.sender_for(native, entry["task"], options).args(*entry["args"], **entry["kwargs"])
-        native.schedule(name, entry["schedule"].when(zone, missed), job)
+    for name, entry in _entries(app.conf).items():
+        with doctor_goes_on():
+            _declare(app, native, name, entry)
     _declared.add(native)
+
+
+def _declare(app: Any, native: leveret.App, name: str, entry: dict[str, Any]) -> None:
+    conf, task, given = app.conf, app.tasks.get(entry["task"]), entry["options"]
+    if given.keys() & {"countdown", "eta", "link", "link_error", "task_id"}:
+        raise refusal(f'the options of the schedule "{name}"', remedy="let a task send the job with these options")
+    own = {key: getattr(task, key, None) for key in ("expires", "priority", "queue")}
+    options = _sending.translated(app, entry["task"], own | given, entry)
+    kept = options["headers"][_sending.HEADER]
+    kept["due"] = {key: kept[key] for key in ("priority", "soft_time_limit", "time_limit") if key in kept}
+    args, kwargs = for_each(sendable, entry["args"], entry["kwargs"])
+    job = _sending.sender_for(native, entry["task"], options).args(*args, **kwargs)
+    native.schedule(name, entry["schedule"].when(zone_of(conf), as_seconds(conf.beat_cron_starting_deadline)), job)
+
+
+def entries_for_table(conf: Any) -> dict[str, Any]:
+    """Return the entries. Raises Unsupported for options that a row of the table does not get."""
+    found = _entries(conf)
+    for name, entry in found.items():
+        if others := sorted(entry["options"].keys() - {"expire_seconds", "expires", "headers", "queue"}):
+            with doctor_goes_on():
+                raise refusal(f'{", ".join(others)} in the schedule "{name}"', remedy="give that option to the task")
+    return found
 
 
 def copy_to_table(conf: Any) -> None:
     """Write the entries into django-celery-beat's table, as its scheduler does when it starts."""
     models = import_module("django_celery_beat.models")
     dumps = import_module("kombu.utils.json").dumps
-    for name, entry in _entries(conf).items():
+    for name, entry in entries_for_table(conf).items():
         when, options = entry["schedule"], dict(entry["options"])
         row: dict[str, Any] = dict.fromkeys(("clocked", "crontab", "interval", "solar"))
         if isinstance(when, crontab):
@@ -87,8 +113,6 @@ def copy_to_table(conf: Any) -> None:
         expires = as_seconds(options.pop("expire_seconds", options.pop("expires", None)))
         row |= {"expire_seconds": expires and round(expires), "headers": json.dumps(options.pop("headers", {}))}
         row |= {"queue": options.pop("queue", None), "args": dumps(entry["args"]), "kwargs": dumps(entry["kwargs"])}
-        if options:
-            raise refusal(f'{", ".join(options)} in the schedule "{name}"', remedy="give that option to the task")
         models.PeriodicTask.objects.update_or_create(name=name, defaults={"task": entry["task"], **row})
 
 

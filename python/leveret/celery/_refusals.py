@@ -23,7 +23,7 @@ _BY_REMEDY = {
     ),
     "use app.leveret.queues(), and the commands `leveret jobs list` and `leveret purge`": (
         "amqp broker_connection connection connection_for_read connection_for_write connection_or_acquire pool "
-        "producer producer_or_acquire producer_pool publisher purge discard_all"
+        "producer producer_or_acquire producer_pool publisher"
     ),
     "use the signal worker_process_init, middleware, or leveret.current_job().cancelled": (
         "bootsteps steps user_options Request Strategy worker control_command broadcast worker_consumer worker_agent "

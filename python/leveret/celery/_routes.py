@@ -11,7 +11,7 @@ from leveret.celery._imports import by_name
 from leveret.celery._refusals import refusal
 from leveret.celery.exceptions import QueueNotFound
 
-__all__ = ["declared_queues", "has_functions", "routed"]
+__all__ = ["declared_queues", "has_functions", "purged_queues", "routed"]
 
 
 def _queue_name(queue: Any) -> str:
@@ -25,6 +25,11 @@ def _queue_name(queue: Any) -> str:
 def declared_queues(conf: Any) -> list[str]:
     """Return the default queue and those of `task_queues`."""
     return list(dict.fromkeys([conf.task_default_queue, *map(_queue_name, conf.task_queues or ())]))
+
+
+def purged_queues(conf: Any) -> list[str]:
+    """Return the queues that Celery purges: those of `task_queues`, or else the default one."""
+    return [*map(_queue_name, conf.task_queues or [conf.task_default_queue])]
 
 
 def _routers(conf: Any) -> list[Any]:

@@ -20,6 +20,7 @@ from leveret.celery._refusals import Refusing, refusal
 from leveret.celery._settings import as_seconds
 from leveret.celery._state import joins_denied, process, running, setting, uuid
 from leveret.celery._trees import tree
+from leveret.celery._values import arrived, for_each, sendable
 from leveret.celery.exceptions import (
     EncodeError,
     Ignore,
@@ -254,15 +255,13 @@ def _call_back(app: Any, request: Context, end: End, options: dict[str, Any]) ->
 
 def _of_job(task: Any, job: Any, args: Any, kwargs: dict[str, Any]) -> Context:
     """Return the request for a job that is running or has ended."""
-    headers, kwargs = dict(job.headers), dict(kwargs)
+    headers, (args, kwargs) = dict(job.headers), for_each(arrived, args, kwargs)
     own = headers.pop(_sending.HEADER, {})
     way = {"exchange": "", "routing_key": job.queue, "priority": own.get("priority")}
     way["redelivered"] = kwargs.pop(REDELIVERED, False)
     hard = own.get("time_limit") or as_seconds(task.time_limit)
     soft = own.get("soft_time_limit") or as_seconds(task.soft_time_limit)
-    request = _request(
-        task, headers, id=own.get("id", job.id), args=list(args), kwargs=kwargs, root_id=own.get("root_id")
-    )
+    request = _request(task, headers, id=own.get("id", job.id), args=args, kwargs=kwargs, root_id=own.get("root_id"))
     vars(request).update(delivery_info=way, time_limit=hard, soft_time_limit=soft, timelimit=[hard, soft])
     vars(request).update(parent_id=own.get("parent_id"), group=own.get("group_id"), group_index=own.get("group_index"))
     vars(request).update(eta=own.get("eta"), expires=own.get("expires"))
@@ -293,7 +292,7 @@ def _storable(task: Any, value: Any) -> Any:
     is_heard = signals.task_success.has_listeners(task) or signals.task_failure.has_listeners(task)
     if is_heard or any(overrides(task, hook) for hook in hooks):
         try:
-            task.app.leveret.tasks[_flows.SKIP].check(value)
+            task.app.leveret.tasks[_flows.SKIP].check(sendable(value))
         except (TypeError, ValueError) as error:
             raise EncodeError(f'cannot store the result of "{task.name}": {str(error).partition(": ")[2]}') from None
     return value
@@ -329,7 +328,8 @@ def handle(task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         signals.task_revoked.send(task, request=request, terminated=False, signum=None, expired=False)
         return revoked()
     if _is_for_apply_async(task, job.headers):
-        task.apply_async(args, kwargs, **{**own.get("due", {}), "queue": job.queue, "headers": request.headers})
+        options = {**own.get("due", {}), "queue": job.queue, "headers": request.headers}
+        task.apply_async(tuple(request.args), request.kwargs, **options)
         return None
     with _sentry.processing(request), setting(_replacing.started, []):
         try:
@@ -365,7 +365,7 @@ def _run(task: Any, job: leveret.CurrentJob, request: Context, *, is_kept: bool)
         return _replacing.result_of(started[0])
     if end.state == states.SUCCESS:
         _log.info("Task %s[%s] succeeded in %.3fs", task.name, request.id, time.monotonic() - began)
-        return end.value if is_kept else None
+        return sendable(end.value, is_result=True) if is_kept else None
     if following is not None:
         raise _again(task, job, attempt.retries[-1][0], following) from attempt.retries[-1][0].exc
     if end.state in {states.IGNORED, states.RETRY}:
@@ -385,7 +385,8 @@ def _again(task: Any, job: leveret.CurrentJob, retry: Retry, following: _sending
     if not following["options"]["headers"][_sending.HEADER]["ignore_result"]:
         _say(task.app, job, End(states.RETRY, retry.exc or retry))
     _sending.announce(following)
-    arguments = task.app.leveret.args(task.name, *following["args"], **following["kwargs"])
+    args, kwargs = for_each(sendable, following["args"], following["kwargs"])
+    arguments = task.app.leveret.args(task.name, *args, **kwargs)
     again = Again(max(due - time.time(), 0), arguments, limited=False)
     again.reason = retry.exc or retry
     return again

@@ -30,7 +30,7 @@ from leveret.errors import Error, Unsupported
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["findings", "place_of"]
+__all__ = ["findings", "is_own", "place_of"]
 
 _PACKAGE = "leveret.celery"
 _KINDS = (Celery, Task, Signature, GroupResult, AsyncResult)
@@ -232,7 +232,7 @@ def _has_own(kind: type, method: str) -> bool:
     return not getattr(getattr(kind, method, None), "__module__", _PACKAGE).startswith(_PACKAGE)
 
 
-def _is_own(file: Path) -> bool:
+def is_own(file: Path) -> bool:
     """Tell whether a file is the application's: below the current directory, and not installed there."""
     is_installed = not {"dist-packages", "site-packages"}.isdisjoint(file.parts)
     return file.suffix == ".py" and file.is_relative_to(Path.cwd()) and not is_installed
@@ -242,14 +242,14 @@ def _modules() -> Iterator[tuple[Path, str, str]]:
     """Yield file, name and package of the application's loaded modules, and of the other modules in their packages."""
     for name, module in sorted(sys.modules.copy().items()):
         file = Path(getattr(module, "__dict__", {}).get("__file__") or "")
-        if "." in name or name == "leveret" or not _is_own(file):
+        if "." in name or name == "leveret" or not is_own(file):
             continue
         if file.name != "__init__.py":
             yield file, name, ""
             continue
         for each in sorted(file.parent.rglob("*.py")):
             *package, last = name, *each.relative_to(file.parent).with_suffix("").parts
-            if _is_own(each):
+            if is_own(each):
                 yield each, ".".join(package if last == "__init__" else [*package, last]), ".".join(package)
 
 
@@ -275,6 +275,6 @@ def place_of(error: BaseException) -> str:
     """Return `file:line: ` of the application's last line on the way of an error. Empty if there is none."""
     found = ""
     for frame in traceback.extract_tb((error.__cause__ or error).__traceback__):
-        if _is_own(file := Path(frame.filename)) and Path(__file__).parents[1] not in file.parents:
+        if is_own(file := Path(frame.filename)) and Path(__file__).parents[1] not in file.parents:
             found = f"{file.relative_to(Path.cwd())}:{frame.lineno}: "
     return found

@@ -20,6 +20,7 @@ from leveret.celery._refusals import refusal
 from leveret.celery._routes import routed
 from leveret.celery._settings import as_seconds
 from leveret.celery._state import running, setting, stored_id, uuid
+from leveret.celery._values import for_each, sendable
 from leveret.celery.result import AsyncResult
 
 if TYPE_CHECKING:
@@ -151,7 +152,8 @@ def prepare(app: Any, task: str, args: Any, kwargs: Any, options: dict[str, Any]
         if app.conf.task_inherit_parent_priority:
             inherited["priority"] = parent.request.delivery_info.get("priority")
         options = inherited | {name: value for name, value in options.items() if value is not None}
-    job: Prepared = {"task": task, "id": job_id, "args": list(args or ()), "kwargs": dict(kwargs or {})}
+    pairs = kwargs.items() if hasattr(kwargs, "items") else kwargs  # `dict` would take a form's lists
+    job: Prepared = {"task": task, "id": job_id, "args": list(args or ()), "kwargs": dict(pairs or ())}
     job |= {"options": translated(app, task, options, job), "made": time.time()}
     job["options"]["headers"] = _sentry.trace_headers(job["options"]["headers"])
     if options.get("task_id") and stored_id(job_id) != job_id:
@@ -251,7 +253,8 @@ def call_of(app: Any, job: Prepared) -> leveret.Args[Any]:
     for name in options.keys() & {"delay", "expires"}:
         options = {**options, name: max(options[name] - max(time.time() - job["made"], 0), _SHORTEST)}
     sender = app.broker.sender(job["task"], options).options(id=stored_id(job["id"]))
-    call: leveret.Args[Any] = sender.args(*job["args"], **job["kwargs"])
+    args, kwargs = for_each(sendable, job["args"], job["kwargs"])
+    call: leveret.Args[Any] = sender.args(*args, **kwargs)
     return call
 
 

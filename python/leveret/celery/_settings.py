@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from leveret._base.config import KEYS
 from leveret.celery._imports import by_name
+from leveret.celery._noting import doctor_goes_on
 from leveret.celery._refusals import REMEDIES, refusal
 from leveret.celery.exceptions import ImproperlyConfigured
 from leveret.errors import Unsupported
@@ -91,6 +92,11 @@ _OLD = {
     "task_time_limit": "CELERYD_TASK_TIME_LIMIT",
     "worker_direct": "CELERY_WORKER_DIRECT",
 }
+_NOT_OF_CELERY = {
+    *("task_default_expires", "CELERY_ENABLE_UTC", "CELERY_BEAT_CRON_STARTING_DEADLINE"),
+    *("CELERYD_DISABLE_RATE_LIMITS", "CELERY_PUBLISH_RETRY", "CELERY_PUBLISH_RETRY_POLICY"),
+}
+"""The names that apply here, although Celery does not know them."""
 _PREFIXES = ("global_keyprefix", "queue_name_prefix")
 _VARIABLES = {"broker_url": "CELERY_BROKER_URL", "result_backend": "CELERY_RESULT_BACKEND"}
 _OF_CELERY = re.compile(r"(beat|broker|control|database|event|redis|result|task|worker)_|CELERY(D|BEAT)?_|BROKER_")
@@ -224,7 +230,8 @@ class Settings:
     def __setitem__(self, key: str, value: Any) -> None:
         name = self._name(key)
         if name in _FIXED and self.is_loaded and (error := _refusal_of(name, value, key)):  # `check` may have run
-            raise error
+            with doctor_goes_on():
+                raise error
         self.changes[name] = value
 
     def __delitem__(self, key: str) -> None:
@@ -277,7 +284,7 @@ class Settings:
             if key in _IGNORED or _OF_CELERY.match(key) or key.startswith(self._prefix or " ")
         )
 
-    def misnamed(self) -> list[str]:
+    def _misnamed(self) -> list[str]:
         """Return a warning for each setting that would apply, but has its old name although there is a namespace."""
         names = {key: _NEW_NAMES[key] for key in self.ignored() if _NEW_NAMES.get(key, "") in _FOLLOWED | _FIXED}
         return [
@@ -286,11 +293,23 @@ class Settings:
             if self._given(name) is _ABSENT
         ]
 
+    def warnings(self) -> list[str]:
+        """Return a warning for each setting that applies only in Celery because of its name, or only here."""
+        found = self._misnamed()
+        for name, default in _FOLLOWED.items():
+            key = self.spelled(name)
+            if all(_read(source, key) is _ABSENT for source in self._sources()):
+                key = name
+            if (name if self._prefix or name in _NOT_OF_CELERY else key) in _NOT_OF_CELERY and self[name] != default:
+                effect = "jobs that wait longer are dropped" if name == "task_default_expires" else f"it sets {name}"
+                found.append(f"Celery ignores {key}, but with Leveret {effect}; remove it unless you want that")
+        return found
+
     def status(self) -> tuple[str, str]:
         """Return what `leveret doctor` says of the settings."""
-        ignored, misnamed = self.ignored(), self.misnamed()
+        ignored, warnings = self.ignored(), self.warnings()
         found = f"these have no effect with Leveret: {', '.join(ignored)}" if ignored else "all apply"
-        return "warning" if misnamed else "ok", "; ".join([found, *misnamed])
+        return "warning" if warnings else "ok", "; ".join([found, *warnings])
 
     def seconds_to_keep(self) -> int | None:
         """Return `keep_finished` for `result_expires`. None if the day for which Leveret keeps results is enough."""
@@ -319,9 +338,11 @@ class Settings:
     def check(self) -> None:
         """Raise Unsupported, with a line for each setting that is refused."""
         if refused := self.refused():
-            raise Unsupported("\n".join(refused.values()))
+            with doctor_goes_on():
+                raise Unsupported("\n".join(refused.values()))
         if not self.enable_utc and not self.timezone:
-            raise ImproperlyConfigured("cannot use enable_utc=False without a time zone: set timezone")
+            with doctor_goes_on():
+                raise ImproperlyConfigured("cannot use enable_utc=False without a time zone: set timezone")
 
 
 for _name in _FOLLOWED:  # each send reads several, and `__getattr__` takes three times as long

@@ -24,7 +24,7 @@ from leveret.celery._packing import large_groups, unpacked
 from leveret.celery._running import Context
 from leveret.celery._state import process, setting, stored_id
 from leveret.celery._trees import errbacks_of, firsts, named, parts, tasks
-from leveret.celery._values import decoded, encoded
+from leveret.celery._values import decoded, encoded, sendable
 from leveret.celery.exceptions import ChordError
 
 if TYPE_CHECKING:
@@ -78,7 +78,7 @@ class _Walk:
                 yield _sending.call_of(self._app, unpacked(node["job"]))
                 continue
             for group in large_groups(node, only_first=True):
-                group.setdefault("given", encoded(given))
+                group.setdefault("given", encoded(sendable(given)))
             yield _flows.walking(self._app, node, self._root, self._parent)
         self._has_made_all = True
 
@@ -128,7 +128,7 @@ class _Walk:
             return leveret.Children[Any](Group(self._kept, name, read_step(self._chain["begun"]), is_new=False))
         if "parts" not in step:
             return self._send(name, parts(step), given, alone="task" in step)
-        order = {"given": step.get("given") or encoded(given), "parent": self._parent, "walker": self._job.id}
+        order = {"given": step.get("given") or encoded(sendable(given)), "parent": self._parent, "walker": self._job.id}
         return self._job.step(name, order_parts, self._app, step, order)
 
     def _end(self, number: int, begun: Any) -> End:
@@ -306,7 +306,7 @@ def _result(chain: Node, end: End) -> Any:
     """Return the result of a chain if another job takes that, or a marker if it has none."""
     if end.state != states.SUCCESS:
         return marker(end)
-    return end.value if chain.get("passes") else None
+    return sendable(end.value) if chain.get("passes") else None
 
 
 def walk(app: Any, chain: Node, root: str | None, parent: str | None) -> Any:

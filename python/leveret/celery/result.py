@@ -14,6 +14,7 @@ from leveret.celery import _progress, exceptions, states
 from leveret.celery._failures import End, end_of, end_of_attempt, revoked
 from leveret.celery._refusals import Refusing, missing_in, refusal
 from leveret.celery._state import current_app, joins_denied, setting, stored_id, successor_id
+from leveret.celery._values import arrived
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -294,14 +295,14 @@ class AsyncResult(ResultBase):
     @property
     def args(self) -> list[Any] | None:
         """The positional arguments."""
-        return None if (info := self._info()) is None else list(info.args)
+        return None if (info := self._info()) is None else [*map(arrived, info.args)]
 
     @property
     def kwargs(self) -> dict[str, Any] | None:
         """The keyword arguments."""
         if (info := self._info()) is None:
             return None
-        return {name: value for name, value in info.kwargs.items() if name != REDELIVERED}
+        return {name: arrived(value) for name, value in info.kwargs.items() if name != REDELIVERED}
 
     @property
     def retries(self) -> int | None:

@@ -210,7 +210,7 @@ def test_a_module_that_is_not_there_has_a_remedy():
 @pytest.mark.parametrize(
     ("words", "remedy"),
     [
-        ("worker --autoscale=10,3", "with -c"),
+        ("worker --autoscale=many", "such as 10,3"),
         ("worker --uid 7", "service manager"),
         ("worker --pool gevent", "--pool threads"),
         ("beat -S redbeat.RedBeatScheduler", "checks first"),

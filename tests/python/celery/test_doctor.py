@@ -115,5 +115,51 @@ def test_doctor_prints_a_row_for_each_finding(tmp_path):
 
 
 def test_doctor_names_the_line_at_which_an_import_is_refused(tmp_path):
-    ran = doctor(tmp_path, FILES | {"tasks": "\nfrom shop import app\napp.steps['worker'].add(object)"})
-    assert "shop/tasks.py:3: cannot use Celery.steps" in ran.stdout + ran.stderr
+    ran = doctor(tmp_path, FILES | {"tasks": "\nfrom shop import app\napp.steps['worker'].add(object)"}, "--json")
+    assert "shop/tasks.py:3: cannot use app.steps" in ran.stdout
+
+
+UNMOVED = {
+    "__init__": """
+'''The shop.'''
+from __future__ import annotations
+from leveret.celery import Celery, bootsteps
+from leveret.celery.schedules import solar
+app = Celery("shop", broker="sqs://", backend="django-db", include=["shop.broken", "shop.tasks"])
+class Step(bootsteps.Step): pass
+app.steps["worker"].add(Step)
+app.conf.update(worker_pool="gevent", beat_scheduler="redbeat.RedBeatScheduler", enable_utc=False)
+app.conf.update(task_serializer="pickle", task_default_priority=4, task_default_expires=60)
+app.conf.beat_schedule = {
+    "first": {"task": "a", "schedule": 1, "relative": True},
+    "second": {"task": "a", "schedule": 1, "options": {"countdown": 1}},
+}
+assert __doc__ == "The shop."
+""",
+    "broken": "{}['SECRET_KEY']",
+    "tasks": """
+import sys
+sys.path.append("site-packages")
+from shop import app
+@app.task(serializer="pickle", pydantic=True, priority=7)
+def one(): pass
+@app.task(rate_limit="often", exchange="all")
+async def two():
+    app.connection()
+import thumbnails
+""",
+}
+
+
+def test_one_run_of_doctor_names_all_that_would_stop_a_worker(tmp_path):
+    (tmp_path / "site-packages").mkdir()
+    (tmp_path / "site-packages/thumbnails.py").write_text("import celery\n@celery.shared_task\ndef shrink(): pass")
+    ran = doctor(tmp_path, UNMOVED, "--json")
+    said = "\n".join(each["detail"] for each in json.loads(ran.stdout)["checks"])
+    expected = [
+        *("bootsteps", "solar", ".steps", "sqs as the broker", "django-db", "pool gevent", "redbeat", "enable_utc"),
+        *("task_serializer", "priority=4", "task_default_expires", 'schedule "first"', 'schedule "second"'),
+        *("shop/broken.py:1", "serializer of the task", "pydantic of the task", "priority=7", "'often'"),
+        *("the exchange of", "async function", "app.connection", "thumbnails declares", "--detach"),
+    ]
+    assert (ran.returncode, {text: said.count(text) for text in expected}) == (1, dict.fromkeys(expected, 1)), said

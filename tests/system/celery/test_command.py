@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -352,6 +353,14 @@ def test_rabbitmq_without_a_store_has_results_for_the_sender_and_refuses_chains_
         connection.channel().queue_declare("of-celery", durable=True)
     said = leveret("celery", "-A", "shop", "worker", "-c", "1", "-Q", "of-celery", cwd=tmp_path, expect=2).stderr
     assert "it may be Celery's" in said
+    (tmp_path / "left.py").write_text("from shop import app\napp.conf.task_default_queue = 'of-celery'")
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        doctor = f"doctor --json --management http://127.0.0.1:{closed.getsockname()[1]}"
+        for words, code in ((doctor, 1), ("purge -f", 2)):
+            ran = leveret("celery", "-A", "left", *words.split(), cwd=tmp_path, expect=code)
+            assert (ran.stdout + ran.stderr).count("choose another name with the setting task_default_queue") == 1
+    shop.run("note.delay('a'), note.delay('b')\nassert app.control.purge() == 2")
     with shop.command("worker -c 1"):
         shop.run("""
 import leveret, pytest
@@ -512,6 +521,7 @@ def test_a_check_and_doctor_name_libraries_that_only_the_urls_know(site):
 def test_a_check_imports_the_modules_of_tasks_and_refuses_redis(site):
     site.append("shop/settings.py", "CELERY_BROKER_URL = 'redis://localhost'")
     site.write("shop/tasks.py", TASKS.replace("leveret.celery", "celery"))
-    said = site.python("manage.py", "check", expect=1)
-    assert ") shop.tasks declares tasks on Celery itself" in said
-    assert "cannot use redis as the broker" in said
+    for words in (("manage.py", "check"), ("-m", "leveret", "celery", "-A", "shop", "doctor", "--json")):
+        said = site.python(*words, expect=1)
+        assert "shop.tasks declares tasks on Celery itself" in said
+        assert "cannot use redis as the broker" in said

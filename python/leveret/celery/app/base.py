@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
 from leveret.celery import _flows, _original, _sending
 from leveret.celery._broker import Broker
 from leveret.celery._imports import by_name, import_if_there
+from leveret.celery._noting import doctor_goes_on, noted
 from leveret.celery._periodic import zone_of
 from leveret.celery._refusals import Refusing, refusal
 from leveret.celery._settings import Settings
@@ -42,6 +43,12 @@ R = TypeVar("R")
 
 shared: list[tuple[Callable[..., Any], dict[str, Any]]] = []
 """The functions that are tasks of all apps, each with its options."""
+
+
+def _check_early(function: Any, options: dict[str, Any]) -> None:
+    """Refuse a task's options in the line that gives them. Doctor names them once, when the task is made."""
+    if noted.get() is None:
+        check_options(options.get("name") or function.__name__, options.get)
 
 
 class _Tasks(dict[str, Any]):
@@ -75,7 +82,8 @@ class Celery(Refusing):
     ) -> None:
         """Create it. Other keywords are settings."""
         for name in settings.keys() & {"amqp", "control", "events", "fixups", "loader", "log", "tasks"}:
-            raise refusal(f"Celery({name}=…)", "bootsteps")
+            with doctor_goes_on():
+                raise refusal(f"Celery({name}=…)", "bootsteps")
         self.main = main
         self.autofinalize = autofinalize
         self.strict_typing = strict_typing
@@ -204,7 +212,7 @@ class Celery(Refusing):
         """Make a function a task: `@app.task` or `@app.task(bind=True)`. Unknown options become attributes."""
         if function is None:
             return partial(self.task, **options)
-        check_options(options.get("name") or function.__name__, options.get)
+        _check_early(function, options)
         if options.pop("shared", True):
             shared.append((function, options))
         make = cache(partial(self._own_task, function, options))
@@ -319,14 +327,16 @@ class Celery(Refusing):
                 package = import_if_there(name) or import_module(name.rpartition(".")[0] or name)
                 if related:
                     parent = package.__name__ if hasattr(package, "__path__") else package.__package__
-                    import_if_there(f"{parent or name}.{related}")
+                    with doctor_goes_on():
+                        import_if_there(f"{parent or name}.{related}")
 
     def import_task_modules(self) -> None:
         """Import the modules of `imports`, `include` and `autodiscover_tasks`."""
         self._import_discovered()
         for setting in (self.conf.imports, self.conf.include):
             for module in [setting] if isinstance(setting, str) else setting or ():
-                import_module(module)
+                with doctor_goes_on():
+                    import_module(module)
 
     def import_default_modules(self) -> None:
         """Import those modules and make their tasks, as a worker does at its start."""
@@ -410,7 +420,7 @@ def shared_task(function: Any = None, /, **options: Any) -> Any:
     if function is None:
         return partial(shared_task, **options)
     options.pop("shared", None)
-    check_options(options.get("name") or function.__name__, options.get)
+    _check_early(function, options)
     shared.append((function, options))
     for app in list(apps):
         if app.finalized:

@@ -1,4 +1,4 @@
-"""`app.control`: revoke jobs, and ask which workers run. Answers come from the reports that workers store."""
+"""`app.control`: revoke and purge jobs, and ask which workers run. Answers come from the workers' reports."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
 from leveret.celery._refusals import Refusing, refusal
+from leveret.celery._routes import purged_queues
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -103,6 +104,13 @@ class Control(Refusing):
     def ping(self, destination: Any = None, timeout: Any = None, **_options: Any) -> list[dict[str, Any]]:
         """Return `{name: {"ok": "pong"}}` for each worker."""
         return [{node: answer} for node, answer in (self.inspect(destination, timeout).ping() or {}).items()]
+
+    def purge(self, connection: object = None) -> int:  # noqa: ARG002 - the app has one connection
+        """Delete the jobs that wait in `task_queues`, or else in the default queue. Return how many."""
+        count: int = self.app.broker.purge(purged_queues(self.app.conf))
+        return count
+
+    discard_all = purge
 
     def revoke(self, task_id: Any, *, terminate: bool = False, signal: Any = None, **options: Any) -> None:
         """Keep one job or several from starting. With `terminate`, also end them if they run in a prefork pool."""

@@ -16,11 +16,13 @@ from typing import TYPE_CHECKING, Any
 from leveret.celery import _original, _replacing, _running, _sending, canvas, states
 from leveret.celery._failures import end_of_meta
 from leveret.celery._imports import by_name
+from leveret.celery._noting import doctor_goes_on
 from leveret.celery._progress import reports
 from leveret.celery._refusals import Refusing, missing_in, refusal
 from leveret.celery._routes import routed
 from leveret.celery._running import Context, requests
 from leveret.celery._state import current_app, joins_denied, running, setting
+from leveret.celery._values import decoded, encoded, for_each, sendable
 from leveret.celery.canvas import Signature
 from leveret.celery.exceptions import Ignore, MaxRetriesExceededError, OperationalError, Retry
 from leveret.celery.utils.time import get_exponential_backoff_interval
@@ -167,7 +169,7 @@ class Task(Refusing):
         options |= {"producer": producer} if producer is not None else {}
         if app.conf.task_always_eager and not _sending.is_catching(task_id):
             _sending.check_options(self.name, routed(app, self.name, options))
-            args, kwargs = deepcopy((args, kwargs))  # as through a broker, the task cannot change the caller's values
+            args, kwargs = for_each(_copied, args or (), kwargs or {})
             with setting(joins_denied, True):  # noqa: FBT003 - the variable's value
                 return self.apply(args, kwargs, task_id=task_id, link=link, link_error=link_error, **options)
         options.setdefault("ignore_result", self.ignore_result)
@@ -322,6 +324,14 @@ class Task(Refusing):
 BaseTask = Task
 
 
+def _copied(value: Any) -> Any:
+    """Return an argument for an eager call. As through a broker, the task cannot change the caller's value."""
+    try:
+        return deepcopy(value)
+    except TypeError:  # it has a lock or a connection, which its JSON may leave out
+        return decoded(encoded(sendable(value)))
+
+
 def _next_arguments(task: Task, args: Any, kwargs: Any) -> tuple[Any, Any]:
     """Return the arguments of a retry. The job's own stay, unless the same parameter is given in the other way."""
     request = task.request
@@ -351,9 +361,11 @@ def check_options(name: str, option: Callable[[str], Any]) -> None:
     for key, allowed in _FIXED.items():
         value = option(key)
         if value not in (None, allowed) and (value or allowed is not None):
-            raise refusal(f'{key} of the task "{name}"', key)
+            with doctor_goes_on():
+                raise refusal(f'{key} of the task "{name}"', key)
     if option("backend") is not None:
-        raise refusal(f'the backend of the task "{name}"', remedy="all tasks of an app share one store")
+        with doctor_goes_on():
+            raise refusal(f'the backend of the task "{name}"', remedy="all tasks of an app share one store")
 
 
 def _annotate(task: Task, given: Any) -> None:
@@ -376,10 +388,12 @@ def _none(*_task: object) -> None:
 
 def set_up(task: Task, app: Any) -> None:
     """Make an object a task of an app. Raises Unsupported for its options."""
-    _annotate(task, app.conf.task_annotations)
+    with doctor_goes_on():
+        _annotate(task, app.conf.task_annotations)
     check_options(task.name, lambda key: inspect.getattr_static(task, key, None))
     if inspect.iscoroutinefunction(task.run):
-        raise refusal(f'the async function "{task.name}"', remedy="declare it with @app.leveret.task")
+        with doctor_goes_on():
+            raise refusal(f'the async function "{task.name}"', remedy="declare it with @app.leveret.task")
     task.app = app
     parameters = inspect.signature(task.run, follow_wrapped=False)
 
