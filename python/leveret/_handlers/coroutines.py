@@ -9,6 +9,7 @@ from _queue import SimpleQueue  # the one in `queue` may be for green threads
 from collections import deque
 from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
@@ -70,10 +71,14 @@ class Coroutines:
             self._woken = False
         while self._waiting:
             coroutine, context, pending = self._waiting.popleft()
-            self._running[coroutine] = loop.create_task(self._finish(coroutine, pending), context=context), context
+            finishing = self._finish(coroutine, context, pending)
+            if not (task := loop.create_task(finishing, context=context)).done():  # an eager task may be
+                self._running[coroutine] = task, context
 
-    async def _finish(self, coroutine: Coroutine[Any, Any, Any], pending: PendingJob) -> None:
+    async def _finish(self, coroutine: Coroutine[Any, Any, Any], context: Context, pending: PendingJob) -> None:
         """Run a coroutine, and report its result or its exception."""
+        if coroutine not in self._running:  # an eager task, which may block the loop
+            self._running[coroutine] = import_module("asyncio").current_task(), context
         try:
             try:
                 # It may have waited long for room, or for a handler that blocks the loop.
@@ -119,7 +124,7 @@ class Coroutines:
             return loop
         import asyncio
 
-        from leveret._workflows.branches import watch
+        from leveret._workflows.timers import watch
 
         with self._lock:
             if self._loop is None:

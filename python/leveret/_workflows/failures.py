@@ -4,8 +4,9 @@ A call *depends on* each earlier failure of its run, except those next to which 
 begins, these failures are kept. One kind is taken back: that with which the run then ends, if only plain steps have
 depended on it. A failure on which nothing depends is never kept, so the next run tries again.
 
-Two kinds of failure have no name of their own. They get that of a step, with a tab and `wait N` for the N-th wait for
-its children, or `timeout N` if the N-th timeout around it has ended after it and before the next call.
+Three kinds of failure have no name of their own. They get that of a step, with a tab and `wait N` for the N-th wait for
+its children, `timeout N` if the N-th timeout around it has ended after it and before the next call, or `cut N` for the
+N-th cut of a block that begins with it: see leveret._workflows.timeouts.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import sys
 import time
 from collections import Counter
 from enum import IntEnum
-from functools import cached_property, partial
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
@@ -23,7 +24,7 @@ import msgspec
 from leveret._base.blocking import new_lock
 from leveret._base.errors import BrokerUnavailable, JobFailed, SoftTimeLimit, TimedOut
 from leveret._jobs.steps_format import FAILED, STEP
-from leveret._workflows.branches import branch, is_older_sibling, is_within, tick
+from leveret._workflows.branches import here, is_older_sibling, is_within, tick
 from leveret._workflows.mistakes import Mistake
 from leveret._workflows.step_errors import KeptError, lost_class, read_entry, with_error
 from leveret._workflows.waiting import final, leaves
@@ -31,8 +32,8 @@ from leveret._workflows.waiting import final, leaves
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from leveret._workflows.branches import Timer
     from leveret._workflows.kept import Kept
+    from leveret._workflows.timers import Timer
 
 __all__ = ["Call", "Failures"]
 
@@ -76,7 +77,7 @@ class Call:
         self.timers = timers
         self.key = STEP + name.partition("\t")[0]
         self.is_undo = method == "undo"
-        self.branch = branch.get()
+        self.branch = here()
         self.handled = sys.exception()
         self.began = tick()
         self.hold = _Hold.STEPS if method == "step" else _Hold.MORE
@@ -123,6 +124,21 @@ class _Failure:
             return self.stored is _Hold.MORE
         # An earlier run has gone on. This one has not caught it as that did, for example because its class is gone.
         return self.hold is _Hold.NOTHING or bool(self.lost_class)
+
+
+class _Cut(_Failure):
+    """A timeout that was seen only as the cancellation of a task."""
+
+    raised: list[BaseException] | None = None
+    """What the handler was handling at its first call after the cancellation was over."""
+
+    def is_raised_as(self, error: BaseException) -> bool:
+        return isinstance(error, TimeoutError) and (self.raised is None or any(error is each for each in self.raised))
+
+    def has_ended(self, other: _Failure) -> bool:
+        """Tell whether it has cancelled a call."""
+        is_during = other.is_cancelled and other.call.began < self.tick < other.tick
+        return is_during and is_within(other.call.branch, self.call.branch)
 
 
 class Failures:
@@ -207,6 +223,8 @@ class Failures:
         due.update(each for each in found if each.tick < heard)
         may_undo = call.method in {"undo", "call", "start"}
         for each in due:
+            if isinstance(each, _Cut) and each.raised is None and not isinstance(handled, asyncio.CancelledError):
+                each.raised = list(leaves(handled))
             is_of_several = each.facts.is_found or (each.is_cancelled and each.timer is None)
             if may_undo and is_of_several and not is_within(call.branch, each.call.branch):
                 self._steps.mistakes.add(Mistake.undo_among_branches)
@@ -220,8 +238,10 @@ class Failures:
             for name in self._tried_again.copy():
                 self.store(name, KeptError())
                 self._tried_again.discard(name)
+            cuts = [each for each in due if isinstance(each, _Cut)]
             for failure in due:
-                self._check_timeout(failure)
+                if failure.timer is not None or any(each.has_ended(failure) for each in cuts):
+                    self._check_timeout(failure)
                 self._check_way(failure, call)
             for failure in due:
                 with self._lock:
@@ -239,7 +259,7 @@ class Failures:
     def _check_timeout(self, failure: _Failure) -> None:
         """Raise an outage if a timeout has ended a call that was only waiting for what the store has of it."""
         call = failure.call
-        if failure.timer is None or failure.stored or call.has_waited:
+        if failure.stored or call.has_waited:
             return
         if call.name in self._earlier or self._steps.read(call.key) is not None:
             raise BrokerUnavailable(f'cannot read what is kept of "{call.name}": a timeout of the handler came first')
@@ -287,7 +307,16 @@ class Failures:
         """Note the failure of a call."""
         if call.has_found(error) and not call.branch:  # in a branch, its place in the order counts
             return
-        failure = _Failure(call, error, time.monotonic() - self._began, was_last=self._steps.job.last_attempt)
+        self._add(_Failure(call, error, time.monotonic() - self._began, was_last=self._steps.job.last_attempt))
+
+    def note_cut(self, call: Call, *, after: str) -> None:
+        """Note a cut, with the name of the last call before it."""
+        cut = _Cut(call, asyncio.CancelledError(), time.monotonic() - self._began, was_last=False)
+        cut.timer, cut.facts.after = call.timers[0], after
+        self._add(cut)
+
+    def _add(self, failure: _Failure) -> None:
+        call = failure.call
         with self._lock:
             self._by_name[call.name] = failure
             self._held[_Hold.NOTHING].add(failure)
@@ -295,20 +324,11 @@ class Failures:
             self.unmet.discard(call.name)
             self.undone_at = tick() if call.earlier.is_undone else self.undone_at
 
-    def note_end(self, name: str, timers: Sequence[Timer]) -> list[tuple[int, Timer]]:
-        """Note the last call in the blocks of timeouts. Return those that an earlier run saw end next, and when."""
-        over: list[tuple[int, Timer]] = []
-        for depth, timer in enumerate(timers, 1):
-            pause = f"{name}\ttimeout {depth}"
-            timer.between_calls = partial(self._note_timeout, pause, timer)
-            if (earlier := self.earlier(pause)) is not None:
-                over.append((earlier.at, timer))
-        return over
-
-    def _note_timeout(self, name: str, timer: Timer) -> None:
-        call = Call("timeout", name, [timer])
-        call.earlier, call.has_waited = self.earlier(name), True
-        self.note(call, asyncio.CancelledError())
+    def close(self) -> None:
+        """Drop the exceptions."""
+        for each in (self._by_name, *self._held, self._undone):
+            each.clear()
+        self._outage = None
 
     def is_from_outside(self, error: BaseException) -> bool:
         """Tell whether no call would raise an exception again, and it is not a cancellation."""

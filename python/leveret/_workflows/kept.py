@@ -80,7 +80,8 @@ class Kept:
         self._requests = 0
         job = weakref.ref(connection), connection.generation, gate
         earlier = _memory.take(job)
-        if earlier is None or not self._go_on_from(earlier, client):
+        # After a cut, `Timeouts` needs the names of all steps.
+        if earlier is None or not self._go_on_from(earlier, client) or any("\tcut " in each for each in self.failed):
             self._read_all(client)
         if len(self.values) >= _REQUEST:
             _memory.put(job, self, self._totals[BYTES] + self._totals[RESULT] + _OVERHEAD * len(self.values))

@@ -9,14 +9,16 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from leveret._workflows.branches import seconds_left, timers_around
+from leveret._workflows.timers import seconds_left, timers_around
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
-    from leveret._workflows.branches import Timer
+    from leveret._workflows.timers import Timer
 
 __all__ = ["RunningSteps"]
+
+_MOST_THREADS = 32
 
 
 class RunningSteps:
@@ -29,6 +31,12 @@ class RunningSteps:
         self._begun: dict[Future[Any], list[Timer]] = {}
         """Each with the timeouts around it."""
         self._given_up: list[Future[Any]] = []
+        self._threads: dict[asyncio.AbstractEventLoop, asyncio.Semaphore] = {}
+
+    @property
+    def threads(self) -> asyncio.Semaphore:
+        """For the plain functions of steps in the caller's event loop."""
+        return self._threads.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(_MOST_THREADS))
 
     @contextmanager
     def one(self) -> Generator[None]:
@@ -53,6 +61,8 @@ class RunningSteps:
             self._given_up.append(thread)
             thread.add_done_callback(self._given_up.remove)
             raise
+        finally:
+            del thread  # its exception would keep this frame in a circle
 
     def _each(self) -> Iterator[tuple[Future[Any], float | None]]:
         seen: set[Future[Any]] = set()

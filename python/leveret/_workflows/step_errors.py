@@ -73,7 +73,7 @@ class KeptError(Step, omit_defaults=True):
     then: str = ""
     """The name of the first call that has followed."""
     after: str = ""
-    """For an exception from outside the steps: the name of the call before it."""
+    """For an exception from outside the steps, and for a cut: the name of the call before it."""
     was_last: bool = False
     """What `CurrentJob.last_attempt` was."""
     repeats: int = 0

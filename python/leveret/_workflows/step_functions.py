@@ -105,13 +105,12 @@ async def step_async(
         is_result = isinstance(value, Job | Jobs) or not inspect.isawaitable(value)  # awaiting a job waits for its end
         return (True, _finish(steps, name, value, codec)) if is_result else (False, cast("Any", value))
 
-    turns = steps.turns
-    with steps.begun(), turns.away():
+    with steps.begun(), steps.turns.away():
         value = None
         if not inspect.iscoroutinefunction(function):
-            async with turns.threads:
-                thread = _threads(os.getpid()).submit(copy_context().run, in_thread)
-                is_kept, value = await steps.running.result_of(thread)
+            async with steps.running.threads:
+                submit = _threads(os.getpid()).submit
+                is_kept, value = await steps.running.result_of(submit(copy_context().run, in_thread))
             if is_kept:
                 return value
         with steps.inside(name):

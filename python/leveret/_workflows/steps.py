@@ -23,13 +23,15 @@ from leveret._base.errors import (
     Waiting,
 )
 from leveret._jobs.steps_format import STEP, UNTIL, Step, check_name, read_step
-from leveret._workflows.branches import is_raced, left_behind, timers_around
+from leveret._workflows.branches import is_raced, left_behind
 from leveret._workflows.failures import Call, Failures
 from leveret._workflows.kept import BYTES, Kept
 from leveret._workflows.mistakes import Mistake
 from leveret._workflows.progress import HeldProgress
 from leveret._workflows.running_steps import RunningSteps
 from leveret._workflows.step_errors import KeptError, read_error
+from leveret._workflows.timeouts import Timeouts
+from leveret._workflows.timers import timers_around
 from leveret._workflows.turns import LAST, Turns
 from leveret._workflows.undos import Undos
 from leveret._workflows.versions import Version
@@ -42,7 +44,7 @@ if TYPE_CHECKING:
     from leveret._jobs.connection import Connection
     from leveret._jobs.step_values import Codec
     from leveret._jobs.steps_format import Kind
-    from leveret._workflows.branches import Timer
+    from leveret._workflows.timers import Timer
 
 __all__ = ["Steps"]
 
@@ -104,6 +106,8 @@ class Steps:
         """The newest `result` entry, until it is stored."""
         self.mistakes: set[Mistake] = set()
         self._undos = Undos(self.failures)
+        self._timeouts = Timeouts(self.failures, lambda: self._kept)
+        self._going: set[Call] = set()
         self._seems_last = False
         """Whether `last_attempt` is set only because it was when a kept failure was first raised."""
         self._raised: dict[Waiting, Call] = {}
@@ -130,12 +134,15 @@ class Steps:
         """Call an operation for the method of `CurrentJob` or `Children`. `name` is that of its step."""
         warn_of_blocking(method)
         call = self._call(method, name)
+        self._timeouts.note_begin(call.name)  # a coroutine may wait for this thread
         try:
             with self._noting(call):
                 self.failures.keep(call, self.failures.due(call))
                 if cause := self._meet(call):
                     self.failures.store(*cause)
                 self._raise_earlier(call)
+                if self._timeouts.ahead and self.read(call.key) is None:
+                    self._timeouts.check_new(call)
                 return operation(*args)
         except Waiting as waiting:
             self._stop(waiting)
@@ -143,23 +150,17 @@ class Steps:
 
     async def awaiting(self, operation: Callable[..., Awaitable[T]], *args: Any, method: str, name: Any) -> T:
         """Await an operation, and then end the timeouts around it that an earlier run saw end before its next call."""
+        self._timeouts.enter()
         call, turns = self._call(method, name, timers_around()), self.turns
-        if _inside.get() is None and is_raced(call.branch):
-            self.mistakes.add(Mistake.raced_steps)
-        for timer in call.timers:
-            timer.calls += 1
+        self._timeouts.note_begin(call.name, call.timers)
+        was_raced = is_raced(call.branch)  # nothing waits for an eager task yet
         try:
             with self._noting(call):
                 return await self._await(call, turns, operation, args)
         finally:
-            for timer in call.timers:
-                timer.calls -= 1
-            ended_earlier = self.failures.note_end(call.name, call.timers) if self._kept else []
-            for at, timer in ended_earlier:
-                with turns.calling(call):
-                    await turns.take(at)
-                if timer.is_set:
-                    timer.fire()
+            if _inside.get() is None and (was_raced or is_raced(call.branch)):
+                self.mistakes.add(Mistake.raced_steps)
+            await self._timeouts.leave(call, turns)
 
     async def _await(self, call: Call, turns: Turns, operation: Callable[..., Awaitable[T]], args: Sequence[Any]) -> T:
         """Await an operation. If it has to wait, other operations finish first, so that their steps are kept."""
@@ -184,7 +185,10 @@ class Steps:
             del self._raised[waiting]
         else:
             self._stop(waiting)
-        raise waiting
+        try:
+            raise waiting
+        finally:
+            del waiting  # its traceback would keep this frame in a circle
 
     def _is_replaying(self, turns: Turns) -> bool:
         """Tell whether a kept failure may still be on its way to the handler. What is new comes after it."""
@@ -203,19 +207,13 @@ class Steps:
             if self.read(call.key) is None:
                 await self._prepare_new(call, turns)
             return
-        if not earlier.cancelled_after or earlier.timeout:
-            await turns.take(earlier.at)
-        if earlier.cancelled_after:
-            # What has cancelled it does so again. Only a timeout need not be waited for.
-            for timer in call.timers[earlier.timeout - 1 : earlier.timeout]:
-                if timer.is_set:
-                    timer.fire()
-            await turns.wait_for_cancellation(2 * earlier.cancelled_after + 1)
+        await self._timeouts.repeat(call, earlier, turns)
         self._raise_earlier(call)
 
     def _meet(self, call: Call) -> tuple[str, KeptError] | None:
         """Look up how a call has failed before, and do what `Undos.meet` does."""
         call.earlier = self.failures.earlier(call.name)
+        self._timeouts.meet(call)
         if not call.name or _inside.get() is not None:
             return None
         kept = self.read(call.key)
@@ -232,9 +230,12 @@ class Steps:
     async def _prepare_new(self, call: Call, turns: Turns) -> None:
         """Wait until a call that no run has finished may begin. No work of a failed `gather` follows an undo."""
         is_among_waits = call.is_undo and any(left_behind(each.branch) for each in self._raised.values())
-        if self._is_replaying(turns):
+        if self._is_replaying(turns) or any(each.is_early for each in call.branch):
             await turns.take(LAST)
+            while self._timeouts.holds(LAST):  # a branch with the same turn has come to a timeout
+                await turns.take(LAST)
             self._check_going()
+            self._timeouts.check_new(call)
         if _inside.get() is not None:
             return
         if call.is_undo:
@@ -273,6 +274,7 @@ class Steps:
     @contextmanager
     def _noting(self, call: Call) -> Generator[None]:
         """Note how a call fails."""
+        self._going.add(call)
         try:
             with self.noting_outage(call.name):
                 yield
@@ -285,6 +287,8 @@ class Steps:
             elif call.name and error not in self.outages:
                 self.failures.note(call, error)
             raise
+        finally:
+            self._going.discard(call)
 
     @contextmanager
     def noting_outage(self, name: str = "") -> Generator[None]:
@@ -302,7 +306,7 @@ class Steps:
     def turns(self) -> Turns:
         """Those of the caller's event loop."""
         loop = asyncio.get_running_loop()
-        return self._turns.get(loop) or self._turns.setdefault(loop, Turns(loop))
+        return self._turns.get(loop) or self._turns.setdefault(loop, Turns(loop, self._timeouts.holds))
 
     def _stop(self, waiting: Waiting) -> None:
         _stopped.set(self._mark)
@@ -330,7 +334,9 @@ class Steps:
     def swallowed(self) -> BaseException | None:
         """Return the error for a handler that goes on although its job has to wait, or past an undo."""
         if self.wait is None:
-            return self.version.refusal or self._undos.skipped()
+            if (error := self.version.refusal or self._undos.skipped() or self._timeouts.missed(at_end=True)) is None:
+                self.close()
+            return error
         self.advanced, self.job.last_attempt = False, self._last_attempt  # this mistake counts as an attempt
         return RuntimeError(
             f'the handler of "{self.job.task}" has caught leveret.Waiting and gone on, although {self._why}; raise '
@@ -376,8 +382,10 @@ class Steps:
         """Return what parses the result of a `call` that this process has seen return, and use its name."""
         if self._kept is None or type(name) is not str or (replay := self._kept.calls.get(name)) is None:
             return None
-        if name in self._undos.ahead or (is_async and self.failures.note_end(name, timers_around())):
+        if name in self._undos.ahead or self._timeouts.ahead:
             return None
+        if is_async:
+            self._timeouts.pass_by(name)
         return replay if self._replays(name) else None
 
     def _replays(self, name: str) -> bool:
@@ -542,6 +550,7 @@ class Steps:
                 await self.turns.finish_left_behind(undos=True)
             elif not isinstance(error, _INTERRUPTIONS):
                 await self.running.finish_async()
+                await self.turns.wait(0)  # for calls at the store, so that a retry finds their children
         finally:
             self._is_ending = False
 
@@ -550,6 +559,14 @@ class Steps:
         with suppress(*_OUTAGES):  # then the next run raises the failure again, and takes it back
             return self.failures.judge(error)
         return ""
+
+    def close(self) -> None:
+        """Drop the exceptions of a run that has ended. Their tracebacks have the handler's variables."""
+        if not self._going:
+            self.failures.close()
+            self._undos.close()
+            for each in (self.outages, self._of_functions, self._raised):
+                each.clear()
 
     # Waits
 

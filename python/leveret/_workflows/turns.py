@@ -12,10 +12,11 @@ import math
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from leveret._workflows.branches import branch, left_behind, seconds_left, tick
+from leveret._workflows.branches import here, left_behind, tick
+from leveret._workflows.timers import seconds_left
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Callable, Generator
 
     from leveret._workflows.failures import Call
 
@@ -26,21 +27,19 @@ LAST = math.inf
 _QUIET = 32
 """Rounds of the event loop without a call of the job, after which no branch is on its way to one. An exception needs
 up to four rounds for each `gather` or `TaskGroup` that it leaves."""
-_MOST_THREADS = 32
 _LOOK_AGAIN = 0.001
-"""Seconds between two looks while a call is at the store."""
+"""Seconds between two looks while a call is at the store, or a timeout is waited for."""
 
 
 class Turns:
     """The turns of one run in one event loop."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Create it."""
+    def __init__(self, loop: asyncio.AbstractEventLoop, holds: Callable[[float], bool]) -> None:
+        """Create it. `holds` tells whether a rank must wait for a timeout."""
         self.is_ordering = False
         """Whether somebody waits, or the effects of the last turn may still be on their way."""
-        self.threads = asyncio.Semaphore(_MOST_THREADS)
-        """For the plain functions of steps."""
         self._loop = loop
+        self._holds = holds
         self._waiting: list[tuple[float, int, asyncio.Future[None]]] = []
         self._calls: dict[asyncio.Future[None], Call] = {}
         self._away = 0
@@ -70,11 +69,11 @@ class Turns:
 
     async def let_others_finish(self) -> None:
         """Wait until no call is at work, and the failures of the last ones have reached the handler."""
-        is_among_others = bool(branch.get())
+        is_among_others = bool(here())
         while self._calls or is_among_others:
             if self._calls:
                 await asyncio.wait(list(self._calls))
-            await self._turn(LAST)
+            await self.wait(LAST)
             is_among_others = False
 
     async def finish_left_behind(self, *, undos: bool) -> bool:
@@ -84,17 +83,13 @@ class Turns:
             await asyncio.wait([done], timeout=seconds_left(call.timers))
         return bool(calls)
 
-    async def wait_for_cancellation(self, seconds: float) -> None:
-        """Do nothing for some time, as a call that is to be cancelled."""
-        with self.away():
-            await asyncio.sleep(seconds)
-
     async def take(self, rank: float) -> None:
         """Let a call wait until the other branches stand still, and none with a lower rank waits."""
         with self.away():
-            await self._turn(rank)
+            await self.wait(rank)
 
-    async def _turn(self, rank: float) -> None:
+    async def wait(self, rank: float) -> None:
+        """Do what `take` does, outside a call."""
         turn = self._loop.create_future()
         heapq.heappush(self._waiting, (rank, tick(), turn))
         self._quiet = 0
@@ -104,7 +99,8 @@ class Turns:
         await turn
 
     def _look(self) -> None:
-        if len(self._calls) > self._away:
+        if len(self._calls) > self._away or (self._waiting and self._holds(self._waiting[0][0])):
+            self._quiet = 0
             self._loop.call_later(_LOOK_AGAIN, self._look)
             return
         self._quiet += 1
@@ -114,6 +110,6 @@ class Turns:
                 rank, _, turn = heapq.heappop(self._waiting)
                 if not turn.cancelled():
                     turn.set_result(None)
-                    self.is_ordering = rank != LAST
+                self.is_ordering = rank != LAST
         if self.is_ordering:
             self._loop.call_soon(self._look)

@@ -69,6 +69,11 @@ class Undos:
             return None
         return call.name + _SUFFIX, with_error(KeptError(is_final=True, then=call.name, after=before), handled)
 
+    def close(self) -> None:
+        """Drop the exceptions."""
+        self._calls.clear()
+        self._raised.clear()
+
     def _is_like(self, error: BaseException, entry: KeptError) -> bool:
         is_own = any(error is each for each in self._raised)
         return not (is_own or lost_class(error, entry)) and self._failures.is_from_outside(error)

@@ -1,0 +1,233 @@
+"""Leads later runs to the timeouts from which an earlier run has gone on, although kept steps take no time.
+
+A timeout of asyncio is ended early, at the call where it has ended before. Of any other, a run sees only a *cut*: a
+timer has led to the cancellation of a task that had made calls since. A cut is kept as a failure. A run that has come
+to the last call before it *owes* it: nothing new begins until the cut happens again, or until the run has met all kept
+steps without it. If neither happens in time, the job is dead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+import weakref
+from bisect import bisect
+from collections import Counter
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any
+
+from leveret._jobs.steps_format import STEP
+from leveret._workflows.branches import adopt, here, is_within, tick
+from leveret._workflows.failures import Call
+from leveret._workflows.insides import check_insides
+from leveret._workflows.timers import Timer, handlers_task, last_timer, timers_around, watch
+from leveret._workflows.waiting import final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from leveret._workflows.branches import Branch
+    from leveret._workflows.failures import Failures
+    from leveret._workflows.kept import Kept
+    from leveret._workflows.step_errors import KeptError
+    from leveret._workflows.turns import Turns
+
+__all__ = ["Timeouts"]
+
+_NAME = re.compile(r"(.*)\t(?:cut|timeout) \d+")
+_EARLY = 0.02
+"""Seconds by which the coarse clock of an event loop may fire a timer early."""
+
+
+def _patience(entry: KeptError) -> float:
+    """Return the seconds for which a run waits for a cancellation to happen again."""
+    return 2 * entry.cancelled_after + 1
+
+
+class Timeouts:
+    """Those of one run."""
+
+    def __init__(self, failures: Failures, kept: Callable[[], Kept | None]) -> None:
+        """Create it. `kept` returns the job's entries if they have been read."""
+        self._failures = failures
+        self._kept = kept
+        self._calls: list[tuple[int, Branch, str]] = []
+        self._cuts: set[tuple[Timer, Branch]] = set()
+        self._counts = Counter[str]()
+        self._tasks: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
+        self._unseen_timer: Timer | None = None
+        """Stands for the timers that were set before their loop was watched."""
+        self._owed: dict[str, tuple[KeptError, float, Branch]] = {}
+        """Each with the time until which it is waited for."""
+        self._met: set[str] = set()
+
+    # Seeing cuts
+
+    def enter(self) -> None:
+        """Watch the caller's event loop, which the handler may have made itself."""
+        check_insides()
+        if watch(asyncio.get_running_loop()):
+            self._unseen_timer = Timer()
+            for task in asyncio.all_tasks():
+                self._observe(task, adopt(task))
+        self._observe(asyncio.current_task(), here())
+
+    def note_begin(self, name: str, timers: Sequence[Timer] = ()) -> None:
+        """Note a call, and observe the tasks that lead to it."""
+        for timer in timers:
+            timer.calls += 1
+        branch = here()
+        self._calls.append((tick(), branch, name))
+        last_timer.set(None)
+        for depth, task in enumerate((handlers_task.get(None), *(each.task for each in branch))):
+            self._observe(task() if task else None, branch[:depth])
+
+    def _observe(self, task: Any, branch: Branch) -> None:
+        if task is None or task in self._tasks:
+            return
+        self._tasks.add(task)
+        weak_task, note = weakref.ref(task), weakref.WeakMethod(self._note_cancel)
+
+        def cancel(*args: Any, **kwargs: Any) -> bool:
+            found: Any = weak_task()
+            is_cancelled: bool = found is not None and found.__class__.cancel(found, *args, **kwargs)
+            if is_cancelled and (noting := note()) is not None:
+                noting(branch)
+            return is_cancelled
+
+        task.cancel = cancel
+
+    def _note_cancel(self, cancelled: Branch) -> None:
+        """Note a cut, if that is why the caller has cancelled a task."""
+        timer, mine = last_timer.get(self._unseen_timer), here()
+        if timer is None or timer.when > time.monotonic() + _EARLY:
+            return
+        if timer.owner is not None and (timer.calls or timer.between_calls):  # it is kept by its number
+            return
+        if is_within(cancelled, mine) and self._cut(timer, mine, timer.made):
+            return
+        if cancelled != mine:  # one task guards another
+            self._cut(timer, cancelled, (mine[len(cancelled)] if is_within(mine, cancelled) else cancelled[-1]).made)
+
+    def _cut(self, timer: Timer, branch: Branch, since: int) -> bool:
+        """Note a cut, and return True, if a branch or its new tasks have made calls since a tick."""
+        if (timer, branch) in self._cuts:
+            return True
+        names = [
+            name
+            for _, its, name in self._calls[bisect(self._calls, since, key=lambda each: each[0]) :]
+            if its == branch or (is_within(its, branch) and its[len(branch)].made > since)
+        ]
+        if names:
+            self._cuts.add((timer, branch))
+            self._counts[names[0]] += 1
+            call = self._pause(f"{names[0]}\tcut {self._counts[names[0]]}", timer)
+            call.branch = branch
+            self._failures.note_cut(call, after=names[-1])
+        return bool(names)
+
+    def _pause(self, name: str, timer: Timer) -> Call:
+        call = Call("timeout", name, [timer])
+        call.earlier, call.has_waited = self._failures.earlier(name) if self._kept() else None, True
+        return call
+
+    # Timeouts of asyncio
+
+    def pass_by(self, name: str) -> None:
+        """Note a kept call that takes no time, in a job without kept timeouts."""
+        self.enter()
+        self.note_begin(name)
+        self._note_end(name, timers_around())
+
+    def _note_end(self, name: str, timers: Sequence[Timer]) -> list[tuple[int, Timer]]:
+        """Note the last call in the blocks of timeouts. Return those that an earlier run saw end next, and when."""
+        last_timer.set(None)
+        over: list[tuple[int, Timer]] = []
+        for depth, timer in enumerate(timers if self._kept() else (), 1):
+            pause = f"{name}\ttimeout {depth}"
+            timer.between_calls = partial(self._note_timeout, pause, timer)
+            if (earlier := self._failures.earlier(pause)) is not None:
+                over.append((earlier.at, timer))
+        return over
+
+    def _note_timeout(self, name: str, timer: Timer) -> None:
+        self._failures.note(self._pause(name, timer), asyncio.CancelledError())
+
+    async def leave(self, call: Call, turns: Turns) -> None:
+        """End the timeouts around a call that an earlier run saw end before its next call."""
+        for timer in call.timers:
+            timer.calls -= 1
+        for at, timer in self._note_end(call.name, call.timers):
+            with turns.calling(call):
+                await turns.take(at)
+            if timer.is_set:
+                timer.fire()
+
+    @staticmethod
+    async def repeat(call: Call, earlier: KeptError, turns: Turns) -> None:
+        """Wait for the turn of a call's kept failure. If it was cancelled, wait until that happens again."""
+        if not earlier.cancelled_after or earlier.timeout:
+            await turns.take(earlier.at)
+        if earlier.cancelled_after:
+            for timer in call.timers[earlier.timeout - 1 : earlier.timeout]:
+                if timer.is_set:
+                    timer.fire()
+            with turns.away():
+                await asyncio.sleep(_patience(earlier))
+
+    # Owing. The entries must have been read.
+
+    @cached_property
+    def ahead(self) -> dict[str, dict[str, KeptError]]:
+        """The kept timeouts, by the last call before them."""
+        found: dict[str, dict[str, KeptError]] = {}
+        for name in self._failures.unmet.copy():
+            if (parts := _NAME.fullmatch(name)) and (entry := self._failures.earlier(name)):
+                found.setdefault(entry.after or parts[1], {})[name] = entry
+        return found
+
+    @cached_property
+    def _unmet_steps(self) -> set[str]:
+        keys = list(kept.values) if (kept := self._kept()) else []
+        return {key.removeprefix(STEP) for key in keys if key.startswith(STEP)}
+
+    def meet(self, call: Call) -> None:
+        """Note that the run has come to a call."""
+        if not self.ahead:
+            return
+        self._met.add(call.name)
+        self._unmet_steps.discard(call.name)
+        early = {f"{call.name}\ttimeout {n}" for n, timer in enumerate(call.timers, 1) if timer.owner is not None}
+        for name, entry in self.ahead.get(call.name, {}).items():
+            if name not in early:
+                self._owed[name] = entry, time.monotonic() + _patience(entry), call.branch
+
+    def _still_owed(self) -> list[tuple[KeptError, float, Branch]]:
+        for name, (entry, _, _) in self._owed.copy().items():
+            if name not in self._failures.unmet or (entry.then in self._met and not self._unmet_steps):
+                self._owed.pop(name, None)
+        return list(self._owed.values())
+
+    def holds(self, rank: float) -> bool:
+        """Tell whether the turn of this rank must wait for a timeout."""
+        return any(entry.at < rank and time.monotonic() < until for entry, until, _ in self._still_owed())
+
+    def check_new(self, call: Call) -> None:
+        """Raise if a call that no run has finished would begin while a timeout is owed."""
+        if (error := self.missed()) is not None:
+            call.is_dropped = True
+            raise error
+
+    def missed(self, *, at_end: bool = False) -> BaseException | None:
+        """Return the error for a run that begins something new, or returns, while it owes a timeout."""
+        for entry, _, branch in self._still_owed():
+            if not (at_end and branch):  # the handler need not wait for that task
+                return final(
+                    RuntimeError(
+                        f'cannot go on: a timeout has led an earlier run of the job to "{entry.then}", and this run '
+                        "would take another way, because kept steps take no time; put all that takes time inside the "
+                        "timeout into steps, or use asyncio.timeout"
+                    )
+                )
+        return None

@@ -1,0 +1,135 @@
+"""The hooks in an event loop, and what they note of its timers.
+
+The loop keeps its task factory, and each timer calls its own callback. A callback runs in a copy of the context in
+which its timer was set, so there `last_timer` is that timer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+import traceback
+import weakref
+from contextvars import ContextVar
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from leveret._workflows.branches import here, make_task, tick, watched
+from leveret._workflows.insides import EXPIRING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+__all__ = ["Timer", "handlers_task", "last_timer", "seconds_left", "timers_around", "watch"]
+
+last_timer: ContextVar[Timer | None] = ContextVar("leveret.last_timer")
+handlers_task: ContextVar[weakref.ref[asyncio.Task[Any]]] = ContextVar("leveret.handlers_task")
+"""Set once that task has made a timer or another task."""
+_timers: ContextVar[tuple[Timer, ...]] = ContextVar("leveret.timers", default=())
+
+
+class Timer:
+    """A timer of the event loop."""
+
+    handle: Callable[[], asyncio.Handle | None] | None = None
+    """A weak reference, because the handle's context has this object."""
+    when = 0.0
+    """By `time.monotonic`."""
+    has_fired = False
+    """Known only for a timeout of asyncio."""
+    calls = 0
+    """How many calls of the job are going on in its block."""
+    between_calls: Callable[[], None] | None = None
+    """Called if it fires while there are none."""
+
+    def __init__(self, owner: object = None, end: Callable[[], object] | None = None) -> None:
+        """Create it. Only a timeout of asyncio has the object that stands for it, and the function that ends it."""
+        self.made = tick()
+        self.owner = owner
+        self._end = end
+
+    @property
+    def is_set(self) -> bool:
+        """Whether it may still fire."""
+        handle = self.handle and self.handle()
+        return not (self.has_fired or handle is None or handle.cancelled())
+
+    def fire(self) -> None:
+        """End a timeout of asyncio now. Other timers are left alone."""
+        if self._end is None:
+            return
+        self.has_fired = True
+        if handle := self.handle and self.handle():
+            handle.cancel()
+        if self.between_calls is not None and not self.calls:
+            self.between_calls()
+        self._end()
+
+    def has_raised(self, error: BaseException) -> bool:
+        """Tell whether an exception is the TimeoutError of this timeout."""
+        innermost = [frame for frame, _ in traceback.walk_tb(error.__traceback__)][-1:]
+        return any(each is self.owner for frame in innermost for each in frame.f_locals.values())
+
+
+def timers_around() -> list[Timer]:
+    """Return the timers around the caller that kept failures count, the innermost first."""
+    return [each for each in reversed(_timers.get()) if each.is_set]
+
+
+def seconds_left(timers: Iterable[Timer]) -> float | None:
+    """Return when the first timer fires, or would have if its block had not been left."""
+    return min((0 if each.has_fired else max(0, each.when - time.monotonic()) for each in timers), default=None)
+
+
+def _is_in_task(loop: asyncio.AbstractEventLoop) -> bool:
+    if (task := asyncio.current_task(loop)) is not None and not here():
+        handlers_task.set(weakref.ref(task))
+    return task is not None
+
+
+def _counted(callback: Any, args: tuple[Any, ...]) -> Timer:
+    """Return the timer for a callback in `EXPIRING`. Stored numbers count those of other libraries too."""
+    timer = Timer()
+    if str(getattr(callback, "__module__", "")).startswith("asyncio."):
+        owner = args[0] if args else callback.__self__
+        if rescheduled := next((each for each in _timers.get() if each.owner is owner), None):
+            return rescheduled
+        timer = Timer(owner, partial(callback, *args))
+    _timers.set((*reversed(timers_around()), timer))
+    return timer
+
+
+def watch(loop: Any) -> bool:
+    """Note the tasks and timers of an event loop from now on. Return False if that happens already."""
+    if loop in watched:
+        return False
+    watched.add(loop)
+    create, set_at, set_later = loop.create_task, loop.call_at, loop.call_later
+
+    def create_task(coro: Any, **options: Any) -> Any:
+        if _is_in_task(loop) and not ((timer := last_timer.get(None)) and timer.is_set):
+            last_timer.set(None)
+        return make_task(loop, partial(create, coro, **options), options.get("context"))
+
+    def note(timer: Timer, delay: float, set_timer: Callable[[], Any]) -> Any:
+        if _is_in_task(loop):  # one that a callback sets continues the timer of that callback
+            last_timer.set(timer)
+        handle = set_timer()
+        timer.when = time.monotonic() + delay
+        timer.handle = weakref.ref(handle) if type(handle).__weakrefoffset__ else lambda: handle
+        return handle
+
+    def call_at(when: float, callback: Any, *args: Any, **options: Any) -> Any:
+        timer = _counted(callback, args) if getattr(callback, "__name__", "") in EXPIRING else Timer()
+        given = (callback, *args) if timer.owner is None else (timer.fire,)
+        return note(timer, when - loop.time(), partial(set_at, when, *given, **options))
+
+    def call_later(delay: float, callback: Any, *args: Any, **options: Any) -> Any:
+        if isinstance(getattr(callback, "__self__", None), Timer):  # from `call_at`
+            return set_later(delay, callback, *args, **options)
+        return note(Timer(), delay, partial(set_later, delay, callback, *args, **options))
+
+    loop.create_task, loop.call_at = create_task, call_at
+    if not isinstance(loop, asyncio.BaseEventLoop):  # whose `call_later` uses `call_at`
+        loop.call_later = call_later
+    return True
