@@ -63,6 +63,7 @@ RETRY_AFTER = 3
 
 _log = logging.getLogger("leveret.worker")
 
+_STARTING = frozenset({"call", "call_async", "start", "start_async"})
 _WORKERS_BACKOFF = Policy(backoff=(1.0, 300.0))
 """As `retry_policy` of src/handlers/retry.hpp."""
 
@@ -154,6 +155,15 @@ class Handler:
         self.function = self._around(spec.function, spec.policy.soft_limit_ms)
         self._policy = spec.policy
         self.parameters, self.result_types, self.signature = _prepared.get(task) or _types_of(task)
+        self._warn_of_children(inspect.unwrap(spec.function))
+
+    def _warn_of_children(self, function: Any) -> None:
+        if inspect.isfunction(function) and not _STARTING.isdisjoint(function.__code__.co_names):
+            from leveret._handlers.unfit_children import unfit_children
+
+            for child, kind in unfit_children(function, _STARTING).items():
+                text = f'"{self.name}" cannot start "{child}" as a child, because that task is {kind}'
+                self.warn(f"{text}, so a job that tries is dead; send it in a step", "unfit_child")
 
     def _around(self, function: Callable[..., Any], soft_limit_ms: int | None) -> Callable[..., Any]:
         """Return the function wrapped in its time limit, the app's and the task's middleware, and the job observers."""
@@ -191,7 +201,10 @@ class Handler:
             verdict = self._judged_with_steps(error, retry_count, steps)
         else:
             verdict = self._judged(error, retry_count)
-        return verdict if self._told is None else self._told(self, error, verdict, last_attempt)
+        verdict = verdict if self._told is None else self._told(self, error, verdict, last_attempt)
+        if steps is not None:
+            steps.close()
+        return verdict
 
     def _judged_with_steps(self, error: BaseException, retry_count: int, steps: Steps) -> Verdict:
         retry_count = 0 if steps.advanced else retry_count  # a new step starts the backoff again
