@@ -1,10 +1,11 @@
 """Generated workflows under failures, kills, outages, stops and replays have the effects of one run of their function.
 
 A seed makes a program. Its faults come from the seed too, but threads decide where they strike. `PROGRAMS=2000` in the
-environment tries more seeds. Half of the programs are deployed anew for each run.
+environment tries more seeds. Half of the programs are deployed anew for each run. The seed also chooses the event
+loop, its task factory, how tasks are made, and whether timeouts and task groups are those of asyncio or of anyio.
 """
 
-# ruff: noqa: ASYNC109 - `timeout` is the asyncio.Timeout around a block
+# ruff: noqa: ASYNC109 - `timeout` is the asyncio.Timeout or anyio.CancelScope around a block
 
 from __future__ import annotations
 
@@ -18,15 +19,19 @@ from collections import Counter
 from contextlib import suppress
 from typing import NamedTuple
 
+import anyio
 import leveret
 import pytest
 from leveret._tasks.publishing import connection_of
 from leveret._workflows.steps import Steps
 from leveret._workflows.waiting import leaves
 from leveret.testing import Engine
+from support.event_loops import FACTORIES, LOOPS, MAKERS, app_with
 
 PROGRAMS = int(os.environ.get("PROGRAMS", "60"))
 ALWAYS = 1000
+LIMIT = 0.15
+"""Seconds of a timeout of anyio, for which each run waits."""
 CALLS = ("step", "undo", "call", "start", "sleep")
 
 
@@ -54,6 +59,9 @@ class Program:
         self.is_async = seed % 3 != 0
         self.plans = {}
         self.body = self.block(3, timed=False)
+        choose = random.Random(f"host {seed}").choice  # noqa: S311 - no secret
+        self.host = [choose(list(each)) for each in (LOOPS, FACTORIES, MAKERS, ("asyncio", "anyio"))]
+        self.loop, self.factory, self.maker, self.library = self.host
 
     def block(self, depth, *, timed):
         return [self.node(depth, timed=timed) for _ in range(self.random.choice((1, 1, 2, 3)))]
@@ -146,6 +154,9 @@ class Run:
         try:
             self.function(name, knows)
         except DeclinedError:
+            if plan.hangs and isinstance(timeout, anyio.CancelScope):
+                await asyncio.sleep(2 * LIMIT)
+                raise
             if not plan.hangs or timeout.expired():
                 raise
             with suppress(RuntimeError):  # a `gather` has left this step behind, and its timeout is over
@@ -207,6 +218,14 @@ class Run:
             await self.block(handler, knows, timeout)
 
     async def do_timeout(self, body, knows, _outer):
+        if self.ledger.program.library == "anyio":
+            with anyio.fail_after(LIMIT) as scope:
+                try:
+                    await self.block(body, knows, scope)
+                finally:
+                    if scope.cancel_called:
+                        self.ledger.events.append(("TimeoutError", "", []))
+            return
         async with asyncio.timeout(3600) as timeout:
             await self.block(body, knows, timeout)
 
@@ -219,13 +238,19 @@ class Run:
     async def do_gather(self, blocks, knows, timeout):
         told = set()
         try:
-            await asyncio.gather(*(self.branch(each, {*knows}, timeout, told) for each in blocks))
+            make = MAKERS[self.ledger.program.maker]
+            await asyncio.gather(*(make(self.branch(each, {*knows}, timeout, told)) for each in blocks))
         finally:
             knows |= told
 
     async def do_group(self, blocks, knows, timeout):
         told = set()
         try:
+            if self.ledger.program.library == "anyio":
+                async with anyio.create_task_group() as group:
+                    for each in blocks:
+                        group.start_soon(self.branch, each, {*knows}, timeout, told)
+                return
             async with asyncio.TaskGroup() as group:
                 for each in blocks:
                     group.create_task(self.branch(each, {*knows}, timeout, told))
@@ -251,7 +276,7 @@ class Run:
 
 def run_job(ledger, monkeypatch):
     """Run a program as a job, replay it if it is dead, and return its state."""
-    app = leveret.App("memory://")
+    app = app_with(ledger.program.loop, ledger.program.factory, monkeypatch)
 
     @app.task(max_retries=0, queue="children")
     def child(name: str, knows: list[str], place: int) -> None:
@@ -368,6 +393,7 @@ def test_a_program_has_the_effects_of_one_run(first, monkeypatch):
             check(ledger, run_job(ledger, monkeypatch))
         except AssertionError as error:
             program = ledger.program
-            error.add_note(f"seed {seed}\n{pprint.pformat((program.body, program.plans, ledger.events), width=160)}")
+            facts = program.host, program.body, program.plans, ledger.events
+            error.add_note(f"seed {seed}\n{pprint.pformat(facts, width=160)}")
             raise
     gc.collect()  # so that no later test meets them

@@ -1,0 +1,337 @@
+"""Workflows take one way, whichever library makes their tasks and timeouts, and the event loop stays as it is."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import weakref
+from contextlib import suppress
+
+import anyio
+import leveret
+import pytest
+from leveret import current_job
+from leveret._handlers.coroutines import running_coroutines
+from leveret._workflows import insides
+from leveret.testing import Engine
+from support.event_loops import FACTORIES, LOOPS, MAKERS, app_with
+from support.processes import until
+
+LIMIT = 0.15
+"""Seconds of a timeout. If it ends earlier than a test means it to, the test's job must still take one way."""
+
+
+@pytest.fixture(params=[(loop, factory) for loop in LOOPS for factory in FACTORIES], ids="-".join)
+def any_app(request, monkeypatch):
+    return app_with(*request.param, monkeypatch)
+
+
+@pytest.fixture
+def app():
+    return leveret.App("memory://")
+
+
+def outcome(app, function, **settings):
+    task = app.task(name="flow", **settings)(function)
+    with Engine(app) as engine:
+        job = task.send()
+        engine.advance(3600)
+        try:
+            return job.result(0)
+        except leveret.JobDead as dead:
+            return dead
+
+
+def test_each_timer_calls_its_own_callback(any_app):
+    async def flow():
+        fired, loop = asyncio.Queue(), asyncio.get_running_loop()
+
+        def _on_timeout(_loop, number):
+            fired.put_nowait(number)
+
+        for number in 1, 2, 3:
+            loop.call_at(loop.time() + 0.001, _on_timeout, loop, number)
+        return sorted([await asyncio.wait_for(fired.get(), 30) for _ in range(3)])
+
+    assert outcome(any_app, flow, max_retries=0) == [1, 2, 3]
+
+
+def test_the_loop_has_only_the_programs_task_factory_and_keeps_no_finished_job(any_app):
+    @any_app.task
+    async def flow():
+        return asyncio.get_running_loop().get_task_factory() in FACTORIES.values()
+
+    before = {task for task, _ in running_coroutines()}
+    with any_app.worker(threads=1):
+        assert flow.send().result(60)
+        until(lambda: {task for task, _ in running_coroutines()} <= before, "the job's task is dropped")
+
+
+async def fail_after(work):
+    with anyio.fail_after(LIMIT):
+        await work()
+
+
+async def move_on_after(work):
+    with anyio.move_on_after(LIMIT):
+        return await work()
+    raise TimeoutError
+
+
+async def around_a_group(work):
+    with anyio.fail_after(LIMIT):
+        async with anyio.create_task_group() as group:
+            group.start_soon(work)
+
+
+async def wait_for(work):
+    await asyncio.wait_for(work(), LIMIT)
+
+
+async def wait_for_a_task(work):
+    await asyncio.wait_for(asyncio.create_task(work()), LIMIT)
+
+
+async def watchdog(work):
+    task = asyncio.create_task(work())
+    await asyncio.wait([task], timeout=LIMIT)
+    if task.cancel():
+        raise TimeoutError
+
+
+async def like_async_timeout(work):
+    def _on_timeout(task):
+        task.cancel()
+
+    timer = asyncio.get_running_loop().call_later(LIMIT, _on_timeout, asyncio.current_task())
+    try:
+        await work()
+    except asyncio.CancelledError:
+        asyncio.current_task().uncancel()
+        raise TimeoutError from None
+    finally:
+        timer.cancel()
+
+
+def payment(limited, paid, *, pays_inside=True):
+    """Return a handler whose first run times out between two steps. Later runs get past that place."""
+
+    async def first_bank():
+        await current_job().step_async("quote", int)
+        await asyncio.sleep(0 if paid else 600)
+        if pays_inside:
+            await current_job().step_async("first", paid.append, "first")
+
+    async def flow():
+        job, bank = current_job(), "second"
+        await job.step_async("order", int)
+        with suppress(TimeoutError):
+            await limited(first_bank)
+            bank = "late"
+        await job.step_async("log", int)
+        await job.step_async(bank, paid.append, bank)
+        await job.sleep_async("pause", 1)
+        return bank
+
+    return flow
+
+
+@pytest.mark.long("each run waits for its timeout")
+@pytest.mark.parametrize(
+    "limited", [fail_after, move_on_after, around_a_group, wait_for, wait_for_a_task, watchdog, like_async_timeout]
+)
+def test_any_timeout_between_two_steps_is_final(any_app, limited):
+    paid = []
+    assert (outcome(any_app, payment(limited, paid), soft_limit=600), paid) == ("second", ["second"])
+
+
+@pytest.mark.parametrize("limited", [fail_after, wait_for])
+def test_a_timeout_is_final_in_a_loop_that_the_handler_has_made(app, limited):
+    paid = []
+
+    async def first_bank():
+        await current_job().step_async("quote", int)
+        await asyncio.sleep(0 if paid else 600)
+        await current_job().step_async("first", paid.append, "first")
+
+    def flow():
+        try:
+            asyncio.run(limited(first_bank))
+        except TimeoutError:
+            current_job().step("second", paid.append, "second")
+        current_job().sleep("pause", 1)
+
+    assert (outcome(app, flow), paid) == (None, ["second"])
+
+
+def test_a_run_that_leaves_the_block_before_its_timeout_is_dead(app):
+    paid = []
+    end = outcome(app, payment(fail_after, paid, pays_inside=False))
+    assert paid == ["second"]
+    assert end == "second" or 'a timeout has led an earlier run of the job to "log"' in end.message
+
+
+def test_a_timeout_that_is_kept_by_its_number_holds_for_another_library(app):
+    paid = []
+
+    async def limited(work):
+        await (like_async_timeout if paid else wait_for)(work)
+
+    flow = payment(limited, paid)
+    assert (outcome(app, flow, soft_limit=600), paid) == ("second", ["second"])
+
+
+def test_a_timeout_that_has_not_changed_the_way_need_not_happen_again(app):
+    runs = []
+
+    async def flow():
+        runs.append(job := current_job())
+        with anyio.move_on_after(LIMIT):
+            with anyio.CancelScope(shield=True):  # the store may be slow
+                await job.step_async("ask", int)
+            await asyncio.sleep(600 if len(runs) == 1 else 0)
+        await job.sleep_async("pause", 1)
+        return await job.step_async("end", str, "done")
+
+    assert outcome(app, flow) == "done"
+
+
+def test_a_timeout_around_no_call_binds_no_later_run(app):
+    runs = []
+
+    async def flow():
+        runs.append(job := current_job())
+        await job.step_async("first", int)
+        if len(runs) == 1:
+            with suppress(TimeoutError):
+                await fail_after(anyio.sleep_forever)
+            await job.sleep_async("pause", 1)
+        return await job.step_async("end", str, "done")
+
+    assert outcome(app, flow) == "done"
+
+
+@pytest.mark.filterwarnings("ignore:.*will be retried")
+@pytest.mark.parametrize(("method", "end"), [("step_async", "paid"), ("undo_async", "rejected")])
+def test_a_timeout_that_is_raised_again_is_retried_unless_an_undo_has_followed(app, method, end):
+    alerts = []
+
+    async def flow():
+        try:
+            with anyio.fail_after(600 if alerts else LIMIT):
+                return await current_job().step_async("p" * 255, asyncio.sleep, 0 if alerts else 600, "paid")
+        except TimeoutError:
+            await getattr(current_job(), method)("alert", alerts.append, 1)
+            raise
+
+    found = outcome(app, flow)
+    assert getattr(found, "reason", found) == end
+
+
+@pytest.mark.filterwarnings("ignore:.*other branches may be unfinished")
+@pytest.mark.parametrize(("maker", "times_out"), [*((each, False) for each in MAKERS), ("plain", True)])
+def test_no_step_of_a_failed_gather_follows_the_undo(any_app, maker, times_out):
+    done = []
+
+    async def flow():
+        job, failed = current_job(), asyncio.Event()
+
+        async def pay():
+            await job.step_async("authorize", failed.wait)
+            await job.step_async("charge", done.append, "charge")
+
+        async def above():
+            await asyncio.gather(MAKERS[maker](pay()))
+
+        async def reserve():
+            if times_out:
+                await fail_after(lambda: job.step_async("reserve", asyncio.sleep, 600))
+            await job.step_async("reserve", lambda: 1 / 0)
+
+        try:
+            await asyncio.gather(*map(MAKERS[maker], (above(), reserve())))
+        except (ZeroDivisionError, TimeoutError):
+            failed.set()
+            await job.undo_async("refund", done.append, "refund")
+            await job.sleep_async("pause", 1)
+
+    assert (outcome(any_app, flow), done) == (None, ["refund"])
+
+
+@pytest.mark.parametrize("maker", MAKERS)
+def test_a_step_that_fails_before_its_sibling_has_begun_is_retried(any_app, maker):
+    divisors = [1, 0]
+
+    async def divide():
+        return 1 // divisors.pop()
+
+    async def flow():
+        job = current_job()
+        await job.step_async("first", int)
+        return await asyncio.gather(*map(MAKERS[maker], (job.step_async("divide", divide), job.sleep_async("nap", 0))))
+
+    assert outcome(any_app, flow) == [1, None]
+
+
+def test_a_python_whose_asyncio_has_other_insides_runs_no_step(app, monkeypatch):
+    done = []
+
+    async def flow():
+        await current_job().step_async("charge", done.append, "charge")
+
+    code = asyncio.gather.__code__
+    renamed = [each.replace(co_qualname="other") if isinstance(each, type(code)) else each for each in code.co_consts]
+    monkeypatch.setattr(asyncio.gather, "__code__", code.replace(co_consts=tuple(renamed)))
+    insides.check_insides.cache_clear()
+    assert ("cannot follow asyncio.gather in" in outcome(app, flow).message, done) == (True, [])
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("ending", ["return", "raise", "wait"])
+def test_a_failed_step_does_not_keep_the_handlers_variables(app, is_async, ending):
+    variables = []
+
+    def plain():
+        variables.append(weakref.ref(_large := set()))
+        try:
+            current_job().step("divide", divmod, 1, 0)
+        except ZeroDivisionError:
+            current_job().undo("release", int)
+            current_job().sleep("pause", 0.05 * (ending == "wait"))
+            if ending == "raise":
+                raise
+
+    async def coroutine():
+        variables.append(weakref.ref(_large := set()))
+        try:
+            await current_job().step_async("divide", divmod, 1, 0)
+        except ZeroDivisionError:
+            await current_job().undo_async("release", int)
+            await current_job().sleep_async("pause", 0.05 * (ending == "wait"))
+            if ending == "raise":
+                raise
+
+    flow = app.task(name="flow")(coroutine if is_async else plain)
+    gc.disable()
+    try:
+        with app.worker(threads=1):
+            with suppress(leveret.JobDead):
+                flow.send().result(60)
+            until(lambda: all(each() is None for each in variables), "the variables are freed")
+    finally:
+        gc.enable()
+
+
+def test_a_worker_warns_at_its_start_of_a_unique_child(app, caplog):
+    unique = app.task(name="unique", unique_until="end")(lambda _number: None)
+    usual = app.task(name="usual")(lambda: None)
+
+    @app.task(name="flow")
+    def _flow():
+        current_job().call("one", usual.args())
+        current_job().start("many", [unique.args(number) for number in range(3)])
+
+    with app.worker(threads=1):
+        usual.send().result(60)
+    (text,) = (each.message for each in caplog.records if getattr(each, "event", "") == "unfit_child")
+    assert text.startswith('"flow" cannot start "unique" as a child')
