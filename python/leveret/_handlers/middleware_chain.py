@@ -95,7 +95,10 @@ def surrounded(
                     raise
                 waiting = error
         if waiting is not None:
-            raise waiting
+            try:
+                raise waiting
+            finally:
+                del waiting  # its traceback would keep this frame in a circle
         return result
 
     return call
@@ -124,7 +127,10 @@ def _around_coroutine(function: Callable[..., Any], around: Iterable[Callable[..
                     raise
                 waiting = error
         if waiting is not None:
-            raise waiting
+            try:
+                raise waiting
+            finally:
+                del waiting  # its traceback would keep this frame in a circle
         return result
 
     return call_async

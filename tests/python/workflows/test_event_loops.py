@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import weakref
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import anyio
 import leveret
@@ -288,7 +288,8 @@ def test_a_python_whose_asyncio_has_other_insides_runs_no_step(app, monkeypatch)
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("ending", ["return", "raise", "wait"])
-def test_a_failed_step_does_not_keep_the_handlers_variables(app, is_async, ending):
+def test_a_failed_step_does_not_keep_the_handlers_variables(is_async, ending):
+    app = leveret.App("memory://", middleware=[lambda _job: nullcontext()])
     variables = []
 
     def plain():
