@@ -12,20 +12,23 @@ from typing import TYPE_CHECKING, Any
 from leveret._workflows.timers import seconds_left, timers_around
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
+    from collections.abc import Callable, Generator, Iterator
 
     from leveret._workflows.timers import Timer
 
 __all__ = ["RunningSteps"]
 
 _MOST_THREADS = 32
+_CLOCK_TICK = 10
+"""Milliseconds by which the clock of the grace period may be behind."""
 
 
 class RunningSteps:
     """Those of one run. Thread-safe."""
 
-    def __init__(self) -> None:
-        """Create it."""
+    def __init__(self, grace_left: Callable[[], int | None]) -> None:
+        """Create it. `grace_left` gives the milliseconds until a stopping worker interrupts them."""
+        self._grace_left = grace_left
         self.longest = 0.0
         """Seconds of the slowest step."""
         self._begun: dict[Future[Any], list[Timer]] = {}
@@ -37,6 +40,11 @@ class RunningSteps:
     def threads(self) -> asyncio.Semaphore:
         """For the plain functions of steps in the caller's event loop."""
         return self._threads.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(_MOST_THREADS))
+
+    @property
+    def are_cut_off(self) -> bool:
+        """Whether the grace period has ended."""
+        return (left := self._grace_left()) is not None and left <= _CLOCK_TICK
 
     @contextmanager
     def one(self) -> Generator[None]:

@@ -12,6 +12,7 @@ from contextvars import copy_context
 from functools import cache
 from typing import TYPE_CHECKING, Any, cast
 
+from leveret._base.clock import now
 from leveret._jobs.job import Job, Jobs
 from leveret._jobs.step_values import codec_of, returned_by
 from leveret._jobs.steps_format import Step, read_step
@@ -54,6 +55,8 @@ def _value(steps: Steps, name: str, kept: Step, codec: Codec) -> Any:
 
 
 def _finish(steps: Steps, name: str, value: Any, codec: Codec) -> Any:
+    if steps.running.are_cut_off:  # the function may have caught the interruption, and done only half of its work
+        raise steps.waiting("for another worker, because this one stops", now())
     if isinstance(value, Job | Jobs):
         data = write_sent(value)
         return _value(steps, name, steps.keep_step("step", name, data) or read_step(data), codec)

@@ -101,7 +101,7 @@ class Steps:
         self.failures = Failures(self)
         self.version = Version(self, spec.policy.version)
         self.is_typed: bool = spec.typed
-        self.running = RunningSteps()
+        self.running = RunningSteps(probe.grace_left)
         self.copies: dict[str, bytes] = {}
         """The newest `result` entry, until it is stored."""
         self.mistakes: set[Mistake] = set()

@@ -54,6 +54,13 @@ def stuck():
     os.system("echo begun >> notes; exec sleep 3600")
 
 @app.task
+def swallowing():
+    def work():
+        with contextlib.suppress(BaseException):
+            return plain()
+    return leveret.current_job().step("work", work)
+
+@app.task
 def workflow():
     job = leveret.current_job()
     try:
@@ -90,6 +97,7 @@ def cut_off(*words):
     [
         ("coroutine", ["--threads=2"]),
         pytest.param("plain", ["--threads=1", "--preload"], marks=LONG),
+        pytest.param("swallowing", ["--threads=2"], marks=LONG),
         pytest.param("workflow", ["--threads=2"], marks=LONG),
     ],
 )
