@@ -13,6 +13,7 @@
 #include <cstring>
 #include <limits>
 #include <new>
+#include <type_traits>
 #include <utility>
 
 #include "codec/last_headers.hpp"
@@ -31,6 +32,19 @@ static_assert(kMaxPlainBytes <= 4096, "its tape goes where a parser's initial ca
 static_assert(simdjson::SIMDJSON_PADDING <= body::kPadding, "a body must have the room that simdjson reads");
 
 constexpr std::size_t kInitialCapacity = 4096;
+
+/// Older versions of simdjson destroy the object for this processor in `exit`, while a program may still send: uWSGI
+/// runs Python's exit functions after that. So simdjson gets a copy that lasts. Only its virtual functions are used.
+const simdjson::implementation* keep_implementation() noexcept {
+  if (!std::has_virtual_destructor_v<simdjson::implementation>) return nullptr;
+  void* const copy = ::operator new(sizeof(simdjson::implementation), std::nothrow);
+  if (copy == nullptr) return nullptr;
+  static_cast<void>(json::is_utf8(" "));  // the first use chooses it
+  const simdjson::implementation* const chosen = simdjson::get_active_implementation();
+  std::memcpy(copy, static_cast<const void*>(chosen), sizeof(simdjson::implementation));
+  return simdjson::get_active_implementation() = static_cast<const simdjson::implementation*>(copy);
+}
+[[gnu::used]] const simdjson::implementation* const kImplementation = keep_implementation();
 
 constexpr std::int64_t kMaxDeadlineMs = (std::int64_t{1} << 53) - 1;  // exact in the numbers of every JSON library
 
