@@ -5,9 +5,11 @@ from __future__ import annotations
 import ctypes
 import os
 import socket
+import socketserver
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import leveret
 import psycopg
@@ -74,6 +76,49 @@ def test_a_program_that_starts_during_a_restart_waits():
             ending.accept()[0].close()
         server.start()
         assert [(sent.result(PATIENCE),)] == query(server.url, "SELECT id FROM leveret.jobs")
+
+
+@contextmanager
+def refusing(state):
+    """Gives the URL of a server that refuses each login in German, and the logins. Few machines have that locale."""
+    logins = []
+
+    class Refusal(socketserver.BaseRequestHandler):
+        def handle(self):
+            logins.append(self.request.recv(1 << 16))
+            fields = f"SFATAL\0C{state(len(logins))}\0Mgeht nicht\0Fauth.c\0L1\0\0".encode()
+            self.request.sendall(b"E" + (len(fields) + 4).to_bytes(4) + fields)
+
+    with socketserver.TCPServer(("127.0.0.1", 0), Refusal) as server, ThreadPoolExecutor() as threads:
+        threads.submit(server.serve_forever, 0.01)
+        try:
+            yield hosts(server.server_address[1]) + "&sslmode=disable&connect_timeout=100", logins
+        finally:
+            server.shutdown()
+
+
+@pytest.mark.parametrize(
+    ("state", "remedy"), [("28P01", "check the user"), ("3D000", "create the database"), ("53300", "raise max_conn")]
+)
+def test_a_refusal_in_another_language_has_its_remedy(state, remedy):
+    with refusing(lambda _: state) as (url, _), pytest.raises(leveret.BrokerUnavailable, match=f"nicht; {remedy}"):
+        Database(url).version()
+
+
+def test_a_program_waits_for_a_server_that_starts_in_another_language():
+    with refusing(lambda count: "57P03" if count <= 4 else "3D000") as (url, logins):
+        with pytest.raises(leveret.BrokerUnavailable, match="create the database"):
+            send(url)
+        assert len(logins) == 6
+
+
+def test_a_worker_logs_that_it_is_connected_again(postgres, caplog):
+    name = new_schema()
+    with shop(f"{postgres.new_url()}&application_name={name}") as app, app.worker():
+        postgres.sql(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = '{name}'")  # noqa: S608
+        until(lambda: "connected to" in caplog.text, "it is back")
+    events = [each.event for each in caplog.records if each.event.startswith("connection_")]
+    assert events == ["connection_lost", "connection_restored"]
 
 
 def test_a_program_waits_only_once_for_a_server_that_is_not_there():

@@ -138,7 +138,7 @@ rows connection::answer(int was_sent) {
     const char* const state = pq().error_field(result, kFieldState);
     const char* const text = pq().error_field(result, kFieldMessage);
     if (state == nullptr || text == nullptr) lose();
-    if (ends_connection(state, is_read_only_)) throw connection_lost(text);
+    if (ends_connection(state, is_read_only_)) throw connection_lost(std::string(state) + ": " + text);
     refused.emplace(state, text);
   }
   if (pq().status(conn_) != kConnectionOk) lose();

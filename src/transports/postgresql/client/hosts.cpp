@@ -5,12 +5,14 @@
 #include <algorithm>
 #include <atomic>
 #include <charconv>
+#include <clocale>
 #include <condition_variable>
 #include <cstdint>
 #include <cstdlib>
 #include <initializer_list>
 #include <mutex>
 #include <random>
+#include <sstream>
 #include <thread>
 #include <utility>
 #include <vector>
@@ -63,6 +65,17 @@ std::vector<address> each_host(const address& to) {
   return hosts;
 }
 
+/// A server writes its refusal in its own language, and libpq shows the SQLSTATE only in verbose errors, which cannot
+/// be chosen before a blocking login. So this logs in again, unless the refusal is known to be about the password.
+void ask_for_state(pg_conn* conn) {
+  const std::string why = pq().error_message(conn);
+  const bool is_from_server = why.find(":  ") != std::string::npos;
+  if (!is_from_server || why.find("authentication failed") != std::string::npos) return;
+  const int usual = pq().set_error_verbosity(conn, kVerboseErrors);
+  pq().reset(conn);
+  pq().set_error_verbosity(conn, usual);
+}
+
 login log_in(const address& to, std::chrono::milliseconds timeout, const char* session_attributes) {
   const auto seconds = std::chrono::ceil<std::chrono::seconds>(connect_timeout_of(to, timeout)).count();
   std::vector<std::pair<std::string, std::string>> settings{
@@ -85,6 +98,7 @@ login log_in(const address& to, std::chrono::milliseconds timeout, const char* s
     values[i] = settings[i].second.c_str();
   }
   login made{{pq().connect(keywords.data(), values.data(), 0), pq().finish}, {}, false};
+  if (pq().status(made.conn.get()) != kConnectionOk) ask_for_state(made.conn.get());
   if (pq().status(made.conn.get()) == kConnectionOk) return made;
   return {{nullptr, nullptr}, last_error(made.conn.get()), false};
 }
@@ -116,6 +130,7 @@ login checked(login made, std::chrono::milliseconds timeout) {
 /// libpq believes what a host says of itself at the login, and a pooler goes on saying what its server once was. So
 /// where that answer decides, the host is asked by a query.
 login try_host(const address& host, std::chrono::milliseconds timeout, bool has_rivals) {
+  ::uselocale(::newlocale(LC_ALL_MASK, "C", nullptr));  // libpq's own errors in English; this locale needs no memory
   login made = log_in(host, timeout, "read-write");
   if (!setting_of(host, "target_session_attrs", "").empty()) return made;
   if (made.conn ? !has_rivals : made.why_not.find("read-only") == std::string::npos) return made;
@@ -199,17 +214,23 @@ bool may_pass(const std::string& why_not) {
     return std::any_of(texts.begin(), texts.end(),
                        [&why_not](const char* text) { return why_not.find(text) != std::string::npos; });
   };
-  return says({"Connection refused", "failed: No such file", "the database system is", "terminating connection",
-               "closed the connection", "reset by peer", "EOF detected", "read-only", "hot standby",
-               "server_login_retry", "cannot connect to server", "(server down)"}) &&
-         !says({"password", "does not exist", "pg_hba"});
+  // The states are those of a start or a stop, and of a replica; then those of a wrong login, and of a wrong database.
+  // The texts are libpq's and PgBouncer's, which quotes a server without its state.
+  return says({"57P0", "25006: ", "Connection refused", "failed: No such file", "the database system is",
+               "terminating connection", "closed the connection", "reset by peer", "EOF detected", "read-only",
+               "hot standby", "server_login_retry", "cannot connect to server", "(server down)"}) &&
+         !says({"28P01: ", "28000: ", "3D000: ", "password", "does not exist", "pg_hba"});
 }
 
 std::string last_error(const pg_conn* conn) {
   std::string text;
-  for (const char* c = pq().error_message(conn); *c != '\0'; ++c) {
-    const bool is_space = *c == '\n' || *c == '\t' || *c == ' ';
-    if (!is_space || (!text.empty() && text.back() != ' ')) text += is_space ? ' ' : *c;
+  std::istringstream lines(pq().error_message(conn));
+  for (std::string line; std::getline(lines, line);) {
+    if (line.rfind("LOCATION:", 0) == 0) continue;  // in the server's source
+    for (const char c : line + ' ') {
+      const bool is_space = c == '\t' || c == ' ';
+      if (!is_space || (!text.empty() && text.back() != ' ')) text += is_space ? ' ' : c;
+    }
   }
   while (!text.empty() && (text.back() == ' ' || text.back() == '.')) text.pop_back();
   return text.empty() ? "the connection was closed" : text;

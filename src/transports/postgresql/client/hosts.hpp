@@ -17,6 +17,7 @@ struct login {
 };
 
 /// Blocks, and nothing can interrupt it. `timeout` is for each host, unless the URL has its own.
+/// It needs a thread of its own, whose locale it changes.
 [[nodiscard]] login connect_to_primary(const address& to, std::chrono::milliseconds timeout);
 
 /// The `connect_timeout` of the URL or the environment, or else `usual`.

@@ -65,6 +65,8 @@ libpq load() {
   libpq all{};
   find(all.connect, "PQconnectdbParams");
   find(all.finish, "PQfinish");
+  find(all.reset, "PQreset");
+  find(all.set_error_verbosity, "PQsetErrorVerbosity");
   find(all.status, "PQstatus");
   find(all.error_message, "PQerrorMessage");
   find(all.socket, "PQsocket");

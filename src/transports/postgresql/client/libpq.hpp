@@ -15,12 +15,15 @@ struct pg_notification {
 inline constexpr int kConnectionOk = 0;
 inline constexpr int kCommandOk = 1;
 inline constexpr int kTuplesOk = 2;
+inline constexpr int kVerboseErrors = 2;
 inline constexpr int kFieldState = 'C';
 inline constexpr int kFieldMessage = 'M';
 
 struct libpq {
   pg_conn* (*connect)(const char* const* keywords, const char* const* values, int expand_dbname);
   void (*finish)(pg_conn*);
+  void (*reset)(pg_conn*);
+  int (*set_error_verbosity)(pg_conn*, int);
   int (*status)(const pg_conn*);
   char* (*error_message)(const pg_conn*);
   int (*socket)(const pg_conn*);

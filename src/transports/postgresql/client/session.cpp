@@ -210,20 +210,23 @@ std::int64_t random_id() { return static_cast<std::int64_t>(system_random()() >>
 
 bool is_full(const std::string& why) {
   const auto says = [&why](const char* text) { return why.find(text) != std::string::npos; };
-  return says("too many") || says("slots") || says("no more connections") || says("did not answer for") ||
-         says("open transaction");
+  return says("53300: ") || says("too many") || says("slots") || says("no more connections") ||
+         says("did not answer for") || says("open transaction");
 }
 
 std::string cannot_connect(const address& to, const std::string& why) {
   const auto says = [&why](const char* text) { return why.find(text) != std::string::npos; };
   const char* const remedy =
-      says("too many") || says("slots")      ? "raise max_connections, or use a pooler: each process needs a connection"
-      : says("password") || says("role \"")  ? "check the user and the password in the URL"
-      : says("database \"") && says("exist") ? "create the database, or correct its name in the URL"
-      : says("open transaction")             ? "commit it, or send with transaction="
-      : says("pg_hba")                       ? "allow this client in the server's pg_hba.conf"
-      : says("file \"system\"") ? "sslrootcert=system needs libpq 16: pip install 'psycopg[binary]', or name a file"
-      : says("GSSAPI")          ? "get a Kerberos ticket, or change gssencmode or PGGSSENCMODE"
+      says("53300: ") || says("too many") || says("slots")
+          ? "raise max_connections, or use a pooler: each process needs a connection"
+      : says("28P01: ") || (says("28000: ") && !says("pg_hba")) || says("password") || says("role \"")
+          ? "check the user and the password in the URL"
+      : says("3D000: ") || (says("database \"") && says("exist"))
+          ? "create the database, or correct its name in the URL"
+      : says("open transaction") ? "commit it, or send with transaction="
+      : says("pg_hba")           ? "allow this client in the server's pg_hba.conf"
+      : says("file \"system\"")  ? "sslrootcert=system needs libpq 16: pip install 'psycopg[binary]', or name a file"
+      : says("GSSAPI")           ? "get a Kerberos ticket, or change gssencmode or PGGSSENCMODE"
       : says("certificate") || says("SSL") ? "check sslmode and sslrootcert in the URL"
       : says("did not answer for")         ? "check the server's load, and that a pooler has free connections"
       : says("read-only")                  ? "name the primary server in the URL"

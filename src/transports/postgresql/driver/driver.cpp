@@ -164,7 +164,8 @@ void driver::connect_first(store_need need) {
       const bool can_wait = need == store_need::later && (may_pass(why) || is_outage(why));
       if (is_full(why) || can_wait) return set_health(health_state::connecting, cannot_connect(at_, why));
       if (!may_pass(why)) throw broker_unavailable(cannot_connect(at_, why));
-      const bool is_coming = why.find("the database system is") != std::string::npos;
+      const bool is_coming =
+          why.find("57P03: ") != std::string::npos || why.find("the database system is") != std::string::npos;
       if (given_up == url || std::chrono::steady_clock::now() - began >= (is_coming ? 3 * most : most)) {
         given_up = url;
         throw broker_unavailable(cannot_connect(at_, why));
@@ -175,8 +176,13 @@ void driver::connect_first(store_need need) {
 }
 
 void driver::try_to_connect() {
+  const bool was_lost = how_it_is().state == health_state::connecting;  // not just closed for lack of work
   try {
     connect();
+    if (was_lost && limits_.warn) {
+      loop_.post(
+          [warn = limits_.warn, to = at_.shown] { warn("connection_restored", "connected to " + to + " again"); });
+    }
   } catch (const connection_lost& e) {
     on_lost(cannot_connect(at_, e.what()));
     // The server may have been restarted, and the transactions that hold its places must be able to send.
