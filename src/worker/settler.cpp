@@ -14,6 +14,14 @@
 #include "worker/redelivery.hpp"
 
 namespace leveret::core {
+namespace {
+
+std::string with_task(const failed_line& line, const std::string& text) {
+  if (line.task.empty()) return text;
+  return "task \"" + line.task + (text.empty() ? "\"" : "\": ") + text;
+}
+
+}  // namespace
 
 // Combines the queue without its shard, because a foreign exchange may send one message to several queues, and the
 // text. The text does not count if the id was made for a single publication. Other programs may use the id for what the
@@ -154,9 +162,9 @@ void settler::log_again(const planned& plan) {
     const std::string next = line.next_retry_count == 0  // the attempt does not count as a failure
                                  ? "the next attempt"
                                  : "attempt " + std::to_string(line.next_retry_count) + " failed, the next one";
-    c_.log.log(
-        LEVERET_INFO, "job_retried", line.id,
-        next + " begins in " + std::to_string(tenths / 10) + "." + std::to_string(tenths % 10) + " s: " + line.error);
+    c_.log.log(LEVERET_INFO, "job_retried", line.id,
+               next + " begins in " + std::to_string(tenths / 10) + "." + std::to_string(tenths % 10) +
+                   " s: " + with_task(line, line.error));
   }
 }
 
@@ -174,7 +182,7 @@ void settler::log_dead(const planned& plan) {
   for (std::size_t i = 0; i < plan.dead.size() && i < kMaxLines; ++i) {
     const failed_line& line = plan.dead[i];
     c_.log.log(LEVERET_WARNING, "job_dead", line.id,
-               line.reason.empty() ? line.error : line.reason + ": " + line.error);
+               with_task(line, line.reason.empty() ? line.error : line.reason + ": " + line.error));
   }
   if (plan.dead.size() > kMaxLines) {
     c_.log.log(LEVERET_WARNING, "job_dead", {},

@@ -5,11 +5,13 @@ from __future__ import annotations
 import select
 import threading
 import weakref
+from contextvars import Context
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
 from leveret._jobs.connection import Connection
 from leveret._jobs.job import Job, outcomes_of
+from leveret._tasks.current_job import current_job
 
 if TYPE_CHECKING:
     import asyncio
@@ -25,9 +27,35 @@ if TYPE_CHECKING:
     _Expected: TypeAlias = "tuple[asyncio.Future[Job[Any]], SendingConnection, Client, str, Settings, Any]"
     """The future of a send, and the arguments of its `Job`."""
 
-__all__ = ["Connected", "SendingConnection", "Sends", "connection_of", "including", "load_all", "send_once"]
+__all__ = [
+    "Connected",
+    "SendingConnection",
+    "Sends",
+    "connection_of",
+    "including",
+    "load_all",
+    "send_once",
+    "warn_if_own",
+]
 
 _ON_THEIR_WAY = 256
+
+
+def warn_if_own(job: Job[Any]) -> Job[Any]:
+    """Return what a send gives, and log if that is the job which sends. No error: programs also end loops this way."""
+    if job.duplicate and (own := current_job(None)) is not None and own.id == job.id:
+        import logging  # not at the top: `import leveret` imports this module
+
+        log = logging.getLogger("leveret.worker")
+        log.disabled = False  # logging.config.dictConfig disables all loggers that it does not name
+        log.warning(
+            'a job was not sent: its sender, job %s of "%s", still has that id or key; for a next round, choose '
+            'another one or unique_until="start", or use job.sleep',
+            own.id,
+            own.task,
+            extra={"event": "own_duplicate"},
+        )
+    return job
 
 
 class Sends:
@@ -63,7 +91,7 @@ class Sends:
         if jobs == 0:
             outcomes = outcomes_of(connection, client, task, settings, returns, [(message, 1)], stored=True)
             outcomes.duplicates = (0,) if line < 0 else ()
-            return Job(outcomes, 0, abs(line))
+            return warn_if_own(Job(outcomes, 0, abs(line)))
         if not settings.want_results:  # its `Outcomes` is created when the job is first asked for something
             return Job((connection, client, task, settings, returns, message, jobs), 0, line)
         if jobs == 1:
@@ -110,7 +138,7 @@ class LoopSends:
         """How many sends wait for the connection."""
         self._connect = asyncio.Lock()
         self._last = 0
-        loop.add_reader(self.queue.fileno(), self._take)
+        Context().run(loop.add_reader, self.queue.fileno(), self._take)  # not in that of the first job that sends
 
     async def connect(self, connection: SendingConnection) -> Client:
         """Connect without blocking the loop, and return the connection. Sends continue in the order of their calls."""
@@ -144,6 +172,8 @@ class LoopSends:
         except BaseException:
             del self._expected[ticket]
             raise
+        if settings.once is not None or one.envelope.chosen_id:  # the callback has the sender's context
+            future.add_done_callback(lambda done: done.cancelled() or done.exception() or warn_if_own(done.result()))
         return future
 
     def _take(self) -> None:

@@ -155,3 +155,31 @@ def test_of_many_retries_in_one_message_twenty_are_logged_and_all_are_counted(ca
             counts = app.worker(threads=1, log_level="info").run_until_idle(60)
     assert (counts.retried, counts.succeeded) == (200, 200)
     assert 20 <= sum("attempt 1 failed" in record.getMessage() for record in caplog.records) < 200
+
+
+def test_the_lines_of_a_retry_and_of_a_dead_job_name_the_task(app, caplog):
+    caplog.set_level(logging.INFO, "leveret.worker")
+    app.task(name="divide", max_retries=1, backoff=0.001)(lambda: 1 / 0).send()
+    app.worker(log_level="info").run_until_idle(timeout=60)
+    naming = [each.event for each in caplog.records if 'task "divide": ' in each.getMessage()]
+    assert naming == ["job_retried", "job_dead"]
+
+
+@pytest.mark.parametrize("options", [{"id": "the-watch"}, {"unique_until": "end"}])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_job_whose_next_round_is_its_own_duplicate_is_logged(app, caplog, options, is_async):
+    def plain() -> None:
+        other.send()
+        watch.send()
+
+    async def coroutine() -> None:
+        await other.send_async()
+        await watch.send_async()
+
+    task = app.task(name="watch")(coroutine if is_async else plain)
+    watch, other = task.options(**options), task.options(id="other", queue="unread")
+    other.send()
+    job = watch.send()
+    app.worker().run_until_idle(timeout=60)
+    [line] = [each.getMessage() for each in caplog.records if each.event == "own_duplicate"]
+    assert f'job {job.id} of "watch"' in line
