@@ -34,6 +34,7 @@ in_child: list[Callable[[int], None]] = []
 """Called in each process that runs handlers, with its number."""
 
 _log = logging.getLogger("leveret.worker")
+_named_sockets: set[str] = set()
 
 
 def fork_children(socket: int, scheduler: list[int]) -> int:
@@ -68,6 +69,7 @@ def _prepare_fork() -> None:
     if django_care.is_set_up():
         _disconnect_django()
     _end_openmp_threads()
+    _warn_of_sockets()
 
 
 def _fork_scheduler(requests: int, socket: int) -> None:
@@ -143,6 +145,49 @@ def _warn_of_threads() -> None:
         )
 
 
+def _warn_of_sockets() -> None:
+    links: dict[int, str] = {}
+    for each in Path("/proc/self/fd").glob("*"):
+        with suppress(OSError):  # it was that of the directory
+            links[int(each.name)] = str(each.readlink())
+    _named_sockets.update(links.get(number, "") for number in range(3))  # systemd's journal is a socket
+    new = {link: number for number, link in links.items() if link.startswith("socket:") and link not in _named_sockets}
+    _named_sockets.update(new)
+    if names := list(filter(None, map(_name_of_socket, new.values()))):
+        _log.disabled = False
+        _log.warning(
+            "the app has opened sockets that all processes share, so a job may read another job's answer: %s; open "
+            "them in a lifespan, replace them after the fork, or use --no-preload",
+            ", ".join(names),
+            extra={"event": "sockets_before_fork"},
+        )
+
+
+def _name_of_socket(descriptor: int) -> str | None:
+    """Return where a socket leads. None if it has no address, like the pairs of the worker and of multiprocessing."""
+    with suppress(OSError):  # a thread has closed it
+        blocks = os.get_blocking(descriptor)
+        with sockets.socket(fileno=os.dup(descriptor)) as copy:
+            os.set_blocking(descriptor, blocks)  # gevent or a default timeout has just changed that
+            for word, ask in ("to", copy.getpeername), ("at", copy.getsockname):
+                with suppress(OSError):  # it is not connected
+                    address = ask()
+                    if copy.family in {sockets.AF_INET, sockets.AF_INET6}:
+                        address = address[1] and f"{address[0]} port {address[1]}"
+                    if address:
+                        return f"{word} {address}"
+    return None
+
+
+def _begin_multiprocessing() -> None:
+    """Do what multiprocessing and Celery do in their forks. No public function does it."""
+    if util := sys.modules.get("multiprocessing.util"):
+        vars(sys.modules["multiprocessing.process"])["_children"].clear()
+        vars(util)["_finalizer_registry"].clear()
+        atexit.register(vars(util)["_exit_function"])  # it writes what is left in queues
+        vars(util)["_run_after_forkers"]()
+
+
 def _begin_child() -> None:
     """Part with what belongs to the template."""
     # Its exit functions may remove what all processes use, such as a temporary directory.
@@ -161,3 +206,4 @@ def _begin_child() -> None:
         torch.default_generator.seed()
     if gevent := sys.modules.get("gevent"):
         gevent.reinit()
+    _begin_multiprocessing()

@@ -144,7 +144,7 @@ def test_preloaded_processes_share_one_import_but_no_connection_seed_or_exit_fun
     assert (noted("shared-exit"), noted("own-exit")) == ([template], [second])
     assert not [*tmp_path.glob(f"kept{second}-*"), *noted("removed-early")]
     assert "".join(worker.log).count("printed once") == 1
-    assert "threads_before_fork" not in "".join(worker.log)
+    assert "_before_fork" not in "".join(worker.log)
 
 
 @pytest.mark.long("imports Django and NumPy three times")
@@ -180,6 +180,41 @@ def test_a_worker_warns_of_threads_that_the_import_has_started_and_forks(app, tm
         assert ask(app, "one") == 1
         assert "threads_before_fork" in worker.log[0]
         assert "poller" in worker.log[0]
+
+
+HOOKS = """
+import logging.handlers, multiprocessing.util, os, signal, socket, leveret
+app = leveret.App("sqlite:///jobs.db")
+server = socket.create_server(("127.0.0.1", 0))
+client = socket.create_connection(server.getsockname())
+socket.setdefaulttimeout(60)
+forks, lines = [], multiprocessing.get_context("fork").Queue()
+multiprocessing.util.register_after_fork(app, lambda _: forks.append(os.getpid()))
+multiprocessing.get_context("fork").Process(target=signal.pause, daemon=True).start()
+logging.handlers.QueueListener(lines, logging.FileHandler("lines")).start()
+log = logging.getLogger("shop")
+log.addHandler(logging.handlers.QueueHandler(lines))
+log.warning("imported")
+
+@app.task
+def look() -> list:
+    log.warning("ran")
+    multiprocessing.util.Finalize(None, os.mkdir, ["finalized"], exitpriority=0)
+    children = len(multiprocessing.active_children())
+    return [server.getsockname()[1], forks == [os.getpid()], children, os.get_blocking(client.fileno())]
+"""
+
+
+def test_forks_begin_and_end_as_those_of_multiprocessing_and_shared_sockets_are_named(app, tmp_path) -> None:
+    (tmp_path / "shop.py").write_text(HOOKS)
+    with preloading(tmp_path) as worker:
+        port, *seen = ask(app, "look")
+        assert seen == [True, 0, True]
+        until(lambda: sorted((tmp_path / "lines").read_text().split()) == ["imported", "ran"], "the queue is read")
+        worker.stop()
+    assert (tmp_path / "finalized").exists()
+    [warning] = [line for line in worker.log if "sockets_before_fork" in line]
+    assert all(f"{word} 127.0.0.1 port {port}" in warning for word in ("at", "to"))
 
 
 def test_a_mistake_in_a_preloaded_app_is_printed_once(tmp_path) -> None:
