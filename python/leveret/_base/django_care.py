@@ -68,6 +68,7 @@ class _Site:
 
     def __init__(self) -> None:
         self._connections: Any = import_module("django.db").connections
+        self._reset_queries: Any = import_module("django.db").reset_queries
         self._caches: Any = import_module("django.core.cache").caches
         self._spare_caches: list[tuple[object, dict[str, Any]]] = []
         """The clients that no job uses now, by alias, each with the settings that they were made from."""
@@ -98,6 +99,7 @@ class _Site:
 
     def _renew_connections(self) -> None:
         """Close this thread's old and broken connections, and have the others tested at their next use."""
+        self._reset_queries()  # with DEBUG, each connection keeps the text of its last 9,000
         for connection in self._connections.all(initialized_only=True):
             with _logged("database connections"):
                 if connection.in_atomic_block:  # a job has left it open, and Django would never connect again

@@ -59,6 +59,8 @@ class Leaves(BaseException):
 @leveret.task(max_retries=0)
 def plain(how=""):
     cache.set("a", 1)
+    assert not transaction.get_connection().queries
+    transaction.get_connection().force_debug_cursor = True
     if how == "in atomic":
         transaction.atomic().__enter__()
     query_and_lose_the_connection()
