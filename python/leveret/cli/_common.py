@@ -78,10 +78,7 @@ _LONG_NAME, _BEGINNING = 36, 10
 
 
 def _given_or_of_app(context: click.Context, _parameter: click.Parameter, url: str | None) -> str | None:
-    """Return the URL that is set, or else that of the app which `leveret worker` would run here.
-
-    A default file that exists goes before the app, because C++ programs and other apps may use it.
-    """
+    """Return the URL that is set, or else that of the app which `leveret worker` would run here."""
     if url or context.resilient_parsing:
         return url
     from leveret._programs.loading import default_app, load_app
@@ -90,7 +87,7 @@ def _given_or_of_app(context: click.Context, _parameter: click.Parameter, url: s
 
     target = context.params.get("target") or config.lookup("app").value or default_app()
     default = file_of(config.url()) if target else None
-    if not target or default is None or default.exists():
+    if not target or default is None:
         return None
     try:
         with redirect_stdout(sys.stderr):
@@ -101,7 +98,11 @@ def _given_or_of_app(context: click.Context, _parameter: click.Parameter, url: s
         why = plain(" ".join(str(error).split()))
         print(f"{context.command_path}: using {default}, not the app's broker: {why}", file=sys.stderr)
         return None
-    return None if is_in_process(found) else found
+    if is_in_process(found):
+        return None
+    if default.exists() and (file_of(found) or Path()).resolve() != default.resolve():  # C++ programs may use it
+        print(f"{context.command_path}: using the app's broker; for {default}, add --url", file=sys.stderr)
+    return found
 
 
 _url_option = partial(

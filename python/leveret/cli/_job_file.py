@@ -76,6 +76,8 @@ class JobFile:
                 why = _misspelt(unknown, fields) if refused is None else f"{refused[0]}: {refused[1]}"
                 if before + good == 0 and block.lines.lstrip().startswith(b"["):
                     why += "; the file has an array, but must have one job in each line"
+                elif before + good == 0 and not block.lines.lstrip().startswith(b"{"):
+                    why += '; convert the file so that each line is a job in JSON: {"task": "add", "args": [2, 3]}'
                 raise self.refusal(block.numbers[good], why)
             before += text.count(b"\n")
             if good:

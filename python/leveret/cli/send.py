@@ -152,8 +152,10 @@ def command(
     from leveret._tasks.task import Settings
 
     _core.check_queue_name(queue or DEFAULT_QUEUE)
-    if (task is None) == (source is None):
+    if task is None and source is None:
         raise click.UsageError("Missing TASK or --from FILE: give one of them.")
+    if task is not None and source is not None:
+        raise click.UsageError("TASK cannot be combined with --from: leave it out, because each line names its task.")
     given: dict[str, Any] = {
         "queue": queue,
         "shards": shards,

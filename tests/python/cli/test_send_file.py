@@ -166,3 +166,8 @@ def test_send_task_finds_a_task_of_a_module_that_is_not_imported_yet(tmp_path, u
     with leveret.App(url, include=["tasks"]) as app:
         app.send_task("note")
         assert [queue.name for queue in app.queues() if queue.ready] == ["mail"]
+
+
+def test_a_table_and_a_task_next_to_a_file_are_refused_with_what_to_do(send):
+    assert 'each line is a job in JSON: {"task"' in send(["name,mail", "ann,a@example.org"], expect=2)
+    assert "TASK cannot be combined with --from" in send([], "welcome", expect=2)

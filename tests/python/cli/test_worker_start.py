@@ -213,7 +213,9 @@ def test_commands_find_the_broker_of_the_app_that_a_worker_would_run(tmp_path) -
         assert json.loads(cli(*words, "--json").stdout)["url"].endswith("/jobs.db")
     assert not (tmp_path / "leveret.db").exists()
     send(f"sqlite:///{tmp_path}/leveret.db", "of another program")
-    assert json.loads(cli("queues", "--json").stdout)["url"].endswith("/leveret.db")
+    said = cli("queues", "--json")
+    assert json.loads(said.stdout)["url"].endswith("/jobs.db")
+    assert "/leveret.db, add --url" in said.stderr
 
 
 def test_a_command_says_why_it_cannot_ask_the_app_for_its_broker(tmp_path) -> None:
