@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 import msgspec
 
 from leveret._tasks.spec import spec_of
-from leveret._types.annotations import signature_of
+from leveret._types.annotations import is_rearranged, signature_of
 from leveret._types.arguments import JobLine
 from leveret._types.objects import MOST_CLASSES
 
@@ -38,9 +38,11 @@ def parameters_of(tasks: Mapping[str, Any], job: Job) -> list[str | None] | None
         None if its line is not at hand, or is malformed.
     """
     with suppress(msgspec.DecodeError, UnicodeError, RecursionError):
-        count = len(msgspec.json.decode(job.line, type=JobLine).args or ())
+        line = msgspec.json.decode(job.line, type=JobLine)
+        count = len(line.args or ())
         # Arguments that the task has refused may have been sent for an older signature.
         is_known = isinstance(job.task, str) and job.task in tasks and job.reason != "bad_arguments"
+        is_known = is_known and not is_rearranged(spec_of(tasks[str(job.task)]).function, count, line.kwargs or ())
         names = _positional_names(tasks[str(job.task)], count) if is_known else []
         return [*names[:count], *[None] * (count - len(names))]
     return None

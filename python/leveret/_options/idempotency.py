@@ -87,7 +87,10 @@ def _given(
     if function is not None:
         from leveret._types.annotations import signature_of
 
-        bound = signature_of(function).bind(*args, **kwargs)
+        try:
+            bound = signature_of(function).bind(*args, **kwargs)
+        except TypeError:  # a decorator supplies or takes some
+            return _given(None, writer, args, kwargs)
         bound.apply_defaults()
         args, kwargs = bound.args, bound.kwargs
         line = writer.line(args, kwargs)

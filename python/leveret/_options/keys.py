@@ -55,7 +55,7 @@ def declared_key(key: Any, function: Any, task: str, setting: str = "key") -> Ke
         return called
     import inspect
 
-    from leveret._types.annotations import signature_of
+    from leveret._types.annotations import is_rearranged, signature_of
 
     if not isinstance(key, str):
         raise TypeError(f"{setting} must be the name of a parameter or a function, not {key!r}")
@@ -69,7 +69,12 @@ def declared_key(key: Any, function: Any, task: str, setting: str = "key") -> Ke
     place = -1 if found.kind is inspect.Parameter.KEYWORD_ONLY else list(parameters).index(key)
 
     def named(args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
-        if 0 <= place < len(args):
+        if args and place >= 0 and key not in kwargs and is_rearranged(function, len(args), kwargs):
+            raise TypeError(
+                f'cannot send "{task}": the arguments do not fit the function behind its decorator, so its key has no '
+                f"known position; pass {key!r} by name"
+            )
+        if 0 <= place < len(args) and key not in kwargs:
             return _text(args[place], what)
         value = kwargs.get(key, default)
         if value is inspect.Parameter.empty:

@@ -126,11 +126,11 @@ def declare(kind: Any, name: str | None, given: Mapping[str, Any], function: Any
         _check_native(shown, spec.middleware)
     configure(spec, registry)
     if given.get("schedule") is not None:
-        spec.schedule = _due(given["schedule"], function, spec.name)
+        spec.schedule = _due(given["schedule"], function, spec.name, typed=spec.typed)
     return made
 
 
-def _due(given: Any, function: Any, task: str) -> tuple[When, ...]:
+def _due(given: Any, function: Any, task: str, *, typed: bool) -> tuple[When, ...]:
     """Return when a task is due by its setting `schedule`. Raises TypeError if it is not a schedule."""
     from leveret._tasks.cron import Cron, Every
     from leveret._types.annotations import signature_of
@@ -140,7 +140,7 @@ def _due(given: Any, function: Any, task: str) -> tuple[When, ...]:
         if not isinstance(when, (Cron, Every)):
             raise TypeError(f'schedule must be cron("0 9 * * *") or every(seconds=20), or a list of them, not {when!r}')
     try:
-        signature_of(function).bind()
+        signature_of(function, typed=typed).bind()
     except TypeError as error:
         raise TypeError(
             f"its schedule gives it no arguments, but there is a {error}; give the parameter a default, or write "

@@ -13,18 +13,35 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
-__all__ = ["field_hints_of", "hints_of", "signature_of"]
+__all__ = ["field_hints_of", "hints_of", "is_rearranged", "signature_of"]
 
 
-def signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    """Return the signature of a function. Use `hints_of` for its annotations."""
+def signature_of(function: Callable[..., Any], *, typed: bool = True) -> inspect.Signature:
+    """Return the signature of a function. Use `hints_of` for its annotations.
+
+    Unless it is `typed`, a decorator's own parameters count, because the decorator may supply or take arguments.
+    """
+    options: dict[str, Any] = {}
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 
-        return inspect.signature(function, annotation_format=Format.STRING)
-    return inspect.signature(function)
+        options["annotation_format"] = Format.STRING
+    if not typed:
+        with suppress(ValueError):  # a decorator that is written in C has none
+            return inspect.signature(function, follow_wrapped=False, **options)
+    return inspect.signature(function, **options)
+
+
+def is_rearranged(function: Callable[..., Any], count: int, names: Iterable[str]) -> bool:
+    """Tell whether a decorator must supply or take arguments of a call. Then no position names a parameter."""
+    if hasattr(function, "__wrapped__"):
+        try:
+            signature_of(function).bind(*range(count), **dict.fromkeys(names))
+        except TypeError:
+            return True
+    return False
 
 
 def hints_of(function: Callable[..., Any]) -> dict[str, Any]:

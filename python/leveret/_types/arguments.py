@@ -43,7 +43,7 @@ def parameters_of(function: Callable[..., Any], task: str, *, typed: bool = True
     """Return the parameters of a task's function. If it is not `typed`, its annotations do not count."""
     hints = hints_of(function) if typed else {}
     found: list[Parameter] = []
-    for name, parameter in signature_of(function).parameters.items():
+    for name, parameter in signature_of(function, typed=typed).parameters.items():
         mask, decode = _reader(readable_or_any(hints.get(name, Any), f'the argument "{name}"', task))
         found.append((KINDS[parameter.kind], name, mask, decode, parameter.default is inspect.Parameter.empty))
     return found

@@ -72,7 +72,7 @@ def compile_signature(function: Callable[..., Any], task: str, *, native: bool, 
     """
     compiled = _core.Signature(task, native, to_builtins, marks=typed and not native)  # a stub may be mistaken
     hints = hints_of(function) if typed else {}
-    for name, parameter in signature_of(function).parameters.items():
+    for name, parameter in signature_of(function, typed=typed or native).parameters.items():
         required = parameter.default is inspect.Parameter.empty
         mask, check, types = _checks(hints.get(name, Any))
         default = None if required else parameter.default
