@@ -7,6 +7,7 @@
 #include <leveret/version.hpp>
 
 #include "base/typed_text.hpp"
+#include "base/wall_clock.hpp"
 #include "bindings.hpp"
 #include "message/ordered.hpp"
 #include "message/queue_names.hpp"
@@ -43,6 +44,7 @@ void init_host(nb::module_& m) {
   m.def(
       "read_size", &core::read_size, nb::arg("text"), nb::arg("plain") = 1,
       "The bytes of a text such as 256MB or 1.5Gi. A number alone counts in `plain` bytes. None if it is not a size.");
+  m.def("wall_clock", &core::wall_clock_now, "Milliseconds since 1970, by the clock that makes jobs due.");
   m.def("chosen_job_id", &core::chosen_job_id, nb::arg("id"),
         "The `id` in the line of a job whose id the application chose. Raises ValueError if the id is invalid.");
   m.def("check_queue_name", &core::check_queue_name, nb::arg("name"),

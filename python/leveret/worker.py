@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 import threading
-import time
 import warnings
 from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._base.blocking import in_cell
+from leveret._base.clock import monotonic
 from leveret._base.durations import seconds
 from leveret._base.former_names import with_former_names
 from leveret._jobs.connection import RunningWorker, notice_fork, running_workers
@@ -80,9 +80,9 @@ class _Core:
 
     def wait_finished(self, patience: float) -> bool:
         """Wait until its queues are empty or it has retired. Return False if `patience` seconds pass first."""
-        end = time.monotonic() + patience
-        while not (self.counts or self.core.wait_finished(max(0.0, min(end - time.monotonic(), _LOOK_AGAIN)))):
-            if time.monotonic() >= end:
+        end = monotonic() + patience
+        while not (self.counts or self.core.wait_finished(max(0.0, min(end - monotonic(), _LOOK_AGAIN)))):
+            if monotonic() >= end:
                 return False
         return True
 
@@ -334,10 +334,10 @@ class Worker:
             running_workers.pop(self, None)
             if handlers is not None:
                 self._stop_schedules()
-                end = time.monotonic() + patience
+                end = monotonic() + patience
                 try:
                     for core in reversed(cores):
-                        core.stop(max(0.0, end - time.monotonic()))
+                        core.stop(max(0.0, end - monotonic()))
                         counts.update(core.counts)
                 finally:
                     handlers.__exit__()

@@ -13,6 +13,7 @@ import msgspec
 
 from leveret._admin.lookup import look_up
 from leveret._admin.workers import reported_job, workers
+from leveret._base.clock import monotonic
 from leveret._base.errors import NotFound, TimedOut, Unsupported
 from leveret._jobs.states import FINISHED
 
@@ -73,9 +74,9 @@ def find_stack(client: Client, id_: str, patience: float = PATIENCE) -> Stack:
 
 def _check_workers(client: Client, id_: str, cannot: str, *, asked: bool) -> None:
     """Raise an error if the reports of workers tell why no answer comes."""
-    deadline = time.monotonic() + _FIRST_REPORT
+    deadline = monotonic() + _FIRST_REPORT
     while not (running := workers(client)):
-        if time.monotonic() > deadline:
+        if monotonic() > deadline:
             raise NotFound(f"{cannot}: no worker is running at {client.where()}; see leveret jobs why {id_}")
         time.sleep(_LOOK_EVERY)
     found = reported_job(running, id_)
@@ -96,8 +97,8 @@ def _ask(client: Client, id_: str, patience: float) -> Stack | None:
     left = [(each, None) for each, value, _ in facts if value is not None and _is_left_behind(each)]
     client.set_facts([*left, (_REQUEST + name, id_.encode())])
     try:
-        deadline = time.monotonic() + patience
-        while time.monotonic() < deadline:
+        deadline = monotonic() + patience
+        while monotonic() < deadline:
             time.sleep(_LOOK_EVERY)
             revision, _, facts = client.facts(revision)
             for each, value, _ in facts:

@@ -8,6 +8,8 @@ import time
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from leveret._base.clock import monotonic
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
     from types import FrameType
@@ -53,8 +55,8 @@ def wait(look: Callable[[float], T], seconds: float) -> T:
     """
     if not is_green():
         return look(seconds)
-    end = time.monotonic() + seconds
-    while not (found := look(0)) and (left := end - time.monotonic()) > 0:
+    end = monotonic() + seconds
+    while not (found := look(0)) and (left := end - monotonic()) > 0:
         time.sleep(min(left, _LOOK_AGAIN))
     return found
 
@@ -109,9 +111,9 @@ def tell_of_wait(task: str) -> None:
     global _told  # noqa: PLW0603 - one word, of this process
     core = sys.modules.get("leveret._core")
     running = core.running_job() if core is not None else None
-    if running is None or time.monotonic() < _told + _TOLD_EVERY:
+    if running is None or monotonic() < _told + _TOLD_EVERY:
         return
-    _told = time.monotonic()
+    _told = monotonic()
     import logging
 
     logging.getLogger("leveret.worker").warning(

@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import time
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-__all__ = ["now", "told_by"]
+__all__ = ["monotonic", "now", "told_by"]
 
 _engines: list[Callable[[], int]] = []
 
+monotonic = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+"""`time.monotonic` for timeouts. It goes on while a test has stopped that function, as freezegun does."""
+
 
 def now() -> int:
-    """Return the time in milliseconds since 1970."""
-    return _engines[-1]() if _engines else time.time_ns() // 1_000_000
+    """Return the time in milliseconds since 1970. Like the broker, it ignores freezegun and time-machine."""
+    from leveret import _core
+
+    return _engines[-1]() if _engines else _core.wall_clock()
 
 
 @contextmanager

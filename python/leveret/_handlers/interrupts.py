@@ -12,12 +12,12 @@ import os
 import signal
 import sys
 import threading
-import time
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from leveret import _core
 from leveret._base.blocking import new_lock, original, start_thread
+from leveret._base.clock import monotonic
 from leveret._base.errors import JobCancelled, SoftTimeLimit, make_ordinary, ordinary
 from leveret._handlers.coroutines import cancel_coroutines
 from leveret._tasks.current_job import current, current_job
@@ -42,7 +42,7 @@ class _Entry:
 
     def __init__(self, seconds: float, once: type[SoftTimeLimit] | None) -> None:
         self.once = once
-        self.deadline = time.monotonic() + seconds
+        self.deadline = monotonic() + seconds
         self.patience = min(max(seconds, 1.0), _MOST_PATIENCE) if once is None else math.inf
         """Seconds until the next interruption if the handler continues."""
         self.thread = _get_ident()
@@ -112,7 +112,7 @@ class _Watch:
                 running = list(self._running)
             except RuntimeError:  # the set changed during the iteration
                 continue
-            now = time.monotonic()
+            now = monotonic()
             for entry in running:
                 if entry.deadline <= now:
                     self._interrupt(entry)
@@ -136,7 +136,7 @@ class _Watch:
             _core.raise_in_thread(entry.thread, entry.once or _FIRST)
         elif not _is_ending(entry.thread, SoftTimeLimit):
             _core.raise_in_thread(entry.thread, SoftTimeLimit)
-        entry.deadline = time.monotonic() + entry.patience
+        entry.deadline = monotonic() + entry.patience
         self._running.add(entry)
         entry.raised.release()
 

@@ -8,6 +8,7 @@ from collections import deque
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
+from leveret._base.clock import monotonic
 from leveret._base.errors import ResultMismatch, ResultTimeout
 from leveret._jobs.job import Ended, place_of
 from leveret._jobs.receiver import LOOK_AGAIN, Arrivals, fetch
@@ -188,9 +189,9 @@ def as_completed(jobs: Iterable[Job[Any]], timeout: float | None) -> Iterator[En
         outcomes, message, line = place_of(job)
         outcomes.check_committed(message, line)
     yield from collector.known()
-    deadline = None if timeout is None else time.monotonic() + timeout
+    deadline = None if timeout is None else monotonic() + timeout
     while len(collector):
-        left = _SLICE if deadline is None else min(_SLICE, deadline - time.monotonic())
+        left = _SLICE if deadline is None else min(_SLICE, deadline - monotonic())
         if left <= 0:
             yield from collector.last_look()
             if len(collector):
@@ -256,22 +257,22 @@ class _InOrder:
 
 def in_order(jobs: Iterable[Job[Any]], timeout: float | None) -> Iterator[Ended[Any]]:
     """Yield jobs in the given order, each when it has finished."""
-    deadline = None if timeout is None else time.monotonic() + timeout
+    deadline = None if timeout is None else monotonic() + timeout
     rest = iter(jobs)
     while part := list(islice(rest, _AHEAD)):
         order = _InOrder(part)
-        left = None if deadline is None else max(0.0, deadline - time.monotonic())
+        left = None if deadline is None else max(0.0, deadline - monotonic())
         for one in as_completed(part, left):
             yield from order.put(one)
 
 
 async def in_order_async(jobs: Iterable[Job[Any]], timeout: float | None) -> AsyncIterator[Ended[Any]]:  # noqa: ASYNC109 - the API's word
     """Yield jobs in the given order, without blocking the event loop."""
-    deadline = None if timeout is None else time.monotonic() + timeout
+    deadline = None if timeout is None else monotonic() + timeout
     rest = iter(jobs)
     while part := list(islice(rest, _AHEAD)):
         order = _InOrder(part)
-        left = None if deadline is None else max(0.0, deadline - time.monotonic())
+        left = None if deadline is None else max(0.0, deadline - monotonic())
         async for one in as_completed_async(part, left):
             for ended in order.put(one):
                 yield ended

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from leveret._base.blocking import tell_of_wait, wait
+from leveret._base.clock import monotonic
 from leveret._base.errors import (
     Error,
     JobCancelled,
@@ -143,14 +144,14 @@ class Outcomes:
         self.check_wanted(message, line)
         self.check_committed(message, line)
         timeout = self.connection.patience(timeout)
-        deadline = None if timeout is None else time.monotonic() + timeout
+        deadline = None if timeout is None else monotonic() + timeout
         self.kept.notice_fork()
         replayed = False
-        began = time.monotonic()
+        began = monotonic()
         told_at = began + _TOLD_AFTER
         watch = Watch(self, message, line)
         while not (watch.is_due() and (row := watch.look())):
-            left = _SHARED_WAIT if deadline is None else min(deadline - time.monotonic(), _SHARED_WAIT)
+            left = _SHARED_WAIT if deadline is None else min(deadline - monotonic(), _SHARED_WAIT)
             with self.kept.changed:
                 row = self.kept.find(message, line)
                 part = self.kept.part(message)
@@ -172,13 +173,13 @@ class Outcomes:
                 replayed = True
                 continue
             try:
-                chunks = self._take(message, left, time.monotonic() - began)
+                chunks = self._take(message, left, monotonic() - began)
             finally:
                 with self.kept.changed:
                     part.taking = False
                     self.kept.changed.notify_all()
             self.kept.store(message, chunks)
-            if time.monotonic() > told_at:
+            if monotonic() > told_at:
                 told_at = math.inf
                 tell_of_wait(self.task)
         return row or self._last_look(message, line, timeout or 0)
@@ -410,10 +411,10 @@ class Outcomes:
             places: The order: for each job its message, its line, and whether it is the last one of the message.
         """
         self.kept.notice_fork()
-        deadline = None if timeout is None else time.monotonic() + timeout
+        deadline = None if timeout is None else monotonic() + timeout
         if places is not None:
             for message, line, last in places:
-                left = None if deadline is None else max(0.0, deadline - time.monotonic())
+                left = None if deadline is None else max(0.0, deadline - monotonic())
                 yield message, line, self.wait(message, line, left)
                 if last:
                     self.forget(message)
@@ -426,7 +427,7 @@ class Outcomes:
                 if row is None:
                     if self.lacks(message):
                         self.look_ahead(message)
-                    row = self.wait(message, line, None if deadline is None else max(0.0, deadline - time.monotonic()))
+                    row = self.wait(message, line, None if deadline is None else max(0.0, deadline - monotonic()))
                     rows = part.rows
                 yield message, line, row
             self.forget(message)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import math
 import os
 import threading
-import time
 from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from leveret._base.blocking import wait
+from leveret._base.clock import monotonic
 from leveret._jobs.result_chunks import ChunkReader
 
 if TYPE_CHECKING:
@@ -89,7 +89,7 @@ class Kept:
         """Create it for messages, each with its id and its number of jobs, and for the type of a result."""
         self.messages = messages
         self.returns = returns
-        self.made = time.monotonic()
+        self.made = monotonic()
         self.pid = os.getpid()
         self.reader: ChunkReader | None = None
         self.parts: dict[int, _Part] = {}

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 from leveret import _core
+from leveret._base.clock import monotonic
 
 if TYPE_CHECKING:
     from leveret._jobs.connection import Connection
@@ -36,16 +36,16 @@ class Watch(Generic[R]):
     def __init__(self, outcomes: R, message: int, line: int) -> None:
         """Create it when the wait begins."""
         self.place = outcomes, message, line
-        self._first = time.monotonic() + _core.first_look
+        self._first = monotonic() + _core.first_look
         self._watch: _core.ResultWatch | None = None
 
     def seconds_left(self) -> float:
         """Return the time until `is_due` may be true."""
-        return max(0.0, self._first - time.monotonic() if self._watch is None else self._watch.seconds_to_look)
+        return max(0.0, self._first - monotonic() if self._watch is None else self._watch.seconds_to_look)
 
     def is_due(self) -> bool:
         """Tell whether to call `look` now. This does not block."""
-        return time.monotonic() >= self._first and self._started().take_turn()
+        return monotonic() >= self._first and self._started().take_turn()
 
     def look(self) -> Row[Any] | None:
         """Return the job's outcome if it has finished. Raises NotFound if no result can come any more."""

@@ -20,7 +20,7 @@ import msgspec
 from leveret._types.annotations import field_hints_of
 from leveret._types.arrays import as_declared, is_numpy
 from leveret._types.encoding import as_read, is_text, to_builtins
-from leveret._types.objects import MOST_CLASSES
+from leveret._types.objects import MOST_CLASSES, time_class
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -225,6 +225,8 @@ def _decoded(annotation: Any, value: Any, hook: _Hook) -> Any:
     for plain in _PLAIN:
         if issubclass(kind, plain):
             return kind(msgspec.convert(value, plain))
+    if real := time_class(kind):  # msgspec then accepts it for freezegun's classes only
+        value = msgspec.convert(value, real)
     return kind(msgspec.convert(value, str)) if is_text(kind) else value
 
 

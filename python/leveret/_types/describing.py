@@ -100,7 +100,7 @@ class Describer:
             return self._by_class[kind]
         if kind is tuple and shape.is_open and PLAIN.issuperset(map(type, value)):
             return '"tuple"'
-        if kind is shape.kind is dt.datetime and not (value.fold or hasattr(value.tzinfo, "key")):
+        if kind is shape.kind is objects.Real.datetime and not (value.fold or hasattr(value.tzinfo, "key")):
             return None
         form = msgspec.json.decode(data)
         is_flat = kind is shape.kind and shape.is_flat and not _has_words(data)
@@ -312,7 +312,7 @@ class _Walk:
             if not (is_plain and shape.is_open):
                 raise _UnnamedError(unfound(kind))
             own = None
-        if (own is None and is_plain) or kind is dt.datetime or kind is dt.time:
+        if (own is None and is_plain) or kind is objects.Real.datetime or kind is dt.time:
             return own
         with suppress(Exception):  # a type's own code may raise anything
             if is_same(value, arrived := built(own, form)) or value == arrived:

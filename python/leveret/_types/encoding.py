@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from leveret._types import arrays
-from leveret._types.objects import MOST_CLASSES, class_of, fields, is_model, is_object, stand_in_of
+from leveret._types.objects import MOST_CLASSES, Real, class_of, fields, is_model, is_object, stand_in_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -49,7 +49,7 @@ def to_builtins(value: Any, typed: bool | None = True) -> Any:  # noqa: FBT001, 
         TypeError: If the value has no such form. The message names the type.
     """
     kind = class_of(value)
-    if kind is dt.datetime:
+    if kind is Real.datetime:
         offset = value.utcoffset()
         if offset is not None and offset % _MINUTE:  # from before time zones existed: RFC 3339 has no seconds there
             value = value.astimezone(dt.UTC)

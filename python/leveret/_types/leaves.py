@@ -17,12 +17,12 @@ import msgspec
 from leveret._types.class_names import find_class, name_of
 from leveret._types.decoding import decode_hook
 from leveret._types.encoding import TEXT_MODULES, is_text, unescaped
-from leveret._types.objects import class_of
+from leveret._types.objects import Real, class_of, time_class
 
 __all__ = ["NAMES", "built", "leaf_type"]
 
 NAMES: dict[type, str] = {
-    dt.date: "date",
+    Real.date: "date",
     dt.timedelta: "timedelta",
     decimal.Decimal: "decimal",
     uuid.UUID: "uuid",
@@ -41,7 +41,7 @@ _READ: dict[str, Any] = {
     "float": float,
     "str": str,
     "escaped": unescaped,
-    "date": dt.date.fromisoformat,
+    "date": Real.date.fromisoformat,
     "timedelta": functools.partial(msgspec.convert, type=dt.timedelta),
     "decimal": decimal.Decimal,
     "uuid": uuid.UUID,
@@ -57,13 +57,14 @@ _READ: dict[str, Any] = {
 def leaf_type(value: Any) -> Any:
     """Return the name of a value's type, with its detail. None if it has none."""
     kind = class_of(value)
-    if kind is dt.datetime or kind is dt.time:
+    if issubclass(kind, enum.Enum):
+        return ["enum", name_of(kind)]
+    kind = time_class(kind) or kind
+    if kind is Real.datetime or kind is dt.time:
         zone = getattr(value.tzinfo, "key", None)  # of a ZoneInfo
         if value.fold and value.tzinfo is None:
             zone = _FOLD
         return kind.__name__ if zone is None else [kind.__name__, zone]
-    if issubclass(kind, enum.Enum):
-        return ["enum", name_of(kind)]
     name = next((NAMES[base] for base in kind.__mro__ if base in NAMES), None)
     if name is None and is_text(kind):
         return ["text", f"{kind.__module__.partition('.')[0]}:{kind.__qualname__}"]
@@ -81,7 +82,7 @@ def built(own: Any, form: Any) -> Any:
     if name == "text":
         return decode_hook(_text_class(detail), form)
     if name in {"datetime", "time"}:
-        value = msgspec.convert(form, getattr(dt, name))
+        value = msgspec.convert(form, dt.time if name == "time" else Real.datetime)
         if detail == _FOLD:
             return value.replace(fold=1)
         return value if detail is None else _in_zone(value, detail)

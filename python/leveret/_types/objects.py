@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import datetime as dt
 import enum
 import functools
 import re
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 __all__ = [
     "MOST_CLASSES",
     "Field",
+    "Real",
     "attributes",
     "class_of",
     "fields",
@@ -32,6 +34,7 @@ __all__ = [
     "origin_of",
     "parts_of",
     "stand_in_of",
+    "time_class",
     "unchecked",
     "with_attributes",
 ]
@@ -217,10 +220,28 @@ def _store(made: Any, name: str, *, is_field: bool) -> Any:
     return getattr(made, "__dict__", None)
 
 
-# Values that arrive as a plain value in their place: subclasses of dict and list, forms, lazy texts, `__json__`.
+# Values that arrive as a plain value in their place: subclasses of dict, list and times, forms, lazy texts, `__json__`.
 
 _WRITTEN = {"builtins", "datetime", "decimal", "uuid", "pathlib", "ipaddress", "fractions", "zoneinfo", "numpy"}
 """Modules whose classes have a JSON form, which their subclasses keep. `object` and exceptions do not count."""
+
+
+_DAY, _TIME = ("year", "month", "day"), ("hour", "minute", "second", "microsecond", "tzinfo", "fold")
+_PARTS_OF_TIMES = {"date": _DAY, "time": _TIME, "datetime": _DAY + _TIME}
+
+
+@functools.lru_cache(MOST_CLASSES)
+def time_class(kind: Any) -> Any:
+    """Return `datetime`, `date` or `time` for that class and its subclasses, and None for other classes."""
+    bases = (each for each in kind.__mro__ if each.__module__ == "datetime" and each.__name__ in _PARTS_OF_TIMES)
+    return next(bases, None)
+
+
+class Real:
+    """The classes that freezegun replaces by subclasses in all modules, perhaps before this one is imported."""
+
+    datetime: Any = time_class(dt.datetime)
+    date: Any = time_class(dt.date)
 
 
 @functools.lru_cache(MOST_CLASSES)
@@ -233,10 +254,21 @@ def stand_in_of(kind: Any) -> Callable[[Any], Any] | None:
         return _of_mapping
     if list in bases:
         return _of_list
+    if time_class(kind) not in {None, kind}:
+        return _of_time
     if any((base.__module__, base.__name__) == ("django.utils.functional", "Promise") for base in bases):
         return str if hasattr(kind, "casefold") else None  # it has the methods of the class that it stands for
     has_form = BaseException not in bases and any(base.__module__.partition(".")[0] in _WRITTEN for base in bases)
     return None if has_form else getattr(kind, "__json__", None)
+
+
+def _of_time(value: Any) -> Any:
+    base = time_class(class_of(value))
+    with suppress(TypeError, ValueError):  # the parts of pandas.NaT are NaN
+        plain = base(**{name: getattr(value, name) for name in _PARTS_OF_TIMES[base.__name__]})
+        if value == plain and not getattr(value, "nanosecond", 0):
+            return plain
+    raise TypeError(f"no {base.__name__} equals {value!r}; round it to microseconds, or send None or a text")
 
 
 def _of_list(value: Any) -> list[Any]:

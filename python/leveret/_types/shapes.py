@@ -22,13 +22,23 @@ import msgspec
 from leveret._types.arrays import is_numpy
 from leveret._types.class_names import is_namesake, name_of
 from leveret._types.decoding import UNIONS, decode_hook, meaning, readable
-from leveret._types.objects import MOST_CLASSES, fields, has_own_code, is_model, is_object, is_typed_dict, origin_of
+from leveret._types.objects import (
+    MOST_CLASSES,
+    Real,
+    fields,
+    has_own_code,
+    is_model,
+    is_object,
+    is_typed_dict,
+    origin_of,
+    time_class,
+)
 
 __all__ = ["ARRAYS", "NOTHING", "OPEN", "PLAIN", "Shape", "shape_of", "shape_of_class"]
 
 PLAIN = {str, int, float, bool, type(None)}
 ARRAYS: tuple[Any, ...] = (list, tuple, set, frozenset)
-_EXACT = {*PLAIN, bytes, bytearray, dt.date, dt.timedelta, decimal.Decimal, uuid.UUID, typing.Literal}
+_EXACT = {*PLAIN, bytes, bytearray, Real.date, dt.timedelta, decimal.Decimal, uuid.UUID, typing.Literal}
 """Their JSON has all that their values have."""
 _CONTAINERS: dict[Any, Any] = {
     **{each: each for each in (*ARRAYS, dict)},
@@ -49,6 +59,8 @@ class Shape:
         self._given = annotation
         self.annotation, self.constraints = _unwrapped(annotation)
         self.kind: Any = typing.get_origin(self.annotation) or self.annotation
+        if inspect.isclass(self.kind) and (real := time_class(self.kind)) and issubclass(real, self.kind):
+            self.kind = self.annotation = real  # the annotation was read while freezegun had replaced it
         self._arguments = typing.get_args(self.annotation)
         self.is_open = self.kind is Any
         self.members: list[Shape] = [self]
@@ -60,7 +72,7 @@ class Shape:
         """What makes a value of its elements. None for other types."""
         kinds = [each.kind for each in self.members if each.kind is not type(None)]
         self.is_union = len(kinds) > 1
-        self.is_ambiguous = self.is_union and set(kinds) != {dt.datetime, str} and not _is_native(self.annotation)
+        self.is_ambiguous = self.is_union and set(kinds) != {Real.datetime, str} and not _is_native(self.annotation)
         """Whether the types of a union look alike in JSON. `datetime | str` is a way to have text converted."""
 
     @cached_property
@@ -146,7 +158,7 @@ class Shape:
             return any(type(each) is kind for each in self._arguments)
         if is_typed_dict(self.kind):
             return issubclass(kind, dict)
-        if (kind, self.kind) in {(bool, int), (dt.datetime, dt.date)}:
+        if (kind, self.kind) in {(bool, int), (Real.datetime, Real.date)}:
             return False
         try:
             return issubclass(kind, origin_of(self.kind)) and (not self.container or issubclass(kind, (*ARRAYS, dict)))

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from leveret._base.clock import now
+from leveret._base.clock import monotonic, now
 from leveret._base.tick_ids import message_id
 from leveret.errors import Error, NotFound
 from leveret.schedules.state import ASKS, RUNS, Ask, State
@@ -74,10 +74,10 @@ def ask(client: Client, definition: Definition, tick: int) -> str:
     name = ASKS + message_id(definition.name, tick, fresh=True)
     found = Ask(definition.name, tick, now())
     client.set_facts([(name, msgspec.json.encode(found))])
-    until = time.monotonic() + _PATIENCE
+    until = monotonic() + _PATIENCE
     revision = 0
     try:
-        while not found.job and not found.error and time.monotonic() < until:
+        while not found.job and not found.error and monotonic() < until:
             time.sleep(_LOOKS_EVERY)
             revision, _, facts = client.facts(revision)
             for changed, value, _ in facts:
