@@ -7,7 +7,7 @@ MINUTES ?= 10
 DAYS ?= 50
 CUTS ?= 65536
 
-.PHONY: help setup demo test test-more test-all test-longest test-threads test-shaken analyze cpp-test faults model soak mutants test-brokers test-postgresql test-examples wheel test-wheel docs check format bench fuzz clean
+.PHONY: help setup demo test test-more test-all test-longest test-threads test-shaken analyze cpp-test faults model soak mutants test-brokers test-postgresql test-hosts test-examples wheel test-wheel docs check format bench fuzz clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -25,7 +25,7 @@ test-more: ## run the rest of CI: the long tests, broker faults, AddressSanitize
 	@$(PYTHON) scripts/test more
 
 # The nightly workflow has the same list.
-NIGHTLY = test-longest test-threads test-shaken analyze test-brokers test-postgresql test-examples soak mutants fuzz docs
+NIGHTLY = test-longest test-threads test-shaken analyze test-brokers test-postgresql test-hosts test-examples soak mutants fuzz docs
 
 test-all: ## run CI's tests, then all that run at night; takes hours (needs root)
 	@failed=; for target in test test-more $(NIGHTLY); do $(MAKE) $$target || failed="$$failed $$target"; done; \
@@ -74,6 +74,10 @@ test-brokers: ## run the broker and cluster tests against the other Debian relea
 test-postgresql: ## run the tests of PostgreSQL with version 14 and the newest (needs micromamba or conda)
 	@$(PYTHON) scripts/setup --test
 	@scripts/test_postgresql $(ARGS)
+
+test-hosts: ## test workflows, web servers and frozen time with the oldest and the newest Python (needs micromamba or conda)
+	@$(PYTHON) scripts/setup --test
+	@scripts/test_hosts $(ARGS)
 
 test-examples: ## test the framework examples against the real frameworks from PyPI
 	@$(PYTHON) scripts/test_examples $(ARGS)

@@ -15,7 +15,7 @@ jobs:
       fail-fast: false
       matrix:
         debian: [12, 13]
-        target: [test-longest, test-threads, test-shaken, analyze, test-brokers, test-postgresql, test-examples, soak, mutants, fuzz, docs]
+        target: [test-longest, test-threads, test-shaken, analyze, test-brokers, test-postgresql, test-hosts, test-examples, soak, mutants, fuzz, docs]
     runs-on: ubuntu-24.04
     container:
       image: debian:${{ matrix.debian }}
@@ -29,7 +29,7 @@ jobs:
         run: apt-get install -y --no-install-recommends clang libclang-rt-dev
       - if: matrix.target == 'docs'
         run: apt-get install -y --no-install-recommends python3-venv
-      - if: matrix.target == 'test-postgresql'
+      - if: matrix.target == 'test-postgresql' || matrix.target == 'test-hosts'
         run: echo CONDA_EXE=/usr/share/miniconda/bin/conda >>"$GITHUB_ENV"
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
