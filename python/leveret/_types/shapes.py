@@ -59,7 +59,7 @@ class Shape:
         self._given = annotation
         self.annotation, self.constraints = _unwrapped(annotation)
         self.kind: Any = typing.get_origin(self.annotation) or self.annotation
-        if inspect.isclass(self.kind) and (real := time_class(self.kind)) and issubclass(real, self.kind):
+        if issubclass(type(self.kind), type) and (real := time_class(self.kind)) and issubclass(real, self.kind):
             self.kind = self.annotation = real  # the annotation was read while freezegun had replaced it
         self._arguments = typing.get_args(self.annotation)
         self.is_open = self.kind is Any
