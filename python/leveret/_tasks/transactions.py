@@ -14,6 +14,7 @@ from leveret._base.errors import PublishRefused, Unsupported
 from leveret._jobs.job import Job, Jobs
 from leveret._jobs.outcomes import Outcomes
 from leveret._jobs.uncommitted import Uncommitted
+from leveret._tasks.publishing import warn_if_own
 from leveret.errors import SendManyError
 
 if TYPE_CHECKING:
@@ -110,7 +111,7 @@ class TransactionSend:
         self._begin(self._connection.client(), "send_async")
         one = self._spec.prepared(args, kwargs)
         self._run(self._query([(one.line(), one.envelope)]))
-        return Job(self._outcomes(one.envelope.queue), 0, 1)
+        return warn_if_own(Job(self._outcomes(one.envelope.queue), 0, 1))
 
     async def send_async(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Job[Any]:
         """Do what `Sender.send_async` describes."""
@@ -121,7 +122,7 @@ class TransactionSend:
         jobs = [(one.line(), one.envelope)]
         made = self._client.query_to_send(jobs, wait=False)
         await self._run_async(_Query(jobs, *made) if made else await asyncio.to_thread(self._query, jobs))
-        return Job(self._outcomes(one.envelope.queue), 0, 1)
+        return warn_if_own(Job(self._outcomes(one.envelope.queue), 0, 1))
 
     def send_many(self, jobs: Iterator[OneSend]) -> Jobs[Any]:
         """Do what `Sender.send_many` describes."""
