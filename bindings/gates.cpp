@@ -46,7 +46,7 @@ nb::list read_gates(const client_handle& self, std::vector<std::string> names, s
       held.append(struct_class("Holder")(lossy_text(h.ticket), lossy_text(h.job), lossy_text(h.queue), h.since));
     }
     out.append(struct_class("Gate")(lossy_text(g.gate), lossy_text(g.job), lossy_text(g.owner), g.entries, g.failed,
-                                    g.sealed, g.most, g.held, g.waiting, held));
+                                    g.sealed, g.most, g.held, g.waiting, held, g.waiting_since));
   }
   return out;
 }

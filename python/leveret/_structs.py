@@ -89,6 +89,7 @@ class Gate(NamedTuple):
     held: int = 0
     waiting: int = 0
     holders: Sequence[Holder] = ()
+    waiting_since: int = 0
 
 
 class Server(NamedTuple):

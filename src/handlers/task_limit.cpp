@@ -14,6 +14,7 @@ namespace {
 
 constexpr std::size_t kMaxLimitNameBytes = 255;
 constexpr std::int64_t kMaxPermits = 1'000'000'000;
+constexpr std::string_view kUntilEnd = "\t00\t";
 
 /// Empty if it is missing.
 std::string_view member_of(std::string_view object, std::string_view name) {
@@ -65,8 +66,12 @@ task_limit read_limit(std::string_view task, std::string_view object) {
   limit.type = type == "uuid" ? key_type::uuid : type == "decimal" ? key_type::decimal : key_type::any;
   std::string by = limit.key + limit.header;
   if (!by.empty() && !limit.name.empty()) by = "*";
-  limit.gates = "limit " + (limit.name.empty() ? std::string(task) : limit.name) + '\t' +
-                std::to_string(limit.per.count()) + '\t' + by + '\t';
+  limit.until_end = text("until") == "end";
+  if (limit.until_end && limit.per.count() != 0) {
+    throw std::invalid_argument("a rate cannot last until the end of a job; give two limits");
+  }
+  const std::string span = limit.until_end ? std::string(kUntilEnd) : '\t' + std::to_string(limit.per.count()) + '\t';
+  limit.gates = "limit " + (limit.name.empty() ? std::string(task) : limit.name) + span + by + '\t';
   return limit;
 }
 
@@ -89,13 +94,17 @@ std::string task_limit::gate_of(std::string_view line, bool foreign) const {
 
 std::string_view limit_of_gate(std::string_view gate) { return gate.substr(0, gate.rfind('\t') + 1); }
 
+bool lasts_until_end(std::string_view gate) {
+  return gate.substr(std::min(gate.find('\t'), gate.size()), kUntilEnd.size()) == kUntilEnd;
+}
+
 std::vector<task_limit> read_limits(std::string_view task, std::string_view signature) {
   std::vector<task_limit> limits;
   for (json::element_scanner each(member_of(signature, "limits")); each.next();) {
     limits.push_back(read_limit(task, each.raw_value()));
   }
   const auto rank = [](const task_limit& l) {
-    return std::tuple(l.key.empty() && l.header.empty(), l.per.count() != 0, std::string_view(l.gates));
+    return std::tuple(!l.until_end, l.key.empty() && l.header.empty(), l.per.count() != 0, std::string_view(l.gates));
   };
   std::sort(limits.begin(), limits.end(), [&](const task_limit& a, const task_limit& b) { return rank(a) < rank(b); });
   const auto same = [](const task_limit& a, const task_limit& b) { return a.gates == b.gates; };

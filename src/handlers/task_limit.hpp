@@ -23,8 +23,10 @@ struct task_limit {
   std::string otherwise = "null";    ///< its default, as JSON
   key_type type = key_type::any;     ///< of that parameter: "uuid" or "decimal" in the signature
   std::string header;                ///< instead of `key`
+  bool until_end = false;            ///< a job keeps its permit through waits and retries: "until":"end"
   /// The names of its gates begin with this: `limit NAME⇥PER⇥BY⇥`. NAME is the task's if the limit has none. PER is in
-  /// milliseconds. BY is empty without a key, `*` for a named limit, or else `key` or `header`.
+  /// milliseconds, and `00` with `until_end`: older programs read a number there. BY is empty without a key, `*` for a
+  /// named limit, or else `key` or `header`.
   std::string gates;
 
   /// The gate for a job. It ends with the `key_text`. For a foreign object, `key` is the name of a member.
@@ -33,9 +35,11 @@ struct task_limit {
 
 /// The `task_limit::gates` of a gate's name.
 [[nodiscard]] std::string_view limit_of_gate(std::string_view gate);
+/// Whether it is the gate of a limit with `until_end`.
+[[nodiscard]] bool lasts_until_end(std::string_view gate);
 
 /// The limits in a signature, in the order in which jobs take them, which is the same for all tasks so that none can
-/// deadlock. Throws std::invalid_argument.
+/// deadlock. Those with `until_end` come first. Throws std::invalid_argument.
 [[nodiscard]] std::vector<task_limit> read_limits(std::string_view task, std::string_view signature);
 
 }  // namespace leveret::core

@@ -156,12 +156,13 @@ struct gate_condition {
 /// beyond its due time, or beyond a year from now if that is earlier.
 ///
 /// **Without a ticket** it waits for `until`, and leaves immediately if that is true already. It is dropped if a
-/// message with the same `job` and `since` is parked at this gate: the job has run twice.
+/// message with the same `job` and `since` is parked at this gate: the job has run twice. It may have permits that last
+/// until its job ends. If it is dropped, they are given back, unless a parked message of its job has the same ticket.
 ///
 /// **With a ticket** it waits for a permit of `until.gate`, and its due time is kNeverDue. It is dropped if
 /// its ticket has a permit there, or is parked there for the same job. The gate is created if
 /// necessary, and gets the number `most`. A permit is held by a ticket, or it rests until some time. The store lets out
-/// the oldest message, again and again:
+/// the oldest message that is `ahead`, or else the oldest one, again and again:
 ///
 ///  1. While there are more than `most` permits, it removes the resting one whose rest ends first.
 ///  2. The message takes the resting permit whose rest ends first, if that time has come;
@@ -178,6 +179,10 @@ struct parked_message {
   gate_condition until;
   std::string ticket = {};
   std::uint32_t most = 0;
+  bool ahead = false;
+
+  /// What the SQL stores keep as `until.entries`, which a message with a ticket does not need.
+  [[nodiscard]] std::uint64_t stored_entries() const { return ahead ? 1 : until.entries; }
 };
 
 /// Done in one transaction, in the order of the members. Then all messages that may leave their gates are let out.
@@ -229,6 +234,7 @@ struct gate_info {
   std::uint64_t held = 0;              ///< permits
   std::uint64_t waiting = 0;           ///< messages that wait for a permit, and have none
   std::vector<permit_holder> holders;  ///< by `since`, then by ticket
+  unix_ms waiting_since = 0;           ///< the time in the id of the oldest of the `waiting` messages; 0: unknown
 };
 
 /// A page of entries ends with the one that brings its values to this size.

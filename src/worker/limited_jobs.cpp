@@ -33,6 +33,13 @@ void give_up_turn(message& m) {
   m.headers.erase(std::remove_if(m.headers.begin(), m.headers.end(), is_permit), m.headers.end());
 }
 
+/// The message with which the only job of a delivery waits or is retried. Null if there is none.
+message* next_message(planned& plan) {
+  std::vector<parked_message>& parked = plan.what.changed_gates().parked;
+  if (plan.counts.parked + plan.counts.retried != 1 || parked.size() + plan.what.publish.size() != 1) return nullptr;
+  return parked.empty() ? &plan.what.publish.front() : &parked.front().msg;
+}
+
 }  // namespace
 
 maybe_failure limited_jobs::unsupported() const {
@@ -44,7 +51,7 @@ maybe_failure limited_jobs::unsupported() const {
 void limited_jobs::note_permits(const delivery& d) {
   const std::optional<permits> held = permits_of(d.msg);
   if (!held) return;
-  std::vector<returned_permit>& returns = permits_[d.token] = limits_.returns_of(d, *held, c_.returner);
+  std::vector<returned_permit>& returns = (permits_[d.token] = limits_.returns_of(d, *held, c_.returner)).all;
   if (std::none_of(returns.begin(), returns.end(), rests)) return;
   for (returned_permit& permit : returns) {
     if (rests(permit)) permit.rest += c_.settings.longer_rest;
@@ -65,7 +72,7 @@ void limited_jobs::report_starts() {
     if (!taken) {
       waiting.emplace_back(token, !running->second.running->running_lines(1).empty());
     } else {
-      std::copy_if(held->second.begin(), held->second.end(), std::back_inserter(started.returned), rests);
+      std::copy_if(held->second.all.begin(), held->second.all.end(), std::back_inserter(started.returned), rests);
     }
   }
   unreported_ = std::move(waiting);
@@ -79,17 +86,21 @@ void limited_jobs::return_permits(planned& plan) {
   if (permits_.empty()) return;
   const auto held = permits_.find(plan.what.token);
   if (held == permits_.end()) return;
-  if (plan.unknown_task && std::any_of(held->second.begin(), held->second.end(), is_wanted)) {
+  if (plan.unknown_task && std::any_of(held->second.all.begin(), held->second.all.end(), is_wanted)) {
     for (message& m : plan.what.publish) give_up_turn(m);
   }
-  const std::string& ticket = held->second.front().ticket;
-  const auto goes_on = [&ticket](const message& m) { return has_ticket(m, ticket); };
-  const auto waits_on = [&ticket](const parked_message& p) { return p.ticket == ticket; };
+  const permits& lasting = held->second.lasting;
+  const auto goes_on = [&lasting](const message& m) { return has_ticket(m, lasting.ticket); };
+  const auto waits_on = [&goes_on](const parked_message& p) { return goes_on(p.msg); };
   if (std::any_of(plan.what.publish.begin(), plan.what.publish.end(), goes_on)) return;
   gate_changes& gates = plan.what.changed_gates();
   if (std::any_of(gates.parked.begin(), gates.parked.end(), waits_on)) return;
-  gates.returned = held->second;
+  message* const next = lasting.gates.empty() ? nullptr : next_message(plan);
+  if (next != nullptr) next->headers.push_back({kHeaderPermit, permits_text(lasting)});
+  gates.returned = held->second.all;
   for (returned_permit& permit : gates.returned) {
+    const bool stays = next != nullptr && std::count(lasting.gates.begin(), lasting.gates.end(), permit.gate) > 0;
+    if (stays) permit.ticket.clear();  // its gate still learns the number of permits
     if (!plan.began) permit.rest = {};
     note_rest(permit.rest - c_.settings.longer_rest);
   }

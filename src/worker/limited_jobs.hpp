@@ -62,8 +62,7 @@ class limited_jobs {
   sharing& sharing_;
   settler& settler_;
   const task_limits limits_{c_.settings.tasks, c_.settings.settling.default_task};
-  /// How deliveries give back their permits, if their jobs begin.
-  std::unordered_map<delivery_token, std::vector<returned_permit>> permits_;
+  std::unordered_map<delivery_token, permit_returns> permits_;
   std::deque<limited_delivery> to_park_;
   std::size_t parking_ = 0;  ///< the sum of `pending_settlement::parks`
   /// Deliveries that have permits of rates, and whether a thread had taken their job at the last check.

@@ -118,7 +118,8 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
     const auto is_next = [&p](const task_limit& each) { return each.gates == limit_of_gate(p.until.gate); };
     const task_limit& limit = *std::find_if(task->limits.begin(), task->limits.end(), is_next);
     p.most = limit.most;
-    if (m.find_header(kHeaderResumes) != nullptr) p.msg.headers.push_back({kHeaderResumes, "1"});
+    p.ahead = m.find_header(kHeaderResumes) != nullptr;
+    if (p.ahead) p.msg.headers.push_back({kHeaderResumes, "1"});
     if (const std::string* const since = m.find_header(kHeaderUnknownSince)) {  // or it would be returned forever
       p.msg.headers.push_back({kHeaderUnknownSince, *since});
     }
@@ -135,18 +136,25 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
   return plan;
 }
 
-std::vector<returned_permit> task_limits::returns_of(const delivery& d, const permits& held,
-                                                     line_returner& returner) const {
-  const std::string_view data = d.msg.data.view();
-  static_cast<void>(returner.identify(d.msg, data.substr(0, data.find('\n')), 0));
-  const bool knows_task = !d.refused && task_of(returner) != nullptr;
-  std::vector<returned_permit> returns;
+const registered_task* task_limits::task_of(const message& m, line_returner& returner) const {
+  const std::string_view data = m.data.view();
+  static_cast<void>(returner.identify(m, data.substr(0, data.find('\n')), 0));
+  return task_of(returner);
+}
+
+permit_returns task_limits::returns_of(const delivery& d, const permits& held, line_returner& returner) const {
+  const registered_task* const task = d.refused ? nullptr : task_of(d.msg, returner);
+  permit_returns returns{{}, {held.ticket, held.origin, {}}};
   for (const std::string& gate : held.gates) {
-    returned_permit& back = returns.emplace_back(returned_permit{gate, held.ticket});
+    const auto lasts = [&gate](const task_limit& own) { return own.until_end && own.gates == limit_of_gate(gate); };
+    if (task != nullptr && std::any_of(task->limits.begin(), task->limits.end(), lasts)) {
+      returns.lasting.gates.push_back(gate);
+    }
+    returned_permit& back = returns.all.emplace_back(returned_permit{gate, held.ticket});
     if (const auto found = by_gates_.find(limit_of_gate(gate)); found != by_gates_.end()) {
       back.most = found->second->most;
       back.rest = found->second->per;
-    } else if (knows_task) {
+    } else if (task != nullptr) {
       back.most = kNoLimit;  // a deployment has removed the limit
     }
   }

@@ -18,6 +18,12 @@
 
 namespace leveret::core {
 
+/// The permits of a delivery.
+struct permit_returns {
+  std::vector<returned_permit> all;  ///< how to give them back if its job has begun
+  permits lasting;                   ///< those that its job keeps through a wait or a retry
+};
+
 class task_limits {
  public:
   /// `tasks` may be null, and must outlive this object.
@@ -33,9 +39,11 @@ class task_limits {
   [[nodiscard]] planned plan_parking(const delivery& d, const std::string& queue, unix_ms now,
                                      const random_source& random, line_returner& returner) const;
 
-  /// How to give back the permits of `d` if its job has begun.
-  [[nodiscard]] std::vector<returned_permit> returns_of(const delivery& d, const permits& held,
-                                                        line_returner& returner) const;
+  [[nodiscard]] permit_returns returns_of(const delivery& d, const permits& held, line_returner& returner) const;
+  /// Whether some task has the limit of this gate.
+  [[nodiscard]] bool declares(std::string_view gate) const { return by_gates_.count(limit_of_gate(gate)) != 0; }
+  /// The task of the first job of `m`. Null if it is unknown.
+  [[nodiscard]] const registered_task* task_of(const message& m, line_returner& returner) const;
 
  private:
   /// False if no job of `m` has a limit. Much faster than decoding them.

@@ -27,6 +27,7 @@
 #include "pools/threads.hpp"
 #include "transports/default_url.hpp"
 #include "worker/cancellation_watch.hpp"
+#include "worker/dropped_limits.hpp"
 #include "worker/ended_jobs.hpp"
 #include "worker/former_queues.hpp"
 #include "worker/measures.hpp"
@@ -173,6 +174,7 @@ struct worker::state {
   std::unique_ptr<tracker> decisions;
   std::unique_ptr<pauses> paused;
   std::unique_ptr<former_queues> former;
+  std::unique_ptr<dropped_limits> dropped;
   std::unique_ptr<cancellation_watch> cancellations;
 
   mutable std::mutex mutex;  // guards everything below; never locked during calls
@@ -370,6 +372,8 @@ void worker::start() {
   s.paused->on_priorities([&s](std::set<std::string> queues) { s.decisions->find_priorities(std::move(queues)); });
   s.former = std::make_unique<former_queues>(*s.broker, s.events, s.log, *s.paused, *s.decisions);
   s.former->declare(s.options, s.tasks, s.has_given_queues);
+  s.dropped = std::make_unique<dropped_limits>(*s.broker, s.events, *s.paused, s.options.queues, s.tasks,
+                                               s.options.default_task);
   s.paused->on_stack_request([&s](const std::string& request, const std::string& id) { s.tell_stack(request, id); });
   s.cancellations = std::make_unique<cancellation_watch>(
       s.events, s.log, coarse_wall_now,
@@ -393,7 +397,7 @@ void worker::start() {
       if (s.options.on_finished) s.options.on_finished();
     });
     s.decisions->before_empty([&s](const std::function<void()>& then) {
-      s.paused->look([&s, then](const maybe_failure&) { s.former->look(then); });
+      s.paused->look([&s, then](const maybe_failure&) { s.former->look([&s, then] { s.dropped->look(then); }); });
     });
     // Cancelled jobs and paused queues must be known before the first delivery.
     const auto begin = [&s, ready, open = std::make_shared<int>(2), unknown = std::make_shared<maybe_failure>()](
@@ -427,6 +431,7 @@ void worker::start() {
     s.started = s.events.wall();
     if (s.options.report_every.count() > 0) s.report_itself();
     s.former->follow();
+    s.dropped->follow();
   });
   const std::lock_guard<std::mutex> lock(newest_mutex);
   newest = state_.get();
@@ -479,6 +484,7 @@ worker_summary worker::stop(std::chrono::milliseconds grace) {
     s.handlers->set_grace_end(end);
     s.paused->stop();
     s.former->stop();
+    s.dropped->stop();
     s.decisions->stop([&s] {
       const std::lock_guard<std::mutex> lock(s.mutex);
       s.drained = true;

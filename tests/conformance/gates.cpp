@@ -216,6 +216,53 @@ TEST_P(gates, permits_go_to_the_oldest_messages_and_count_once) {
   EXPECT_EQ(gate_named(s, limit).gate, "") << "nothing holds it";
 }
 
+TEST_P(gates, messages_that_are_ahead_get_permits_first_and_the_oldest_wait_is_known) {
+  side s(broker());
+  const std::string queue = declared(s);
+  consumer c(s, queue, {});
+  const std::string limit = fresh_limit();
+  std::vector<parked_message> p = wanting_permits(7, queue, limit, 1);
+  p[1].msg.id = core::make_message_id(1'000'000, core::system_random());
+  p[2].ahead = p[4].ahead = p[5].ahead = p[6].ahead = true;
+  park(s, {p[0]});
+  EXPECT_EQ(gate_named(s, limit).waiting_since, 0);
+  park(s, {p.begin() + 1, p.end()});
+  std::vector<std::uint64_t> before;
+  for (std::size_t i = 1; i < p.size(); ++i) {
+    before.push_back(browse_parked(s, queue, p[i].job).entries.at(0).jobs_before.value_or(99));
+  }
+  EXPECT_EQ(before, (std::vector<std::uint64_t>{4, 0, 5, 1, 2, 3}));
+  cancel_job(s, cancellation_of(p[2].job));
+  give_back(s, {{limit, p[0].ticket}});
+  EXPECT_EQ(ids_of(c.next(3)), message_ids({p[0], p[2], p[4]}));
+  EXPECT_EQ(gate_named(s, limit).waiting_since, 1'000'000);
+  give_back(s, {{limit, p[4].ticket, 3}});
+  EXPECT_EQ(ids_of(c.next(3)), message_ids({p[1], p[5], p[6]}));
+  EXPECT_EQ(gate_named(s, limit).waiting_since, core::time_of(p[3].msg.id));
+}
+
+TEST_P(gates, a_waiting_job_keeps_its_permit_until_a_purge_and_its_dropped_copy_does_not) {
+  side s(broker());
+  const std::string queue = declared(s);
+  const std::string waits_in = declared(s, "waiting");
+  const std::string limit = fresh_limit();
+  const std::string job = fresh_job();
+  const std::string steps = kept_steps(s, job);
+  const std::vector<parked_message> copies{wanting_permit(queue, limit, 2, job), wanting_permit(queue, limit, 2, job)};
+  park(s, copies);
+  const auto held_after_wait_of = [&](const parked_message& copy) {
+    parked_message waiting = waiting_for(waits_in, {steps}, job);
+    waiting.msg.headers = copy.msg.headers;
+    park(s, {waiting});
+    return gate_named(s, limit).held;
+  };
+  EXPECT_EQ(held_after_wait_of(copies[0]), 2u);
+  EXPECT_EQ(held_after_wait_of(copies[0]), 2u) << "the parked message has the same ticket";
+  EXPECT_EQ(held_after_wait_of(copies[1]), 1u);
+  EXPECT_EQ(s.purge(waits_in).first, 1u);
+  EXPECT_EQ(gate_named(s, limit).held, 0u);
+}
+
 TEST_P(gates, a_message_takes_the_permit_whose_rest_ends_first_and_is_parked_until_then) {
   side s(broker());
   const std::string queue = declared(s);

@@ -73,6 +73,7 @@ class random_changes {
       const std::string& limit = pick(limits_);
       const std::uint32_t most = 1 + below(4);
       changes.parked.push_back(wanting_permit(queue, limit, most, new_job()));
+      changes.parked.back().ahead = what % 3 == 0;
       tickets_.push_back({limit, changes.parked.back().ticket});
     } else {
       const auto at = tickets_.begin() + below(std::min<std::size_t>(tickets_.size(), 4));
@@ -94,7 +95,7 @@ texts state_of(side& s, const texts& gates, const texts& queues) {
   texts lines;
   for (const core::gate_info& g : read_gates(s, {gates, {}, {}, {}, 1000, 1000})) {
     lines.push_back(testing::PrintToString(
-        std::tuple(g.gate, g.job, g.owner, g.entries, g.failed, g.sealed, g.most, g.held, g.waiting)));
+        std::tuple(g.gate, g.job, g.owner, g.entries, g.failed, g.sealed, g.most, g.held, g.waiting, g.waiting_since)));
     for (const core::permit_holder& h : g.holders)
       lines.push_back(g.gate + " " + h.ticket + " " + h.job + " " + h.queue);
   }

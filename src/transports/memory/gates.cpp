@@ -5,6 +5,7 @@
 #include <tuple>
 
 #include "codec/child_ends.hpp"
+#include "message/ids.hpp"
 #include "transports/memory/broker.hpp"
 
 namespace leveret::core::memory {
@@ -123,7 +124,7 @@ class gate_change {
   }
 
   void park(parked_message p) {
-    if (is_there(p)) return;
+    if (is_there(p)) return drop(p);
     if (const std::optional<claim> key = claim_of(p.msg); key && key->until != held_until::window) {
       b_.claimed.extend(*key, std::min(p.msg.due, now_ + kUnusedGateStays.count()) + kFinishedGateStays.count());
     }
@@ -144,6 +145,7 @@ class gate_change {
       gate& g = all_.by_name[p.until.gate];
       g.most = p.most;
       g.waiting.insert(number);
+      if (p.ahead) g.ahead.insert(number);
       limits_.insert(p.until.gate);
     }
     all_.parked.emplace(number, parked_job{std::move(p.job), p.since, std::move(p.until), std::move(p.ticket), &q,
@@ -180,6 +182,17 @@ class gate_change {
       const parked_job& p = all_.parked.at(number);
       if (is_parked(p, now_) && p.ticket == holder.ticket && p.until.gate == name) leave(number);
     }
+  }
+
+  /// Gives back the permits that only this copy of a job has.
+  void drop(const parked_message& copy) {
+    const std::optional<permits> held = copy.ticket.empty() ? permits_of(copy.msg) : std::nullopt;
+    if (!held) return;
+    for (const std::uint64_t number : all_with(all_.parked_by_job, copy.job)) {
+      const std::optional<permits> other = permits_of(all_.parked.at(number).place->second->msg);
+      if (other && other->ticket == held->ticket) return;
+    }
+    for (const std::string& name : held->gates) give_back({name, held->ticket});
   }
 
   [[nodiscard]] bool is_there(const parked_message& p) const {
@@ -221,7 +234,8 @@ class gate_change {
       } else if (permits() >= g.most) {
         break;
       }
-      const std::uint64_t number = g.waiting.extract(g.waiting.begin()).value();
+      const std::uint64_t number = *(g.ahead.empty() ? g.waiting : g.ahead).begin();
+      g.end_wait(number);
       const parked_job& p = all_.parked.at(number);
       const unix_ms due = std::max(rests_until, now_);
       g.held[p.ticket] = {{p.ticket, p.job, p.in->name, due}, rests_until};
@@ -245,9 +259,18 @@ class gate_change {
   std::map<std::uint64_t, unix_ms> leaving_;  // the new due times, in the order of parking
 };
 
-gate_info info_of(const std::string& name, const gate& g, std::size_t holders) {
+/// How many messages get a permit before this one.
+std::uint64_t count_before(const gate& g, std::uint64_t number) {
+  const auto later = g.ahead.lower_bound(number);
+  if (g.ahead.count(number) != 0) return static_cast<std::uint64_t>(std::distance(g.ahead.begin(), later));
+  return static_cast<std::uint64_t>(std::distance(g.waiting.begin(), g.waiting.find(number)) +
+                                    std::distance(later, g.ahead.end()));
+}
+
+gate_info info_of(const gates& all, const std::string& name, const gate& g, std::size_t holders) {
   gate_info info{name,     g.job,  g.owner,       g.entries.size(), g.failed,
                  g.sealed, g.most, g.held.size(), g.waiting.size(), {}};
+  if (!g.waiting.empty()) info.waiting_since = time_of(all.parked.at(*g.waiting.begin()).place->second->msg.id);
   if (holders == 0) return info;
   for (const auto& [ticket, permit] : g.held) info.holders.push_back(permit.holder);
   std::stable_sort(info.holders.begin(), info.holders.end(),
@@ -306,7 +329,7 @@ std::vector<gate_info> read_gates(broker& b, const gate_query& query, unix_ms no
   }
   std::vector<gate_info> found;
   for (const std::string& name : names) {
-    if (const gate* const g = find_gate(all, name)) found.push_back(info_of(name, *g, query.holders));
+    if (const gate* const g = find_gate(all, name)) found.push_back(info_of(all, name, *g, query.holders));
   }
   return found;
 }
@@ -343,9 +366,7 @@ message_page browse_parked(broker& b, const queue* in, const browse_query& query
     found.msg = p.place->second->msg;
     found.until = p.until;
     const gate* const g = query.id.empty() ? nullptr : find_gate(all, p.until.gate);
-    if (g != nullptr && g->waiting.count(number) != 0) {
-      found.jobs_before = static_cast<std::uint64_t>(std::distance(g->waiting.begin(), g->waiting.find(number)));
-    }
+    if (g != nullptr && g->waiting.count(number) != 0) found.jobs_before = count_before(*g, number);
   };
   if (query.id.empty()) {
     for (auto at = all.parked.upper_bound(after); at != all.parked.end() && !page.more; ++at)
@@ -371,7 +392,7 @@ void forget_parking(broker& b, stored& s) {
   --p.in->parked;
   all.parked_by_job.erase({p.job, number});
   all.conditions.erase({p.until.gate, number});
-  if (gate* const g = find_gate(all, p.until.gate)) g->waiting.erase(number);
+  if (gate* const g = find_gate(all, p.until.gate)) g->end_wait(number);
 }
 
 const message* unpark(broker& b, const std::string& job, unix_ms time, unix_ms now, touched_queues& touched) {
@@ -380,7 +401,7 @@ const message* unpark(broker& b, const std::string& job, unix_ms time, unix_ms n
   for (const std::uint64_t number : all_with(b.gated.parked_by_job, job)) {
     const parked_job& p = b.gated.parked.at(number);
     if (!is_parked(p, now) || p.since > time) continue;
-    if (gate* const g = find_gate(b.gated, p.until.gate)) g->waiting.erase(number);
+    if (gate* const g = find_gate(b.gated, p.until.gate)) g->end_wait(number);
     if (!p.ticket.empty()) change.check_limit(p.until.gate);
     change.leave(number);
     left = &p.place->second->msg;

@@ -37,6 +37,12 @@ struct gate {
   std::map<std::string, held_permit> held;  // by ticket
   std::multiset<unix_ms> resting;
   std::set<std::uint64_t> waiting;  // for a permit, by their numbers in `gates::parked`
+  std::set<std::uint64_t> ahead;    // some of these
+
+  void end_wait(std::uint64_t number) {
+    waiting.erase(number);
+    ahead.erase(number);
+  }
 };
 
 struct parked_job {

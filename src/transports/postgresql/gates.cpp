@@ -7,6 +7,7 @@
 
 #include "base/faults.hpp"
 #include "message/claim.hpp"
+#include "message/ids.hpp"
 #include "transports/postgresql/client/gate_rows.hpp"
 #include "transports/postgresql/client/message_rows.hpp"
 #include "transports/replayed.hpp"
@@ -89,8 +90,13 @@ void change_gates(requests& server, gate_changes changes, transport::reply<gate_
 void read_gates(requests& server, gate_query query, transport::reply<std::vector<gate_info>> then) {
   server.ask<std::vector<gate_info>>("read what jobs wait for", std::move(then), [q = std::move(query)](session& db) {
     std::vector<gate_info> gates;
-    for (const row& each : db.call("v1_gates", {array(q.names), array(q.jobs), q.prefix, q.after, as_bigint(q.limit),
-                                                as_bigint(q.holders)})) {
+    const array names(q.names);
+    const array jobs(q.jobs);
+    const std::vector<argument> asked{names, jobs, q.prefix, q.after, as_bigint(q.limit), as_bigint(q.holders)};
+    std::optional<rows> newer = db.call_newer("v1_gates_with_oldest", asked);
+    const bool has_oldest = newer.has_value();
+    const rows found = newer ? std::move(*newer) : db.call("v1_gates", asked);
+    for (const row& each : found) {
       if (gates.empty() || gates.back().gate != each.view(0)) {
         gates.push_back({each.text(0),
                          each.text(1),
@@ -101,7 +107,8 @@ void read_gates(requests& server, gate_query query, transport::reply<std::vector
                          static_cast<std::uint32_t>(each.count(6)),
                          each.count(7),
                          each.count(8),
-                         {}});
+                         {},
+                         has_oldest ? time_of(each.view(13)) : 0});
       }
       if (!each.is_null(9))
         gates.back().holders.push_back({each.text(9), each.text(10), each.text(11), each.number(12)});

@@ -29,7 +29,7 @@ void gate_rows::add(const gate_changes& changes, unix_ms now) {
                       std::int64_t{0});
   }
   for (const parked_message& p : changes.parked) {
-    parkings_.add_row(p.job, p.since, p.until.gate, as_bigint(p.until.entries), p.until.from, p.until.to, p.ticket,
+    parkings_.add_row(p.job, p.since, p.until.gate, as_bigint(p.stored_entries()), p.until.from, p.until.to, p.ticket,
                       std::int64_t{p.most}, p.msg.due - now);
     add_message(parked_, 0, p.msg, now);
   }

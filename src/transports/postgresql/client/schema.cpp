@@ -26,6 +26,8 @@ constexpr const char* kSqlFiles[] = {
     ,
 #include "transports/postgresql/sql/parking.sql"
     ,
+#include "transports/postgresql/sql/telling.sql"
+    ,
 #include "transports/postgresql/sql/consuming.sql"
     ,
 #include "transports/postgresql/sql/handing_over.sql"

@@ -44,7 +44,8 @@ BEGIN
   END IF;
   PERFORM lock_gates(c.sealed || c.finished || ARRAY[(o.step[1]).gate, (o.ends[1]).gate] || ARRAY(
     SELECT gate FROM unnest(c.kept) UNION SELECT gate FROM unnest(c.entries)
-    UNION SELECT gate FROM unnest(c.returned) UNION SELECT gate FROM unnest(c.parkings)));
+    UNION SELECT gate FROM unnest(c.returned) UNION SELECT gate FROM unnest(c.parkings)
+    UNION SELECT (unnest(permits_in(headers))).gate FROM unnest(c.parkings, c.parked) WHERE ticket = ''));
 END $$;
 
 CREATE OR REPLACE FUNCTION keep_gates(kept v1_kept_gate[]) RETURNS void LANGUAGE plpgsql AS $$

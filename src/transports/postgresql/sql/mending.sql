@@ -48,7 +48,7 @@ BEGIN
     'delayed (gate, msg) WHERE ticket <> ''''', 'leased (queue, seq) WHERE ordered', 'result (reply, xid, n)',
     'result (id)', 'dead (id)', 'once (expires)', 'gate (expires) WHERE expires IS NOT NULL',
     'gate (job) WHERE job <> ''''', 'gate (owner) WHERE owner <> ''''', 'fact (revision) WHERE value IS NULL',
-    'report (expires)', 'staged (expires)']
+    'report (expires)', 'staged (expires)', 'delayed (gate, entries, msg) WHERE ticket <> '''' AND entries > 0']
   LOOP
     CONTINUE WHEN EXISTS (
       SELECT FROM pg_index WHERE indrelid = split_part(wanted, ' ', 1)::regclass AND NOT indisunique

@@ -39,7 +39,7 @@ BEGIN
   END IF;
 END $$;
 
--- Lets out the oldest messages of a limit's gate while it has permits, and returns the gate's new row.
+-- Lets out the next messages of a limit's gate while it has permits, and returns the gate's new row.
 --
 -- `first_waiting` and `first_rest` are places, as in consuming.sql: the searches begin behind the deleted rows.
 CREATE OR REPLACE FUNCTION hand_out_permits(INOUT g gate, OUT leaving tid[]) LANGUAGE plpgsql AS $$
@@ -50,6 +50,7 @@ DECLARE
   rests bigint;
   first_rest tid;
   m record;
+  first_ahead bigint := g.first_waiting;  -- null when none is left
 BEGIN
   leaving := '{}';
   IF g.waiting > 0 AND g.resting > 0 AND g.held + g.resting > g.most THEN
@@ -58,8 +59,19 @@ BEGIN
     g.resting := greatest(g.most - g.held, 0);
   END IF;
   WHILE g.waiting > 0 AND g.held < g.most AND room > 0 LOOP
-    SELECT ctid, msg, job, queue, ticket INTO STRICT m FROM delayed
-    WHERE gate = g.name AND ticket <> '' AND msg >= g.first_waiting ORDER BY gate, msg LIMIT 1 FOR UPDATE;
+    IF first_ahead IS NOT NULL THEN
+      -- Only the index of these messages has this order, so the planner cannot choose that of all waiting ones.
+      SELECT ctid, msg, job, queue, ticket INTO m FROM delayed
+      WHERE gate = g.name AND ticket <> '' AND entries > 0 AND (entries, msg) >= (1, first_ahead)
+      ORDER BY gate, entries, msg LIMIT 1 FOR UPDATE;
+      first_ahead := m.msg + 1;
+    END IF;
+    IF first_ahead IS NULL THEN
+      SELECT ctid, msg, job, queue, ticket INTO STRICT m FROM delayed
+      WHERE gate = g.name AND ticket <> '' AND msg >= g.first_waiting AND entries + 0 = 0
+      ORDER BY gate, msg LIMIT 1 FOR UPDATE;
+      g.first_waiting := m.msg + 1;
+    END IF;
     rests := 0;
     IF g.resting > 0 THEN
       SELECT ctid, until INTO STRICT first_rest, rests FROM rest
@@ -76,7 +88,6 @@ BEGIN
     VALUES (greatest(rests, now), rests, g.name, m.ticket, m.job, m.queue) ON CONFLICT DO NOTHING;
     g.held := g.held + FOUND::int;
     g.waiting := g.waiting - 1;
-    g.first_waiting := m.msg + 1;
     room := room - 1;
     IF rests <= now THEN
       leaving := leaving || m.ctid;
@@ -171,8 +182,8 @@ BEGIN
       AND NOT EXISTS (SELECT FROM unnest(returned) r WHERE r.gate = its_gate AND r.ticket = its_ticket);
 END $$;
 
--- Returns the messages that leave immediately, and those that wait for permits. Ignores a message whose id is already
--- in its queue.
+-- Returns the messages that leave immediately, and the changes of limits. Ignores a message whose id is already in its
+-- queue.
 CREATE OR REPLACE FUNCTION park(c v1_gate_changes, OUT leaving tid[], OUT waiting v1_limit_change[])
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -219,6 +230,11 @@ BEGIN
       FOR NO KEY UPDATE SKIP LOCKED);
   END LOOP;
   IF EXISTS (SELECT FROM unnest(c.parkings) WHERE ticket = '') THEN
+    -- The permits that only a dropped copy of a job had.
+    waiting := waiting || ARRAY(
+      SELECT held FROM unnest(c.parkings, c.parked) p, unnest(permits_in(CASE p.ticket WHEN '' THEN p.headers END)) held
+      WHERE CASE WHEN EXISTS (SELECT FROM body b WHERE b.id = p.id AND b.queue = p.queue OFFSET 0) THEN false
+            ELSE held <> ALL (permits_of(ARRAY(SELECT d.msg FROM delayed d WHERE d.job = p.parked_job))) END);
     PERFORM wake_queue('!due');
   END IF;
 END $$;
@@ -281,30 +297,32 @@ CREATE OR REPLACE FUNCTION header_field(headers bytea, at int) RETURNS bytea LAN
 RETURN substr(headers, at + 5, get_byte(headers, at) + (get_byte(headers, at + 1) << 8)
                                + (get_byte(headers, at + 2) << 16) + (get_byte(headers, at + 3) << 24));
 
--- The changes that give back the permits of these messages: see kHeaderPermit.
-CREATE OR REPLACE FUNCTION permits_of(msgs bigint[]) RETURNS v1_limit_change[] LANGUAGE plpgsql AS $$
+-- The changes that give back the permits of a message with these headers: see kHeaderPermit.
+CREATE OR REPLACE FUNCTION permits_in(headers bytea) RETURNS v1_limit_change[] LANGUAGE plpgsql STRICT AS $$
 DECLARE
-  wanted CONSTANT bytea := 'x-leveret-permit';
-  stored_headers bytea;
-  at int;
+  at int := 0;
   name bytea;
   value bytea;
   fields bytea[];
   changes v1_limit_change[] := '{}';
 BEGIN
-  FOR stored_headers IN SELECT headers FROM body WHERE msg = ANY (msgs) AND position(wanted IN headers) > 0 LOOP
-    at := 0;
-    WHILE at < length(stored_headers) LOOP
-      name := header_field(stored_headers, at);
-      value := header_field(stored_headers, at + 4 + length(name));
-      at := at + 8 + length(name) + length(value);
-      CONTINUE WHEN name <> wanted;
-      fields := ARRAY(SELECT lines_of(value));
-      FOR i IN 3..cardinality(fields) LOOP
-        changes := changes || (fields[i], fields[1], 0, 0, 0, 0)::v1_limit_change;
-      END LOOP;
+  WHILE at < length(headers) LOOP
+    name := header_field(headers, at);
+    value := header_field(headers, at + 4 + length(name));
+    at := at + 8 + length(name) + length(value);
+    CONTINUE WHEN name <> 'x-leveret-permit';
+    fields := ARRAY(SELECT lines_of(value));
+    FOR i IN 3..cardinality(fields) LOOP
+      changes := changes || (fields[i], fields[1], 0, 0, 0, 0)::v1_limit_change;
     END LOOP;
   END LOOP;
   RETURN changes;
+END $$;
+
+CREATE OR REPLACE FUNCTION permits_of(msgs bigint[]) RETURNS v1_limit_change[] LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN ARRAY(
+    SELECT held FROM body b, unnest(permits_in(b.headers)) held
+    WHERE b.msg = ANY (msgs) AND position('x-leveret-permit'::bytea IN b.headers) > 0);
 END $$;
 -- )sql"

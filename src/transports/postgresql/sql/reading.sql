@@ -153,9 +153,14 @@ BEGIN
   SELECT d.msg, d.bytes, d.gate, d.entries, d.from_key, d.to_key, before.jobs, before.jobs = counted
   FROM (SELECT * FROM delayed WHERE job = its_job OFFSET 0) d, LATERAL (
     SELECT CASE WHEN counts AND d.ticket <> '' THEN (SELECT count(*) FROM (
-      SELECT FROM delayed w WHERE w.gate = d.gate AND w.ticket <> '' AND w.msg < d.msg
-        AND w.msg >= (SELECT first_waiting FROM gate WHERE name = d.gate)
-      ORDER BY w.gate, w.msg LIMIT counted) in_front) END AS jobs OFFSET 0) before
+      (SELECT FROM delayed w WHERE d.entries = 0 AND w.gate = d.gate AND w.ticket <> '' AND w.msg < d.msg
+         AND w.msg >= (SELECT first_waiting FROM gate WHERE name = d.gate)
+       ORDER BY w.gate, w.msg LIMIT counted)
+      UNION ALL
+      (SELECT FROM delayed w WHERE w.gate = d.gate AND w.ticket <> '' AND w.entries > 0
+         AND CASE d.entries WHEN 0 THEN w.msg > d.msg ELSE w.msg < d.msg END
+       ORDER BY w.gate, w.entries, w.msg LIMIT counted)
+      LIMIT counted) in_front) END AS jobs OFFSET 0) before
   WHERE wanted IN ('', d.queue) AND d.msg > after AND d.due > now ORDER BY d.msg LIMIT most;
 END $$;
 
@@ -178,6 +183,22 @@ BEGIN
   ) g LEFT JOIN LATERAL (
     SELECT * FROM permit p WHERE p.gate = g.name AND g.held > 0 ORDER BY p.since, p.ticket LIMIT holders) h ON true
   ORDER BY g.name, h.since, h.ticket;
+END $$;
+
+-- As v1_gates, with the id of the oldest message that waits for a permit.
+CREATE OR REPLACE FUNCTION v1_gates_with_oldest(
+  names bytea[], jobs bytea[], prefix bytea, after bytea, page bigint, holders bigint)
+RETURNS TABLE (
+  name bytea, job bytea, owner bytea, entries bigint, failed bigint, sealed boolean, most bigint, held bigint,
+  waiting bigint, ticket bytea, holder_job bytea, holder_queue text, since bigint, oldest bytea)
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+  RETURN QUERY
+  SELECT g.*, CASE WHEN g.waiting > 0 THEN (SELECT b.id FROM body b WHERE b.msg = (
+    SELECT d.msg FROM delayed d
+    WHERE d.gate = g.name AND d.ticket <> '' AND d.msg >= (SELECT x.first_waiting FROM gate x WHERE x.name = g.name)
+    ORDER BY d.gate, d.msg LIMIT 1)) END
+  FROM v1_gates(names, jobs, prefix, after, page, holders) g;
 END $$;
 
 -- As gate_store::read_entries, with `room` for the bytes of a page. A last row without a key says that there is more.

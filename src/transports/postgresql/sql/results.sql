@@ -154,7 +154,7 @@ BEGIN
 
   WITH gone AS (
     DELETE FROM receipt WHERE ctid = ANY (ARRAY(
-      SELECT ctid FROM receipt WHERE expires <= now ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED))
+      SELECT ctid FROM receipt WHERE expires <= now AND expires <> 1 ORDER BY expires LIMIT step FOR UPDATE SKIP LOCKED))
     RETURNING expires, answer
   )
   SELECT count(*), string_agg(DISTINCT answer, ' ') FILTER (WHERE expires = 0 AND answer NOT LIKE 'priority/%')
@@ -177,6 +177,7 @@ BEGIN
     SELECT ctid FROM (SELECT ctid, time FROM cancelled ORDER BY n LIMIT step) oldest
     WHERE time + month < now AND time + month < least(now, (SELECT stored FROM body ORDER BY msg LIMIT 1))));
   GET DIAGNOSTICS removed = ROW_COUNT;
+  more := let_out_told(step) OR more;
   RETURN clean_gates(now, step) OR more OR removed = step;
 END $$;
 -- )sql"

@@ -8,7 +8,7 @@ CREATE OR REPLACE FUNCTION allow(role name, part text) RETURNS void LANGUAGE plp
 DECLARE
   functions text[] := '{v1_hello, v1_has_queue, v1_glance, v1_stats, v1_browse, v1_find, v1_bodies, v1_dead,
                         v1_dead_by_id, v1_fetch, v1_records, v1_facts, v1_reports, v1_gates, v1_entries, v1_parked,
-                        v1_job_stats, v1_find_message, v1_damage, v1_dead_that_fit,
+                        v1_job_stats, v1_find_message, v1_damage, v1_dead_that_fit, v1_gates_with_oldest,
                         as_text, as_json, as_number, as_time, lines_of, shown_id, main_queue, never_due}';
   each regprocedure;
 BEGIN
@@ -18,7 +18,7 @@ BEGIN
   IF part <> 'reader' THEN
     functions := functions || '{v1_declare, v1_publish, v1_publish_in_transaction, v1_receipt, v1_exchange, v1_results,
                                 v1_keep_results, v1_bodies_by_id, v1_cancel, v1_end_delay, v1_set_facts,
-                                v1_change_gates, v1_end_waiting, send}';
+                                v1_change_gates, v1_end_waiting, v1_tell_in_transaction, send}';
   END IF;
   IF part = 'worker' THEN
     functions := functions || '{v1_join, v1_consume, v1_leave, v1_look, v1_round, v1_cancelled, v1_clean, v1_lead,
@@ -44,7 +44,8 @@ BEGIN
     FROM (VALUES ('v1_job_stats', 'v1_stats'), ('v1_find_message', 'v1_find'), ('v1_end_waiting', 'v1_cancel'),
                  ('v1_erase', 'v1_purge'), ('v1_damage', 'v1_hello'), ('v1_news', 'v1_look'),
                  ('v1_pass_on', 'v1_look'), ('v1_keep_report', 'v1_look'), ('v1_stay_alive', 'v1_look'),
-                 ('v1_dead_that_fit', 'v1_dead'), ('v1_hand_over', 'v1_look')) like_it (added, earlier),
+                 ('v1_dead_that_fit', 'v1_dead'), ('v1_hand_over', 'v1_look'), ('v1_gates_with_oldest', 'v1_gates'),
+                 ('v1_tell_in_transaction', 'v1_change_gates')) like_it (added, earlier),
          pg_proc new, pg_proc old, aclexplode(old.proacl) acl
     WHERE new.oid = ANY (own) AND new.proname = added AND old.oid = ANY (own) AND old.proname = earlier
       AND acl.grantee <> 0
@@ -59,7 +60,8 @@ BEGIN
                    'SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off',
                    f.signature);
     -- A transport has one connection for everything, so it must not wait for an application's open transaction.
-    CONTINUE WHEN f.proname IN ('v1_publish_in_transaction', 'v1_wake_at_commit', 'send', 'announce_priority');
+    CONTINUE WHEN f.proname IN (
+      'v1_publish_in_transaction', 'v1_tell_in_transaction', 'v1_wake_at_commit', 'send', 'announce_priority');
     EXECUTE format('ALTER FUNCTION %s SET lock_timeout = %s', f.signature,
                    CASE WHEN f.proname IN ('v1_publish', 'v1_change_gates') THEN 50
                         WHEN f.proname IN ('v1_cancel', 'v1_purge', 'v1_end_waiting', 'v1_exchange') THEN 100 ELSE 500 END);

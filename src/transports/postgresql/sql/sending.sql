@@ -113,6 +113,8 @@ CREATE OR REPLACE FUNCTION v1_wake_at_commit() RETURNS trigger LANGUAGE plpgsql 
 BEGIN
   IF NEW.expires = 0 AND NOT starts_with(NEW.answer, 'priority/') THEN
     PERFORM wake_queues(string_to_array(NEW.answer, ' '));
+  ELSIF NEW.expires = 1 THEN
+    PERFORM let_out_at_commit(decode(NEW.answer, 'hex'));
   END IF;
   RETURN NULL;
 END $$;

@@ -58,7 +58,8 @@ BEGIN
   CREATE INDEX ON ready (xid);
   CREATE INDEX ON ready (msg) WHERE msg <> seq;
   -- The columns behind `parked` are set only if that is true. `ticket` is empty while the message waits for its
-  -- condition, names it while it waits for a permit, and is null when it has one.
+  -- condition, names it while it waits for a permit, and is null when it has one. With a name, `entries` is 1 if the
+  -- message is ahead.
   CREATE TABLE delayed (
     due bigint, msg bigint, jobs bigint NOT NULL, bytes bigint NOT NULL,
     xid xid8 NOT NULL DEFAULT pg_current_xact_id(), queue text COLLATE "C" NOT NULL,
@@ -186,4 +187,10 @@ BEGIN
     ALTER TABLE staged ALTER message SET COMPRESSION lz4;
   END IF;
 END new_tables;
+
+-- A schema of an earlier release lacks this index. IF NOT EXISTS would lock the table each time.
+IF NOT EXISTS (SELECT FROM pg_index WHERE indrelid = 'delayed'::regclass
+               AND strpos(replace(pg_get_indexdef(indexrelid), '"', ''), '(gate, entries, msg)') > 0) THEN
+  CREATE INDEX ON delayed (gate, entries, msg) WHERE ticket <> '' AND entries > 0;
+END IF;
 -- )sql"

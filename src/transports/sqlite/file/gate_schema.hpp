@@ -6,7 +6,8 @@
 ///     entry         n; by gate and key
 ///     permit        n; held ones by gate and ticket; resting ones have no ticket, and are in order of `rests_until`
 ///     parked        msg, which is also the order of parking. A row counts only while `due` is ahead and `delayed` has
-///                   the message. So delayed messages become due without a look at this table
+///                   the message. So delayed messages become due without a look at this table. With a ticket,
+///                   `entries` is 1 if the message is ahead; older programs let it out in the order of parking
 ///     parked_count  queue: its rows of `parked`
 ///     staged        n; by group and number
 ///
@@ -61,6 +62,9 @@ CREATE TABLE staged(
   jobs INTEGER NOT NULL, headers BLOB NOT NULL, data BLOB NOT NULL, UNIQUE(of_group, number)) STRICT;
 CREATE INDEX staged_by_expires ON staged(expires);
 )";
+/// Files of earlier releases have the tables without it.
+inline constexpr const char* kAheadIndex =
+    "CREATE INDEX IF NOT EXISTS parked_ahead ON parked(gate, due, entries) WHERE entries = 1 AND ticket <> ''";
 inline constexpr const char* kHasGates = "SELECT 1 FROM sqlite_schema WHERE name = 'gate'";
 
 inline constexpr const char* kGate = LEVERET_GATES "WHERE name = ?1";
@@ -105,8 +109,15 @@ inline constexpr const char* kParkedJob = LEVERET_PARKED "WHERE p.job = ?1 ORDER
 inline constexpr const char* kParkedAt = LEVERET_PARKED "WHERE p.gate = ?1 AND p.due > ?2 AND p.ticket = ''";
 inline constexpr const char* kOldestWaiting =
     LEVERET_PARKED "WHERE p.gate = ?1 AND p.due = " LEVERET_NEVER " AND p.ticket <> '' ORDER BY p.msg LIMIT 1";
-inline constexpr const char* kWaitingBefore =
-    "SELECT 1 FROM parked WHERE gate = ?1 AND due = " LEVERET_NEVER " AND msg < ?2 LIMIT ?3";
+inline constexpr const char* kOldestAhead = LEVERET_PARKED
+    "WHERE p.gate = ?1 AND p.due = " LEVERET_NEVER " AND p.entries = 1 AND p.ticket <> '' ORDER BY p.msg LIMIT 1";
+inline constexpr const char* kOldestWaitingId =
+    "SELECT b.id FROM parked p CROSS JOIN body b ON b.msg = p.msg WHERE p.gate = ?1 AND p.due = " LEVERET_NEVER
+    " ORDER BY p.msg LIMIT 1";
+inline constexpr const char* kWaitingBetween =
+    "SELECT 1 FROM parked WHERE gate = ?1 AND due = " LEVERET_NEVER " AND msg > ?2 AND msg < ?3";
+inline constexpr const char* kAheadBetween = "SELECT 1 FROM parked WHERE gate = ?1 AND due = " LEVERET_NEVER
+                                             " AND entries = 1 AND ticket <> '' AND msg > ?2 AND msg < ?3";
 inline constexpr const char* kIsParked = "SELECT 1 FROM parked WHERE msg = ?1 AND due > ?2";
 inline constexpr const char* kStaleParked = "SELECT msg, queue FROM parked WHERE due <= ?1 AND due < " LEVERET_NEVER;
 inline constexpr const char* kSetParkedDue = "UPDATE parked SET due = ?2 WHERE msg = ?1";

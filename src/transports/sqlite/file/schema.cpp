@@ -171,7 +171,10 @@ constexpr named_sql kHot[] = {
     {"parked job", sql::kParkedJob},
     {"parked at", sql::kParkedAt},
     {"oldest waiting", sql::kOldestWaiting},
-    {"waiting before", sql::kWaitingBefore},
+    {"oldest ahead", sql::kOldestAhead},
+    {"oldest waiting id", sql::kOldestWaitingId},
+    {"waiting between", sql::kWaitingBetween},
+    {"ahead between", sql::kAheadBetween},
     {"is parked", sql::kIsParked},
     {"stale parked", sql::kStaleParked},
     {"set parked due", sql::kSetParkedDue},
@@ -338,6 +341,7 @@ std::vector<std::pair<std::string, std::string>> query_plans(const std::string& 
   prepare_file(at);
   connection db = open_database(at, 5000);
   db.execute(sql::kGateSchema);
+  db.execute(sql::kAheadIndex);
   std::vector<std::pair<std::string, std::string>> out;
   for (const named_sql& one : kHot) {
     statement s(db, (std::string("EXPLAIN QUERY PLAN ") + one.text).c_str());

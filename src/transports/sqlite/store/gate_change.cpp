@@ -122,7 +122,7 @@ class gate_store::gate_change {
   }
 
   void park(const parked_message& one) {
-    if (is_there(one)) return;
+    if (is_there(one)) return drop(one);
     const message& m = one.msg;
     parked_row p{s_.next_seq(),
                  s_.declare(m.queue),
@@ -144,8 +144,8 @@ class gate_store::gate_change {
     }
     s_.add_delayed(p.due, p.msg, p.queue, p.jobs, p.bytes);
     prepared(sql::kAddParked)
-        .run(p.msg, p.queue, p.due, p.job, p.since, blob_view{p.until.gate}, static_cast<std::int64_t>(p.until.entries),
-             blob_view{p.until.from}, blob_view{p.until.to}, p.ticket);
+        .run(p.msg, p.queue, p.due, p.job, p.since, blob_view{p.until.gate},
+             static_cast<std::int64_t>(one.stored_entries()), blob_view{p.until.from}, blob_view{p.until.to}, p.ticket);
     ++parked_[p.queue];
     ++all_.added_;
     if (p.ticket.empty()) return;
@@ -227,6 +227,17 @@ class gate_store::gate_change {
     if (until.entries > 0 && static_cast<std::uint64_t>(g->entries) >= until.entries) return true;
     return until.from < until.to &&
            prepared(sql::kHasEntry).query(g->key, blob_view{until.from}, blob_view{until.to}).next();
+  }
+
+  /// Gives back the permits that only this copy of a job has.
+  void drop(const parked_message& copy) {
+    const std::optional<permits> held = copy.ticket.empty() ? permits_of(copy.msg) : std::nullopt;
+    if (!held) return;
+    for (const std::int64_t msg : all_.parked_of_job(copy.job)) {
+      const std::optional<permits> other = permits_of(s_.read_bodies({lease{msg}}).front());
+      if (other && other->ticket == held->ticket) return;
+    }
+    give_back(std::vector<permits>{*held});
   }
 
   bool is_there(const parked_message& one) {
@@ -320,7 +331,8 @@ class gate_store::gate_change {
 
   void hand_out_permits(gate_row& g) {
     while (g.waiting > 0 && (g.resting > 0 || g.held < g.most)) {
-      std::vector<parked_row> oldest = all_of(prepared(sql::kOldestWaiting).query(blob_view{g.name}));
+      std::vector<parked_row> oldest = all_of(prepared(sql::kOldestAhead).query(blob_view{g.name}));
+      if (oldest.empty()) oldest = all_of(prepared(sql::kOldestWaiting).query(blob_view{g.name}));
       if (oldest.empty()) {
         g.waiting = 0;
       } else if (!oldest.front().is_delayed) {

@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "message/ids.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
 #include "transports/sqlite/file/schema.hpp"
 #include "transports/sqlite/store/store.hpp"
@@ -69,6 +70,7 @@ std::int64_t gate_store::cost_of(std::size_t bytes) { return static_cast<std::in
 
 void gate_store::end_transaction(bool rolled_back) noexcept {
   exist_ = exist_ && !rolled_back;
+  created_ = created_ && !rolled_back;
   looked_ = false;
   added_ = 0;
 }
@@ -81,9 +83,10 @@ bool gate_store::exist() {
 }
 
 void gate_store::create_tables() {
-  if (exist()) return;
-  s_.db_.execute(sql::kGateSchema);
-  exist_ = true;
+  if (created_) return;
+  if (!exist()) s_.db_.execute(sql::kGateSchema);
+  s_.db_.execute(sql::kAheadIndex);
+  exist_ = created_ = true;
 }
 
 statement& gate_store::prepared(const char* text) { return prepared_.try_emplace(text, s_.db_, text).first->second; }
@@ -119,6 +122,10 @@ std::vector<gate_info> gate_store::read(const gate_query& query) {
   const auto holders = static_cast<std::int64_t>(std::min<std::size_t>(query.holders, INT64_MAX));
   for (const auto& [name, g] : found) {
     gate_info& info = all.emplace_back(info_of(g));
+    if (g.waiting > 0) {
+      if (rows r = prepared(sql::kOldestWaitingId).query(blob_view{name}); r.next())
+        info.waiting_since = time_of(r.text(0));
+    }
     if (holders == 0 || g.held == 0) continue;
     for (rows r = prepared(sql::kPermitHolders).query(g.key, holders); r.next();) {
       info.holders.push_back({std::string(r.text(0)), std::string(r.text(1)), std::string(r.text(2)), r.integer(3)});
@@ -166,9 +173,14 @@ message_page gate_store::browse(const browse_query& query, std::optional<std::in
     found.msg.queue = queue_name(p.queue);
     found.until = p.until;
     if (query.id.empty() || !query.counts || !p.waits_for_permit()) continue;
-    rows before = prepared(sql::kWaitingBefore).query(blob_view{p.until.gate}, p.msg, kMaxWaitingCounted + 1);
     std::int64_t count = 0;
-    while (before.next()) ++count;
+    const auto add = [&](const char* select, std::int64_t low, std::int64_t high) {
+      rows between = prepared(select).query(blob_view{p.until.gate}, low, high);
+      while (count <= kMaxWaitingCounted && between.next()) ++count;
+    };
+    const bool is_ahead = p.until.entries == 1;
+    add(is_ahead ? sql::kAheadBetween : sql::kWaitingBetween, 0, p.msg);
+    if (!is_ahead) add(sql::kAheadBetween, p.msg, INT64_MAX);
     found.jobs_before = static_cast<std::uint64_t>(std::min(count, kMaxWaitingCounted));
     found.more_before = count > kMaxWaitingCounted;
   }

@@ -112,6 +112,7 @@ class gate_store {
   store& s_;
   std::unordered_map<const char*, statement> prepared_;
   bool exist_ = false;
+  bool created_ = false;    // all tables and indexes
   bool looked_ = false;     // for the tables, in the running transaction
   std::int64_t added_ = 0;  // by the running transaction: rows, and pages of large ones
 };

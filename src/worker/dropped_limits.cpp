@@ -1,0 +1,63 @@
+#include "worker/dropped_limits.hpp"
+
+#include <algorithm>
+#include <chrono>
+#include <utility>
+
+#include "message/queue_names.hpp"
+
+namespace leveret::core {
+namespace {
+
+constexpr std::chrono::minutes kLookForDroppedLimits{1};
+/// Of each key. Further permits hold up no job once the limit is lifted, and return when their jobs run.
+constexpr std::size_t kPermitsFreed = 1000;
+
+/// A name behind those of all keys of a gate's limit.
+std::string behind_limit(const std::string& gate) { return gate.substr(0, gate.rfind('\t')) + '\n'; }
+
+}  // namespace
+
+void dropped_limits::follow() {
+  if (!stopped_) look([this] { events_.after(kLookForDroppedLimits, [this] { follow(); }); });
+}
+
+void dropped_limits::look(const std::function<void()>& then) {
+  const auto has_had_limits = [this](const std::string& queue) {
+    return facts_.has_fact(std::string(kPriorityFact) + permit_queue(queue));
+  };
+  const bool has_store = broker_.gates() != nullptr && broker_.index() != nullptr;
+  if (!has_store || std::none_of(queues_.begin(), queues_.end(), has_had_limits)) return then();
+  look_behind({}, then);
+}
+
+void dropped_limits::look_behind(const std::string& name, const std::function<void()>& then) {
+  if (stopped_) return then();
+  const auto on_gate = [this, then](const std::vector<gate_info>& found, const maybe_failure&) {
+    found.empty() || stopped_ ? then() : check(found.front(), then);
+  };
+  broker_.gates()->read_gates({{}, {}, "limit ", name, 1, kPermitsFreed}, on_gate);
+}
+
+// The limit may be another application's. Only the task of a job with its permit tells.
+void dropped_limits::check(const gate_info& gate, const std::function<void()>& then) {
+  if (!lasts_until_end(gate.gate) || limits_.declares(gate.gate)) return look_behind(behind_limit(gate.gate), then);
+  if (gate.holders.empty()) return look_behind(gate.gate, then);
+  const permit_holder& oldest = gate.holders.front();
+  if (std::find(queues_.begin(), queues_.end(), base_queue(oldest.queue)) == queues_.end()) {
+    return look_behind(behind_limit(gate.gate), then);
+  }
+  const auto on_message = [this, gate, then](const message_page& parked, const maybe_failure&) {
+    if (parked.entries.empty() || stopped_) return look_behind(gate.gate, then);  // it lifts the limit when it runs
+    if (limits_.task_of(parked.entries.front().msg, returner_) == nullptr) {
+      return look_behind(behind_limit(gate.gate), then);
+    }
+    gate_changes lifted;
+    for (const permit_holder& each : gate.holders) lifted.returned.push_back({gate.gate, each.ticket, kNoLimit});
+    broker_.gates()->change_gates(std::move(lifted),
+                                  [this, name = gate.gate, then](const auto&...) { look_behind(name, then); });
+  };
+  broker_.index()->browse({{}, message_state::parked, oldest.job, {}, 1, false}, on_message);
+}
+
+}  // namespace leveret::core

@@ -1,0 +1,41 @@
+/// Lifts the limits with `until_end` that a deployment has removed. Any other limit is lifted when a job with its
+/// permit runs, but these jobs may be parked for years. Used on the loop only.
+#pragma once
+
+#include <functional>
+#include <string>
+#include <vector>
+
+#include "transports/transport.hpp"
+#include "worker/limits.hpp"
+#include "worker/pauses.hpp"
+
+namespace leveret::core {
+
+class dropped_limits {
+ public:
+  /// `queues` are those of the worker. All arguments must outlive this object.
+  dropped_limits(transport& broker, loop& events, const pauses& facts, const std::vector<std::string>& queues,
+                 const registry& tasks, const std::string& default_task)
+      : broker_(broker), events_(events), facts_(facts), queues_(queues), limits_(&tasks, default_task) {}
+
+  /// Looks now, and then from time to time, because workers that still have a limit set it again.
+  void follow();
+  /// Asks the store nothing unless a job of these queues has had a limit. What fails is left to the next look.
+  void look(const std::function<void()>& then);
+  void stop() noexcept { stopped_ = true; }
+
+ private:
+  void look_behind(const std::string& name, const std::function<void()>& then);
+  void check(const gate_info& gate, const std::function<void()>& then);
+
+  transport& broker_;
+  loop& events_;
+  const pauses& facts_;
+  const std::vector<std::string>& queues_;
+  const task_limits limits_;
+  line_returner returner_{};
+  bool stopped_ = false;
+};
+
+}  // namespace leveret::core
