@@ -39,6 +39,14 @@ groups:
           summary: "Jobs of {{ $labels.queue }} wait for {{ $value | humanizeDuration }}"
           description: "`leveret jobs why ID` says why a job waits. Often more workers help."
 
+      - alert: LeveretLimitBacklog
+        expr: max by (limit) (leveret_limit_oldest_seconds) > 900
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Jobs have waited for the limit {{ $labels.limit }} for {{ $value | humanizeDuration }}"
+          description: "`leveret limits --parked` shows the keys, and the jobs that have their permits."
+
       - alert: LeveretQueueStuck
         expr: >-
           max by (queue) (leveret_queue_stalled_seconds) > 300

@@ -7,21 +7,35 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from leveret._admin.brokers import abilities
 from leveret._admin.search import Search
 from leveret._base.clock import now
-from leveret._base.job_ids import shown_id
+from leveret._base.job_ids import made_at, shown_id
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from leveret._core import Client
-    from leveret._structs import Gate
+    from leveret._structs import Gate, Holder
 
-__all__ = ["LIMIT", "Key", "LeftOut", "LimitInfo", "Permit", "all_limits", "find_limits", "key_at", "keys", "span"]
+__all__ = [
+    "LIMIT",
+    "Key",
+    "LeftOut",
+    "LimitInfo",
+    "Permit",
+    "all_limits",
+    "find_limits",
+    "key_at",
+    "keys",
+    "longest_waits",
+    "span",
+]
 
 LIMIT = "limit "
 """The names of the gates of limits begin with this."""
 
 _PAGE = 1000
 _NO_LIMIT = 2**32 - 1
+_UNTIL_END = "00"
+"""In place of the span, in the name of a gate."""
 _HOLDERS = 3
 """The permits that a list shows of each key."""
 
@@ -62,11 +76,20 @@ class Key(NamedTuple):
 
     info: LimitInfo
     permits: list[Permit]
+    until: str | None = None
+    """As for `at_most`."""
+    waiting_since: int | None = None
+    """When its oldest parked job began to wait for it. None if no job is parked, or the store cannot tell."""
+
+    @property
+    def waited(self) -> float:
+        """The seconds since then, or 0."""
+        return max(0, now() - self.waiting_since) / 1000 if self.waiting_since else 0.0
 
     def as_json(self) -> dict[str, Any]:
         """Return it as `leveret limits --json` prints it."""
         oldest = [{"job": shown_id(permit.job), "since": permit.since} for permit in self.permits]
-        return {**self.info._asdict(), "oldest": oldest}
+        return {**self.info._asdict(), "until": self.until, "oldest": oldest, "waiting_since": self.waiting_since}
 
 
 class LeftOut(NamedTuple):
@@ -97,7 +120,15 @@ def keys(client: Client, name: str | None = None, key: str | None = None, holder
 
 def all_limits(client: Client, name: str | None) -> Iterator[LimitInfo]:
     """Yield the keys that have running or waiting jobs."""
-    return (info for info, _ in keys(client, name) if info.running or info.waiting)
+    return (info for info, *_ in keys(client, name) if info.running or info.waiting)
+
+
+def longest_waits(client: Client) -> dict[str, float]:
+    """Return by the name of each limit in use how many seconds its oldest parked job has waited, over all keys."""
+    longest: dict[str, float] = {}
+    for key in keys(client):
+        longest[key.info.name] = max(longest.get(key.info.name, 0.0), key.waited)
+    return longest
 
 
 def find_limits(  # noqa: PLR0913 - each is named at the call
@@ -153,7 +184,8 @@ def _keys(client: Client, limit: str, key: str | None, holders: int, page: int) 
 
 def _read(client: Client, gate: Gate) -> Key:
     name, per, by, key = gate.name.removeprefix(LIMIT).rsplit("\t", 3)
-    planned = _planned(client, gate.name, gate.held, [each.since for each in gate.holders]) if int(per) else 0
+    planned, first = _planned(client, gate) if int(per) else (0, None)
+    since = (_parked_since(client, first) if first else 0) or gate.waiting_since
     info = LimitInfo(
         name,
         None if gate.most == _NO_LIMIT else gate.most,
@@ -163,12 +195,20 @@ def _read(client: Client, gate: Gate) -> Key:
         gate.held - planned,
         gate.waiting + planned,
     )
-    return Key(info, [Permit(gate.name, *holder) for holder in gate.holders])
+    permits = [Permit(gate.name, *holder) for holder in gate.holders]
+    return Key(info, permits, "end" if per == _UNTIL_END else None, since or None)
 
 
-def _planned(client: Client, gate: str, held: int, oldest: list[int]) -> int:
-    """Return how many permits of a rate begin later. `oldest` has the times of the first ones."""
-    at = now()
-    if len(oldest) < held and max(oldest, default=0) <= at:
-        oldest = [holder.since for each in client.read_gates([gate], holders=held) for holder in each.holders]
-    return held - sum(since <= at for since in oldest)
+def _planned(client: Client, gate: Gate) -> tuple[int, Holder | None]:
+    """Return how many permits of a rate begin later, and the first of them."""
+    at, holders = now(), gate.holders
+    if len(holders) < gate.held and all(each.since <= at for each in holders):
+        holders = [holder for each in client.read_gates([gate.name], holders=gate.held) for holder in each.holders]
+    later = [each for each in holders if each.since > at]
+    return gate.held - (len(holders) - len(later)), next(iter(later), None)
+
+
+def _parked_since(client: Client, holder: Holder) -> int:
+    """Return when a job was parked, which is when its message got its id. 0 if it is not parked any more."""
+    found, _ = client.browse("", "parked", holder.job, "", 1, counts=False)
+    return made_at(found[0]["id"]) if found else 0

@@ -39,7 +39,7 @@ def uses_gates(client: Client) -> bool:
 
 def permits(client: Client, name: str | None = None, key: str | None = None) -> Iterator[tuple[LimitInfo, Permit]]:
     """Yield the permits that jobs have: of all limits, or only of those with a name or of one key."""
-    return ((info, permit) for info, held in keys(client, name, key, _ALL) for permit in held)
+    return ((info, permit) for info, held, *_ in keys(client, name, key, _ALL) for permit in held)
 
 
 def is_lost(client: Client, permit: Permit) -> bool:

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any, Protocol, overload
 
-__all__ = ["Ids", "in_url", "is_made", "shown_id", "split_id", "uuid_as_text", "with_slash"]
+__all__ = ["Ids", "in_url", "is_made", "made_at", "shown_id", "split_id", "uuid_as_text", "with_slash"]
 
 _MOST_LINES = 1_048_576
 """Of a message."""
@@ -26,6 +26,11 @@ _CHOSEN = re.compile(r"[^\x00-\x20\x7f/\"\\]{1,250}")
 def is_made(message: str) -> bool:
     """Tell whether Leveret made a message's id. Otherwise an application or another program chose it."""
     return _MADE.match(message) is not None
+
+
+def made_at(message: str) -> int:
+    """Return when Leveret made a message's id, in milliseconds since 1970. 0 for other ids."""
+    return int(message[:8] + message[9:13], 16) if is_made(message) else 0
 
 
 def shown_id(job: str) -> str:

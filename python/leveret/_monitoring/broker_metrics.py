@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import threading
 import time
+from contextlib import suppress
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -141,6 +142,7 @@ class Reader:
         Raises:
             leveret.Error: If the broker does not answer.
         """
+        from leveret._admin.limits import longest_waits
         from leveret._admin.queue_totals import QueueTotal, with_busy_readers
 
         live = workers(self._client)
@@ -173,6 +175,10 @@ class Reader:
         consumers = series(lambda row: row.consumers)
         late = [("", {"schedule": name}, seconds) for name, seconds in self._schedules.seconds().items()]
         failing = [("", {"application": name}, 1) for name in self._schedules.known.troubles]
+        limits: list[tuple[Any, ...]] = []
+        with suppress(Error):  # RabbitMQ's queues have their metrics also while its store is down
+            if any(row.parked for row in found):
+                limits = [("", {"limit": name}, seconds) for name, seconds in longest_waits(self._client).items()]
         return [
             ("leveret_queue_messages", "gauge", "Messages of a queue. One has one job or many.", messages),
             ("leveret_queue_jobs", "gauge", "Jobs of a queue.", jobs),
@@ -181,6 +187,7 @@ class Reader:
             ("leveret_queue_stalled_seconds", "gauge", "How long jobs have waited while none started.", stalled),
             ("leveret_longest_running_seconds", "gauge", "How long the oldest running job has run.", running),
             ("leveret_queue_oldest_seconds", "gauge", "How long the oldest job has waited.", oldest),
+            ("leveret_limit_oldest_seconds", "gauge", "How long the oldest job has waited for a limit.", limits),
             ("leveret_queue_paused", "gauge", "1 while a queue is paused.", paused),
             ("leveret_queue_consumers", "gauge", "Workers that take from a queue.", consumers),
             ("leveret_workers", "gauge", "Workers that live.", [("", {}, len(live))]),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from leveret._base.durations import milliseconds, seconds, seconds_of
 
@@ -31,6 +31,8 @@ class Limit(NamedTuple):
     """The header for each of whose values the limit holds."""
     name: str | None = None
     """Tasks that give the same name share the limit."""
+    until: Literal["end"] | None = None
+    """With `"end"`, a job keeps its permit through waits and retries."""
 
     def __repr__(self) -> str:
         """Return the call that makes it."""
@@ -38,7 +40,7 @@ class Limit(NamedTuple):
         return f"at_most({self.most}{''.join(given)})"
 
 
-def at_most(
+def at_most(  # noqa: PLR0913 - each is named at the call
     n: int,
     /,
     *,
@@ -46,6 +48,7 @@ def at_most(
     key: str | None = None,
     header: str | None = None,
     name: str | None = None,
+    until: Literal["end"] | None = None,
 ) -> Limit:
     """Return a limit for `@app.task(limit=…)`. It holds over all workers, and a job that waits for it has no thread.
 
@@ -59,7 +62,8 @@ def at_most(
     A new `n` applies as soon as a new worker parks or finishes a job of that key. Existing permits stay as they are. If
     you remove a limit, or change its `per`, `key` or `name`, parked jobs go on when the next one of their key has run
     on a new worker. That may take as long as the old `per`: `leveret limits release --name NAME` lets them go now.
-    While you deploy a new limit, an old worker lets all jobs of a key go.
+    While you deploy a new limit, an old worker lets all jobs of a key go. A limit with `until` is another one than the
+    same without it. If you remove it, new workers free its permits within a minute, also those of parked jobs.
 
     Example:
         >>> at_most(2, key="customer")
@@ -72,10 +76,12 @@ def at_most(
         per: Seconds, a timedelta, or a text like `"1m"`. At most 366 days.
         key: The name of a parameter. The limit then holds for each of its values, and the values take turns.
         header: The name of a header, instead of `key`. Jobs without it share one limit.
-        name: Tasks that give the same name and `per` share one limit. By default it is the task's name.
+        name: Tasks that give the same name, `per` and `until` share one limit. By default it is the task's name.
+        until: With `"end"`, a job keeps its permit while it waits for children, a value, a time or a retry. So `n`
+            limits the jobs that have begun and not finished.
 
     Raises:
-        TypeError, ValueError: If a value is invalid, or both `key` and `header` are given.
+        TypeError, ValueError: If a value is invalid, or both `key` and `header` are given, or `per` and `until`.
     """
     try:
         limit = Limit(_number(n), _span(per), _word(key, "key"), _word(header, "header"), _word(name, "name"))
@@ -83,7 +89,11 @@ def at_most(
         raise type(error)(f"cannot make a limit: {error}") from None
     if key is not None and header is not None:
         raise ValueError("cannot make a limit: it has both key= and header=; give two limits, or leave out one")
-    return limit
+    if until not in (None, "end"):
+        raise ValueError(f'cannot make a limit: until must be "end" or None, not {until!r}')
+    if until is not None and per is not None:
+        raise ValueError("cannot make a limit: a rate counts starts, so it cannot have until=; give two limits")
+    return limit._replace(until=until)
 
 
 def _number(n: object) -> int:
@@ -125,7 +135,7 @@ def checked_limits(value: Any, name: str) -> tuple[Limit, ...]:
         if not isinstance(each, Limit):
             raise TypeError(f"{name} must be at_most(2) or at_most(100, per=60), or a list of them, not {each!r}")
         by = each.key or each.header
-        same = (each.name, each.per, by if each.name is None else by is None)
+        same = (each.name, each.per, each.until, by if each.name is None else by is None)
         if same in seen:
             raise ValueError(f"it has the limit {each!r} twice; leave out one, or give them different names")
         seen.add(same)
@@ -138,6 +148,7 @@ def described_limits(limits: tuple[Limit, ...], function: Callable[..., Any]) ->
     for limit in limits:
         per_ms = None if limit.per is None else milliseconds(limit.per, "per")
         given = {"most": limit.most, "per_ms": per_ms, "key": limit.key, "header": limit.header, "name": limit.name}
+        given["until"] = limit.until
         if limit.key is not None:
             given.update(_parameter(function, limit.key))
         described.append({name: value for name, value in given.items() if value is not None})

@@ -26,6 +26,7 @@ from leveret._structs import Gate
 from leveret._types.objects import MOST_CLASSES
 from leveret._types.signature import is_hashable
 from leveret._workflows.child_ends import each_child, read_copy, read_ends, read_few, write_copy
+from leveret._workflows.child_limits import SharedLimit, inherited_headers, shared_limits
 from leveret._workflows.waiting import final
 from leveret._workflows.waits import deadline, timeout_of
 
@@ -103,16 +104,20 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
     sender = _core.ChildSender(client, steps.id, steps.gate, steps.since)
     children = 0
     last = spec = only = None
+    shared: list[SharedLimit] = []
     for job in jobs:
         task = getattr(job, "sender", None)
         if task is None or task is not last or spec is None:
             last, spec = task, _spec_of_child(steps, name, job, carrying)
+            shared = shared_limits(steps, spec)
         try:
             one = spec.prepared(job.positional, job.keywords)
             line = one.line()
         except (TypeError, ValueError) as error:
             error.add_note(f'It is child {children} of "{name}", counted from 0. No child was sent.')
             raise
+        for limit in shared:
+            limit.check(name, one)
         sender.add(spec.name, line, one.envelope)
         only = None if children else (one.envelope.queue, spec.name)
         children += 1
@@ -123,6 +128,11 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
         sender.keep(*copy)
     steps.version.store()
     status, detail = sender.finish(STEP + name, msgspec.json.encode(kept))
+    _check_opening(steps, name, status, detail)
+    return kept if status == "opened" else read_step(detail)
+
+
+def _check_opening(steps: Steps, name: str, status: str, detail: bytes) -> None:
     if status == "cancelled":
         raise steps.cancellation()
     if status == "id_taken":
@@ -135,7 +145,6 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
             f'cannot start the children "{name}" of "{steps.job.task}": the store has dropped the first ones, which it '
             "keeps for a day; none was sent; make the iterable faster"
         )
-    return kept if status == "opened" else read_step(detail)
 
 
 def _take_copies(steps: Steps) -> Iterable[tuple[str, bytes]]:
@@ -149,6 +158,8 @@ def _spec_of_child(steps: Steps, name: str, job: Any, carrying: Callable[[Any], 
     if task is None:
         why = f"each child must be task.args(…), not {type(job).__name__}"
         raise steps.refusal("start", name, why, TypeError)
+    if inherited := inherited_headers(steps, task._spec):  # noqa: SLF001 - as below
+        task = task.options(headers=inherited)
     spec = (task if carrying is None else carrying(task))._spec  # noqa: SLF001 - `spec_of` would close a circle of imports
     connection, settings = (spec.route or spec.find_route()).connection, spec.settings
     why = ""

@@ -45,7 +45,8 @@ def command(
 ) -> None:
     """Show how many jobs run and are parked under each limit, for each of its keys.
 
-    `running` counts the jobs that run, or are about to. A key appears only while it has running or parked jobs.
+    `running` counts the jobs that run, or are about to; for a limit until the end, all that have begun. `oldest` is
+    how long the oldest parked job has waited for the limit. A key appears only while it has running or parked jobs.
     """
     if ctx.invoked_subcommand is not None:
         # Otherwise a filter or a URL in front of `release` would be ignored.
@@ -59,7 +60,7 @@ def command(
         _common.emit({"url": _common.shown_url(url), "limits": limits, "left_out": cut})
         return
     if found:
-        header = ["limit", "at most", "by", "key", "running", "parked", "job", "its permit begins"]
+        header = ["limit", "at most", "by", "key", "running", "parked", "oldest", "job", "its permit begins"]
         _common.print_table(header, [_row(each) for each in found], title=broker.where())
     else:
         which = "such a limit" if names or key else "a limit"
@@ -76,7 +77,8 @@ def command(
 def _row(key: Key) -> list[Any]:
     info = key.info
     most = "-" if info.most is None else f"{info.most:,}" + (f" in {span(info.per)}" if info.per else "")
-    row = [info.name, most, info.by, info.key, info.running, info.waiting]
+    waited = duration(key.waited) if key.waiting_since else None
+    row = [info.name, most + " until end" * bool(key.until), info.by, info.key, info.running, info.waiting, waited]
     if not key.permits:
         return [*row, None, None]
     oldest = key.permits[0]

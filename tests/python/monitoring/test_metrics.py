@@ -68,10 +68,12 @@ def test_a_comment_stands_where_the_format_has_comments() -> None:
 def test_each_metric_of_the_board_and_of_the_alerts_exists() -> None:
     app = leveret.App("memory://metrics")
 
-    @app.task
+    @app.task(limit=leveret.at_most(1, per="1d"))
     def work() -> None: ...
 
     with app:
+        work.send_many([(), ()])
+        app.worker().run_until_idle()
         app.schedules.add("nightly", leveret.cron("@daily"), work.args())
         work.send()
         families = [Family(*row) for row in Reader(connection_of(app).client()).read([])]

@@ -52,6 +52,10 @@ def held() -> None: ...
 @app.task(queue="nobody")
 def unread() -> None: ...
 """
+LIMITED = """
+@app.task(queue="busy", limit=leveret.at_most(1, per="1d"))
+def daily() -> None: ...
+"""
 
 
 def unread() -> None: ...
@@ -86,7 +90,8 @@ def assert_firing(folder: Path, before: dict[str, float], after: dict[str, float
 @pytest.mark.parametrize("kind", ["sqlite", "postgresql", "rabbitmq"])
 def test_each_alert_fires_and_none_for_a_paused_queue(kind: str, url_on, request, tmp_path: Path) -> None:
     url = request.getfixturevalue("node").add_vhost(uuid.uuid4().hex) if kind == "rabbitmq" else url_on(kind)
-    (tmp_path / "tasks.py").write_text(TASKS)
+    has_limits = kind != "rabbitmq"  # which has no store here
+    (tmp_path / "tasks.py").write_text(TASKS + LIMITED * has_limits)
     port = free_port()
     words = ["--url", url, "--queue", "busy", "--queue", "held", "--health", f"127.0.0.1:{port}", "--no-schedules"]
     words += ["--processes", "1", "--threads", "1", "--prefetch", "1", "--max-crashes", "1", "--grace", "1000"]
@@ -115,6 +120,10 @@ def test_each_alert_fires_and_none_for_a_paused_queue(kind: str, url_on, request
         paused = scrape_with({ready: 1, "workers": 1, "ready": 1})
         assert_firing(tmp_path, first, paused)
 
+        if has_limits:
+            for _ in range(2):
+                app.send_task("daily", queue="busy")
+            scrape_with({'limit_oldest_seconds{limit="daily"}': 2000})
         app.send_task("unread", queue="nobody")
         app.schedules.add("often", leveret.every(seconds=1), app.task(queue="nobody")(unread).args())
         app.send_task("crash", queue="busy")
@@ -143,7 +152,8 @@ def test_each_alert_fires_and_none_for_a_paused_queue(kind: str, url_on, request
             '"LeveretScheduleLate",schedule="often"',
         ]
         alerts += ['"LeveretBacklog",queue="nobody"'] * (kind != "rabbitmq")  # which has no age before a job starts
-        assert_firing(tmp_path, paused, trouble, *alerts)
+        limited = ['"LeveretLimitBacklog",limit="daily"']
+        assert_firing(tmp_path, paused, trouble, *alerts, *limited * has_limits)
 
         worker.signal(signal.SIGTERM)  # it waits for its job
         stopping = {"leveret_ready": scrape_with({}, {"ready": 0})["leveret_ready"]}
@@ -152,4 +162,4 @@ def test_each_alert_fires_and_none_for_a_paused_queue(kind: str, url_on, request
     # Without the series of the broker, as when no worker can read it.
     alerts += (last := ['"LeveretWorkerTakesNothing"', '"LeveretNoWorkers"'])
     assert_firing(tmp_path, {}, stopping, *last)
-    assert {each.split('"')[1] for each in alerts} == set(re.findall(r"alert: (\w+)", RULES.read_text()))
+    assert {each.split('"')[1] for each in alerts + limited} == set(re.findall(r"alert: (\w+)", RULES.read_text()))
