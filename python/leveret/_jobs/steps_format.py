@@ -6,7 +6,8 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 | --- | --- |
 | `step NAME` | a `Step` |
 | `failed NAME` | the exception of a step, if the handler has caught it and gone on. Empty if it has then raised it |
-| `until N NAME` | `until`: the deadline of a run's N-th wait for a value or for children, counted from 1 |
+| `until N NAME` | `until`: the deadline of a run's N-th wait for a value or for children, counted from 1; `wants` |
+| `refused NAME` | `wants` and `refused`, as of the last run that was told only values of other types |
 | `ended N NAME` | `timed_out`: whether children were unfinished when a run first found that deadline passed |
 | `version` | a number: the task's version when the job stored its first entry. Left out for 1 |
 | `returned …` | `until`: when workers with a lower version stop returning the job, see leveret._workflows.versions |
@@ -14,6 +15,7 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 | `result N NAME` | not JSON: a copy of the children's ends after that wait, see leveret._workflows.child_ends |
 
 The gate `told ID` has the values of `tell`. Each key is a name, a line feed and a time. `WAKE_UP` describes its others.
+A job that times out puts `timed_out` under the key of the first value, see leveret._jobs.answers.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
 __all__ = [
     "ENDED",
     "FAILED",
+    "REFUSED",
     "RESULT",
     "STEP",
     "UNTIL",
@@ -43,6 +46,7 @@ __all__ = [
     "Step",
     "check_name",
     "entries",
+    "first_told",
     "keys_beside",
     "last_gates",
     "read_step",
@@ -53,6 +57,7 @@ STEP = "step "
 FAILED = "failed "
 UNTIL = "until "
 ENDED = "ended "
+REFUSED = "refused "
 RESULT = "result "
 WOKEN = "woken "
 VERSION = "version"
@@ -92,6 +97,10 @@ class Step(msgspec.Struct, omit_defaults=True):
     children: int = 0
     only: tuple[str, str] | None = None
     """The queue and the task of an only child, which saves reading the gate `sent`."""
+    wants: Any = None
+    """The type for which a `receive` asks: see leveret._jobs.wanted. Earlier releases do not store it."""
+    refused: int = 0
+    """How many values did not have it."""
 
     @property
     def has_one_result(self) -> bool:
@@ -121,6 +130,11 @@ def check_name(name: object, doing: str) -> None:
             f"cannot {doing} {name[:50]!r}: a name must have 1 to {_LONGEST_NAME} bytes of text without control "
             "characters; use a number or a hash in place of data"
         )
+
+
+def first_told(name: str, first_since: int) -> str:
+    """Return the lowest key that a value for a job may have. Those before it were for earlier jobs with its id."""
+    return f"{name}\n{first_since:015}"
 
 
 def keys_beside(key: str) -> list[str]:

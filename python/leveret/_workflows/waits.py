@@ -5,16 +5,18 @@ from __future__ import annotations
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+import msgspec
+
 from leveret._base.clock import now
 from leveret._base.durations import duration, milliseconds, moment
 from leveret._base.errors import ResultMismatch, TimedOut
 from leveret._jobs.step_values import codec_of
-from leveret._jobs.steps_format import STEP, UNTIL, WAKE_UP, WOKEN, Step, entries, read_step
+from leveret._jobs.steps_format import REFUSED, STEP, UNTIL, WAKE_UP, WOKEN, Step, entries, first_told, read_step
+from leveret._jobs.wanted import schema_of
 
 if TYPE_CHECKING:
     from datetime import timedelta
 
-    from leveret._jobs.step_values import Codec
     from leveret._jobs.steps_format import Kind
     from leveret._workflows.steps import Steps
 
@@ -26,13 +28,13 @@ _CENTURY = 100 * 365 * 86_400_000
 _TIMED_OUT = b'{"timed_out":true}'
 
 
-def deadline(steps: Steps, kind: Kind, name: str, number: int, timeout: int) -> int:
+def deadline(steps: Steps, kind: Kind, name: str, number: int, timeout: int, *, wants: Any = None) -> int:  # noqa: PLR0913 - the last is named
     """Return when a wait times out. It is kept when the job first has to wait."""
     key = f"{UNTIL}{number} {name}"
     kept = steps.find(key)
     if kept is None:
         steps.reserve(UNTIL, kind, name)
-        kept = steps.keep(key, Step(until=now() + timeout))
+        kept = steps.keep(key, Step(until=now() + timeout, wants=wants))
     return kept.until
 
 
@@ -67,7 +69,7 @@ def receive(steps: Steps, name: str, annotation: Any, timeout: Timeout, default:
     kept = steps.begin("receive", name)
     codec = codec_of(annotation)
     if kept is None:
-        members = _told(steps, name, codec, timeout_of(steps, "receive", name, 1, timeout))
+        members = _told(steps, name, annotation, timeout_of(steps, "receive", name, 1, timeout))
         kept = steps.keep_step("receive", name, members) or read_step(members)
     if not kept.timed_out:
         return steps.value("receive", name, kept, codec)
@@ -77,29 +79,35 @@ def receive(steps: Steps, name: str, annotation: Any, timeout: Timeout, default:
     raise steps.refusal("receive", name, why, TimedOut)
 
 
-def _told(steps: Steps, name: str, codec: Codec, timeout: int) -> bytes:
+def _told(steps: Steps, name: str, annotation: Any, timeout: int) -> bytes:
     """Return what the job was told, or that the time is over, as a JSON object. Otherwise raise `Waiting`."""
     gate = f"told {steps.id}"
-    first, behind = f"{name}\n{steps.first_since:015}", f"{name}\x0b"
+    first, behind = first_told(name, steps.first_since), f"{name}\x0b"
     kept = steps.find(f"{UNTIL}1 {name}")
-    wrong = None
+    wrong, refused = None, 0
     for key, value, _, told_at in entries(steps.client, gate, first, limit=1):
         if key >= name + WAKE_UP:
             behind = min(key, behind)
             break
-        if wrong is None and kept is not None and told_at > kept.until:  # but a correction is never too late
+        is_late = wrong is None and kept is not None and told_at > kept.until  # a correction is never too late
+        if is_late or value == _TIMED_OUT:
             return _TIMED_OUT
         try:
-            codec.read(read_step(value))
+            codec_of(annotation).read(read_step(value))
         except TypeError as error:
-            wrong = str(error)
+            wrong, refused = str(error), refused + 1
         else:
             return value
     if wrong is not None:
+        refusal = Step(wants=schema_of(annotation), refused=refused)
+        steps.write(REFUSED + name, msgspec.json.encode(refusal), failed=True)  # so that a later run can replace it
         why = f"what it was told has another type: {wrong}; a replay takes the first told value that fits"
         raise steps.refusal("receive", name, why, ResultMismatch)
-    until = deadline(steps, "receive", name, 1, timeout)
+    until = deadline(steps, "receive", name, 1, timeout, wants=schema_of(annotation))
     if now() < until:
         why = f'to be told "{name}", for at most {duration((until - now()) / 1000)}'
         raise steps.waiting(why, until, gate, keys=(first, behind))
+    # A value may have come just now, or be in an open transaction. Its sender was told that it counts.
+    if steps.client.keep_entry(gate, steps.id, first, _TIMED_OUT) is not None:
+        return _told(steps, name, annotation, timeout)
     return _TIMED_OUT

@@ -341,8 +341,7 @@ def test_a_job_takes_the_first_told_value_that_has_its_type(app, chosen):
         job.tell("sum", "many")
         engine.advance(DAY)
         assert death_of(job).type.endswith("ResultMismatch")
-        for value in ("more", 7, 8):
-            assert job.tell("sum", value)
+        assert [job.tell("sum", value) for value in ("more", 7, 8)] == [True, True, False]
         assert client_of(app).replay("default", [], all=True) == 1
         engine.run_until_idle()
         assert job.result(0) == 7

@@ -482,7 +482,8 @@ def test_the_first_value_wins_and_may_come_before_the_job_runs(app):
         return current_job().receive("a"), current_job().receive("a b"), current_job().receive("c", type=Invoice)
 
     with Engine(app) as engine:
-        for job in (flow.send(), flow.options(id="chosen").send()):
+        for chosen in (None, "chosen"):
+            job = flow.options(id=chosen).send()
             assert [job.tell("a", value) for value in ({1, 2}, "second")] == [True, True]
             engine.run_until_idle()
             job.tell("c", {"total": "1.50", "due": "2027-01-04"})
@@ -588,7 +589,7 @@ def test_steps_are_stored_as_the_command_line_reads_them(app):
             "step a": b'{"kind":"step","value_type":"tuple","result":[]}',
             "step b": b'{"kind":"start"}',
             "step c": b'{"kind":"receive","timed_out":true}',
-            "until 1 c": b'{"until":%d}' % round(engine.now.timestamp() * 1000),
+            "until 1 c": b'{"until":%d,"wants":{}}' % round(engine.now.timestamp() * 1000),
         }
 
 
