@@ -64,6 +64,7 @@ function Filters() {
       <TextFilter name="task" label="Task" onChange={apply} />
       <TextFilter name="contains" fieldName="arguments" label="Arguments" onChange={apply} />
       <TextFilter name="error" label="Error" onChange={apply} />
+      <TextFilter name="version" label="Version" onChange={apply} />
       {now["cause"] && <TextFilter name="cause" label="Cause" onChange={apply} />}
       <label>
         Time

@@ -17,6 +17,7 @@ from leveret._admin.queues import family, has_some, known_queues, queues_to_sear
 from leveret._admin.read_ahead import ahead
 from leveret._admin.search import Filter, dead_records
 from leveret._admin.steps import awaited
+from leveret._admin.versions import of_version
 from leveret._base.errors import NotFound
 
 if TYPE_CHECKING:
@@ -195,7 +196,9 @@ def _matching(client: Client, queues: list[QueueStats], meant: Filter) -> Iterat
             found: Iterable[tuple[str, DeadJob]] = _with_ids(client, stats.name, meant)
         else:
             found = _fitting(records(reader, stats.name, "", page_for_all(client)), meant)
-        yield from ((stats.name, cursor, job) for cursor, job in found)
+        for cursor, job in found:
+            if meant.version is None or of_version(client, [job.job()], meant.version):
+                yield stats.name, cursor, job
 
 
 def _with_ids(client: Client, queue: str, meant: Filter) -> list[tuple[str, DeadJob]]:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from leveret._admin.brokers import abilities
-from leveret._admin.names import is_side_queue, is_suspects, main_queue
+from leveret._admin.names import as_reported, is_side_queue, is_suspects, main_queue
 from leveret._admin.queue_notes import notes_of
 from leveret._admin.queue_stats import with_held_jobs
 from leveret._admin.queues import Queue, beside, known_queues, maybe, oldest_wait, side_queues, with_pauses
@@ -16,13 +16,13 @@ from leveret._admin.workers import busy_readers
 from leveret._base.errors import NotFound
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
     from leveret._admin.queues import QueueStats
     from leveret._admin.workers import WorkerReport
     from leveret._core import Client
 
-__all__ = ["QueueTotal", "Queues", "with_busy_readers"]
+__all__ = ["QueueTotal", "Queues", "unread_queues", "with_busy_readers"]
 
 _SOON, _AGAIN = 2.0, 60.0
 """Seconds after which RabbitMQ is asked again for a queue that was not there: first soon, since a new user sends the
@@ -35,6 +35,8 @@ class QueueTotal(Queue):
 
     oldest_s: float | None = None
     """Seconds for which its oldest queued job has been due; None if none is, or the broker cannot tell."""
+    unread: tuple[str, ...] = ()
+    """What `unread_queues` returns for its parts. Workers may read a queue without its ordered jobs, or only these."""
 
 
 class Queues:
@@ -49,7 +51,7 @@ class Queues:
         """
         self._parts: dict[str, list[str]] = {}
 
-    def rows(self, client: Client, names: Iterable[str], live: Iterable[WorkerReport] = ()) -> list[QueueTotal]:
+    def rows(self, client: Client, names: Iterable[str], live: Sequence[WorkerReport] = ()) -> list[QueueTotal]:
         """Return a row for each queue, by name.
 
         Args:
@@ -61,7 +63,7 @@ class Queues:
         parts: dict[str, list[Queue]] = {}
         for queue in with_pauses(client, with_held_jobs(found, live)):
             parts.setdefault(main_queue(queue.name), []).append(queue)
-        return [_total(client, name, parts[name]) for name in sorted(parts)]
+        return [_total(client, name, parts[name], live) for name in sorted(parts)]
 
     def _named(self, client: Client, names: Iterable[str]) -> list[QueueStats]:
         now, notes = time.monotonic(), notes_of(client)
@@ -84,7 +86,14 @@ def _parts(client: Client, name: str) -> list[str]:
     return found
 
 
-def _total(client: Client, name: str, parts: list[Queue]) -> QueueTotal:
+def unread_queues(queues: Iterable[Queue], live: Iterable[WorkerReport]) -> list[str]:
+    """Return where jobs wait that no worker reads, by the names under which workers report queues."""
+    idle = {as_reported(each.name) for each in queues if each.waiting and each.consumers == 0 and not each.paused}
+    # A busy worker may have stopped consuming for a moment.
+    return sorted(idle and idle.difference(as_reported(name) for worker in live for name in worker.queues))
+
+
+def _total(client: Client, name: str, parts: list[Queue], live: Sequence[WorkerReport]) -> QueueTotal:
     waits = (oldest_wait(client, part) for part in parts)
     with_dead = [part for part in parts if not is_side_queue(part.name) and not is_suspects(part.name)]
     return QueueTotal(
@@ -104,6 +113,7 @@ def _total(client: Client, name: str, parts: list[Queue]) -> QueueTotal:
         paused=parts[0].paused,
         paused_until=parts[0].paused_until,
         oldest_s=max((round(wait, 1) for wait in waits if wait is not None), default=None),
+        unread=tuple(unread_queues(parts, live)),
     )
 
 

@@ -6,8 +6,9 @@ import time
 from typing import TYPE_CHECKING
 
 from leveret._admin.brokers import abilities
-from leveret._admin.names import as_reported, is_notice, main_queue
+from leveret._admin.names import is_notice, main_queue
 from leveret._admin.queue_notes import notes_of
+from leveret._admin.queue_totals import unread_queues
 from leveret._admin.queues import known_queues, maybe, with_pauses
 from leveret._admin.wording import first_of
 from leveret._admin.worker_command import worker_command
@@ -33,18 +34,15 @@ def status(url: str, named: Sequence[str]) -> tuple[str, str]:
     client = _common.client(url)
     try:
         found, left_out = noted_queues(client, named)
-        idle = [queue for queue in with_pauses(client, found) if queue.waiting and queue.consumers == 0]
-        unread = {as_reported(queue.name) for queue in idle if not queue.paused}
-        if unread:  # a busy worker may have stopped consuming for a moment
-            unread.difference_update(*(map(as_reported, worker.queues) for worker in workers(client)))
+        queues = with_pauses(client, found)
+        names = unread_queues(queues, ()) and unread_queues(queues, workers(client))  # reports take time on RabbitMQ
     except Error as error:  # a role that only sends needs no right to count
         return "ok", f"not checked: {error}"
     finally:
         client.close(0)
     rest = f"; {left_out:,} older queues were not checked: name them by --queue" if left_out else ""
-    if not unread:
+    if not names:
         return "ok", f"no jobs wait without a worker{rest}"
-    names = sorted(unread)
     option = "--ordered" if names[0].endswith("*") else "--queue"
     return "warning", (
         f"jobs wait in {first_of(names, _NAMED)}, which no worker reads; start one by "

@@ -264,6 +264,7 @@ def _words(meant: Filter) -> str:
         "reason": ", ".join(meant.reasons),
         "error": meant.error,
         "cause": meant.cause,
+        "version": meant.version,
         "arguments with": meant.contains,
         "newer than": meant.newer and f"{datetime.fromtimestamp(meant.newer / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC",
         "id": first_of(meant.ids, _LOGGED),

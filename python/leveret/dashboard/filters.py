@@ -19,7 +19,7 @@ __all__ = ["ON_PAGE", "STATES", "filter_of", "time_of"]
 STATES = {"queued": "queued", "delayed": "scheduled"} | {each: each for each in ("parked", "running", "dead", *FINAL)}
 """The states on the page, and what they are called elsewhere."""
 ON_PAGE = {name: state for state, name in STATES.items()}
-_FIELDS = ("state", "queue", "task", "reason", "error", "newer", "older", "id", "contains", "cause")
+_FIELDS = ("state", "queue", "task", "reason", "error", "newer", "older", "id", "contains", "cause", "version")
 
 
 def time_of(text: str, now: int) -> int:
@@ -70,4 +70,11 @@ def filter_of(given: Mapping[str, Any], now: int, hiding: Hiding, ids: Sequence[
         cause=fields.get("cause", ""),
         hide=hiding.job if hiding else None,
         known=hiding.app.tasks,
+        version=_version(fields["version"]) if "version" in fields else None,
     )
+
+
+def _version(text: str) -> int:
+    if not (text.isascii() and text.isdigit() and int(text) > 0):
+        raise ValueError(f"cannot filter by the version {text!r}: use a whole number from 1")
+    return int(text)

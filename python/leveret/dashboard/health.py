@@ -101,6 +101,11 @@ def _without_consumers(
         return
     for queue in unread:
         yield f"No worker takes jobs of the queue {queue.name}, where {_waiting([queue])}."
+    for queue in queues:
+        if f"{queue.name}.ordered.*" in queue.unread:
+            yield f"No worker takes the ordered jobs that wait in {queue.name}: start one with --ordered {queue.name}."
+        elif queue.unread and queue.consumers:
+            yield f"Workers take only the ordered jobs of {queue.name}: start one with --queue {queue.name}."
 
 
 def _hung(worker: WorkerReport) -> list[ReportedJob]:

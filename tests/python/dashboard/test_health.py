@@ -45,6 +45,13 @@ def test_jobs_without_a_worker() -> None:
     assert told(workers=False) == ("warning", "No worker is running: start one by leveret worker.")
 
 
+def test_workers_that_read_only_a_part_of_a_queue() -> None:
+    ordered = "No worker takes the ordered jobs that wait in mail: start one with --ordered mail."
+    assert told(queue("mail", 3, unread=("mail.ordered.*",))) == ("bad", ordered)
+    plain = "Workers take only the ordered jobs of mail: start one with --queue mail."
+    assert told(queue("mail", 3, unread=("mail",))) == ("bad", plain)
+
+
 def test_messages_are_at_least_as_many_jobs() -> None:
     assert told(queue("mail", 3, ready_jobs=None, consumers=0))[1].endswith("where at least 3 jobs are queued.")
 
