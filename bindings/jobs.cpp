@@ -91,6 +91,27 @@ std::vector<std::string_view> job_states(const client_handle& self, const std::v
   return states;
 }
 
+nb::tuple snapshot(const client_handle& self) {
+  core::message_search search;
+  search.jobs = {"task"};  // each job's line has this JSON string
+  search.seek = true;
+  const core::found_messages found = without_gil(self, [&](core::client& c) { return c.find_message(search); });
+  nb::list messages;
+  for (const core::browsed_message& each : found.messages) {
+    const char* state = "running";
+    if (each.state == core::message_state::ready) state = "queued";
+    if (each.state == core::message_state::delayed) state = "scheduled";
+    if (each.state == core::message_state::parked) state = "parked";
+    messages.append(nb::make_tuple(state, message_to_python(each)));
+  }
+  return nb::make_tuple(messages, found.more);
+}
+
+nb::str last_reply(const client_handle& self, const std::string& message) {
+  const auto chunks = without_gil(self, [&](core::client& c) { return c.fetch_results({message}); });
+  return nb::borrow<nb::str>(lossy_text(chunks.empty() ? std::string() : chunks.back().reply));
+}
+
 std::vector<core::result_chunk> chunks_of(const nb::list& given) {
   std::vector<core::result_chunk> chunks;
   for (const nb::handle each : given) {
@@ -179,6 +200,10 @@ void init_jobs(nb::module_& m) {
            "Finds a job by its id as the broker has it: see `src/jobs/job_finder.hpp`.")
       .def("job_states", &job_states, nb::arg("ids"), nb::arg("messages") = std::vector<std::string>(),
            "The states of many jobs, in as many calls as for one. `messages`: those in which the caller has seen them.")
+      .def("snapshot", &snapshot, nb::sig("def snapshot(self) -> tuple[list[tuple[str, dict[str, typing.Any]]], bool]"),
+           "The messages of all queues at one moment with their states, and whether it has left out some: see "
+           "`message_search::seek`.")
+      .def("last_reply", &last_reply, nb::arg("message"), "The reply address of a message's last stored results.")
       .def("recorded_jobs", &recorded_jobs, nb::arg("messages"),
            "[(first message, line, the record that has the line, job)…] of finished jobs that have records.")
       .def(

@@ -13,7 +13,9 @@ from leveret._admin.lookup import has_place
 from leveret._admin.names import without_suspects
 from leveret._admin.queues import has_some, known_queues
 from leveret._admin.search import Filter, all_jobs, filter_of_arguments
+from leveret._admin.unfinished import unfinished_jobs
 from leveret._admin.wording import first_of
+from leveret._base.clock import now
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made, shown_id, split_id, uuid_as_text, with_slash
 from leveret._jobs.states import FINISHED, UNSEEN
@@ -88,7 +90,8 @@ def choose(client: Client, meant: Filter, progress: Callable[[int], object] | No
         named = map(without_suspects, meant.queues)
         found = [] if abilities(client).lists_queues else known_queues(client, named, likely=meant.likely_queues)
         return Chosen(list(dict.fromkeys(meant.ids)), [each.name for each in found if has_some(client, each, "dead")])
-    is_finished: dict[tuple[str, int], bool] = {}  # a job that finishes during the search is found twice
+    # A list may miss a job that moves. One that finishes during the search is found again.
+    is_finished = {(job.id, job.since): False for job in unfinished_jobs(client, meant, now())}
     queues: set[str] = set()
     for number, job in enumerate(all_jobs(client, meant), 1):
         is_finished[job.id, 0 if is_made(job.id) else job.since] = job.state in FINISHED

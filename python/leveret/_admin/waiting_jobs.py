@@ -7,17 +7,16 @@ from typing import TYPE_CHECKING, NamedTuple
 from leveret._admin.brokers import abilities
 from leveret._admin.jobs import NEVER, Job
 from leveret._admin.lookup import has_place, look_up
-from leveret._admin.search import all_jobs
+from leveret._admin.unfinished import unfinished_jobs
 from leveret._admin.wording import counted
 from leveret._base.errors import NotFound, Unsupported
-from leveret._jobs.states import FINAL, FINISHED, UNFINISHED
+from leveret._jobs.states import FINISHED, UNFINISHED, WAITING
 from leveret._jobs.steps_format import WAKE_UP, WOKEN, entries
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from leveret._admin.jobs import Message
     from leveret._admin.search import Filter
+    from leveret._admin.unfinished import Unfinished
     from leveret._core import Client
 
 __all__ = ["Matches", "cancel_matching", "count_matching", "delayed_message", "run_now"]
@@ -38,7 +37,8 @@ class Matches(NamedTuple):
 
 def count_matching(client: Client, meant: Filter, until: int) -> Matches:
     """Count the jobs that `cancel_matching` would cancel."""
-    return _added([found for found, _ in _pages(client, meant, until)])
+    jobs, left = _matching(client, meant, until)
+    return _counted([job.state for job in jobs], left)
 
 
 def cancel_matching(client: Client, meant: Filter, until: int) -> Matches:
@@ -48,20 +48,29 @@ def cancel_matching(client: Client, meant: Filter, until: int) -> Matches:
         ValueError: For a state of finished jobs.
         Unsupported: If the broker cannot list jobs in one of the states.
     """
-    done: list[Matches] = []
-    for found, jobs in _pages(client, meant, until):
-        if jobs:
-            client.cancel(list(jobs), messages=list(set(jobs.values())))
-        done.append(found)
-    return _added(done)
+    # All are found first, because cancelling changes the messages through which a list goes.
+    jobs, left = _matching(client, meant, until)
+    states: list[str] = []
+    for start in range(0, len(jobs), _PAGE):
+        states += _cancel(client, jobs[start : start + _PAGE])
+    return _counted(states, left)
 
 
-def _added(parts: list[Matches]) -> Matches:
-    return Matches(*map(sum, zip(*parts, strict=True)))
+def _cancel(client: Client, jobs: list[Unfinished]) -> list[str]:
+    """Cancel jobs, and return the states in which that has met them. Some may have started or finished meanwhile."""
+    seen_in = list({job.message for job in jobs})
+    ended = client.cancel([job.id for job in jobs], messages=seen_in)
+    asked = [job for job, has_ended in zip(jobs, ended, strict=True) if not has_ended]
+    states = client.job_states([job.id for job in asked if job.state != "running"], seen_in)
+    return ["cancelled"] * sum(ended) + ["running"] * (len(asked) - len(states)) + states
 
 
-def _pages(client: Client, meant: Filter, until: int) -> Iterator[tuple[Matches, dict[str, str]]]:
-    """Yield the counts of the matching jobs, and their messages by their ids, some thousand at a time."""
+def _counted(states: list[str], left: int) -> Matches:
+    return Matches(sum(map(states.count, (*WAITING, "cancelled", "pending"))), states.count("running"), left)
+
+
+def _matching(client: Client, meant: Filter, until: int) -> tuple[list[Unfinished], int]:
+    """Return the jobs to cancel, and how many more match that have ids of other programs."""
     if wrong := [state for state in meant.states if state not in UNFINISHED]:
         raise ValueError(f"cannot cancel jobs that are {wrong[0]}: they have finished; choose another state")
     states = [state for state in UNFINISHED if state in (meant.states or UNFINISHED)]
@@ -72,19 +81,9 @@ def _pages(client: Client, meant: Filter, until: int) -> Iterator[tuple[Matches,
             f"cannot cancel jobs by a filter: RabbitMQ cannot list jobs{but}; cancel them by their ids, or delete all "
             "queued jobs of a queue with leveret purge QUEUE"
         )
-    seen: set[str] = set()  # a job that moves on is found again
-    for state in states:
-        # All are listed first, because cancelling changes the messages through which the list goes.
-        jobs = all_jobs(client, meant._replace(states=[state]))
-        found = [(job.id, job.message) for job in jobs if (job.time or 0) <= until and job.id not in seen]
-        seen.update(id_ for id_, _ in found)
-        for start in range(0, len(found), _PAGE):
-            page = dict(found[start : start + _PAGE])
-            placed = list(filter(has_place, page))
-            states_now = client.job_states(placed, list(set(page.values())))
-            kept = {id_: page[id_] for id_, now in zip(placed, states_now, strict=True) if now not in FINAL}
-            running = len(kept) if state == "running" else 0
-            yield Matches(len(kept) - running, running, len(page) - len(placed)), kept
+    found = {job.id: job for job in sorted(unfinished_jobs(client, meant, until))}  # the last job with each id
+    jobs = [job for job in found.values() if has_place(job.id)]
+    return jobs, len(found) - len(jobs)
 
 
 def _can_wake(job: Job, message: Message) -> bool:

@@ -1,0 +1,115 @@
+"""Finds each unfinished job that matches a filter once, also while workers move the jobs.
+
+A list reads state after state, so it misses a job that moves to a state which it has read already. A snapshot of the
+broker cannot miss a job, but has only some 10,000 messages: the running ones, the next due ones and the newest. These
+are where moving jobs are. So both are read.
+"""
+
+from __future__ import annotations
+
+import time
+from itertools import chain, islice
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from leveret._admin.brokers import abilities
+from leveret._admin.jobs import Message, messages
+from leveret._admin.lookup import has_place
+from leveret._admin.names import is_notice, main_queue
+from leveret._admin.queues import has_some, known_queues
+from leveret._admin.versions import of_version
+from leveret._base.job_ids import is_made
+from leveret._jobs.states import UNFINISHED
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from leveret._admin.jobs import Job
+    from leveret._admin.search import Filter
+    from leveret._core import Client
+
+__all__ = ["Unfinished", "unfinished_jobs"]
+
+_PAGE = 1000
+"""Messages that are read, and jobs that are looked up, in one step."""
+_STORED_AS = {"queued": ("scheduled", "queued", "running")}
+"""A job is also queued when its delay is over, and while it waits in a worker."""
+
+
+class Unfinished(NamedTuple):
+    """A job that matched."""
+
+    id: str
+    since: int
+    """Tells apart the jobs that have had a chosen id. 0 for other ids."""
+    message: str
+    """The one in which it was seen."""
+    state: str
+
+
+def unfinished_jobs(client: Client, meant: Filter, until: int) -> list[Unfinished]:
+    """Return the matching jobs that were sent until a time. On RabbitMQ only those in its SQL store."""
+    states = [state for state in UNFINISHED if state in (meant.states or UNFINISHED)]
+    found: dict[tuple[str, int], Unfinished] = {}
+    read: set[int] = set()
+
+    def add(seen: Iterable[tuple[str, Message]]) -> None:
+        jobs = (job for job in _fitting(seen, meant, states, read) if (job.time or 0) <= until)
+        while page := list(islice(jobs, _PAGE)):
+            found.update(((each.id, each.since), each) for each in _confirmed(client, page, meant, states))
+
+    if not states or not abilities(client).keeps_gates:
+        return []
+    snapshot, is_part = _snapshot(client, meant)
+    add(chain(snapshot, _listed(client, meant, states)))
+    # Jobs keep arriving in a chosen state, so a search for one state would never be complete.
+    while is_part and len(states) == len(UNFINISHED):
+        before = len(found)
+        snapshot, is_part = _snapshot(client, meant)
+        add(chain(snapshot, _listed(client, meant, states)))
+        is_part = is_part and len(found) > before
+    return list(found.values())
+
+
+def _snapshot(client: Client, meant: Filter) -> tuple[list[tuple[str, Message]], bool]:
+    """Return messages of the filter's queues with their states, and whether the broker has more."""
+
+    def is_meant(queue: str) -> bool:
+        return queue in meant.queues or main_queue(queue) in meant.queues if meant.queues else not is_notice(queue)
+
+    seen, is_part = client.snapshot()
+    return [(state, msgspec.convert(each, Message)) for state, each in seen if is_meant(each["queue"])], is_part
+
+
+def _listed(client: Client, meant: Filter, states: list[str]) -> Iterator[tuple[str, Message]]:
+    """Yield the messages that may have jobs in some states, in the order in which jobs move."""
+    for state in dict.fromkeys(stored for each in states for stored in _STORED_AS.get(each, (each,))):
+        for stats in known_queues(client, meant.queues, likely=meant.likely_queues):
+            if has_some(client, stats, state):
+                for message in messages(client, stats.name, state, page=_PAGE, in_store=True):
+                    yield "queued" if state == "scheduled" and message.due <= time.time() * 1000 else state, message
+
+
+def _fitting(seen: Iterable[tuple[str, Message]], meant: Filter, states: list[str], read: set[int]) -> Iterator[Job]:
+    """Yield the matching jobs of the messages that are not among those `read`, and add the messages to these."""
+    for state, message in seen:
+        mark = hash((message.id, message.data))
+        if (state in states or (state == "running" and "queued" in states)) and mark not in read:
+            read.add(mark)
+            if meant.may_fit_message(message):
+                yield from (job for _, job in message.read(message.queue, state) if meant.fits(job))
+
+
+def _confirmed(client: Client, jobs: list[Job], meant: Filter, states: list[str]) -> Iterator[Unfinished]:
+    """Yield the jobs that have the version and have not finished. A message may still have finished jobs."""
+    versioned = of_version(client, jobs, meant.version)
+    ids = [job.id for job in jobs if job.id in versioned and has_place(job.id)]
+    states_now = dict(zip(ids, client.job_states(ids, list({job.message for job in jobs})), strict=True))
+    for job in jobs:
+        now = states_now.get(job.id, "pending")
+        # Only a look-up tells whether a worker has started a job that it holds.
+        seen_as = "queued" if (job.state, now) == ("running", "queued") else job.state
+        if job.id in versioned and seen_as in states and now in {*UNFINISHED, "pending"}:
+            since = 0 if is_made(job.id) else job.since
+            yield Unfinished(job.id, since, job.message, seen_as if now == "pending" else now)
