@@ -11,9 +11,8 @@ Any process of the site can tell a job's state by its id: on SQLite results are 
 
 from __future__ import annotations
 
-import asyncio
 import json
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Annotated, Any
 
 import leveret
@@ -26,8 +25,6 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
 ENDED = {"succeeded", "dead", "expired", "cancelled"}
-LOOK_AGAIN = 0.25
-"""Seconds between two looks at a job that runs; its end is told at once."""
 KEEP_ALIVE = 15.0
 """Seconds without an event after which a comment keeps the connection open."""
 
@@ -44,8 +41,8 @@ api = FastAPI(lifespan=lifespan)
 
 @api.post("/counts", status_code=202)
 async def send(text: Annotated[str, Body()], pause: Annotated[float, Body(ge=0, le=60)] = 0.0) -> dict[str, str]:
-    """Send a job. `send` waits for the disk, so it is called outside the event loop."""
-    job = await asyncio.to_thread(count.send, text, pause)
+    """Send a job."""
+    job = await count.send_async(text, pause)
     return {"id": job.id, "events": f"/counts/{job.id}/events"}
 
 
@@ -55,16 +52,15 @@ async def found(job_id: str) -> leveret.Job[dict[str, int]]:
         job = jobs.job(job_id, count)
     except ValueError as error:
         raise HTTPException(404, str(error)) from error
-    if await asyncio.to_thread(job.state) == "unknown":
+    if await job.state_async() == "unknown":
         raise HTTPException(404, "no such job")
     return job
 
 
-async def status(job: leveret.Job[dict[str, int]]) -> dict[str, Any]:
+async def status(job: leveret.Job[dict[str, int]], update: leveret.JobUpdate) -> dict[str, Any]:
     """Return where a job is, and how far or how it ended."""
-    state = await asyncio.to_thread(job.state)
+    state, told = update
     if state not in ENDED:
-        told = await asyncio.to_thread(job.progress)
         return {"state": state, "progress": told and told.progress, "text": told and told.text}
     try:
         return {"state": state, "result": await job}
@@ -80,20 +76,13 @@ async def events(job_id: str) -> StreamingResponse:
     job = await found(job_id)
 
     async def stream() -> AsyncIterator[str]:
-        now = await status(job)
-        yield f"event: state\ndata: {json.dumps(now)}\n\n"
-        told = asyncio.get_running_loop().time()
-        while now["state"] not in ENDED:
-            with suppress(leveret.ResultTimeout, leveret.JobFailed):
-                await job.result_async(LOOK_AGAIN)
-            before, now = now, await status(job)
-            if now != before:
-                yield f"event: state\ndata: {json.dumps(now)}\n\n"
-            elif asyncio.get_running_loop().time() - told < KEEP_ALIVE:
-                continue
-            else:
+        before = None
+        async for update in job.watch_async(repeat=KEEP_ALIVE):
+            if update == before:
                 yield ": still here\n\n"
-            told = asyncio.get_running_loop().time()
+            else:
+                yield f"event: state\ndata: {json.dumps(await status(job, update))}\n\n"
+            before = update
 
     return StreamingResponse(stream(), media_type="text/event-stream", headers={"Cache-Control": "no-store"})
 
@@ -101,4 +90,5 @@ async def events(job_id: str) -> StreamingResponse:
 @api.get("/counts/{job_id:path}")
 async def show(job_id: str) -> dict[str, Any]:
     """Tell where the job is."""
-    return await status(await found(job_id))
+    job = await found(job_id)
+    return await status(job, leveret.JobUpdate(await job.state_async(), await job.progress_async()))

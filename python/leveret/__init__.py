@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from leveret import _moved
 from leveret._base import process_one as _process_one  # noqa: F401 # pyright: ignore[reportUnusedImport]
-from leveret._jobs.job import Ended, Job, Jobs, JobState, Progress
+from leveret._jobs.job import Ended, Job, Jobs, JobState, JobUpdate, Progress
 from leveret._options.limits import Limit, at_most
 from leveret._options.options import Priority, UniqueUntil
 from leveret._tasks.current_job import CurrentJob, current_job
@@ -81,6 +81,7 @@ __all__ = [
     "JobFailed",
     "JobInfo",
     "JobState",
+    "JobUpdate",
     "Jobs",
     "Limit",
     "LimitInfo",

@@ -17,18 +17,19 @@ from leveret._base.job_ids import Ids, in_url, shown_id
 from leveret._jobs.states import JobState
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Generator, Iterator
+    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator
     from datetime import timedelta
 
     from leveret._core import Client
     from leveret._jobs.connection import Connection
+    from leveret._jobs.following import Seen
     from leveret._jobs.outcomes import Outcomes
     from leveret._options.settings import Settings
 
     Sent = tuple[Connection, Client, str, Settings, Any, str, int]
     """The arguments of `outcomes_of`, with the id of one message and its number of jobs."""
 
-__all__ = ["Ended", "Job", "JobState", "Jobs", "Progress", "outcomes_of", "place_of"]
+__all__ = ["Ended", "Job", "JobState", "JobUpdate", "Jobs", "Progress", "outcomes_of", "place_of"]
 
 R = TypeVar("R")
 C = TypeVar("C", covariant=True)  # noqa: PLC0105 - the name says what it is elsewhere
@@ -69,6 +70,36 @@ class Progress(NamedTuple):
     """From 0 to 1, or None if it is not known."""
     text: str
     """A text for people."""
+
+
+class JobUpdate(NamedTuple):
+    """What `Job.watch` yields."""
+
+    state: JobState
+    """As `Job.state` returns it."""
+    progress: Progress | None
+    """As `Job.progress` returns it."""
+
+
+def _progress(told: str, ended: int = 0, children: int = 0) -> Progress | None:
+    """Return what a handler has told as JSON, or else the share of its children that have ended."""
+    if not told:
+        return Progress(ended / children, f"{ended:,} of {children:,} children have ended") if children else None
+    from msgspec import json
+
+    fields = json.decode(told, type=dict[str, Any])
+    return Progress(fields.get("progress"), fields.get("text", ""))
+
+
+def _update(seen: Seen) -> JobUpdate:
+    return JobUpdate(cast("JobState", seen.state), _progress(seen.told, *seen.children))
+
+
+def _repeat(given: float | timedelta | None) -> float | None:
+    repeat = None if given is None else seconds(given, "repeat")
+    if repeat == 0:
+        raise ValueError("cannot watch a job with repeat=0: give a time above 0, or None for changes only")
+    return repeat
 
 
 @with_former_names
@@ -147,6 +178,43 @@ class Job(Generic[C]):
             job that has succeeded is `unknown`, and on RabbitMQ `pending`.
         """
         return cast("JobState", self._outcomes.state(self._message, self._line))
+
+    async def state_async(self) -> JobState:
+        """Do what `state` does, without blocking the event loop."""
+        import asyncio
+
+        return await asyncio.to_thread(self.state)
+
+    def watch(self, *, repeat: float | timedelta | None = None) -> Generator[JobUpdate]:
+        """Yield the job's state and progress: now, and the latest whenever they have changed.
+
+        It ends after the update in which the job has finished or is `unknown`. All watchers of an app in a process
+        share their queries, and see a change within about half a second. So a short state may be left out.
+
+        Args:
+            repeat: Seconds or a timedelta without a change after which the last update comes again. Use it to keep a
+                connection open, or to give up: on RabbitMQ, a job whose end is not stored stays `pending`.
+
+        Raises:
+            BrokerUnavailable: If the broker cannot be reached for the first update. Later outages only delay updates.
+            Closed: If the app was closed.
+            NotFound: If the job's transaction was rolled back.
+            RuntimeError: While that transaction is open. Also in a thread that runs an event loop: use `watch_async`.
+        """
+        from leveret._jobs.following import follow
+
+        refuse_in_loop("async for update in job.watch_async()")
+        return (_update(seen) for seen in follow(self._place, _repeat(repeat)))
+
+    async def watch_async(self, *, repeat: float | timedelta | None = None) -> AsyncGenerator[JobUpdate]:
+        """Do what `watch` does, without blocking the event loop."""
+        from contextlib import aclosing
+
+        from leveret._jobs.following import follow_async
+
+        async with aclosing(follow_async(self._place, _repeat(repeat))) as changes:
+            async for seen in changes:
+                yield _update(seen)
 
     def result(self, timeout: float | timedelta | None = None) -> C:
         """Wait until the job has finished, and return its result.
@@ -252,12 +320,8 @@ class Job(Generic[C]):
         if not told:
             from leveret._jobs.telling import ended_children
 
-            ended, children = ended_children(*self._place)
-            return Progress(ended / children, f"{ended:,} of {children:,} children have ended") if children else None
-        from msgspec import json
-
-        fields = json.decode(told, type=dict[str, Any])
-        return Progress(fields.get("progress"), fields.get("text", ""))
+            return _progress(told, *ended_children(*self._place))
+        return _progress(told)
 
     async def progress_async(self) -> Progress | None:
         """Do what `progress` does, without blocking the event loop."""
