@@ -7,7 +7,7 @@ call: test_typing.py takes the ignores out, and then both must find exactly thes
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import assert_type
+from typing import Literal, assert_type
 
 import leveret
 from leveret.celery import Celery, Task, shared_task
@@ -159,6 +159,10 @@ async def steps(old: leveret.Args[...]) -> None:
     assert_type(await job.step_async("b", greet, "ann"), str)
     assert_type(await job.step_async("c", len, "text"), int)
     assert_type(job.receive("d", type=int, default=None), int | None)
+    assert_type(job.receive("d", type=Literal["yes", "no"]), Literal["yes", "no"])
+    assert_type(job.receive("d", type=timedelta | None), timedelta | None)
+    assert_type(await job.receive_async("d", type=int | str, default=None), int | str | None)
+    assert_type(await job.receive_async("d", type=Literal["yes"]), Literal["yes"])
     assert_type(job.call("e", add.args(1, 2)), int)
     assert_type(await job.call_async("f", greet.options(delay=1).args("ann")), str)
     parts = job.start("g", (greet.args(name) for name in "ab"))

@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable
     from datetime import datetime, timedelta
 
+    from typing_extensions import TypeForm
+
     from leveret._core import JobProbe
     from leveret._workflows.steps import Steps
 
@@ -323,6 +325,12 @@ class CurrentJob:
         self, name: str, /, *, type: type[_R], timeout: float | timedelta | None = ..., default: _D
     ) -> _R | _D: ...
     @overload
+    def receive(self, name: str, /, *, type: TypeForm[_R], timeout: float | timedelta | None = ...) -> _R: ...
+    @overload
+    def receive(
+        self, name: str, /, *, type: TypeForm[_R], timeout: float | timedelta | None = ..., default: _D
+    ) -> _R | _D: ...
+    @overload
     def receive(
         self, name: str, /, *, type: Any = ..., timeout: float | timedelta | None = ..., default: Any = ...
     ) -> Any: ...
@@ -360,6 +368,14 @@ class CurrentJob:
     @overload
     async def receive_async(
         self, name: str, /, *, type: type[_R], timeout: float | timedelta | None = ..., default: _D
+    ) -> _R | _D: ...
+    @overload
+    async def receive_async(
+        self, name: str, /, *, type: TypeForm[_R], timeout: float | timedelta | None = ...
+    ) -> _R: ...
+    @overload
+    async def receive_async(
+        self, name: str, /, *, type: TypeForm[_R], timeout: float | timedelta | None = ..., default: _D
     ) -> _R | _D: ...
     @overload
     async def receive_async(
