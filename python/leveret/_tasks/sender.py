@@ -11,7 +11,7 @@ from leveret._base.former_names import with_former_names
 from leveret._jobs.job import Job, Jobs, outcomes_of
 from leveret._options.options import SendOptions, check_names
 from leveret._options.settings import OneSend
-from leveret._tasks.spec import Spec
+from leveret._tasks.spec import Spec, spec_of
 from leveret.errors import SendManyError
 
 if TYPE_CHECKING:
@@ -72,6 +72,22 @@ def _raising(error: BaseException) -> Iterator[Args[Any]]:
         raise error
 
     return map(fail, (None,))
+
+
+def _id_of(job: Any) -> str | None:
+    """Return the id that `options` has given to one job of `send_many`."""
+    sender: Any = getattr(job, "sender", None) if type(job) is Args else None
+    return None if sender is None else spec_of(sender).settings.id
+
+
+def _begin_with_id(jobs: Iterable[Any]) -> tuple[bool, Iterable[Any]]:
+    """Return whether the first job has a chosen id, and all jobs."""
+    rest = iter(jobs)
+    try:
+        first = list(itertools.islice(rest, 1))
+    except BaseException as error:  # noqa: BLE001 - raised again where the jobs are read
+        return False, _raising(error)
+    return any(map(_id_of, first)), itertools.chain(first, rest)
 
 
 class _Positional(Protocol[*Ts, C]):
@@ -258,7 +274,8 @@ class Sender(Generic[P, C]):
 
         Args:
             jobs: An iterable of argument tuples, or of what `task.args(…)` returns. It is read while jobs are sent, so
-                it may be longer than memory.
+                it may be longer than memory. `task.options(id=…).args(…)` gives a job its id. Then the first job needs
+                one too, and each job has a message of its own.
 
         Raises:
             SendManyError: If a job could not be sent, or the iterable raised an exception. All jobs before `index` are
@@ -279,7 +296,8 @@ class Sender(Generic[P, C]):
         queue = envelope.queue
         duplicates: set[int] = set()
         ones: Iterator[OneSend] | None = None
-        if settings.once is not None and settings.once.claims:
+        have_ids, jobs = _begin_with_id(jobs)
+        if have_ids or (settings.once is not None and settings.once.claims):
             ones = self._each_prepared(jobs)
         elif spec.sending:
             ones, jobs = self._prepared_many(jobs)
@@ -361,7 +379,7 @@ class Sender(Generic[P, C]):
         if settings.id is not None:
             raise ValueError(
                 f'cannot send many jobs of "{self.name}" with one id: only the first would be stored; '
-                "send each with its own, or set job.id in Middleware.sending"
+                f"give each its own: {self.name}.send_many({self.name}.options(id=...).args(...) for ...)"
             )
         if settings.once is not None and settings.once.constant:
             raise ValueError(
@@ -384,7 +402,16 @@ class Sender(Generic[P, C]):
 
     def _each_prepared(self, jobs: Iterable[Any]) -> Iterator[OneSend]:
         """Run the middleware of each job of `send_many` when it is read."""
-        return (self._spec.prepared(*self._given(job)) for job in jobs)
+        return (self._prepared(job) for job in jobs)
+
+    def _prepared(self, job: Any) -> OneSend:
+        """Run the middleware of one job. Its id is the only option that it may have of its own."""
+        if (chosen := _id_of(job)) is not None and job.sender.name == self.name:
+            task = self.app.tasks.get(self.name, self)
+            others = spec_of(job.sender).settings._replace(id=None)
+            if others in (self._spec.settings, spec_of(task).settings):
+                return spec_of(self.options(id=chosen)).prepared(job.positional, job.keywords)
+        return self._spec.prepared(*self._given(job))
 
     def _prepared_many(self, jobs: Iterable[Any]) -> tuple[Iterator[OneSend] | None, Iterable[Args[Any]]]:
         """Run the middleware of many jobs while they are sent.
@@ -407,8 +434,8 @@ class Sender(Generic[P, C]):
         """Return a job that can share a message."""
         if one.envelope.chosen_id:
             raise ValueError(
-                f'cannot send "{self.name}": Middleware.sending set job.id for this job, but not for the first of the '
-                "same send_many; set it for all of them or for none"
+                f'cannot send "{self.name}": options or Middleware.sending set job.id for this job, but not for the '
+                "first of the same send_many; set it for all of them or for none"
             )
         return Args(one.args, one.kwargs, None, one.fields)
 

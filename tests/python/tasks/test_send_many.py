@@ -60,6 +60,19 @@ def test_arguments_of_others_are_refused(app: leveret.App, *, prepared: bool, or
         assert caught.value.index == 1
 
 
+def test_each_job_may_have_an_id_and_gets_the_options_of_all(app: leveret.App, pair: Pair) -> None:
+    pair.options(id="doc-1", delay=60).send(1)
+    later = pair.options(delay=60)
+    given = [pair.options(id="doc-0").args(0), later.options(id="doc-1").args(1), pair.args(2)]
+    jobs = later.send_many(iter(given))
+    assert [(job.id, job.duplicate) for job in jobs[:2]] == [("doc-0", False), ("doc-1", True)]
+    assert [(job.state, job.args) for job in map(app.find_job, jobs.ids)] == [("scheduled", (n, 2)) for n in (0, 1, 2)]
+    for wrong in ([given[0], pair.options(id="doc-3", delay=5).args(3)], given[::-2]):
+        with pytest.raises(leveret.SendManyError, match="options for single jobs") as caught:
+            later.send_many(wrong)
+        assert caught.value.index == 1
+
+
 def test_tuples_named_tuples_and_args_are_jobs(app: leveret.App, pair: Pair) -> None:
     named = collections.namedtuple("named", "a b")  # noqa: PYI024 - an untyped one is what is meant
     jobs: list[Any] = [(1, 2), (1,), named(1, 2), pair.args(1, 2), pair.args(b=1, a=2)]
