@@ -45,6 +45,7 @@ from leveret._structs import WorkerOptions
 from leveret._tasks.publishing import connection_of
 from leveret._testing.runs import Runs
 from leveret._testing.sent import Sent
+from leveret._testing.transactions import knowing_transactions
 from leveret._types.arguments import JobLine, arguments
 from leveret._types.reference_codec import decode_line, split_lines
 from leveret.worker import WorkerCounts
@@ -118,6 +119,7 @@ class Engine:
         log_level: str = "error",
         eager: bool = False,
         now: datetime | None = None,
+        transactions: bool = False,
     ) -> None:
         """Create it.
 
@@ -132,11 +134,15 @@ class Engine:
                 retried only if the task sets `max_retries`, and then immediately. A sleep passes immediately too.
                 At a `receive` the send returns, and the job goes on inside `tell`.
             now: The time at the start, a datetime with a time zone. By default the computer's time.
+            transactions: Send a job with `transaction=` only when that commits, and not after a rollback. By default it
+                is sent immediately, because Django's `TestCase` never commits. It needs Django's connection, a session
+                of SQLAlchemy, or without `eager` a connection of psycopg 3.
 
         Raises:
             ValueError: If `now` has no time zone.
         """
         self._eager = eager
+        self._transactions = transactions
         self._now = None if now is None else moment(now, "now")
         self._app = app
         self._connection = connection_of(app)
@@ -176,6 +182,8 @@ class Engine:
         url = f"memory://leveret-testing-{next(_numbers)}"
         with ExitStack() as stack:
             stack.enter_context(self._connection.redirected(url))
+            if self._transactions:
+                stack.enter_context(knowing_transactions(self._connection))
             concurrency = _EAGER_COROUTINES if self._eager else 1
             handlers = stack.enter_context(Handlers([self._app], concurrency=concurrency, told=self._runs.judge))
             for handler in handlers:

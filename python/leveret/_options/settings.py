@@ -76,7 +76,12 @@ class Settings(NamedTuple):
         return self.key
 
     def envelope(
-        self, ended: str = "", key: str | None = None, claim: Claim | None = None, chosen_id: str = ""
+        self,
+        ended: str = "",
+        key: str | None = None,
+        claim: Claim | None = None,
+        chosen_id: str = "",
+        message: str = "",
     ) -> Envelope:
         """Return where and when jobs are sent. `ended` is the queue for notices, and `key` a job's ordering key."""
         from leveret import _core
@@ -92,6 +97,7 @@ class Settings(NamedTuple):
             ended=ended,
             max_crashes=self.max_crashes,
             chosen_id=chosen_id,
+            message_id=message,
         )
 
     def destination(self, key: str | None = None) -> tuple[str, int]:

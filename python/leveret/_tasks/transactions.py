@@ -26,8 +26,10 @@ if TYPE_CHECKING:
 
     _Written: TypeAlias = tuple[bytes, _core.Envelope]
     """A job's line, and where it goes."""
+    Made: TypeAlias = tuple[str, list[str], list[tuple[str, int]], list[int]]
+    """The fields of a `_Query` behind its jobs."""
 
-__all__ = ["TransactionSend", "in_transaction", "in_transaction_async", "send_on_commit"]
+__all__ = ["TransactionSend", "in_tests", "in_transaction", "in_transaction_async", "send_on_commit"]
 
 _QUERY_BYTES = 2 << 20
 """`send_many` runs a query for this many bytes of jobs, so that it needs little memory."""
@@ -56,23 +58,32 @@ class _Query(NamedTuple):
         return None if self.parameters[0] else self.sql.split('"')[1]
 
 
+in_tests: dict[object, Callable[[Spec, Any], TransactionSend]] = {}
+"""By connection: what a test engine that knows transactions has in place of `TransactionSend`."""
+
+
+def _maker(spec: Spec) -> Callable[[Spec, Any], TransactionSend] | None:
+    connection = (spec.route or spec.find_route()).connection
+    return in_tests.get(connection) if connection.is_redirected else TransactionSend
+
+
 def in_transaction(spec: Spec) -> TransactionSend | None:
     """Return what sends jobs in the transaction of the settings. None if they are sent without one."""
     transaction = spec.settings.transaction
-    if transaction is None or (spec.route or spec.find_route()).connection.is_redirected:
+    if transaction is None or (make := _maker(spec)) is None:
         return None
     if not transaction.required and not driver_class(transaction.given)(transaction.given).is_begun():
         return None
-    return TransactionSend(spec, transaction.given)
+    return make(spec, transaction.given)
 
 
 async def in_transaction_async(spec: Spec) -> TransactionSend | None:
     """Do what `in_transaction` does. Under `async_to_sync`, the transaction is that of the waiting thread."""
     transaction = spec.settings.transaction
-    if transaction is None or (spec.route or spec.find_route()).connection.is_redirected:
+    if transaction is None or (make := _maker(spec)) is None:
         return None
     callers = await callers_connection(transaction.given)
-    return in_transaction(spec) if callers is None else TransactionSend(spec, callers)
+    return in_transaction(spec) if callers is None else make(spec, callers)
 
 
 def send_on_commit(spec: Spec, send: Callable[[], object]) -> None:
@@ -109,7 +120,7 @@ class TransactionSend:
         """Do what `Sender.send` describes."""
         self._begin(self._connection.client(), "send_async")
         one = self._spec.prepared(args, kwargs)
-        self._run(self._query([(one.line(), one.envelope)]))
+        self._run(self._query([self._written(one)]))
         return Job(self._outcomes(one.envelope.queue), 0, 1)
 
     async def send_async(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Job[Any]:
@@ -118,8 +129,8 @@ class TransactionSend:
 
         await self._begin_async()
         one = await self._spec.prepared_async(args, kwargs)
-        jobs = [(one.line(), one.envelope)]
-        made = self._client.query_to_send(jobs, wait=False)
+        jobs = [self._written(one)]
+        made = self._made(jobs, wait=False)
         await self._run_async(_Query(jobs, *made) if made else await asyncio.to_thread(self._query, jobs))
         return Job(self._outcomes(one.envelope.queue), 0, 1)
 
@@ -161,6 +172,14 @@ class TransactionSend:
                 f'cannot send "{name}" in a transaction: the broker {client.where()} is not PostgreSQL; use the '
                 "application's database as the broker, or leave out transaction= and send after the commit"
             )
+        self._take(client, async_method)
+        state = self._driver.state()
+        if state not in {"open", "idle"}:
+            raise self._unusable(state)
+
+    def _take(self, client: _core.Client, async_method: str) -> None:
+        """Set the client and the driver."""
+        name = self._spec.name
         try:
             kind = driver_class(self._given)
         except TypeError as error:
@@ -171,12 +190,15 @@ class TransactionSend:
                 f"{name}.options(transaction=…).{async_method}(…)"
             )
         self._client, self._driver = client, kind(self._given)
-        state = self._driver.state()
-        if state not in {"open", "idle"}:
-            raise self._unusable(state)
+
+    def _written(self, one: OneSend) -> _Written:
+        return one.line(), one.envelope
+
+    def _made(self, jobs: list[_Written], *, wait: bool) -> Made | None:
+        return self._client.query_to_send(jobs, wait)
 
     def _query(self, jobs: list[_Written]) -> _Query:
-        made = self._client.query_to_send(jobs, wait=True)
+        made = self._made(jobs, wait=True)
         assert made is not None  # noqa: S101 - for the type checker: it has waited
         return _Query(jobs, *made)
 
@@ -192,7 +214,7 @@ class TransactionSend:
         size = 0
         try:
             while size < _QUERY_BYTES and self._raised is None and (one := next(jobs, None)):
-                written.append((one.line(), one.envelope))
+                written.append(self._written(one))
                 size += len(written[-1][0])
         except Exception as error:  # noqa: BLE001 - raised after the jobs before it
             self._raised = error

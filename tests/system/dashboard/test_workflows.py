@@ -47,7 +47,7 @@ def reach(state, *jobs):
 
 
 def test_lists_and_actions_keep_to_a_version(app, queue, site):
-    def flow(fails: bool) -> None:
+    def flow(fails) -> None:
         leveret.current_job().step("first", int)
         assert not fails
         leveret.current_job().receive("decision")

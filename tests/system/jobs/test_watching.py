@@ -65,13 +65,13 @@ def test_progress_is_followed_to_the_end_also_if_the_broker_has_too_much_of_it(a
 @pytest.mark.parametrize("app", STORES, indirect=True)
 def test_the_progress_of_a_parent_is_the_share_of_its_children(app, task):
     @task
-    def part(waits: bool) -> None:
+    def part(waits: int) -> None:
         if waits:
             leveret.current_job().receive("go")
 
     @task
     def whole() -> None:
-        leveret.current_job().start("parts", [part.args(False), part.args(True)]).results()
+        leveret.current_job().start("parts", [part.args(0), part.args(1)]).results()
 
     job = app.job(whole.options(id="book-17").send().id)
     updates = job.watch(repeat=1)
