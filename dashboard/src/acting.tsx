@@ -1,6 +1,7 @@
-/** What a reader can do to jobs that have not finished: see a stack, terminate, run now, cancel all that match. */
+/** What a reader can do to jobs that have not finished: see a stack, terminate, run now, answer, cancel all that match. */
 import { useEffect, useState } from "preact/hooks";
 
+import type { Job } from "./answers";
 import { Dialog, Section } from "./parts";
 import { about, act, notice, writable } from "./server";
 import { exact, jobs, number, stateName } from "./words";
@@ -61,6 +62,28 @@ export function RunNowDialog({ id, onClose }: JobDialogProps) {
       <p aria-live="polite">
         {error || "Its delay ends, and it waits behind the jobs that are queued."}
         {others > 0 && <strong> The same happens to {jobs(others)} more in its message.</strong>}
+      </p>
+    </Dialog>
+  );
+}
+
+/** Answers the wait that was shown when it opened, and no later one. */
+export function AnswerDialog({ job, onClose }: { job: Job; onClose: () => void }) {
+  const [{ id, waits_for, parked_since }] = useState(job);
+  const [value, setValue] = useState("");
+  const name = waits_for?.slice("answer:".length);
+  const send = async (): Promise<void> => {
+    await act("tell", { id, parked_since, value });
+    notice.value = { text: "The job has its answer." };
+  };
+  return (
+    <Dialog title={name ? `Answer "${name}"` : "Answer the job"} yes="Send the answer" onYes={send} onClose={onClose}>
+      <label>
+        Answer, as JSON
+        <input required value={value} spellcheck={false} autocapitalize="off" onInput={(event) => setValue(event.currentTarget.value)} />
+      </label>
+      <p class="muted">
+        For example <code>true</code>, <code>17</code> or <code>"yes"</code>. The job fails if its handler asks for another type.
       </p>
     </Dialog>
   );

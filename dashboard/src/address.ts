@@ -27,7 +27,7 @@ export function go(to: Query): void {
 }
 
 /** The filters that `data/jobs` takes. */
-export const FILTERS = ["state", "queue", "task", "error", "newer", "older", "id", "contains", "cause", "version"] as const;
+export const FILTERS = ["state", "queue", "task", "error", "newer", "older", "id", "contains", "cause", "version", "waits"] as const;
 
 export function filters(from: Query): Record<string, string> {
   return Object.fromEntries(FILTERS.flatMap((name) => (from[name] ? [[name, from[name]]] : [])));

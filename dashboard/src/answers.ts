@@ -106,6 +106,8 @@ export interface ListedJob {
   arguments?: string | null;
   /** The same with the names of their parameters. */
   call: string;
+  /** If it is parked: answer:NAME, children, sleep:NAME or limit:NAME. The name may be hidden. */
+  waits_for: string;
 }
 
 export interface Jobs {
@@ -148,6 +150,8 @@ export interface Job {
   attempts?: Attempt[] | null;
   has_steps: boolean;
   parent?: string;
+  waits_for?: string;
+  parked_since?: number | null;
 }
 
 export interface Group {
@@ -161,6 +165,8 @@ export interface Step {
   name: string;
   kind: string;
   time: number;
+  began: number | null;
+  ended: number | null;
   /** JSON. */
   result?: string;
   /** The size of a result that is too long to show. */
@@ -181,6 +187,7 @@ export interface Child {
   task: string;
   queue: string;
   state: string;
+  ended: number | null;
   has_steps: boolean;
 }
 

@@ -16,6 +16,8 @@ interface Counted {
   found: Count;
   /** Further jobs that match, and cannot be erased yet. */
   unfinished?: number;
+  /** Further dead jobs whose results these would use. */
+  children?: { task: string; reason: string; jobs: number }[];
   until: number;
 }
 
@@ -23,7 +25,7 @@ const TEXTS = {
   replay: {
     title: "Replay dead jobs",
     yes: (found: string) => `Replay ${found}`,
-    effect: "They run again from the beginning, with all their retries, even if they have expired.",
+    effect: "They run again with all their retries, even if they have expired. A workflow goes on after its last step.",
     past: "replayed",
   },
   drop: {
@@ -57,13 +59,18 @@ export function BulkDialog({ bulk, onClose, onDone }: { bulk: Bulk; onClose: () 
   const [counted, setCounted] = useState<Counted | null>(null);
   const [error, setError] = useState("");
   const [result, setResult] = useState("");
+  const [ticked, setTicked] = useState<boolean | null>(null);
+  const children = counted?.children ?? [];
+  const crashed = children.some(({ reason }) => reason === "crashed");
+  const added = (ticked ?? !crashed) ? children.reduce((sum, each) => sum + each.jobs, 0) : 0;
   const texts = TEXTS[bulk.action];
   useEffect(() => {
-    act<Counted>("count", bulk).then(setCounted, (problem: Error) => setError(problem.message));
+    act<Counted>("count", { ...bulk, with_children: true }).then(setCounted, (problem: Error) => setError(problem.message));
   }, []);
   const run = async (): Promise<void> => {
     const { filter, ids } = bulk;
-    const body = { filter, ids, until: counted?.until, ...(result.trim() && { result }) };
+    const with_children = added > 0 || !children.length; // it also puts chosen children before their parents
+    const body = { filter, ids, with_children, until: counted?.until, ...(result.trim() && { result }) };
     const { done, succeeded } = await act<{ done: Count; succeeded?: number }>(bulk.action, body);
     const leftOut = succeeded ? ` Left out ${jobs(succeeded)} that had succeeded.` : "";
     notice.value = { text: `${jobs(done)} ${texts.past}.${leftOut}` };
@@ -75,7 +82,7 @@ export function BulkDialog({ bulk, onClose, onDone }: { bulk: Bulk; onClose: () 
   return (
     <Dialog
       title={texts.title}
-      yes={none || !found ? null : texts.yes(found)}
+      yes={none || !found ? null : texts.yes(added ? jobs(amount(counted.found) + added) : found)}
       danger={bulk.action === "drop" || bulk.action === "erase"}
       onYes={run}
       onClose={onClose}
@@ -86,6 +93,16 @@ export function BulkDialog({ bulk, onClose, onDone }: { bulk: Bulk; onClose: () 
         {Boolean(counted?.unfinished) && ` Unfinished jobs stay, and ${number(counted?.unfinished)} of them match: cancel them first.`}
       </p>
       <p class="muted">{texts.effect}</p>
+      {children.length > 0 && (
+        <label class="tick">
+          <input type="checkbox" checked={added > 0} onChange={(event) => setTicked(event.currentTarget.checked)} />
+          <span>
+            First replay their dead children: {children.map((each) => `${number(each.jobs)} of ${each.task} (${each.reason})`).join(", ")}.
+            Without them, a parent that needs their results fails again.
+            {crashed && <strong> A child that crashed may have taken effect: check that first.</strong>}
+          </span>
+        </label>
+      )}
       {bulk.action === "done" && (
         <label>
           Result, as JSON

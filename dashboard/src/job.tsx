@@ -1,7 +1,7 @@
 /** One job: first why it waits, then what it is and what happened to it. */
 import { useEffect, useState } from "preact/hooks";
 
-import { RunNowDialog, Stack, TerminateDialog } from "./acting";
+import { AnswerDialog, RunNowDialog, Stack, TerminateDialog } from "./acting";
 import { go, query, title } from "./address";
 import type { Job } from "./answers";
 import { type Bulk, BulkDialog } from "./bulk";
@@ -10,7 +10,7 @@ import { act, notice, useData, writable } from "./server";
 import { StepList } from "./steps";
 import { exact } from "./words";
 
-const COMMAND = /leveret (?:worker|resume|dead replay|jobs stack) \S+(?: --queue \S+)?$/;
+const COMMAND = /leveret (?:worker|resume|dead replay|jobs stack) \S+(?: --queue \S+)?(?: --with-children)?$/;
 
 /** Why a job waits or did not run. Many answers end with a command, whose words are not broken. */
 function Why({ text }: { text: string }) {
@@ -44,7 +44,7 @@ const FINISHED = ["succeeded", "dead", "expired", "cancelled"];
 
 function Actions({ job, queue }: { job: Job; queue: string }) {
   const [bulk, setBulk] = useState<Bulk | null>(null);
-  const [asked, setAsked] = useState<"terminate" | "run-now" | null>(null);
+  const [asked, setAsked] = useState<"terminate" | "run-now" | "answer" | null>(null);
   const [stacks, setStacks] = useState(0);
   if (!writable.value) return null;
   const cancel = async (): Promise<void> => {
@@ -70,7 +70,12 @@ function Actions({ job, queue }: { job: Job; queue: string }) {
           Show the stack
         </button>
       )}
-      {job.state === "delayed" && (
+      {job.waits_for?.startsWith("answer") && (
+        <button type="button" class="primary" onClick={() => setAsked("answer")}>
+          Answer…
+        </button>
+      )}
+      {(job.state === "delayed" || job.waits_for?.startsWith("sleep:")) && (
         <button type="button" class="primary" onClick={() => setAsked("run-now")}>
           Run now…
         </button>
@@ -105,6 +110,7 @@ function Actions({ job, queue }: { job: Job; queue: string }) {
       )}
       {bulk && <BulkDialog bulk={bulk} onClose={() => setBulk(null)} onDone={leaveIfErased} />}
       {asked === "terminate" && <TerminateDialog id={job.id} onClose={() => setAsked(null)} />}
+      {asked === "answer" && <AnswerDialog job={job} onClose={() => setAsked(null)} />}
       {asked === "run-now" && <RunNowDialog id={job.id} onClose={() => setAsked(null)} />}
     </p>
   );
@@ -274,8 +280,8 @@ export function JobView() {
             )}
             <Attempts job={job} />
             {job.has_steps && (
-              <Section title="Steps and children">
-                <StepList id={job.id} queue={job.queue || queue} />
+              <Section title="Timeline">
+                <StepList key={job.id} job={job} queue={job.queue || queue} />
               </Section>
             )}
             <Text title="Result" text={job.texts.result} />

@@ -9,7 +9,7 @@ import { Causes } from "./causes";
 import { FULL, Polled, Searched } from "./finding";
 import { type Column, JobLink, Link, Loaded, State, Table, TextFilter, Time } from "./parts";
 import { useData, writable } from "./server";
-import { jobs as jobsOf, number } from "./words";
+import { jobs as jobsOf, number, waitName } from "./words";
 
 const FINISHED = "succeeded,cancelled,expired";
 
@@ -30,6 +30,8 @@ const AGES = [
   ["1d", "last day"],
   ["7d", "last 7 days"],
 ] as const;
+
+const WAITS = ["", "answer", "children", "sleep", "limit"];
 
 function Filters() {
   const now = query.value;
@@ -65,6 +67,18 @@ function Filters() {
       <TextFilter name="contains" fieldName="arguments" label="Arguments" onChange={apply} />
       <TextFilter name="error" label="Error" onChange={apply} />
       <TextFilter name="version" label="Version" onChange={apply} />
+      {(now["state"] === "parked" || now["waits"]) && (
+        <label>
+          Waits for
+          <select name="waits" onChange={apply}>
+            {[...new Set([...WAITS, now["waits"] ?? ""])].map((wait) => (
+              <option key={wait} value={wait} selected={wait === (now["waits"] ?? "")}>
+                {waitName(wait) || "anything"}
+              </option>
+            ))}
+          </select>
+        </label>
+      )}
       {now["cause"] && <TextFilter name="cause" label="Cause" onChange={apply} />}
       <label>
         Time
@@ -130,7 +144,7 @@ export function JobsView() {
     <>
       <nav class="tabs" aria-label="State">
         {TABS.map(([value, text]) => (
-          <Link key={value} to={{ ...now, state: value, after: null }} current={value === state}>
+          <Link key={value} to={{ ...now, state: value, waits: null, after: null }} current={value === state}>
             {text}
           </Link>
         ))}
@@ -203,6 +217,11 @@ export function JobsView() {
                     },
                     { head: "Queue", cell: (job) => job.queue },
                     (!state || state === FINISHED) && { head: "State", cell: (job) => <State state={job.state} /> },
+                    jobs.some((job) => job.waits_for) && {
+                      head: "Waits for",
+                      cell: ({ waits_for: waits }) =>
+                        waits ? <Link to={{ ...now, state: "parked", waits, after: null }}>{waitName(waits)}</Link> : "–",
+                    },
                     {
                       head: { queued: "Sent", parked: "Sent", running: "Sent", delayed: "Due", dead: "Died", [FINISHED]: "Finished" }[state] ?? "Time",
                       cell: (job) => <When job={job} />,

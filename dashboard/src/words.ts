@@ -66,3 +66,6 @@ export function exact(time: number): string {
 
 /** The server's answers and the page's addresses say "delayed". */
 export const stateName = (state: string): string => (state === "delayed" ? "scheduled" : state);
+
+/** What a parked job waits for: "answer: approved". */
+export const waitName = (wait: string): string => wait.replace(":", ": ");

@@ -51,6 +51,7 @@ from leveret.errors import (
 if TYPE_CHECKING:
     from leveret._admin.info import LimitInfo, QueueInfo, RunningJob, WorkerInfo
     from leveret._admin.job_info import FailedAttempt, JobInfo
+    from leveret._admin.workflow_info import ChildInfo, StepInfo, WorkflowInfo
     from leveret._options.options import DefaultSettings, SendOptions
     from leveret._tasks.cron import Cron, Every, When, cron, every
     from leveret._tasks.declare import NativeSettings, TaskSettings
@@ -64,6 +65,7 @@ __all__ = [
     "App",
     "Args",
     "BrokerUnavailable",
+    "ChildInfo",
     "Children",
     "Closed",
     "Cron",
@@ -107,6 +109,7 @@ __all__ = [
     "SendOptions",
     "Sender",
     "SoftTimeLimit",
+    "StepInfo",
     "StorageFailed",
     "Task",
     "TaskDecorator",
@@ -119,6 +122,7 @@ __all__ = [
     "Worker",
     "WorkerCounts",
     "WorkerInfo",
+    "WorkflowInfo",
     "at_most",
     "cron",
     "current_job",
@@ -130,6 +134,7 @@ __all__ = [
 _LAZY = {
     **dict.fromkeys(("LimitInfo", "QueueInfo", "RunningJob", "WorkerInfo"), "leveret._admin.info"),
     **dict.fromkeys(("FailedAttempt", "JobInfo"), "leveret._admin.job_info"),
+    **dict.fromkeys(("ChildInfo", "StepInfo", "WorkflowInfo"), "leveret._admin.workflow_info"),
     **dict.fromkeys(("Cron", "Every", "When", "cron", "every"), "leveret._tasks.cron"),
     **dict.fromkeys(("DefaultSettings", "NativeSettings", "SendOptions", "TaskSettings"), "leveret._tasks.hints"),
     **dict.fromkeys(("Schedule", "Schedules"), "leveret.schedules.control"),

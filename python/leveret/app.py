@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from functools import partial
 from typing import TYPE_CHECKING, Any, overload
 
@@ -15,7 +14,7 @@ from leveret._jobs.connection import GRACE
 from leveret._jobs.job import Ended, Job
 from leveret._tasks.middleware import checked_middleware
 from leveret._tasks.publishing import SendingConnection
-from leveret._tasks.registry import Registry, sender_of
+from leveret._tasks.registry import Registry, checked_name, sender_of
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import NativeTask, Task
 
@@ -30,6 +29,7 @@ if TYPE_CHECKING:
 
     from leveret._admin.info import LimitInfo, QueueInfo, WorkerInfo
     from leveret._admin.job_info import JobInfo
+    from leveret._admin.workflow_info import WorkflowInfo
     from leveret._jobs.job import JobState
     from leveret._options.options import DefaultSettings, SendOptions
     from leveret._tasks.cron import When
@@ -41,13 +41,6 @@ if TYPE_CHECKING:
     from leveret.worker import Worker
 
 __all__ = ["App"]
-
-
-def _checked_name(name: object) -> str | None:
-    # Schedules that belong to no application are stored under "added".
-    if name is None or (isinstance(name, str) and re.fullmatch(r"[A-Za-z0-9_-]{1,64}", name) and name != "added"):
-        return name
-    raise ValueError(f'cannot create an app named {name!r}: use 1 to 64 letters, digits, "_" and "-", but not "added"')
 
 
 @with_former_names
@@ -129,7 +122,7 @@ class App:
             TypeError: If `include` is a str instead of a list, or `defaults` has an unknown setting.
             ValueError: If a number is out of range, or `name` is invalid.
         """
-        self._name = _checked_name(name)
+        self._name = checked_name(name)
         self._connection = SendingConnection(
             url,
             publish_deadline=publish_deadline,
@@ -413,7 +406,13 @@ class App:
         message, line = split_id(id)
         return job_info(self._connection.client(), f"{message}/{line}", self.tasks)
 
-    def jobs(
+    def workflow(self, id: str | UUID, /) -> WorkflowInfo:  # noqa: A002 - as above
+        """Ask the broker for a job's parent, its wait, and all its steps and children. Raises NotFound without it."""
+        from leveret._admin.workflow_info import workflow_info
+
+        return workflow_info(self._connection.client(), id)
+
+    def jobs(  # noqa: PLR0913 - each is named at the call
         self,
         *,
         task: str | Sender[..., Any] | None = None,
@@ -421,6 +420,7 @@ class App:
         queue: str | None = None,
         contains: str | None = None,
         version: int | None = None,
+        waits_for: str | None = None,
     ) -> Iterator[JobInfo]:
         """Yield the jobs that match all given arguments. The broker is read in pages while you iterate.
 
@@ -436,6 +436,7 @@ class App:
             queue: The name of their queue.
             contains: A part of their arguments as JSON, or `name=value`, in upper or lower case.
             version: Their `CurrentJob.version`. A job that has stored no step has none.
+            waits_for: Their `WorkflowInfo.waits_for`, or its part before the colon.
 
         Raises:
             NotFound: While you iterate, if there is no such queue.
@@ -444,8 +445,8 @@ class App:
         from leveret._admin.job_info import job_infos
 
         name: Any = getattr(task, "name", task)
-        client = self._connection.client()
-        return job_infos(client, self.tasks, version, task=name, state=state, queue=queue, contains=contains)
+        given = {"task": name, "state": state, "queue": queue, "contains": contains, "waits_for": waits_for}
+        return job_infos(self._connection.client(), self.tasks, version, **given)
 
     def mark_done(self, id: str | UUID, /, result: object = None) -> None:  # noqa: A002 - as above
         """Make a dead job a succeeded one without running it, for example a payment that did go through.

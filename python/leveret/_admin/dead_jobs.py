@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.brokers import abilities
 from leveret._admin.jobs import NEWEST, page_for_all, records
-from leveret._admin.names import without_suspects
+from leveret._admin.names import main_queue, without_suspects
 from leveret._admin.queues import family, has_some, known_queues, queues_to_search
 from leveret._admin.read_ahead import ahead
 from leveret._admin.search import Filter, dead_records
-from leveret._admin.steps import awaited
+from leveret._admin.steps import awaited, dead_children
 from leveret._admin.versions import of_version
 from leveret._base.errors import NotFound
 
@@ -46,18 +46,21 @@ class Group(NamedTuple):
 class Selection:
     """The dead jobs that match a filter. A person can confirm their number before they are changed."""
 
-    def __init__(self, client: Client, meant: Filter, *, every: bool = False) -> None:
+    def __init__(self, client: Client, meant: Filter, *, every: bool = False, with_children: bool = False) -> None:
         """Make it. It reads the jobs when they are first needed.
 
         Args:
             client: The connection.
             meant: Which jobs.
             every: Change all dead jobs of their queues, including those that die before the change.
+            with_children: Also the dead descendants whose results they would use. These are changed first.
         """
         self._client = client
         self._meant = meant
-        self._every = every
-        self._found: dict[str, dict[str, str]] | None = None
+        self._every = every and not with_children
+        self._with_children = with_children
+        self._found: dict[tuple[int, str], dict[str, str]] | None = None
+        self._added = Counter[tuple[str, str]]()
         self._reasons: set[str] = set()
         self._tasks: set[str] = set()
         self._groups = Counter[str]()
@@ -82,6 +85,12 @@ class Selection:
         return sum(map(len, self._read().values()))
 
     @property
+    def added_children(self) -> Counter[tuple[str, str]]:
+        """How many of them are there only as descendants, by task and reason."""
+        self._read()
+        return self._added
+
+    @property
     def missing(self) -> list[str]:
         """The ids of the filter that none of the jobs has."""
         return _missing(self._meant, (id_ for jobs in self._read().values() for id_ in jobs.values()))
@@ -104,31 +113,49 @@ class Selection:
         value_type = "" if result.value_type is None else json.dumps(result.value_type)
         return sum(
             self._client.mark_done(queue, list(jobs.values()), text, list(jobs), value_type)
-            for queue, jobs in self._read().items()
+            for (_, queue), jobs in self._read().items()
         )
 
     def drop(self) -> int:
         """Delete them for good. Return how many."""
         return self._change(self._client.drop_dead)
 
-    def _read(self) -> dict[str, dict[str, str]]:
-        """Return the ids of the jobs, by queue and cursor. Two dead jobs may have the same id."""
+    def _read(self) -> dict[tuple[int, str], dict[str, str]]:
+        """Return the ids of the jobs by generation and queue, and by cursor. Two dead jobs may have the same id."""
         if self._found is None:
+            places: dict[tuple[str, str], tuple[int, str]] = {}
+            jobs, depth = _matching(self._client, _queues(self._client, self._meant), self._meant), 0
+            while True:
+                parents: dict[str, str] = {}
+                for queue, cursor, job in jobs:
+                    if (queue, cursor) not in places:
+                        self._note(job, is_added=depth > 0)
+                    places[queue, cursor] = depth, job.id
+                    if self._with_children:
+                        parents[job.job().steps_gate] = job.id
+                if not parents:
+                    break
+                jobs, depth = _children_of(self._client, parents, self._meant.older), depth + 1
             self._found = {}
-            for queue, cursor, job in _matching(self._client, _queues(self._client, self._meant), self._meant):
-                self._found.setdefault(queue, {})[cursor] = job.id
-                self._reasons.add(job.reason)
-                self._tasks.add(job.task)
-                if (reply := str(job.written.get("reply"))).startswith("gate:"):
-                    self._groups[reply.removeprefix("gate:")] += 1
+            for (queue, cursor), (depth, id_) in sorted(places.items(), key=lambda each: -each[1][0]):
+                self._found.setdefault((depth, queue), {})[cursor] = id_
         return self._found
+
+    def _note(self, job: DeadJob, *, is_added: bool) -> None:
+        self._reasons.add(job.reason)
+        self._tasks.add(job.task)
+        if is_added:
+            self._added[job.task, job.reason] += 1
+        if (reply := str(job.written.get("reply"))).startswith("gate:"):
+            self._groups[reply.removeprefix("gate:")] += 1
 
     def _change(self, change: Callable[[str, Sequence[str], bool, Sequence[str]], int]) -> int:
         meant, every = self._meant, self._every
-        if self._found is None and (every or (meant.ids and meant._replace(ids=()).all)):  # no need to read them
+        by_ids = meant.ids and meant._replace(ids=()).all and not self._with_children
+        if self._found is None and (every or by_ids):  # no need to read them
             ids = sorted(meant.spelled)
             return sum(change(stats.name, ids, every, ()) for stats in _queues(self._client, meant))
-        return sum(change(queue, list(jobs.values()), every, list(jobs)) for queue, jobs in self._read().items())
+        return sum(change(queue, list(jobs.values()), every, list(jobs)) for (_, queue), jobs in self._read().items())
 
 
 def list_dead(client: Client, meant: Filter, limit: int, search: Search) -> list[DeadJob]:
@@ -199,6 +226,18 @@ def _matching(client: Client, queues: list[QueueStats], meant: Filter) -> Iterat
         for cursor, job in found:
             if meant.version is None or of_version(client, [job.job()], meant.version):
                 yield stats.name, cursor, job
+
+
+def _children_of(client: Client, parents: dict[str, str], until: int | None) -> Iterator[tuple[str, str, DeadJob]]:
+    """Do what `_matching` does for the jobs of `dead_children`. A chosen id may also be that of another dead job."""
+    children = list(dead_children(client, parents))
+    replies = {(child.id, f"gate:{group}") for group, child in children}
+    for queue in sorted({main_queue(child.queue) for _, child in children}):
+        meant = Filter(
+            [queue], ids=[child.id for _, child in children if main_queue(child.queue) == queue], older=until
+        )
+        found = _matching(client, _queues(client, meant), meant)
+        yield from (each for each in found if (each[2].id, each[2].written.get("reply")) in replies)
 
 
 def _with_ids(client: Client, queue: str, meant: Filter) -> list[tuple[str, DeadJob]]:

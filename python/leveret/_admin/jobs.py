@@ -13,6 +13,7 @@ import msgspec
 from leveret import _core
 from leveret._admin.brokers import abilities
 from leveret._base.job_ids import is_made
+from leveret._jobs.steps_format import WOKEN
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -89,6 +90,8 @@ class Job(NamedTuple):
     finished: int | None = None
     message: str = ""
     """The one in which a list has found it."""
+    waits_for: str = ""
+    """If it is parked: `answer:NAME`, `children`, `sleep:NAME` or `limit:NAME`."""
 
     @property
     def sent(self) -> int | None:
@@ -125,6 +128,8 @@ class Job(NamedTuple):
         """Return it as `leveret jobs list --json` prints it."""
         fields = self._asdict()
         del fields["line"], fields["message"]
+        if self.state != "parked":
+            del fields["waits_for"]
         if self.state in STATES:
             del fields["worker"], fields["started"], fields["finished"]
         if self.state != "dead":
@@ -244,13 +249,26 @@ class Message(msgspec.Struct, frozen=True):
     """The first key of the entries for which it waits there."""
     reply: str = ""
 
+    @property
+    def waits_for(self) -> str:
+        """What its job waits for, as `Job` has it."""
+        kind, _, name = self.gate.partition(" ")
+        if kind == "told":
+            return "answer:" + self.gate_key.partition("\n")[0]
+        if kind == "limit":
+            return "limit:" + name.rsplit("\t", 3)[0]
+        if self.gate_key.startswith(WOKEN):
+            return "sleep:" + self.gate_key.removeprefix(WOKEN)
+        return {"": "", "ends": "children"}.get(kind, "sleep")
+
     def read(self, queue: str, state: str) -> Iterator[tuple[int, Job]]:
         """Yield its jobs with the numbers of their lines."""
         for number, line in enumerate(self.data.split(b"\n"), 1):
             if line.strip():
                 job = job_of(line, f"{self.id}/{number}", queue, state)
                 due = self.due if 0 < self.due < NEVER else None
-                yield number, job._replace(due=due, time=job.time or sent(self.id), message=self.id)
+                time = job.time or sent(self.id)
+                yield number, job._replace(due=due, time=time, message=self.id, waits_for=self.waits_for)
 
 
 def for_people(value: bytes) -> bytes:

@@ -49,9 +49,9 @@ class Details(NamedTuple):
     gate: str | None = None
     """Where its steps are, if it has some."""
     parent: str | None = None
-    """Known only while it waits or runs."""
+    """Known as long as the parent's steps are kept."""
     more: dict[str, Any] | None = None
-    """Further fields: what the worker of a running job has reported, or the error that ended a cancelled handler."""
+    """Further fields: what a running job's worker has reported, the error of a cancelled handler, `parked_since`."""
 
     def as_json(self) -> dict[str, Any]:
         """Return it as `leveret jobs show --json` prints it."""
@@ -109,7 +109,8 @@ def _job_in(view: JobView, message: Message | None) -> Job | Outcome | None:
         return Outcome(view.id, view.state, _plain(view.result), view.reason, view.error, view.attempts, recorded)
     if view.state in UNFINISHED:
         due, time = view.due if 0 < view.due < NEVER else None, job.time or (sent(message.id) if message else None)
-        return job._replace(task=job.task or view.task or None, due=due, time=time)
+        waits_for = message.waits_for if message else ""
+        return job._replace(task=job.task or view.task or None, due=due, time=time, waits_for=waits_for)
     return Outcome(view.id, "pending") if view.traced or (view.cut_short and is_made(view.id)) else None
 
 
@@ -140,8 +141,17 @@ def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
     if progress is None and own and (groups := last_gates(client, view.id)[1]):
         ended, children = sum(each.entries for each in groups), sum(each.most for each in groups)
         progress = {"progress": ended / children, "text": f"{ended:,} of {children:,} children have ended"}
-    parent = None if message is None else parent_of(client, message.reply)
+    if message is not None and found.state == "parked":
+        more["parked_since"] = sent(message.id)
+    parent = parent_of(client, _reply(client, view) if message is None else message.reply) if can.keeps_gates else None
     return Details(found._replace(id=id_), progress, gate.name if gate and own else None, parent, more)
+
+
+def _reply(client: Client, view: JobView) -> str:
+    """Return the reply address of a job that is in no message any more."""
+    if view.dead_record:
+        return str(DeadJob.read(view.dead_record).written.get("reply"))
+    return client.last_reply(view.id.rpartition("/")[0]) if view.state in FINISHED else ""
 
 
 def _why_not_found(client: Client, view: JobView) -> str:

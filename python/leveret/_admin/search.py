@@ -8,18 +8,16 @@ from __future__ import annotations
 import heapq
 import json
 import math
-import re
 import sys
 import time
 from itertools import dropwhile, islice, takewhile
-from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from leveret._admin.brokers import abilities
-from leveret._admin.calls import contains, may_contain, part_of
-from leveret._admin.causes import cause_of
+from leveret._admin.calls import contains, part_of
 from leveret._admin.finished import jobs_of, record_pages
-from leveret._admin.jobs import NEWEST, STATES, DeadJob, job_of, messages, page_for_all, records, sent
+from leveret._admin.job_filter import Filter, filter_of_arguments
+from leveret._admin.jobs import NEWEST, STATES, job_of, messages, page_for_all, records
 from leveret._admin.lookup import has_place
 from leveret._admin.names import main_queue
 from leveret._admin.queues import has_some, known_queues
@@ -30,7 +28,7 @@ from leveret._base.errors import Unsupported
 from leveret._jobs.states import FINAL
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Iterator, Sequence
 
     from leveret._admin.finished import Record
     from leveret._admin.jobs import Job, Message
@@ -70,126 +68,6 @@ _RECORDS_OF_PAGE = 5000
 _NO_STORE = (
     "RabbitMQ keeps finished jobs only in a store: add ?results=sqlite:///path or ?results=postgresql://… to its URL"
 )
-_FRAME = re.compile(r'^(  File ".*)(?:\n    .*)+', re.MULTILINE)
-"""A frame of a Python traceback, and the source lines below it."""
-
-
-class Filter(NamedTuple):
-    """Selects the jobs that match all given fields."""
-
-    queues: Sequence[str] = ()
-    states: Sequence[str] = ()
-    """Keys of `STATES`, and those of `FINAL`. None at all means the former, and with `contains` both."""
-    tasks: Sequence[str] = ()
-    reasons: Sequence[str] = ()
-    """Why they are dead."""
-    error: str = ""
-    """A part of their last error, in upper or lower case. The source lines of a traceback do not count."""
-    ids: Sequence[str] = ()
-    newer: int | None = None
-    """Milliseconds since 1970. Dead and finished jobs count from their end, others from when they were sent."""
-    older: int | None = None
-    """Like `newer`, but later jobs do not match."""
-    contains: str = ""
-    """A part of their arguments as JSON, or `name=value`, in upper or lower case."""
-    cause: str = ""
-    """What `cause_in` returns for them."""
-    hide: Callable[[Job], Job] | None = None
-    """Removes hidden values. Texts are compared with what it returns, so that a search confirms no guess."""
-    known: Mapping[str, Any] = MappingProxyType({})
-    """The app's tasks, which know the names of positional arguments."""
-    version: int | None = None
-    """The one with which their workflow has begun. `fits` does not look at it, because only the store has it."""
-
-    @property
-    def all(self) -> bool:
-        """Whether every job in the selected queues and states matches."""
-        more = self.error or self.contains or self.cause or self.version
-        return not (self.tasks or self.reasons or more or self.ids or self.newer or self.older is not None)
-
-    @property
-    def finished_states(self) -> list[str]:
-        """The states that are found by records."""
-        return [state for state in FINAL if state in self.states or (self.contains and not self.states)]
-
-    @property
-    def likely_queues(self) -> list[str]:
-        """Those of the app's tasks, for a broker that cannot list its queues."""
-        return sorted({task.queue for task in self.known.values()})
-
-    @property
-    def spelled(self) -> frozenset[str]:
-        """The ids, and how the broker writes those that applications chose: order-17/1."""
-        return frozenset(self.ids) | {f"{each}/1" for each in self.ids if "/" not in each}
-
-    def fits(self, job: Job | DeadJob) -> bool:
-        """Tell whether a job matches. A job with an unknown time is neither newer nor older than any time."""
-        if (self.tasks and job.task not in self.tasks) or (self.ids and job.id not in self.spelled):
-            return False
-        if self.reasons and job.reason not in self.reasons:
-            return False
-        if (self.error or self.contains or self.cause) and not self._has_texts(job):
-            return False
-        if self.newer is None and self.older is None:
-            return True
-        at = job.time
-        return at is not None and (self.newer or 0) <= at and (self.older is None or at <= self.older)
-
-    def _has_texts(self, job: Job | DeadJob) -> bool:
-        if self.hide is not None or self.contains:
-            job = job.job() if isinstance(job, DeadJob) else job
-            job = job if self.hide is None else self.hide(job)
-            if self.contains and not contains(job, self.contains, self.known):
-                return False
-        return (not self.error or self.error.casefold() in _last_error(job).casefold()) and (
-            not self.cause or self.cause == _cause(job)
-        )
-
-    def cause_in(self, job: DeadJob) -> str:
-        """Return why a job died, without what differs from job to job, and without hidden values."""
-        return _cause(job if self.hide is None else self.hide(job.job()))
-
-    def match_record(self, text: str) -> DeadJob | None:
-        """Return the job of a dead record if it matches."""
-        return job if self._may_fit_record(text) and self.fits(job := DeadJob.read(text)) else None
-
-    def _may_fit_record(self, text: str) -> bool:
-        """Tell from its text alone whether a dead record may match. Parsing it costs much more."""
-        if self.contains and not may_contain(text.encode(errors="replace"), self.contains):
-            return False
-        for name, values in (("id", self.spelled), ("task", self.tasks), ("reason", self.reasons)):
-            if values and not any(_member(name, value) in text for value in values):
-                return False
-        if not self.error or not self.error.isprintable():
-            return True
-        escaped = json.dumps(self.error, ensure_ascii=False)[1:-1]
-        return escaped.casefold() in text.casefold()
-
-    def may_fit_message(self, message: Message) -> bool:
-        """Tell whether a message may contain a matching job. Its sender may have escaped any character."""
-        at = sent(message.id)
-        if self.newer is not None and at is not None and at < self.newer:
-            return False  # its jobs are as old, or older
-        return self.may_fit_lines(message.data)
-
-    def may_fit_lines(self, data: bytes) -> bool:
-        """Tell whether the lines of jobs that are not dead may contain a matching one."""
-        if self.reasons or self.cause or (self.error and b'"errors"' not in data):
-            return False
-        if self.contains and not may_contain(data, self.contains):
-            return False
-        return not self.tasks or b"\\" in data or any(task.encode() in data for task in self.tasks)
-
-
-def filter_of_arguments(verb: str, tasks: Mapping[str, Any], given: Mapping[str, str | None]) -> Filter:
-    """Return the filter for the `task`, `state`, `queue` and `contains` of a program. `verb` is for errors."""
-    for name, value in given.items():
-        if not isinstance(cast("object", value), str | None):
-            raise TypeError(f"cannot {verb} jobs: {name} must be a str, not {type(value).__name__}")
-    task, state, queue = ([] if (value := given[name]) is None else [value] for name in ("task", "state", "queue"))
-    if not {*state} <= {*STATES, *FINAL}:
-        raise ValueError(f"cannot {verb} jobs that are {state[0]!r}: use {', '.join([*STATES, *FINAL])}")
-    return Filter(queues=queue, states=state, tasks=task, contains=given["contains"] or "", known=tasks)
 
 
 class Page(NamedTuple):
@@ -579,19 +457,3 @@ def _page(client: Client, jobs: list[Job], place: _Place | None, meant: Filter, 
     if not said:
         said.append("Searched everything." if place is None else "There are more.")
     return Page(jobs, None if place is None else json.dumps(place), " ".join(said))
-
-
-def _member(name: str, value: str) -> str:
-    """Return a member of a JSON object as Leveret writes it. A text without it does not have the member.
-
-    Return "", which every text contains, for a value that may be written in several ways.
-    """
-    return f'"{name}":{json.dumps(value, ensure_ascii=False)}' if value.isprintable() else ""
-
-
-def _cause(job: Job | DeadJob) -> str:
-    return cause_of(job.error) or job.reason or ""
-
-
-def _last_error(job: Job | DeadJob) -> str:
-    return _FRAME.sub(r"\1", job.error or next((attempt.error for attempt in reversed(job.attempts)), ""))

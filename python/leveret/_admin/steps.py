@@ -11,11 +11,13 @@ import msgspec
 
 from leveret._admin.brokers import abilities
 from leveret._admin.jobs import for_people
+from leveret._base.clock import now
 from leveret._base.job_ids import shown_id
-from leveret._jobs.steps_format import STEP, entries, read_step
+from leveret._jobs.states import UNFINISHED
+from leveret._jobs.steps_format import STEP, UNTIL, WOKEN, entries, read_step
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from leveret._core import Client
     from leveret._structs import Gate
@@ -29,6 +31,7 @@ __all__ = [
     "StepsGate",
     "awaited",
     "children_of",
+    "dead_children",
     "group_at",
     "name_of_wait",
     "parent_of",
@@ -41,6 +44,10 @@ _BATCH = 200
 _MOST_SEARCHED = 5000
 _MOST_BYTES = 16 << 20
 """The most children, and bytes of their results, among which an unfinished one is searched."""
+_TIMED_BYTES = 8 << 20
+"""For a page of steps, so many bytes of children's results are read to tell when groups have ended."""
+_OF_AN_END = 400
+"""What each child counts in addition, so that it ends after about 20,000 small results."""
 _CURSOR = re.compile(r"([0-9]{10})\.([0-9]{1,7})")
 """The key of a message of children, and how many of its lines to leave out."""
 
@@ -75,10 +82,14 @@ class KeptStep(NamedTuple):
     until: int | None
     """When a sleep ends."""
     group: Group | None
+    began: int | None = None
+    """None for a function's step that an earlier release has stored."""
+    ended: int | None = None
+    """None while a sleep or children go on, and if there are too many children to tell."""
 
     def as_json(self) -> dict[str, Any]:
         """Return it as `leveret jobs show --json` prints it, without its children."""
-        fields = {"name": self.name, "kind": self.kind, "time": self.time}
+        fields = {"name": self.name, "kind": self.kind, "time": self.time, "began": self.began, "ended": self.ended}
         if self.group is not None:
             return {**fields, "group": self.group._asdict()}
         if self.result:
@@ -102,6 +113,7 @@ class Child(NamedTuple):
     task: str
     queue: str
     state: str = "pending"
+    ended: int | None = None
 
 
 class Children(NamedTuple):
@@ -114,6 +126,10 @@ class Children(NamedTuple):
 
 class _End(msgspec.Struct):
     state: str = "succeeded"
+
+
+class _Timed(msgspec.Struct):
+    ms: int | None = None
 
 
 def steps_gate(client: Client, job: str) -> StepsGate | None:
@@ -131,12 +147,13 @@ def steps_of(client: Client, gate: str, limit: int, before: int | None = None) -
 
     The store sorts them by name, so this reads all: at most 10,000. Only those of the page stay in memory.
     """
-    times = ((at, len(key), key) for key, _, _, at in entries(client, gate, STEP) if key.startswith(STEP))
-    order = sorted(times)  # within a millisecond, "turn 9" comes before "turn 10"
+    times = {key: at for key, _, _, at in entries(client, gate, STEP)}
+    # Within a millisecond, "turn 9" comes before "turn 10".
+    order = sorted((at, len(key), key) for key, at in times.items() if key.startswith(STEP))
     first = max(0, len(order) - limit) if before is None else before
     keys = [key for _, _, key in order[first : first + limit]]
-    read = [(key.removeprefix(STEP), at, read_step(value)) for key, value, at in _values(client, gate, keys)]
-    ends = [f"ends {step.group}" for _, _, step in read if step.group]
+    read = [(key.removeprefix(STEP), at, read_step(value), value) for key, value, at in _values(client, gate, keys)]
+    ends = [f"ends {step.group}" for _, _, step, _ in read if step.group]
     groups = {group.id: group for group in map(_group, client.read_gates(ends) if ends else ())}
     steps = [
         KeptStep(
@@ -148,9 +165,39 @@ def steps_of(client: Client, gate: str, limit: int, before: int | None = None) -
             step.until if step.kind == "sleep" else None,
             groups.get(step.group, Group(step.group, step.children, 0, 0)) if step.kind == "start" else None,
         )
-        for name, at, step in read
+        for name, at, step, _ in read
     ]
-    return Steps(steps, first, len(order))
+    ended = _last_ends(client, [step.group for step in reversed(steps) if step.group])
+    timed = [_with_times(step, value, times, ended) for step, (_, _, _, value) in zip(steps, read, strict=True)]
+    return Steps(timed, first, len(order))
+
+
+def _with_times(step: KeptStep, value: bytes, times: Mapping[str, int], groups: Mapping[str, int]) -> KeptStep:
+    """Add when a step began and ended, from the times of its job's entries and the ends of groups."""
+    if step.group is not None:
+        return step._replace(began=step.time, ended=groups.get(step.group.id) if step.group.children else step.time)
+    if step.until is not None:
+        ended = times.get(WOKEN + step.name, step.until if step.until <= now() else None)
+        return step._replace(began=step.time, ended=ended and max(ended, step.time))
+    if step.kind == "receive":  # its deadline is stored when it begins to wait
+        return step._replace(began=times.get(f"{UNTIL}1 {step.name}", step.time), ended=step.time)
+    took = msgspec.json.decode(value, type=_Timed).ms
+    return step._replace(began=None if took is None else step.time - took, ended=step.time)
+
+
+def _last_ends(client: Client, groups: list[Group]) -> dict[str, int]:
+    """Return by group when its last child has ended, if all have."""
+    found: dict[str, int] = {}
+    room = _TIMED_BYTES
+    for group in groups:
+        if 0 < group.children == group.ended and group.children * _OF_AN_END <= room:
+            last = 0
+            for _, value, _, at in entries(client, f"ends {group.id}"):
+                last, room = max(last, at), room - len(value) - _OF_AN_END
+                if room < 0:
+                    return found
+            found[group.id] = last
+    return found
 
 
 def name_of_wait(client: Client, gate: str, group: str) -> str:
@@ -185,16 +232,32 @@ def awaited(client: Client, groups: list[str]) -> Iterator[str]:
         yield from (name.removeprefix("ends ") for name, owner in owners.items() if owner in going)
 
 
+def dead_children(client: Client, parents: Mapping[str, str]) -> Iterator[tuple[str, Child]]:
+    """Yield the failed children whose results parents would still use, each with its group.
+
+    `parents` has the ids of jobs by the gates of their steps.
+    """
+    ids = sorted(set(parents.values())) if abilities(client).keeps_gates else []
+    for first in range(0, len(ids), _BATCH):
+        for gate in client.read_gates(jobs=ids[first : first + _BATCH]):
+            if gate.name.startswith("ends ") and gate.owner in parents and gate.failed and not gate.sealed:
+                group = gate.name.removeprefix("ends ")
+                failed = {id_ for id_, _, has_failed, _ in entries(client, gate.name) if has_failed}
+                yield from ((group, child) for _, child in _sent(client, group, "") if child.id in failed)
+
+
 def children_of(client: Client, group: str, limit: int, after: str = "") -> Children:
     """Return children with their states. Raises ValueError if `after` is not what an earlier page gave."""
     found = list(islice(_sent(client, group, after), limit + 1))
     page = [child for _, child in found[:limit]]
-    states = _ends(client, group, page)
-    unfinished = [child.id for child in page if child.id not in states]
-    states |= zip(unfinished, client.job_states(unfinished), strict=True)
+    ended = _ends(client, group, page)
+    # A dead child may have been replayed.
+    open_ids = [child.id for child in page if child.id not in ended or ended[child.id].state == "dead"]
+    states = dict(zip(open_ids, client.job_states(open_ids), strict=True))
     if missed := [child for child in page if states.get(child.id) == "unknown"]:  # they may have finished since
-        states |= _ends(client, group, missed)
-    shown = [child._replace(state=states.get(child.id, child.state)) for child in page]
+        ended |= _ends(client, group, missed)
+    ended = {id_: child for id_, child in ended.items() if states.get(id_) not in UNFINISHED}
+    shown = [ended.get(child.id) or child._replace(state=states[child.id]) for child in page]
     return Children(shown, found[limit][0] if len(found) > limit else None)
 
 
@@ -231,10 +294,13 @@ def _sent(client: Client, group: str, after: str) -> Iterator[tuple[str, Child]]
             yield f"{key}.{line}", Child(f"{root}/{line + 1}", task, queue)
 
 
-def _ends(client: Client, group: str, children: list[Child]) -> dict[str, str]:
-    """Return the states of those children that have finished."""
-    found = _values(client, f"ends {group}", [child.id for child in children])
-    return {id_: msgspec.json.decode(value, type=_End).state for id_, value, _ in found}
+def _ends(client: Client, group: str, children: list[Child]) -> dict[str, Child]:
+    """Return those children that have finished, with their states and times."""
+    by_id = {child.id: child for child in children}
+    return {
+        id_: by_id[id_]._replace(state=msgspec.json.decode(value, type=_End).state, ended=at)
+        for id_, value, at in _values(client, f"ends {group}", list(by_id))
+    }
 
 
 def _values(client: Client, gate: str, keys: list[str]) -> Iterator[tuple[str, bytes, int]]:

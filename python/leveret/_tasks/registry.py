@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
@@ -24,7 +25,16 @@ if TYPE_CHECKING:
     Row: TypeAlias = tuple[str, When, Args[Any]]
     """A schedule as programs give it: its name, when it is due, its job."""
 
-__all__ = ["AnyApp", "Registry", "has_schedules", "is_from_cell", "ordered_queues", "registry_of", "sender_of"]
+__all__ = [
+    "AnyApp",
+    "Registry",
+    "checked_name",
+    "has_schedules",
+    "is_from_cell",
+    "ordered_queues",
+    "registry_of",
+    "sender_of",
+]
 
 
 class AnyApp(Connected, Protocol):
@@ -44,6 +54,14 @@ class AnyApp(Connected, Protocol):
 
 registry_of: Callable[[AnyApp], Registry] = attrgetter("_registry")
 """Returns the registry of an `App`."""
+
+
+def checked_name(name: object) -> str | None:
+    """Return the name of an app. Raises ValueError if it is invalid."""
+    # Schedules that belong to no application are stored under "added".
+    if name is None or (isinstance(name, str) and re.fullmatch(r"[A-Za-z0-9_-]{1,64}", name) and name != "added"):
+        return name
+    raise ValueError(f'cannot create an app named {name!r}: use 1 to 64 letters, digits, "_" and "-", but not "added"')
 
 
 class Registry:

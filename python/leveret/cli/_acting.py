@@ -63,6 +63,7 @@ def run_now(job: str, with_others: bool, url: str | None, as_json: bool) -> None
     help="Only jobs in this state; can be repeated.",
 )
 @_search.filter_options
+@_search.waits_for_option
 @_common.yes_option
 @_common.as_json
 def cancel_all(
@@ -71,6 +72,7 @@ def cancel_all(
     url: str | None,
     states: tuple[str, ...],
     meant: Filter,
+    waits_for: str | None,
     yes: bool,
     as_json: bool,
 ) -> None:
@@ -79,7 +81,7 @@ def cancel_all(
     It counts them and asks first. Jobs that are sent after that stay. RabbitMQ can do this only for --state parked.
     """
     _search.refuse_blanks()
-    meant = meant._replace(queues=[*names, *queues], states=states)
+    meant = meant._replace(queues=[*names, *queues], states=states).waiting_for(waits_for)
     if meant.all and not meant.queues and not states:
         raise click.UsageError("Missing QUEUE: name one, or add a filter such as --task or --state.")
     broker = _common.existing_broker(url, grace=5.0)

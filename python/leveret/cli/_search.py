@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from leveret._admin.search import Search
 
-__all__ = ["filter_options", "left_out", "patience_option", "refuse_blanks", "say"]
+__all__ = ["filter_options", "left_out", "patience_option", "refuse_blanks", "say", "waits_for_option"]
 
 F = TypeVar("F", bound="Callable[..., Any]")
 
@@ -34,6 +34,12 @@ def patience_option(function: F) -> F:
         metavar="DURATION",
         help="Stop the search when it has found nothing for this time.",
     )(function)
+
+
+def waits_for_option(function: F) -> F:
+    """Add --waits-for."""
+    text = "Only parked jobs that wait for this: answer, children, sleep, limit, or with a name, as in answer:approved."
+    return click.option("--waits-for", metavar="WHAT", help=text)(function)
 
 
 def _ago(_context: click.Context, parameter: click.Parameter, value: str | None) -> int | None:

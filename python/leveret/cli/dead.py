@@ -122,7 +122,8 @@ class _Chosen(Selection):
             raise click.UsageError("--all cannot be combined with JOBs or filters.")
         if not given["every"] and meant.all:
             raise click.UsageError("Missing JOBs: name some, add a filter such as --task, or add --all.")
-        super().__init__(_common.existing_broker(given["url"], grace=5.0), meant, every=given["every"])
+        broker = _common.existing_broker(given["url"], grace=5.0)
+        super().__init__(broker, meant, every=given["every"], with_children=given.get("with_children", False))
 
     def check_named(self) -> None:
         """Read the jobs. Raises NotFound unless all that are named are among them."""
@@ -169,6 +170,7 @@ def _changes(function: Callable[..., None]) -> Callable[..., None]:
 
 @command.command("replay", epilog="Example: leveret dead replay --queue native --reason exception --newer 1h --yes")
 @_changes
+@click.option("--with-children", is_flag=True, help="First replay the dead children for which they wait, in any queue.")
 def replay(**given: Any) -> None:
     """Run dead JOBs again, with all their retries. They run even if they have expired.
 
@@ -193,7 +195,8 @@ def replay(**given: Any) -> None:
                 "undo what they do. To leave them out, choose jobs by --task or by id",
                 file=sys.stderr,
             )
-        found.confirm("replay")
+        children = ", ".join(f"{n:,} of {task} ({reason})" for (task, reason), n in found.added_children.items())
+        found.confirm("replay", children and f", among them these children: {_common.plain(children)},")
         count, done = found.count, found.run_again()
     left_out = len(found.had_succeeded)
     line = replayed(found.queue, done, left_out) + _staying(count - done - left_out)

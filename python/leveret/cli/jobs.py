@@ -19,6 +19,7 @@ from leveret._admin.queues import check_name
 from leveret._admin.search import Filter, Search, finished_jobs, list_jobs, unseen
 from leveret._admin.steps import children_of, steps_of
 from leveret._admin.wording import shortened
+from leveret._base.durations import duration
 from leveret._base.job_ids import shown_id
 from leveret._jobs.states import FINAL
 from leveret.cli import _acting, _common, _search
@@ -37,6 +38,8 @@ _SHOWN = 60
 """Characters of arguments in a table."""
 _PAUSE = 0.5
 """Seconds between the tables of a search."""
+_EXACT = 10
+"""Shorter durations are shown with fractions of seconds."""
 _FATES = {"cancelled": "cancelled", "asked": "workers are asked to stop it"}
 
 
@@ -63,6 +66,7 @@ for _each in _acting.COMMANDS:
 @click.option(
     "--version", type=click.IntRange(1), metavar="N", help="Only workflows that have begun with this version."
 )
+@_search.waits_for_option
 @_common.limit_option(100, "Jobs of each queue to list.")
 @_search.patience_option
 @_common.as_json
@@ -73,6 +77,7 @@ def show_jobs(
     states: tuple[str, ...],
     meant: Filter,
     version: int | None,
+    waits_for: str | None,
     limit: int,
     patience: float,
     as_json: bool,
@@ -87,7 +92,7 @@ def show_jobs(
     broker = _common.existing_broker(url)
     is_default = click.get_current_context().get_parameter_source("patience") is ParameterSource.DEFAULT
     search = Search(math.inf if (meant.contains or version) and is_default else patience)
-    meant = meant._replace(queues=[*names, *queues], states=states, version=version)
+    meant = meant._replace(queues=[*names, *queues], states=states, version=version).waiting_for(waits_for)
     batches = _batches(broker, meant, limit, search)
     if as_json:
         jobs = [job.as_json() for found in batches for job in found]
@@ -107,6 +112,9 @@ def show_jobs(
 def _print_jobs(jobs: list[Job], title: str | None, *, with_time: bool) -> None:
     names = ["queue", "state", "id", "task", "retries", "arguments"]
     rows = [[job.queue, job.state, shown_id(job.id), job.task, job.retry_count, _short(job.arguments)] for job in jobs]
+    if all(job.waits_for for job in jobs):
+        names[1] = "parked for"
+        rows = [[row[0], job.waits_for, *row[2:]] for row, job in zip(rows, jobs, strict=True)]
     if with_time:
         names.append("sent or ended")
         rows = [[*row, job.time and _time(job.time)] for row, job in zip(rows, jobs, strict=True)]
@@ -174,14 +182,26 @@ def _print_steps(steps: list[dict[str, Any]], before: int) -> None:
     if before:
         print(f"{before:,} earlier steps are not shown: --limit shows more")
     if steps:
-        rows = [[step["name"], step["kind"], _time(step["time"]), _outcome(step)] for step in steps]
-        _common.print_table(["step", "kind", "kept", "outcome"], rows)
+        rows = [[step["name"], step["kind"], _time(step["time"]), _outcome(step), _took(step, step)] for step in steps]
+        _common.print_table(["step", "kind", "kept", "outcome", "took"], rows)
     for step in steps:
         if children := step.get("children"):
-            rows = [[child["state"], child["id"], child["task"], child["queue"]] for child in children]
-            _common.print_table(["state", "id", "task", "queue"], rows, title=f"children {_common.plain(step['name'])}")
+            rows = [
+                [child["state"], child["id"], child["task"], child["queue"], _took(step, child)] for child in children
+            ]
+            _common.print_table(
+                ["state", "id", "task", "queue", "took"], rows, title=f"children {_common.plain(step['name'])}"
+            )
             if more := step["group"]["children"] - len(children):
                 print(f"{more:,} more children are not shown: --limit shows more")
+
+
+def _took(step: dict[str, Any], part: dict[str, Any]) -> str:
+    """Return the time from a step's begin to its end, or to that of one of its children."""
+    if not (step["began"] and part["ended"]):
+        return ""
+    seconds = max(0, part["ended"] - step["began"]) / 1000
+    return f"{seconds:.2g} s" if seconds < _EXACT else duration(seconds)
 
 
 def _outcome(step: dict[str, Any]) -> str:
@@ -198,7 +218,7 @@ def _time(milliseconds: int) -> str:
 
 def _readable(job: dict[str, Any], name: str, value: Any) -> Iterator[tuple[str, str]]:
     """Give a field of a job for people: lines with names."""
-    if name in {"time", "due", "sent", "started", "finished"}:
+    if name in {"time", "due", "sent", "started", "finished", "parked_since"}:
         yield {"time": "died" if job["state"] == "dead" else "sent"}.get(name, name), _time(value)
     elif name == "id":
         yield name, shown_id(value)

@@ -5,13 +5,14 @@ from __future__ import annotations
 import logging
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from leveret._admin.dead_jobs import Selection, count_dead
 from leveret._admin.erasing import choose, erase
-from leveret._admin.lookup import cancel
+from leveret._admin.lookup import cancel, find_job
 from leveret._admin.marking import result_from_json
 from leveret._admin.pauses import pause, resume
 from leveret._admin.stacks import PATIENCE, find_stack
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable
 
     from leveret._admin.search import Filter
+    from leveret._core import Client
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.redaction import Hiding
     from leveret.dashboard.scrubbing import Scrubber
@@ -58,6 +60,7 @@ class Actions:
             "cancel": self._cancel,
             "cancel-all": self._cancel_all,
             "run-now": self._run_now,
+            "tell": self._tell,
             "stack": self._stack,
             "pause": self._pause,
             "resume": self._resume,
@@ -83,6 +86,8 @@ class Actions:
         if action not in {"replay", "drop", "done"}:
             raise ValueError('cannot count: "action" must be replay, drop, done, erase, cancel-all or run-now')
         dead = _dead(body, until, self._hiding)
+        if action == "replay" and body.get("with_children") is True:
+            return self._broker.ask_apart(lambda client: _with_children(client, dead), _LONG) | {"until": until}
         count, more = self._broker.ask_apart(lambda client: count_dead(client, dead), _LONG)
         return {"found": {"count": count, "more": more}, "until": until}
 
@@ -90,8 +95,9 @@ class Actions:
         self, what: str, do: Callable[[Selection], dict[str, int]], body: dict[str, Any], who: str
     ) -> dict[str, Any]:
         meant = _dead(body, _until(body, "died"), self._hiding)
+        select = partial(Selection, meant=meant, with_children=do is _replay and body.get("with_children") is True)
         with _noting_failure(f"{who} {what} a part of the dead jobs", _words(meant)):
-            answer = self._broker.ask_apart(lambda client: do(Selection(client, meant)), _LONG)
+            answer = self._broker.ask_apart(lambda client: do(select(client)), _LONG)
         _note("%s %s %s: %s", who, what, counted(answer["done"], "dead job"), _words(meant))
         return answer
 
@@ -142,6 +148,25 @@ class Actions:
         _note("%s ended the delay of the job %s%s", who, id_, f" and {done - 1:,} more" if done > 1 else "")
         return {"done": done}
 
+    def _tell(self, body: dict[str, Any], who: str) -> dict[str, Any]:
+        """Answer the wait that the page has shown. It is known by its begin, because its name may be hidden."""
+        id_ = with_slash(_text(body, "id"))
+        try:
+            value = msgspec.json.decode(_text(body, "value"))
+        except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+            raise ValueError(f'cannot read the answer as JSON: {error}; write a text with its quotes: "yes"') from None
+
+        def tell(client: Client) -> bool:
+            job = find_job(client, id_).as_json()
+            kind, _, name = job.get("waits_for", "").partition(":")
+            is_same = kind == "answer" and job["parked_since"] == body.get("parked_since")
+            return is_same and self._broker.app.job(id_).tell(name, value)
+
+        if not self._broker.search(tell):
+            raise ValueError(f"cannot answer the job {id_}: this wait has ended meanwhile; see its timeline")
+        _note("%s answered the job %s", who, id_)
+        return {}
+
     def _stack(self, body: dict[str, Any], _who: str) -> dict[str, Any]:
         id_ = with_slash(_text(body, "id"))
         found = self._broker.ask(lambda client: find_stack(client, id_), 2 * PATIENCE)
@@ -174,6 +199,13 @@ class Actions:
         self._broker.ask(lambda _: schedules.pause(name) if do == "pause" else schedules.resume(name))
         _note("%s %sd the schedule %s", who, do, name)
         return {}
+
+
+def _with_children(client: Client, meant: Filter) -> dict[str, Any]:
+    found = Selection(client, meant, with_children=True)
+    added = found.added_children
+    children = [{"task": task, "reason": reason, "jobs": jobs} for (task, reason), jobs in added.most_common()]
+    return {"found": {"count": found.count - added.total(), "more": False}, "children": children}
 
 
 def _replay(found: Selection) -> dict[str, int]:
@@ -265,6 +297,7 @@ def _words(meant: Filter) -> str:
         "error": meant.error,
         "cause": meant.cause,
         "version": meant.version,
+        "waiting for": meant.waits_for,
         "arguments with": meant.contains,
         "newer than": meant.newer and f"{datetime.fromtimestamp(meant.newer / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC",
         "id": first_of(meant.ids, _LOGGED),

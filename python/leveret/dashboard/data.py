@@ -144,6 +144,7 @@ class Data:
             del shown["errors"]
             attempts = [_attempt(each) for each in whole.attempts]
             shown |= {"queue": main_queue(whole.queue), "sent": whole.sent, "attempts": attempts}
+            shown["waits_for"] = self._hiding.wait(whole)
         return shown | learned
 
     def _learned(self, client: Client, details: Details) -> dict[str, Any]:
@@ -187,6 +188,7 @@ class Data:
                     "task": child.task,
                     "queue": main_queue(child.queue),
                     "state": ON_PAGE.get(child.state, child.state),
+                    "ended": child.ended,
                     "has_steps": steps_gate(client, child.id) is not None,
                 }
                 for child in page.children
@@ -220,7 +222,9 @@ def _job_of(query: dict[str, str], name: str) -> tuple[str, str | None]:
 
 def _step(step: KeptStep) -> dict[str, Any]:
     if len(step.result) > _LONG_RESULT:
-        return {"name": step.name, "kind": step.kind, "time": step.time, "bytes": len(step.result)}
+        return {name: getattr(step, name) for name in ("name", "kind", "time", "began", "ended")} | {
+            "bytes": len(step.result)
+        }
     return step.as_json()
 
 

@@ -19,7 +19,7 @@ __all__ = ["ON_PAGE", "STATES", "filter_of", "time_of"]
 STATES = {"queued": "queued", "delayed": "scheduled"} | {each: each for each in ("parked", "running", "dead", *FINAL)}
 """The states on the page, and what they are called elsewhere."""
 ON_PAGE = {name: state for state, name in STATES.items()}
-_FIELDS = ("state", "queue", "task", "reason", "error", "newer", "older", "id", "contains", "cause", "version")
+_FIELDS = ("state", "queue", "task", "reason", "error", "newer", "older", "id", "contains", "cause", "version", "waits")
 
 
 def time_of(text: str, now: int) -> int:
@@ -56,6 +56,8 @@ def filter_of(given: Mapping[str, Any], now: int, hiding: Hiding, ids: Sequence[
     for state in states:
         if state not in STATES and state not in STATES.values():
             raise ValueError(f"there are no jobs that are {state!r}; a job is {', '.join(STATES.values())}")
+    if hiding and ":" in fields.get("waits", ""):
+        raise ValueError("cannot filter by the name of a wait: it may contain a hidden value; leave out the name")
     chosen = [*ids, *([fields["id"]] if "id" in fields else [])]
     return Filter(
         queues=[fields["queue"]] if "queue" in fields else [],
@@ -71,7 +73,7 @@ def filter_of(given: Mapping[str, Any], now: int, hiding: Hiding, ids: Sequence[
         hide=hiding.job if hiding else None,
         known=hiding.app.tasks,
         version=_version(fields["version"]) if "version" in fields else None,
-    )
+    ).waiting_for(fields.get("waits"))
 
 
 def _version(text: str) -> int:

@@ -39,7 +39,10 @@ def jobs(broker: Broker, hiding: Hiding, query: dict[str, str]) -> dict[str, Any
     page = broker.search(lambda client: find_jobs(client, meant, _PAGE, after, _SLICE if meant.contains else _PATIENCE))
     return {
         "jobs": [
-            _row(job) | {"parameters": parameters_of(broker.app.tasks, job)} | hiding.in_list(job) for job in page.jobs
+            _row(job)
+            | {"parameters": parameters_of(broker.app.tasks, job), "waits_for": hiding.wait(job)}
+            | hiding.in_list(job)
+            for job in page.jobs
         ],
         "found": {"count": len(page.jobs), "more": page.next is not None},
         "searched": page.searched,

@@ -32,7 +32,7 @@ _CONTENT = ("headers", "result", "progress")
 """Fields of a job in which the user's names may be, in addition to its arguments."""
 _VALUES = ("arguments", "headers", "result")
 """Fields of a job whose names and numbers are the user's too."""
-_OWN = frozenset({"state", "worker", "task", "queue", "parameters", "reason"})
+_OWN = frozenset({"state", "worker", "task", "queue", "parameters", "reason", "waits_for"})
 """Fields of a job that no argument gets into. To hide a value in them would tell what it is."""
 _TEXTS = ("error", "traceback", "why")
 """Fields of a job and its attempts whose text may have an argument."""
@@ -93,6 +93,10 @@ class Hiding:
         for error in learned.errors:  # they may have the child's hidden arguments
             self._hide([error, error.partition("\n")[0].partition(": ")[2]], secrets)
         return True
+
+    def wait(self, job: Job) -> str:
+        """Return what a job waits for. Its name is left out if it may contain a hidden value."""
+        return job.waits_for.partition(":")[0] if self._names else job.waits_for
 
     def key(self, by: str | None, key: str | None) -> str | None:
         """Return the key of a limit, unless it may be a hidden value or contain one."""

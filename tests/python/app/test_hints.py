@@ -13,7 +13,7 @@ from fastapi.testclient import TestClient
 
 PUBLIC = {name: getattr(module, name) for module in (leveret, leveret.testing) for name in module.__all__}
 VALUES = """Cron DefaultSettings Every FailedAttempt JobInfo JobState LimitInfo Priority Progress QueueInfo RunningJob
-    JobUpdate Schedule SendOptions SentJob UniqueUntil When WorkerCounts WorkerInfo"""
+    JobUpdate Schedule SendOptions SentJob UniqueUntil When WorkerCounts WorkerInfo ChildInfo StepInfo WorkflowInfo"""
 """The types that contain only data."""
 
 

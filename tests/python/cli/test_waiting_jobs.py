@@ -285,7 +285,7 @@ def test_why_says_which_replay_can_help_a_dead_parent(app, cli):
     parent = app.task(name="parent")(lambda: leveret.current_job().call("one", child.args())).send()
     impatient = app.task(name="impatient")(lambda: leveret.current_job().receive("answer", timeout=0)).send()
     work(app)
-    assert "replay its dead child. Then run it again" in " ".join(cli("jobs", "why", parent.id).split())
+    assert f"replay {parent.id} --queue default --with-children" in " ".join(cli("jobs", "why", parent.id).split())
     assert "A replay would time out too" in " ".join(cli("jobs", "why", impatient.id).split())
 
 
