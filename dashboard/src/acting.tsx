@@ -97,10 +97,10 @@ interface Matches {
 
 /** Names the number of jobs first. Jobs that are sent after the count are left out. */
 function CancelDialog({ filter, onClose }: { filter: Record<string, string>; onClose: () => void }) {
-  const [counted, error] = useAnswer<Matches & { until: number }>("count", { action: "cancel-all", filter });
+  const [counted, error] = useAnswer<Matches & { until: number }>("count", { action: "cancel-all", filter, in_store: true });
   const all = counted ? counted.waiting + counted.running : 0;
   const run = async (): Promise<void> => {
-    const { waiting, running } = await act<Matches>("cancel-all", { filter, until: counted?.until });
+    const { waiting, running } = await act<Matches>("cancel-all", { filter, in_store: true, until: counted?.until });
     notice.value = { text: `${jobs(waiting)} cancelled.${running ? ` Workers are asked to stop ${jobs(running)}.` : ""}` };
   };
   const by = Object.entries(filter).map(([name, value]) => `${name} ${name === "state" ? stateName(value) : value}`);
@@ -114,6 +114,7 @@ function CancelDialog({ filter, onClose }: { filter: Record<string, string>; onC
       </p>
       <p class="muted">
         They do not run any more, nor do their children. Jobs that have finished stay as they are.
+        {!about.value?.can.list && !filter["state"] && <strong> New jobs that are still in RabbitMQ are not found, and go on.</strong>}
       </p>
     </Dialog>
   );
@@ -125,7 +126,7 @@ export const UNFINISHED = ["", "queued", "delayed", "parked", "running"];
 export function CancelMatching({ filter, shown }: { filter: Record<string, string>; shown: boolean }) {
   const [open, setOpen] = useState(false);
   const state = filter["state"] ?? "";
-  const possible = writable.value && UNFINISHED.includes(state) && (about.value?.can.list || state === "parked");
+  const possible = writable.value && UNFINISHED.includes(state) && (about.value?.can.list || ["", "delayed", "parked"].includes(state));
   return (
     <>
       {shown && possible && (

@@ -217,16 +217,17 @@ export function JobsView() {
                     },
                     { head: "Queue", cell: (job) => job.queue },
                     (!state || state === FINISHED) && { head: "State", cell: (job) => <State state={job.state} /> },
-                    jobs.some((job) => job.waits_for) && {
-                      head: "Waits for",
-                      cell: ({ waits_for: waits }) =>
-                        waits ? <Link to={{ ...now, state: "parked", waits, after: null }}>{waitName(waits)}</Link> : "–",
-                    },
                     {
                       head: { queued: "Sent", parked: "Sent", running: "Sent", delayed: "Due", dead: "Died", [FINISHED]: "Finished" }[state] ?? "Time",
                       cell: (job) => <When job={job} />,
                     },
                     { head: "Failed attempts", number: true, cell: (job) => number(job.attempts) },
+                    jobs.some((job) => job.waits_for) && {
+                      head: "Waits for",
+                      wide: true,
+                      cell: ({ waits_for: waits }) =>
+                        waits ? <Link to={{ ...now, state: "parked", waits, after: null }}>{waitName(waits)}</Link> : "–",
+                    },
                     state !== "queued" &&
                       state !== "running" && {
                         head: "Error",

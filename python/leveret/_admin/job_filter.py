@@ -51,6 +51,8 @@ class Filter(NamedTuple):
     """The one with which their workflow has begun. `fits` does not look at it, because only the store has it."""
     waits_for: str = ""
     """Their `Job.waits_for`, or its part before the colon. `waiting_for` sets it."""
+    in_store: bool = False
+    """Whether a cancellation may leave out the jobs that are still in RabbitMQ, and not in its SQL store."""
 
     def waiting_for(self, what: str | None) -> Filter:
         """Return it for the parked jobs that wait for something. With None it stays as it is."""

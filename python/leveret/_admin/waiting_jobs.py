@@ -75,8 +75,10 @@ def _matching(client: Client, meant: Filter, until: int) -> tuple[list[Unfinishe
         raise ValueError(f"cannot cancel jobs that are {wrong[0]}: they have finished; choose another state")
     states = [state for state in UNFINISHED if state in (meant.states or UNFINISHED)]
     can = abilities(client)
-    if not can.shows_waiting_jobs and not (can.keeps_gates and {*states} <= {"scheduled", "parked"}):
-        but = ", except scheduled and parked ones (--state)" if can.keeps_gates else ""
+    if not can.shows_waiting_jobs and not (
+        can.keeps_gates and (meant.in_store or {*states} <= {"scheduled", "parked"})
+    ):
+        but = ", except scheduled and parked ones (--state) or all in its store (--in-store)" if can.keeps_gates else ""
         raise Unsupported(
             f"cannot cancel jobs by a filter: RabbitMQ cannot list jobs{but}; cancel them by their ids, or delete all "
             "queued jobs of a queue with leveret purge QUEUE"

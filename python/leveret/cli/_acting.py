@@ -64,6 +64,7 @@ def run_now(job: str, with_others: bool, url: str | None, as_json: bool) -> None
 )
 @_search.filter_options
 @_search.waits_for_option
+@click.option("--in-store", is_flag=True, help="On RabbitMQ: only the jobs in its SQL store. New jobs are not there.")
 @_common.yes_option
 @_common.as_json
 def cancel_all(
@@ -73,15 +74,16 @@ def cancel_all(
     states: tuple[str, ...],
     meant: Filter,
     waits_for: str | None,
+    in_store: bool,
     yes: bool,
     as_json: bool,
 ) -> None:
     """Cancel all unfinished jobs of QUEUEs that match the filters, as `cancel` does.
 
-    It counts them and asks first. Jobs that are sent after that stay. RabbitMQ can do this only for --state parked.
+    It counts them and asks first. Jobs that are sent after that stay. RabbitMQ needs --state parked or --in-store.
     """
     _search.refuse_blanks()
-    meant = meant._replace(queues=[*names, *queues], states=states).waiting_for(waits_for)
+    meant = meant._replace(queues=[*names, *queues], states=states, in_store=in_store).waiting_for(waits_for)
     if meant.all and not meant.queues and not states:
         raise click.UsageError("Missing QUEUE: name one, or add a filter such as --task or --state.")
     broker = _common.existing_broker(url, grace=5.0)

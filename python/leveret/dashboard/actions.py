@@ -264,7 +264,7 @@ def _unfinished(body: dict[str, Any], until: int, hiding: Hiding) -> Filter:
     except msgspec.ValidationError as error:
         raise ValueError(f'cannot tell which jobs: "filter": {error}') from None
     _refuse_blanks(given)
-    return filter_of(given, until, hiding)
+    return filter_of(given, until, hiding)._replace(in_store=body.get("in_store") is True)
 
 
 def _refuse_blanks(fields: dict[str, str | None], ids: Iterable[str] = ()) -> None:

@@ -102,7 +102,7 @@ def _without_consumers(
     for queue in unread:
         yield f"No worker takes jobs of the queue {queue.name}, where {_waiting([queue])}."
     for queue in queues:
-        if f"{queue.name}.ordered.*" in queue.unread:
+        if set(queue.unread) - {queue.name}:
             yield f"No worker takes the ordered jobs that wait in {queue.name}: start one with --ordered {queue.name}."
         elif queue.unread and queue.consumers:
             yield f"Workers take only the ordered jobs of {queue.name}: start one with --queue {queue.name}."

@@ -31,7 +31,7 @@ PUBLIC = {name: getattr(module, name) for module in MODULES for name in dir(modu
 SENDER = "app args check name options queue send send_async send_many send_many_async send_on_commit"
 SHOWN = {
     "App": """args as_completed as_completed_async close erase find_job job jobs limits load mark_done native pause
-        queues results results_async resume schedule schedules send_task task tasks url worker workers""",
+        queues results results_async resume schedule schedules send_task task tasks url worker workers workflow""",
     "Args": "keywords positional sender",
     "Children": "ends ends_async ids results results_async",
     "CurrentJob": """args call call_async cancelled deadline headers id kwargs last_attempt local_tick queue receive
@@ -39,8 +39,8 @@ SHOWN = {
         tick undo undo_async version waiting""",
     "EndedJob": "args ended failure headers id job kwargs queue result started state task",
     "Engine": "advance now run_until_idle sent",
-    "Job": """cancel cancel_async duplicate id progress progress_async queue result result_async state task tell
-        tell_async url_id""",
+    "Job": """cancel cancel_async duplicate id progress progress_async queue result result_async state state_async task
+        tell tell_async url_id watch watch_async""",
     "Jobs": "cancel cancel_async count ids index messages results results_async",
     "NativeTask": SENDER,
     "Outgoing": "args headers id kwargs queue task",

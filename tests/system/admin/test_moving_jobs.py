@@ -95,16 +95,22 @@ def test_a_job_that_succeeds_just_before_is_not_counted_as_cancelled(app):
     assert [job.state() for job in jobs] == ["succeeded", "cancelled"]
 
 
-def test_workflows_that_a_worker_keeps_moving_are_each_counted_once(app):
-    @app.task(max_retries=10**6, backoff=lambda _: 0.001)
+@pytest.mark.parametrize("app", ["sqlite", "postgresql", "rabbitmq with sqlite"], indirect=True)
+def test_workflows_that_a_worker_keeps_moving_are_each_counted_once(app, flow):
+    woken = set()
+
+    @app.task(queue=flow.queue, max_retries=10**6, backoff=lambda _: 0.001)
     def restless() -> None:
         job = leveret.current_job()
-        job.sleep(f"nap {job.retry_count}", 0.01)
+        if job.retry_count:
+            woken.add(job.id)
+        job.sleep("nap", 0.01)
         raise leveret.RetryAfter(0.001)
 
-    client, meant = connection_of(app).client(), Filter(tasks=["restless"])
+    client, meant = connection_of(app).client(), Filter([flow.queue], tasks=["restless"], in_store=True)
     jobs = [restless.send() for _ in range(30)]
     with app.worker(threads=2):
+        until(lambda: len(woken) == 30, "all have left their first messages")
         assert {sum(count_matching(client, meant, LATER)) for _ in range(10)} == {30}
         assert sum(cancel_matching(client, meant, LATER)) == 30
         until(lambda: {job.state() for job in jobs} == {"cancelled"}, "all are cancelled")
