@@ -1,6 +1,7 @@
-/** What a reader can do to jobs that have not finished: see a stack, terminate, run now, cancel all that match. */
+/** What a reader can do to jobs that have not finished: see a stack, terminate, run now, answer, cancel all that match. */
 import { useEffect, useState } from "preact/hooks";
 
+import type { Job } from "./answers";
 import { Dialog, Section } from "./parts";
 import { about, act, notice, writable } from "./server";
 import { exact, jobs, number, stateName } from "./words";
@@ -66,6 +67,28 @@ export function RunNowDialog({ id, onClose }: JobDialogProps) {
   );
 }
 
+/** Answers the wait that was shown when it opened, and no later one. */
+export function AnswerDialog({ job, onClose }: { job: Job; onClose: () => void }) {
+  const [{ id, waits_for, parked_since }] = useState(job);
+  const [value, setValue] = useState("");
+  const name = waits_for?.slice("answer:".length);
+  const send = async (): Promise<void> => {
+    await act("tell", { id, parked_since, value });
+    notice.value = { text: "The job has its answer." };
+  };
+  return (
+    <Dialog title={name ? `Answer "${name}"` : "Answer the job"} yes="Send the answer" onYes={send} onClose={onClose}>
+      <label>
+        Answer, as JSON
+        <input required value={value} spellcheck={false} autocapitalize="off" onInput={(event) => setValue(event.currentTarget.value)} />
+      </label>
+      <p class="muted">
+        For example <code>true</code>, <code>17</code> or <code>"yes"</code>. The job fails if its handler asks for another type.
+      </p>
+    </Dialog>
+  );
+}
+
 interface Matches {
   waiting: number;
   running: number;
@@ -74,10 +97,10 @@ interface Matches {
 
 /** Names the number of jobs first. Jobs that are sent after the count are left out. */
 function CancelDialog({ filter, onClose }: { filter: Record<string, string>; onClose: () => void }) {
-  const [counted, error] = useAnswer<Matches & { until: number }>("count", { action: "cancel-all", filter });
+  const [counted, error] = useAnswer<Matches & { until: number }>("count", { action: "cancel-all", filter, in_store: true });
   const all = counted ? counted.waiting + counted.running : 0;
   const run = async (): Promise<void> => {
-    const { waiting, running } = await act<Matches>("cancel-all", { filter, until: counted?.until });
+    const { waiting, running } = await act<Matches>("cancel-all", { filter, in_store: true, until: counted?.until });
     notice.value = { text: `${jobs(waiting)} cancelled.${running ? ` Workers are asked to stop ${jobs(running)}.` : ""}` };
   };
   const by = Object.entries(filter).map(([name, value]) => `${name} ${name === "state" ? stateName(value) : value}`);
@@ -91,6 +114,7 @@ function CancelDialog({ filter, onClose }: { filter: Record<string, string>; onC
       </p>
       <p class="muted">
         They do not run any more, nor do their children. Jobs that have finished stay as they are.
+        {!about.value?.can.list && !filter["state"] && <strong> New jobs that are still in RabbitMQ are not found, and go on.</strong>}
       </p>
     </Dialog>
   );
@@ -102,7 +126,7 @@ export const UNFINISHED = ["", "queued", "delayed", "parked", "running"];
 export function CancelMatching({ filter, shown }: { filter: Record<string, string>; shown: boolean }) {
   const [open, setOpen] = useState(false);
   const state = filter["state"] ?? "";
-  const possible = writable.value && UNFINISHED.includes(state) && (about.value?.can.list || state === "parked");
+  const possible = writable.value && UNFINISHED.includes(state) && (about.value?.can.list || ["", "delayed", "parked"].includes(state));
   return (
     <>
       {shown && possible && (

@@ -213,9 +213,9 @@ def _of_dead(client: Client, job: Job | Outcome) -> str:
     raised = error.partition(":")[0].rpartition(".")[2]
     if raised == "TimedOut" and job.reason == "rejected":
         return f"{dead}, because {because}. A replay would time out too: send a new job."
-    first = "replay its dead child. Then " if raised == "JobDead" and job.reason == "rejected" else ""
+    children = " --with-children" if raised == "JobDead" and job.reason == "rejected" else ""
     replay = f"leveret dead replay {shown_id(job.id)} --queue {main_queue(job.queue)}"
-    return f"{dead}, because {because}. When the cause is fixed, {first}run it again: {replay}"
+    return f"{dead}, because {because}. When the cause is fixed, run it again: {replay}{children}"
 
 
 def _of_missing(client: Client, view: JobView) -> str:

@@ -260,7 +260,7 @@ class Spec:
         if other.has_options:
             raise ValueError(
                 f'cannot send "{self.name}" with options for single jobs: send each with its own, or write '
-                f"{self.name}.options(...).send_many(...) for all of them"
+                f"{self.name}.options(...).send_many(...) for all of them; ids may differ if the first job has one"
             )
 
     def compiled(self) -> Compiled:

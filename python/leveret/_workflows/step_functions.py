@@ -54,12 +54,13 @@ def _value(steps: Steps, name: str, kept: Step, codec: Codec) -> Any:
     return read_sent(kept.result, steps.connection, returns) if kept.sent else steps.value("step", name, kept, codec)
 
 
-def _finish(steps: Steps, name: str, value: Any, codec: Codec) -> Any:
+def _finish(steps: Steps, name: str, value: Any, codec: Codec, began: int) -> Any:
+    took = b'{"ms":%d,' % max(0, now() - began)  # for the timeline: see leveret._admin.steps
     if steps.running.are_cut_off:  # the function may have caught the interruption, and done only half of its work
         raise steps.waiting("for another worker, because this one stops", now())
     if isinstance(value, Job | Jobs):
         data = write_sent(value)
-        return _value(steps, name, steps.keep_step("step", name, data) or read_step(data), codec)
+        return _value(steps, name, steps.keep_step("step", name, took + data[1:]) or read_step(data), codec)
     try:
         data, back = codec.write(value)
     except (TypeError, ValueError) as error:
@@ -68,7 +69,7 @@ def _finish(steps: Steps, name: str, value: Any, codec: Codec) -> Any:
         # An `except Exception` would take it for a failure of the function.
         _log.warning("%s; the function has run", refusal, extra={"event": "step_not_kept"})
         raise refusal from None
-    earlier = steps.keep_step("step", name, data)
+    earlier = steps.keep_step("step", name, took + data[1:])
     return back if earlier is None else _value(steps, name, earlier, codec)
 
 
@@ -78,13 +79,14 @@ def step(steps: Steps, name: str, function: Callable[..., Any], args: tuple[Any,
     codec = _codec(steps, name, function)
     if kept is not None:
         return _value(steps, name, kept, codec)
+    began = now()
     with steps.begun():
         with steps.inside(name):
             value = function(*args, **kwargs)
         if inspect.iscoroutine(value):
             value.close()
             raise steps.refusal("step", name, "its function is async; write: await job.step_async(…)", TypeError)
-        return _finish(steps, name, value, codec)
+        return _finish(steps, name, value, codec, began)
 
 
 async def step_async(
@@ -100,13 +102,14 @@ async def step_async(
         return await asyncio.to_thread(_value, steps, name, kept, codec)
     if kept is not None:
         return _value(steps, name, kept, codec)
+    began = now()
 
     def in_thread() -> tuple[bool, Any]:
         """Keep the result here, because the function goes on if its coroutine is cancelled."""
         with steps.inside(name):
             value = function(*args, **kwargs)
         is_result = isinstance(value, Job | Jobs) or not inspect.isawaitable(value)  # awaiting a job waits for its end
-        return (True, _finish(steps, name, value, codec)) if is_result else (False, cast("Any", value))
+        return (True, _finish(steps, name, value, codec, began)) if is_result else (False, cast("Any", value))
 
     with steps.begun(), steps.turns.away():
         value = None
@@ -118,4 +121,4 @@ async def step_async(
                 return value
         with steps.inside(name):
             value = await (function(*args, **kwargs) if value is None else value)
-        return await asyncio.to_thread(_finish, steps, name, value, codec)
+        return await asyncio.to_thread(_finish, steps, name, value, codec, began)

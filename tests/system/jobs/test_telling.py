@@ -12,17 +12,8 @@ import asyncpg
 import leveret
 import psycopg
 import pytest
-from leveret._jobs import telling
 from support.postgresql_schema import connect, query, schema_of
 from support.processes import PATIENCE, until
-
-
-def tell(job, *args, **kwargs):
-    return telling.tell(*job._place, *args, **kwargs)  # noqa: SLF001 - as `Job.tell` does
-
-
-def tell_async(job, *args, **kwargs):
-    return telling.tell_async(*job._place, *args, **kwargs)  # noqa: SLF001 - as above
 
 
 def reviews(url):
@@ -79,16 +70,16 @@ def test_an_answer_exists_only_after_its_commit_which_lets_the_job_out(url, chos
     with reviews(url) as app, connect(url) as connection:
         with app.worker():
             job = parked(app, chosen)
-        assert tell(job, "answer", 1, transaction=connection)
+        assert job.tell("answer", 1, transaction=connection)
         connection.rollback()
-        said = [tell(job, "answer", each, transaction=connection) for each in ("é\0%s", 2, 3, 2)]
+        said = [job.tell("answer", each, transaction=connection) for each in ("é\0%s", 2, 3, 2)]
         assert said == [True, True, False, True]
         assert job.state() == "parked"
         connection.commit()
         assert job.state() == "queued"
         with app.worker():
             assert job.result(PATIENCE) == 2
-        assert not tell(job, "answer", 4, transaction=connection)
+        assert not job.tell("answer", 4, transaction=connection)
 
 
 @pytest.mark.parametrize("commits", [True, False])
@@ -96,8 +87,8 @@ def test_an_answer_exists_only_after_its_commit_which_lets_the_job_out(url, chos
 def test_a_second_answer_waits_for_the_open_transaction_and_other_jobs_do_not(app, url, commits, in_transaction):
     job = parked(app)
     with ThreadPoolExecutor() as pool, connect(url) as second, connect(url) as first:
-        assert tell(job, "answer", 1, transaction=first)
-        later = pool.submit(lambda: tell(job, "answer", 2, transaction=second if in_transaction else None))
+        assert job.tell("answer", 1, transaction=first)
+        later = pool.submit(lambda: job.tell("answer", 2, transaction=second if in_transaction else None))
         wait_for_lock(url, "v1_tell_in_transaction" if in_transaction else "v1_change_gates")
         assert app.tasks["review"].send(0).result(PATIENCE) == "timed out"
         (first.commit if commits else first.rollback)()
@@ -109,7 +100,7 @@ def test_a_second_answer_waits_for_the_open_transaction_and_other_jobs_do_not(ap
 def test_a_timeout_waits_for_an_answer_that_came_in_time(url, commits):
     with reviews(url) as app, connect(url) as connection:
         job = app.tasks["review"].send(0)
-        assert tell(job, "answer", 1, transaction=connection)
+        assert job.tell("answer", 1, transaction=connection)
         with app.worker():
             wait_for_lock(url, "v1_change_gates")
             (connection.commit if commits else connection.rollback)()
@@ -120,7 +111,7 @@ def test_cleaning_lets_out_a_job_that_the_commit_could_not_see(url):
     with reviews(url) as app, connect(url) as connection:
         connection.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
         job = app.tasks["review"].send()
-        assert tell(job, "answer", 1, transaction=connection)
+        assert job.tell("answer", 1, transaction=connection)
         with app.worker():
             until(lambda: job.state() == "parked", "the job waits")
             connection.commit()
@@ -139,8 +130,8 @@ def test_a_coroutine_tells_with_the_role_of_a_sender(app, url, postgres):
         try:
             async with connection.transaction():
                 with pytest.raises(TypeError, match="tell_async"):
-                    tell(job, "answer", 1, transaction=connection)
-                return await tell_async(job, "answer", 1, transaction=connection)
+                    job.tell("answer", 1, transaction=connection)
+                return await job.tell_async("answer", 1, transaction=connection)
         finally:
             await connection.close()
 
@@ -154,13 +145,13 @@ def test_a_coroutine_tells_with_the_role_of_a_sender(app, url, postgres):
 def test_a_transaction_that_cannot_be_used_is_refused(app, url, url_on):
     job = parked(app)
     with pytest.raises(TypeError, match="transaction must be a connection"):
-        tell(job, "answer", 1, transaction="default")
+        job.tell("answer", 1, transaction="default")
     with connect(url, autocommit=True) as connection, pytest.raises(ValueError, match="autocommit"):
-        tell(job, "answer", 1, transaction=connection)
+        job.tell("answer", 1, transaction=connection)
     query(url, "DROP FUNCTION leveret.v1_tell_in_transaction")
     with connect(url) as connection, pytest.raises(leveret.Unsupported, match="leveret setup"):
-        tell(job, "answer", 1, transaction=connection)
+        job.tell("answer", 1, transaction=connection)
     with reviews(url_on("sqlite")) as other, connect(url) as connection:
         job = other.tasks["review"].send()
         with pytest.raises(leveret.Unsupported, match="is not PostgreSQL"):
-            tell(job, "answer", 1, transaction=connection)
+            job.tell("answer", 1, transaction=connection)
