@@ -164,7 +164,8 @@ struct gate_condition {
 /// necessary, and gets the number `most`. A permit is held by a ticket, or it rests until some time. The store lets out
 /// the oldest message that is `ahead`, or else the oldest one, again and again:
 ///
-///  1. While there are more than `most` permits, it removes the resting one whose rest ends first.
+///  1. If there are more than `most` permits, it ignores so many resting ones, those whose rests end first. They stay
+///     until then, because a worker of another version may raise `most` again.
 ///  2. The message takes the resting permit whose rest ends first, if that time has come;
 ///  3. else a new permit, if there are fewer than `most`;
 ///  4. else that resting permit. It is due when the rest ends, and counts as parked until then.

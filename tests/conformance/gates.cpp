@@ -289,18 +289,30 @@ TEST_P(gates, a_message_takes_the_permit_whose_rest_ends_first_and_is_parked_unt
   EXPECT_EQ(hours_left(p[5]), 5) << "the permit keeps its earlier rest";
   EXPECT_EQ(c.next().msg.id, p[4].msg.id) << "it does not wait for a permit that it no longer has";
   give_back(s, {{limit, p[3].ticket}, {limit, p[5].ticket, 2}});
-  EXPECT_EQ(hours_left(p[6]), 5) << "a lower number removes the permit whose rest ends first";
+  EXPECT_EQ(hours_left(p[6]), 5) << "a lower number ignores the permit whose rest ends first";
   EXPECT_EQ(ids_of(c.next(2)), message_ids({p[3], p[5]}));
 
   const parked_message last = wanting_permit(queue, limit, 2);
   park(s, {last});
   const core::unix_ms before = core::wall_clock_now();
-  give_back(s, {{limit, p[2].ticket, 0, std::chrono::milliseconds(50)}});
+  give_back(s, {{limit, p[2].ticket, 3, std::chrono::milliseconds(50)}});
   EXPECT_EQ(c.next().msg.id, last.msg.id);
   EXPECT_GE(core::wall_clock_now(), before + 50);
 
   give_back(s, {{limit, last.ticket, core::kNoLimit}});
   EXPECT_EQ(c.next().msg.id, p[6].msg.id) << "without a limit, it need not wait for five hours";
+}
+
+TEST_P(gates, a_rate_that_falls_and_rises_again_forgets_no_start) {
+  side s(broker());
+  const std::string queue = declared(s);
+  const std::string limit = fresh_limit();
+  const std::vector<parked_message> begun = wanting_permits(3, queue, limit, 3);
+  park(s, begun);
+  for (const parked_message& each : begun) give_back(s, {{limit, each.ticket, 0, hours(1)}});
+  for (const std::uint32_t most : {1u, 3u, 1u, 3u}) park(s, {wanting_permit(queue, limit, most)});
+  EXPECT_EQ(s.must_stats(queue).parked, 4u);
+  EXPECT_EQ(gate_named(s, limit).held, 3u);
 }
 
 TEST_P(gates, a_cancelled_job_leaves_its_gate_without_a_permit) {

@@ -226,13 +226,15 @@ class gate_change {
 
   void hand_out_permits(const std::string& name, gate& g) {
     const auto permits = [&g] { return g.held.size() + g.resting.size(); };
-    while (!g.waiting.empty()) {
-      while (permits() > g.most && !g.resting.empty()) g.resting.erase(g.resting.begin());
+    auto rest = g.resting.begin();
+    for (std::size_t count = permits(); count > g.most && g.held.size() < g.most && !g.waiting.empty(); --count) {
+      rest = *rest <= now_ ? g.resting.erase(rest) : std::next(rest);
+    }
+    while (!g.waiting.empty() && g.held.size() < g.most) {
       unix_ms rests_until = 0;
-      if (!g.resting.empty() && (*g.resting.begin() <= now_ || permits() >= g.most)) {
-        rests_until = g.resting.extract(g.resting.begin()).value();
-      } else if (permits() >= g.most) {
-        break;
+      if (rest != g.resting.end() && (*rest <= now_ || permits() >= g.most)) {
+        rests_until = *rest;
+        rest = g.resting.erase(rest);
       }
       const std::uint64_t number = *(g.ahead.empty() ? g.waiting : g.ahead).begin();
       g.end_wait(number);

@@ -49,14 +49,20 @@ DECLARE
   room bigint := 20000;
   rests bigint;
   first_rest tid;
+  later tid[];  -- the rests behind those that are too many
+  taken int := 0;
   m record;
   first_ahead bigint := g.first_waiting;  -- null when none is left
 BEGIN
   leaving := '{}';
-  IF g.waiting > 0 AND g.resting > 0 AND g.held + g.resting > g.most THEN
+  IF g.waiting > 0 AND g.held < g.most AND g.held + g.resting > g.most THEN
     DELETE FROM rest WHERE ctid = ANY (ARRAY(
-      SELECT ctid FROM rest WHERE gate = g.name AND until >= g.first_rest ORDER BY until LIMIT g.held + g.resting - g.most));
-    g.resting := greatest(g.most - g.held, 0);
+      SELECT ctid FROM rest WHERE gate = g.name AND until BETWEEN g.first_rest AND now
+      ORDER BY until LIMIT g.held + g.resting - g.most));
+    GET DIAGNOSTICS rests = ROW_COUNT;
+    g.resting := g.resting - rests;
+    later := ARRAY(SELECT ctid FROM rest WHERE gate = g.name AND until >= g.first_rest
+                   ORDER BY until OFFSET g.held + g.resting - g.most LIMIT least(g.waiting, room));
   END IF;
   WHILE g.waiting > 0 AND g.held < g.most AND room > 0 LOOP
     IF first_ahead IS NOT NULL THEN
@@ -73,7 +79,11 @@ BEGIN
       g.first_waiting := m.msg + 1;
     END IF;
     rests := 0;
-    IF g.resting > 0 THEN
+    IF taken < cardinality(later) THEN
+      taken := taken + 1;
+      DELETE FROM rest WHERE ctid = later[taken] RETURNING until INTO rests;
+      g.resting := g.resting - 1;
+    ELSIF g.resting > 0 THEN
       SELECT ctid, until INTO STRICT first_rest, rests FROM rest
       WHERE gate = g.name AND until >= g.first_rest ORDER BY until LIMIT 1;
       g.first_rest := rests;

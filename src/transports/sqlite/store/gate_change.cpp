@@ -308,37 +308,41 @@ class gate_store::gate_change {
     return rests_until;
   }
 
-  /// Takes a permit for the oldest message. Returns the end of its rest, which is 0 for a new one.
-  std::optional<unix_ms> take_permit(gate_row& g) {
-    while (g.resting > 0) {
-      std::int64_t n = 0;
-      unix_ms rests_until = 0;
-      {
-        rows r = prepared(sql::kRestingPermits).query(g.key);
-        if (!r.next()) break;
-        n = r.integer(0);
-        rests_until = r.integer(2);
+  /// The rows and times of the resting permits that waiting messages may take, the last to end first.
+  std::vector<std::pair<std::int64_t, unix_ms>> usable_rests(gate_row& g) {
+    std::vector<std::pair<std::int64_t, unix_ms>> usable;
+    std::vector<std::int64_t> over;
+    if (g.waiting <= 0 || g.resting <= 0 || g.held >= g.most) return usable;
+    std::int64_t surplus = g.held + g.resting - g.most;
+    for (rows r = prepared(sql::kRestingPermits).query(g.key);
+         static_cast<std::int64_t>(usable.size()) < g.waiting && r.next(); --surplus) {
+      if (surplus <= 0) {
+        usable.emplace_back(r.integer(0), r.integer(2));
+      } else if (r.integer(2) <= now_) {
+        over.push_back(r.integer(0));
       }
-      const std::int64_t count = g.held + g.resting;
-      if (rests_until > now_ && count < g.most) return 0;
-      prepared(sql::kDropPermit).run(n);
-      --g.resting;
-      if (count <= g.most) return rests_until;
     }
-    g.resting = 0;
-    return g.held < g.most ? std::optional<unix_ms>(0) : std::nullopt;
+    for (const std::int64_t n : over) g.resting -= prepared(sql::kDropPermit).run(n);
+    if (usable.empty()) g.resting = 0;  // a repair of the file has lost them
+    std::reverse(usable.begin(), usable.end());
+    return usable;
   }
 
   void hand_out_permits(gate_row& g) {
-    while (g.waiting > 0 && (g.resting > 0 || g.held < g.most)) {
+    std::vector<std::pair<std::int64_t, unix_ms>> rests = usable_rests(g);
+    while (g.waiting > 0 && g.held < g.most) {
       std::vector<parked_row> oldest = all_of(prepared(sql::kOldestAhead).query(blob_view{g.name}));
       if (oldest.empty()) oldest = all_of(prepared(sql::kOldestWaiting).query(blob_view{g.name}));
       if (oldest.empty()) {
         g.waiting = 0;
       } else if (!oldest.front().is_delayed) {
         remove(oldest.front());
-      } else if (const std::optional<unix_ms> rests_until = take_permit(g)) {
-        give_permit(g, std::move(oldest.front()), *rests_until);
+      } else if (!rests.empty() && (rests.back().second <= now_ || g.held + g.resting >= g.most)) {
+        g.resting -= prepared(sql::kDropPermit).run(rests.back().first);
+        give_permit(g, std::move(oldest.front()), rests.back().second);
+        rests.pop_back();
+      } else {
+        give_permit(g, std::move(oldest.front()), 0);
       }
     }
     g.expires = 0;
