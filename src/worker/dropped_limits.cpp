@@ -12,6 +12,10 @@ namespace {
 constexpr std::chrono::minutes kLookForDroppedLimits{1};
 /// Of each key. Further permits hold up no job once the limit is lifted, and return when their jobs run.
 constexpr std::size_t kPermitsFreed = 1000;
+/// A rate has a gate for each key that was used within its span, most of them without jobs.
+constexpr std::size_t kUnusedGatesAtOnce = 100;
+
+bool is_rate(const std::string& gate) { return gate[gate.find('\t') + 1] != '0'; }
 
 /// A name behind those of all keys of a gate's limit.
 std::string behind_limit(const std::string& gate) { return gate.substr(0, gate.rfind('\t')) + '\n'; }
@@ -31,18 +35,30 @@ void dropped_limits::look(const std::function<void()>& then) {
   look_behind({}, then);
 }
 
-void dropped_limits::look_behind(const std::string& name, const std::function<void()>& then) {
+void dropped_limits::look_behind(const std::string& name, const std::function<void()>& then, std::size_t gates) {
   if (stopped_) return then();
   const auto on_gate = [this, then](const std::vector<gate_info>& found, const maybe_failure&) {
-    found.empty() || stopped_ ? then() : check(found.front(), then);
+    if (found.empty() || stopped_) return then();
+    const auto is_used = [](const gate_info& each) { return each.held > 0; };
+    check(*std::find_if(found.begin(), found.end() - 1, is_used), then);
   };
-  broker_.gates()->read_gates({{}, {}, "limit ", name, 1, kPermitsFreed}, on_gate);
+  broker_.gates()->read_gates({{}, {}, "limit ", name, gates, kPermitsFreed}, on_gate);
+}
+
+void dropped_limits::warn_of_rate(const gate_info& gate) {
+  named_.insert(behind_limit(gate.gate));
+  const std::string name = gate.gate.substr(0, gate.gate.find('\t')).substr(gate.gate.find(' ') + 1);
+  log_.log(LEVERET_WARNING, "former_rate", gate.holders.front().job,
+           "jobs wait for a rate that their task does not have here; if it was removed or changed, let them go: "
+           "leveret limits release --name " +
+               name);
 }
 
 // The limit may be another application's. Only the task of a job with its permit tells.
 void dropped_limits::check(const gate_info& gate, const std::function<void()>& then) {
-  if (!lasts_until_end(gate.gate) || limits_.declares(gate.gate)) return look_behind(behind_limit(gate.gate), then);
-  if (gate.holders.empty()) return look_behind(gate.gate, then);
+  const bool may_hold_up = is_rate(gate.gate) ? named_.count(behind_limit(gate.gate)) == 0 : lasts_until_end(gate.gate);
+  if (!may_hold_up || limits_.declares(gate.gate)) return look_behind(behind_limit(gate.gate), then);
+  if (gate.holders.empty()) return look_behind(gate.gate, then, kUnusedGatesAtOnce);
   const permit_holder& oldest = gate.holders.front();
   if (std::find(queues_.begin(), queues_.end(), base_queue(oldest.queue)) == queues_.end()) {
     return look_behind(behind_limit(gate.gate), then);
@@ -50,6 +66,10 @@ void dropped_limits::check(const gate_info& gate, const std::function<void()>& t
   const auto on_message = [this, gate, then](const message_page& parked, const maybe_failure&) {
     if (parked.entries.empty() || stopped_) return look_behind(gate.gate, then);  // it lifts the limit when it runs
     if (limits_.task_of(parked.entries.front().msg, returner_) == nullptr) {
+      return look_behind(behind_limit(gate.gate), then);
+    }
+    if (is_rate(gate.gate)) {
+      warn_of_rate(gate);
       return look_behind(behind_limit(gate.gate), then);
     }
     gate_changes lifted;

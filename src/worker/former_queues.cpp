@@ -48,7 +48,6 @@ void former_queues::declare(const worker_options& options, const registry& tasks
     tasks_.insert(task->name);
     const std::string queue = task->queue.empty() ? kNativeQueue : task->queue;
     declared_[queue].insert(task->name);
-    rates_.declare(*task, queue);
   }
   for (const std::string& queue : options.ordered_by_tasks) declared_[all_ordered(queue)] = declared_[queue];
   own_.insert(options.queues.begin(), options.queues.end());
@@ -71,7 +70,6 @@ void former_queues::look(const std::function<void()>& then) {
   }
   looked_ = loop_.now();
   note(*noted);
-  rates_.look();
   is_settled_ = queues.empty() && read_.empty();
   if (is_settled_) return then();
   auto on_reports = [this, queues = std::move(queues), then](const auto& workers, const maybe_failure& why) {

@@ -12,7 +12,6 @@
 #include <string>
 #include <vector>
 
-#include "worker/former_rates.hpp"
 #include "worker/pauses.hpp"
 #include "worker/tracker.hpp"
 #include "worker/worker.hpp"
@@ -33,10 +32,7 @@ class former_queues {
   void look(const std::function<void()>& then);
   /// Looks now and from time to time, until `stop`.
   void follow();
-  void stop() noexcept {
-    stopped_ = true;
-    rates_.stop();
-  }
+  void stop() noexcept { stopped_ = true; }
   [[nodiscard]] const std::set<std::string>& read() const noexcept { return read_; }
 
  private:
@@ -54,7 +50,6 @@ class former_queues {
   log_sink& log_;
   const pauses& facts_;
   tracker& decisions_;
-  former_rates rates_{broker_, loop_, log_};
   std::string application_;
   std::map<std::string, std::set<std::string>> declared_;  // the tasks by queue
   std::set<std::string> tasks_;

@@ -155,7 +155,7 @@ void settler::log_again(const planned& plan) {
   for (std::size_t i = 0; i < plan.again.size() && i < kMaxLogged; ++i) {
     const failed_line& line = plan.again[i];
     if (line.fate == line_fate::put_back) {
-      log_unknown(line);
+      log_unknown(line, plan.known_elsewhere && !line.task.empty());
       continue;
     }
     const std::int64_t tenths = (line.delay.count() + 50) / 100;
@@ -168,12 +168,13 @@ void settler::log_again(const planned& plan) {
   }
 }
 
-// Once for all jobs of a task, because each of them comes back again and again.
-void settler::log_unknown(const failed_line& line) {
+// Once for all jobs of a task, because each of them comes back again and again. It is routine while another worker may
+// know the task.
+void settler::log_unknown(const failed_line& line, bool is_routine) {
   constexpr std::chrono::minutes kAgainAfter{1};
   if (unknown_logged_.empty()) c_.events.after(kAgainAfter, [this] { unknown_logged_.clear(); });
-  if (!unknown_logged_.insert(line.task).second) return;
-  c_.log.log(line.task.empty() ? LEVERET_WARNING : LEVERET_INFO, "job_returned", line.id,
+  if (!unknown_logged_.insert(line.task + (is_routine ? "" : "\n")).second) return;
+  c_.log.log(is_routine ? LEVERET_INFO : LEVERET_WARNING, "job_returned", line.id,
              line.error + ": it goes back to the queue, for a worker that knows it");
 }
 

@@ -77,7 +77,7 @@ class settler {
   void on_settled(pending_settlement&& p, const settle_outcome& outcome, loop::clock::time_point now);
   void log_dead(const planned& plan);
   void log_again(const planned& plan);
-  void log_unknown(const failed_line& line);
+  void log_unknown(const failed_line& line, bool is_routine);
 
   tracker_context& c_;
   consumed_queues& queues_;

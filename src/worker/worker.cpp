@@ -372,7 +372,7 @@ void worker::start() {
   s.paused->on_priorities([&s](std::set<std::string> queues) { s.decisions->find_priorities(std::move(queues)); });
   s.former = std::make_unique<former_queues>(*s.broker, s.events, s.log, *s.paused, *s.decisions);
   s.former->declare(s.options, s.tasks, s.has_given_queues);
-  s.dropped = std::make_unique<dropped_limits>(*s.broker, s.events, *s.paused, s.options.queues, s.tasks,
+  s.dropped = std::make_unique<dropped_limits>(*s.broker, s.events, s.log, *s.paused, s.options.queues, s.tasks,
                                                s.options.default_task);
   s.paused->on_stack_request([&s](const std::string& request, const std::string& id) { s.tell_stack(request, id); });
   s.cancellations = std::make_unique<cancellation_watch>(

@@ -354,6 +354,8 @@ class Group:
                 outcomes = Outcomes(connection, client, task, queue, returns, [(root, line)], wanted=True, stored=True)
             rows: dict[int, Row[Any]] = {}
             reader.read(text, line, rows)
+            if not failed and text.count(b"{") > 1:  # its result has an object
+                codec_of(returns).name_dropped(read_step(text), rows[line].result)
             yield outcomes, line, rows[line]
 
     @staticmethod

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import leveret
+from leveret._base.clock import monotonic
 from leveret._jobs.states import FINISHED
 from leveret._tasks.publishing import connection_of
 from leveret.celery import _progress, exceptions, states
@@ -53,7 +53,7 @@ def _check_join(*, denied: bool) -> None:
 
 
 def _left(deadline: float | None) -> float | None:
-    return None if deadline is None else max(deadline - time.monotonic(), 0.001)
+    return None if deadline is None else max(deadline - monotonic(), 0.001)
 
 
 class _NoResultError(exceptions.TimeoutError, leveret.NotFound):
@@ -218,9 +218,9 @@ class AsyncResult(ResultBase):
         return end
 
     def _watched(self, timeout: float | None, tell: Callable[[dict[str, Any]], object]) -> End:
-        deadline, last = timeout and time.monotonic() + timeout, repr(End(states.PENDING))
+        deadline, last = timeout and monotonic() + timeout, repr(End(states.PENDING))
         while (job := self._job()) is not None and job.state() not in FINISHED:
-            if deadline and time.monotonic() > deadline:
+            if deadline and monotonic() > deadline:
                 break
             if (end := self._now()).state not in states.READY_STATES and repr(end) != last:
                 last = repr(end)
@@ -436,7 +436,7 @@ class EagerResults:
 
     def keep(self, job: str, end: End) -> None:
         """Keep an end, and drop the old ones."""
-        now = time.monotonic()
+        now = monotonic()
         self._ends.pop(job, None)
         self._ends[job] = now + 86_400, end
         if len(self._ends) % 1000 == 0:
@@ -472,7 +472,7 @@ class ResultSet(ResultBase):
         **options: Any,
     ) -> list[Any]:
         """Wait for all jobs, and return their results. With `propagate`, raise the exception that comes first."""
-        deadline = time.monotonic() + timeout if timeout else None
+        deadline = monotonic() + timeout if timeout else None
         if propagate and not (options.get("callback") or options.get("on_message")):
             _check_join(denied=options.get("disable_sync_subtasks", True) and any(self._waiting()))
             if (failed := _off_the_loop(partial(self._first_failed, deadline))) is not None:

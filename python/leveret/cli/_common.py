@@ -101,6 +101,8 @@ def _given_or_of_app(context: click.Context, _parameter: click.Parameter, url: s
     if is_in_process(found):
         return None
     if default.exists() and (file_of(found) or Path()).resolve() != default.resolve():  # C++ programs may use it
+        if context.command.name in {"purge", "drop", "erase"}:
+            raise click.UsageError(f"Missing --url: the app has its own broker, but {default} exists too.", context)
         print(f"{context.command_path}: using the app's broker; for {default}, add --url", file=sys.stderr)
     return found
 

@@ -216,6 +216,7 @@ def test_commands_find_the_broker_of_the_app_that_a_worker_would_run(tmp_path) -
     said = cli("queues", "--json")
     assert json.loads(said.stdout)["url"].endswith("/jobs.db")
     assert "/leveret.db, add --url" in said.stderr
+    assert "Missing --url" in cli("purge", "--queue", "default", "--yes", expect=2).stderr
 
 
 def test_a_command_says_why_it_cannot_ask_the_app_for_its_broker(tmp_path) -> None:

@@ -256,16 +256,20 @@ def test_the_check_and_the_worker_name_jobs_behind_a_former_rate(site, before, a
         assert "former_rate" not in "".join(same.log)
 
 
-@row("the result of a step, or a told value, gets or loses a field with a default")
+@row("the result of a step or a child, or a told value, gets or loses a field with a default")
 def test_a_stored_value_gets_a_new_field_and_a_lost_one_is_named(site, caplog):
     code = """
         import dataclasses
         @dataclasses.dataclass
         class Offer: {}
+        class Bid(Offer): pass
         def offer() -> Offer: return Offer()
+        @app.task
+        def bid() -> Bid: return Bid()
         @app.task
         def sell():
             made = leveret.current_job().step("offer", offer)
+            leveret.current_job().call("bid", bid.args())
             leveret.current_job().receive("answer", type=Offer)
             return dataclasses.asdict(made)
     """
@@ -275,7 +279,7 @@ def test_a_stored_value_gets_a_new_field_and_a_lost_one_is_named(site, caplog):
     job.tell("answer", {"tip": 1})
     with new.app.worker():
         assert job.result(PATIENCE) == {"price": 1, "tax": 3}
-    assert re.findall(r"without the field '(\w+)'", caplog.text) == ["fee", "tip"]
+    assert re.findall(r"without the field '(\w+)'", caplog.text) == ["fee", "fee", "tip"]
 
 
 @row("the last task of a queue is removed")

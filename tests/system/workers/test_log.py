@@ -28,7 +28,7 @@ def test_a_failed_attempt_and_a_job_of_an_unknown_task_are_logged(broker: Broker
     with broker.worker(effects) as worker:
         broker.send({"task": "fail_until", "args": [str(broker.effects_file), 1, 1]}, {"task": "elsewhere", "args": []})
         worker.wait_log("job_retried")
-        worker.wait_log("job_returned")
+        worker.wait_log("warning job_returned")
         retried = next(line for line in worker.log if "job_retried" in line)
         returned = next(line for line in worker.log if "job_returned" in line)
         worker.stop()
