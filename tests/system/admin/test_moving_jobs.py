@@ -85,7 +85,7 @@ def test_a_job_that_leaves_the_chosen_state_during_the_search_is_cancelled(app, 
 
 def test_a_job_that_succeeds_just_before_is_not_counted_as_cancelled(app):
     mail = app.task(name="mail")(lambda: None)
-    jobs = [mail.send(), mail.options(delay=3600).send()]
+    jobs = [mail.send(), mail.options(queue="unread").send()]
 
     def run(_ids):
         with app.worker(threads=1):
