@@ -4,7 +4,7 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 
 | key | value |
 | --- | --- |
-| `step NAME` | a `Step` |
+| `step NAME` | a `Step`. That of a function also has `ms`: how long it took |
 | `failed NAME` | the exception of a step, if the handler has caught it and gone on. Empty if it has then raised it |
 | `until N NAME` | `until`: the deadline of a run's N-th wait for a value or for children, counted from 1; `wants` |
 | `refused NAME` | `wants` and `refused`, as of the last run that was told only values of other types |

@@ -586,7 +586,7 @@ def test_steps_are_stored_as_the_command_line_reads_them(app):
         job = flow.send()
         engine.run_until_idle()
         assert {key: value for key, value, _, _ in entries(client_of(app), f"job {job.id} 0", "step ")} == {
-            "step a": b'{"kind":"step","value_type":"tuple","result":[]}',
+            "step a": b'{"kind":"step","ms":0,"value_type":"tuple","result":[]}',
             "step b": b'{"kind":"start"}',
             "step c": b'{"kind":"receive","timed_out":true}',
             "until 1 c": b'{"until":%d,"wants":{}}' % round(engine.now.timestamp() * 1000),
