@@ -17,9 +17,11 @@ from leveret._admin.names import is_ordered, is_side_queue, main_queue, priority
 from leveret._admin.pauses import paused_queues
 from leveret._admin.queues import known_queues, stats_of
 from leveret._admin.steps import group_at, name_of_wait, unfinished_child
+from leveret._admin.versions import returned_until
 from leveret._admin.wording import counted, first_of, joined
 from leveret._admin.worker_command import worker_command
 from leveret._admin.workers import busy_readers, reported_job, workers
+from leveret._base.clock import now
 from leveret._base.durations import duration
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, with_slash
@@ -296,7 +298,11 @@ def _of_scheduled(look: _Look) -> str:
             f'Workers of the queue "{look.name}" have returned it since {_moment(int(since))}, because they do not '
             f'know its task "{look.job.task}": start or update a worker that has it. After 10 minutes the job is dead.'
         )
-    return _of_delayed(look.job, look.message.due)
+    said = _of_delayed(look.job, look.message.due)
+    if returned_until(look.client, look.job) > now():
+        said += " A worker with a lower version of its task has returned it."
+        said += " Without a newer one, it is dead within 10 minutes."
+    return said
 
 
 def _of_delayed(job: Job, until: int) -> str:

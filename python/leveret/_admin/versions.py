@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
 from leveret._admin.brokers import abilities
-from leveret._jobs.steps_format import VERSION, VERSIONS, entries
+from leveret._jobs.steps_format import RETURNED, VERSION, VERSIONS, entries, read_step
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -13,7 +14,7 @@ if TYPE_CHECKING:
     from leveret._admin.jobs import Job
     from leveret._core import Client
 
-__all__ = ["highest_versions", "of_version", "versions_at"]
+__all__ = ["highest_versions", "of_version", "returned_until", "versions_at"]
 
 
 def highest_versions(client: Client) -> dict[str, int]:
@@ -35,3 +36,9 @@ def of_version(client: Client, jobs: Sequence[Job], version: int | None) -> set[
         return {job.id for job in jobs}
     versions = versions_at(client, [job.steps_gate for job in jobs])
     return {job.id for job in jobs if versions.get(job.steps_gate) == version}
+
+
+def returned_until(client: Client, job: Job) -> int:
+    """Return when workers with a lower version stop returning a job. 0 if none has returned it."""
+    found = takewhile(lambda each: each[0].startswith(RETURNED), entries(client, job.steps_gate, RETURNED, 2))
+    return max((read_step(value).until for _, value, _, _ in found), default=0)

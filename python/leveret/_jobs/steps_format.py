@@ -35,6 +35,7 @@ __all__ = [
     "FAILED",
     "REFUSED",
     "RESULT",
+    "RETURNED",
     "STEP",
     "UNTIL",
     "VERSION",
@@ -60,6 +61,7 @@ ENDED = "ended "
 REFUSED = "refused "
 RESULT = "result "
 WOKEN = "woken "
+RETURNED = "returned "
 VERSION = "version"
 VERSIONS = "versions"
 """The gate with an empty entry `N TASK` for each version above 1 with which a job has begun."""

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from leveret._base.clock import now
 from leveret._base.errors import Reject, RetryAfter
-from leveret._jobs.steps_format import VERSION, VERSIONS, Step, entries
+from leveret._jobs.steps_format import RETURNED, VERSION, VERSIONS, Step, entries
 from leveret._workflows.mistakes import Mistake
 
 if TYPE_CHECKING:
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Version"]
 
-_RETURNED = "returned "
 _PATIENCE = 600_000
 """Milliseconds for which a job waits for a newer worker, as `unknown_task_patience` of src/handlers/attempt.hpp."""
 _SHORTEST, _LONGEST = 1, 15
@@ -85,9 +84,9 @@ class Version:
         steps = self._steps
         steps.mistakes.add(Mistake.newer_version)
         # A replay, or a newer worker that has run the job, changes the key. So the patience begins again.
-        others = sum(not key.startswith(_RETURNED) for key, _, _, _ in entries(steps.client, steps.gate))
+        others = sum(not key.startswith(RETURNED) for key, _, _, _ in entries(steps.client, steps.gate))
         told = sum(gate.entries for gate in steps.client.read_gates([f"told {steps.id}"]))
-        key = f"{_RETURNED}{steps.since} {steps.job.retry_count} {others + told}"
+        key = f"{RETURNED}{steps.since} {steps.job.retry_count} {others + told}"
         left = steps.keep(key, Step(until=now() + _PATIENCE)).until - now()
         if left > 0:
             return RetryAfter(min(max((_PATIENCE - left) / 1000 * _SHARE, _SHORTEST), _LONGEST), charged=False)

@@ -13,6 +13,7 @@ from datetime import date
 import leveret
 import pytest
 from leveret import current_job
+from leveret._admin.diagnose import why
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret._workflows.versions import Version
@@ -246,6 +247,7 @@ def test_a_lower_version_returns_a_job_for_ten_minutes_and_a_replay_goes_on(app,
         with pytest.warns(RuntimeWarning, match="began with a higher version"):
             engine.advance(590)
         assert job.state() == "scheduled"
+        assert "lower version" in why(connection_of(app).client(), job.id)
         engine.advance(30)
         with pytest.raises(leveret.JobDead, match="begun with version 2, this worker has version 1"):
             job.result(0)
