@@ -134,7 +134,7 @@ class Connection:
     def client(self) -> Client:
         """Return the connection, and connect first if necessary."""
         if _process != os.getpid():  # checked inline, because every send runs this
-            _after_fork_in_child()
+            notice_fork()
         client = self._client
         if client is not None and not self.outdated:
             return client
@@ -290,22 +290,26 @@ running_workers: dict[object, RunningWorker] = {}
 _connections: weakref.WeakSet[Connection] = weakref.WeakSet()
 _process = os.getpid()
 """The process that opened the connections. Each use compares it, because uWSGI forks without Python's hooks."""
+_fork_locks: dict[int, threading.RLock] = {}
+"""By process id, because the parent's may be held. Several threads can notice a fork at the same time."""
 
 
 def notice_fork() -> None:
     """Forget the parent's workers and connections if this process was forked without Python's hooks."""
-    if _process != os.getpid():
-        _after_fork_in_child()
+    if _process != (own := os.getpid()):
+        with _fork_locks.setdefault(own, threading.RLock()):
+            if _process != own:
+                _after_fork_in_child()
 
 
 def _after_fork_in_child() -> None:
     global _process  # noqa: PLW0603 - there is one
-    _process = os.getpid()
     for worker in list(running_workers.values()):
         worker.leave_to_parent()
     running_workers.clear()
     for connection in list(_connections):
         connection.leave_to_parent()
+    _process = os.getpid()  # last, or other threads would use the parent's connections meanwhile
 
 
 def disconnect_all() -> None:

@@ -207,6 +207,23 @@ def test_children_of_fork_have_connections_of_their_own(url: str, fork: str) -> 
     assert run("import ctypes\n" + FORK.replace("os.fork()", fork), url, str(plugin)) == "done\n"
 
 
+def test_no_thread_gets_the_parents_connection_while_another_one_notices_the_fork(url):
+    program = """
+import ctypes, os, sys, threading, leveret
+from leveret._tasks.publishing import connection_of
+connection = connection_of(leveret.App(sys.argv[1]))
+parents, got, leave = connection.client(), [], connection.leave_to_parent
+if ctypes.PyDLL(None).fork() == 0:
+    other = threading.Thread(target=lambda: got.append(connection.client()))
+    connection.leave_to_parent = lambda: (other.start(), other.join(0.2), leave())
+    own = connection.client()
+    other.join()
+    os._exit(0 if got == [own] and own is not parents else 1)
+print(os.wait()[1])
+"""
+    assert run(program, url) == "0\n"
+
+
 FORK_AMID = """
 import os, sys, threading, leveret
 app = leveret.App(sys.argv[1])
