@@ -23,6 +23,7 @@ from leveret._tasks.spec import spec_of
 from leveret.celery import _flows, _periodic, _running, _walking, signals
 from leveret.celery._abandoned import Abandoned
 from leveret.celery._failures import revoked
+from leveret.celery._imports import import_if_there
 from leveret.celery._noting import doctor_goes_on
 from leveret.celery._refusals import refusal
 from leveret.celery._routes import routed
@@ -77,7 +78,7 @@ def _process_signals() -> Generator[None]:
     is_worker = process.command != "beat" and main != "leveret._programs.scheduler"
     quiet = not is_worker or process.pool == "threads"
     if not quiet:
-        if (billiard := sys.modules.get("billiard")) is not None:  # programs choose their GPU by this number
+        if (billiard := import_if_there("billiard")) is not None:  # programs choose their GPU by this number
             billiard.current_process().index = int(environ.get(config.PROCESS_NUMBER, "0"))
         signals.worker_process_init.send(None)
     if is_worker and process.is_first("ready"):

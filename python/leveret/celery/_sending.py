@@ -54,6 +54,8 @@ _KNOWN = {
     *("MessageGroupId", "add_to_parent", "argsrepr", "compression", "confirm_timeout", "delivery_mode", "immutable"),
     *("kwargsrepr", "once", "retry", "retry_policy", "shadow", "throw", "timeout", "trail"),
 }
+_LONGEST = 99 * 365 * 86_400
+"""Seconds for an `expires` that means "never", such as the year 9999."""
 _SHORTEST = 0.001
 MOST_RETRIES = 1_000_000
 """`max_retries` of a task that runs again after a crash. `max_crashes` ends its job long before."""
@@ -101,7 +103,7 @@ def _times(conf: Any, options: dict[str, Any]) -> dict[str, Any]:
     if isinstance(expires, datetime) or (isinstance(expires, str) and ":" in expires):
         expires = _aware(expires).timestamp() - time.time()
     if (seconds := as_seconds(expires)) is not None:
-        found["expires"] = max(seconds, _SHORTEST)
+        found["expires"] = min(max(seconds, _SHORTEST), _LONGEST)
     return found
 
 

@@ -18,3 +18,15 @@ def test_they_pass_through_tasks_chains_and_chords(app, start):
     results = [echo.delay(value=sent), (echo.s(sent) | echo.s())(), chord(map(echo.s, sent))(echo.s())]
     engine.run_until_idle()
     assert exactly([each.get(timeout=30) for each in results]) == exactly([plain] * 3)
+
+
+def test_retries_without_an_end_and_an_expiry_that_never_comes(app, start):
+    @app.task(bind=True)
+    def again(self):
+        if self.request.retries < 5:
+            raise self.retry(countdown=1, max_retries=float("inf"))
+
+    engine = start()
+    result = again.apply_async(expires="9999-01-01T00:00:00+00:00")
+    engine.advance(60)
+    assert result.state == "SUCCESS"

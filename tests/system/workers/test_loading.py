@@ -292,10 +292,12 @@ def test_a_celery_worker_that_is_stopped_during_the_import_leaves_no_process(tmp
     assert not Path(f"/proc/{noted('imported')[0]}").exists()
 
 
-@pytest.mark.parametrize(("end", "said"), [("raise OSError(17 * 17)", "OSError: 289"), ("os.abort()", "by SIGABRT")])
-def test_a_celery_app_whose_import_fails_is_not_imported_again(tmp_path, noted, end, said):
+@pytest.mark.parametrize(
+    ("end", "said", "code"), [("raise OSError(17 * 17)", "OSError: 289", 2), ("os.abort()", "by SIGABRT", 1)]
+)
+def test_a_celery_app_whose_import_fails_is_not_imported_again(tmp_path, noted, end, said, code):
     (tmp_path / "shop.py").write_text(CELERY + end)
-    assert said in cli("celery", "-A", "shop", "worker", cwd=tmp_path, expect=1).stderr
+    assert said in cli("celery", "-A", "shop", "worker", cwd=tmp_path, expect=code).stderr
     assert len(noted("imported")) == 1
 
 

@@ -246,7 +246,7 @@ class Task(Refusing):
             raise exc or Retry("Task can be retried")
         args, kwargs = _next_arguments(self, args, kwargs)
         most = self.max_retries if max_retries is None else max_retries
-        if most is not None and request.retries >= int(most):
+        if most is not None and request.retries + 1 > float(most):
             text = f"Can't retry {self.name}[{request.id}] args:{tuple(args or ())} kwargs:{kwargs}"
             raise exc or _original.exception_class(self.MaxRetriesExceededError)(
                 text, task_args=args, task_kwargs=kwargs
