@@ -28,7 +28,8 @@ from leveret._types.signature import is_hashable
 from leveret._workflows.child_ends import each_child, read_copy, read_ends, read_few, write_copy
 from leveret._workflows.child_limits import SharedLimit, inherited_headers, shared_limits
 from leveret._workflows.waiting import final
-from leveret._workflows.waits import deadline, timeout_of
+from leveret._workflows.waits import check_may_wait, deadline, timeout_of
+from leveret._workflows.ways import with_blocks
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
@@ -88,7 +89,7 @@ def _group(steps: Steps, name: str, kept: Step | None, jobs: Iterable[Any], time
 
 def call(steps: Steps, name: str, job: Any, timeout: Timeout) -> Any:
     """Do what `CurrentJob.call` describes."""
-    steps.check_may_wait("wait for a child")
+    check_may_wait(steps, "wait for a child")
     kept = steps.begin("start", name, for_result=True)
     if kept is not None and kept.kind == "step":  # earlier code has done the child's work itself
         spec = _spec_of_child(steps, name, job, None)
@@ -127,7 +128,7 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
     for copy in _take_copies(steps):
         sender.keep(*copy)
     steps.version.store()
-    status, detail = sender.finish(STEP + name, msgspec.json.encode(kept))
+    status, detail = sender.finish(STEP + name, with_blocks(msgspec.json.encode(kept)))
     _check_opening(steps, name, status, detail)
     return kept if status == "opened" else read_step(detail)
 
@@ -261,7 +262,7 @@ class Group:
     def _wait(self, timeout: Timeout, number: int) -> Gate:
         """Return the gate of the ends when all children have ended."""
         steps, number = self.steps, number or next(self.waits)
-        steps.check_may_wait("wait for children")
+        check_may_wait(steps, "wait for children")
         limit = timeout_of(steps, "start", self.name, number, timeout)
         if self.children == 0:
             return self._final([])

@@ -1,8 +1,9 @@
 """The rule of final failures: once a job has gone on from the failure of a call, later runs get that failure too.
 
-A call *depends on* each earlier failure of its run, except those next to which it runs as an older sibling. Before it
-begins, these failures are kept. One kind is taken back: that with which the run then ends, if only plain steps have
-depended on it. A failure on which nothing depends is never kept, so the next run tries again.
+A call *depends on* each earlier failure of its run, except those next to which it runs as an older sibling, unless
+their task has caught them and returned. Before it begins, these failures are kept. One kind is taken back: that with
+which the run then ends, if only plain steps have depended on it. A failure on which nothing depends is never kept, so
+the next run tries again.
 
 Three kinds of failure have no name of their own. They get that of a step, with a tab and `wait N` for the N-th wait for
 its children, `timeout N` if the N-th timeout around it has ended after it and before the next call, or `cut N` for the
@@ -94,6 +95,7 @@ class _Failure:
         self.call = call
         self.error = error
         self.tick = tick()
+        self._tasks = [task for each in call.branch if (task := each.task and each.task())]
         self.is_cancelled = isinstance(error, asyncio.CancelledError)
         self.timer = next((each for each in call.timers if each.has_fired and self.is_cancelled), None)
         self.facts = call.earlier or KeptError(
@@ -116,6 +118,11 @@ class _Failure:
         if (cancellation := _cancellation_in(error)) is None:
             return False
         return cancellation is self.error or (self.timer is not None and self.timer.has_raised(_timeout_in(error)))
+
+    @property
+    def is_caught(self) -> bool:
+        """Whether a task that it has reached has returned. `exception()` would keep asyncio from logging a lost one."""
+        return any(each.done() and not (each.cancelled() or each.get_stack(limit=1)) for each in self._tasks)
 
     @property
     def is_final(self) -> bool:
@@ -228,6 +235,7 @@ class Failures:
             is_of_several = each.facts.is_found or (each.is_cancelled and each.timer is None)
             if may_undo and is_of_several and not is_within(call.branch, each.call.branch):
                 self._steps.mistakes.add(Mistake.undo_among_branches)
+        due.update(each for each in found if each.is_caught)
         return sorted(due, key=lambda each: each.tick) if due or self._tried_again else None
 
     def keep(self, call: Call, due: list[_Failure] | None) -> None:
@@ -244,6 +252,8 @@ class Failures:
                     self._check_timeout(failure)
                 self._check_way(failure, call)
             for failure in due:
+                if failure.call.method == "timeout" and not failure.stored and self._steps.read(call.key) is not None:
+                    continue  # only a new call shows whether the run may go on from it: see leveret._workflows.ways
                 with self._lock:
                     if self._by_name.get(failure.call.name) is not failure or failure.hold >= call.hold:
                         continue

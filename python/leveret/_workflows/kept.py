@@ -59,10 +59,7 @@ _memory = _Memory()
 
 
 class Kept:
-    """What one run knows of its job's entries. It need not have those that the run itself keeps.
-
-    Only one thread at a time may call `get`.
-    """
+    """What one run knows of its job's entries. It need not have those that the run itself keeps. Thread-safe."""
 
     def __init__(self, connection: Connection, client: Client, gate: str) -> None:
         """Read what is needed to begin. Raises Unsupported if the broker keeps no entries."""
@@ -73,6 +70,9 @@ class Kept:
         self.calls: dict[str, Callable[[], Row[Any]]] = {}
         """By the name of a `call` that has returned: what parses its result again. Runs share it."""
         self._totals = {STEP: 0, UNTIL: 0, RESULT: 0, BYTES: 0}
+        self.times: dict[str, int] = {}
+        """By the name of each step in `values`: when it was stored, in milliseconds since 1970."""
+        self._reading = new_lock()
         self._gate = gate
         self._newest = 0, ""
         self._asked: set[str] = set()
@@ -101,6 +101,18 @@ class Kept:
     def get(self, client: Client, key: str) -> bytes | None:
         """Return the value of an entry."""
         if not self.knows(key):
+            with self._reading:
+                self._ask(client, key)
+        return self.values.get(key)
+
+    def read_all(self, client: Client) -> None:
+        """Make `values` complete."""
+        with self._reading:
+            if not self._has_all:
+                self._read_all(client)
+
+    def _ask(self, client: Client, key: str) -> None:
+        if not self.knows(key):
             self._requests += 1
             if self._requests > 4 + len(self.values) // _REQUEST:
                 self._read_all(client)
@@ -108,7 +120,6 @@ class Kept:
                 self._read(client, keys_beside(key))
                 if key not in self.values:  # the run has probably come to where the job stands
                     self._has_all = [gate.entries for gate in client.read_gates([self._gate])] == [len(self.values)]
-        return self.values.get(key)
 
     def _go_on_from(self, earlier: Kept, client: Client) -> bool:
         """Take over the entries of an earlier run. Returns False if the store has lost some, as after a failover."""
@@ -118,7 +129,7 @@ class Kept:
             return False
         # Copies, because the earlier run may still be going on.
         self.values, self._totals, self._newest = earlier.values.copy(), earlier._totals.copy(), (time, key)
-        self.calls = earlier.calls
+        self.calls, self.times = earlier.calls, earlier.times.copy()
         first, limit, more = FAILED, len(earlier.failed) + 1, True
         while more:
             page, more = client.read_entries(self._gate, first=first, limit=limit)
@@ -146,6 +157,8 @@ class Kept:
                 self._totals[RESULT if prefix == RESULT else BYTES] += len(value)
                 if prefix in {STEP, UNTIL}:
                     self._totals[prefix] += 1
+            if prefix == STEP:
+                self.times[key.removeprefix(STEP)] = time
             self.values[key] = value
             self._newest = max(self._newest, (time, key))
             if prefix == FAILED and value != b"{}":

@@ -25,6 +25,10 @@ class Mistake(Enum):
     timeout_around_wait = (
         "waits inside a timeout of asyncio, which does not run while the job is parked; pass timeout=… to the wait"
     )
+    thread_goes_on = (
+        "goes on after a step was cancelled, but the step's plain function still runs in its thread and may succeed; "
+        "put the timeout into that function, or make it a coroutine"
+    )
     newer_version = (
         "has jobs that began with a higher version than this worker has, so it returns them to their queue; start a "
         "worker with that version within 10 minutes, or they are dead"

@@ -33,7 +33,8 @@ class RunningSteps:
         """Seconds of the slowest step."""
         self._begun: dict[Future[Any], list[Timer]] = {}
         """Each with the timeouts around it."""
-        self._given_up: list[Future[Any]] = []
+        self.given_up: list[Future[Any]] = []
+        """The threads whose callers were cancelled."""
         self._threads: dict[asyncio.AbstractEventLoop, asyncio.Semaphore] = {}
 
     @property
@@ -66,8 +67,8 @@ class RunningSteps:
         try:
             return await asyncio.wrap_future(thread)
         except asyncio.CancelledError:
-            self._given_up.append(thread)
-            thread.add_done_callback(self._given_up.remove)
+            self.given_up.append(thread)
+            thread.add_done_callback(self.given_up.remove)
             raise
         finally:
             del thread  # its exception would keep this frame in a circle
@@ -91,7 +92,7 @@ class RunningSteps:
 
     async def finish_given_up(self) -> None:
         """Wait for the threads whose callers were cancelled."""
-        for thread in self._given_up.copy():
+        for thread in self.given_up.copy():
             await _wait(thread, None)
 
 

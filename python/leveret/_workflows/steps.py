@@ -23,6 +23,7 @@ from leveret._base.errors import (
     Waiting,
 )
 from leveret._jobs.steps_format import STEP, UNTIL, Step, check_name, read_step
+from leveret._workflows.blocks import inside_step
 from leveret._workflows.branches import is_raced, left_behind
 from leveret._workflows.failures import Call, Failures
 from leveret._workflows.kept import BYTES, Kept
@@ -36,6 +37,7 @@ from leveret._workflows.turns import LAST, Turns
 from leveret._workflows.undos import Undos
 from leveret._workflows.versions import Version
 from leveret._workflows.waiting import Wait, final, is_wait, wait_of
+from leveret._workflows.ways import Ways, with_blocks
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator, Sequence
@@ -61,8 +63,6 @@ _KINDS: dict[str, Any] = {"undo": "step", "call": "start"}
 _SPARE = 0.25
 """Seconds of a worker's grace in which no step begins."""
 
-_inside: ContextVar[str | None] = ContextVar("leveret.step", default=None)
-"""The name of the step whose function runs."""
 _stopped: ContextVar[object] = ContextVar("leveret.stopped", default=None)
 """Marks the threads and asyncio tasks in which a run has raised `Waiting`."""
 
@@ -119,6 +119,7 @@ class Steps:
         self._counts = {STEP: 0, UNTIL: 0}  # of this run, like `_bytes`
         self._bytes = 0
         self._names: set[str] = set()
+        self._ways = Ways(self, self._names)
         self._why = ""  # the text of `wait`
         self._mark = object()
         """The value of `_stopped` for this run."""
@@ -137,9 +138,12 @@ class Steps:
         self._timeouts.note_begin(call.name)  # a coroutine may wait for this thread
         try:
             with self._noting(call):
+                if self._ways.is_due(call):
+                    self._ways.go_on(call)
                 self.failures.keep(call, self.failures.due(call))
                 if cause := self._meet(call):
                     self.failures.store(*cause)
+                self._ways.enter(call)
                 self._raise_earlier(call)
                 if self._timeouts.ahead and self.read(call.key) is None:
                     self._timeouts.check_new(call)
@@ -158,7 +162,7 @@ class Steps:
             with self._noting(call):
                 return await self._await(call, turns, operation, args)
         finally:
-            if _inside.get() is None and (was_raced or is_raced(call.branch)):
+            if inside_step.get() is None and (was_raced or is_raced(call.branch)):
                 self.mistakes.add(Mistake.raced_steps)
             await self._timeouts.leave(call, turns)
 
@@ -175,7 +179,7 @@ class Steps:
                     await turns.take(LAST)
                 raise
         self._raised[waiting] = call
-        if _inside.get() is None:  # otherwise a step around this call is among them, and cannot finish first
+        if inside_step.get() is None:  # otherwise a step around this call is among them, and cannot finish first
             try:
                 await turns.let_others_finish()
             except asyncio.CancelledError:
@@ -197,24 +201,32 @@ class Steps:
     async def _prepare(self, call: Call, turns: Turns) -> None:
         """Keep the failures on which a call depends, and wait for its turn. Raise what it has raised before."""
         failures = self.failures
+        if self._ways.is_due(call):
+            await turns.take(0)  # other branches meet their kept steps
+            await asyncio.to_thread(self._ways.go_on, call)
         if (due := failures.due(call)) is not None:
             await asyncio.to_thread(failures.keep, call, due)
         if not self.knows(call.key):
             await asyncio.to_thread(self.read, call.key)
         if cause := self._meet(call):
             await asyncio.to_thread(failures.store, *cause)
-        if (earlier := call.earlier) is None:
-            if self.read(call.key) is None:
-                await self._prepare_new(call, turns)
-            return
-        await self._timeouts.repeat(call, earlier, turns)
-        self._raise_earlier(call)
+        if call.earlier is None and self.read(call.key) is None:
+            await self._ways.repeat(call, turns)
+            await self._prepare_new(call, turns)
+        elif call.earlier is None and call.method == "step" and is_raced(call.branch):
+            call.is_dropped = True  # if it is cancelled here
+            await turns.take(self.kept.times[call.name] * 1000)  # the winner of the race wins again
+            call.is_dropped = False
+        self._ways.enter(call)
+        if call.earlier is not None:
+            await self._timeouts.repeat(call, call.earlier, turns)
+            self._raise_earlier(call)
 
     def _meet(self, call: Call) -> tuple[str, KeptError] | None:
         """Look up how a call has failed before, and do what `Undos.meet` does."""
         call.earlier = self.failures.earlier(call.name)
         self._timeouts.meet(call)
-        if not call.name or _inside.get() is not None:
+        if not call.name or inside_step.get() is not None:
             return None
         kept = self.read(call.key)
         if call.method in {"step", "undo"} and kept and kept.startswith(b'{"kind":"start"'):
@@ -236,7 +248,7 @@ class Steps:
                 await turns.take(LAST)
             self._check_going()
             self._timeouts.check_new(call)
-        if _inside.get() is not None:
+        if inside_step.get() is not None:
             return
         if call.is_undo:
             with turns.away():
@@ -246,6 +258,8 @@ class Steps:
         elif 0 < left_behind(call.branch) < self.failures.undone_at and call.handled is None:
             call.is_dropped = True
             raise asyncio.CancelledError
+        elif self.running.given_up:
+            self.mistakes.add(Mistake.thread_goes_on)
 
     def _call(self, method: str, name: Any, timers: Sequence[Timer] = ()) -> Call:
         """Return a new call. Raises if the run is over, or the name cannot be used."""
@@ -327,7 +341,7 @@ class Steps:
             raise passing
         if not self._probe.running():
             raise RuntimeError(f"cannot use the steps of {self.job!r}: its handler has ended; use them before that")
-        if self._is_ending and _inside.get() is None:
+        if self._is_ending and inside_step.get() is None:
             raise asyncio.CancelledError
         self.failures.check_store()
 
@@ -368,10 +382,7 @@ class Steps:
     def read(self, key: str) -> bytes | None:
         """Return the value of an entry."""
         kept = self.kept
-        if kept.knows(key):
-            return kept.values.get(key)
-        with self._reading:
-            return kept.get(self.client, key)
+        return kept.values.get(key) if kept.knows(key) else kept.get(self.client, key)
 
     def find(self, key: str) -> Step | None:
         """Return an entry."""
@@ -382,7 +393,7 @@ class Steps:
         """Return what parses the result of a `call` that this process has seen return, and use its name."""
         if self._kept is None or type(name) is not str or (replay := self._kept.calls.get(name)) is None:
             return None
-        if name in self._undos.ahead or self._timeouts.ahead:
+        if name in self._undos.ahead or name in self._ways.ahead or self._timeouts.ahead:
             return None
         if is_async:
             self._timeouts.pass_by(name)
@@ -393,7 +404,7 @@ class Steps:
 
         A job with 1,000 calls does this 500,000 times.
         """
-        if self.wait or self.caught or _inside.get() or name in self.kept.failed or not self.failures.are_settled:
+        if self.wait or self.caught or inside_step.get() or name in self.kept.failed or not self.failures.are_settled:
             return False
         with self._lock:
             if name in self._names:
@@ -412,7 +423,7 @@ class Steps:
             self._progress.catch_up()
             if self._probe.cancelled() and not self.job._has_seen_cancellation:  # noqa: SLF001 - its own steps
                 raise self.cancellation()
-            if kind == "step" and self._grace_is_short() and _inside.get() is None and not self._is_ordered:
+            if kind == "step" and self._grace_is_short() and inside_step.get() is None and not self.is_ordered:
                 raise self.waiting("for another worker, because this one stops", now())
             self.reserve(STEP, kind, name)
             self._add_bytes(kind, name, 0)
@@ -487,7 +498,7 @@ class Steps:
 
     def keep_step(self, kind: Kind, name: str, members: bytes) -> Step | None:
         """Keep a JSON object as a step. Return the step of another run if that was first."""
-        data = b'{"kind":"%s",%s' % (kind.encode(), members[1:])
+        data = b'{"kind":"%s",%s' % (kind.encode(), with_blocks(members)[1:])
         self._add_bytes(kind, name, len(data))
         earlier = self.write(STEP + name, data)
         self.advance()
@@ -518,7 +529,7 @@ class Steps:
     @contextmanager
     def inside(self, name: str) -> Generator[None]:
         """Note that the function of a step runs during a `with` block."""
-        token = _inside.set(name)
+        token = inside_step.set(name)
         try:
             yield
         except BaseException as error:
@@ -528,7 +539,7 @@ class Steps:
             raise
         finally:
             with suppress(ValueError):  # the garbage collector closes a coroutine in another context
-                _inside.reset(token)
+                inside_step.reset(token)
 
     def finish_steps(self, error: BaseException) -> None:
         """Wait for the steps that other threads have begun, or the retry would run them at the same time."""
@@ -557,6 +568,7 @@ class Steps:
     def fail(self, error: BaseException) -> str:
         """End a run that has failed. Return why no retry can help, or nothing."""
         with suppress(*_OUTAGES):  # then the next run raises the failure again, and takes it back
+            self._ways.take_back(error)
             return self.failures.judge(error)
         return ""
 
@@ -565,32 +577,17 @@ class Steps:
         if not self._going:
             self.failures.close()
             self._undos.close()
+            self._ways.close()
             for each in (self.outages, self._of_functions, self._raised):
                 each.clear()
 
     # Waits
 
     @property
-    def _is_ordered(self) -> bool:
+    def is_ordered(self) -> bool:
+        """Whether the job's queue is."""
         _, found, shard = self.job.queue.rpartition(".ordered.")
         return bool(found and shard.isdigit())
-
-    def check_may_wait(self, doing: str) -> None:
-        """Raise if the job cannot wait here, whether or not it would have to."""
-        if self._is_ordered:
-            raise final(
-                Unsupported(
-                    f'cannot {doing} in "{self.job.task}": its queue is ordered, so later jobs would wait behind this '
-                    "one; send a job of another task that waits"
-                )
-            )
-        if (step := _inside.get()) is not None:
-            raise final(
-                RuntimeError(
-                    f'cannot {doing} inside the step "{step}": its function would run again after the wait; move the '
-                    "wait out of the step"
-                )
-            )
 
     def waiting(self, why: str, due: int, gate: str = "", count: int = 0, keys: tuple[str, str] = ("", "")) -> Waiting:
         """Return the exception that parks the job until `due`, or until a gate has `count` entries or one of `keys`."""

@@ -17,11 +17,11 @@ from collections import Counter
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
-from leveret._jobs.steps_format import STEP
+from leveret._workflows.blocks import blocks_around, run_blocks
 from leveret._workflows.branches import adopt, here, is_within, tick
 from leveret._workflows.failures import Call
 from leveret._workflows.insides import check_insides
-from leveret._workflows.timers import Timer, handlers_task, last_timer, timers_around, watch
+from leveret._workflows.timers import EARLY, Timer, last_timer, observe, timers_around, watch
 from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:
@@ -36,8 +36,6 @@ if TYPE_CHECKING:
 __all__ = ["Timeouts"]
 
 _NAME = re.compile(r"(.*)\t(?:cut|timeout) \d+")
-_EARLY = 0.02
-"""Seconds by which the coarse clock of an event loop may fire a timer early."""
 
 
 def _patience(entry: KeptError) -> float:
@@ -80,28 +78,21 @@ class Timeouts:
         branch = here()
         self._calls.append((tick(), branch, name))
         last_timer.set(None)
-        for depth, task in enumerate((handlers_task.get(None), *(each.task for each in branch))):
+        blocks = run_blocks.get()
+        for depth, task in enumerate((blocks.task if blocks else None, *(each.task for each in branch))):
             self._observe(task() if task else None, branch[:depth])
 
     def _observe(self, task: Any, branch: Branch) -> None:
         if task is None or task in self._tasks:
             return
         self._tasks.add(task)
-        weak_task, note = weakref.ref(task), weakref.WeakMethod(self._note_cancel)
-
-        def cancel(*args: Any, **kwargs: Any) -> bool:
-            found: Any = weak_task()
-            is_cancelled: bool = found is not None and found.__class__.cancel(found, *args, **kwargs)
-            if is_cancelled and (noting := note()) is not None:
-                noting(branch)
-            return is_cancelled
-
-        task.cancel = cancel
+        note = weakref.WeakMethod(self._note_cancel)
+        observe(task).then = lambda: noting(branch) if (noting := note()) else None
 
     def _note_cancel(self, cancelled: Branch) -> None:
         """Note a cut, if that is why the caller has cancelled a task."""
         timer, mine = last_timer.get(self._unseen_timer), here()
-        if timer is None or timer.when > time.monotonic() + _EARLY:
+        if timer is None or timer.when > time.monotonic() + EARLY or (timer.block and timer.block.is_repeated):
             return
         if timer.owner is not None and (timer.calls or timer.between_calls):  # it is kept by its number
             return
@@ -130,6 +121,8 @@ class Timeouts:
     def _pause(self, name: str, timer: Timer) -> Call:
         call = Call("timeout", name, [timer])
         call.earlier, call.has_waited = self._failures.earlier(name) if self._kept() else None, True
+        if call.earlier is not None and timer.block is not None:
+            timer.block.may_end = True
         return call
 
     # Timeouts of asyncio
@@ -138,6 +131,8 @@ class Timeouts:
         """Note a kept call that takes no time, in a job without kept timeouts."""
         self.enter()
         self.note_begin(name)
+        for block in blocks_around():
+            block.first = block.first or name
         self._note_end(name, timers_around())
 
     def _note_end(self, name: str, timers: Sequence[Timer]) -> list[tuple[int, Timer]]:
@@ -189,8 +184,7 @@ class Timeouts:
 
     @cached_property
     def _unmet_steps(self) -> set[str]:
-        keys = list(kept.values) if (kept := self._kept()) else []
-        return {key.removeprefix(STEP) for key in keys if key.startswith(STEP)}
+        return set(kept.times) if (kept := self._kept()) else set()
 
     def meet(self, call: Call) -> None:
         """Note that the run has come to a call."""

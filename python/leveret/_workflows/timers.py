@@ -7,6 +7,7 @@ which its timer was set, so there `last_timer` is that timer.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import time
 import traceback
 import weakref
@@ -14,17 +15,19 @@ from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from leveret._workflows.blocks import Block, Blocks, run_blocks
 from leveret._workflows.branches import here, make_task, tick, watched
 from leveret._workflows.insides import EXPIRING
+from leveret._workflows.places import stack_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["Timer", "handlers_task", "last_timer", "seconds_left", "timers_around", "watch"]
+__all__ = ["EARLY", "Timer", "last_timer", "observe", "seconds_left", "timers_around", "watch"]
 
 last_timer: ContextVar[Timer | None] = ContextVar("leveret.last_timer")
-handlers_task: ContextVar[weakref.ref[asyncio.Task[Any]]] = ContextVar("leveret.handlers_task")
-"""Set once that task has made a timer or another task."""
+EARLY = 0.02
+"""Seconds by which the coarse clock of an event loop may fire a timer early."""
 _timers: ContextVar[tuple[Timer, ...]] = ContextVar("leveret.timers", default=())
 
 
@@ -33,6 +36,7 @@ class Timer:
 
     handle: Callable[[], asyncio.Handle | None] | None = None
     """A weak reference, because the handle's context has this object."""
+    block: Block | None = None
     when = 0.0
     """By `time.monotonic`."""
     has_fired = False
@@ -63,7 +67,9 @@ class Timer:
             handle.cancel()
         if self.between_calls is not None and not self.calls:
             self.between_calls()
+        token = last_timer.set(self)
         self._end()
+        last_timer.reset(token)
 
     def has_raised(self, error: BaseException) -> bool:
         """Tell whether an exception is the TimeoutError of this timeout."""
@@ -81,10 +87,52 @@ def seconds_left(timers: Iterable[Timer]) -> float | None:
     return min((0 if each.has_fired else max(0, each.when - time.monotonic()) for each in timers), default=None)
 
 
-def _is_in_task(loop: asyncio.AbstractEventLoop) -> bool:
-    if (task := asyncio.current_task(loop)) is not None and not here():
-        handlers_task.set(weakref.ref(task))
-    return task is not None
+class _Cancel:
+    """Stands for the method `cancel` of a task, and notes the block that has timed out."""
+
+    then: Callable[[], None] | None = None
+
+    def __init__(self, task: asyncio.Task[Any]) -> None:
+        self._task = weakref.ref(task)
+        self._earlier = None if getattr(task.cancel, "__self__", None) is task else task.cancel  # of the program
+
+    def __call__(self, *args: Any, **kwargs: Any) -> bool:
+        task = self._task()
+        if task is None or not (self._earlier or partial(task.__class__.cancel, task))(*args, **kwargs):
+            return False
+        timer, caller, coroutine = last_timer.get(None), asyncio.current_task(task.get_loop()), task.get_coro()
+        if timer and timer.block and (timer.has_fired if timer.owner else timer.when <= time.monotonic() + EARLY):
+            timer.block.end()
+        elif caller and inspect.iscoroutine(coroutine) and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+            Block(stack_of(caller)).end()  # a timeout with no time left needs no timer
+        if self.then is not None:
+            self.then()
+        return True
+
+
+def observe(task: Any) -> _Cancel:
+    """Note the cancellations of a task from now on."""
+    if not isinstance(task.cancel, _Cancel):
+        task.cancel = _Cancel(task)
+    return task.cancel
+
+
+def _own_task(loop: asyncio.AbstractEventLoop) -> asyncio.Task[Any] | None:
+    """Return the caller's task, and observe it."""
+    if (task := asyncio.current_task(loop)) is not None:
+        observe(task)
+        if (blocks := run_blocks.get()) is None or not (blocks.task() is task or here()):
+            run_blocks.set(Blocks(None if here() else task))
+    return task
+
+
+def _open_block(task: asyncio.Task[Any]) -> Block | None:
+    """Return the block of a new timer. The soft time limit, which is around all of the program, has none."""
+    block, blocks = Block(stack_of(task)), run_blocks.get()
+    if blocks is None or not (block.stack or block.branch):
+        return None
+    blocks.newest.setdefault(task, {})[block.stack] = block
+    return block
 
 
 def _counted(callback: Any, args: tuple[Any, ...]) -> Timer:
@@ -99,6 +147,18 @@ def _counted(callback: Any, args: tuple[Any, ...]) -> Timer:
     return timer
 
 
+def _note(loop: Any, timer: Timer, delay: float, set_timer: Callable[[], Any]) -> Any:
+    if task := _own_task(loop):  # one that a callback sets continues the timer of that callback
+        last_timer.set(timer)
+        timer.block = timer.block or _open_block(task)
+    handle = set_timer()
+    timer.when = time.monotonic() + delay
+    timer.handle = weakref.ref(handle) if type(handle).__weakrefoffset__ else lambda: handle
+    if timer.block is not None:
+        timer.block.handle, timer.block.when = timer.handle, timer.when
+    return handle
+
+
 def watch(loop: Any) -> bool:
     """Note the tasks and timers of an event loop from now on. Return False if that happens already."""
     if loop in watched:
@@ -107,27 +167,22 @@ def watch(loop: Any) -> bool:
     create, set_at, set_later = loop.create_task, loop.call_at, loop.call_later
 
     def create_task(coro: Any, **options: Any) -> Any:
-        if _is_in_task(loop) and not ((timer := last_timer.get(None)) and timer.is_set):
+        if (parent := _own_task(loop)) and not ((timer := last_timer.get(None)) and timer.is_set):
             last_timer.set(None)
-        return make_task(loop, partial(create, coro, **options), options.get("context"))
-
-    def note(timer: Timer, delay: float, set_timer: Callable[[], Any]) -> Any:
-        if _is_in_task(loop):  # one that a callback sets continues the timer of that callback
-            last_timer.set(timer)
-        handle = set_timer()
-        timer.when = time.monotonic() + delay
-        timer.handle = weakref.ref(handle) if type(handle).__weakrefoffset__ else lambda: handle
-        return handle
+        task = make_task(loop, partial(create, coro, **options), options.get("context"))
+        if parent:
+            observe(task)
+        return task
 
     def call_at(when: float, callback: Any, *args: Any, **options: Any) -> Any:
         timer = _counted(callback, args) if getattr(callback, "__name__", "") in EXPIRING else Timer()
         given = (callback, *args) if timer.owner is None else (timer.fire,)
-        return note(timer, when - loop.time(), partial(set_at, when, *given, **options))
+        return _note(loop, timer, when - loop.time(), partial(set_at, when, *given, **options))
 
     def call_later(delay: float, callback: Any, *args: Any, **options: Any) -> Any:
         if isinstance(getattr(callback, "__self__", None), Timer):  # from `call_at`
             return set_later(delay, callback, *args, **options)
-        return note(Timer(), delay, partial(set_later, delay, callback, *args, **options))
+        return _note(loop, Timer(), delay, partial(set_later, delay, callback, *args, **options))
 
     loop.create_task, loop.call_at = create_task, call_at
     if not isinstance(loop, asyncio.BaseEventLoop):  # whose `call_later` uses `call_at`

@@ -9,10 +9,12 @@ import msgspec
 
 from leveret._base.clock import now
 from leveret._base.durations import duration, milliseconds, moment
-from leveret._base.errors import ResultMismatch, TimedOut
+from leveret._base.errors import ResultMismatch, TimedOut, Unsupported
 from leveret._jobs.step_values import codec_of
 from leveret._jobs.steps_format import REFUSED, STEP, UNTIL, WAKE_UP, WOKEN, Step, entries, first_told, read_step
 from leveret._jobs.wanted import schema_of
+from leveret._workflows.blocks import inside_step
+from leveret._workflows.waiting import final
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -20,12 +22,30 @@ if TYPE_CHECKING:
     from leveret._jobs.steps_format import Kind
     from leveret._workflows.steps import Steps
 
-__all__ = ["Timeout", "deadline", "receive", "sleep", "timeout_of"]
+__all__ = ["Timeout", "check_may_wait", "deadline", "receive", "sleep", "timeout_of"]
 
 Timeout: TypeAlias = "float | timedelta | None"
 _CENTURY = 100 * 365 * 86_400_000
 """The milliseconds of a wait without a timeout. No duration is longer."""
 _TIMED_OUT = b'{"timed_out":true}'
+
+
+def check_may_wait(steps: Steps, doing: str) -> None:
+    """Raise if the job cannot wait here, whether or not it would have to."""
+    if steps.is_ordered:
+        raise final(
+            Unsupported(
+                f'cannot {doing} in "{steps.job.task}": its queue is ordered, so later jobs would wait behind this '
+                "one; send a job of another task that waits"
+            )
+        )
+    if (step := inside_step.get()) is not None:
+        raise final(
+            RuntimeError(
+                f'cannot {doing} inside the step "{step}": its function would run again after the wait; move the '
+                "wait out of the step"
+            )
+        )
 
 
 def deadline(steps: Steps, kind: Kind, name: str, number: int, timeout: int, *, wants: Any = None) -> int:  # noqa: PLR0913 - the last is named
@@ -40,7 +60,7 @@ def deadline(steps: Steps, kind: Kind, name: str, number: int, timeout: int, *, 
 
 def sleep(steps: Steps, name: str, time: float | timedelta | datetime) -> None:
     """Do what `CurrentJob.sleep` describes."""
-    steps.check_may_wait("sleep")
+    check_may_wait(steps, "sleep")
     kept = steps.begin("sleep", name)
     if kept is None:  # only now, because a later run may compute a negative time
         try:
@@ -65,7 +85,7 @@ def timeout_of(steps: Steps, kind: Kind, name: str, number: int, timeout: Timeou
 
 def receive(steps: Steps, name: str, annotation: Any, timeout: Timeout, default: tuple[Any, ...]) -> Any:
     """Do what `CurrentJob.receive` describes. `default` is empty, or has the one value."""
-    steps.check_may_wait("receive")
+    check_may_wait(steps, "receive")
     kept = steps.begin("receive", name)
     codec = codec_of(annotation)
     if kept is None:

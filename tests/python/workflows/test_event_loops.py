@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import threading
 import weakref
 from contextlib import nullcontext, suppress
 
@@ -143,6 +144,248 @@ def payment(limited, paid, *, pays_inside=True):
 def test_any_timeout_between_two_steps_is_final(any_app, limited):
     paid = []
     assert (outcome(any_app, payment(limited, paid), soft_limit=600), paid) == ("second", ["second"])
+
+
+async def timeout(work):
+    async with asyncio.timeout(LIMIT):
+        await work()
+
+
+TIMEOUTS = [timeout, fail_after, move_on_after, around_a_group, wait_for, wait_for_a_task, watchdog, like_async_timeout]
+
+
+def two_banks(limited, paid, slow_runs, parts="lag pay"):
+    """Return a handler whose code outside the steps outlasts the timeout in some runs."""
+    runs = []
+
+    async def first_bank():
+        for part in parts.split():
+            if part != "lag":
+                await current_job().step_async(part, note, paid if part == "pay" else [], "first")
+            elif len(runs) in slow_runs:
+                await asyncio.Event().wait()
+
+    async def flow():
+        runs.append(job := current_job())
+        is_late = True
+        with suppress(TimeoutError):
+            await limited(first_bank)
+            is_late = False
+        await job.step_async("log", int)
+        if is_late:
+            await job.step_async("second", note, paid, "second")
+        await job.sleep_async("pause", 1)
+        await job.sleep_async("another", 1)
+
+    return flow
+
+
+async def note(done, what):
+    done.append(what)
+
+
+def only_in(slow_runs, limited):
+    """Return a timeout that only these runs can reach, however slow the machine is."""
+    runs = []
+
+    async def limit(work):
+        runs.append(1)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setitem(globals(), "LIMIT", LIMIT if len(runs) in slow_runs else 600)
+            await limited(work)
+
+    return limit
+
+
+@pytest.mark.long("each run waits for its timeout")
+@pytest.mark.parametrize("limited", TIMEOUTS)
+@pytest.mark.parametrize("loop", LOOPS)
+def test_any_timeout_before_its_first_step_is_final(loop, limited, monkeypatch):
+    app, paid = app_with(loop, next(iter(FACTORIES)), monkeypatch), []
+    assert (outcome(app, two_banks(limited, paid, {1})), paid) == (None, ["second"])
+
+
+def test_later_runs_do_not_wait_for_a_timeout_of_asyncio_before_its_first_step(any_app):
+    paid = []
+    assert (outcome(any_app, two_banks(only_in({1}, timeout), paid, {1})), paid) == (None, ["second"])
+
+
+@pytest.mark.parametrize("maker", MAKERS)
+def test_each_branch_keeps_its_own_timeout_before_its_first_step(any_app, maker):
+    paid, runs = [], []
+
+    async def pay(number):
+        is_slow = number % 2 and len(runs) == 1
+        try:
+            async with asyncio.timeout(0.005 if is_slow else 600):
+                await asyncio.sleep(600 * is_slow)
+                await current_job().step_async(f"a {number}", note, paid, f"{number} first")
+        except TimeoutError:
+            await current_job().step_async(f"b {number}", note, paid, f"{number} second")
+
+    async def flow():
+        runs.append(job := current_job())
+        await asyncio.gather(*(MAKERS[maker](pay(number)) for number in range(4)))
+        for number in range(4, 8):
+            await pay(number)
+        await job.sleep_async("pause", 1)
+
+    assert outcome(any_app, flow, max_retries=0) is None
+    assert sorted(paid) == [f"{number} {'second' if number % 2 else 'first'}" for number in range(8)]
+
+
+@pytest.mark.long("24 timeouts")
+@pytest.mark.parametrize("limited", TIMEOUTS)
+@pytest.mark.parametrize("parts", ["lag pay", "quote lag pay", "pay lag"])
+def test_a_run_whose_timeout_hides_a_kept_step_is_retried(app, limited, parts):
+    paid = []
+    assert (outcome(app, two_banks(only_in({2}, limited), paid, {2}, parts)), paid) == (None, ["first"])
+
+
+@pytest.mark.parametrize("form", ["wait_for", "timeout", "child"])
+def test_a_job_whose_deadline_hides_a_kept_step_in_each_run_is_dead(any_app, form):
+    paid = []
+    child = any_app.task(name="child")(lambda: paid.append("first"))
+
+    async def pay(job):
+        await asyncio.sleep(0.001)
+        await (job.call_async("a", child.args()) if form == "child" else job.step_async("a", note, paid, "first"))
+
+    async def flow():
+        job, left = current_job(), -1 if paid else 600
+        try:
+            if form == "wait_for":
+                await asyncio.wait_for(pay(job), left)
+            else:
+                async with asyncio.timeout(left):
+                    await pay(job)
+        except TimeoutError:
+            await job.step_async("b", note, paid, "second")
+        await job.sleep_async("pause", 1)
+
+    with pytest.warns(RuntimeWarning, match="waits inside a timeout") if form == "child" else nullcontext():
+        end = outcome(any_app, flow)
+    assert paid == ["first"]
+    assert 'cannot go on to "b": an earlier run of the job has come to "a"' in end.message
+
+
+@pytest.mark.parametrize("slow_runs", [{1}, {2}, {2, 3}, {1, 2, 3}])
+def test_a_timeout_around_no_step_leaves_other_timeouts_and_deployments_alone(app, slow_runs):
+    runs, done = [], []
+
+    async def flow():
+        runs.append(job := current_job())
+        try:
+            async with asyncio.timeout(0.001):
+                if len(runs) in slow_runs:
+                    await asyncio.Event().wait()
+        except TimeoutError:
+            await job.step_async("miss", int)
+        async with asyncio.timeout(600):
+            await job.step_async(f"renamed {len(runs)}", note, done, len(runs))
+        await job.sleep_async("pause", 1)
+        await job.sleep_async("another", 1)
+
+    assert (outcome(app, flow, max_retries=0), done) == (None, [1, 2, 3])
+
+
+@pytest.mark.parametrize(("slow_run", "bank"), [(1, "second"), (2, "first")])
+def test_a_timeout_is_known_again_after_a_deployment_has_changed_its_function(app, slow_run, bank):
+    paid = []
+
+    async def old(work):
+        await timeout(work)
+
+    async def new(work):
+        await current_job().step_async("added", int)
+        await timeout(work)
+
+    new.__code__ = new.__code__.replace(co_name="old")
+    versions = iter([old])
+    limited = only_in({slow_run}, lambda work: next(versions, new)(work))  # noqa: PLW0108 - for each run
+    assert (outcome(app, two_banks(limited, paid, {slow_run})), paid) == (None, [bank])
+
+
+@pytest.mark.parametrize("then", ["raise", "pause", "renamed pause"])
+def test_a_step_runs_if_the_handler_tries_again_after_a_timeout_before_it(app, then):
+    runs = []
+
+    async def flow():
+        runs.append(job := current_job())
+        for attempt in range(3):
+            try:
+                async with asyncio.timeout(0.001 if len(runs) == 1 else 600):
+                    await asyncio.sleep(600 if len(runs) == 1 else 0)
+                    return await job.step_async("pay", int, attempt)
+            except TimeoutError:
+                if then == "raise":
+                    await job.step_async("alert", int)
+                    raise
+                await job.sleep_async(f"{'pause' if len(runs) == 1 else then} {attempt}", int(len(runs) == 1))
+        return None
+
+    assert outcome(app, flow) == (0 if then == "raise" else 1)
+
+
+def test_a_failure_that_a_finished_task_has_caught_is_final_for_its_sibling(any_app):
+    paid, divisors = [], [1, 1, 0, 0]
+
+    async def flow():
+        job, has_paid = current_job(), asyncio.Queue()
+
+        async def first():
+            try:
+                await job.step_async("a", lambda: paid.append("first" * (1 // divisors.pop())))
+            except ZeroDivisionError:
+                return has_paid.put_nowait(0)
+            return has_paid.put_nowait(1)
+
+        async def second():
+            if not await has_paid.get():
+                await job.step_async("b", paid.append, "second")
+                await job.step_async("mail", lambda: 1 // divisors.pop())
+
+        await asyncio.gather(first(), second())
+
+    assert (outcome(any_app, flow), paid) == (None, ["second"])
+
+
+def test_the_step_that_has_won_a_race_wins_in_later_runs(app):
+    orders = []
+
+    @app.task
+    async def flow():
+        job, decided = current_job(), asyncio.Event()
+
+        async def slow():
+            await decided.wait()
+            await asyncio.sleep(0.005)  # the store counts milliseconds
+            return "slow"
+
+        orders.append([])
+        calls = job.step_async("slow", slow), job.step_async("fast", str, "fast")
+        await job.step_async("begin", int)
+        for each in asyncio.as_completed([asyncio.create_task(call) for call in calls]):
+            orders[-1].append(await each)
+            decided.set()
+        if len(orders) == 1:
+            raise leveret.RetryAfter(0)
+
+    with app.worker(threads=1):
+        flow.send().result(60)
+    assert orders == [["fast", "slow"]] * 2
+
+
+def test_going_on_while_the_thread_of_a_cancelled_step_runs_gives_a_warning(app):
+    async def flow():
+        job, loop, over = current_job(), asyncio.get_running_loop(), threading.Event()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(600) as limit:
+                await job.step_async("a", lambda: loop.call_soon_threadsafe(limit.reschedule, 0) and over.wait())
+        await job.step_async("b", over.set)
+
+    with pytest.warns(RuntimeWarning, match="still runs in its thread"):
+        assert outcome(app, flow) is None
 
 
 @pytest.mark.parametrize("limited", [fail_after, wait_for])

@@ -58,7 +58,12 @@ class Program:
         self.random = random.Random(seed)  # noqa: S311 - no secret
         self.is_async = seed % 3 != 0
         self.plans = {}
+        self.ways = []
+        """The names of a call in a timeout, and of the call that replaces it after that timeout."""
         self.body = self.block(3, timed=False)
+        if self.ways:  # so that there is a later run
+            self.plans["sleep last"] = Plan(0, hangs=False, turns=0)
+            self.body.append(("sleep", "sleep last"))
         choose = random.Random(f"host {seed}").choice  # noqa: S311 - no secret
         self.host = [choose(list(each)) for each in (LOOPS, FACTORIES, MAKERS, ("asyncio", "anyio"))]
         self.loop, self.factory, self.maker, self.library = self.host
@@ -77,9 +82,14 @@ class Program:
 
     def node(self, depth, *, timed):
         choose = self.random.choice
-        kind = choose(("call", "try", "try", "finally", *("gather", "group", "timeout") * self.is_async))
+        kind = choose(("call", "try", "try", "finally", *("gather", "group", "timeout", "either") * self.is_async))
         if depth == 0 or kind == "call":
             return self.call(timed=timed)
+        if kind == "either":
+            before = [self.call(timed=False) for _ in range(choose((0, 0, 1)))]
+            ways = self.call(timed=False), self.call(timed=False)
+            self.ways.append([name for _, name in ways])
+            return kind, before, ways, choose(({1}, {1}, {2}, {2, 3}, {1, 3}))
         if kind in {"gather", "group"}:
             return kind, [self.block(depth - 1, timed=timed) for _ in range(2)]
         body = self.block(depth - 1, timed=timed or kind == "timeout")
@@ -98,6 +108,8 @@ class Ledger:
         self.tries = Counter()
         self.events = []
         """(what, name, the steps of whose failure its caller knew)"""
+        self.returned = set()
+        """The calls that have returned in some run."""
         self.sent_at = {}
         """How many events there were when each child was sent. It runs later, also if its call was cancelled."""
         self.deploys = program.random.random() < 0.5
@@ -183,6 +195,7 @@ class Run:
                 children = getattr(self.job, kind)(name, *args)
             if kind == "start":
                 await children.results_async() if self.is_async else children.results()
+            self.ledger.returned.add(name)
         except DeclinedError:
             knows.add(name)
             raise
@@ -228,6 +241,24 @@ class Run:
             return
         async with asyncio.timeout(3600) as timeout:
             await self.block(body, knows, timeout)
+
+    async def do_either(self, before, ways, slow_visits, knows, outer):
+        inner = {*knows}  # a call that a later run cancels here may never have begun
+        try:
+            await self.do_timeout([*before, ("lag", ways, slow_visits), ways[0]], inner, outer)
+        except TimeoutError:
+            await self.block([ways[1]], knows, outer)
+        finally:
+            knows |= inner - self.cancelled
+
+    async def do_lag(self, ways, slow_visits, _knows, timeout):
+        """Code outside the steps, which outlasts its timeout in some runs."""
+        self.ledger.tries[ways] += 1
+        if self.ledger.tries[ways] in slow_visits:
+            self.ledger.events.append(("TimeoutError", ways[0][1], []))
+            if isinstance(timeout, asyncio.Timeout) and not timeout.expired():
+                timeout.reschedule(asyncio.get_running_loop().time() + 0.005)
+            await asyncio.Event().wait()
 
     async def branch(self, block, knows, timeout, told):
         try:
@@ -321,6 +352,8 @@ def one_run(block, fails):
             certain = set() if failures else set().union(*(each[0] for each in branches))
             passes = {""} if all("" in each[2] for each in branches) else set()
             node = certain, set().union(*(each[1] for each in branches)), failures | passes
+        elif kind == "either":
+            node = one_run([*parts[0], parts[1][0]], fails)
         elif kind == "timeout":
             certain, possible, its = one_run(parts[0], fails)
             node = certain, possible, {"error" if each == "timeout" else each for each in its}
@@ -346,6 +379,7 @@ def check(ledger, state):
     """Hold the events against the rule of final failures, and against one run with the steps' last outcomes."""
     events, plans = ledger.events, ledger.program.plans
     assert not re.search("swallowed|caught leveret.Waiting", repr(events)), "no program catches Waiting"
+    assert not [each for each in ledger.program.ways if ledger.returned >= {*each}], "it has taken both ways"
     retried, last = set(), {}
     for place, (what, name, _) in enumerate(events):
         if what not in {"worked", "failed"}:
