@@ -254,6 +254,9 @@ def make_plan(chance: Random, setup: str, operators: Mapping[str, Odds], faults:
     def add(earliest: float, latest: float, action: str, jobs: tuple[Job, ...] = ()) -> None:
         plan.steps.append(Step(round(chance.uniform(earliest, latest), 1), action, chance.randrange(1000), jobs))
 
+    if "receive" in plan.features:  # ahead of the backlog, so that it is parked before it is told
+        asks = Job("asks-0", ["receive"], {"queue": QUEUES[0], "max_retries": RETRIES}, 0)
+        plan.steps.append(Step(0, "send", 0, (asks,)))
     add(0, 0, "send", plan_send(chance, "a", plan, SECONDS))  # a backlog that may last all day
     for name in "bcdefghijk"[: chance.randint(2, 10)]:
         add(0, SECONDS - 1, "send", plan_send(chance, name, plan, 0.8))
