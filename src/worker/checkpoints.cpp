@@ -79,11 +79,17 @@ void checkpoints::split(held_delivery& a) {
 bool checkpoints::settle_ended(held_delivery& a, bool gives_away) {
   work& w = *a.running;
   const message& m = w.what().msg;
+  if (a.last_ends) return false;
   ended_lines ended = w.take_ended();
   std::vector<std::uint32_t> kept = ended.unended;
   if (!gives_away && !w.unstarted().empty()) {
     kept.insert(kept.end(), w.unstarted().begin(), w.unstarted().end());
     std::sort(kept.begin(), kept.end());
+  }
+  // A message cannot be empty. The last jobs have ended in this moment, and the last settlement follows.
+  if (kept.empty()) {
+    a.last_ends = std::move(ended);
+    return false;
   }
   if (a.kept.empty()) {
     a.kept.resize(w.lines());
@@ -94,8 +100,6 @@ bool checkpoints::settle_ended(held_delivery& a, bool gives_away) {
   pending_settlement p{plan_part(w, ended, c_.settings.settling, c_.events.wall(), c_.random, c_.returner,
                                  gives_away ? jobs_per_part(a) : 0, a.steps),
                        a.queue, m.id};
-  // A message cannot be empty. The last jobs have ended in this moment, and the last settlement follows.
-  if (kept.empty()) kept = {a.kept.back()};
   a.kept = std::move(kept);
   message rest = with_only(m, a.kept, c_.returner);
   // The rest returns to its queue only if this worker is lost, and then as a message without earlier returns.

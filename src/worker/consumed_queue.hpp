@@ -89,6 +89,7 @@ struct held_delivery {
   loop::clock::time_point checkpoint_due{};  ///< zero until it has been seen running
   std::optional<bool> has_stable_ids;        ///< its lines can leave the message without changing the ids of others
   std::vector<std::uint32_t> kept;           ///< the lines that are left after the last checkpoint; empty: all
+  std::optional<ended_lines> last_ends;      ///< taken for a checkpoint that would have left no line
   std::set<std::uint32_t> reported;          ///< the lines that a report has called running; see record_left
   std::set<std::string> recorded;            ///< see record_ends
 };

@@ -327,6 +327,12 @@ void plan_unstarted(planned& plan, const work& w, std::uint32_t jobs_per_part, u
   publish_all(plan.what, rest, {m.queue, 0, false, m.reply, m.priority, m.headers}, now, random);
 }
 
+template <class T>
+void add_taken(std::vector<T>& to, std::vector<T> taken) {
+  if (to.empty()) return to.swap(taken);
+  std::move(taken.begin(), taken.end(), std::back_inserter(to));
+}
+
 /// Ends the cancelled jobs among those that did not start. In their queue they would count as waiting.
 void end_cancelled(work& w, ended_lines& ended, const job_control* control, line_returner& returner) {
   if (control == nullptr || w.unstarted().empty()) return;
@@ -395,16 +401,15 @@ planned plan_results(work& w, unix_ms now, line_returner& returner) {
 
 planned plan_settlement(work& w, const settling_settings& settings, unix_ms now, const random_source& random,
                         line_returner& returner, std::uint32_t jobs_per_part, unix_ms since,
-                        std::vector<job_steps>* steps) {
+                        std::vector<job_steps>* steps, ended_lines ended) {
   planned plan;
   const message& m = w.what().msg;
   plan.what.token = w.token();
-  ended_lines ended;
-  if (w.wants_results()) ended.results = w.take_results();
+  if (w.wants_results()) add_taken(ended.results, w.take_results());
   plan.counts.succeeded = w.succeeded_lines();
   const bool all_succeeded = plan.counts.succeeded == w.lines();
   if (!all_succeeded) {
-    ended.failures = w.take_failures();
+    add_taken(ended.failures, w.take_failures());
     end_cancelled(w, ended, settings.control, returner);
   }
   std::vector<failed_line>& failures = ended.failures;

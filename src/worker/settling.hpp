@@ -95,10 +95,11 @@ struct job_steps {
 /// Makes the settlement of `w` after its end. Lines in `w.unstarted()` return to the queue, in messages of at most
 /// `jobs_per_part` jobs. `results` are those that are not stored yet. `since`: when the pool got the work; 0: unknown.
 /// `steps` has jobs of `w`: see `finish_gates`.
+/// `ended` was taken from `w` before, and is not stored yet.
 [[nodiscard]] planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
                                       const random_source& random, line_returner& returner,
                                       std::uint32_t jobs_per_part = UINT32_MAX, unix_ms since = 0,
-                                      std::vector<job_steps>* steps = nullptr);
+                                      std::vector<job_steps>* steps = nullptr, ended_lines ended = {});
 
 /// Makes a settlement for the results that `w` has so far, while it continues.
 [[nodiscard]] planned plan_results(work& w, unix_ms now, line_returner& returner);

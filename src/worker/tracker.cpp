@@ -198,13 +198,14 @@ void tracker::settle(held_delivery& a) {
   const auto ran = w.lines() - static_cast<std::uint32_t>(w.unstarted().size());
   const unix_ms now = c_.events.wall();
   const unix_ms since = now - std::chrono::duration_cast<std::chrono::milliseconds>(c_.events.now() - a.since).count();
-  pending_settlement p{plan_settlement(w, c_.settings.settling, now, c_.random, c_.returner, part, since,
-                                       a.steps.empty() ? nullptr : &a.steps),
-                       a.queue,
-                       w.what().msg.id,
-                       same_as(*a.queue, w.what()),
-                       ran,
-                       a.since};
+  pending_settlement p{
+      plan_settlement(w, c_.settings.settling, now, c_.random, c_.returner, part, since,
+                      a.steps.empty() ? nullptr : &a.steps, std::move(a.last_ends).value_or(ended_lines())),
+      a.queue,
+      w.what().msg.id,
+      same_as(*a.queue, w.what()),
+      ran,
+      a.since};
   checkpoints_.add_records(p.plan.what, a);
   if (p.plan.unknown_task) ask_for_tasks();
   if (p.plan.known_elsewhere) queues_.pass_turn(*a.queue);

@@ -53,7 +53,8 @@ struct plan {
   bool limits = false;      // the same for the queue of jobs with permits
   [[nodiscard]] const char* queue() const { return ordered ? kOrderedQueue : kQueue; }
   std::vector<std::string> more_queues;
-  milliseconds time{0};  // of every attempt; 0: as the dice say
+  milliseconds time{0};         // of every attempt; 0: as the dice say
+  milliseconds end_noticed{0};  // so long after a message's last job, as with a pool of processes
   std::uint32_t threads = 1;
   window held;
   std::size_t workers = 1;
@@ -99,6 +100,11 @@ class timed_pool final : public pool {
     return std::find(idle_.begin(), idle_.end(), true) != idle_.end();
   }
   std::shared_ptr<work> run(delivery d, work::ended on_ended) override {
+    if (plan_.end_noticed.count() > 0) {
+      on_ended = [this, on_ended](const std::shared_ptr<work>& w) {
+        loop_.after(plan_.end_noticed, [on_ended, w] { on_ended(w); });
+      };
+    }
     auto w = std::make_shared<thread_work>(std::move(d), threads(), loop_, std::move(on_ended));
     works_.push_back(w);
     for (std::uint32_t i = 0; i < threads(); ++i) {

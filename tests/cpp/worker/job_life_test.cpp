@@ -137,6 +137,17 @@ TEST_F(job_life, a_job_is_dead_while_the_rest_of_its_batch_still_runs) {
   EXPECT_EQ(most_runs(), 1);
 }
 
+TEST_F(job_life, a_checkpoint_stores_no_end_of_a_job_that_stays_in_its_message) {
+  settings.end_noticed = 2s;
+  send({"rejects", "rejects"}, kQueue, true);
+  start_worker();
+  pass(3'500ms);
+  EXPECT_EQ(stats().dead, 1U) << "after a kill, the last job would be dead and run again";
+  pass(1s);
+  EXPECT_EQ(stats().dead, 2U);
+  EXPECT_EQ(most_runs(), 1);
+}
+
 TEST_F(job_life, a_worker_reports_the_jobs_that_wait_in_its_messages) {
   send(std::vector<std::string>(20, "returns"));
   worker_process& worker = start_worker();
