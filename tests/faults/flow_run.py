@@ -89,7 +89,7 @@ def read_store() -> Store:
     for prefix in ("limit ", "ends "):
         after = ""
         while page := client.read_gates(prefix=prefix, after=after):
-            for after, job, _, entries, _, _, most, held, waiting, _ in page:
+            for after, job, _, entries, _, _, most, held, waiting, *_ in page:
                 if prefix == "limit ":
                     store.permits[after] = held, waiting
                 else:
