@@ -62,7 +62,12 @@ class look_up {
       : broker_(broker), can_(broker.get_capabilities()), how_(how) {
     for (auto& [id, view] : read_stored(ids)) jobs_[id].view = std::move(view);
     find_messages(false);
-    if (can_.browse_live || (can_.gates && how_.lines && !how_.quick)) search();
+    const auto has_died = [](const auto& each) { return each.second.is_open() && !each.second.dead_record.empty(); };
+    if (can_.browse_live || (can_.gates && how_.lines && !how_.quick)) {
+      search();
+    } else if (std::any_of(jobs_.begin(), jobs_.end(), has_died)) {
+      read_open_again();  // its times were stored after step 1
+    }
     for (auto& [id, job] : jobs_) decide(id, job);
     if (!can_.browse_live && how_.starts) {
       doubt_purged();
