@@ -86,7 +86,7 @@ MUTANTS = (
     Mutant(
         "results dropped at settling",
         "src/worker/settling.cpp",
-        "  if (w.wants_results()) ended.results = w.take_results();\n",
+        "  if (w.wants_results()) add_taken(ended.results, w.take_results());\n",
         "  (void)w.take_results();\n",
         "worker_test",
         "*every_job*",
