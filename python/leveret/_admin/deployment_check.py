@@ -16,7 +16,7 @@ from leveret._admin.jobs import job_of, messages
 from leveret._admin.limits import LIMIT
 from leveret._admin.lookup import has_place
 from leveret._admin.names import is_notice, is_ordered, main_queue
-from leveret._admin.queue_notes import notes_of
+from leveret._admin.queue_notes import ALL_ORDERED, DECLARED, notes_of
 from leveret._admin.queues import known_queues
 from leveret._admin.versions import highest_versions, versions_at
 from leveret._admin.wording import counted
@@ -43,9 +43,6 @@ _PAGE = 1000
 """Messages of one question to the broker, and jobs of one."""
 _STATES = ("parked", "scheduled", "queued", "running")
 """In the order in which jobs move, so that one that becomes due during the check is not missed."""
-_DECLARED = "declared/"
-"""`kDeclaredFact` of src/worker/pauses.hpp."""
-_ORDERED = ".ordered.*"
 _FOREIGN = "without a task, from other programs"
 _NATIVE = "of C++ tasks"
 
@@ -131,7 +128,7 @@ class DeploymentCheck:
             if task in self._arguments and specs[task].policy.version < highest
         }
         """The versions of the tasks that have had a higher one. Each of their jobs takes a question to the store."""
-        self._read = {*named, *self._queues.values(), *(queue + _ORDERED for queue in ordered_queues(*apps))}
+        self._read = {*named, *self._queues.values(), *(queue + ALL_ORDERED for queue in ordered_queues(*apps))}
         self._former = self._former_queues(application_of(apps[0]))
         self._read |= {*self._former, *self._queues_given_to_workers()}
         self._specs = specs
@@ -143,7 +140,7 @@ class DeploymentCheck:
         """Return the queues that the new workers take over, with their tasks: see src/worker/former_queues.hpp."""
         own, of_others = dict[str, set[str]](), set[str]()
         for name, value, _ in self._client.facts(0)[2]:
-            if name.startswith(_DECLARED) and value is not None:
+            if name.startswith(DECLARED) and value is not None:
                 _, queue, owner = name.split("/", 2)
                 if owner != application:
                     of_others.add(queue)
@@ -283,4 +280,4 @@ class DeploymentCheck:
 
 def _as_declared(queue: str) -> str:
     """Return the name that stands for a part of a queue. Workers may read a queue without its ordered jobs."""
-    return main_queue(queue) + (_ORDERED if is_ordered(queue) or queue.endswith(_ORDERED) else "")
+    return main_queue(queue) + (ALL_ORDERED if is_ordered(queue) or queue.endswith(ALL_ORDERED) else "")

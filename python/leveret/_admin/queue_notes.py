@@ -15,8 +15,12 @@ from leveret._base.errors import Error
 if TYPE_CHECKING:
     from leveret._core import Client
 
-__all__ = ["Notes", "notes_of"]
+__all__ = ["ALL_ORDERED", "DECLARED", "Notes", "notes_of"]
 
+DECLARED = "declared/"
+"""`kDeclaredFact` of src/worker/pauses.hpp."""
+ALL_ORDERED = ".ordered.*"
+"""In such a fact, this ending stands for the ordered queues of a queue."""
 _KINDS = ("queue/", "priority/")
 _MISSING = b"missing"
 _COUNTS_DEAD = b'{"counts_dead":true}'
@@ -31,6 +35,7 @@ class Notes:
         self._revision = 0
         self._notes: dict[str, tuple[bytes, int]] = {}
         """By queue: the note, and its revision."""
+        self._declared: set[str] = set()
 
     def __bool__(self) -> bool:
         """Tell whether programs note their queues at this broker."""
@@ -43,11 +48,15 @@ class Notes:
             revision, everything, facts = client.facts(after)
             with self._lock:
                 if self._revision == after:  # otherwise another thread was quicker
+                    if everything:
+                        self._declared.clear()
                     self._take(facts, {} if everything else self._notes)
                     self._revision = revision
 
     def _take(self, facts: list[tuple[str, bytes | None, int]], notes: dict[str, tuple[bytes, int]]) -> None:
         for name, value, revision in facts:
+            if name.startswith(DECLARED):
+                (self._declared.discard if value is None else self._declared.add)(name)
             if not name.startswith(_KINDS):
                 continue
             if value is None:
@@ -65,6 +74,11 @@ class Notes:
         with self._lock:
             found = [(revision, queue) for queue, (note, revision) in self._notes.items() if note != _MISSING]
         return [queue for _, queue in sorted(found, reverse=True)]
+
+    def declared(self) -> list[str]:
+        """Return the main queues that the tasks of a worker have ever declared."""
+        with self._lock:
+            return sorted({name.split("/")[1].removesuffix(ALL_ORDERED) for name in self._declared})
 
     def counts_dead_jobs(self, queue: str) -> bool:
         """Tell whether each message among a queue's dead jobs is one job."""

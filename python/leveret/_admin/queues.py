@@ -126,9 +126,15 @@ def known_queues(client: Client, named: Iterable[str] = (), *, likely: Iterable[
     # Show the queues that tasks have by default, and those that workers take from.
     read = dict.fromkeys(queue for worker in workers(client) for queue in worker.main_queues)
     found: list[QueueStats] = []
-    for name, again in (dict.fromkeys(["default", "native", *read], _SOON) | dict.fromkeys(likely, 0.0)).items():
+    asked = dict.fromkeys(["default", "native", *read], _SOON) | dict.fromkeys(likely, 0.0)
+    for name, again in asked.items():
         if there := maybe(client, name, again, is_read=name in read):
             found += [*there, *_all_beside(client, name)]
+    # Also those that still have jobs although their workers have stopped, or have other tasks by now.
+    for name in notes_of(client).declared():
+        if name not in asked and not is_notice(name) and (there := maybe(client, name)):
+            there += _all_beside(client, name)
+            found += [] if all(stats.is_empty for stats in there) else there
     return found
 
 

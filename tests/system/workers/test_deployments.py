@@ -515,3 +515,15 @@ def test_the_test_engine_waits_for_no_other_version(site):
         job = version.mail.send("ann", "de")
         engine.run_until_idle()
         assert job.state() == "dead"
+
+
+@pytest.mark.parametrize("site", ["rabbitmq"], indirect=True)
+def test_jobs_are_found_in_a_queue_that_no_worker_reads_any_more(site):
+    old = site(
+        mail("queue='mail', max_retries=0", body="raise ValueError") + "@app.task(queue='fax')\ndef fax(): pass\n"
+    )
+    job = old.mail.send("ann")
+    burst(old)
+    assert [each.id for each in site("").app.jobs(state="dead")] == [job.id]
+    listed = json.loads(command("queues", "--json", "--url", old.url).stdout)["queues"]
+    assert [each["name"] for each in listed if each["name"] in {"mail", "fax"}] == ["mail"]
