@@ -9,7 +9,7 @@
 namespace leveret::core {
 namespace {
 
-/// Without `replaces_in_place` a missing mark proves nothing, but a mark still keeps a copy of the job from starting.
+/// Without `replaces_in_place`, the transport decides whether a missing mark proves that the job has not begun.
 bool gets_mark(const broker_behaviour& can, const message& m) {
   return (can.replaces_in_place || can.has_checkpoints) && starts_once(m);
 }

@@ -2,12 +2,14 @@
 
 #include <map>
 #include <optional>
+#include <set>
 #include <string>
 #include <vector>
 
 #include "codec/id_since.hpp"
 #include "codec/result_lines.hpp"
 #include "message/crashes.hpp"
+#include "message/ids.hpp"
 #include "worker/redelivery.hpp"
 
 namespace leveret::core {
@@ -30,16 +32,23 @@ class stored_work final : public work {
       if (returner.identified() != nullptr) places.emplace(std::pair(who.result_id, who.result_line), i);
     }
     std::vector<std::optional<end>> ends(lines());
+    std::set<std::uint32_t> replayed;
     for (result_chunk chunk : chunks) {
       const unix_ms mark = take_mark(chunk);
       read_results(chunk.data, [&](std::uint32_t number, const job_result& result) {
         const auto place = places.find({chunk.id, number});
         if (place == places.end() || (mark != 0 && mark != id_since(line(place->second)))) return;
         std::optional<end>& known = ends[place->second];
+        // A replay has taken the job into a later message. From then on, it has left this one like an erased job.
+        if (result.state == job_state::pending && result.message != what().msg.id &&
+            id_since(line(place->second)) < time_of(result.message)) {
+          replayed.insert(place->second);
+        }
         if (!known || replaces_result(result.state, known->result.state)) known = end{result, text_of(number, result)};
       });
     }
     for (std::uint32_t i = 0; i < lines(); ++i) {
+      if (replayed.count(i) != 0) continue;
       const std::optional<end>& known = ends[i];
       known && known->result.state != job_state::pending ? add(i, *known, returner) : unstarted_.push_back(i);
     }

@@ -216,7 +216,7 @@ bool settler::give_back(consumed_queue& queue, const delivery& d, bool republish
   }
   if (releases) {
     release(d.token);
-  } else if (d.settles_atomically) {
+  } else if (d.needs_new_ids && (c_.can.replaces_in_place || c_.broker.how_it_is().state == health_state::connected)) {
     move_on(queue, d, plan_return_as_new(d, c_.events.wall(), c_.random, c_.returner));
   } else {
     settle({plan_pass_on(d), &queue});

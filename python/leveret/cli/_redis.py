@@ -9,7 +9,8 @@ from leveret import _core
 __all__ = ["RIGHTS", "evicts", "missing_rights"]
 
 RIGHTS = (
-    "~leveret:result:* ~leveret:once:* +eval +hlen +hsetnx +expire +hgetall +get +set +del +pttl +select +ping +info"
+    "~leveret:result:* ~leveret:once:* +eval +hlen +hsetnx +expire +hgetall +get +set +del +pttl +select +ping +info "
+    "+hset +hget +hkeys +hexists +hdel +scan"
 )
 """Of a user that workers and programs log in as."""
 _TIMEOUT_MS = 3000
@@ -24,6 +25,11 @@ def missing_rights(url: str) -> list[str]:
         ["HSETNX", result, "field", ""],
         ["HLEN", result],
         ["HGETALL", result],
+        ["HSET", result, "other", ""],
+        ["HGET", result, "other"],
+        ["HKEYS", result],
+        ["HEXISTS", result, "other"],
+        ["HDEL", result, "other"],
         ["EXPIRE", result, "1"],
         ["SET", once, "job", "PX", "1000"],
         ["GET", once],

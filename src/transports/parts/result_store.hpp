@@ -74,6 +74,9 @@ class result_store : public part {
   /// If the key's value is `expected`, it becomes `value`; if it was empty before, it expires after `ttl`. An empty
   /// string means no value. Returns the value after this step. In memory: errc::unsupported.
   virtual void exchange(exchanged_value what, reply<std::string> then) = 0;
+  /// The time since which the store has certainly lost nothing, such as its last start. Nullopt if it cannot tell. A
+  /// store that may lose data learns this time from the first call after each loss.
+  virtual void intact_since(reply<std::optional<unix_ms>> then) { then(unix_ms{0}, {}); }
 };
 
 }  // namespace parts

@@ -18,6 +18,7 @@
 #include "transports/message_notes.hpp"
 #include "transports/with_store/returned_messages.hpp"
 #include "transports/with_store/shared_answer.hpp"
+#include "transports/with_store/successors.hpp"
 
 namespace leveret::core {
 namespace {
@@ -61,6 +62,7 @@ struct noted_settlement {
   std::optional<message> rest{};
   std::optional<result_chunk> ended{};      ///< that note
   std::optional<result_chunk> published{};  ///< the note that the broker has the next message of a job with a mark
+  std::vector<std::string> successors{};    ///< their keys
 
   [[nodiscard]] bool has_only_results() const {
     return what.publish.empty() && what.dead.empty() && what.notices.empty() && !what.gates && !rest &&
@@ -154,7 +156,8 @@ class noting_transport final : public forwarding_transport, parts::control {
     const auto to = std::make_shared<const subscriber>(std::move(events));
     subscriber own;
     own.on_delivery = calls_->guarded([this, to](delivery d) {
-      if (returned_messages::has_past(d)) return returned_.check(to, std::move(d));
+      if (returned_messages::has_past(d) || (returned_messages::is_successor(d) && !is_away()))
+        return returned_.check(to, std::move(d));
       message whole = d.msg;
       deliver(*to, std::move(d), std::move(whole), {});
     });
@@ -217,6 +220,8 @@ class noting_transport final : public forwarding_transport, parts::control {
     broker_->control().watch_cancelled(std::move(on_cancelled), std::move(then));
   }
   void publish_report(report r, done then) override {
+    // So that a loss of data is noted within seconds, and later messages are known to be younger.
+    if (r.kind == kReportWorker && !is_away()) broker_->results()->intact_since([](auto, const maybe_failure&) {});
     broker_->control().publish_report(std::move(r), std::move(then));
   }
   void known(const std::string& kind, const std::string& id, reply<std::vector<report>> then) override {
@@ -224,8 +229,11 @@ class noting_transport final : public forwarding_transport, parts::control {
   }
 
  private:
+  /// Whether the broker or the store cannot be reached.
+  [[nodiscard]] bool is_away() const { return how_it_is().state == health_state::connecting; }
+
   void deliver(const subscriber& to, delivery&& d, message whole, std::string note) {
-    d.settles_atomically = sql_ != nullptr && sql_->owner.hands_over() && !is_ordered(whole.queue);
+    d.needs_new_ids = sql_ == nullptr ? is_unique_id(whole.id) : sql_->owner.hands_over() && !is_ordered(whole.queue);
     const bool came_back = d.redelivered || whole.find_header(kHeaderCrashes) != nullptr;
     held_.emplace(d.token, carried{std::move(whole), d.msg.data, came_back, std::move(note)});
     to.on_delivery(std::move(d));
@@ -324,18 +332,16 @@ class noting_transport final : public forwarding_transport, parts::control {
     const std::string mark = make_job_id(mark_, static_cast<std::uint32_t>(s.what.token));
     s.what.publish.clear();
     auto go_on = [this, mark, s](const std::string& value, const maybe_failure& why) mutable {
-      if (why && sql_ != nullptr) return s.then({settle_status::failed, why->text});
-      if (const auto found = held_.find(s.what.token); !why && found != held_.end()) {
+      if (why) return s.then({settle_status::failed, why->text});
+      if (const auto found = held_.find(s.what.token); found != held_.end()) {
         found->second.is_overtaken = value != mark;
         // A copy can go, because the other message gives the job its end. One that has come back may be that message.
         found->second.is_copy = value != mark && !found->second.came_back;
       }
       route({std::move(s)});
     };
-    // Other programs may use an id again, so a message of theirs that comes back always counts as begun. With Redis
-    // all messages do, so their jobs need not wait for it.
-    const bool lacks_redis = sql_ == nullptr && how_it_is().state == health_state::connecting;
-    if (!is_unique_id(c.whole.id) || lacks_redis) return go_on(mark, {});
+    // Other programs may use an id again, so a message of theirs that comes back always counts as begun.
+    if (!is_unique_id(c.whole.id)) return go_on(mark, {});
     broker_->results()->exchange({name_of_note("begun", c.whole), {}, mark, kNoteKept}, go_on);
   }
 
@@ -410,6 +416,9 @@ class noting_transport final : public forwarding_transport, parts::control {
       s.what.token = going.back().token;
       going.back().gates = nullptr;
       if (!going.back().publish.empty()) prepare_messages(going.back(), s);
+      if (const auto from = held_.find(s.what.token); s.ended && sql_ == nullptr && from != held_.end() && !is_away()) {
+        s.successors = note_successors(going.back(), from->second.whole, s.ended->data);
+      }
       s.what.keeps_content = going.back().keeps_content;
     }
     const auto answered = std::make_shared<std::vector<noted_settlement>>(std::move(all));
@@ -441,18 +450,25 @@ class noting_transport final : public forwarding_transport, parts::control {
   void on_settled(noted_settlement& s, settle_outcome outcome) {
     if (outcome.refused && s.what.keeps_content) ++*outcome.refused;  // the caller counts the replacement too
     const auto found = s.rest && !calls_->has_ended() ? held_.find(s.what.token) : held_.end();
-    if (s.rest && found != held_.end() && outcome.status == settle_status::settled) {
-      found->second.left = s.rest->data;
-      if (s.ended && is_unique_id(found->second.whole.id)) {
-        broker_->results()->keep_results({*s.ended}, [warn = warn_](const maybe_failure& why) {
-          if (why && warn) warn("ends_not_noted", why->text + "; finished jobs may run again if this worker is killed");
-        });
+    if (outcome.status == settle_status::settled && !calls_->has_ended()) {
+      if (found != held_.end()) found->second.left = s.rest->data;
+      const bool notes_ends = found != held_.end() && is_unique_id(found->second.whole.id);
+      // The jobs of a void successor have not left the message.
+      confirm_successors(*broker_->results(), s.successors,
+                         calls_->guarded([this, ended = notes_ends ? s.ended : std::nullopt] {
+                           if (ended) note_ended(*ended);
+                         }));
+      if (s.published) {
+        broker_->results()->keep_results({*s.published}, [](const maybe_failure&) {});  // or the job may be dead
       }
     }
-    if (s.published && outcome.status == settle_status::settled && !calls_->has_ended()) {
-      broker_->results()->keep_results({*s.published}, [](const maybe_failure&) {});  // or the job may be dead
-    }
     std::exchange(s.then, nullptr)(std::move(outcome));
+  }
+
+  void note_ended(const result_chunk& note) {
+    broker_->results()->keep_results({note}, [warn = warn_](const maybe_failure& why) {
+      if (why && warn) warn("ends_not_noted", why->text + "; finished jobs may run again if this worker is killed");
+    });
   }
 
   sql_store* const sql_;

@@ -4,7 +4,8 @@
 ///
 /// If a settlement has more than results, a SQL store takes all of it and the note in one transaction (hand_overs.hpp).
 /// That cannot be done with Redis, for ordered messages, and while the store is down or not the virtual host's. Then it
-/// goes step by step: gates, keys, results, the broker's messages, the note.
+/// goes step by step: gates, keys, results, the broker's messages, the note. With Redis, successors.hpp keeps a fault
+/// between these steps from leaving two copies of a job.
 #pragma once
 
 #include <memory>

@@ -13,6 +13,7 @@
 #include "message/queue_names.hpp"
 #include "transports/early_ends.hpp"
 #include "transports/message_notes.hpp"
+#include "transports/with_store/successors.hpp"
 
 namespace leveret::core {
 namespace {
@@ -81,6 +82,10 @@ bool returned_messages::has_past(const delivery& d) {
   return m.find_header(kHeaderCrashes) != nullptr || m.find_header(kHeaderBegun) != nullptr || has_left_gate(m);
 }
 
+bool returned_messages::is_successor(const delivery& d) {
+  return !d.refused && d.msg.find_header(kHeaderFollows) != nullptr;
+}
+
 void returned_messages::check(receiver to, delivery d) {
   waiting_.push_back({{std::move(to), std::move(d)}});
   if (!std::exchange(is_due_, true)) calls_.events().post(calls_.guarded([this] { check_waiting(); }));
@@ -122,15 +127,24 @@ void returned_messages::check_waiting() {
     const message& m = each.what.msg;
     for (std::string& id : ids_of_ends(m)) ids.insert(std::move(id));
     if (starts_once(m)) ids.insert({name_of_note("retried", m), name_of_note("published", m)});
-    if (sql_ == nullptr) continue;
-    any_from_gate = any_from_gate || has_left_gate(m);
+    if (sql_ == nullptr) ids.insert(name_of_note("successor", m));
+    any_from_gate = any_from_gate || (sql_ != nullptr && has_left_gate(m));
     any_once = any_once || starts_once(m);
   }
-  if (sql_ != nullptr) read_notes(0, all);
+  if (sql_ != nullptr) {
+    read_notes(0, all);
+  } else {
+    for (checked& each : checking_) read_begin(each, all);
+  }
   if (any_once) {
     ++all->open;
     broker_.control().known(kReportPastWorker, "", [this, all](std::vector<report> workers, const maybe_failure& why) {
       if (!why) all->workers = std::move(workers);
+      on_answer(all, {});
+    });
+    ++all->open;  // after the notes, so that it also covers a loss just before they were read
+    broker_.results()->intact_since([this, all](std::optional<unix_ms> since, const maybe_failure&) {
+      all->intact_since = since;
       on_answer(all, {});
     });
   }
@@ -142,6 +156,7 @@ void returned_messages::check_waiting() {
     all->chunks = std::move(chunks);
     for (checked& each : checking_) {
       if (starts_once(each.what.msg)) prevent_retry(each, all);
+      if (sql_ == nullptr && !why) decide_successors(each, all);
     }
     on_answer(all, why);
   });
@@ -152,13 +167,16 @@ void returned_messages::read_notes(std::size_t place, const answers_ptr& all) {
   checked& one = checking_[place];
   const message& m = one.what.msg;
   if (is_unique_id(m.id)) read_parked(one, all, {});
-  if (starts_once(m)) {
-    read_key(name_of_note("begun", m), all, [&one](const std::string& value) { one.begun = !value.empty(); });
-  }
+  read_begin(one, all);
   read_key(name_of_note("moved", m), all, [this, &one, place, all](std::string value) {
     one.note = std::move(value);
     if (place + 1 < checking_.size() && !calls_.has_ended()) read_notes(place + 1, all);
   });
+}
+
+void returned_messages::read_begin(checked& one, const answers_ptr& all) {
+  if (!starts_once(one.what.msg)) return;
+  read_key(name_of_note("begun", one.what.msg), all, [&one](const std::string& value) { one.begun = !value.empty(); });
 }
 
 void returned_messages::read_key(const std::string& key, const answers_ptr& all,
@@ -173,7 +191,7 @@ void returned_messages::read_key(const std::string& key, const answers_ptr& all,
 
 void returned_messages::read_parked(checked& one, const answers_ptr& all, std::string from) {
   const auto on_page = [this, all, &one](const entry_page& page, const maybe_failure& why) {
-    for (const gate_entry& note : page.entries) one.parked += note.value;
+    for (const gate_entry& note : page.entries) one.left += note.value;
     if (page.more) read_parked(one, all, page.entries.back().key + ' ');
     on_answer(all, why);
   };
@@ -189,15 +207,38 @@ void returned_messages::prevent_retry(checked& one, const answers_ptr& all) {
     return std::find_if(all->chunks.begin(), all->chunks.end(), [&name](const auto& c) { return c.id == name; });
   };
   const auto note = find_note("retried");
-  one.retry_goes_on = find_note("published") != all->chunks.end();
-  if (note == all->chunks.end() || one.retry_goes_on) return;
+  one.goes_on_elsewhere = find_note("published") != all->chunks.end();
+  if (note == all->chunks.end() || one.goes_on_elsewhere) return;
   ++one.what.session;  // this undoes the message's settlement, so its worker must not take it for a copy
   ++all->open;
   broker_.results()->exchange({note->data, {}, one.what.msg.id, kNoteKept},
                               [this, all, &one](const std::string& value, const maybe_failure& why) {
-                                one.retry_goes_on = !why && value != one.what.msg.id;
+                                one.goes_on_elsewhere = !why && value != one.what.msg.id;
                                 on_answer(all, why);
                               });
+}
+
+void returned_messages::decide_successors(checked& one, const answers_ptr& all) {
+  const auto decide_key = [&](const std::string& key, const char* wanted, std::function<void(bool is_valid)> then) {
+    ++all->open;
+    broker_.results()->exchange({key, {}, wanted, kNoteKept},
+                                [this, all, then = std::move(then)](const std::string& value, const auto& why) {
+                                  if (!why) then(value == kValidSuccessor);
+                                  on_answer(all, why);
+                                });
+  };
+  if (is_successor(one.what)) {
+    decide_key(key_of_successor(one.what.msg), kValidSuccessor, [&one](bool is_valid) { one.is_void = !is_valid; });
+  }
+  for (const successor& next : successors_of(one.what.msg, all->chunks)) {
+    decide_key(next.key, kVoidSuccessor, [&one, jobs = next.jobs](bool is_valid) {
+      if (is_valid) {
+        one.left += jobs;
+      } else {
+        ++one.what.session;  // as in `prevent_retry`
+      }
+    });
+  }
 }
 
 void returned_messages::on_answer(const answers_ptr& all, const maybe_failure& why) {
@@ -235,16 +276,17 @@ void returned_messages::decide(checked&& one, const answers& all) const {
   delivery& d = one.what;
   message whole = d.msg;
   std::unordered_set<std::string_view> gone = noted_as_ended(whole, all.chunks);
-  add_noted(gone, one.parked);
-  d.is_settled = one.retry_goes_on || one.note.rfind(kAllMoved, 0) == 0 || !drop_noted(d.msg, gone);
+  add_noted(gone, one.left);
+  d.is_settled = one.goes_on_elsewhere || one.is_void || one.note.rfind(kAllMoved, 0) == 0 || !drop_noted(d.msg, gone);
   if (!d.is_settled && !whole.reply.empty() && is_unique_id(whole.id)) {
     const std::vector<std::string> own = ids_of_ends(d.msg);
     for (const result_chunk& chunk : all.chunks) {
       if (chunk.reply != kNotesAddress && std::binary_search(own.begin(), own.end(), chunk.id)) d.ends.push_back(chunk);
     }
   }
-  if (sql_ != nullptr && starts_once(whole) && whole.jobs <= 1) {
-    if (!one.begun && all.workers && all_note_begins(*all.workers, whole, calls_.events().wall())) {
+  if (starts_once(whole) && whole.jobs <= 1) {
+    const bool has_all_notes = all.intact_since && *all.intact_since <= time_of(whole.id);
+    if (!one.begun && has_all_notes && all.workers && all_note_begins(*all.workers, whole, calls_.events().wall())) {
       d.returns = 0;
     } else if (one.begun || d.was_returned()) {
       d.msg.headers.push_back({kHeaderBegun, "1"});

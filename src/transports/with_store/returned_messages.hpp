@@ -35,6 +35,8 @@ class returned_messages {
 
   /// Whether the store may know something of a delivery. A first delivery asks it nothing.
   [[nodiscard]] static bool has_past(const delivery& d);
+  /// Whether its jobs may go on in an earlier message instead: see successors.hpp.
+  [[nodiscard]] static bool is_successor(const delivery& d);
   void check(receiver to, delivery d);
   /// Returns true if the delivery was waiting.
   bool on_lost(delivery_token token);
@@ -49,8 +51,9 @@ class returned_messages {
   struct checked : returned {
     bool lost = false;
     bool begun = false;
-    bool retry_goes_on = false;
-    std::string parked{};  ///< the ids of its jobs in the gate `parked`
+    bool goes_on_elsewhere = false;
+    bool is_void = false;
+    std::string left{};  ///< the ids of its jobs in the gate `parked`, or in valid successors
   };
   /// The answers for `checking_`.
   struct answers {
@@ -59,14 +62,17 @@ class returned_messages {
     maybe_failure why{};
     std::vector<result_chunk> chunks{};
     std::optional<std::vector<report>> workers{};
+    std::optional<unix_ms> intact_since{};
   };
   using answers_ptr = std::shared_ptr<answers>;
 
   void check_waiting();
   void read_notes(std::size_t place, const answers_ptr& all);
+  void read_begin(checked& one, const answers_ptr& all);
   void read_key(const std::string& key, const answers_ptr& all, std::function<void(std::string)> then);
   void read_parked(checked& one, const answers_ptr& all, std::string from);
   void prevent_retry(checked& one, const answers_ptr& all);
+  void decide_successors(checked& one, const answers_ptr& all);
   void on_answer(const answers_ptr& all, const maybe_failure& why);
   void decide(checked&& one, const answers& all) const;
   void end_round(bool has_failed);

@@ -110,7 +110,7 @@ void store_queues::subscribe(const source_ptr& s) {
   own.on_delivery = sql_.calls.guarded([this, s, id](delivery d) {
     if (s->subscription != *id) return release(d.token);
     if (publishes(s->queue) && !d.refused) return publish(s, std::move(d));
-    d.settles_atomically = true;
+    d.needs_new_ids = true;
     s->events.on_delivery(std::move(d));
   });
   own.on_lost = sql_.calls.guarded([this, s](std::vector<delivery_token> tokens) {

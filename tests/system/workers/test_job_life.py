@@ -12,7 +12,9 @@ from types import SimpleNamespace
 import pika
 import psycopg
 import pytest
+from leveret.cli._redis import RIGHTS
 from support.amqp_proxy import ACK, AmqpProxy
+from support.paths import ROOT
 from support.processes import PATIENCE, Worker, leveret, until
 from support.redis_server import RedisServer
 from support.store_site import create_without_owner
@@ -39,6 +41,14 @@ def plain(name: str) -> None:
 def fails_once() -> None:
     work(str(attempt := leveret.current_job().retry_count))
     assert attempt > 0
+
+class Hears(leveret.Middleware):
+    def ended(self, job):
+        work("ended")
+
+@app.task(name="heard", queue={queue!r}, middleware=[Hears()] if "HEARS" in os.environ else [], ignore_result=True)
+def heard() -> None:
+    work("heard")
 
 @app.task(name="ordered", queue={queue!r}, key="key", ordered=True, backoff=(0.01, 0.01))
 def ordered(key: str, name: str) -> None:
@@ -98,6 +108,15 @@ def retrying_in_broker(request, node, tmp_path):
             yield made
 
 
+@pytest.fixture
+def with_redis(node, tmp_path):
+    with RedisServer() as store:
+        made = Site(f"{node.url}?results={store.url}", tmp_path)
+        made.redis = store
+        with made.tasks.app:
+            yield made
+
+
 def test_ordered_jobs_go_on_after_a_pause(site) -> None:
     with site.worker() as worker:
         site.tasks.ordered.send("k", "before").result(PATIENCE)
@@ -150,15 +169,16 @@ def test_clean_restarts_make_no_job_a_suspect(site) -> None:
     assert not [line for line in [*log, *worker.log] if "suspect" in line]
 
 
-def kill_behind_a_payment(site, **options):
+def kill_behind_a_payment(site, after_kill=lambda: None, **options):
     """Kill a worker in which one payment runs and one waits. Return how they end."""
     pay = site.tasks.plain.options(max_crashes=1)
     with site.worker(**options) as worker:
+        until(site.tasks.app.workers, "the worker has reported")
         jobs = [pay.send(name) for name in ("held", "a")]
         until(lambda: site.begun() == ["held"], "the first payment runs")
         until(lambda: site.in_the_broker() == 0, "the worker has the other one")
-        until(site.tasks.app.workers, "the worker has reported")
         worker.kill()
+    after_kill()
     with site.worker():
         return site.ends(jobs)
 
@@ -168,6 +188,33 @@ def test_with_a_store_a_kill_costs_only_the_payment_that_had_begun(with_store) -
     assert with_store.begun() == ["held", "a"]
 
 
+def test_with_redis_too(with_redis) -> None:
+    assert kill_behind_a_payment(with_redis) == ["dead", "succeeded"]
+    assert with_redis.begun() == ["held", "a"]
+
+
+@pytest.mark.parametrize("loss", ["restart", "flush", "eviction", "no INFO"])
+def test_a_payment_does_not_start_twice_if_redis_may_have_lost_its_begin(with_redis, loss) -> None:
+    redis = with_redis.redis
+
+    def lose():
+        redis.cli("DEL", *redis.cli("KEYS", "leveret:once:begun*").splitlines())
+        if loss == "restart":
+            redis.kill()
+            redis.start()
+        elif loss == "flush":
+            redis.cli("FLUSHALL")
+        elif loss == "eviction":
+            redis.cli("SET", "other", "value", "EX", "600")
+            redis.cli("CONFIG", "SET", "maxmemory-policy", "volatile-lru", "maxmemory", "1")
+            redis.cli("CONFIG", "SET", "maxmemory", "0")
+        else:
+            redis.cli("ACL", "SETUSER", "default", "-info")
+
+    assert kill_behind_a_payment(with_redis, lose) == ["dead", "dead"]
+    assert with_redis.begun() == ["held"]
+
+
 def test_a_payment_does_not_start_twice_after_a_worker_that_notes_no_begins(with_store, node) -> None:
     environment = {**os.environ, "OTHER_URL": node.url}
     assert kill_behind_a_payment(with_store, environment=environment) == ["dead", "dead"]
@@ -175,12 +222,12 @@ def test_a_payment_does_not_start_twice_after_a_worker_that_notes_no_begins(with
 
 
 @contextmanager
-def killed_after_a_retry(site, node):
-    """Let a worker publish a payment's retry, without the confirmation that it needs to acknowledge the payment."""
+def killed_after_a_retry(site, node, max_crashes=1):
+    """Let a worker publish a job's retry, without the confirmation that it needs to acknowledge the job."""
     with AmqpProxy(node, lambda frame, send: (frame.method == ACK and site.begun()) or send(frame)) as proxy:
         environment = {**os.environ, "OTHER_URL": site.url.replace(node.url, proxy.url)}
         with site.worker("--prefetch", "1", environment=environment) as worker:
-            site.tasks.fails_once.options(max_crashes=1, ignore_result=True).send()
+            site.tasks.fails_once.options(max_crashes=max_crashes, ignore_result=True).send()
             until(lambda: site.begun() and site.in_the_broker() == 1, "the broker has the retry")
             yield
             worker.kill()
@@ -206,6 +253,75 @@ def test_a_payment_that_is_dead_after_a_kill_is_not_retried(retrying_in_broker, 
         worker.wait_log("job_dead")
         until(lambda: "1" in site.begun() or "settle_fenced" in "".join(worker.log), "the retry has come")
     assert site.begun() == ["0"]
+
+
+@pytest.mark.parametrize("retry_is_first", [True, False])
+def test_with_redis_a_kill_after_a_retry_leaves_one_copy_of_the_job(with_redis, node, retry_is_first) -> None:
+    site = with_redis
+    with killed_after_a_retry(site, node, max_crashes=3):
+        if retry_is_first:
+            with site.worker():
+                until(lambda: site.begun() == ["0", "1"], "the retry runs")
+    until(lambda: site.in_the_broker() == 2 - retry_is_first, "the first message is back")
+    with site.worker("--prefetch", "1") as worker:
+        worker.wait_log("duplicate_message")
+        until(lambda: "1" in site.begun(), "a retry has run")
+    assert (site.begun(), site.in_the_broker()) == (["0", "1"] if retry_is_first else ["0", "0", "1"], 0)
+
+
+def test_with_redis_a_job_without_a_result_does_not_run_after_its_notice(node, tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("HEARS", "1")
+    with RedisServer() as store, AmqpProxy(node, lambda frame, send: send(frame)) as proxy:
+        site = Site(f"{node.url}?results={store.url}", tmp_path)
+        proxy.loses_acks_of = site.queue
+        environment = {**os.environ, "OTHER_URL": site.url.replace(node.url, proxy.url)}
+        with site.tasks.app:
+            with site.worker("--prefetch", "1", environment=environment) as worker:
+                site.tasks.heard.send()
+                until(lambda: "ended" in site.begun() and not proxy.loses_acks_of, "its acknowledgement is lost")
+                worker.kill()
+            with site.worker():
+                assert site.ends([site.tasks.plain.send("next")]) == ["succeeded"]
+    assert site.begun().count("heard") == 1
+
+
+def test_the_old_message_of_a_replayed_job_has_no_effect(retrying_in_broker, node) -> None:
+    site = retrying_in_broker
+    job = site.tasks.fails_once.options(max_retries=0, max_crashes=1).send()
+    with pika.BlockingConnection(pika.URLParameters(node.url)) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        _, properties, body = channel.basic_get(site.queue)  # it returns when the connection closes
+        channel.basic_publish("", site.queue, body, properties)
+        with site.worker("--burst") as worker:
+            assert worker.summary()["dead"] == 1
+        leveret("dead", "replay", job.id, "--queue", site.queue, "--url", site.url)
+    until(lambda: site.in_the_broker() == 2, "the message is back, in front of the replay")
+    with site.worker("--burst", "--prefetch", "1") as worker:
+        assert worker.summary()["dead"] == 1
+    assert [each.reason for each in site.tasks.app.jobs(state="dead", queue=site.queue)] == ["exception"]
+
+
+def test_with_redis_a_job_without_a_result_is_not_running_until_the_next_report(with_redis) -> None:
+    site = with_redis
+    job = site.tasks.plain.options(ignore_result=True).send("held")
+    with site.worker():
+        until(lambda: site.tasks.app.job(job.id).state() == "running", "a report names the job")
+        site.gate.touch()
+        for name in "ab":  # the first may end in the same moment
+            site.tasks.plain.send(name).result(PATIENCE)
+        assert site.tasks.app.job(job.id).state() == "pending"
+
+
+def test_a_user_of_redis_with_the_documented_rights_replays_and_erases(with_redis) -> None:
+    site = with_redis
+    assert RIGHTS.replace("~leveret:result:* ~leveret:once:* ", "") in (ROOT / "docs/redis.md").read_text()
+    site.redis.cli("ACL", "SETUSER", "default", "-@all", "resetkeys", *RIGHTS.split())
+    job = site.tasks.fails_once.options(max_retries=0, id="order-17").send()
+    for command in (("dead", "replay", "--queue", site.queue), ("jobs", "erase", "--yes")):
+        with site.worker("--burst") as worker:
+            assert worker.summary()["dead"] == 1
+        assert leveret(*command, job.id, "--url", site.url).returncode == 0
 
 
 def test_a_payment_is_retried_although_its_acknowledgement_is_lost(retrying_in_broker, node) -> None:

@@ -22,7 +22,7 @@ constexpr std::array<known_error, 12> kKnown{{
     {"READONLY", "the server is a replica, which takes no writes; name the primary in the url"},
     {"NOPERM",
      "the user of the url may not do that; allow it: ACL SETUSER name ~leveret:result:* ~leveret:once:* +eval +hlen "
-     "+hsetnx +expire +hgetall +get +set +del +pttl +select +ping"},
+     "+hsetnx +expire +hgetall +get +set +del +pttl +select +ping +info +hset +hget +hkeys +hexists +hdel +scan"},
     {"NOAUTH", "the server wants a password; write redis://:password@host or redis://user:password@host"},
     {"MISCONF", "the server cannot save its data and takes no writes until it can; look at its log and its disk"},
     {"LOADING", "the server is reading its data from disk; it is tried again"},

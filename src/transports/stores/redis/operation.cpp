@@ -45,6 +45,16 @@ constexpr const char* kExchangeScript =
     "else local left = redis.call('PTTL', KEYS[1]) "
     "if left > 0 then redis.call('SET', KEYS[1], ARGV[2], 'PX', left) end end return ARGV[2]";
 
+// The key has what identifies the server's process and counts its evictions, and when that was first seen. A restart, a
+// failover, an eviction and FLUSHALL each begin a new time. Redis before 6.2 does not tell its time.
+constexpr const char* kIntactScript =
+    "local info = redis.pcall('INFO') if type(info) ~= 'string' then return '' end "
+    "local run, evicted = info:match('run_id:(%x+)'), info:match('evicted_keys:(%d+)') "
+    "local now = info:match('server_time_usec:(%d+)%d%d%d') if not (run and evicted and now) then return '' end "
+    "local state, known = run .. ' ' .. evicted .. ' ', redis.call('GET', KEYS[1]) or '' "
+    "if known:sub(1, #state) == state then return known:sub(#state + 1) end "
+    "redis.call('SET', KEYS[1], state .. now) return now";
+
 template <class Number>
 bool take_number(std::string_view& text, Number& out) {
   const auto parsed = std::from_chars(text.data(), text.data() + text.size(), out);
@@ -216,6 +226,20 @@ operation_ptr exchanging(const exchanged_value& what, transport::reply<std::stri
   };
   op->read = [value = answer_of(*op, std::move(then))](std::size_t, const reply& got) {
     *value = got.text;
+    return true;
+  };
+  return op;
+}
+
+operation_ptr asking_for_losses(transport::reply<std::optional<unix_ms>> then) {
+  auto op = std::make_shared<operation>(1);
+  op->doing = [](std::size_t) { return "ask for the last loss of data"; };
+  op->encode = [](std::size_t, const operation::sink& send) {
+    send(command{"EVAL", kIntactScript, "1", kClaimPrefix + std::string("intact since")});
+  };
+  op->read = [since = answer_of(*op, std::move(then))](std::size_t, const reply& got) {
+    std::string_view text = got.text;
+    if (unix_ms time = 0; take_number(text, time)) *since = time;
     return true;
   };
   return op;

@@ -74,6 +74,7 @@ using operation_ptr = std::shared_ptr<operation>;
 [[nodiscard]] operation_ptr scanning(const std::string& cursor, transport::reply<record_page> then);
 [[nodiscard]] operation_ptr erasing(std::vector<erasure::chunk> chunks, transport::done then);
 [[nodiscard]] operation_ptr exchanging(const exchanged_value& what, transport::reply<std::string> then);
+[[nodiscard]] operation_ptr asking_for_losses(transport::reply<std::optional<unix_ms>> then);
 
 [[nodiscard]] maybe_failure first_failure(const std::vector<maybe_failure>& all);
 

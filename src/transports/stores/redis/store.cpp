@@ -74,6 +74,7 @@ class redis_store final : public backend, parts::result_store {
   }
   void erase(erasure what, done then) override { hand_in(erasing(std::move(what.chunks), std::move(then))); }
   void exchange(exchanged_value what, reply<std::string> then) override { hand_in(exchanging(what, std::move(then))); }
+  void intact_since(reply<std::optional<unix_ms>> then) override { hand_in(asking_for_losses(std::move(then))); }
 
   void close(loop::clock::time_point deadline) override {
     const std::lock_guard lock(close_mutex_);

@@ -1,0 +1,75 @@
+#include "transports/with_store/successors.hpp"
+
+#include <algorithm>
+#include <memory>
+#include <unordered_set>
+#include <utility>
+
+#include "message/crashes.hpp"
+#include "message/ids.hpp"
+#include "transports/early_ends.hpp"
+#include "transports/message_notes.hpp"
+
+namespace leveret::core {
+
+std::string key_of_successor(const message& m) { return name_of_note("valid", m); }
+
+std::vector<std::string> note_successors(settlement& s, const message& from, std::string_view leavers) {
+  std::vector<std::string> keys;
+  // The note `begun` does this for a job that must not start twice.
+  if (!is_unique_id(from.id) || leavers.empty() || (starts_once(from) && from.jobs <= 1)) return keys;
+  const auto note = [&](message& next, const std::string& jobs) {
+    if (next.find_header(kHeaderFollows) == nullptr) next.headers.push_back({kHeaderFollows, "1"});
+    keys.push_back(key_of_successor(next));
+    s.records.push_back(note_chunk("successor", from, keys.back() + '\n' + jobs));
+  };
+  std::unordered_set<std::string_view> ended;
+  add_noted(ended, leavers);
+  for (message& next : s.publish) {
+    if (next.id == from.id) continue;
+    std::string jobs;
+    for (const waiting_job& job : jobs_of(next)) {
+      jobs.append(job.line_id()).push_back('\n');
+      ended.erase(job.line_id());
+    }
+    note(next, jobs);
+  }
+  // Jobs without results leave nothing but their notice. Of several notices, the broker may get only some.
+  if (from.reply.empty() && s.notices.size() == 1 && !ended.empty()) {
+    std::string jobs;
+    for (const std::string_view id : ended) jobs.append(id).push_back('\n');
+    note(s.notices.front(), jobs);
+  }
+  return keys;
+}
+
+std::vector<successor> successors_of(const message& m, const std::vector<result_chunk>& chunks) {
+  const std::string name = name_of_note("successor", m);
+  std::vector<successor> found;
+  std::unordered_set<std::string> own;
+  for (const result_chunk& chunk : chunks) {
+    if (chunk.id != name) continue;
+    if (own.empty()) {
+      for (const waiting_job& job : jobs_of(m)) own.insert(job.line_id());
+    }
+    const std::size_t end = std::min(chunk.data.find('\n'), chunk.data.size() - 1);
+    const std::string_view jobs = std::string_view(chunk.data).substr(end + 1);
+    // A checkpoint may have replaced the message by one without these jobs. Then the successor is their only message.
+    if (own.count(std::string(jobs.substr(0, jobs.find('\n')))) != 0)
+      found.push_back({chunk.data.substr(0, end), jobs});
+  }
+  return found;
+}
+
+void confirm_successors(parts::result_store& store, const std::vector<std::string>& keys,
+                        std::function<void()> if_valid) {
+  if (keys.empty()) return if_valid();
+  const auto left = std::make_shared<std::pair<std::size_t, std::function<void()>>>(keys.size(), std::move(if_valid));
+  for (const std::string& key : keys) {
+    store.exchange({key, {}, kValidSuccessor, kNoteKept}, [left](const std::string& value, const maybe_failure& why) {
+      if (!why && value == kValidSuccessor && --left->first == 0) left->second();
+    });
+  }
+}
+
+}  // namespace leveret::core
