@@ -92,6 +92,7 @@ class Data:
                 now=now,
                 stalls=seen.stalls,
                 awaited=seen.awaited,
+                limits=seen.limits,
             )
         except Exception as error:
             if status_of(error) is None:

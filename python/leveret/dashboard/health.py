@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.wording import counted, joined
@@ -19,6 +20,8 @@ _LONG_WAIT = 300.0
 """It is a problem if a queue's oldest job has waited for this many seconds, or none has started for as long."""
 _LONG_RUN = 900.0
 """Seconds after which a running job may hang. `_LONG_WAIT` is enough if such jobs have all threads of a worker."""
+_LONG_LIMIT = 900.0
+"""It is a problem if a job has waited for a limit for this many seconds, as in docs/grafana/alerts.yml."""
 _LATE = 60_000
 """Milliseconds after which a schedule is late. The next worker takes over within seconds."""
 _MANY = 0.25
@@ -58,6 +61,7 @@ def health(  # noqa: PLR0913 - all that the page knows
     now: int,
     stalls: Mapping[str, float],
     awaited: Collection[str],
+    limits: Mapping[str, float],
 ) -> dict[str, str]:
     """Return `level`, which is ok, warning or bad, and `text`, some sentences. `job` is one that may hang.
 
@@ -69,12 +73,13 @@ def health(  # noqa: PLR0913 - all that the page knows
         now: The time in milliseconds since 1970.
         stalls: The seconds for which jobs of a queue have waited while none started.
         awaited: The queues whose workers are expected back, because the broker was away a moment ago.
+        limits: By the name of a limit, the seconds for which its oldest parked job has waited.
     """
     active = [queue for queue in queues if not queue.paused]
     bad = list(_without_consumers([queue for queue in active if queue.name not in awaited], workers, awaited))
     hung = min((job for worker in workers for job in _hung(worker)), key=lambda job: job.since, default=None)
     warnings = [f"A job of {hung.task} has run for {duration((now - hung.since) / 1000)}."] if hung else []
-    warnings += [*_slow(active, stalls), *_failing(recent), *_late(late, now)]
+    warnings += [*_slow(active, stalls), *_limited(limits, _LONG_LIMIT), *_failing(recent), *_late(late, now)]
     if awaited and (not workers or any(queue.consumers == 0 and queue.name in awaited for queue in active)):
         warnings.insert(0, "The broker was away. Workers connect again within a minute.")
     elif not workers and not bad:
@@ -89,7 +94,8 @@ def health(  # noqa: PLR0913 - all that the page knows
     failures = f", {counted(failed, 'attempt')} failed" if failed else ""
     paused = [queue.name for queue in queues if queue.paused]
     text = f"All is well: {counted(ran, 'job')} succeeded in the last hour{failures}, and {_waiting(active)}."
-    return {"level": "ok", "text": text + (f" Paused: {', '.join(paused)}." if paused else "")}
+    notes = [*islice(_limited(limits, 1), _SAID), *([f"Paused: {', '.join(paused)}."] if paused else [])]
+    return {"level": "ok", "text": " ".join([text, *notes])}
 
 
 def _without_consumers(
@@ -124,6 +130,12 @@ def _slow(queues: list[QueueTotal], stalls: Mapping[str, float]) -> Iterator[str
             yield f"No job has started for {duration(stall)} in the queue {queue.name}, where {_waiting([queue])}."
         elif (queue.oldest_s or 0) > _LONG_WAIT:
             yield f"Jobs are late in the queue {queue.name}, where {_waiting([queue])}."
+
+
+def _limited(limits: Mapping[str, float], least: float) -> Iterator[str]:
+    for name, seconds in sorted(limits.items(), key=lambda each: -each[1]):
+        if seconds >= least:
+            yield f"Jobs wait for the limit {name}, the oldest for {duration(seconds)}."
 
 
 def _failing(recent: list[Recent]) -> Iterator[str]:

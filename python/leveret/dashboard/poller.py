@@ -8,6 +8,7 @@ import threading
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.brokers import abilities
+from leveret._admin.limits import longest_waits
 from leveret._admin.queue_totals import Queues, with_busy_readers
 from leveret._admin.stalls import Stalls
 from leveret._admin.workers import reports
@@ -47,6 +48,8 @@ class Seen(NamedTuple):
     """The seconds for which jobs of a queue have waited while none started."""
     awaited: frozenset[str]
     """The queues that workers read before the broker was away, if it has just come back."""
+    limits: dict[str, float]
+    """The seconds for which the oldest job has waited for each limit."""
 
 
 class Watch:
@@ -67,7 +70,7 @@ class Watch:
         """When the broker last failed to answer."""
         self._awaited: frozenset[str] = frozenset()
         self._shared = Shared(self._ask)
-        self.latest = Seen(0, [], [], PerSecond({}, {}, {}), [], {}, frozenset())
+        self.latest = Seen(0, [], [], PerSecond({}, {}, {}), [], {}, frozenset(), {})
         """The last snapshot that was read successfully."""
         self._ended = threading.Event()
         self._thread: threading.Thread | None = None
@@ -97,7 +100,8 @@ class Watch:
         self._history.add(found, sum(row.waiting for row in rows), now)
         stalls = self._stalls.add(rows, found, now / 1000)
         awaited = self._awaited if now - self._missed < _RETURN else frozenset[str]()
-        self.latest = Seen(now, rows, workers, rates, self._late(client, now), stalls, awaited)
+        limits = longest_waits(client) if any(row.parked for row in rows) else {}
+        self.latest = Seen(now, rows, workers, rates, self._late(client, now), stalls, awaited, limits)
         return self.latest
 
     def _names(self, found: list[WorkerReport]) -> set[str]:

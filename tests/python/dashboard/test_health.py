@@ -19,9 +19,18 @@ def queue(name: str, ready: int = 0, **more: Any) -> QueueTotal:
 
 
 def told(*queues: QueueTotal, workers: bool = True, **more: Any) -> tuple[str, str]:
-    given: dict[str, Any] = {"recent": [], "late": [], "stalls": {}, "awaited": (), **more}
+    given: dict[str, Any] = {"recent": [], "late": [], "stalls": {}, "awaited": (), "limits": {}, **more}
     found = health(queues=list(queues), workers=[WORKER] * workers, now=NOW, **given)
     return found["level"], found["text"]
+
+
+def test_time_behind_a_limit_is_said_and_a_long_one_is_a_problem() -> None:
+    level, text = told(limits={"idle": 0, "tenants": 420})
+    assert (level, text.partition("queued. ")[2]) == ("ok", "Jobs wait for the limit tenants, the oldest for 7 min.")
+    assert told(limits={"api": 420, "tenants": 1200}) == (
+        "warning",
+        "Jobs wait for the limit tenants, the oldest for 20 min.",
+    )
 
 
 def test_all_is_well() -> None:
@@ -68,7 +77,7 @@ def test_a_queue_in_which_no_job_starts() -> None:
 @pytest.mark.parametrize(("threads", "minutes", "hangs"), [(1, 4, False), (1, 6, True), (2, 6, False), (2, 16, True)])
 def test_a_job_may_hang_sooner_if_it_has_the_only_thread(threads, minutes, hangs) -> None:
     worker = WorkerReport("one", NOW, threads=threads, running=(ReportedJob("a/1", "export", NOW - minutes * 60_000),))
-    found = health(queues=[], workers=[worker], recent=[], late=[], now=NOW, stalls={}, awaited=())
+    found = health(queues=[], workers=[worker], recent=[], late=[], now=NOW, stalls={}, awaited=(), limits={})
     warning = {"level": "warning", "text": f"A job of export has run for {minutes} min.", "job": "a/1"}
     assert found == warning if hangs else found["level"] == "ok"
 
