@@ -65,6 +65,12 @@ class Answer:
             self._earlier += 1
             self.key = f"{self.key[: len(self._first)]} ~{self._earlier:010}"
 
+    def check_type(self, cannot: str) -> None:
+        """Raise ValueError if the job waits for another type. It would die of this value."""
+        if self.counts is None and self._wants is not None and not may_fit(read_step(self.data), self._wants):
+            wanted = msgspec.json.encode({key: each for key, each in self._wants.items() if each}).decode()
+            raise ValueError(f"{cannot}: the job waits for another type; give a value with the JSON schema {wanted}")
+
     def _is_late(self, at: int) -> bool:
         return self._earlier == 0 and 0 < self.until < at  # a correction is never too late
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._jobs.outcomes import Outcomes
 
-__all__ = ["ended_children", "tell", "tell_async"]
+__all__ = ["ended_children", "tell", "tell_async", "tell_typed"]
 
 
 class _Since(msgspec.Struct):
@@ -38,6 +38,11 @@ def tell(outcomes: Outcomes, message: int, line: int, name: str, value: object, 
     inside = TransactionTell(outcomes.connection.client(), transaction, call.cannot, may_await=False)
     answer = call.for_transaction(value)
     return answer is not None and inside.store(answer)
+
+
+def tell_typed(outcomes: Outcomes, message: int, line: int, name: str, value: object) -> bool:
+    """Do the same with a value that a person has typed. Raises ValueError if the job waits for another type."""
+    return _Tell(outcomes, message, line, name).store(value, checks_type=True)
 
 
 async def tell_async(  # noqa: PLR0913, PLR0917 - as above
@@ -64,14 +69,17 @@ class _Tell:
         check_name(name, f"tell {outcomes.named(self._job)}")
         self.cannot = f'cannot tell {outcomes.named(self._job)} "{name}"'
 
-    def store(self, value: object) -> bool:
+    def store(self, value: object, *, checks_type: bool = False) -> bool:
         """Store a value unless it cannot count, and return whether it counts."""
         data, client, job = self._written(value), self._outcomes.connection.client(), self._job
         if client.capabilities()["gates"]:  # otherwise `tell` raises the error with the remedy
             if not self._is_unfinished(client):
                 return False
             if (since := _first_since(client, job)) is not None:
-                counts = _store(Answer(client, job, since, self._name, data))
+                answer = Answer(client, job, since, self._name, data)
+                if checks_type:
+                    answer.check_type(self.cannot)
+                counts = _store(answer)
                 # A test engine needs `tell` too: it runs an eager job, and gives the next job with this id a later
                 # time while the clock stands still. The same value again changes nothing.
                 if not (counts and self._outcomes.connection.is_redirected):

@@ -40,7 +40,11 @@ _PAUSE = 0.5
 """Seconds between the tables of a search."""
 _EXACT = 10
 """Shorter durations are shown with fractions of seconds."""
-_FATES = {"cancelled": "cancelled", "asked": "workers are asked to stop it"}
+_FATES = {
+    "cancelled": "cancelled",
+    "asked": "workers are asked to stop it",
+    "dead": "not cancelled, it has finished: dead; its unfinished children are cancelled",
+}
 
 
 @click.group("jobs", epilog="Example: leveret jobs list --queue native --state queued --json")
@@ -284,8 +288,11 @@ def cancel(jobs: tuple[str, ...], terminate: bool, url: str | None, as_json: boo
 def tell(job: str, name: str, value: str, url: str | None, as_json: bool) -> None:
     """Give the job with the id JOB a value, which its handler gets from `receive(NAME)`.
 
-    VALUE is JSON: true, 17, '"yes"'. It is kept if the job does not wait yet. The first value of a name wins.
+    VALUE is JSON: true, 17, '"yes"'. It is kept if the job does not wait yet. The first value of a name wins. If
+    the job waits already, a value of another type is refused.
     """
+    from leveret._jobs.job import place_of
+    from leveret._jobs.telling import tell_typed
     from leveret.app import App
 
     try:
@@ -294,7 +301,7 @@ def tell(job: str, name: str, value: str, url: str | None, as_json: bool) -> Non
         raise click.UsageError(f"VALUE is not JSON: {error}. Write a text with its quotes: '\"yes\"'.") from None
     _common.client(url, must_exist=True).close(0)
     with App(_common.shared_url(url)) as app:
-        if not app.job(job).tell(name, told):
+        if not tell_typed(*place_of(app.job(job)), name, told):
             why = "it has finished, or its wait has another value or has timed out"
             raise NotFound(f"cannot tell the job {job}: {why}; see leveret jobs show {job}")
     _common.report(url, {"job": job, "name": name}, f"{job}: told {name}", as_json=as_json)

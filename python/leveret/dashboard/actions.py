@@ -20,6 +20,8 @@ from leveret._admin.waiting_jobs import cancel_matching, count_matching, delayed
 from leveret._admin.wording import counted, first_of
 from leveret._base.controls import plain
 from leveret._base.job_ids import with_slash
+from leveret._jobs.job import place_of
+from leveret._jobs.telling import tell_typed
 from leveret.dashboard.filters import filter_of
 from leveret.dashboard.history import now_ms
 
@@ -160,7 +162,7 @@ class Actions:
             job = find_job(client, id_).as_json()
             kind, _, name = job.get("waits_for", "").partition(":")
             is_same = kind == "answer" and job["parked_since"] == body.get("parked_since")
-            return is_same and self._broker.app.job(id_).tell(name, value)
+            return is_same and tell_typed(*place_of(self._broker.app.job(id_)), name, value)
 
         if not self._broker.search(tell):
             raise ValueError(f"cannot answer the job {id_}: this wait has ended meanwhile; see its timeline")

@@ -301,6 +301,20 @@ def test_doctor_names_a_worker_of_an_older_release(app, ask, cli, tmp_path):
         assert re.fullmatch(r"these workers are of an older release, .*: old:1; upgrade them", waiting_jobs(cli)[1])
 
 
+@pytest.mark.parametrize("chosen", [None, "leave-17"])
+def test_a_typed_value_that_would_kill_the_job_is_refused(app, cli, chosen):
+    @app.task
+    def approve() -> bool:
+        return leveret.current_job().receive("approved", type=bool)
+
+    job = approve.options(id=chosen).send()
+    work(app)
+    assert '"boolean"' in cli("jobs", "tell", job.id, "approved", '"yes"', expect=2)
+    cli("jobs", "tell", job.id, "approved", "true")
+    work(app)
+    assert job.result(60) is True
+
+
 def test_a_job_that_waits_to_be_told_says_so_and_is_told(app, cli):
     @app.task
     def approve() -> dict[str, int]:

@@ -303,7 +303,7 @@ def test_cancelling_a_job_that_has_ended_says_how_it_ended(app: leveret.App, url
     good, bad, cancelled = share.send(1), share.send(0), share.send(2)
     assert cancelled.cancel()
     app.worker().run_until_idle(60)
-    for job, state in ((good, "succeeded"), (bad, "dead")):
+    for job, state in ((good, "succeeded"), (bad, "dead; its unfinished children are cancelled")):
         assert cli("jobs", "cancel", job.id, "--url", url)[0] == f"{job.id}: not cancelled, it has finished: {state}\n"
     assert cli("jobs", "cancel", cancelled.id, "--url", url)[0] == f"{cancelled.id}: cancelled\n"
     assert answer("jobs", "cancel", good.id, "--url", url)["jobs"] == {good.id: "succeeded"}
