@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import msgspec
+
 from leveret._types.annotations import signature_of
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from leveret._options.limits import Limit
     from leveret._options.settings import OneSend
     from leveret._workflows.steps import Steps
@@ -28,36 +32,59 @@ def inherited_headers(steps: Steps, spec: Any) -> dict[str, Any]:
     return {**more, **own} if more else {}
 
 
+class _Line(msgspec.Struct):
+    """What the keys of limits are read from."""
+
+    task: str
+    args: list[Any] = []
+    kwargs: dict[str, Any] = {}
+    headers: dict[str, Any] = {}
+
+
 class SharedLimit(NamedTuple):
-    """A limit with `until="end"` that both a job and the task of its child have."""
+    """A limit with `until="end"` of a child's task, of which its parent or an ancestor has a permit."""
 
     steps: Steps
-    of_parent: Limit
+    held_key: str
+    holder: str
     spec: Any
     of_child: Limit
 
     def check(self, name: str, child: OneSend) -> None:
-        """Raise ValueError if the child has its parent's key. Parents could take all permits, and wait forever."""
-        steps, job = self.steps, self.steps.job
+        """Raise ValueError if the child has the holder's key. Such holders could take all permits, and wait forever."""
         headers = (child.fields or {}).get("headers", self.spec.settings.headers)
-        key = _key(self.of_child, _declared(steps, self.spec), child, headers)
-        if key == _key(self.of_parent, steps.spec, job, job.headers):
+        if _key(self.of_child, _declared(self.steps, self.spec), child, headers) == self.held_key:
             why = (
-                f'"{self.spec.name}" would need a permit of {self.of_child!r}, which its parent keeps while it waits; '
-                "give the child a task with another limit, or send it in a step"
+                f'"{self.spec.name}" would need a permit of {self.of_child!r}, which {self.holder} keeps while it '
+                "waits; give the child a task with another limit, or send it in a step"
             )
-            raise steps.refusal("start", name, why)
+            raise self.steps.refusal("start", name, why)
 
 
 def shared_limits(steps: Steps, spec: Any) -> list[SharedLimit]:
-    """Return the limits at which a child with this `Spec` may wait for its own parent."""
+    """Return the limits at which a child with this `Spec` may wait for its own parent, or for an ancestor."""
+    lasting = [limit for limit in _declared(steps, spec).policy.limits if limit.until]
+    holders = [("its parent", steps.spec, steps.job), *_ancestors(steps)] if lasting else []
     return [
-        SharedLimit(steps, of_parent, spec, of_child)
-        for of_parent in steps.spec.policy.limits
-        if of_parent.until
-        for of_child in _declared(steps, spec).policy.limits
-        if of_child.until and _gates(of_child, spec) == _gates(of_parent, steps.spec)
+        SharedLimit(steps, _key(held, its_spec, job, job.headers), holder, spec, of_child)
+        for holder, its_spec, job in holders
+        for held in its_spec.policy.limits
+        for of_child in lasting
+        if held.until and _gates(of_child, spec) == _gates(held, its_spec)
     ]
+
+
+def _ancestors(steps: Steps) -> Iterator[tuple[str, Any, _Line]]:
+    """Yield a name, the `Spec` and the line of the job's parent and of those above it, until one has finished."""
+    client = steps.client
+    message = client.look_up(steps.id, starts=False).message
+    while message and (reply := message.get("reply", "")).startswith("gate:"):
+        groups = client.read_gates([f"ends {reply.removeprefix('gate:')}"])
+        if not groups or not (message := (parent := client.look_up(groups[0].job, starts=False)).message):
+            return
+        line = msgspec.json.decode(parent.line, type=_Line)
+        if (task := steps.spec.app.tasks.get(line.task)) is not None:
+            yield f'its ancestor "{line.task}"', task._spec, line  # noqa: SLF001 - as above
 
 
 def _gates(limit: Limit, spec: Any) -> tuple[str, str | None]:

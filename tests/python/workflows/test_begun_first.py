@@ -103,6 +103,25 @@ def test_a_child_that_would_wait_for_the_permit_of_its_parent_is_refused(app, by
         assert ("which its parent keeps while it waits" if is_refused else "leaf") in job.result(0)
 
 
+@pytest.mark.parametrize(("tenant", "outcome"), [("ann", 'its ancestor "tree" keeps'), ("bob", "leaf")])
+def test_a_grandchild_that_would_wait_for_its_grandparents_permit_is_refused(app, tenant, outcome):
+    @app.task
+    def middle():
+        try:
+            return leveret.current_job().call("leaf", tree.args(tenant, is_leaf=True))
+        except ValueError as error:
+            return str(error)
+
+    @app.task(limit=at_most(1, key="tenant", until="end"))
+    def tree(tenant, *, is_leaf=False):  # noqa: ARG001 - it is the key
+        return "leaf" if is_leaf else leveret.current_job().call("middle", middle.args())
+
+    with Engine(app) as engine:
+        job = tree.send("ann")
+        engine.run_until_idle()
+        assert outcome in job.result(0)
+
+
 def test_a_child_inherits_the_headers_that_its_limits_name_and_no_others(app):
     def headers():
         return leveret.current_job().headers
