@@ -84,6 +84,8 @@ void init_ending(nb::class_<client_handle>& client) {
            nb::arg("messages") = texts(),
            "Cancels jobs. Returns for each whether it ended immediately, or its worker was asked to end it. `messages` "
            "are the ids of the messages in which they were seen.")
+      .def("cancel_children", blocking(&core::client::cancel_children), nb::arg("parents"),
+           nb::arg("terminate") = false, "Cancels the children of jobs, and theirs.")
       .def(
           "read_records",
           [](const client_handle& self, const std::string& part, const std::string& cursor) {

@@ -146,6 +146,19 @@ void init_gates(nb::module_& m, nb::class_<client_handle>& client) {
           },
           nb::arg("gate"), "From now on, no failed entry of the gate is replaced.")
       .def(
+          "keep_catch_gate",
+          [](const client_handle& self, const std::string& steps, const std::string& job, const std::string& key,
+             bool undoes) {
+            core::gate_changes changes;
+            changes.kept = {{steps, job}, {core::catch_gate(steps), job, steps}};
+            changes.entries.push_back({steps, key, "{}"});
+            if (undoes) changes.sealed.push_back(core::catch_gate(steps));
+            change(self, changes);
+          },
+          nb::arg("steps"), nb::arg("job"), nb::arg("key"), nb::arg("undoes"),
+          "Stores that a job catches its cancellation, or has begun its undo, together with an empty entry of its "
+          "steps.")
+      .def(
           "keep_gate",
           [](const client_handle& self, const std::string& gate, const std::string& job, std::int64_t longer_ms) {
             core::gate_changes changes;

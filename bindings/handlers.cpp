@@ -180,6 +180,9 @@ core::next_attempt next_of(nb::handle said) {
   read_field(said, "charged", next.charged);
   read_field(said, "limited", next.limited);
   read_field(said, "asked", next.asked);
+  const auto ends = field<std::string>(said, "ends");
+  next.ends_cancelled = ends == "cancelled";
+  next.ends_expired = ends == "expired";
   if (const nb::object given = said.attr("wait"); !given.is_none()) {
     core::job_wait& wait = next.wait.emplace();
     read_field(given, "steps", wait.steps);
@@ -546,6 +549,8 @@ void init_handlers(nb::module_& m) {
       .def("stopping", &job_probe::stopping)
       .def("grace_left", &job_probe::grace_left, "Milliseconds until a stopping worker ends the job. Otherwise None.")
       .def("cancelled", &job_probe::cancelled)
+      .def("caught", &job_probe::caught, "`cancelled` or `expired` if the job has caught that. Otherwise empty.")
+      .def("expires_at", &job_probe::expires_at, "In milliseconds since 1970. 0 if the job does not expire.")
       .def("set_progress", &job_probe::set_progress, nb::arg("body"))
       .def("running", &job_probe::running)
       .def("to_record", &job_probe::to_record, nb::sig("def to_record(self) -> tuple[str, bytes, str] | None"),
@@ -556,8 +561,9 @@ void init_handlers(nb::module_& m) {
       .def("kept_step", &job_probe::kept_step, "Tells the worker that this run has kept a new step.")
       .def("has_steps", &job_probe::has_steps, "Whether an earlier run has used steps, and has not crashed.")
       .def("use_steps", &job_probe::use_steps,
-           "Tells the worker that the job has steps. Returns their gate, and the job's first_since and id_since. None "
-           "if the attempt is over, or the job is a foreign object.");
+           "Tells the worker that the job has steps. Returns their gate, and the job's first_since and "
+           "cancellable_since. "
+           "None if the attempt is over, or the job is a foreign object.");
   nb::class_<pending_job>(m, "PendingJob", "A job whose coroutine runs on the event loop; ended once.")
       .def("must_wait", &pending_job::must_wait)
       .def("end_if_cancelled", &pending_job::end_if_cancelled)

@@ -11,7 +11,10 @@
 
 #include "arguments.hpp"
 #include "bindings.hpp"
+#include "codec/caught.hpp"
+#include "codec/json_fields.hpp"
 #include "codec/progressed.hpp"
+#include "codec/record_lines.hpp"
 #include "handlers/job_control.hpp"
 #include "message/gates.hpp"
 #include "pools/child.hpp"
@@ -47,6 +50,13 @@ class job_probe {
   }
   [[nodiscard]] bool cancelled() const {
     return running() && flag_->control != nullptr && flag_->control->is_cancelled(flag_->id, flag_->id_since);
+  }
+  [[nodiscard]] std::string caught() const {
+    return running() && flag_->first_since ? core::caught_state(flag_->line) : std::string();
+  }
+  [[nodiscard]] core::unix_ms expires_at() const {
+    if (!running() || !flag_->first_since) return 0;
+    return core::json::number_of<core::unix_ms>(core::member_of(flag_->line, "expires_at"));
   }
   void set_progress(const std::string& body) const {
     if (running() && flag_->control != nullptr) flag_->control->progress(flag_->id, flag_->reply, body);

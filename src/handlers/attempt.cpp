@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "base/faults.hpp"
+#include "codec/caught.hpp"
 #include "codec/id_since.hpp"
 #include "codec/progressed.hpp"
 #include "codec/record_lines.hpp"
@@ -27,6 +28,7 @@ message_view view_of(const message& m) {
 namespace {
 /// The largest error text. It must fit into a broker's message several times.
 constexpr std::size_t kMaxErrorBytes = std::size_t{64} << 10;
+constexpr const char* kExpiredInBetween = "it had begun, and its time ended before it could go on";
 }  // namespace
 
 /// Everything about an attempt that is needed when it ends.
@@ -41,7 +43,8 @@ struct running_attempt {
   std::int32_t job_retries = -1;   // the job's own limit; -1: none
   std::int32_t task_retries = -1;  // the task's limit
   std::optional<unix_ms> expires_at = std::nullopt;
-  unix_ms started = 0;  // 0: not needed
+  unix_ms started = 0;   // 0: not needed
+  bool catches = false;  // `registered_task::catches_cancel`
 
   void end_dead(outcome_sink& sink, const char* reason, std::string_view error, bool ran) const {
     failed_line dead;
@@ -84,6 +87,41 @@ struct running_attempt {
     sink.failed(who, std::move(parked), {}, 0);
   }
 
+  /// Lets the job run again immediately, to undo its work.
+  void catch_end(outcome_sink& sink, job_state state, unix_ms since) const {
+    const std::string caught = with_caught(line, state, since);
+    running_attempt next = *this;
+    next.line = caught;
+    if (caught_state(line).empty()) next.retry_count = 0;
+    job_wait wait;
+    wait.steps = wait.until.gate = steps_gate(who.id, first_since(who.id, line));
+    wait.due = time.wall();
+    next.park(sink, wait);
+  }
+
+  /// For a task that catches cancellations. Returns false if the attempt ends as those of other tasks do.
+  [[nodiscard]] bool decide_catch(outcome_sink& sink, std::optional<unix_ms> next_start,
+                                  const std::optional<next_attempt>& next) const {
+    if (next && (next->ends_cancelled || next->ends_expired)) {
+      const bool has_run = !caught_state(line).empty();
+      const std::string error = !next->ends_expired ? "" : has_run ? kExpiredInBetween : last_error(line);
+      running_attempt last = *this;
+      last.started = has_run ? started : 0;
+      last.end_otherwise(sink, next->ends_expired ? line_fate::expired : line_fate::cancelled, error,
+                         retry_count + (has_run ? 1 : 0));
+    } else if (const unix_ms since = cancellable_since(line);
+               settings.control != nullptr && settings.control->is_cancelled(who.id, since)) {
+      const unix_ms cancelled = settings.control->cancelled_at(who.id);  // first, or it could pass a termination
+      if (settings.control->is_terminated(who.id, since)) return false;
+      catch_end(sink, job_state::cancelled, cancelled + 1);
+    } else if (next_start && expires_at && *next_start >= *expires_at) {
+      catch_end(sink, job_state::expired, 0);
+    } else {
+      return false;
+    }
+    return true;
+  }
+
   /// Called after the handler has returned. `complete`: `result` is empty or one JSON value.
   void end(outcome_sink& sink, leveret_outcome outcome, std::string_view result, bool complete,
            std::string_view failure, std::int64_t delay_ms, const std::optional<next_attempt>& next) const {
@@ -99,8 +137,12 @@ struct running_attempt {
 
   void decide(outcome_sink& sink, leveret_outcome outcome, std::string_view result, bool complete,
               std::string_view failure, std::int64_t delay_ms, const std::optional<next_attempt>& next) const {
+    if (catches && outcome != LEVERET_SUCCEEDED) {
+      const bool comes_back = outcome == LEVERET_RETRY_AFTER;
+      if (decide_catch(sink, comes_back ? std::optional(time.wall() + delay_ms) : std::nullopt, next)) return;
+    }
     if (outcome != LEVERET_SUCCEEDED && settings.control != nullptr &&
-        settings.control->is_cancelled(who.id, id_since(line))) {
+        settings.control->is_cancelled(who.id, cancellable_since(line))) {
       // It was asked to end, and did. Its error tells where it was.
       end_otherwise(sink, line_fate::cancelled, std::string(failure.substr(0, kMaxErrorBytes)), retry_count + 1);
       return;
@@ -317,7 +359,7 @@ std::string_view attempt_runner::id_of(std::uint32_t number) {
 }
 
 [[gnu::noinline]] void attempt_runner::take_id(std::string_view own, std::uint32_t index) {
-  frame_.id_since = id_since(frame_.line);
+  frame_.id_since = cancellable_since(frame_.line);
   own_id_ = own;
   who_.id = own_id_;
   if (!split_job_id(own_id_, who_.result_id, who_.result_line)) who_ = {own_id_, message_.id, index + 1};
@@ -346,17 +388,18 @@ running_attempt attempt_runner::current() const {
           job_.retries_with(of_task),
           of_task,
           job_.expires_at,
-          started_};
+          started_,
+          task_ != nullptr && task_->catches_cancel && !job_.foreign};
 }
 
 std::string_view attempt_runner::task_name() const { return job_.task_with(settings_.default_task); }
 
 [[gnu::noinline]] bool attempt_runner::may_start(outcome_sink& sink) {
-  if (job_.expires_at && loop_.wall() >= *job_.expires_at) {
+  if (job_.expires_at && loop_.wall() >= *job_.expires_at && !catches_cancel()) {
     if (job_.retry_count > 0) {
       current().end_otherwise(sink, line_fate::expired, last_error(frame_.line), job_.retry_count);
     } else if (!job_.foreign && has_steps(frame_.line)) {
-      current().end_otherwise(sink, line_fate::expired, "it had begun, and its time ended before it could go on", 1);
+      current().end_otherwise(sink, line_fate::expired, kExpiredInBetween, 1);
     } else {
       current().end_otherwise(sink, line_fate::expired, {}, 0);
     }
@@ -366,7 +409,13 @@ std::string_view attempt_runner::task_name() const { return job_.task_with(setti
 }
 
 inline bool attempt_runner::is_cancelled() const {
-  return settings_.control != nullptr && settings_.control->is_cancelled(who_.id, frame_.id_since);
+  return settings_.control != nullptr && settings_.control->is_cancelled(who_.id, frame_.id_since) &&
+         (!catches_cancel() || settings_.control->is_terminated(who_.id, frame_.id_since));
+}
+
+[[gnu::noinline]] bool attempt_runner::catches_cancel() const {
+  const registered_task* const task = job_.foreign ? nullptr : settings_.tasks->find(task_name());
+  return task != nullptr && task->catches_cancel;
 }
 
 [[gnu::noinline]] void attempt_runner::end_cancelled(outcome_sink& sink) const {
@@ -528,6 +577,12 @@ job_identity line_returner::identify(const message& m, std::string_view line, st
     if (!split_job_id(id_, who.result_id, who.result_line)) who = {id_, m.id, index + 1};
   }
   return who;
+}
+
+bool line_returner::catches_cancel() const {
+  const registered_task* const task =
+      tasks_ != nullptr && readable_ && !job_.foreign ? tasks_->find(job_.task) : nullptr;
+  return task != nullptr && task->catches_cancel;
 }
 
 line_returner::charged line_returner::charge(const message& m, std::string_view line, std::uint32_t index,

@@ -142,7 +142,9 @@ class attempt_runner final : deferring {
   /// Returns false if the job has ended without running, because its time is over.
   [[nodiscard]] bool may_start(outcome_sink& sink);
   [[nodiscard]] bool is_behind();
+  /// Whether the job must end as cancelled, without running.
   [[nodiscard]] bool is_cancelled() const;
+  [[nodiscard]] bool catches_cancel() const;
   /// For a line with an id of its own.
   void take_id(std::string_view own, std::uint32_t index);
   /// Returns false if this worker has no such task.
@@ -197,6 +199,8 @@ class line_returner {
   };
   /// Foreign objects keep their ids only as jobs of a task (codec/foreign.hpp).
   void set_default_task(std::string name) { default_task_ = std::move(name); }
+  /// For `catches_cancel`. May be null, and must outlive this object.
+  void set_tasks(const registry* tasks) { tasks_ = tasks; }
   [[nodiscard]] returned give_back(const message& m, std::string_view line, std::uint32_t index);
   /// The dead record of a job that crashed its worker too often.
   [[nodiscard]] returned crashed(const message& m, std::string_view line, std::uint32_t index, std::int32_t crashes);
@@ -211,6 +215,8 @@ class line_returner {
   [[nodiscard]] job_identity identify(const message& m, std::string_view line, std::uint32_t index);
   /// The job that `identify` read last. Valid until the next call. Null: the codec refuses the line.
   [[nodiscard]] const decoded_job* identified() const noexcept { return readable_ ? &job_ : nullptr; }
+  /// Whether the task of that job does.
+  [[nodiscard]] bool catches_cancel() const;
 
   struct charged {
     failed_line failure;
@@ -230,6 +236,7 @@ class line_returner {
   decoded_job job_;
   refused_line refused_;
   std::string default_task_;
+  const registry* tasks_ = nullptr;
   std::string id_;
   bool readable_ = false;  // of the line that `identify` read last
 };

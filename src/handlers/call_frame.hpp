@@ -37,6 +37,8 @@ struct next_attempt {
   bool has_steps = false;        ///< the run has used steps; this counts whatever the outcome is
   bool progressed = false;       ///< the run has kept a new step, so earlier failures do not count any more
   bool asked = true;             ///< false: the handler has failed, and its task has a backoff of its own
+  bool ends_cancelled = false;   ///< there is no next attempt: the job has dealt with its cancellation
+  bool ends_expired = false;     ///< the same for its expiry
 };
 
 /// An attempt whose handler continues after `call` has returned, for example a coroutine. Only handlers inside this
@@ -76,7 +78,7 @@ struct leveret_call {
   std::string_view job_id;
   std::string_view message_id;
   std::string_view line;
-  leveret::core::unix_ms id_since = 0;  ///< see codec/id_since.hpp
+  leveret::core::unix_ms id_since = 0;  ///< its `cancellable_since`: see codec/caught.hpp
   std::string_view queue;
   leveret::core::unix_ms deadline = 0;  ///< 0: none
   bool wants_result = true;             ///< false: a result would be dropped, so it need not be written

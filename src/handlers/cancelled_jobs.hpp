@@ -22,16 +22,11 @@ class cancelled_jobs {
   }
 
  private:
-  struct latest {
-    unix_ms time = 0;
-    bool terminate = false;
-  };
-
   [[nodiscard]] unix_ms find(std::string_view id) const;
 
   std::atomic<bool> any_{false};
   mutable std::shared_mutex mutex_;  // a leaf
-  std::unordered_map<std::string, latest> ids_;
+  std::unordered_map<std::string, unix_ms> ids_;
 };
 
 }  // namespace leveret::core

@@ -20,6 +20,9 @@ namespace leveret::core {
 /// Whether a worker that knew the cancellations at `known_at` may still rely on that. The clock may also be set back.
 [[nodiscard]] inline bool is_recent(unix_ms known_at, unix_ms now) noexcept { return std::abs(now - known_at) <= 250; }
 
+/// The name under which a worker also notes a cancellation with `terminate`. No job has it as its id.
+[[nodiscard]] inline std::string terminated_id(std::string_view job_id) { return std::string(job_id) + '\n'; }
+
 /// Thread-safe. Outlives every attempt. `none` has no cancelled jobs, and drops progress.
 class job_control {
  public:
@@ -35,6 +38,10 @@ class job_control {
   [[nodiscard]] bool is_cancelled(std::string_view job_id, unix_ms id_since) const {
     const unix_ms time = cancelled_at(job_id);
     return time != 0 && time >= id_since;
+  }
+  /// The same for a cancellation with `terminate`, which no job catches.
+  [[nodiscard]] bool is_terminated(std::string_view job_id, unix_ms since) const {
+    return is_cancelled(terminated_id(job_id), since);
   }
   /// When the worker last knew all cancellations, by `coarse_wall_now`. 0: it always does.
   [[nodiscard]] virtual unix_ms cancellations_known_at() const { return 0; }

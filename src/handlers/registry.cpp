@@ -7,6 +7,7 @@
 #include <functional>
 
 #include "codec/codec.hpp"
+#include "codec/record_lines.hpp"
 #include "handlers/abi_text.hpp"
 #include "message/queue_names.hpp"
 
@@ -94,6 +95,7 @@ std::string registry::add(const leveret_task& given, std::string_view source, ha
     std::string why = limit_problem(limit, tasks_);
     if (!why.empty()) return why.insert(0, "task " + quoted + ": ");
   }
+  added->catches_cancel = member_of(view(task.signature), "catch_cancel") == "true";
   added->name = name;
   added->key = key_of(name);
   added->queue = view(task.queue);

@@ -60,6 +60,8 @@ struct registered_task {
   std::string signature;          ///< JSON; may be empty
   std::string source;             ///< the plugin's file, or the program, for messages
   std::vector<task_limit> limits;
+  bool catches_cancel =
+      false;                ///< its handler runs for a cancelled or expired job too; `catch_cancel` in the signature
   std::uint32_t index = 0;  ///< without gaps, for per-thread tables
   handler_context* context = nullptr;
   std::chrono::milliseconds hard_limit{0};  ///< after this time its process is killed; 0: no limit

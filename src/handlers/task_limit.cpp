@@ -6,6 +6,7 @@
 #include <tuple>
 
 #include "codec/foreign.hpp"
+#include "codec/record_lines.hpp"
 #include "codec/scanner.hpp"
 #include "message/gates.hpp"
 
@@ -15,14 +16,6 @@ namespace {
 constexpr std::size_t kMaxLimitNameBytes = 255;
 constexpr std::int64_t kMaxPermits = 1'000'000'000;
 constexpr std::string_view kUntilEnd = "\t00\t";
-
-/// Empty if it is missing.
-std::string_view member_of(std::string_view object, std::string_view name) {
-  for (json::member_scanner members(object); members.next();) {
-    if (members.key() == name) return members.raw_value();
-  }
-  return {};
-}
 
 std::string_view element_of(std::string_view array, std::int64_t position) {
   for (json::element_scanner elements(array); position >= 0 && elements.next(); --position) {

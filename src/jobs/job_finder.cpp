@@ -30,6 +30,7 @@ struct sought_job {
   std::string_view line;  ///< in `message`
   std::string dead_record;
   unix_ms cancelled = 0;
+  bool is_terminated = false;
 
   /// Whether the message has this job, and not an earlier one with its id.
   [[nodiscard]] bool is_placed() const { return message && id_since(line) >= time_of(view.sent_in); }
@@ -68,6 +69,7 @@ class look_up {
     } else if (std::any_of(jobs_.begin(), jobs_.end(), has_died)) {
       read_open_again();  // its times were stored after step 1
     }
+    ignore_caught();
     for (auto& [id, job] : jobs_) decide(id, job);
     if (!can_.browse_live && how_.starts) {
       doubt_purged();
@@ -133,7 +135,10 @@ class look_up {
       if (sought_job* job = sought(dead.id)) job->dead_record = std::move(dead.record);
     }
     for (const cancelled_job& cancelled : found.cancelled) {
-      if (sought_job* job = sought(cancelled.id)) job->cancelled = cancelled.time;
+      if (sought_job* job = sought(cancelled.id)) {
+        job->cancelled = cancelled.time;
+        job->is_terminated = cancelled.terminate;
+      }
     }
   }
 
@@ -174,6 +179,20 @@ class look_up {
       } else if (now.sent_in != job.view.sent_in) {  // it has finished, and was replayed or sent again
         sent_again_.insert(id);
       }
+    }
+  }
+
+  /// A job that catches its cancellation has not finished.
+  void ignore_caught() {
+    gate_query query;
+    for (const auto& [id, job] : jobs_) {
+      if (job.cancelled != 0 && !job.is_terminated && !is_finished(job.view.state)) query.jobs.push_back(id);
+    }
+    if (query.jobs.empty()) return;
+    for (const auto& [id, gates] : last_gates(broker().read_gates(query))) {
+      sought_job& job = jobs_.at(id);
+      const std::string_view line = job.message ? job.line : job.view.line;
+      if (gates.catches && gates.first_since == first_since(id, line)) job.cancelled = 0;
     }
   }
 

@@ -10,7 +10,8 @@
 /// 6. The results of the jobs in those reports, which tell how many threads have become free since.
 ///
 /// Step 3 sees all queues at one moment, and a job's result is stored before its message is removed. So an unfinished
-/// job is never `unknown`. A single job with `job_search::quick` may add a call for its id's key.
+/// job is never `unknown`. A single job with `job_search::quick` may add a call for its id's key. Jobs that are
+/// cancelled and have no result add one for their gates.
 #pragma once
 
 #include <functional>

@@ -45,6 +45,25 @@ std::optional<unix_ms> first_since_of_gate(std::string_view gate) {
   return since;
 }
 
+std::string catch_gate(std::string_view steps) {
+  return with_prefix("catch ", steps.substr(std::min(kStepsGate.size(), steps.size())));
+}
+
+std::map<std::string, job_gates> last_gates(const std::vector<gate_info>& gates) {
+  std::map<std::string, job_gates> last;
+  for (const gate_info& each : gates) {
+    const std::optional<unix_ms> since = first_since_of_gate(each.gate);
+    if (since && last[each.job].first_since <= *since) last[each.job] = {each.gate, *since, each.sealed};
+  }
+  for (const gate_info& each : gates) {
+    const auto job = last.find(each.job);
+    if (job == last.end() || each.gate != catch_gate(job->second.steps)) continue;
+    job->second.catches = !job->second.has_returned;
+    job->second.undoes = each.sealed;
+  }
+  return last;
+}
+
 std::string told_gate(std::string_view job) { return with_prefix("told ", job); }
 
 std::string sent_gate(std::string_view group) { return with_prefix("sent ", group); }

@@ -7,6 +7,7 @@
 /// | gate | entries | parked there |
 /// | --- | --- | --- |
 /// | `job ID SINCE` | the steps of a job | the job while it sleeps |
+/// | `catch ID SINCE` | none: the job catches its cancellation. Sealed once its undo has begun | |
 /// | `told ID` | what `tell` has sent to jobs with this id | a job that waits for it |
 /// | `sent GROUP` | a group of children: see `sent_children` | |
 /// | `ends GROUP` | how each of them ended, by its id | their parent |
@@ -16,6 +17,7 @@
 
 #include <chrono>
 #include <cstdint>
+#include <map>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -44,6 +46,8 @@ inline constexpr std::uint32_t kNoLimit = UINT32_MAX;
 [[nodiscard]] std::string steps_gate(std::string_view job, unix_ms first_since);
 /// The `first_since` in the name of such a gate. Nullopt for other gates.
 [[nodiscard]] std::optional<unix_ms> first_since_of_gate(std::string_view gate);
+/// The gate that belongs to this `steps_gate` if its job catches its cancellation.
+[[nodiscard]] std::string catch_gate(std::string_view steps);
 [[nodiscard]] std::string told_gate(std::string_view job);
 [[nodiscard]] std::string sent_gate(std::string_view group);
 [[nodiscard]] std::string ends_gate(std::string_view group);
@@ -116,7 +120,7 @@ struct group_opening {
   std::uint32_t children = 0;
   gate_entry step;
   kept_gate ends;     ///< its job is the parent
-  unix_ms since = 0;  ///< the parent's `id_since`
+  unix_ms since = 0;  ///< the parent's `cancellable_since`
   /// What a claimed key's value has in front of the job's id: see store_claims.hpp.
   std::string claim_prefix = {};
 };
@@ -176,7 +180,7 @@ struct gate_condition {
 struct parked_message {
   message msg;
   std::string job;
-  unix_ms since = 0;  ///< the job's `id_since`
+  unix_ms since = 0;  ///< the job's `cancellable_since`
   gate_condition until;
   std::string ticket = {};
   std::uint32_t most = 0;
@@ -237,6 +241,17 @@ struct gate_info {
   std::vector<permit_holder> holders;  ///< by `since`, then by ticket
   unix_ms waiting_since = 0;           ///< the time in the id of the oldest of the `waiting` messages; 0: unknown
 };
+
+/// What the gates of a job say about it.
+struct job_gates {
+  std::string steps;  ///< its `steps_gate`
+  unix_ms first_since = 0;
+  bool has_returned = false;  ///< and was not cancelled before
+  bool catches = false;       ///< it has a `catch_gate`, and has not returned
+  bool undoes = false;        ///< that gate is sealed
+};
+/// By id: the last job with that id that has steps.
+[[nodiscard]] std::map<std::string, job_gates> last_gates(const std::vector<gate_info>& gates);
 
 /// A page of entries ends with the one that brings its values to this size.
 inline constexpr std::size_t kEntryPageBytes = 2u << 20;

@@ -94,8 +94,9 @@ struct delivery {
   /// Changes when the broker may have lost its last commits, as in a failover or a restore. A message that was settled
   /// in an earlier session may then be there again, and is no copy.
   std::uint64_t session = 0;
-  /// Its settlement is one transaction, although the broker is not a database. New messages in it need new ids.
-  bool settles_atomically = false;
+  /// A store next to the broker notes where its jobs go, by the ids of messages. So it must not be published again
+  /// under its own id.
+  bool needs_new_ids = false;
   /// An earlier delivery of the message was settled, and only its acknowledgement was lost.
   bool is_settled = false;
   /// The results that earlier deliveries of the message have stored, if the message still has their jobs.

@@ -15,7 +15,7 @@ namespace leveret::core {
 /// Not thread-safe. Its client must outlive it. All functions may block, and throw as `client::change_gates`.
 class child_sender {
  public:
-  /// `steps` is the parent's `steps_gate`, and `since` its `id_since`.
+  /// `steps` is the parent's `steps_gate`, and `since` its `cancellable_since`.
   child_sender(client& through, std::string parent, std::string steps, unix_ms since);
 
   [[nodiscard]] const std::string& group() const noexcept { return group_; }

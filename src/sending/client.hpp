@@ -180,6 +180,8 @@ class client {
   /// `message_ids` must name that message. Throws std::invalid_argument for an invalid id, and unsupported.
   [[nodiscard]] std::vector<bool> cancel(const std::vector<std::string>& job_ids, bool terminate = false,
                                          const std::vector<std::string>& message_ids = {});
+  /// The second half of `cancel`. Only `terminate` reaches the children of jobs that have begun their undo.
+  void cancel_children(const std::vector<std::string>& parents, bool terminate);
   /// As `message_index::end_delay`.
   [[nodiscard]] bool end_delay(const std::string& queue, const std::string& message_id);
   /// The latest progress of a job, as a JSON object. Empty if unknown. On brokers that do not store reports, it is
@@ -213,7 +215,6 @@ class client {
   friend class job_eraser;
   std::vector<bool> cancel_only(const std::vector<std::string>& job_ids, bool terminate,
                                 const std::vector<std::string>& message_ids = {});
-  void cancel_children(const std::vector<std::string>& parents, bool terminate);
 
   struct state;
   std::unique_ptr<state> state_;

@@ -36,18 +36,13 @@ auto through_outage(client::clock::time_point deadline, const Call& call) {
 
 /// The gates of those groups that have unfinished or failed children, of the last job with each id, unless it has
 /// returned.
-std::vector<std::string> open_groups(const std::vector<gate_info>& gates) {
-  std::map<std::string, const gate_info*> last;
-  for (const gate_info& each : gates) {
-    const std::optional<unix_ms> since = first_since_of_gate(each.gate);
-    if (!since) continue;
-    const gate_info*& known = last[each.job];
-    if (known == nullptr || first_since_of_gate(known->gate) < since) known = &each;
-  }
+std::vector<std::string> open_groups(const std::vector<gate_info>& gates, bool with_undos) {
+  const std::map<std::string, job_gates> last = last_gates(gates);
   std::vector<std::string> open;
   for (const gate_info& each : gates) {
-    const auto steps = last.find(each.job);
-    if (steps == last.end() || steps->second->gate != each.owner || steps->second->sealed) continue;
+    const auto of_job = last.find(each.job);
+    if (of_job == last.end() || of_job->second.steps != each.owner || of_job->second.has_returned) continue;
+    if (of_job->second.undoes && !with_undos) continue;
     if (!group_of_gate(each.gate).empty() && each.entries - each.failed < each.most) open.push_back(each.gate);
   }
   return open;
@@ -96,7 +91,7 @@ void client::tell(const std::string& job_id, const std::string& name, std::strin
 
 // A job that has been cancelled cannot start more children, so none is missed.
 void client::cancel_children(const std::vector<std::string>& parents, bool terminate) {
-  std::vector<std::string> groups = open_groups(read_gates({{}, parents}));
+  std::vector<std::string> groups = open_groups(read_gates({{}, parents}), terminate);
   std::vector<std::string> children;
   const auto cancel_unfinished = [&](const std::string& ends) {
     // A failed child may have been replayed, or have children that go on. But a chosen id may belong to another job.
@@ -115,7 +110,7 @@ void client::cancel_children(const std::vector<std::string>& parents, bool termi
     children.erase(std::remove_if(children.begin(), children.end(), has_finished), children.end());
     if (children.empty()) return;
     static_cast<void>(cancel_only(children, terminate));
-    for (std::string& gate : open_groups(read_gates({{}, children}))) groups.push_back(std::move(gate));
+    for (std::string& gate : open_groups(read_gates({{}, children}), terminate)) groups.push_back(std::move(gate));
     children.clear();
   };
   while (!groups.empty()) {

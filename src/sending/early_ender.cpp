@@ -5,12 +5,14 @@
 #include <map>
 #include <utility>
 
+#include "codec/caught.hpp"
 #include "codec/codec.hpp"
 #include "codec/id_since.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
 #include "sending/client_state.hpp"
 #include "transports/consuming_purge.hpp"
+#include "transports/replayed.hpp"
 #include "transports/signing.hpp"
 
 namespace leveret::core {
@@ -51,24 +53,50 @@ std::vector<bool> early_ender::make(std::vector<early_end> ends) {
   return made;
 }
 
+std::map<std::string, unix_ms> early_ender::find_catching(const std::vector<std::string>& ids) {
+  std::map<std::string, unix_ms> catching;
+  if (terminates_ || !can_.gates || ids.empty()) return catching;
+  for (const auto& [id, job] : last_gates(client_.read_gates({{}, ids}))) {
+    if (job.catches) catching.emplace(id, job.first_since);
+  }
+  return catching;
+}
+
 bool early_ender::try_to_take_out(const message_search& search) {
   const found_messages found = client_.find_message(search);
   std::map<std::string, unix_ms> cancelled;
   for (const cancelled_job& job : found.cancelled) cancelled[job.id] = job.time;
+  std::vector<std::vector<waiting_job>> lines;
+  std::vector<std::string> waiting;
+  for (const browsed_message& each : found.messages) {
+    for (const waiting_job& job : lines.emplace_back(jobs_of(each.msg))) {
+      if (each.state != message_state::running && wanted_.count(job.id) != 0) waiting.push_back(job.id);
+    }
+  }
+  // After the messages, so that a job which begins in between has changed its message.
+  const std::map<std::string, unix_ms> catching = find_catching(waiting);
   std::vector<early_end> ends;
   std::vector<std::vector<std::string>> ids;
+  auto of_message = lines.begin();
   for (const browsed_message& each : found.messages) {
     const message& m = each.msg;
-    std::vector<waiting_job> jobs = jobs_of(m);
+    std::vector<waiting_job>& jobs = *of_message++;
     std::vector<std::string> own;
     bool may_change = each.state != message_state::running;
     for (waiting_job& job : jobs) {
       job.ends = wanted_.count(job.id) != 0;
       if (job.ends && !is_unique_id(job.message_id)) {
         // A worker drops an earlier job with the id. It would release the key of the one that has the id now.
-        const unix_ms since = id_since(job.text);
         const auto earlier = cancelled.find(job.id);
-        job.ends = !search.jobs.empty() && since <= time_ && (earlier == cancelled.end() || earlier->second < since);
+        job.ends = !search.jobs.empty() && id_since(job.text) <= time_ &&
+                   (earlier == cancelled.end() || earlier->second < cancellable_since(job.text));
+      }
+      if (const auto since = catching.find(job.id);
+          job.ends && since != catching.end() && since->second == first_since(job.id, job.text)) {
+        job.ends = false;
+        seen_.insert(job.id);
+        if (each.state == message_state::delayed && jobs.size() == 1 && caught_state(job.text).empty())
+          to_wake_.push_back(m);
       }
       if (job.ends) own.push_back(job.id);
       may_change = may_change && (job.ends || job.may_move());
@@ -77,6 +105,7 @@ bool early_ender::try_to_take_out(const message_search& search) {
     const bool needs_key = own.size() < jobs.size() || m.find_header(kHeaderEnded) != nullptr;
     if (!may_change || (needs_key && !can_.signs && m.find_header(kHeaderSignature) != nullptr)) {
       seen_.insert(own.begin(), own.end());
+      if (each.state != message_state::running) stuck_.insert(own.begin(), own.end());
       continue;
     }
     ends.push_back(end_cancelled(m, jobs, can_.records, client_.state_->events.wall()));
@@ -93,11 +122,39 @@ void early_ender::take_out(const message_search& search) {
   for (int tries = 1; !try_to_take_out(search) && tries < kTriesToTakeOut;) ++tries;
 }
 
+// A job that was not seen waiting may store its first step and be parked before its cancellation is stored. Then only
+// its worker knows whether it catches that.
+std::vector<cancellation> early_ender::for_workers(const std::vector<cancellation>& jobs, bool has_looked) {
+  std::vector<cancellation> others;
+  std::vector<std::string> ids;
+  for (const cancellation& job : jobs) {
+    if (ended_.count(job.id) != 0 && seen_.count(job.id) == 0) continue;
+    others.push_back(job);
+    ids.push_back(job.id);
+  }
+  client::state& s = *client_.state_;
+  const std::map<std::string, unix_ms> catching = find_catching(ids);
+  for (cancellation& job : others) {
+    const auto found = catching.find(job.id);
+    job.keeps_id = found != catching.end();
+    if (job.keeps_id && !is_unique_id(job.message_id)) {
+      // The gates may be those of an earlier job with the id.
+      for (result_chunk& note : s.stored_chunks({job.message_id})) {
+        if (take_mark(note) > found->second && !replayed_in(note.data).empty()) job.keeps_id = false;
+      }
+    }
+    if (job.keeps_id || (has_looked && !terminates_ && stuck_.count(job.id) == 0)) job.result.clear();
+  }
+  return others;
+}
+
 std::vector<bool> early_ender::cancel(const std::vector<cancellation>& jobs,
                                       const std::vector<std::string>& message_ids) {
   if (jobs.empty()) return {};
   client::state& s = *client_.state_;
   time_ = jobs.front().not_before;
+  terminates_ = jobs.front().terminate;
+  bool has_looked = can_.gates;
   for (const cancellation& job : jobs) wanted_.insert(job.id);
   const auto unseen = [this] {
     std::vector<std::string> ids;
@@ -115,18 +172,18 @@ std::vector<bool> early_ender::cancel(const std::vector<cancellation>& jobs,
     in_parts(can_.gates ? unseen() : std::vector<std::string>(), [&](const job_places& part) {
       take_out({job_ids_of(part), likely_messages(part, s.stored_chunks(chunk_ids_of(part)))});
     });
-  } catch (const unsupported&) {  // NOLINT(bugprone-empty-catch): an old schema of PostgreSQL; workers end the jobs
+  } catch (const unsupported&) {  // an old schema of PostgreSQL; workers end the jobs
+    has_looked = false;
   }
 
-  std::vector<cancellation> others;
-  std::copy_if(jobs.begin(), jobs.end(), std::back_inserter(others),
-               [this](const cancellation& job) { return ended_.count(job.id) == 0 || seen_.count(job.id) != 0; });
+  const std::vector<cancellation> others = for_workers(jobs, has_looked);
   if (!others.empty()) {
     const auto outcomes = s.wait_for<std::vector<cancel_outcome>>(
         [&](transport& t, const auto& then) { t.control().cancel(others, then); });
     for (std::size_t i = 0; i < others.size(); ++i) {
       if (outcomes[i] == cancel_outcome::ended) ended_.insert(others[i].id);
     }
+    for (const message& m : to_wake_) static_cast<void>(client_.end_delay(m.queue, m.id));
     if (can_.browse_live && can_.gates) in_parts(unseen(), [this](const job_places& part) { end_lost_children(part); });
   }
   std::vector<bool> ended;

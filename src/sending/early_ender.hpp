@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <memory>
 #include <string>
 #include <unordered_set>
@@ -27,6 +28,10 @@ class early_ender {
   [[nodiscard]] std::uint64_t purged_jobs() const { return *purged_jobs_; }
 
  private:
+  /// Those of the jobs that catch this cancellation, with their `first_since`.
+  [[nodiscard]] std::map<std::string, unix_ms> find_catching(const std::vector<std::string>& ids);
+  /// Makes the cancellations of jobs that are still in their messages.
+  [[nodiscard]] std::vector<cancellation> for_workers(const std::vector<cancellation>& jobs, bool has_looked);
   /// Takes the jobs of `wanted_` out of the messages that it finds.
   void take_out(const message_search& search);
   /// Returns false if a message has changed in the meantime.
@@ -41,9 +46,12 @@ class early_ender {
   const capabilities can_;
   const std::shared_ptr<std::uint64_t> purged_jobs_ = std::make_shared<std::uint64_t>();
   unix_ms time_ = 0;
+  bool terminates_ = false;
   std::unordered_set<std::string> wanted_;
   std::unordered_set<std::string> ended_;
-  std::unordered_set<std::string> seen_;  ///< in a message that it has not changed
+  std::unordered_set<std::string> seen_;   ///< in a message that it has not changed
+  std::unordered_set<std::string> stuck_;  ///< those of them that wait, and that it cannot take out
+  std::vector<message> to_wake_;           ///< delayed, each with one job that catches its cancellation
 };
 
 }  // namespace leveret::core

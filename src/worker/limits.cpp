@@ -4,8 +4,8 @@
 #include <cstring>
 #include <utility>
 
+#include "codec/caught.hpp"
 #include "codec/foreign.hpp"
-#include "codec/id_since.hpp"
 #include "message/packer.hpp"
 #include "message/queue_names.hpp"
 #include "worker/waits.hpp"
@@ -112,7 +112,7 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
     p.msg = single_message(m, queue, std::move(text), now, random);
     p.msg.due = kNeverDue;
     p.job = has_id ? std::string(who.id) : make_job_id(p.msg.id, 1);  // as the worker will know it
-    p.since = id_since(line);
+    p.since = cancellable_since(line);
     p.until.gate = wanted[next];
     p.ticket = held && next > 0 ? held->ticket : p.msg.id;
     const auto is_next = [&p](const task_limit& each) { return each.gates == limit_of_gate(p.until.gate); };

@@ -5,6 +5,7 @@
 #include <optional>
 #include <utility>
 
+#include "codec/caught.hpp"
 #include "codec/id_since.hpp"
 #include "message/claim.hpp"
 #include "message/crashes.hpp"
@@ -68,12 +69,17 @@ void keep_dead(planned& plan, const message& m, const std::string& id, std::stri
 }
 
 /// Marks the result of a job that has ended, and releases its key. A dead job's record keeps the key for a replay.
-void end_claim(planned& plan, const message& m, std::size_t lines, const job_control* control = nullptr) {
+/// `keeps_id`: a cancellation without `terminate` has not released the key.
+void end_claim(planned& plan, const message& m, std::size_t lines, const job_control* control = nullptr,
+               bool keeps_id = false) {
   for (result_chunk& result : plan.what.results) mark_result(result, m);
   if (m.headers.empty() || lines != 1 || !plan.what.publish.empty() || plan.counts.parked > 0) return;
   const std::optional<claim> held = claim_of(m);
   if (!held || held->until == held_until::window) return;
-  const bool cancelled = control != nullptr && control->is_cancelled(held->job, id_since(m.data.view()));
+  const unix_ms since = id_since(m.data.view());
+  const bool cancelled =
+      control != nullptr && control->is_cancelled(held->job, since) &&
+      ((!keeps_id && caught_state(m.data.view()).empty()) || control->is_terminated(held->job, since));
   plan.what.released.push_back({held->key, held->job, cancelled});
   for (dead_job& dead : plan.what.dead) add_claim_to_record(dead.record, claim_text(*held));
 }
@@ -385,8 +391,9 @@ message single_message(const message& m, const std::string& queue, std::string l
 bool is_cancelled(const work& w, std::uint32_t line, const job_control* control, line_returner& returner) {
   if (control == nullptr) return false;
   const job_identity who = returner.identify(w.what().msg, w.line(line), line);
-  return returner.identified() != nullptr && control->cancelled_at(who.id) != 0 &&
-         control->is_cancelled(who.id, id_since(w.line(line)));
+  if (returner.identified() == nullptr || control->cancelled_at(who.id) == 0) return false;
+  const unix_ms since = cancellable_since(w.line(line));
+  return returner.catches_cancel() ? control->is_terminated(who.id, since) : control->is_cancelled(who.id, since);
 }
 
 planned plan_results(work& w, unix_ms now, line_returner& returner) {
@@ -424,7 +431,9 @@ planned plan_settlement(work& w, const settling_settings& settings, unix_ms now,
   if (!all_succeeded) plan_failures(plan, m, failures, settings, now, random);
   count_succeeded(plan, w, settings.default_task, returner);
   plan_unstarted(plan, w, jobs_per_part, now, random, returner);
-  end_claim(plan, m, w.lines(), settings.control);
+  const bool has_succeeded_with_steps = all_succeeded && steps != nullptr && w.lines() == 1;
+  if (has_succeeded_with_steps) static_cast<void>(returner.identify(m, w.line(0), 0));
+  end_claim(plan, m, w.lines(), settings.control, has_succeeded_with_steps && returner.catches_cancel());
   return plan;
 }
 

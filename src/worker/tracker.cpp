@@ -16,7 +16,15 @@ namespace leveret::core {
 namespace {
 
 bool is_known_by_reports(const tracker_context& c, const message& m) {
-  return m.reply.empty() && c.keeps_records && !c.can.is_database;
+  return m.reply.empty() && c.broker.results() != nullptr && !c.can.is_database;
+}
+
+maybe_failure cannot_catch(const tracker_context& c) {
+  if (c.broker.gates() != nullptr || c.settings.tasks == nullptr) return std::nullopt;
+  for (const auto& task : c.settings.tasks->tasks()) {
+    if (task->catches_cancel) return keeps_no_gates(c.broker.where(), "apply catch_cancel of \"" + task->name + '"');
+  }
+  return std::nullopt;
 }
 
 }  // namespace
@@ -50,10 +58,12 @@ tracker::tracker(transport& t, loop& l, pool& p, tracker_settings settings, rand
       burst_(c_, queues_, settler_, limited_, [this] { return idle(); }),
       settled_ids_(c_.settings.deduplication) {
   c_.returner.set_default_task(c_.settings.settling.default_task);
+  c_.returner.set_tasks(c_.settings.tasks);
 }
 
 void tracker::start(std::function<void(maybe_failure)> ready) {
   if (maybe_failure why = limited_.unsupported()) return ready(std::move(why));
+  if (maybe_failure why = cannot_catch(c_)) return ready(std::move(why));
   queues_.start(std::move(ready));
 }
 

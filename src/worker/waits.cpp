@@ -6,6 +6,7 @@
 #include <unordered_set>
 #include <utility>
 
+#include "codec/caught.hpp"
 #include "codec/id_since.hpp"
 
 namespace leveret::core {
@@ -35,7 +36,7 @@ void park_waiting(planned& plan, const message& m, failed_line&& line, unix_ms n
   }
   parked_message& p = gates.parked.emplace_back();
   p.job = line.id;
-  p.since = id_since(line.text);
+  p.since = cancellable_since(line.text);
   p.until = wait.until;
   p.msg = single_message(m, origin_of(m), std::move(line.text), now, random);
   p.msg.due = wait.due;

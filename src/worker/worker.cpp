@@ -189,6 +189,7 @@ struct worker::state {
 
   void take_cancelled(const cancelled_job& job) {
     if (!jobs.cancelled.add(job.id, job.time, job.terminate)) return;
+    if (job.terminate) handlers->cancel(terminated_id(job.id), jobs.cancelled.time_of(terminated_id(job.id)));
     handlers->cancel(job.id, jobs.cancelled.time_of(job.id));
     if (job.terminate && !handlers->kill_job(job.id)) tell_not_terminated(job.id);
   }
@@ -227,7 +228,7 @@ struct worker::state {
     f.counts = decisions->counts();
     f.running = measured.with_starts(decisions->running(kReportedJobs), events.wall());
     f.held = reported = decisions->held();
-    f.marks_begins = broker->behaviour().replaces_in_place && !broker->behaviour().is_database;
+    f.marks_begins = broker->behaviour().has_checkpoints && !broker->behaviour().is_database;
     f.measures = measured.json(handlers->times(), std::exchange(last_report, events.wall()));
     return f;
   }

@@ -13,6 +13,8 @@ import leveret
 from leveret._admin.dead_jobs import Selection
 from leveret._admin.purge import purge as purge_queue
 from leveret._admin.search import Filter
+from leveret._admin.waiting_jobs import cancel_matching
+from leveret._base.clock import now
 from leveret._tasks.publishing import connection_of
 
 from faults.application import TASK_SETTINGS
@@ -60,6 +62,18 @@ def cancel(day: Day, chance: Random) -> None:
     """Cancel jobs of one send, whatever their state is."""
     if sends := [each for each in day.sends if each[0].handle is not None]:
         day.cancel(_some(chance, chance.choice(sends)))
+
+
+def cancel_workflow(day: Day, _chance: Random) -> None:
+    """Cancel the first jobs that catch that."""
+    day.cancel([job for job in day.jobs if "catch" in job.features][:3])
+
+
+def cancel_all(day: Day, chance: Random) -> None:
+    """Cancel the jobs of a queue by a filter."""
+    queue = chance.choice(day.queues)
+    with day.doing("cancel", queue=queue), suppress(leveret.NotFound):
+        cancel_matching(connection_of(day.app).client(), Filter(queues=[queue], in_store=True), now())
 
 
 def purge(day: Day, chance: Random, queue: str = "") -> None:
@@ -186,6 +200,8 @@ def fewer_workers(day: RealDay, chance: Random) -> None:
 OPERATORS = {
     "pause": Action(Odds(2), pause),
     "cancel": Action(Odds(3), cancel),
+    "cancel a workflow": Action(Odds(1, "sql"), cancel_workflow),
+    "cancel all": Action(Odds(1, "sql"), cancel_all),
     "purge": Action(Odds(0.7), purge),
     "replay": Action(Odds(3), replay),
     "drop": Action(Odds(1), drop),

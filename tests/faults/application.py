@@ -45,9 +45,13 @@ TASK_SETTINGS: dict[str, Callable[[Ledger], dict[str, Any]]] = {
     "limit": lambda _: {"limit": leveret.at_most(PERMITS, name="permits")},
     "ended": lambda ledger: {"middleware": [Hears(ledger)]},
     "payment": lambda _: {"max_crashes": 1},
+    "catch": lambda _: {"catch_cancel": True},
     "coroutine": lambda _: {},
 }
 """The features that belong to a task, not to a send. A day has a task for each combination of those that it uses."""
+
+
+_APART = (("order", "limit"), ("order", "catch"), ("catch", "coroutine"))
 
 
 def task_name(features: Iterable[str]) -> str:
@@ -102,7 +106,7 @@ class Site:
             return name
 
         for names in (each for count in range(len(used) + 1) for each in combinations(used, count)):
-            if not {"order", "limit"} <= {*names}:
+            if not any({*pair} <= {*names} for pair in _APART):
                 settings = {key: value for name in names for key, value in TASK_SETTINGS[name](self.ledger).items()}
                 declare = self.app.task(name=task_name(names), queue=QUEUES[0], backoff=BACKOFF, **settings)
                 declare(work_async if "coroutine" in names else work)
@@ -163,6 +167,9 @@ class Site:
         except leveret.Waiting:
             how = "waits"
             raise
+        except (leveret.JobCancelled, leveret.JobExpired):
+            how = "undone"
+            raise
         finally:
             self.ledger.note("left", name, run=run, how=how)
 
@@ -175,7 +182,7 @@ class Site:
 
     def work(self, name: str, planned: Planned) -> str:
         """Be the handler of a job."""
-        with self.run(name, planned) as run:
+        with self.run(name, planned) as run, self._undoing(name, run, planned["features"]):
             job, features = leveret.current_job(), planned["features"]
 
             def keep(step: str, value: object) -> None:
@@ -203,6 +210,24 @@ class Site:
             if "steps" in features:
                 keep("last", job.step("last", effect, "last"))
         return name
+
+    @contextmanager
+    def _undoing(self, name: str, run: str, features: list[str]) -> Iterator[None]:
+        """Reserve something before a `with` block, and release it if a cancellation reaches the job."""
+
+        def effect(step: str) -> None:
+            self.ledger.note("effect", name, run=run, step=step)
+
+        job = leveret.current_job()
+        try:
+            if "catch" in features:
+                job.step("reserve", effect, "reserve")
+                self.ledger.note("kept", name, run=run, step="reserve", value=None)
+            yield
+        except (leveret.JobCancelled, leveret.JobExpired):
+            job.sleep("before the release", 0.1)
+            job.undo("release", effect, "release")
+            raise
 
     def _charge_or_undo(self, name: str, effect: Callable[[str], str]) -> str:
         def charge() -> str:

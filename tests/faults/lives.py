@@ -129,7 +129,14 @@ class Life:
         """The states that it may have without running: by an operator's action, or because it expires or is refused."""
         states = {state for each in self.actions for state in OUTCOMES.get(each.action, ())}
         states |= {"dead"} if MISFIT in self.planned.features else set()
+        parent = self.story.lives.get(self.name.rpartition(".")[0])
+        states |= {"cancelled"} if parent and parent.may_catch else set()
         return states | ({"expired"} if "expires" in self.planned.options else set())
+
+    @property
+    def may_catch(self) -> bool:
+        """Whether it catches cancellations, and was cancelled or may have expired."""
+        return "catch" in self.planned.features and bool(self.outcomes & {"cancelled", "expired"})
 
     @property
     def may_be_gone(self) -> bool:
@@ -167,8 +174,9 @@ class Life:
             return {"scheduled"} if is_new and self.planned.options.get("delay") == NEXT_WEEK else waiting
         if any(run.left == math.inf and run.process in rest.alive for run in runs):
             return {"running"}
+        waiting |= {"parked"} if self.may_catch else set()  # for its children
         if self.has_failed_for_good(runs[-1]):
-            return {"dead"} | (waiting if runs[-1].advanced else set())
+            return {"dead"} | (waiting if runs[-1].advanced or self.may_catch else set())
         return {"returned": {"succeeded"}, "waits": {"parked", "queued"}}.get(runs[-1].how, waiting)
 
 

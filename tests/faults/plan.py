@@ -68,7 +68,7 @@ class Feature(NamedTuple):
     """The share of days that have it. Days that lack some features reach states that others do not."""
 
 
-_WORKFLOW = "steps undo children sleep receive"
+_WORKFLOW = "steps undo children sleep receive catch"
 _OTHER_TASKS = "celery chain django native"
 FEATURES = {
     "send_many": Feature(0.55, days=1),
@@ -86,6 +86,7 @@ FEATURES = {
     "children": Feature(0.2, needs="sql", excludes=f"{_OTHER_TASKS} order", most=6),
     "sleep": Feature(0.12, needs="sql", excludes=f"{_OTHER_TASKS} order", most=20),
     "receive": Feature(0.12, needs="sql", excludes=f"{_OTHER_TASKS} order", most=10),
+    "catch": Feature(0.35, needs="sql", excludes=f"{_OTHER_TASKS} order", most=20, days=0.5),  # with catch_cancel
     "coroutine": Feature(0.15, excludes=f"{_OTHER_TASKS} {_WORKFLOW}", days=0.4),
     "ended": Feature(0.4, excludes=_OTHER_TASKS),
     "payment": Feature(0.4, excludes=_OTHER_TASKS),  # its task has max_crashes=1
@@ -257,6 +258,11 @@ def make_plan(chance: Random, setup: str, operators: Mapping[str, Odds], faults:
     if "receive" in plan.features:  # ahead of the backlog, so that it is parked before it is told
         asks = Job("asks-0", ["receive"], {"queue": QUEUES[0], "max_retries": RETRIES}, 0)
         plan.steps.append(Step(0, "send", 0, (asks,)))
+    if "catch" in plan.features:  # as above, so that it has begun before it is cancelled
+        undoes = Job("undoes-0", ["children", "catch"], {"queue": QUEUES[1], "max_retries": RETRIES}, 2)
+        undoes.children = _children(chance, undoes)
+        plan.steps.append(Step(0, "send", 0, (undoes,)))
+        add(0.1, 3, "cancel a workflow")
     add(0, 0, "send", plan_send(chance, "a", plan, SECONDS))  # a backlog that may last all day
     for name in "bcdefghijk"[: chance.randint(2, 10)]:
         add(0, SECONDS - 1, "send", plan_send(chance, name, plan, 0.8))

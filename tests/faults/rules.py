@@ -74,15 +74,9 @@ def _lost_store(life: Life) -> bool:
 
 
 def _lacks_begins(story: Story, breach: Breach) -> bool:
-    """Redis knows which jobs have finished. While it is down, it does not learn that the retry of a payment begins."""
-    life = story.lives[breach.job]
-    has_retry = any(
-        run.how == "raised" and not life.has_failed_for_good(run) and _is_near(story, run, fault)
-        for run in life.runs
-        for fault in story.faults
-        if fault.since < breach.time
-    )
-    return breach.kind == "unbegun" or (life.starts_once and breach.rule == 3 and has_retry and _lost_store(life))
+    """Redis knows which payments have begun, except those that were sent before its last start."""
+    has_restarted = any(fault.name == "store: server killed" and fault.since < breach.time for fault in story.faults)
+    return breach.kind in {"unbegun", "crossed a pause"} and has_restarted
 
 
 def _lacks_store(story: Story, breach: Breach) -> bool:
@@ -90,10 +84,10 @@ def _lacks_store(story: Story, breach: Breach) -> bool:
         return False
     if not breach.job:
         return breach.kind == "dead twice" and not story.is_calm(breach.time)
-    if breach.kind == "crossed a pause":
-        return True
     if "store" in story.day.has:
         return _lacks_begins(story, breach)
+    if breach.kind == "crossed a pause":
+        return True
     replayed = breach.rule == 5 and story.lives[breach.job].times_of("replay", "mark done", "drop", "erase")
     return breach.rule in {2, 3, 4, 5} and bool(replayed or not story.is_calm(breach.time))
 
@@ -106,12 +100,19 @@ def _may_go_back(life: Life) -> bool:
     return _lost_store(life) and (has_no_result or "delay" in life.planned.options)
 
 
+def _has_one_successor(life: Life) -> bool:
+    """Tell whether Redis has decided in which message the job goes on. It cannot take back a dead job's record."""
+    has_redis = "store" in life.story.day.has and "sql" not in life.story.day.has
+    dies_unseen = "ignore_result" in life.planned.features and any(map(life.has_failed_for_good, life.runs))
+    return has_redis and not _lost_store(life) and not dies_unseen
+
+
 def _has_two_copies(story: Story, breach: Breach) -> bool:
     """Tell whether a fault may have come between the job's retry or wait and the acknowledgement of its message."""
     if "rabbitmq" not in story.day.has or breach.rule not in {2, 3} or breach.kind == "innocent":
         return False
     life = story.lives[breach.job]
-    if not _may_go_back(life):
+    if not _may_go_back(life) or _has_one_successor(life):
         return False
     ways = {"waits"} if life.starts_once and "limit" not in life.planned.features else {"waits", "raised"}
     ends = [run.left for run in life.runs if run.how in ways]
@@ -157,13 +158,15 @@ def _is_near(story: Story, run: Run, fault: Entry) -> bool:
 
 def _repeats(life: Life) -> Iterator[tuple[list[Run], Run]]:
     """Yield each run that no retry, wait or replay asked for, behind the runs before it."""
-    replays = life.times_of("replay")
+    replays, may_catch = life.times_of("replay"), life.may_catch
     for count, run in enumerate(life.runs[1:], 1):
         last = life.runs[count - 1]
         is_counted = run.attempt > last.attempt and not life.has_failed_for_good(last)
         is_retry = last.how == "raised" and (is_counted or last.advanced)
         if any(last.began < time < run.began for time in replays):
             continue
+        if may_catch and last.how == "raised" and not is_retry:  # a caught cancellation resets the count, once
+            is_retry, may_catch = True, False
         if last.left > run.began or not (is_retry or last.how == "waits"):
             yield life.runs[:count], run
 
@@ -408,12 +411,44 @@ def check_workflow(life: Life) -> Iterator[Breach]:
         yield Breach(8, life.name, f"it was sent more than once: {sorted(ids)}")
 
 
+def check_undo(life: Life) -> Iterator[Breach]:
+    """Check that a cancelled workflow has undone its work before its end, and after the runs of its children."""
+    effects = {each.step: each.time for each in reversed(life.entries["effect"])}
+    released = effects.get("release", math.inf)
+    if "catch" not in life.planned.features or life.times_of("purge"):
+        return
+    for time, state, witness in life.ends:
+        if state in {"cancelled", "expired"} and "reserve" in effects and time < released:
+            yield Breach(8, life.name, f"{witness} saw it {state} before it had undone its work", time=time)
+        if state == "succeeded" and released < time and not life.times_of("mark done"):
+            yield Breach(8, life.name, f"it has undone its work, and {witness} saw it succeeded", time=time)
+    for child in (life.story.lives.get(name) for name in life.planned.children):
+        if child and not (child.faults or child.times_of("replay")) and any(released < r.left for r in child.runs):
+            yield Breach(8, life.name, f"it has undone its work before a run of {child.name} had ended", time=released)
+
+
+def check_cancel_all(life: Life) -> Iterator[Breach]:
+    """Check that a cancellation by a filter has reached a job, wherever that was. RabbitMQ hides its own jobs."""
+    story = life.story
+    if "catch" in life.planned.features or life.faults or life.times_of("replay"):
+        return
+    by_filter = [each for each in story.actions if each.action == "cancel" and hasattr(each, "queue")]
+    begins, ends = ([each for each in by_filter if each.what == what] for what in ("did", "done"))
+    for did, done in zip(begins, ends, strict=False):
+        has_left_rabbitmq = any(run.left < did.time - LAST_SECOND for run in life.runs) and not _may_go_back(life)
+        is_listed = life.accepted < did.time and ("rabbitmq" not in story.day.has or has_left_rabbitmq)
+        if is_listed and did.queue == life.planned.options["queue"]:
+            for run in (run for run in life.runs if run.began > done.time + LAST_SECOND + story.day.slack):
+                yield Breach(3, life.name, "it ran after all jobs of its queue were cancelled", time=run.began)
+
+
 def _for_each_job(check: Callable[[Life], Iterator[Breach]]) -> Callable[[Story], Iterator[Breach]]:
     return lambda story: (breach for life in story.lives.values() for breach in check(life))
 
 
 CHECKS: tuple[Callable[[Story], Iterator[Breach]], ...] = (
     *map(_for_each_job, (check_runs, check_one_end, check_reasons, check_answers, check_keys, check_workflow)),
+    *map(_for_each_job, (check_undo, check_cancel_all)),
     check_unbegun,
     check_quarantine,
     check_restless,

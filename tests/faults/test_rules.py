@@ -41,7 +41,8 @@ class Book:
 
     def send(self, *features: str, job: str = "a", **options: Any) -> Self:
         self._job = job
-        return self.note("sending", features=features, options={"queue": "q", "max_retries": 1, **options}).note("sent")
+        options = {"queue": "q", "max_retries": 1, **options}
+        return self.note("sending", features=features, options=options, children=[f"{job}.0"]).note("sent")
 
     def begin(self, attempt: int = 0, worker: int = 1, id_: str = "1") -> Self:
         self._runs.append(str(self.now))
@@ -57,6 +58,13 @@ class Book:
         if runs:
             self.note("effect", run=self._runs[-1], step="pay")
         return self.note("kept", run=self._runs[-1], step="pay", value=value)
+
+    def effect(self, step: str, job: str = "a") -> Self:
+        self._job = job
+        return self.note("effect", run=self._runs[-1], step=step)
+
+    def cancelled_workflow(self) -> Self:
+        return self.send("catch").begin().effect("reserve").leave("waits").do("cancel")
 
     def saw(self, state: str, by: str = "sender") -> Self:
         return self.note("saw", by=by, state=state)
@@ -106,6 +114,8 @@ GOOD = {
     "a job that runs": Book().send().begin().rest("running", running_jobs=1),
     "a purge": Book().send().do("purge", queue="q").rest("unknown", last=True),
     "a cancellation": Book().send().do("cancel").saw("cancelled").rest("cancelled", last=True),
+    "an undo": Book().cancelled_workflow().begin().effect("release").leave("undone").saw("cancelled"),
+    "an undo after the last retry": Book().send("catch").run("raised").run("raised", 1).do("cancel").run("undone"),
     "an expiry": Book().send(expires=1).saw("expired"),
 }
 BROKEN = {
@@ -150,13 +160,20 @@ BROKEN = {
     "a permit is kept": (7, Book().rest(last=True, permits=(1,))),
     "a kept step runs again": (8, Book().send().begin().step("x").fault().begin().step("x")),
     "a step has two values": (8, Book().send().begin().step("x").leave("waits").begin().step("y", runs=False)),
+    "cancelled without its undo": (8, Book().cancelled_workflow().saw("cancelled")),
+    "undone and succeeded": (8, Book().cancelled_workflow().begin().effect("release").leave().saw("succeeded")),
+    "an undo beside a child": (8, Book().cancelled_workflow().begin().send(job="a.0").begin().effect("release")),
+    "missed by a filter": (3, Book().send().do("cancel", queue="q").later().run()),
     "a child is sent twice": (8, Book().send().begin().fault().begin(id_="2")),
 }
 EXCUSED: dict[str, tuple[str, Callable[[Book], Book]]] = {
     "RabbitMQ counts messages": ("rabbitmq+store", lambda book: book.send().rest()),
     "RabbitMQ cannot look": ("rabbitmq+store", lambda book: book.send().ask("pending")),
     "RabbitMQ without a SQL store": ("rabbitmq", lambda book: book.send().run().later().fault().run()),
-    "RabbitMQ and its store": ("rabbitmq+redis", lambda book: book.send().run("raised").fault().saw("dead").run()),
+    "RabbitMQ and its store": (
+        "rabbitmq+store",
+        lambda book: book.send("order").run("raised").fault().saw("dead").run(),
+    ),
     "PostgreSQL's counts": ("postgresql", lambda book: book.many(10_001, lambda _: None).rest(ready_jobs=10_000)),
 }
 
@@ -215,30 +232,34 @@ def test_a_job_that_is_cancelled_in_a_run_may_be_counted_for_a_while() -> None:
 def test_a_pause_excuses_only_a_payment_of_that_moment_without_a_store() -> None:
     assert excuses_of(Book("rabbitmq").send("payment").do("pause").saw("dead")).startswith("RabbitMQ without")
     assert rules_of(Book("rabbitmq").send("payment").later().do("pause").saw("dead")) == {1}
-    assert rules_of(Book("rabbitmq+store").send("payment").do("pause").saw("dead")) == {1}
+    for setup in ("rabbitmq+store", "rabbitmq+redis"):
+        assert rules_of(Book(setup).send("payment").do("pause").saw("dead")) == {1}
 
 
-def test_redis_excuses_only_what_follows_from_not_knowing_that_a_payment_has_begun() -> None:
+def test_redis_excuses_dead_payments_that_had_not_begun_only_after_its_restart() -> None:
     def retried(setup: str, *fault: str) -> Book:
         return Book(setup).send("payment").run("raised").fault(*fault).saw("dead").run(attempt=1)
 
-    assert excuses_of(Book("rabbitmq+redis").dead_unbegun(2)).startswith("RabbitMQ without")
-    assert excuses_of(retried("rabbitmq+redis", "outage", "store: down")).startswith("RabbitMQ without")
+    restarted = Book("rabbitmq+redis").fault("outage", "store: server killed")
+    assert excuses_of(restarted.dead_unbegun(3)).startswith("RabbitMQ without")
+    assert rules_of(Book("rabbitmq+redis").dead_unbegun(2)) == {4}
+    assert rules_of(retried("rabbitmq+redis", "outage", "store: down")) == {3}
     assert rules_of(retried("rabbitmq+store")) == rules_of(retried("rabbitmq+redis")) == {3}
     assert rules_of(Book("rabbitmq+redis").send("payment").run().later().fault().saw("dead")) == {4}
     assert rules_of(Book("rabbitmq+redis").send().fault().ask("replayed")) == {5}
 
 
-def test_a_sql_store_leaves_two_copies_only_of_a_job_that_goes_back_to_rabbitmq() -> None:
+def test_a_store_leaves_two_copies_only_of_an_ordered_job_or_while_it_is_down() -> None:
     def retried_twice(book: Book) -> Book:
         return book.run("raised").fault().run(attempt=1).saw("succeeded").later().run(attempt=1)
 
-    def without_store(*features: str) -> Book:
-        return Book("rabbitmq+store").send(*features).fault("outage", "store: down").later()
+    def without_store(*features: str, setup: str = "rabbitmq+store") -> Book:
+        return Book(setup).send(*features).fault("outage", "store: down").later()
 
-    for book in (Book("rabbitmq+redis").send(), Book("rabbitmq+store").send("order"), without_store("ignore_result")):
+    without_redis = without_store(setup="rabbitmq+redis")
+    for book in (without_redis, Book("rabbitmq+store").send("order"), without_store("ignore_result")):
         assert excuses_of(retried_twice(book)).startswith("RabbitMQ and its store")
-    for book in (Book("rabbitmq+store").send(), without_store()):
+    for book in (Book("rabbitmq+store").send(), Book("rabbitmq+redis").send(), without_store()):
         assert rules_of(retried_twice(book)) == {3}
 
 

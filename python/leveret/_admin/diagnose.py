@@ -26,7 +26,7 @@ from leveret._base.durations import duration
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import shown_id, with_slash
 from leveret._jobs.states import FINISHED
-from leveret._jobs.steps_format import WOKEN
+from leveret._jobs.steps_format import UNDOES, WOKEN
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -325,6 +325,8 @@ def _of_wait(client: Client, message: Message, depth: int) -> str:
     )
     if group is None:
         return f'It sleeps in its step "{name}", {until}.'
+    if b',"caught":"' in message.data and not client.read_entries(message.headers.get(_STEPS, ""), [UNDOES])[0]:
+        return f"It waits for its cancelled children to end, and then undoes its work.{_of_child(client, group, depth)}"
     left = group.children - group.ended
     which = "its child" if group.children == 1 else f"{left:,} of its {group.children:,} children"
     return f'It waits for {which} "{name}".{_of_child(client, group, depth)}'

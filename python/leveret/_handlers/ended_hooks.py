@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from leveret import _core
+from leveret._base.clock import now
 from leveret._base.errors import Reject, RetryAfter
 from leveret._base.job_ids import shown_id
 from leveret._handlers.tracebacks import headline
@@ -30,6 +31,7 @@ from leveret._tasks.publishing import connection_of
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Task
 from leveret._types.arguments import JobLine, arguments
+from leveret._workflows.descendants import unfinished_groups
 from leveret.errors import JobFailed, ResultMismatch
 
 if TYPE_CHECKING:
@@ -50,6 +52,9 @@ _MOST_RETRIES = 30
 _DELAYS = (1.0, 300.0)
 _LONGEST = 0.1
 """Seconds after which the remaining jobs of a notice become separate notices, so that all threads share them."""
+
+_DESCENDANTS_PATIENCE = 60_000
+"""Milliseconds for which the notice of a cancelled job waits for its children, and theirs."""
 
 _WHY_CUT = (
     "the job and its result did not fit into one message; raise RabbitMQ's max_message_size, and upgrade older workers"
@@ -304,11 +309,9 @@ def ended_task(
         of_task = about(notice.task)
         if of_task is None:
             return
-        jobs: list[_Ended] = []
-        for told in notice.jobs:
-            entry = _completed(told, notice) if told.cut else told
-            places = range(len(entry.lines) or 1)
-            jobs += map(_Ended, repeat(notice), repeat(of_task), repeat(entry), places, repeat(entry.state))
+        jobs = _jobs_of(notice, of_task)
+        if _has_running_descendants(jobs):
+            raise each_alone(notice, jobs) if len(jobs) > 1 else RetryAfter(_pause_of(notice), charged=False)
         if len(jobs) == 1:
             of_task.tell(jobs[0])
             return
@@ -331,6 +334,29 @@ def ended_task(
         None, ended, ENDED_TASK, Settings(queue, max_retries=_MOST_RETRIES), __file__, Policy(backoff=_DELAYS)
     )
     return made
+
+
+def _jobs_of(notice: _Notice, about: _About) -> list[_Ended]:
+    jobs: list[_Ended] = []
+    for told in notice.jobs:
+        entry = _completed(told, notice) if told.cut else told
+        places = range(len(entry.lines) or 1)
+        jobs += map(_Ended, repeat(notice), repeat(about), repeat(entry), places, repeat(entry.state))
+    return jobs
+
+
+def _has_running_descendants(jobs: list[_Ended]) -> bool:
+    """Tell whether the notice of cancelled jobs must wait, so that no undo in `ended` comes before a child's effect."""
+    cancelled = {f"{job.notice.message}/{job.line}": job.notice.ended for job in jobs if job.state == "cancelled"}
+    if not cancelled or now() >= jobs[0].notice.ended + _DESCENDANTS_PATIENCE:
+        return False
+    client = jobs[0].about.connection.client()
+    return client.capabilities()["gates"] and any(unfinished_groups(client, cancelled))
+
+
+def _pause_of(notice: _Notice) -> float:
+    """Return the seconds until the next look for descendants."""
+    return min(max((now() - notice.ended) / 4000, 0.1), 2)
 
 
 def _completed(entry: _Entry, notice: _Notice) -> _Entry:

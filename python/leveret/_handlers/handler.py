@@ -87,6 +87,8 @@ class NextAttempt(NamedTuple):
     """False after a failure, which counts also while the worker stops."""
     arguments: _NextArguments | None = None
     wait: Wait | None = None
+    ends: str = ""
+    """`cancelled` or `expired` if the job has dealt with that, and has no next attempt."""
 
 
 class Verdict(NamedTuple):
@@ -174,6 +176,10 @@ class Handler:
 
             function = limited(function, soft_limit_ms / 1000)
         function = surrounded(function, [*watchers(self.spec.policy), *self.spec.all_middleware()], self._loop)
+        if self.spec.policy.catches_cancel:
+            from leveret._handlers.catching import catching
+
+            function = catching(function, is_async=self.spawn is not None)
         # Only a test engine is told of failures. There the care would end the transaction of the test.
         return cared_for(function) if self._told is None else function
 
@@ -195,6 +201,8 @@ class Handler:
             steps.finish_steps(error)
         if steps is not None and steps.wait is not None and is_wait(error):
             verdict = Verdict(RETRY_AFTER, "", 0, NextAttempt(charged=False, wait=steps.wait))
+        elif steps is not None and steps.catch.is_end(error):
+            verdict = Verdict(FAILED, "", 0, NextAttempt(ends=steps.catch.state))
         elif steps is not None and all(each in steps.outages for each in leaves(error)):
             verdict = _not_counted(Verdict(FAILED, text_of(error)), retry_count)
         elif steps is not None:
@@ -345,7 +353,8 @@ def _signature(task: Task[..., Any]) -> dict[str, Any]:
         for name, parameter in signature_of(spec_of(task).function).parameters.items()
     ]
     limits = described_limits(spec_of(task).policy.limits, spec_of(task).function)
-    return {"args": arguments, "returns": type_words(hints.get("return", Any)), **limits}
+    catches = {"catch_cancel": True} if spec_of(task).policy.catches_cancel else {}
+    return {"args": arguments, "returns": type_words(hints.get("return", Any)), **limits, **catches}
 
 
 def described(app: AnyApp) -> list[dict[str, Any]]:

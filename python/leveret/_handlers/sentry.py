@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 import sentry_sdk
 
 from leveret import _core
-from leveret._base.errors import Reject, RetryAfter
+from leveret._base.errors import JobCancelled, JobExpired, Reject, RetryAfter
 from leveret._tasks.middleware import Middleware
-from leveret._workflows.waiting import is_final
+from leveret._workflows.waiting import is_final, leaves
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -86,7 +86,8 @@ class Failures(Middleware):
 
     def _ends(self, job: CurrentJob, error: BaseException) -> bool:
         """Tell whether the job is dead after this exception."""
-        if job.cancelled or _core.is_cut_off():
+        is_caught = all(isinstance(each, JobCancelled | JobExpired) and each.id == job.id for each in leaves(error))
+        if job.cancelled or is_caught or _core.is_cut_off():
             return False
         if isinstance(error, Reject):
             return True

@@ -251,7 +251,7 @@ class Job(Generic[C]):
 
         If the job is running, its handler sees `current_job().cancelled` and decides what to do. The cancellation is
         stored when this returns. On RabbitMQ the job stays in its queue until a worker receives and drops it.
-        Children of the job are cancelled too, and theirs.
+        Children of the job are cancelled too, and theirs. A workflow with `catch_cancel=True` first undoes its work.
 
         On other brokers it stays in its message if a worker has prefetched it, or if this program cannot rewrite the
         message, for example without its signing key. A worker that is cut off from the broker starts the jobs it has.
@@ -262,7 +262,8 @@ class Job(Generic[C]):
         Args:
             terminate: If the job is running, raise `JobCancelled` in its handler, and kill its process 5 seconds later
                 if it still runs. Other jobs of that process have one second to finish then, otherwise they run again.
-                `--pool threads` and `app.worker()` raise the exception too, but cannot kill a handler.
+                `--pool threads` and `app.worker()` raise the exception too, but cannot kill a handler. No
+                workflow catches such a cancellation.
 
         Returns:
             True if the job was waiting and is cancelled now. False if workers were notified instead: they cancel the
@@ -312,8 +313,8 @@ class Job(Generic[C]):
 
         For a job that has children and has set no progress itself, it is the share of them that have ended.
 
-        On RabbitMQ only the program that sent the job gets it, and only if it did not turn off results. The first call
-        may come too early there and return None.
+        On RabbitMQ without a SQL store, only the program that sent the job gets it, and only if it did not turn off
+        results. The first call may come too early there and return None.
 
         Raises:
             BrokerUnavailable: If the broker cannot be reached.

@@ -12,6 +12,9 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 | `version` | a number: the task's version when the job stored its first entry. Left out for 1 |
 | `returned …` | `until`: when workers with a lower version stop returning the job, see leveret._workflows.versions |
 | `woken NAME` | empty: an operator has ended this sleep |
+| `catches`, `undoes` | empty: the job catches its cancellation, and has begun its undo |
+| `passed NAME` | empty: such a job has got past this sleep, or past a wait for children: `NAME⇥wait N` |
+| `caught NAME` | empty: this call raises the job's cancellation |
 | `result N NAME` | not JSON: a copy of the children's ends after that wait, see leveret._workflows.child_ends |
 
 The gate `told ID` has the values of `tell`. Each key is a name, a line feed and a time. `WAKE_UP` describes its others.
@@ -31,12 +34,16 @@ if TYPE_CHECKING:
     from leveret._structs import Gate
 
 __all__ = [
+    "CATCHES",
+    "CAUGHT",
     "ENDED",
     "FAILED",
+    "PASSED",
     "REFUSED",
     "RESULT",
     "RETURNED",
     "STEP",
+    "UNDOES",
     "UNTIL",
     "VERSION",
     "VERSIONS",
@@ -62,6 +69,10 @@ REFUSED = "refused "
 RESULT = "result "
 WOKEN = "woken "
 RETURNED = "returned "
+CATCHES = "catches"
+UNDOES = "undoes"
+PASSED = "passed "
+CAUGHT = "caught "
 VERSION = "version"
 VERSIONS = "versions"
 """The gate with an empty entry `N TASK` for each version above 1 with which a job has begun."""

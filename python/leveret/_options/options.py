@@ -286,6 +286,7 @@ def stored_id(chosen: Any) -> str:
 CHECKS: dict[str, tuple[str, Callable[[Any, str], Any]]] = {
     "at": ("at_ms", moment),
     "backoff": ("backoff", _backoff),
+    "catch_cancel": ("catches_cancel", _bool),
     "deadline": ("deadline_ms", _positive),
     "delay": ("delay_ms", milliseconds),
     "expires": ("expires_ms", _positive),

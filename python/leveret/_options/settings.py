@@ -186,6 +186,7 @@ class Policy(NamedTuple):
     """Whether the function's annotations count."""
     limits: tuple[Limit, ...] = ()
     version: int = 1
+    catches_cancel: bool = False
 
     def rejects(self, error: BaseException) -> bool:
         """Tell whether a job is dead after this exception, however many retries are left."""

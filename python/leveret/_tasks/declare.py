@@ -62,6 +62,11 @@ class TaskSettings(NativeSettings, DefaultSettings, total=False):
 
     A worker whose task has a lower version returns such a job to its queue. After 10 minutes of that, the job is dead.
     """
+    catch_cancel: bool | None
+    """With True, a workflow that is cancelled or expires runs again to undo its work, after its children have ended.
+
+    Its first unfinished call then raises `JobCancelled` or `JobExpired`. Not for `ordered` tasks.
+    """
 
 
 class TaskDecorator(Protocol):
@@ -180,6 +185,7 @@ def configure(spec: Spec, registry: _AppSettings | None) -> None:
         settings, policy = _split(given, native=native)
         settings = _keyed(settings, given, function, name)
         _check_limits(policy, settings, function, name, own="limit" in own)
+        _check_catch(policy, settings)
     except (TypeError, ValueError) as error:
         raise type(error)(f'cannot make "{name}" a task: {error}') from None
     spec.policy = policy
@@ -268,6 +274,14 @@ def _check_limits(policy: Policy, settings: Settings, function: Any, name: str, 
                 declared_key(limit.key, function, name)
             except ValueError as error:
                 raise ValueError(f"{limit!r}: {error}{other}") from None
+
+
+def _check_catch(policy: Policy, settings: Settings) -> None:
+    if policy.catches_cancel and settings.ordered:
+        raise ValueError(
+            "an ordered task cannot have catch_cancel=True, because later jobs would overtake its undo; leave one out, "
+            'or use at_most(1, key=..., until="end") instead of ordered=True'
+        )
 
 
 _lock = threading.Lock()

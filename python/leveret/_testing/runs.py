@@ -354,9 +354,10 @@ class Runs:
         thread = self._thread
         running = current.get(None)
         job, thread.failed = thread.failed or ("" if running is None else running.id), None
-        outcome, text, delay, following = verdict
-        if following is not None and following.wait is not None:
-            self._follow(handler, job, following.wait)
+        outcome, _, delay, following = verdict
+        if following is not None and (following.wait is not None or following.ends):
+            if following.wait is not None:
+                self._follow(handler, job, following.wait)
             return verdict
         if thread.runs and not all(isinstance(each, _MEANT_FOR_JOBS) for each in leaves(error)):
             thread.runs[-1].interruption = error
@@ -369,10 +370,19 @@ class Runs:
                 return Verdict(REJECTED, str(endless))
         if not self._eager:
             return verdict
+        return self._judge_eagerly(handler, job, error, verdict, is_last=last_attempt and charged)
+
+    def _judge_eagerly(
+        self, handler: Handler, job: str, error: BaseException, verdict: Verdict, *, is_last: bool
+    ) -> Verdict:
+        """Let a job be retried without a delay, and keep the exception of its last attempt for the sender."""
+        thread = self._thread
+        outcome, text, delay, following = verdict
+        asked = isinstance(error, RetryAfter) and outcome == RETRY_AFTER
         if not asked and outcome != REJECTED:
             retried = handler.max_retries >= 0 and handler.name != ENDED_TASK and not isinstance(error, RecursionError)
             outcome, delay = RETRY_AFTER if retried else REJECTED, 0
-        if outcome == REJECTED or (last_attempt and charged):
+        if outcome == REJECTED or is_last:
             if asked:  # the handler that sent this job must not raise it too
                 error = RuntimeError(f'"{handler.name}" asked for another attempt after its last one: {error}')
             self._errors[job] = error

@@ -81,7 +81,7 @@ def _group(steps: Steps, name: str, kept: Step | None, jobs: Iterable[Any], time
             with tracers[0](name, timeout is None) if tracers else nullcontext(None) as carrying:
                 kept = _send(steps, name, jobs, carrying, 0 if timeout is None else now() + timeout)
         except BaseException:
-            steps.forget()
+            steps.room.forget()
             raise
         steps.advance()
     return Group(steps, name, kept, is_new=is_new)
@@ -261,8 +261,13 @@ class Group:
 
     def _wait(self, timeout: Timeout, number: int) -> Gate:
         """Return the gate of the ends when all children have ended."""
-        steps, number = self.steps, number or next(self.waits)
-        check_may_wait(steps, "wait for children")
+        number = number or next(self.waits)
+        check_may_wait(self.steps, "wait for children")
+        with self.steps.catch.waiting(f"{self.name}\twait {number}"):
+            return self._gate_of_ends(timeout, number)
+
+    def _gate_of_ends(self, timeout: Timeout, number: int) -> Gate:
+        steps = self.steps
         limit = timeout_of(steps, "start", self.name, number, timeout)
         if self.children == 0:
             return self._final([])

@@ -33,7 +33,9 @@ from leveret._workflows.waiting import final, leaves
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from leveret._workflows.catching import Catch
     from leveret._workflows.kept import Kept
+    from leveret._workflows.room import Room
     from leveret._workflows.timers import Timer
 
 __all__ = ["Call", "Failures"]
@@ -44,12 +46,13 @@ class _Steps(Protocol):
 
     job: Any
     mistakes: set[Mistake]
+    room: Room
+    catch: Catch
 
     @property
     def kept(self) -> Kept: ...
     def read(self, key: str) -> bytes | None: ...
     def write(self, key: str, value: bytes, *, failed: bool = ...) -> bytes | None: ...
-    def count_failure(self) -> None: ...
 
 
 class _Hold(IntEnum):
@@ -228,7 +231,7 @@ class Failures:
         if isinstance(handled, asyncio.CancelledError) and all(each.error is not handled for each in due):
             heard = tick()
         due.update(each for each in found if each.tick < heard)
-        may_undo = call.method in {"undo", "call", "start"}
+        may_undo = call.method in {"undo", "call", "start"} and not self._steps.catch.follows(call)
         for each in due:
             if isinstance(each, _Cut) and each.raised is None and not isinstance(handled, asyncio.CancelledError):
                 each.raised = list(leaves(handled))
@@ -296,7 +299,7 @@ class Failures:
         entry.is_final = hold is _Hold.MORE
         self.store(name, entry)
         if failure.stored is _Hold.NOTHING:
-            steps.count_failure()
+            steps.room.count_failure()
         failure.stored = hold
 
     def store(self, name: str, entry: KeptError) -> None:

@@ -22,13 +22,15 @@ from leveret._base.errors import (
     Unsupported,
     Waiting,
 )
-from leveret._jobs.steps_format import STEP, UNTIL, Step, check_name, read_step
+from leveret._jobs.steps_format import STEP, Step, check_name, read_step
 from leveret._workflows.blocks import inside_step
 from leveret._workflows.branches import is_raced, left_behind
+from leveret._workflows.catching import Catch
 from leveret._workflows.failures import Call, Failures
-from leveret._workflows.kept import BYTES, Kept
+from leveret._workflows.kept import Kept
 from leveret._workflows.mistakes import Mistake
 from leveret._workflows.progress import HeldProgress
+from leveret._workflows.room import Room
 from leveret._workflows.running_steps import RunningSteps
 from leveret._workflows.step_errors import KeptError, read_error
 from leveret._workflows.timeouts import Timeouts
@@ -52,9 +54,6 @@ __all__ = ["Steps"]
 
 T = TypeVar("T")
 
-_MOST_STEPS = 10_000
-"""Of a job. It may also have that many deadlines of waits."""
-_MOST_BYTES = 256 << 20
 _OUTAGES = (BrokerUnavailable, PublishUnknown)
 _INTERRUPTIONS = (asyncio.CancelledError, SoftTimeLimit, JobCancelled, GeneratorExit)
 _DOING = {"step": "run the step", "sleep": "sleep", "receive": "receive", "start": "start the children"}
@@ -100,6 +99,8 @@ class Steps:
         """The gates of children whose failure the handler has got as an exception."""
         self.failures = Failures(self)
         self.version = Version(self, spec.policy.version)
+        self.catch = Catch(self, probe, is_on=spec.policy.catches_cancel)
+        self.room = Room(self)
         self.is_typed: bool = spec.typed
         self.running = RunningSteps(probe.grace_left)
         self.copies: dict[str, bytes] = {}
@@ -116,8 +117,6 @@ class Steps:
         self._lock = new_lock()
         self._reading = new_lock()
         self._kept: Kept | None = None
-        self._counts = {STEP: 0, UNTIL: 0}  # of this run, like `_bytes`
-        self._bytes = 0
         self._names: set[str] = set()
         self._ways = Ways(self, self._names)
         self._why = ""  # the text of `wait`
@@ -129,6 +128,15 @@ class Steps:
         self._is_ending = False
         self._progress = HeldProgress(probe)
 
+    def prepare_undo(self) -> None:
+        """Do what `Catch.prepare` does."""
+        try:
+            with self.noting_outage():
+                self.catch.prepare()
+        except Waiting as waiting:
+            self._stop(waiting)
+            raise
+
     # Calls of the handler
 
     def blocking(self, method: str, operation: Callable[..., T], *args: Any, name: Any = "") -> T:
@@ -138,6 +146,7 @@ class Steps:
         self._timeouts.note_begin(call.name)  # a coroutine may wait for this thread
         try:
             with self._noting(call):
+                self.catch.announce()
                 if self._ways.is_due(call):
                     self._ways.go_on(call)
                 self.failures.keep(call, self.failures.due(call))
@@ -147,6 +156,7 @@ class Steps:
                 self._raise_earlier(call)
                 if self._timeouts.ahead and self.read(call.key) is None:
                     self._timeouts.check_new(call)
+                self.catch.meet(call)
                 return operation(*args)
         except Waiting as waiting:
             self._stop(waiting)
@@ -175,7 +185,8 @@ class Steps:
             except Waiting as raised:
                 waiting, call.has_waited = raised, True
             except Exception as error:
-                if call.has_found(error) and call.earlier is None and self._is_replaying(turns):
+                is_found = call.has_found(error) and call.earlier is None and self._is_replaying(turns)
+                if is_found or self.catch.is_own(error):
                     await turns.take(LAST)
                 raise
         self._raised[waiting] = call
@@ -201,6 +212,8 @@ class Steps:
     async def _prepare(self, call: Call, turns: Turns) -> None:
         """Keep the failures on which a call depends, and wait for its turn. Raise what it has raised before."""
         failures = self.failures
+        if self.catch.must_announce:
+            await asyncio.to_thread(self.catch.announce)
         if self._ways.is_due(call):
             await turns.take(0)  # other branches meet their kept steps
             await asyncio.to_thread(self._ways.go_on, call)
@@ -221,6 +234,8 @@ class Steps:
         if call.earlier is not None:
             await self._timeouts.repeat(call, call.earlier, turns)
             self._raise_earlier(call)
+        if self.catch.state:
+            await asyncio.to_thread(self.catch.meet, call)
 
     def _meet(self, call: Call) -> tuple[str, KeptError] | None:
         """Look up how a call has failed before, and do what `Undos.meet` does."""
@@ -252,7 +267,7 @@ class Steps:
             return
         if call.is_undo:
             with turns.away():
-                if await turns.finish_left_behind(undos=False) or is_among_waits:
+                if (await turns.finish_left_behind(undos=False) or is_among_waits) and not self.catch.follows(call):
                     self.mistakes.add(Mistake.undo_among_branches)
                 await self.running.finish_given_up()
         elif 0 < left_behind(call.branch) < self.failures.undone_at and call.handled is None:
@@ -295,7 +310,7 @@ class Steps:
         except (Waiting, GeneratorExit):
             raise
         except BaseException as error:
-            call.is_dropped |= isinstance(error, RetryAfter)
+            call.is_dropped |= isinstance(error, RetryAfter) or self.catch.is_own(error)
             if call.is_dropped:
                 self._names.discard(call.name)
             elif call.name and error not in self.outages:
@@ -348,7 +363,8 @@ class Steps:
     def swallowed(self) -> BaseException | None:
         """Return the error for a handler that goes on although its job has to wait, or past an undo."""
         if self.wait is None:
-            if (error := self.version.refusal or self._undos.skipped() or self._timeouts.missed(at_end=True)) is None:
+            error = self.version.refusal or self._undos.skipped() or self.catch.swallowed()
+            if (error := error or self._timeouts.missed(at_end=True)) is None:
                 self.close()
             return error
         self.advanced, self.job.last_attempt = False, self._last_attempt  # this mistake counts as an attempt
@@ -421,12 +437,13 @@ class Steps:
         self._close_caught()
         if kept is None:
             self._progress.catch_up()
-            if self._probe.cancelled() and not self.job._has_seen_cancellation:  # noqa: SLF001 - its own steps
+            cleans_up = self.job._has_seen_cancellation and not self.catch.is_on  # noqa: SLF001 - its own steps
+            if self._probe.cancelled() and not cleans_up:
                 raise self.cancellation()
             if kind == "step" and self._grace_is_short() and inside_step.get() is None and not self.is_ordered:
                 raise self.waiting("for another worker, because this one stops", now())
-            self.reserve(STEP, kind, name)
-            self._add_bytes(kind, name, 0)
+            self.room.reserve(STEP, kind, name)
+            self.room.add_bytes(kind, name, 0)
         return kept if kept is None or (for_result and kept.has_one_result) else self._of_kind(kept, kind, name)
 
     def set_progress(self, report: str) -> None:
@@ -438,16 +455,6 @@ class Steps:
         left = self._probe.grace_left()
         return left is not None and left / 1000 < 2 * self.running.longest + _SPARE
 
-    def forget(self) -> None:
-        """Give back the room of a step that has failed."""
-        with self._lock:
-            self._counts[STEP] -= 1
-
-    def count_failure(self) -> None:
-        """Count a failure that is kept as a step."""
-        with self._lock:
-            self._counts[STEP] += 1
-
     def _close_caught(self) -> None:
         """Make failures of children last, because the handler goes on after them. A replay must not change its way."""
         for gate in self.caught.copy():
@@ -455,7 +462,7 @@ class Steps:
             self.caught.discard(gate)
 
     def cancellation(self) -> Waiting:
-        """Return what ends the run of a cancelled job. The worker drops such a job when it waits."""
+        """Return what ends the run of a cancelled job. The worker then drops the job, or lets it undo its work."""
         return self.waiting("to end, because it was cancelled", now())
 
     def refusal(self, kind: Kind, name: str, why: str, error: type[Exception] = ValueError) -> Exception:
@@ -466,25 +473,6 @@ class Steps:
         if kept.kind != kind:
             raise self.refusal(kind, name, f"an earlier run has used that name for job.{kept.kind}; choose another")
         return kept
-
-    def reserve(self, prefix: str, kind: Kind, name: str) -> None:
-        """Count a new step or deadline. Raises if the job has too many."""
-        with self._lock:
-            if self.kept.totals[prefix] + self._counts[prefix] >= _MOST_STEPS:
-                what = "steps" if prefix == STEP else "waits"
-                raise self.refusal(kind, name, f"a job has at most {_MOST_STEPS:,} {what}; go on in a new job")
-            self._counts[prefix] += 1
-
-    def _add_bytes(self, kind: Kind, name: str, size: int) -> None:
-        with self._lock:
-            if self.kept.totals[BYTES] + self._bytes + max(size, 1) > _MOST_BYTES:
-                raise self.refusal(
-                    kind,
-                    name,
-                    f"the steps of a job have at most {_MOST_BYTES >> 20} MiB together; store large values elsewhere, "
-                    "or go on in a new job",
-                )
-            self._bytes += size
 
     def write(self, key: str, value: bytes, *, failed: bool = False) -> bytes | None:
         """Store an entry, and return the value that was there first. Only a `failed` one is replaced."""
@@ -499,7 +487,7 @@ class Steps:
     def keep_step(self, kind: Kind, name: str, members: bytes) -> Step | None:
         """Keep a JSON object as a step. Return the step of another run if that was first."""
         data = b'{"kind":"%s",%s' % (kind.encode(), with_blocks(members)[1:])
-        self._add_bytes(kind, name, len(data))
+        self.room.add_bytes(kind, name, len(data))
         earlier = self.write(STEP + name, data)
         self.advance()
         return None if earlier is None else self._of_kind(read_step(earlier), kind, name)
@@ -533,7 +521,7 @@ class Steps:
         try:
             yield
         except BaseException as error:
-            self.forget()
+            self.room.forget()
             if isinstance(error, _OUTAGES) and error not in self.outages:
                 self._of_functions.append(error)
             raise
@@ -550,6 +538,9 @@ class Steps:
 
     async def finish_steps_async(self, error: BaseException | None) -> None:
         """Do what `finish_steps` does for a coroutine, also one that has returned. Middleware may have steps later."""
+        if error is not None and self.catch.is_own(error):  # the other branches of a `gather` have their undos too
+            await self.turns.wait(LAST)
+            await self.turns.let_others_finish()
         self._is_ending = True
         try:
             if (waiting := wait_of(self.gate, error)) is not None:

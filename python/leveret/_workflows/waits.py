@@ -53,7 +53,7 @@ def deadline(steps: Steps, kind: Kind, name: str, number: int, timeout: int, *, 
     key = f"{UNTIL}{number} {name}"
     kept = steps.find(key)
     if kept is None:
-        steps.reserve(UNTIL, kind, name)
+        steps.room.reserve(UNTIL, kind, name)
         kept = steps.keep(key, Step(until=now() + timeout, wants=wants))
     return kept.until
 
@@ -68,8 +68,9 @@ def sleep(steps: Steps, name: str, time: float | timedelta | datetime) -> None:
         except (TypeError, ValueError) as error:
             raise steps.refusal("sleep", name, str(error), type(error)) from None
         kept = steps.keep_step("sleep", name, b'{"until":%d}' % until) or Step(until=until)
-    if now() < kept.until and steps.read(woken := WOKEN + name) is None:
-        raise steps.waiting(f'for the end of the sleep "{name}"', kept.until, keys=(woken, woken + "\x01"))
+    with steps.catch.waiting(name):
+        if now() < kept.until and steps.read(woken := WOKEN + name) is None:
+            raise steps.waiting(f'for the end of the sleep "{name}"', kept.until, keys=(woken, woken + "\x01"))
 
 
 def timeout_of(steps: Steps, kind: Kind, name: str, number: int, timeout: Timeout) -> int:

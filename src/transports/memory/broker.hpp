@@ -213,6 +213,8 @@ void make_due_ready(broker& b, queue& q, unix_ms now);
 [[nodiscard]] found_messages find_message(broker& b, const message_search& search, unix_ms now);
 [[nodiscard]] std::vector<bool> end_waiting(connection& c, std::vector<waiting_change> changes, unix_ms now,
                                             touched_queues& touched);
+[[nodiscard]] bool end_delay(broker& b, const std::string& name, const std::string& message_id, unix_ms now,
+                             touched_queues& touched);
 [[nodiscard]] browse_page dead_page(const std::deque<dead_entry>& list, bool newest, std::uint64_t after,
                                     std::size_t limit);
 [[nodiscard]] browse_page dead_with_ids(const broker& b, const std::string& name, const std::vector<std::string>& ids);

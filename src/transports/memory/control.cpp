@@ -150,7 +150,7 @@ cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touch
     return each.second->parked == 0 && (id == job.message_id || (!again.empty() && id == again));
   };
   for (auto& [name, q] : b.queues) {
-    if (waiting != nullptr) break;
+    if (waiting != nullptr || job.result.empty()) break;
     make_due_ready(b, q, now);
     const auto ready = std::find_if(q.ready.begin(), q.ready.end(), is_it);
     const auto delayed = std::find_if(q.delayed.begin(), q.delayed.end(), is_it);
@@ -173,14 +173,14 @@ cancel_outcome cancel(connection& c, const cancellation& job, unix_ms now, touch
     break;
   }
   if (!removed) {
-    if (!job.is_copy) b.claimed.release_key({key_of_id(job.message_id), job.id});
+    if (job.frees_id()) b.claimed.release_key({key_of_id(job.message_id), job.id});
     b.cancelled.push_back({job.id, job.terminate, time});
     b.cancelled_at[job.id] = std::max(b.cancelled_at[job.id], time);
     for (const listener& l : b.listeners) {
       l.owner->call([to = l.on_cancelled, told = b.cancelled.back()] { (*to)(told); });
     }
   }
-  if (waiting == nullptr) return cancel_outcome::asked;
+  if (waiting == nullptr || job.result.empty()) return cancel_outcome::asked;
   if (notice) tell(b, std::move(*notice), now, touched);
   result_chunk chunk;
   chunk.id = job.message_id;

@@ -276,8 +276,9 @@ class memory_transport final : public database_transport {
         [&](unix_ms now, auto& touched) { return memory::end_waiting(*c_, std::move(changes), now, touched); });
   }
 
-  void end_delay(const std::string&, const std::string&, reply<bool> then) override {
-    then(false, ends_no_delay(where()));
+  void end_delay(const std::string& name, const std::string& message_id, reply<bool> then) override {
+    ask("end a delay", std::move(then),
+        [&](unix_ms now, auto& touched) { return memory::end_delay(*broker_, name, message_id, now, touched); });
   }
 
   void exchange(exchanged_value what, reply<std::string> then) override {

@@ -112,4 +112,19 @@ std::vector<bool> end_waiting(connection& c, std::vector<waiting_change> changes
   return made;
 }
 
+bool end_delay(broker& b, const std::string& name, const std::string& message_id, unix_ms now,
+               touched_queues& touched) {
+  queue* const q = find_queue(b, name);
+  if (q == nullptr) return false;
+  const auto found = std::find_if(q->delayed.begin(), q->delayed.end(), [&message_id](const auto& each) {
+    return each.second->parked == 0 && each.second->msg.id == message_id;
+  });
+  if (found == q->delayed.end()) return false;
+  auto node = q->delayed.extract(found);
+  node.key() = node.mapped()->msg.due = std::min(node.key(), now);
+  q->delayed.insert(std::move(node));
+  touched.add(*q);
+  return true;
+}
+
 }  // namespace leveret::core::memory

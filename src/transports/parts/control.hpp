@@ -15,12 +15,17 @@ struct cancellation {
   std::string id;          ///< the job's id
   std::string message_id;  ///< the id of its first message, followed by its line there
   std::uint32_t line = 0;
-  std::string result;      ///< the result line that says that the job is cancelled, as in the contract
+  /// The result line that says that the job is cancelled, as in the contract. Empty: only a worker may end the job, so
+  /// it stays in its message, and leaves its gate.
+  std::string result;
   bool terminate = false;  ///< kill the process of a worker's pool that runs the job
   unix_ms not_before = 0;  ///< the cancellation gets this time if the clock is behind it
   /// For the store next to a broker that has this cancellation already. It gets exactly the time `not_before`, so it
   /// concerns no job that the broker's does not, and no id is freed.
   bool is_copy = false;
+  bool keeps_id = false;  ///< the job undoes its work, so its chosen id stays reserved
+
+  [[nodiscard]] bool frees_id() const noexcept { return !is_copy && !keeps_id; }
 };
 /// What workers learn about a cancelled job.
 struct cancelled_job {

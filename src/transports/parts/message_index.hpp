@@ -81,7 +81,7 @@ class message_index : public part {
   /// up its key and its permits. Finds the messages that `find_message` does.
   virtual void end_waiting(std::vector<waiting_change> changes, reply<std::vector<bool>> then) = 0;
   /// Makes a delayed message ready now, behind the other ready ones. Returns false if `queue` has no such delayed
-  /// message; a parked one is not delayed. In memory: errc::unsupported.
+  /// message; a parked one is not delayed.
   virtual void end_delay(const std::string& queue, const std::string& message_id, reply<bool> then) = 0;
 };
 

@@ -75,11 +75,12 @@ void cancel_step(requests& server, session& db, const std::vector<cancellation>&
   std::set<std::int64_t> noticed;
   for (std::size_t i = 0; i < jobs.size(); ++i) {
     const cancellation& job = jobs[i];
-    const stored_message* const m = messages[i];
+    const stored_message* const m = job.result.empty() ? nullptr : messages[i];
     const bool removable = m != nullptr && m->content.jobs == 1 && !needs_worker_to_end(m->content);
-    const std::string key = job.is_copy || is_unique_id(job.message_id) ? std::string() : key_of_id(job.message_id);
+    const std::string key = !job.frees_id() || is_unique_id(job.message_id) ? std::string() : key_of_id(job.message_id);
     cancellations.add_row(job.id, job.is_copy ? job.not_before : std::max(now, job.not_before), job.terminate,
                           m == nullptr ? 0 : m->msg, removable, key, key.empty() ? key : released_note(key));
+    if (job.result.empty()) continue;
     // Only the server knows whether the job is parked, and whether it is a child.
     const result_chunk result{job.message_id, reply_of_group({}), job.line, job.line, job.result};
     add_result(results, as_bigint(i), result, server.lim());
@@ -97,7 +98,9 @@ void cancel_step(requests& server, session& db, const std::vector<cancellation>&
   const rows ended = db.call("v1_cancel", {cancellations, results, ends, records, notices, note_ms});
   const std::size_t first = outcomes.size();
   outcomes.resize(first + jobs.size(), cancel_outcome::asked);
-  for (const row& each : ended) outcomes.at(first + each.count(0)) = cancel_outcome::ended;
+  for (const row& each : ended) {
+    if (!jobs.at(each.count(0)).result.empty()) outcomes.at(first + each.count(0)) = cancel_outcome::ended;
+  }
 }
 
 /// Removes the dead jobs that do not stay, and publishes their replacements. Returns how many it removed.

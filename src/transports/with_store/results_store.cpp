@@ -100,7 +100,7 @@ class storing_transport final : public forwarding_transport, parts::result_store
     };
     loop_.post([this, all, freed] {
       for (const cancellation& job : all->jobs) {
-        if (is_unique_id(job.message_id)) continue;
+        if (is_unique_id(job.message_id) || !job.frees_id()) continue;
         ++all->open;
         claims_.release_id(job, freed);
       }
@@ -161,6 +161,7 @@ class storing_transport final : public forwarding_transport, parts::result_store
   void exchange(exchanged_value what, reply<std::string> then) override {
     results_.exchange(std::move(what), std::move(then));
   }
+  void intact_since(reply<std::optional<unix_ms>> then) override { results_.intact_since(std::move(then)); }
   void close(loop::clock::time_point deadline) override {
     // Waits for the task, because the loop may run it after this object is destroyed.
     if (!closing_.exchange(true)) {

@@ -3,6 +3,8 @@
 A seed makes a program. Its faults come from the seed too, but threads decide where they strike. `PROGRAMS=2000` in the
 environment tries more seeds. Half of the programs are deployed anew for each run. The seed also chooses the event
 loop, its task factory, how tasks are made, and whether timeouts and task groups are those of asyncio or of anyio.
+
+The same programs also catch a cancellation, which comes at any point.
 """
 
 # ruff: noqa: ASYNC109 - `timeout` is the asyncio.Timeout or anyio.CancelScope around a block
@@ -17,6 +19,7 @@ import random
 import re
 from collections import Counter
 from contextlib import suppress
+from itertools import count
 from typing import NamedTuple
 
 import anyio
@@ -115,6 +118,8 @@ class Ledger:
         self.deploys = program.random.random() < 0.5
         self.relied_on = set()
         """Steps after whose failure the program has tried more than plain steps."""
+        self.cancel = lambda: None
+        """Called wherever the job could be cancelled."""
 
     def strikes(self):
         if self.faults and self.program.random.random() < 0.06:
@@ -147,6 +152,7 @@ class Run:
         self.cancelled = set()
 
     def live(self, name=None):
+        self.ledger.cancel()
         if self.killed or self.ledger.strikes():
             self.killed = True
             if name:
@@ -176,18 +182,19 @@ class Run:
                 await asyncio.sleep(0.2)
             raise
 
+    def arguments(self, kind, name, knows, timeout):
+        if kind == "sleep":
+            return (10,)
+        if kind in {"call", "start"}:
+            child = self.child.args(name, sorted(knows), len(self.ledger.events))
+            return (child,) if kind == "call" else ([child],)
+        return (self.coroutine, name, {*knows}, timeout) if self.is_async else (self.function, name, {*knows})
+
     async def call(self, kind, name, knows, timeout):
         kind = self.ledger.deployed(kind, name)
         if kind != "step":
             self.ledger.relied_on |= knows
-        if kind == "sleep":
-            args = (10,)
-        elif kind == "call":
-            args = (self.child.args(name, sorted(knows), len(self.ledger.events)),)
-        elif kind == "start":
-            args = ([self.child.args(name, sorted(knows), len(self.ledger.events))],)
-        else:
-            args = (self.coroutine, name, {*knows}, timeout) if self.is_async else (self.function, name, {*knows})
+        args = self.arguments(kind, name, knows, timeout)
         try:
             if self.is_async:
                 children = await getattr(self.job, f"{kind}_async")(name, *args)
@@ -198,6 +205,9 @@ class Run:
             self.ledger.returned.add(name)
         except DeclinedError:
             knows.add(name)
+            raise
+        except leveret.JobCancelled:
+            self.ledger.events.append(("caught", name, [kind]))
             raise
         except (asyncio.CancelledError, leveret.BrokerUnavailable) as error:
             self.ledger.events.append(("cut off", name, []))
@@ -305,8 +315,8 @@ class Run:
             raise
 
 
-def run_job(ledger, monkeypatch):
-    """Run a program as a job, replay it if it is dead, and return its state."""
+def run_job(ledger, monkeypatch, cancel_at=None):
+    """Run a program as a job, replay it if it is dead, and return its state. `cancel_at` counts points of its runs."""
     app = app_with(ledger.program.loop, ledger.program.factory, monkeypatch)
 
     @app.task(max_retries=0, queue="children")
@@ -329,13 +339,18 @@ def run_job(ledger, monkeypatch):
 
     monkeypatch.setattr(Steps, "client", property(client))
     monkeypatch.setattr(Steps, "_grace_is_short", lambda _steps: ledger.strikes(), raising=False)
-    flow = app.task(name="flow", max_retries=6, backoff=lambda _: 1)(coroutine if ledger.program.is_async else plain)
+    declare = app.task(name="flow", max_retries=6, backoff=lambda _: 1, catch_cancel=cancel_at is not None)
+    flow = declare(coroutine if ledger.program.is_async else plain)
     with app, Engine(app) as engine:
-        job = flow.send()
+        job, points = flow.send(), count()
+        ledger.cancel = lambda: next(points) == cancel_at and job.cancel()
+        for _ in range(0 if cancel_at is None else 5):  # while it waits
+            engine.advance(3)
+            ledger.cancel()
         for _ in range(2):
             connection_of(app).client().replay("default", [], all=True)
             engine.advance(3600)
-            assert job.state() in {"succeeded", "dead"}, "the job is unfinished"
+            assert job.state() in {"succeeded", "dead", "cancelled"}, "the job is unfinished"
         return job.state()
 
 
@@ -414,6 +429,45 @@ def check(ledger, state):
             name = raised[1].split("'")[1]
             is_lasting = plans[name].failures == ALWAYS or ledger.relied_on
             assert is_lasting, f'"{name}" was not retried'
+
+
+def check_cancelled(ledger, state):
+    """Hold the events against the rules of a caught cancellation."""
+    events = ledger.events
+    assert not re.search("swallowed|caught leveret.Waiting|RuntimeError", repr(events)), "Leveret refuses no program"
+    caught = [(at, name, kind) for at, (what, name, kind) in enumerate(events) if what == "caught"]
+    assert state != ("succeeded" if caught else "nothing")
+    for at, name, kind in caught:
+        assert kind != ["undo"], "an undo has raised the cancellation"
+        assert name not in ledger.returned, f'"{name}" has raised the cancellation, and has returned in another run'
+        assert ("worked", name) not in (each[:2] for each in events[at:]), f'"{name}" has worked after it had raised'
+    for place, (what, name, _) in enumerate(events):
+        if what == "worked" and ("worked", name) in (each[:2] for each in events[:place]):
+            assert ("cut off", name, []) in events[:place], f'"{name}" ran again although it was kept'
+    if not ledger.program.is_async:
+        assert len({name for _, name, _ in caught}) <= 1, "it was raised at several calls"
+    if state == "cancelled" and not caught:
+        assert not [each for each in events if each[0] == "worked"], "it has worked, and has not heard of its end"
+    return bool(caught)
+
+
+@pytest.mark.long("60 programs, some of which run dozens of times")
+@pytest.mark.filterwarnings("ignore:.*(undo|timeout of asyncio):RuntimeWarning")
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.parametrize("first", range(0, PROGRAMS, 20))
+def test_a_cancellation_at_any_point_is_raised_at_the_same_unfinished_call(first, monkeypatch):
+    caught = 0
+    for seed in range(first, first + 20):
+        ledger = Ledger(Program(seed))
+        cancel_at = random.Random(f"cancel {seed}").randrange(12)  # noqa: S311 - no secret
+        try:
+            caught += check_cancelled(ledger, run_job(ledger, monkeypatch, cancel_at))
+        except AssertionError as error:
+            facts = ledger.program.host, ledger.program.body, ledger.program.plans, ledger.events
+            error.add_note(f"seed {seed}\n{pprint.pformat(facts, width=160)}")
+            raise
+    assert caught
+    gc.collect()
 
 
 @pytest.mark.long("60 programs, some of which run dozens of times")

@@ -80,10 +80,16 @@ FROM (
   SELECT job, coalesce(CASE WHEN job ? 'task' THEN job ->> 'id' END, m.id || '/' || n) AS id
   FROM (SELECT as_json(line) AS job, n FROM lines_of(m.data) WITH ORDINALITY lines (line, n) OFFSET 0) parsed
 ) j, LATERAL (SELECT CASE WHEN NOT m.begun ?| ARRAY[j.id, shown_id(j.id)] THEN 'queued' ELSE m.state END AS state) s
--- A job that was cancelled while a worker had its message stays there until a worker drops it.
+-- A job that was cancelled while a worker had its message stays there until a worker drops it. One that catches its
+-- cancellation goes on.
 WHERE s.state = 'running' OR NOT EXISTS (
   SELECT FROM cancelled c
-  WHERE c.id = convert_to(j.id, 'UTF8') AND c.time >= coalesce(as_number(j.job ->> 'id_since'), 0) OFFSET 0);
+  WHERE c.id = convert_to(j.id, 'UTF8') AND c.time >= coalesce(as_number(j.job ->> 'id_since'), 0)
+    AND (c.terminate OR NOT EXISTS (
+      SELECT FROM gate g WHERE g.name = convert_to(
+        'catch ' || j.id || ' ' || CASE WHEN j.id = shown_id(j.id) THEN '0'
+                                        ELSE coalesce(j.job ->> 'first_since', j.job ->> 'id_since', '0') END, 'UTF8')))
+  OFFSET 0);
 
 CREATE OR REPLACE VIEW dead_jobs AS
 SELECT shown_id(as_text(d.id)) AS id, r.record ->> 'task' AS task, main_queue(d.queue) AS queue,

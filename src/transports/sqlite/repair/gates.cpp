@@ -7,7 +7,7 @@
 #include <unordered_set>
 #include <utility>
 
-#include "codec/id_since.hpp"
+#include "codec/caught.hpp"
 #include "codec/scanner.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
 #include "transports/sqlite/store/store.hpp"
@@ -104,7 +104,7 @@ void park_again(connection& to, std::int64_t& last_key) {
     if (!wanted) continue;
     const std::string& name = wanted->gates.back();
     const std::string_view line = r.blob(3).substr(0, r.blob(3).find('\n'));
-    parked.run(r.integer(0), r.integer(1), kStoredNever, id_in_line(line), id_since(line), blob_view{name},
+    parked.run(r.integer(0), r.integer(1), kStoredNever, id_in_line(line), cancellable_since(line), blob_view{name},
                wanted->ticket);
     last_key += gate.run(last_key + 1, name);
     old_permit.run(name, wanted->ticket);

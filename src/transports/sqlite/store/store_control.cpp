@@ -159,8 +159,9 @@ cancel_outcome store::cancel(const cancellation& job, unix_ms now) {
   };
   const unix_ms time = job.is_copy ? job.not_before : std::max(now, job.not_before);
   std::optional<std::string> reply = gates_.unpark(job.id, time, now);  // set if the job waits
-  std::optional<row> found = reply ? std::nullopt : look(job.message_id);
-  if (!reply && !found) {  // a replayed dead job is in a message of its own
+  const bool may_end = !job.result.empty();
+  std::optional<row> found = reply || !may_end ? std::nullopt : look(job.message_id);
+  if (may_end && !reply && !found) {  // a replayed dead job is in a message of its own
     statement latest(db_,
                      "SELECT data FROM result WHERE id = ?1 AND first_line = ?2 AND last_line = ?2 ORDER BY n DESC "
                      "LIMIT 1");
@@ -185,11 +186,11 @@ cancel_outcome store::cancel(const cancellation& job, unix_ms now) {
     }
   }
   if (!removed) {
-    if (!job.is_copy && !is_unique_id(job.message_id)) release_id(job, now);
+    if (job.frees_id() && !is_unique_id(job.message_id)) release_id(job, now);
     add_cancelled_.run(next_seq(), job.id, time + kCancelledTtl, std::int64_t{job.terminate});
     rings_ |= reply_interest(kCancelledBell);
   }
-  if (!reply) return cancel_outcome::asked;
+  if (!reply || !may_end) return cancel_outcome::asked;
   result_chunk chunk;
   chunk.id = job.message_id;
   chunk.reply = *reply;

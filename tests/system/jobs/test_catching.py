@@ -1,0 +1,111 @@
+"""Workflows that catch their cancellation, with real workers on each store."""
+
+from __future__ import annotations
+
+import threading
+import time
+import uuid
+
+import leveret
+import psycopg
+import pytest
+from leveret._admin.diagnose import why
+from leveret._admin.search import Filter
+from leveret._admin.waiting_jobs import cancel_matching
+from leveret._tasks.publishing import connection_of
+from support.processes import PATIENCE, until
+
+
+@pytest.fixture(params=["sqlite", "postgresql", "rabbitmq"])
+def url(request, url_on):
+    if request.param != "rabbitmq":
+        return url_on(request.param)
+    return f"{request.getfixturevalue('node').add_vhost(uuid.uuid4().hex)}?results={url_on('sqlite')}"
+
+
+class Site:
+    """`ingest` has a step, a grandchild and an answer. A test holds the step or the grandchild, by its name."""
+
+    def __init__(self, url, holds=""):
+        self.app = app = leveret.App(url)
+        self.done, self.go = [], threading.Event()
+
+        def work(what, doc):
+            self.done.append((f"begin {what}", doc))
+            assert what != holds or self.go.wait(PATIENCE)
+            self.done.append((what, doc))
+
+        write = app.task(name="write")(work)
+
+        @app.task(name="middle")
+        def middle(doc):
+            leveret.current_job().call("write", write.args("write", doc))
+
+        @app.task(name="ingest", catch_cancel=True)
+        def ingest(doc):
+            job = leveret.current_job()
+            try:
+                job.step("index", work, "index", doc)
+                job.call("middle", middle.args(doc))
+                job.receive("decision")
+            except leveret.JobCancelled:
+                job.call("remove", write.args("remove", doc))
+                raise
+
+        self.ingest = ingest
+
+    def effects(self, doc=1):
+        return [what for what, of in self.done.copy() if of == doc and not what.startswith("begin")]
+
+
+@pytest.mark.parametrize("holds", ["index", "write"])
+def test_the_undo_follows_a_step_or_a_grandchild_that_was_running(url, holds):
+    site = Site(url, holds)
+    with site.app, site.app.worker(threads=4, log_level="error"):
+        job, client = site.ingest.options(id="doc-1").send(1), connection_of(site.app).client()
+        until(lambda: (f"begin {holds}", 1) in site.done, "it runs")
+        assert not job.cancel()
+        until(lambda: holds == "index" or "then undoes" in why(client, job.id, "default"), "it waits for that")
+        assert site.ingest.options(id="doc-1").send(1).duplicate
+        site.go.set()
+        with pytest.raises(leveret.JobCancelled):
+            job.result(PATIENCE)
+        assert site.effects()[-1] == "remove"
+        assert holds in site.effects()
+        assert not site.ingest.options(id="doc-1", delay=3600).send(1).duplicate
+
+
+def test_without_a_worker_the_job_is_queued_until_it_is_terminated(url):
+    site = Site(url)
+    with site.app:
+        job = site.ingest.send(1)
+        site.app.worker().run_until_idle(PATIENCE)
+        assert (job.cancel(), job.state()) == (False, "queued")
+        assert [each.id for each in site.app.jobs(task="ingest") if each.state == "queued"] == [job.id]
+        if url.startswith("postgresql"):
+            server, _, schema = url.partition("?schema=")
+            with psycopg.connect(server, options=f"-csearch_path={schema}") as connection:
+                assert connection.execute("SELECT id, state FROM jobs").fetchall() == [(job.id, "queued")]
+        assert (job.cancel(terminate=True), job.state()) == (True, "cancelled")
+        site.app.worker().run_until_idle(PATIENCE)
+    assert site.effects() == ["index", "write"]
+
+
+@pytest.mark.long("runs 200 workflows")
+@pytest.mark.each_broker_in_ci
+def test_all_workflows_that_have_begun_undo_their_work_however_a_cancellation_meets_them(url):
+    site = Site(url)
+    with site.app, site.app.worker(threads=4, log_level="error"):
+        jobs = [site.ingest.options(delay=0.001 + doc / 200).send(doc) for doc in range(200)]
+        until(lambda: site.effects(20), "some have begun")
+        meant = Filter(queues=["default"], in_store=True)
+        cancel_matching(connection_of(site.app).client(), meant, int(time.time() * 1000))
+        assert {end.state for end in site.app.results(jobs, timeout=PATIENCE)} == {"cancelled"}
+    for doc in range(200):
+        assert site.effects(doc) in ([], ["remove"], ["index", "remove"], ["index", "write", "remove"])
+
+
+def test_a_worker_without_a_sql_store_refuses_such_a_task(node):
+    site = Site(node.add_vhost(uuid.uuid4().hex))
+    with site.app, pytest.raises(leveret.Unsupported, match='catch_cancel of "ingest"'), site.app.worker():
+        pass
