@@ -180,6 +180,7 @@ core::next_attempt next_of(nb::handle said) {
   read_field(said, "charged", next.charged);
   read_field(said, "limited", next.limited);
   read_field(said, "asked", next.asked);
+  read_field(said, "holds_rates", next.holds_rates);
   if (const nb::object given = said.attr("wait"); !given.is_none()) {
     core::job_wait& wait = next.wait.emplace();
     read_field(given, "steps", wait.steps);

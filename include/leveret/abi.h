@@ -209,6 +209,11 @@ typedef struct leveret_host {
   /* Copies all numbers of a large array at once. Returns 0 unless they were sent packed, as this `kind` ('i', 'u' or
    * 'f') with `width` bytes each; then read them one by one. With NULL for `out`, it only answers. */
   int (*copy_numbers)(leveret_value array, char kind, size_t width, void* out);
+  /* As `add_task`, for a task with a limit that has a `cost`. A host without this function would count jobs. */
+  const char* (*add_task_with_cost)(leveret_registry* registry, const leveret_task* task);
+  /* Before LEVERET_RETRY_AFTER, and after `next_attempt`: no job with the same keys of the task's rates starts before
+   * the delay is over. */
+  void (*hold_limit)(leveret_call* call);
 } leveret_host;
 
 /* Whether a host has this function of leveret_host. */

@@ -75,10 +75,11 @@ class parameter_list {
     return text + "]";
   }
 
-  /// For a limit whose key is the parameter `name`: `,"position":…,"default":…`. Throws std::invalid_argument.
-  [[nodiscard]] std::string describe_key(const std::string& task, const std::string& name,
-                                         const leveret_host* host) const {
-    const std::string wrong = "task \"" + task + "\": the key \"" + name + "\" of its limit ";
+  /// For a limit whose key or cost (`what`) is the parameter `name`: `,"position":…,"default":…`. Throws
+  /// std::invalid_argument.
+  [[nodiscard]] std::string describe_value(const std::string& task, const char* what, const std::string& name,
+                                           const leveret_host* host) const {
+    const std::string wrong = "task \"" + task + "\": the " + what + " \"" + name + "\" of its limit ";
     std::size_t i = 0;
     while (i < all_.size() && (all_[i].name == nullptr || name != all_[i].name)) ++i;
     if (i == all_.size()) {

@@ -175,6 +175,13 @@ inline leveret_outcome end_by_retry(const leveret_host* host, leveret_call* call
   } else if (!asked.charged && can) {
     host->next_attempt(call, 0, {}, {});
   }
+  if (asked.holds_limit && !LEVERET_HOST_HAS(host, hold_limit)) {
+    const std::string_view wrong =
+        "cannot hold the limit: this worker is too old, so only this job waits; upgrade Leveret";
+    host->log(call, LEVERET_WARNING, wrong.data(), wrong.size());
+  } else if (asked.holds_limit) {
+    host->hold_limit(call);
+  }
   return end(host, call, LEVERET_RETRY_AFTER, asked.why, asked.delay.count());
 }
 

@@ -33,6 +33,8 @@ class at_most {
   at_most& key(std::string argument) { return set(key_, "key", std::move(argument)); }
   /// The same for a header, instead of `key`. Jobs without it share one limit.
   at_most& header(std::string called) { return set(header_, "header", std::move(called)); }
+  /// Counts the number in the argument with this name, instead of jobs. A job that costs more than the limit is dead.
+  at_most& cost(std::string argument) { return set(cost_, "cost", std::move(argument)); }
   /// Tasks that give the same name and span share one limit, also with Python tasks. By default it is the task's name.
   at_most& name(std::string called) { return set(name_, "name", std::move(called)); }
 
@@ -54,7 +56,11 @@ class at_most {
       if (value->empty()) continue;
       detail::append_quoted(text.append(",\"").append(member).append("\":"), *value);
     }
-    if (!key_.empty()) text += parameters.describe_key(task, key_, host);
+    if (!key_.empty()) text += parameters.describe_value(task, "key", key_, host);
+    if (!cost_.empty()) {
+      detail::append_quoted(text.append(",\"cost\":{\"name\":"), cost_);
+      text += parameters.describe_value(task, "cost", cost_, host) + '}';
+    }
     return text + '}';
   }
 
@@ -63,6 +69,7 @@ class at_most {
   std::string key_;
   std::string header_;
   std::string name_;
+  std::string cost_;
 };
 
 }  // namespace LEVERET_INLINE_NAMESPACE LEVERET_HIDDEN

@@ -1,7 +1,7 @@
 /// How a handler can end an attempt without returning.
 ///
 /// If a handler returns, the job has succeeded. If it throws, the attempt has failed: the job is retried up to
-/// `max_retries` times with growing delays, and is then dead with the text of `what()`. The two functions here end an
+/// `max_retries` times with growing delays, and is then dead with the text of `what()`. The functions here end an
 /// attempt in other ways.
 #pragma once
 
@@ -29,6 +29,7 @@ struct retry_requested {
   std::chrono::milliseconds delay;
   bool charged = true;
   std::shared_ptr<const args> others{};  // for the next attempt; null: the same arguments
+  bool holds_limit = false;
 };
 
 namespace detail {
@@ -60,6 +61,15 @@ template <class Rep, class Period>
                               std::string why = "the handler asked for a retry", bool charged = true) {
   // NOLINTNEXTLINE(bugprone-std-exception-baseclass): said at the type
   throw retry_requested{std::move(why), detail::to_milliseconds(delay), charged};
+}
+
+/// As `retry_after`, for a refusal such as HTTP 429: no other job with the same keys of the task's rates starts before
+/// `delay` is over either.
+template <class Rep, class Period>
+[[noreturn]] void hold_limit(std::chrono::duration<Rep, Period> delay, std::string why = "the handler holds its limit",
+                             bool charged = true) {
+  // NOLINTNEXTLINE(bugprone-std-exception-baseclass): said at the type
+  throw retry_requested{std::move(why), detail::to_milliseconds(delay), charged, {}, true};
 }
 
 }  // namespace LEVERET_INLINE_NAMESPACE LEVERET_HIDDEN

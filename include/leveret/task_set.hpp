@@ -17,6 +17,8 @@ struct pending_task {
   std::string signature{};
   std::string limits{};  // JSON objects with commas between them
   leveret_task abi{};
+  /// The function of the host that adds it. Hosts that would ignore a part of its signature lack that function.
+  const char* (*leveret_host::*add)(leveret_registry*, const leveret_task*) = &leveret_host::add_task;
   task_base* about = nullptr;  // part of its state
 
   explicit pending_task(std::string called) : name(std::move(called)) {
@@ -120,14 +122,21 @@ class task_options {
     throw std::invalid_argument("task \"" + task_->name + "\": soft_limit must be more than 0 seconds");
   }
   /// Limits how many of its jobs run or start over all workers: `limit(leveret::at_most(2).key("customer"))`. Call it
-  /// once for each limit. Throws std::invalid_argument if the key is not the name of an argument, or if the worker is
-  /// too old to apply limits.
+  /// once for each limit. Throws std::invalid_argument if the key or the cost is not the name of an argument, or if the
+  /// worker is too old to apply limits.
   task_options& limit(const at_most& most) {
     const detail::task_base& about = *task_->about;
     if (!LEVERET_HOST_HAS(about.host, add_limited_task)) {
       throw std::invalid_argument("task \"" + task_->name +
                                   "\" has a limit, and this worker is too old to apply limits; upgrade Leveret");
     }
+    if (!most.cost_.empty() && !LEVERET_HOST_HAS(about.host, add_task_with_cost)) {
+      throw std::invalid_argument(
+          "task \"" + task_->name +
+          "\" has a limit with a cost, and this worker is too old to count costs; upgrade Leveret");
+    }
+    if (task_->add == &leveret_host::add_task) task_->add = &leveret_host::add_limited_task;
+    if (!most.cost_.empty()) task_->add = &leveret_host::add_task_with_cost;
     const std::string described = most.describe_json(task_->name, about.parameters, about.host);
     task_->limits += (task_->limits.empty() ? "" : ",") + described;
     return *this;
@@ -194,8 +203,7 @@ class task_set {
       task.abi.queue = {task.queue.data(), task.queue.size()};
       if (!task.limits.empty()) task.signature.insert(task.signature.size() - 1, ",\"limits\":[" + task.limits + ']');
       task.abi.signature = {task.signature.data(), task.signature.size()};
-      const auto add_task = task.limits.empty() ? host_->add_task : host_->add_limited_task;
-      if (const char* why = add_task(registry, &task.abi)) throw std::invalid_argument(why);
+      if (const char* why = (host_->*task.add)(registry, &task.abi)) throw std::invalid_argument(why);
       task.abi.destroy_state = nullptr;  // the worker will destroy it
     }
   }

@@ -9,6 +9,7 @@
 #include "codec/id_since.hpp"
 #include "codec/progressed.hpp"
 #include "codec/record_lines.hpp"
+#include "handlers/running_attempt.hpp"
 #include "message/crashes.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
@@ -23,158 +24,6 @@ message_view view_of(const message& m) {
   }
   return v;
 }
-
-namespace {
-/// The largest error text. It must fit into a broker's message several times.
-constexpr std::size_t kMaxErrorBytes = std::size_t{64} << 10;
-}  // namespace
-
-/// Everything about an attempt that is needed when it ends.
-struct running_attempt {
-  const run_settings& settings;
-  const loop& time;
-  job_identity who;
-  std::string_view queue;
-  std::string_view task;
-  std::string_view line;
-  std::uint32_t retry_count = 0;
-  std::int32_t job_retries = -1;   // the job's own limit; -1: none
-  std::int32_t task_retries = -1;  // the task's limit
-  std::optional<unix_ms> expires_at = std::nullopt;
-  unix_ms started = 0;  // 0: not needed
-
-  void end_dead(outcome_sink& sink, const char* reason, std::string_view error, bool ran) const {
-    failed_line dead;
-    dead.fate = line_fate::dead;
-    dead.id = who.id;
-    dead.reason = reason;
-    dead.error = error;
-    dead.task = task;
-    dead.next_retry_count = retry_count + (ran ? 1 : 0);
-    dead.started = started;
-    const failed_attempt attempt{time.wall(), settings.worker, dead.error};
-    dead.text = dead_record(who.id, task, base_queue(queue), reason, error, ran ? &attempt : nullptr, line);
-    if (ran) faults::hit(faults::point::after_result);
-    const std::uint32_t attempts = dead.next_retry_count;
-    sink.failed(who, std::move(dead), reason, attempts);
-  }
-
-  /// Ends the job as expired or cancelled.
-  void end_otherwise(outcome_sink& sink, line_fate fate, std::string error, std::uint32_t attempts) const {
-    failed_line ended;
-    ended.fate = fate;
-    ended.id = who.id;
-    ended.error = std::move(error);
-    ended.task = task;
-    ended.next_retry_count = attempts;
-    ended.started = started;
-    sink.failed(who, std::move(ended), {}, attempts);
-  }
-
-  void park(outcome_sink& sink, const job_wait& wait) const {
-    failed_line parked;
-    parked.fate = line_fate::parked;
-    parked.next_retry_count = retry_count;
-    parked.id = who.id;
-    parked.task = task;
-    parked.text = rewrite_line(line, who.id, retry_count, nullptr, task);
-    parked.wait = wait;
-    parked.wait.due = std::min({wait.due, expires_at.value_or(kNeverDue), kNeverDue - 1});
-    faults::hit(faults::point::after_result);
-    sink.failed(who, std::move(parked), {}, 0);
-  }
-
-  /// Called after the handler has returned. `complete`: `result` is empty or one JSON value.
-  void end(outcome_sink& sink, leveret_outcome outcome, std::string_view result, bool complete,
-           std::string_view failure, std::int64_t delay_ms, const std::optional<next_attempt>& next) const {
-    running_attempt ended = *this;
-    std::string marked;
-    if (next && next->has_steps) {
-      marked = next->progressed ? progressed(line) : with_steps(std::string(line));
-      ended.line = marked;
-      if (next->progressed) ended.retry_count = 0;
-    }
-    ended.decide(sink, outcome, result, complete, failure, delay_ms, next);
-  }
-
-  void decide(outcome_sink& sink, leveret_outcome outcome, std::string_view result, bool complete,
-              std::string_view failure, std::int64_t delay_ms, const std::optional<next_attempt>& next) const {
-    if (outcome != LEVERET_SUCCEEDED && settings.control != nullptr &&
-        settings.control->is_cancelled(who.id, id_since(line))) {
-      // It was asked to end, and did. Its error tells where it was.
-      end_otherwise(sink, line_fate::cancelled, std::string(failure.substr(0, kMaxErrorBytes)), retry_count + 1);
-      return;
-    }
-    failure = failure.substr(0, kMaxErrorBytes);
-    switch (outcome) {
-      case LEVERET_SUCCEEDED:
-        if (!complete) {
-          end_dead(sink, kReasonBadResult, "the result is not one complete JSON value", true);
-        } else if (result.size() > kMaxResultBytes) {
-          end_dead(sink, kReasonBadResult,
-                   "result too large: " + std::to_string(result.size()) +
-                       " bytes, at most 64 MiB; store it, and return where it is",
-                   true);
-        } else {
-          faults::hit(faults::point::after_result);
-          sink.succeeded(who, result, started);
-        }
-        return;
-      case LEVERET_REJECTED:
-        end_dead(sink, kReasonRejected, failure, true);
-        return;
-      case LEVERET_BAD_ARGUMENTS:
-        end_dead(sink, kReasonBadArguments, failure, true);
-        return;
-      case LEVERET_BAD_RESULT:
-        end_dead(sink, kReasonBadResult, failure, true);
-        return;
-      case LEVERET_RETRY_AFTER:
-      case LEVERET_FAILED:
-        break;
-    }
-    if (outcome == LEVERET_RETRY_AFTER && next && next->wait) {
-      park(sink, *next->wait);
-      return;
-    }
-    // A job that ends early because the worker stops has not failed. It continues on another worker.
-    const bool given_back =
-        outcome == LEVERET_RETRY_AFTER && (!next || next->asked) && settings.stop_flag->load(std::memory_order_relaxed);
-    const bool unlimited = outcome == LEVERET_RETRY_AFTER && next && !next->limited;
-    const bool charged = (unlimited || !given_back) && (outcome != LEVERET_RETRY_AFTER || !next || next->charged);
-    if (charged && !unlimited && !may_retry(settings.retries, retry_count, job_retries, task_retries)) {
-      end_dead(sink, kReasonException, failure, true);
-      return;
-    }
-    if (outcome == LEVERET_RETRY_AFTER && !given_back && expires_at && time.wall() + delay_ms >= *expires_at) {
-      // The job would expire before its next attempt, so its sender need not wait until then.
-      faults::hit(faults::point::after_result);
-      end_otherwise(sink, line_fate::expired, std::string(failure), retry_count + 1);
-      return;
-    }
-    failed_line retry;
-    retry.fate = outcome == LEVERET_RETRY_AFTER ? line_fate::retry_after : line_fate::retry;
-    retry.next_retry_count = retry_count + (charged ? 1 : 0);
-    retry.delay = std::chrono::milliseconds(std::max<std::int64_t>(delay_ms, 0));
-    retry.id = who.id;
-    retry.error = failure;
-    retry.task = task;
-    const failed_attempt attempt{time.wall(), settings.worker, retry.error};
-    retry.text = rewrite_line(line, who.id, retry.next_retry_count, charged ? &attempt : nullptr, task);
-    if (outcome == LEVERET_RETRY_AFTER && next && next->other_arguments) {
-      retry.text = with_arguments(retry.text, {next->args, next->kwargs, next->value_types});
-      if (retry.text.size() > kMaxLineBytes) {
-        end_dead(sink, kReasonException,
-                 "cannot try again with other arguments: the job would have " + std::to_string(retry.text.size()) +
-                     " bytes, at most 64 MiB; give a reference to the data instead",
-                 true);
-        return;
-      }
-    }
-    faults::hit(faults::point::after_result);
-    sink.failed(who, std::move(retry), {}, 0);
-  }
-};
 
 namespace {
 
@@ -346,7 +195,8 @@ running_attempt attempt_runner::current() const {
           job_.retries_with(of_task),
           of_task,
           job_.expires_at,
-          started_};
+          started_,
+          job_.foreign};
 }
 
 std::string_view attempt_runner::task_name() const { return job_.task_with(settings_.default_task); }
@@ -377,11 +227,16 @@ inline bool attempt_runner::is_cancelled() const {
   const std::string_view name = task_name();
   if (task_ == nullptr || task_->name != name) task_ = settings_.tasks->find(name);
   task_number_ = task_ != nullptr ? job_.task_number : 0;
-  if (task_ == nullptr) return false;
+  if (task_ == nullptr) {
+    end_unknown(sink);
+    return false;
+  }
   frame_.task_retries = task_->max_retries;
   sink.of_task(*task_);
   times_.of_task(*task_);
-  return true;
+  if (task_->limits.empty()) return true;
+  task_number_ = 0;  // so that the next job comes here too, and other tasks need no check
+  return current().is_within_limits(*task_, sink);
 }
 
 [[gnu::noinline]] void attempt_runner::end_unknown(outcome_sink& sink) const {
@@ -437,7 +292,7 @@ bool attempt_runner::leave_to_other_version(std::string_view why) {
 [[gnu::always_inline]] inline void attempt_runner::run_task(outcome_sink& sink) {
   if (is_cancelled()) return end_cancelled(sink);
   // Lines of a message usually have the same task. It is reported again for each message.
-  if ((job_.task_number == 0 || job_.task_number != task_number_) && !find_task(sink)) return end_unknown(sink);
+  if ((job_.task_number == 0 || job_.task_number != task_number_) && !find_task(sink)) return;
   const registered_task* const task = task_;
 
   frame_.reset();

@@ -15,6 +15,7 @@
 #include "codec/codec.hpp"
 #include "handlers/attempt_times.hpp"
 #include "handlers/call_frame.hpp"
+#include "handlers/held_rates.hpp"
 #include "handlers/job_control.hpp"
 #include "handlers/registry.hpp"
 #include "handlers/retry.hpp"
@@ -32,7 +33,9 @@ struct run_settings {
   std::string worker;                    ///< the worker's name in records
   std::chrono::milliseconds unknown_task_patience{600'000};
   bool has_other_versions = true;  ///< false: no other worker can come for a job with an unknown argument
+  bool applies_limits = true;      ///< false: no rate is ever held
   log_sink* log = nullptr;
+  mutable held_rates holds;  ///< those of this process's handlers, which count before the worker's loop hears of them
   std::atomic<bool> stopping{false};
   /// The flag that handlers see. In a child process, it belongs to the worker process.
   const std::atomic<bool>* stop_flag = &stopping;
@@ -45,9 +48,16 @@ enum class line_fate : std::uint8_t {
   retry_after,  ///< published again after `delay`
   parked,       ///< parked as `wait` says, not counted as an attempt
   put_back,     ///< this worker does not know the task or an argument: published again, not counted
+  held,         ///< not run, because of `holds`: published again with its permits, not counted
   expired,      ///< ended without running, because its time was over
   cancelled,    ///< ended without running, because it was cancelled
   dead
+};
+
+/// No job with this gate of a rate may start before `until`.
+struct rate_hold {
+  std::string gate;
+  unix_ms until = 0;
 };
 
 /// A line that did not succeed.
@@ -62,6 +72,7 @@ struct failed_line {
   std::string error;
   std::string task;  ///< if it is known
   job_wait wait;
+  std::vector<rate_hold> holds;  ///< what its handler has asked for, or what has kept it from running
 };
 
 /// Identifies a job: by its id, and for its sender by its first message and the line there.
@@ -145,7 +156,7 @@ class attempt_runner final : deferring {
   [[nodiscard]] bool is_cancelled() const;
   /// For a line with an id of its own.
   void take_id(std::string_view own, std::uint32_t index);
-  /// Returns false if this worker has no such task.
+  /// Returns false if the job has its outcome already, for example because this worker has no such task.
   [[nodiscard]] bool find_task(outcome_sink& sink);
   void run_task(outcome_sink& sink);
   void end_refused(std::uint32_t index, outcome_sink& sink);

@@ -37,6 +37,7 @@ struct next_attempt {
   bool has_steps = false;        ///< the run has used steps; this counts whatever the outcome is
   bool progressed = false;       ///< the run has kept a new step, so earlier failures do not count any more
   bool asked = true;             ///< false: the handler has failed, and its task has a backoff of its own
+  bool holds_rates = false;      ///< no job with the same keys of the task's rates starts before the delay is over
 };
 
 /// An attempt whose handler continues after `call` has returned, for example a coroutine. Only handlers inside this

@@ -171,6 +171,8 @@ leveret_host make_host_functions() noexcept {
   host.describe_exception = &describe_exception;
   host.thrown_at = &thrown_at;
   host.add_limited_task = &add_task;
+  host.add_task_with_cost = &add_task;
+  host.hold_limit = [](leveret_call* call) { (call->next ? *call->next : call->next.emplace()).holds_rates = true; };
 
   host.job_id = [](leveret_call* call) { return string_of(call->job_id); };
   host.task_name = [](leveret_call* call) { return string_of(call->job->task); };

@@ -15,13 +15,6 @@ constexpr std::size_t kMaxKeyBytes = 200;
 /// A number that would need more zeros is written with an exponent.
 constexpr std::int64_t kMaxZeros = 30;
 
-/// FNV-1a, because all machines must get the same number.
-std::uint64_t lasting_hash(std::string_view text) {
-  std::uint64_t hash = 0xcbf29ce484222325;
-  for (const char c : text) hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3;
-  return hash;
-}
-
 /// Works on the digits, because a double would give neighbours among long numbers the same key.
 std::optional<std::string> plain_number(std::string_view text) {
   const std::string sign = text.substr(0, 1) == "-" ? "-" : "";
@@ -84,6 +77,12 @@ std::string plain_json(std::string_view value) {
 }
 
 }  // namespace
+
+std::uint64_t lasting_hash(std::string_view text) {
+  std::uint64_t hash = 0xcbf29ce484222325;
+  for (const char c : text) hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3;
+  return hash;
+}
 
 std::string key_text(std::string_view value, key_type type) {
   std::string text = plain_json(value);

@@ -1,16 +1,18 @@
 /// The limits that a task declares for its jobs over all workers. They are the member `limits` of the task's signature,
 /// so they reach a worker in the same way from Python, from plugins and from child processes:
 ///
-///     "limits":[{"most":2,"key":"customer","position":0,"default":7},{"most":100,"per_ms":60000,"name":"api"}]
+///     "limits":[{"most":2,"key":"customer","position":0,"default":7},{"most":100,"per_ms":60000,"name":"api"},
+///               {"most":90000,"per_ms":60000,"cost":{"name":"tokens","position":2}}]
 #pragma once
 
 #include <chrono>
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <vector>
 
-#include "handlers/limit_key.hpp"
+#include "handlers/job_value.hpp"
 
 namespace leveret::core {
 
@@ -18,19 +20,21 @@ struct task_limit {
   std::uint32_t most = 0;
   std::chrono::milliseconds per{0};  ///< 0: `most` run at the same time. Otherwise so many start in any such span
   std::string name;                  ///< tasks with the same name and `per` share the limit; empty: the task's own
-  std::string key;                   ///< the parameter for each of whose values the limit holds
-  std::int64_t position = -1;        ///< of that parameter; -1: it is only passed by name
-  std::string otherwise = "null";    ///< its default, as JSON
-  key_type type = key_type::any;     ///< of that parameter: "uuid" or "decimal" in the signature
+  job_value key;                     ///< the limit holds for each of its values
+  job_value cost;                    ///< how many permits a job needs; without it, one
   std::string header;                ///< instead of `key`
   bool until_end = false;            ///< a job keeps its permit through waits and retries: "until":"end"
   /// The names of its gates begin with this: `limit NAME⇥PER⇥BY⇥`. NAME is the task's if the limit has none. PER is in
   /// milliseconds, and `00` with `until_end`: older programs read a number there. BY is empty without a key, `*` for a
-  /// named limit, or else `key` or `header`.
+  /// named limit, or else `key` or `header`. With a cost, ` cost=` follows, and its name or `*`.
   std::string gates;
 
-  /// The gate for a job. It ends with the `key_text`. For a foreign object, `key` is the name of a member.
+  /// The gate for a job. It ends with the `key_text`.
   [[nodiscard]] std::string gate_of(std::string_view line, bool foreign) const;
+  /// How many permits a job needs, rounded up. Nullopt if its cost is not a number from 0 to `most`.
+  [[nodiscard]] std::optional<std::uint32_t> cost_of(std::string_view line, bool foreign) const;
+  /// The error of a job that has no `cost_of`.
+  [[nodiscard]] std::string cost_error(std::string_view line, bool foreign) const;
 };
 
 /// The `task_limit::gates` of a gate's name.

@@ -35,6 +35,11 @@ gate_changes& settlement::changed_gates() {
   return const_cast<gate_changes&>(*gates);  // NOLINT(cppcoreguidelines-pro-type-const-cast): it is not shared
 }
 
+std::uint32_t gate_condition::cost() const noexcept {
+  std::uint32_t permits = 0;
+  return read_whole(from, permits) && permits > 0 ? permits : 1;
+}
+
 std::string steps_gate(std::string_view job, unix_ms first_since) {
   return with_prefix(kStepsGate, job) + ' ' + std::to_string(first_since);
 }

@@ -138,6 +138,8 @@ struct returned_permit {
   std::uint32_t most = 0;
   /// The next job with this permit must not start for so long. With 0, the permit keeps an earlier rest.
   std::chrono::milliseconds rest{0};
+  /// Adds `most` permits that rest for so long, so that no further job starts until then. Creates the gate.
+  std::chrono::milliseconds hold{0};
 };
 
 /// What a message waits for, at most until its due time: a number of entries, or an entry with a key from `from` up to
@@ -147,6 +149,10 @@ struct gate_condition {
   std::uint64_t entries = 0;
   std::string from = {};
   std::string to = {};
+
+  /// How many permits a message with a ticket needs. It has no range of keys, so `from` has the digits. Empty: 1.
+  [[nodiscard]] std::uint32_t cost() const noexcept;
+  void set_cost(std::uint32_t permits) { from = permits == 1 ? std::string() : std::to_string(permits); }
 };
 
 /// Parks a message with a single job, and creates its queue if necessary.
@@ -170,6 +176,9 @@ struct gate_condition {
 ///  3. else a new permit, if there are fewer than `most`;
 ///  4. else that resting permit. It is due when the rest ends, and counts as parked until then.
 ///  5. If no permit rests, it stays.
+///
+/// A message with a `cost` takes so many permits in this way, at most `most`: all of them, or none. No other message
+/// leaves while it stays. Permits that were taken together are given back together, and count as one in step 1.
 ///
 /// A permit that is given back, and whose rest is over, is removed. The gate stays as long as a permit is held or
 /// rests, or a message waits for one. `purge` gives back the permits of the messages that it removes.
@@ -232,7 +241,7 @@ struct gate_info {
   std::uint64_t failed = 0;  ///< of the entries
   bool sealed = false;
   std::uint32_t most = 0;              ///< of permits; for an `ends_gate` the number of children
-  std::uint64_t held = 0;              ///< permits
+  std::uint64_t held = 0;              ///< permits; a holder with a cost has several
   std::uint64_t waiting = 0;           ///< messages that wait for a permit, and have none
   std::vector<permit_holder> holders;  ///< by `since`, then by ticket
   unix_ms waiting_since = 0;           ///< the time in the id of the oldest of the `waiting` messages; 0: unknown

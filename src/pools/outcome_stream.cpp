@@ -64,6 +64,11 @@ void outcome_writer::failure(packed_line line, const job_identity& who, const fa
   text(failed.task);
   text(dead_reason);
   number(attempts);
+  number(static_cast<std::uint32_t>(failed.holds.size()));
+  for (const rate_hold& hold : failed.holds) {
+    text(hold.gate);
+    number(hold.until);
+  }
   if (failed.fate == line_fate::parked) {
     const job_wait& wait = failed.wait;
     for (const std::string* each : {&wait.steps, &wait.until.gate, &wait.until.from, &wait.until.to}) text(*each);
@@ -268,6 +273,8 @@ bool outcome_reader::parse(std::string_view event, outcome_event& out, child_des
   out.failure.task = f.text();
   out.dead_reason = f.text();
   out.attempts = f.number<std::uint32_t>();
+  out.failure.holds.resize(std::min<std::size_t>(f.number<std::uint32_t>(), event.size()));
+  for (rate_hold& hold : out.failure.holds) hold = {std::string(f.text()), f.number<unix_ms>()};
   job_wait& wait = out.failure.wait;  // empty unless the job is parked
   for (std::string* each : {&wait.steps, &wait.until.gate, &wait.until.from, &wait.until.to}) *each = f.text();
   wait.until.entries = f.number<std::uint64_t>();

@@ -158,6 +158,7 @@ std::string_view state_of(line_fate fate) {
     case line_fate::retry_after:
     case line_fate::parked:
     case line_fate::put_back:
+    case line_fate::held:
       break;
   }
   return {};

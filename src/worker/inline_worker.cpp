@@ -262,6 +262,7 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   if (options.nests) s.broker = std::make_unique<watched_broker>(std::move(s.broker), s.settled);
   s.running.control = &s.jobs;
   s.running.has_other_versions = false;
+  s.running.applies_limits = !options.nests;
   s.runs = std::make_unique<inline_pool>(s.running, s.events, options.nests);
   tracker_settings settings;
   checked.queues = options.queues.empty() ? queues_of(tasks) : std::move(options.queues);

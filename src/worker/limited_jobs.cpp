@@ -6,6 +6,8 @@
 #include <string>
 #include <utility>
 
+#include "worker/pauses.hpp"
+
 namespace leveret::core {
 namespace {
 
@@ -97,17 +99,18 @@ void limited_jobs::return_permits(planned& plan) {
   if (std::any_of(gates.parked.begin(), gates.parked.end(), waits_on)) return;
   message* const next = lasting.gates.empty() ? nullptr : next_message(plan);
   if (next != nullptr) next->headers.push_back({kHeaderPermit, permits_text(lasting)});
-  gates.returned = held->second.all;
-  for (returned_permit& permit : gates.returned) {
+  for (returned_permit permit : held->second.all) {
     const bool stays = next != nullptr && std::count(lasting.gates.begin(), lasting.gates.end(), permit.gate) > 0;
     if (stays) permit.ticket.clear();  // its gate still learns the number of permits
     if (!plan.began) permit.rest = {};
     note_rest(permit.rest - c_.settings.longer_rest);
+    gates.returned.push_back(std::move(permit));
   }
 }
 
 bool limited_jobs::park(consumed_queue& queue, delivery& d) {
   if (limits_.any() == nullptr) return false;
+  if (!queue.ordered && put_off(queue, d)) return true;
   queue.parks = limits_.must_wait(d.msg, c_.returner);
   if (queue.parks && queue.ordered) {
     queue.parks = false;
@@ -123,6 +126,65 @@ bool limited_jobs::park(consumed_queue& queue, delivery& d) {
   to_park_.push_back({&queue, std::move(d), c_.events.now()});
   sharing_.unthrottle(queue);
   park_next();
+  return true;
+}
+
+// The store gives no permit before the hold ends. The fact is for jobs that have one already.
+void limited_jobs::share_holds(planned& plan) {
+  const auto ignore = [](const maybe_failure&) {};
+  for (const rate_hold& hold : std::exchange(plan.holds, {})) {
+    const std::chrono::milliseconds time(hold.until - c_.events.wall());
+    if (limits_.most_of(hold.gate) == 0 || !note_hold(hold)) continue;
+    plan.what.changed_gates().returned.push_back({hold.gate, {}, limits_.most_of(hold.gate), {}, time});
+    note_rest(time);
+    c_.broker.facts().set_facts({{hold_fact(hold.gate, hold.until), hold.gate}}, ignore);
+    c_.events.after(time, [this, hold] { hear_of_hold(hold); });
+  }
+}
+
+void limited_jobs::hear_of_hold(const rate_hold& hold) {
+  if (hold.until > c_.events.wall()) {
+    note_hold(hold);
+  } else if (!c_.stopping) {
+    c_.broker.facts().set_facts({{hold_fact(hold.gate, hold.until), std::nullopt}}, [](const maybe_failure&) {});
+  }
+}
+
+bool limited_jobs::note_hold(const rate_hold& hold) {
+  if (!holds_.hold(hold.gate, hold.until, c_.events.wall())) return false;
+  c_.events.post([this] {
+    std::vector<delivery_token> tokens;
+    for (const auto& [token, a] : held_) {
+      if (a.lost || a.shared || a.running->started()) continue;
+      if (limits_.held_until(a.running->what().msg, holds_, c_.returner) > c_.events.wall()) tokens.push_back(token);
+    }
+    std::sort(tokens.begin(), tokens.end());
+    for (const delivery_token token : tokens) sharing_.give_back(token);
+  });
+  return true;
+}
+
+// The job keeps its turn, and the permits that it has taken up to the held rate. The later ones serve other keys too.
+bool limited_jobs::put_off(consumed_queue& queue, const delivery& d) {
+  const unix_ms now = c_.events.wall();
+  const unix_ms until = holds_.any(now) ? limits_.held_until(d.msg, holds_, c_.returner) : 0;
+  if (until <= now) return false;
+  std::optional<permits> held = permits_of(d.msg);
+  const auto is_held = [&](const std::string& gate) { return holds_.end_of(gate) > now; };
+  const bool has_turn = held && std::any_of(held->gates.begin(), held->gates.end(), is_held);
+  if (!has_turn && limits_.must_wait(d.msg, c_.returner)) return false;
+  planned plan = plan_return_as_new(d, now, c_.random, c_.returner);
+  for (; has_turn && !is_held(held->gates.back()); held->gates.pop_back()) {
+    plan.what.changed_gates().returned.push_back({held->gates.back(), held->ticket});
+  }
+  for (message& m : plan.what.publish) {
+    m.due = until;
+    for (header& h : m.headers) {
+      if (has_turn && h.name == kHeaderPermit) h.value = permits_text(*held);
+    }
+  }
+  if (until - now <= c_.settings.settling.retries.backoff_cap.count()) plan.last_retry_due = until;
+  settler_.move_on(queue, d, std::move(plan));
   return true;
 }
 

@@ -23,11 +23,15 @@ class limited_jobs {
 
   /// Why this worker cannot apply the limits of its tasks.
   [[nodiscard]] maybe_failure unsupported() const;
-  /// Returns true if jobs of the delivery must wait for a permit. Then it is being settled.
+  /// Returns true if jobs of the delivery must wait for a permit, or for the end of a hold. Then it is being settled.
   bool park(consumed_queue& queue, delivery& d);
   /// Settles deliveries that wait to be parked, or returns them if the worker stops.
   void park_next();
   void note_permits(const delivery& d);
+  /// Tells the store and the other workers of the holds that handlers have asked for.
+  void share_holds(planned& plan);
+  /// Some worker holds a rate.
+  void hear_of_hold(const rate_hold& hold);
   /// Adds the permits of the delivery to its last settlement, unless its job goes on with them.
   void return_permits(planned& plan);
   /// The delivery is settled or released. `parks`: see pending_settlement.
@@ -52,6 +56,10 @@ class limited_jobs {
 
   /// Announces a queue for jobs with permits, and then goes on with `park_next`.
   void announce(const std::string& name);
+  /// Returns false if the hold is known, or over. Otherwise jobs that wait for a thread here are put off soon.
+  bool note_hold(const rate_hold& hold);
+  /// Returns true if a rate of the delivery's job is held. Then the job comes back when the hold ends.
+  bool put_off(consumed_queue& queue, const delivery& d);
   /// Lets the permits of rates rest, for the jobs that have begun.
   void report_starts();
   void note_rest(std::chrono::milliseconds rest);
@@ -63,6 +71,7 @@ class limited_jobs {
   settler& settler_;
   const task_limits limits_{c_.settings.tasks, c_.settings.settling.default_task};
   std::unordered_map<delivery_token, permit_returns> permits_;
+  held_rates holds_;
   std::deque<limited_delivery> to_park_;
   std::size_t parking_ = 0;  ///< the sum of `pending_settlement::parks`
   /// Deliveries that have permits of rates, and whether a thread had taken their job at the last check.

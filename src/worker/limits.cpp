@@ -68,7 +68,9 @@ std::vector<std::string> task_limits::gates_of(const message& m, std::string_vie
   if (const registered_task* const task = task_of(returner)) {
     for (const task_limit& limit : task->limits) {
       if (limit.per.count() != 0 && m.find_header(kHeaderResumes) != nullptr) continue;
-      gates.push_back(limit.gate_of(line, returner.identified()->foreign));
+      const std::optional<std::uint32_t> cost = limit.cost_of(line, returner.identified()->foreign);
+      if (!cost) return {};  // its attempt makes it dead
+      if (*cost > 0) gates.push_back(limit.gate_of(line, returner.identified()->foreign));
     }
   }
   return gates;
@@ -118,6 +120,7 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
     const auto is_next = [&p](const task_limit& each) { return each.gates == limit_of_gate(p.until.gate); };
     const task_limit& limit = *std::find_if(task->limits.begin(), task->limits.end(), is_next);
     p.most = limit.most;
+    p.until.set_cost(limit.cost_of(line, job.foreign).value_or(1));
     p.ahead = m.find_header(kHeaderResumes) != nullptr;
     if (p.ahead) p.msg.headers.push_back({kHeaderResumes, "1"});
     if (const std::string* const since = m.find_header(kHeaderUnknownSince)) {  // or it would be returned forever
@@ -134,6 +137,24 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
   plan.began = false;
   plan.spans = std::move(spans);
   return plan;
+}
+
+unix_ms task_limits::held_until(const message& m, const held_rates& holds, line_returner& returner) const {
+  if (!may_concern(m)) return 0;
+  const std::vector<std::uint32_t> offsets = split_lines(m.data.view());
+  if (offsets.size() != 2) return 0;
+  const registered_task* const task = task_of(m, returner);
+  unix_ms until = 0;
+  for (std::size_t i = 0; task != nullptr && i < task->limits.size(); ++i) {
+    until =
+        std::max(until, holds.end_of(task->limits[i].gate_of(line_at(m, offsets, 0), returner.identified()->foreign)));
+  }
+  return until;
+}
+
+std::uint32_t task_limits::most_of(std::string_view gate) const {
+  const auto found = by_gates_.find(limit_of_gate(gate));
+  return found == by_gates_.end() ? 0 : found->second->most;
 }
 
 const registered_task* task_limits::task_of(const message& m, line_returner& returner) const {

@@ -42,6 +42,10 @@ class task_limits {
   [[nodiscard]] permit_returns returns_of(const delivery& d, const permits& held, line_returner& returner) const;
   /// Whether some task has the limit of this gate.
   [[nodiscard]] bool declares(std::string_view gate) const { return by_gates_.count(limit_of_gate(gate)) != 0; }
+  /// The number of permits of a gate's limit. 0 if no task has it.
+  [[nodiscard]] std::uint32_t most_of(std::string_view gate) const;
+  /// When the last hold of a rate ends that concerns the only job of `m`. 0 if there is none.
+  [[nodiscard]] unix_ms held_until(const message& m, const held_rates& holds, line_returner& returner) const;
   /// The task of the first job of `m`. Null if it is unknown.
   [[nodiscard]] const registered_task* task_of(const message& m, line_returner& returner) const;
 

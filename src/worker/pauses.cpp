@@ -4,6 +4,7 @@
 #include <charconv>
 #include <utility>
 
+#include "handlers/limit_key.hpp"
 #include "message/queue_names.hpp"
 
 namespace leveret::core {
@@ -23,6 +24,10 @@ std::optional<unix_ms> until_of(std::string_view json) {
 }
 
 }  // namespace
+
+std::string hold_fact(const std::string& gate, unix_ms until) {
+  return std::string(kHoldFact) + std::to_string(until) + '/' + std::to_string(lasting_hash(gate));
+}
 
 void pauses::look(std::function<void(maybe_failure)> then) {
   auto on_facts = [this, then = std::move(then)](const changed_facts& found, maybe_failure why) {
@@ -63,6 +68,11 @@ void pauses::take(const changed_facts& found) {
     f.value ? (void)names_.insert(f.name) : (void)names_.erase(f.name);
     if (f.value && tell_request_ && f.name.compare(0, kStackRequestFact.size(), kStackRequestFact) == 0) {
       tell_request_(f.name.substr(kStackRequestFact.size()), *f.value);
+    }
+    if (f.value && tell_hold_ && f.name.compare(0, kHoldFact.size(), kHoldFact) == 0) {
+      unix_ms until = 0;
+      std::from_chars(f.name.data() + kHoldFact.size(), f.name.data() + f.name.size(), until);
+      tell_hold_(*f.value, until);
     }
     if (f.name.compare(0, kDeclaredFact.size(), kDeclaredFact) == 0) {
       const std::string name = f.name.substr(kDeclaredFact.size());

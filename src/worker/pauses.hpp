@@ -23,6 +23,9 @@ inline constexpr std::string_view kStackRequestFact = "stack/request/";
 inline constexpr std::string_view kStackAnswerFact = "stack/answer/";
 /// Followed by `QUEUE/APPLICATION`. The value is a JSON array of the tasks that have ever declared the queue.
 inline constexpr std::string_view kDeclaredFact = "declared/";
+/// Followed by `UNTIL/NUMBER`, so that the removal of one hold never removes a later one. The value is a rate's gate.
+inline constexpr std::string_view kHoldFact = "hold/";
+[[nodiscard]] std::string hold_fact(const std::string& gate, unix_ms until);
 /// Among the paused queues, this stands for all.
 inline constexpr const char* kEveryQueue = "*";
 
@@ -39,6 +42,8 @@ class pauses {
   void on_stack_request(std::function<void(const std::string&, const std::string&)> tell) {
     tell_request_ = std::move(tell);
   }
+  /// `tell` gets the gate and the end of each new hold of a rate.
+  void on_hold(std::function<void(const std::string&, unix_ms)> tell) { tell_hold_ = std::move(tell); }
 
   /// Reads the facts once. `then` gets the failure, if any; then the earlier facts stay valid.
   void look(std::function<void(maybe_failure)> then);
@@ -68,6 +73,7 @@ class pauses {
   std::optional<std::map<std::string, std::string>> declared_;
   std::function<void(std::set<std::string>)> tell_priorities_;
   std::function<void(const std::string&, const std::string&)> tell_request_;
+  std::function<void(const std::string&, unix_ms)> tell_hold_;
   std::uint64_t timers_ = 0;
   bool held_ = false;
   bool stopped_ = false;

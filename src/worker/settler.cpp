@@ -35,6 +35,7 @@ void settler::settle(pending_settlement&& p) {
   ++settling_;
   ++p.queue->held;
   if (p.plan.what.final) tell_.before_last(p.plan);
+  if (!p.plan.holds.empty()) tell_.on_holds(p.plan);
   if (!p.plan.ended.empty()) {
     const unix_ms now = c_.events.wall();
     std::vector<message> notices = p.plan.ended.take(now, c_.random);

@@ -42,6 +42,8 @@ class settler {
     std::function<void(delivery_token)> on_release;
     /// After the answers of one transaction, or of a release.
     std::function<void()> on_answered;
+    /// Before the first try of a settlement with `planned::holds`.
+    std::function<void(planned&)> on_holds;
   };
   settler(tracker_context& context, consumed_queues& queues, listener tell)
       : c_(context), queues_(queues), tell_(std::move(tell)) {}

@@ -225,8 +225,10 @@ void plan_failures(planned& plan, const message& m, std::vector<failed_line>& fa
   packer put_back = none;
   packer put_back_soon = none;  // another worker knows the task
   bool unknown_argument = false;
+  packer held(kBatchBytes, 1);
   for (failed_line& line : failures) {
     const task_key task = key_of(line.task);
+    plan.holds.insert(plan.holds.end(), line.holds.begin(), line.holds.end());
     switch (line.fate) {
       case line_fate::retry:
         add_again(by_count.try_emplace(line.next_retry_count, none).first->second, m, line.text);
@@ -258,6 +260,11 @@ void plan_failures(planned& plan, const message& m, std::vector<failed_line>& fa
         ++plan.counts.returned;
         ++plan.of(task).returned;
         break;
+      case line_fate::held:
+        held.add(line.text);
+        ++plan.counts.returned;
+        ++plan.of(task).returned;
+        break;
       case line_fate::expired:
         ++plan.counts.expired;
         ++plan.of(task).expired;
@@ -273,6 +280,9 @@ void plan_failures(planned& plan, const message& m, std::vector<failed_line>& fa
         break;
     }
   }
+
+  // When they come back, the worker knows of the hold, and puts them off.
+  if (!held.empty()) publish_all(plan.what, held, {m.queue, 0, false, m.reply, m.priority, m.headers}, now, random);
 
   // A job that failed with an exception is not a suspect, so it stays in its own queue.
   shared_properties shared{origin_of(m), 0, true, m.reply, m.priority, lasting_headers(m)};

@@ -75,6 +75,7 @@ struct planned {
   unix_ms last_retry_due = 0;      ///< of this settlement's retries with backoff; 0: none
   bool began = true;               ///< false: the job that has the delivery's permits has not run
   std::vector<std::chrono::milliseconds> spans;  ///< of the limits for which it parks jobs
+  std::vector<rate_hold> holds;                  ///< of its failed lines
 
   [[nodiscard]] tally& of(task_key task);
 };

@@ -37,6 +37,8 @@ class sharing {
   void on_unclean_end(consumed_queue& queue);
   /// A job that may start only once has come.
   void hear_of_start_once(consumed_queue& queue);
+  /// Publishes the jobs of a delivery again that have not started.
+  void give_back(delivery_token token) const { give_back_unstarted_(token, true); }
   /// Lets a throttled queue take messages again.
   void unthrottle(consumed_queue& queue);
 

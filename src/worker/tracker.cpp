@@ -36,7 +36,8 @@ tracker::tracker(transport& t, loop& l, pool& p, tracker_settings settings, rand
           {[this](planned& plan) { limited_.return_permits(plan); },
            [this](pending_settlement&& part, const auto& outcome) { checkpoints_.on_answer(std::move(part), outcome); },
            [this](const auto& last, bool stored, auto held, auto now) { on_settled(last, stored, held, now); },
-           [this](delivery_token token) { limited_.forget(token, 0); }, [this] { look_for_ends(); }}),
+           [this](delivery_token token) { limited_.forget(token, 0); }, [this] { look_for_ends(); },
+           [this](planned& plan) { limited_.share_holds(plan); }}),
       limited_(c_, queues_, held_, sharing_, settler_),
       returned_(
           c_, settler_,

@@ -49,6 +49,8 @@ class tracker {
   void find_priorities(std::set<std::string> queues) { queues_.find_priorities(std::move(queues)); }
   /// As consumed_queues::set_former.
   void set_former(const std::set<std::string>& queues) { queues_.set_former(queues); }
+  /// Some worker holds a rate.
+  void hear_of_hold(const rate_hold& hold) { limited_.hear_of_hold(hold); }
   /// As job_control::has_steps. Call it before the job's work ends.
   void note_steps(const std::string& message_id, job_steps steps);
   /// Called on the loop when a burst's queues are empty and nothing runs. Then call stop().

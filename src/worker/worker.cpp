@@ -375,6 +375,7 @@ void worker::start() {
   s.dropped = std::make_unique<dropped_limits>(*s.broker, s.events, s.log, *s.paused, s.options.queues, s.tasks,
                                                s.options.default_task);
   s.paused->on_stack_request([&s](const std::string& request, const std::string& id) { s.tell_stack(request, id); });
+  s.paused->on_hold([&s](const std::string& gate, unix_ms until) { s.decisions->hear_of_hold({gate, until}); });
   s.cancellations = std::make_unique<cancellation_watch>(
       s.events, s.log, coarse_wall_now,
       [&s](transport::done then) {

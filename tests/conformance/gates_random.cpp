@@ -52,6 +52,9 @@ class random_changes {
   }
   std::string some_key() { return {static_cast<char>('a' + below(20))}; }
   const std::string& some_gate() { return below(2) == 0 ? pick(groups_).steps : pick(groups_).ends; }
+  std::chrono::hours some_rest() { return std::chrono::hours(below(8) == 0 ? 1 + below(9) : 0); }
+  /// Only the jobs of the first limit have no cost.
+  [[nodiscard]] std::uint32_t unit_of(const std::string& limit) const { return limit == limits_.front() ? 1 : 10; }
   const std::string& new_job() { return jobs_.emplace_back(fresh_job()); }
 
   void add_to(gate_changes& changes) {
@@ -71,14 +74,14 @@ class random_changes {
     } else if (what < 28 || tickets_.empty()) {
       const std::string& queue = pick(queues_);
       const std::string& limit = pick(limits_);
-      const std::uint32_t most = 1 + below(4);
-      changes.parked.push_back(wanting_permit(queue, limit, most, new_job()));
+      changes.parked.push_back(wanting_permit(queue, limit, unit_of(limit) * (1 + below(4)), new_job()));
+      if (unit_of(limit) > 1) changes.parked.back().until.set_cost(1 + below(15));
       changes.parked.back().ahead = what % 3 == 0;
       tickets_.push_back({limit, changes.parked.back().ticket});
     } else {
       const auto at = tickets_.begin() + below(std::min<std::size_t>(tickets_.size(), 4));
-      changes.returned.push_back(
-          {at->gate, at->ticket, below(5), std::chrono::hours(below(8) == 0 ? 1 + below(9) : 0)});
+      changes.returned.push_back({at->gate, at->ticket, unit_of(at->gate) * below(5), some_rest()});
+      if (changes.returned.back().most != 0 && below(4) == 0) changes.returned.back().hold = some_rest();
       if (below(5) != 0) tickets_.erase(at);
     }
   }

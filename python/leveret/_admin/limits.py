@@ -46,7 +46,7 @@ class LimitInfo(NamedTuple):
     name: str
     """The name of the limit, or of its task if it has none."""
     most: int | None
-    """How many jobs may run at the same time, or start in `per`. None if workers no longer declare the limit."""
+    """How many jobs, or how much cost, may run at a time or start in `per`. None if no worker declares the limit."""
     per: float | None
     """The span of a rate, in seconds. None if the limit is not a rate."""
     by: str | None
@@ -80,6 +80,8 @@ class Key(NamedTuple):
     """As for `at_most`."""
     waiting_since: int | None = None
     """When its oldest parked job began to wait for it. None if no job is parked, or the store cannot tell."""
+    cost: str | None = None
+    """As for `at_most`. `*` for a named limit, whose tasks may differ."""
 
     @property
     def waited(self) -> float:
@@ -89,7 +91,8 @@ class Key(NamedTuple):
     def as_json(self) -> dict[str, Any]:
         """Return it as `leveret limits --json` prints it."""
         oldest = [{"job": shown_id(permit.job), "since": permit.since} for permit in self.permits]
-        return {**self.info._asdict(), "until": self.until, "oldest": oldest, "waiting_since": self.waiting_since}
+        more = {"until": self.until, "cost": self.cost, "oldest": oldest, "waiting_since": self.waiting_since}
+        return {**self.info._asdict(), **more}
 
 
 class LeftOut(NamedTuple):
@@ -184,6 +187,11 @@ def _keys(client: Client, limit: str, key: str | None, holders: int, page: int) 
 
 def _read(client: Client, gate: Gate) -> Key:
     name, per, by, key = gate.name.removeprefix(LIMIT).rsplit("\t", 3)
+    by, _, cost = by.partition(" cost=")
+    permits = [Permit(gate.name, *holder) for holder in gate.holders]
+    if cost and gate.held:  # it counts costs, so only the holders tell the number of jobs
+        gate = next(iter(client.read_gates([gate.name], holders=gate.held)), gate)
+        gate = gate._replace(held=len(gate.holders))
     planned, first = _planned(client, gate) if int(per) else (0, None)
     since = (_parked_since(client, first) if first else 0) or gate.waiting_since
     info = LimitInfo(
@@ -195,8 +203,7 @@ def _read(client: Client, gate: Gate) -> Key:
         gate.held - planned,
         gate.waiting + planned,
     )
-    permits = [Permit(gate.name, *holder) for holder in gate.holders]
-    return Key(info, permits, "end" if per == _UNTIL_END else None, since or None)
+    return Key(info, permits, "end" if per == _UNTIL_END else None, since or None, cost or None)
 
 
 def _planned(client: Client, gate: Gate) -> tuple[int, Holder | None]:

@@ -166,10 +166,19 @@ class RetryAfter(BaseException):
         job: The arguments of the next attempt. None: the same as now.
         charged: Whether this attempt counts as a failed one. It never does while the worker is stopping.
         limited: Whether `max_retries` applies.
+        hold_limit: Whether other jobs of its key wait too.
     """
 
+    hold_limit = False
+
     def __init__(
-        self, delay: float | timedelta, job: _Args | None = None, *, charged: bool = True, limited: bool = True
+        self,
+        delay: float | timedelta,
+        job: _Args | None = None,
+        *,
+        charged: bool = True,
+        limited: bool = True,
+        hold_limit: bool = False,
     ) -> None:
         """Create it.
 
@@ -180,6 +189,8 @@ class RetryAfter(BaseException):
             charged: With False the attempt is not counted, so the job may ask again as often as it likes.
             limited: With False, `retry_count` grows, but `max_retries` does not apply: the handler decides when to
                 give up.
+            hold_limit: With True, no job starts during the delay that has this job's key of one of the task's rates.
+                Use it after a refusal such as HTTP 429. Other workers start such jobs for at most half a second more.
         """
         super().__init__(delay)
         if job is not None and not hasattr(job, "positional"):
@@ -190,6 +201,7 @@ class RetryAfter(BaseException):
         self.job = job
         self.charged = charged
         self.limited = limited
+        self.hold_limit = hold_limit
 
     def __str__(self) -> str:
         """Return what happens to the job."""

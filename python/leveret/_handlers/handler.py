@@ -87,6 +87,7 @@ class NextAttempt(NamedTuple):
     """False after a failure, which counts also while the worker stops."""
     arguments: _NextArguments | None = None
     wait: Wait | None = None
+    holds_rates: bool = False
 
 
 class Verdict(NamedTuple):
@@ -272,7 +273,8 @@ class Handler:
             writer = _core.LineWriter(spec_of(given.sender).compiled().native)
             line = msgspec.json.decode(writer.line(given.positional, given.keywords), type=_Arguments)
             arguments = _NextArguments(*(bytes(each).decode() for each in (line.args, line.kwargs, line.value_types)))
-        again = NextAttempt(asked.charged, bool(asked.limited) or not asked.charged, arguments=arguments)
+        limited = bool(asked.limited) or not asked.charged
+        again = NextAttempt(asked.charged, limited, arguments=arguments, holds_rates=bool(asked.hold_limit))
         return Verdict(RETRY_AFTER, cut(because(asked), LONGEST_TEXT), delay, None if again == NextAttempt() else again)
 
 
@@ -369,9 +371,7 @@ def _not_counted(verdict: Verdict, retry_count: int) -> Verdict:
         return verdict
     if outcome == FAILED:
         delay = delay_of(_WORKERS_BACKOFF, retry_count + 1)
-    return Verdict(
-        RETRY_AFTER, text, delay, NextAttempt(charged=False, arguments=following.arguments if following else None)
-    )
+    return Verdict(RETRY_AFTER, text, delay, (following or NextAttempt())._replace(charged=False, asked=True))
 
 
 def delay_of(policy: Policy, failures: int) -> int:

@@ -22,7 +22,7 @@ class Limit(NamedTuple):
     """What `at_most` returns: a value for the setting `limit` of a task."""
 
     most: int
-    """How many jobs."""
+    """How many jobs, or how much they may cost together."""
     per: float | None = None
     """The span in seconds in which so many may start. With None, so many may run at the same time."""
     key: str | None = None
@@ -33,6 +33,8 @@ class Limit(NamedTuple):
     """Tasks that give the same name share the limit."""
     until: Literal["end"] | None = None
     """With `"end"`, a job keeps its permit through waits and retries."""
+    cost: str | None = None
+    """The parameter whose number is counted instead of jobs."""
 
     def __repr__(self) -> str:
         """Return the call that makes it."""
@@ -49,12 +51,14 @@ def at_most(  # noqa: PLR0913 - each is named at the call
     header: str | None = None,
     name: str | None = None,
     until: Literal["end"] | None = None,
+    cost: str | None = None,
 ) -> Limit:
     """Return a limit for `@app.task(limit=…)`. It holds over all workers, and a job that waits for it has no thread.
 
     `17`, `17.0` and `"17"` are one key, whether given by position, by name or as the default. The order of a dict does
     not count, nor the spelling of a parameter that is annotated `UUID` or `Decimal`. The order of a list or a set
-    counts. Tasks that share a limit must give the same `n`, and either all or none of them a key.
+    counts. Tasks that share a limit must give the same `n`, and either all or none of them a key. A limit with
+    a `cost` is another one than the same without it.
 
     A parked job expires only when its turn comes. A rate does not count jobs that expire, are cancelled, or go on after
     a wait. `--burst` waits for rates with a `per` of up to 5 minutes, and leaves the jobs of longer ones parked.
@@ -79,12 +83,16 @@ def at_most(  # noqa: PLR0913 - each is named at the call
         name: Tasks that give the same name, `per` and `until` share one limit. By default it is the task's name.
         until: With `"end"`, a job keeps its permit while it waits for children, a value, a time or a retry. So `n`
             limits the jobs that have begun and not finished.
+        cost: The name of a parameter with a number, such as tokens. `n` then limits the sum of these numbers, each
+            rounded up. A job is dead without running if its cost is missing, negative or more than `n`. One that costs
+            0 does not wait for its turn.
 
     Raises:
         TypeError, ValueError: If a value is invalid, or both `key` and `header` are given, or `per` and `until`.
     """
     try:
         limit = Limit(_number(n), _span(per), _word(key, "key"), _word(header, "header"), _word(name, "name"))
+        limit = limit._replace(cost=_word(cost, "cost"))
     except (TypeError, ValueError) as error:
         raise type(error)(f"cannot make a limit: {error}") from None
     if key is not None and header is not None:
@@ -134,8 +142,8 @@ def checked_limits(value: Any, name: str) -> tuple[Limit, ...]:
     for each in found:
         if not isinstance(each, Limit):
             raise TypeError(f"{name} must be at_most(2) or at_most(100, per=60), or a list of them, not {each!r}")
-        by = each.key or each.header
-        same = (each.name, each.per, each.until, by if each.name is None else by is None)
+        by = (each.key or each.header, each.cost)
+        same = (each.name, each.per, each.until, by if each.name is None else tuple(map(bool, by)))
         if same in seen:
             raise ValueError(f"it has the limit {each!r} twice; leave out one, or give them different names")
         seen.add(same)
@@ -147,10 +155,19 @@ def described_limits(limits: tuple[Limit, ...], function: Callable[..., Any]) ->
     described: list[dict[str, Any]] = []
     for limit in limits:
         per_ms = None if limit.per is None else milliseconds(limit.per, "per")
-        given = {"most": limit.most, "per_ms": per_ms, "key": limit.key, "header": limit.header, "name": limit.name}
+        given: dict[str, Any] = {
+            "most": limit.most,
+            "per_ms": per_ms,
+            "key": limit.key,
+            "header": limit.header,
+            "name": limit.name,
+        }
         given["until"] = limit.until
         if limit.key is not None:
             given.update(_parameter(function, limit.key))
+        if limit.cost is not None:
+            cost = {"name": limit.cost, **_parameter(function, limit.cost), "type": None}
+            given["cost"] = {name: value for name, value in cost.items() if value is not None}
         described.append({name: value for name, value in given.items() if value is not None})
     return {"limits": described} if described else {}
 

@@ -263,9 +263,10 @@ def _check_limits(policy: Policy, settings: Settings, function: Any, name: str, 
                 "an ordered task cannot have a limit, because its jobs would overtake each other; leave out limit=, or "
                 f"use at_most(1, key=...) instead of ordered=True if their order does not matter{other}"
             )
-        if limit.key is not None:
+        for setting, parameter in (("key", limit.key), ("cost", limit.cost)):
             try:
-                declared_key(limit.key, function, name)
+                if parameter is not None:
+                    declared_key(parameter, function, name, setting)
             except ValueError as error:
                 raise ValueError(f"{limit!r}: {error}{other}") from None
 

@@ -60,10 +60,10 @@ def shared_limits(steps: Steps, spec: Any) -> list[SharedLimit]:
     ]
 
 
-def _gates(limit: Limit, spec: Any) -> tuple[str, str | None]:
+def _gates(limit: Limit, spec: Any) -> tuple[str | None, ...]:
     """Return what tells limits apart, as `task_limit::gates` does."""
     by = limit.key or limit.header
-    return limit.name or spec.name, "*" if by and limit.name else by
+    return limit.name or spec.name, *("*" if each and limit.name else each for each in (by, limit.cost))
 
 
 def _key(limit: Limit, spec: Any, job: Any, headers: Any) -> str:

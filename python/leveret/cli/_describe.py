@@ -58,4 +58,5 @@ def _shown(signature: dict[str, Any] | None) -> str:
 
 def _limit(given: dict[str, Any]) -> str:
     per = given["per_ms"] / 1000 if "per_ms" in given else None
-    return repr(Limit(given["most"], per, given.get("key"), given.get("header"), given.get("name")))
+    cost = given.get("cost", {}).get("name")
+    return repr(Limit(given["most"], per, given.get("key"), given.get("header"), given.get("name"), cost=cost))

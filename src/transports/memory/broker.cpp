@@ -389,12 +389,25 @@ std::uint64_t purge(broker& b, queue& q, unix_ms now) {
     b.claimed.release_key_of(each.second->msg);
     forget(b, *each.second);
   };
+  // Parked messages first, as in the SQL stores. A cheaper job behind one of them may fit into its limit now.
+  std::vector<std::string> limits;
+  for (auto each = q.delayed.upper_bound(now); each != q.delayed.end();) {
+    if (each->second->parked == 0) {
+      ++each;
+      continue;
+    }
+    const parked_job& p = b.gated.parked.at(each->second->parked);
+    if (!p.ticket.empty()) limits.push_back(p.until.gate);
+    leave(*each);
+    each = q.delayed.erase(each);
+  }
+  touched_queues touched;
+  return_permits(b, std::exchange(freed, {}), now, touched, limits);
   for (const auto& each : q.ready) leave(each);
   for (const auto& each : q.delayed) leave(each);
   q.ready.clear();
   q.delayed.clear();
   q.ready_jobs = q.ready_uncounted = 0;
-  touched_queues touched;
   return_permits(b, freed, now, touched);
   hand_out(b, touched, now);
   return removed;

@@ -108,17 +108,19 @@ class gate_change {
   }
 
   void give_back(const returned_permit& back) {
-    gate* const g = find_gate(all_, back.gate);
+    gate* const g = back.hold.count() > 0 ? &all_.by_name[back.gate] : find_gate(all_, back.gate);
     if (g == nullptr || !g->job.empty()) return;
     if (back.most == kNoLimit && g->most != kNoLimit) {
       for (const auto& [ticket, permit] : g->held) end_wait(back.gate, permit.holder);
     }
     if (back.most != 0) g->most = back.most;
+    if (back.hold.count() > 0) g->add_rest(now_ + back.hold.count(), g->most);
     limits_.insert(back.gate);
     const auto held = g->held.find(back.ticket);
     if (held == g->held.end()) return;
     const unix_ms until = back.rest.count() > 0 ? now_ + back.rest.count() : held->second.rests_until;
-    if (until > now_) g->resting.insert(until);
+    if (until > now_) g->add_rest(until, held->second.cost);
+    g->held_cost -= held->second.cost;
     end_wait(back.gate, held->second.holder);
     g->held.erase(held);
   }
@@ -225,22 +227,37 @@ class gate_change {
   }
 
   void hand_out_permits(const std::string& name, gate& g) {
-    const auto permits = [&g] { return g.held.size() + g.resting.size(); };
     auto rest = g.resting.begin();
-    for (std::size_t count = permits(); count > g.most && g.held.size() < g.most && !g.waiting.empty(); --count) {
-      rest = *rest <= now_ ? g.resting.erase(rest) : std::next(rest);
-    }
-    while (!g.waiting.empty() && g.held.size() < g.most) {
-      unix_ms rests_until = 0;
-      if (rest != g.resting.end() && (*rest <= now_ || permits() >= g.most)) {
-        rests_until = *rest;
-        rest = g.resting.erase(rest);
+    std::int64_t ignored = 0;
+    const auto surplus = [&] { return g.held_cost + g.resting_cost - ignored - g.most; };
+    const auto take = [&](std::int64_t permits) {
+      g.resting_cost -= permits;
+      rest->second -= permits;
+      if (rest->second == 0) rest = g.resting.erase(rest);
+    };
+    while (!g.waiting.empty() && g.held_cost < g.most && rest != g.resting.end() && rest->second <= surplus()) {
+      if (rest->first <= now_) {
+        take(rest->second);
+      } else {
+        ignored += (rest++)->second;
       }
+    }
+    while (!g.waiting.empty()) {
       const std::uint64_t number = *(g.ahead.empty() ? g.waiting : g.ahead).begin();
-      g.end_wait(number);
       const parked_job& p = all_.parked.at(number);
+      const std::int64_t cost = std::min(p.until.cost(), g.most);
+      if (g.held_cost >= g.most || g.held_cost + cost > g.most) break;
+      g.held_cost += cost;
+      unix_ms rests_until = 0;
+      while (rest != g.resting.end() && (surplus() > 0 || (rests_until == 0 && rest->first <= now_))) {
+        rests_until = rest->first;
+        take(rests_until <= now_ ? rest->second : std::min(rest->second, surplus()));
+      }
+      g.end_wait(number);
       const unix_ms due = std::max(rests_until, now_);
-      g.held[p.ticket] = {{p.ticket, p.job, p.in->name, due}, rests_until};
+      held_permit& permit = g.held.try_emplace(p.ticket, held_permit{{}, 0, 0}).first->second;
+      g.held_cost -= permit.cost;
+      permit = {{p.ticket, p.job, p.in->name, due}, rests_until, cost};
       leaving_[number] = due;
     }
     if (!g.held.empty() || !g.waiting.empty()) {
@@ -248,7 +265,7 @@ class gate_change {
     } else if (g.resting.empty()) {
       remove_gate(all_, name);
     } else {
-      set_expiry(all_, name, g, *g.resting.rbegin());
+      set_expiry(all_, name, g, g.resting.rbegin()->first);
     }
   }
 
@@ -270,8 +287,16 @@ std::uint64_t count_before(const gate& g, std::uint64_t number) {
 }
 
 gate_info info_of(const gates& all, const std::string& name, const gate& g, std::size_t holders) {
-  gate_info info{name,     g.job,  g.owner,       g.entries.size(), g.failed,
-                 g.sealed, g.most, g.held.size(), g.waiting.size(), {}};
+  gate_info info{name,
+                 g.job,
+                 g.owner,
+                 g.entries.size(),
+                 g.failed,
+                 g.sealed,
+                 g.most,
+                 static_cast<std::uint64_t>(g.held_cost),
+                 g.waiting.size(),
+                 {}};
   if (!g.waiting.empty()) info.waiting_since = time_of(all.parked.at(*g.waiting.begin()).place->second->msg.id);
   if (holders == 0) return info;
   for (const auto& [ticket, permit] : g.held) info.holders.push_back(permit.holder);

@@ -24,6 +24,7 @@ class touched_queues;
 struct held_permit {
   permit_holder holder;
   unix_ms rests_until = 0;
+  std::int64_t cost = 1;
 };
 
 struct gate {
@@ -34,11 +35,17 @@ struct gate {
   std::uint64_t failed = 0;
   bool sealed = false;
   std::uint32_t most = 0;
-  std::map<std::string, held_permit> held;  // by ticket
-  std::multiset<unix_ms> resting;
+  std::map<std::string, held_permit> held;       // by ticket
+  std::multimap<unix_ms, std::int64_t> resting;  // how many permits rest until each time
+  std::int64_t held_cost = 0;                    // the sums of these two
+  std::int64_t resting_cost = 0;
   std::set<std::uint64_t> waiting;  // for a permit, by their numbers in `gates::parked`
   std::set<std::uint64_t> ahead;    // some of these
 
+  void add_rest(unix_ms until, std::int64_t cost) {
+    resting.emplace(until, cost);
+    resting_cost += cost;
+  }
   void end_wait(std::uint64_t number) {
     waiting.erase(number);
     ahead.erase(number);

@@ -1,6 +1,7 @@
 #include "transports/postgresql/gates.hpp"
 
 #include <chrono>
+#include <leveret/error.hpp>
 #include <optional>
 #include <string>
 #include <utility>
@@ -59,6 +60,7 @@ array opening_row(const std::optional<group_opening>& opening) {
 
 gate_answer store_changes(requests& server, session& db, const gate_changes& changes) {
   declare_queues(changes, db);
+  if (const std::string why = cannot_count_costs(&changes, db, server.at()); !why.empty()) throw unsupported(why);
   const unix_ms now = server.events().wall();
   gate_rows others;
   others.add(changes, now);

@@ -15,6 +15,8 @@ void hand_over(requests& server, handed_jobs jobs, transport::reply<std::vector<
     for (const settlement& s : jobs.settlements) {
       for (const message& m : s.publish) db.declare(m.queue);
       declare_queues(s, db);
+      if (const std::string why = cannot_count_costs(s.gates.get(), db, server.at()); !why.empty())
+        throw unsupported(why);
       all.add(0, s, 0, now, server.lim());
     }
     all.add_notices(now);

@@ -1,5 +1,7 @@
 #include "transports/postgresql/client/gate_rows.hpp"
 
+#include <algorithm>
+
 #include "codec/child_ends.hpp"
 #include "transports/postgresql/client/message_rows.hpp"
 
@@ -18,6 +20,16 @@ void declare_queues(const gate_changes& changes, session& db) {
   for (const parked_message& each : changes.parked) db.declare(each.msg.queue);
 }
 
+std::string cannot_count_costs(const gate_changes* changes, session& db, const address& at) {
+  const auto has_cost = [](const parked_message& p) { return !p.ticket.empty() && p.until.cost() != 1; };
+  if (changes == nullptr || std::none_of(changes->parked.begin(), changes->parked.end(), has_cost) ||
+      db.counts_costs()) {
+    return {};
+  }
+  return "cannot apply a limit with a cost on " + at.shown +
+         ": an earlier release has set up the schema; run leveret setup as the schema's owner";
+}
+
 void gate_rows::add(const gate_changes& changes, unix_ms now) {
   is_used_ = true;
   for (const kept_gate& each : changes.kept) add_kept_gate(kept_, each);
@@ -26,7 +38,7 @@ void gate_rows::add(const gate_changes& changes, unix_ms now) {
   for (const std::string& gate : changes.finished) finished_.add(gate);
   for (const returned_permit& back : changes.returned) {
     returned_.add_row(back.gate, back.ticket, std::int64_t{back.most}, std::int64_t{back.rest.count()}, std::int64_t{0},
-                      std::int64_t{0});
+                      std::int64_t{back.hold.count()});
   }
   for (const parked_message& p : changes.parked) {
     parkings_.add_row(p.job, p.since, p.until.gate, as_bigint(p.stored_entries()), p.until.from, p.until.to, p.ticket,

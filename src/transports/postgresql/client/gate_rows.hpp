@@ -15,6 +15,9 @@ void add_entry(array& to, std::int64_t ref, const gate_entry& entry);
 /// Declares the queues of the messages that are parked or staged.
 void declare_queues(const gate_changes& changes, session& db);
 
+/// Why the schema cannot park these messages. Empty if it can, perhaps after an upgrade. `changes` may be null.
+[[nodiscard]] std::string cannot_count_costs(const gate_changes* changes, session& db, const address& at);
+
 /// Collects changes for one transaction, apart from `staged` and `opening`. The `ref` of an entry is its index.
 class gate_rows {
  public:

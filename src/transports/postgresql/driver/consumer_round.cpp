@@ -27,7 +27,7 @@ std::string check_queues(const settlement& s, session& db, const address& at) {
     if (!db.has_queue(m.queue)) return no_queue("settle: cannot publish to \"" + m.queue + "\"", at).text;
   }
   declare_queues(s, db);
-  return {};
+  return cannot_count_costs(s.gates.get(), db, at);
 }
 
 /// The arguments of v1_round that say what is settled.

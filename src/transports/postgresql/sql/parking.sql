@@ -48,55 +48,72 @@ DECLARE
   -- If a limit is lifted, the others follow when these return their permits.
   room bigint := 20000;
   rests bigint;
-  first_rest tid;
-  later tid[];  -- the rests behind those that are too many
-  taken int := 0;
+  r record;
+  -- The resting permits that are too many, and the last of their rows.
+  ignored bigint := 0;
+  passed_until bigint := g.first_rest;
+  passed_n bigint := 0;
+  wanted bigint;
+  taken bigint;
   m record;
   first_ahead bigint := g.first_waiting;  -- null when none is left
 BEGIN
   leaving := '{}';
   IF g.waiting > 0 AND g.held < g.most AND g.held + g.resting > g.most THEN
-    DELETE FROM rest WHERE ctid = ANY (ARRAY(
-      SELECT ctid FROM rest WHERE gate = g.name AND until BETWEEN g.first_rest AND now
-      ORDER BY until LIMIT g.held + g.resting - g.most));
-    GET DIAGNOSTICS rests = ROW_COUNT;
-    g.resting := g.resting - rests;
-    later := ARRAY(SELECT ctid FROM rest WHERE gate = g.name AND until >= g.first_rest
-                   ORDER BY until OFFSET g.held + g.resting - g.most LIMIT least(g.waiting, room));
+    FOR r IN SELECT ctid, until, n, cost FROM rest WHERE gate = g.name AND until >= g.first_rest ORDER BY until, n LOOP
+      EXIT WHEN r.cost > g.held + g.resting - ignored - g.most;
+      passed_until := r.until;
+      passed_n := r.n;
+      IF r.until <= now THEN
+        DELETE FROM rest WHERE ctid = r.ctid;
+        g.resting := g.resting - r.cost;
+      ELSE
+        ignored := ignored + r.cost;
+      END IF;
+    END LOOP;
   END IF;
   WHILE g.waiting > 0 AND g.held < g.most AND room > 0 LOOP
     IF first_ahead IS NOT NULL THEN
       -- Only the index of these messages has this order, so the planner cannot choose that of all waiting ones.
-      SELECT ctid, msg, job, queue, ticket INTO m FROM delayed
+      SELECT ctid, msg, job, queue, ticket, from_key INTO m FROM delayed
       WHERE gate = g.name AND ticket <> '' AND entries > 0 AND (entries, msg) >= (1, first_ahead)
       ORDER BY gate, entries, msg LIMIT 1 FOR UPDATE;
       first_ahead := m.msg + 1;
     END IF;
     IF first_ahead IS NULL THEN
-      SELECT ctid, msg, job, queue, ticket INTO STRICT m FROM delayed
+      SELECT ctid, msg, job, queue, ticket, from_key INTO STRICT m FROM delayed
       WHERE gate = g.name AND ticket <> '' AND msg >= g.first_waiting AND entries + 0 = 0
       ORDER BY gate, msg LIMIT 1 FOR UPDATE;
+    END IF;
+    wanted := least(coalesce(nullif(encode(m.from_key, 'escape'), '')::bigint, 1), g.most);
+    EXIT WHEN g.held + wanted > g.most;
+    IF first_ahead IS NULL THEN
       g.first_waiting := m.msg + 1;
     END IF;
     rests := 0;
-    IF taken < cardinality(later) THEN
-      taken := taken + 1;
-      DELETE FROM rest WHERE ctid = later[taken] RETURNING until INTO rests;
-      g.resting := g.resting - 1;
-    ELSIF g.resting > 0 THEN
-      SELECT ctid, until INTO STRICT first_rest, rests FROM rest
-      WHERE gate = g.name AND until >= g.first_rest ORDER BY until LIMIT 1;
-      g.first_rest := rests;
-      IF rests <= now OR g.held + g.resting >= g.most THEN
-        DELETE FROM rest WHERE ctid = first_rest;
-        g.resting := g.resting - 1;
-      ELSE
-        rests := 0;
+    LOOP
+      taken := g.held + wanted + g.resting - ignored - g.most;
+      EXIT WHEN g.resting <= ignored OR taken <= 0 AND rests > 0;
+      SELECT ctid, until, cost INTO STRICT r FROM rest
+      WHERE gate = g.name AND (until, n) > (passed_until, passed_n) ORDER BY until, n LIMIT 1;
+      IF r.until > passed_until THEN
+        passed_until := r.until;
+        passed_n := 0;
       END IF;
-    END IF;
-    INSERT INTO permit (since, rests_until, gate, ticket, job, queue)
-    VALUES (greatest(rests, now), rests, g.name, m.ticket, m.job, m.queue) ON CONFLICT DO NOTHING;
-    g.held := g.held + FOUND::int;
+      g.first_rest := CASE WHEN ignored = 0 THEN r.until ELSE g.first_rest END;
+      EXIT WHEN taken <= 0 AND r.until > now;
+      rests := r.until;
+      IF rests <= now OR r.cost <= taken THEN
+        DELETE FROM rest WHERE ctid = r.ctid;
+        taken := r.cost;
+      ELSE
+        UPDATE rest SET cost = cost - taken WHERE ctid = r.ctid;
+      END IF;
+      g.resting := g.resting - taken;
+    END LOOP;
+    INSERT INTO permit (since, rests_until, gate, ticket, job, queue, cost)
+    VALUES (greatest(rests, now), rests, g.name, m.ticket, m.job, m.queue, wanted) ON CONFLICT DO NOTHING;
+    g.held := g.held + FOUND::int * wanted;
     g.waiting := g.waiting - 1;
     room := room - 1;
     IF rests <= now THEN
@@ -109,6 +126,19 @@ BEGIN
   END LOOP;
 END $$;
 
+CREATE OR REPLACE FUNCTION with_rest(g gate, rests bigint, permits bigint) RETURNS gate LANGUAGE plpgsql AS $$
+BEGIN
+  INSERT INTO rest (until, gate, cost) VALUES (rests, g.name, permits);
+  g.first_rest := CASE WHEN g.resting = 0 THEN rests ELSE least(g.first_rest, rests) END;
+  g.resting := g.resting + permits;
+  RETURN g;
+END $$;
+
+-- The functions of an earlier release would give each message one permit, whatever it costs. They lack this one.
+CREATE OR REPLACE FUNCTION v1_counts_costs() RETURNS boolean LANGUAGE sql AS $$
+  SELECT true
+$$;
+
 -- Writes each gate's row once: behind an old snapshot, each version of the row slows down all later transactions.
 CREATE OR REPLACE FUNCTION change_limits(changes v1_limit_change[]) RETURNS tid[] LANGUAGE plpgsql AS $$
 DECLARE
@@ -119,17 +149,18 @@ DECLARE
   place tid;
   rests bigint;
   holder bytea;
+  permits bigint;
   step record;
   leaving tid[] := '{}';
 BEGIN
   FOR at_gate IN
-    SELECT gate AS name, max(waiting) > 0 AS parks,
+    SELECT gate AS name, max(msg) > 0 AS is_needed,
            array_agg((gate, ticket, most, rest_ms, waiting, msg)::v1_limit_change ORDER BY ordinality) AS changes
     FROM unnest(changes) WITH ORDINALITY GROUP BY gate
   LOOP
     SELECT ctid, x INTO step FROM gate x WHERE name = at_gate.name;
     IF NOT FOUND THEN
-      CONTINUE WHEN NOT at_gate.parks;
+      CONTINUE WHEN NOT at_gate.is_needed;
       INSERT INTO gate AS x (name) VALUES (at_gate.name) RETURNING ctid, x INTO step;
     END IF;
     place := step.ctid;
@@ -149,19 +180,20 @@ BEGIN
       END IF;
       g.waiting := g.waiting + c.waiting;
       CONTINUE WHEN c.ticket IS NULL;
+      IF c.msg > 0 THEN
+        g := with_rest(g, now + c.msg, g.most);
+      END IF;
       DELETE FROM permit WHERE gate = g.name AND ticket = c.ticket
-      RETURNING job, rests_until INTO holder, rests;
+      RETURNING job, rests_until, cost INTO holder, rests, permits;
       CONTINUE WHEN NOT FOUND;
-      g.held := g.held - 1;
+      g.held := g.held - permits;
       IF rests > now THEN  -- its message waits for that time
         leaving := leaving || ARRAY(
           SELECT ctid FROM delayed WHERE job = holder AND due + 0 = rests AND gate || '' = g.name FOR UPDATE);
       END IF;
       rests := CASE WHEN c.rest_ms > 0 THEN now + c.rest_ms ELSE rests END;
       IF rests > now THEN
-        INSERT INTO rest VALUES (rests, g.name);
-        g.first_rest := CASE WHEN g.resting = 0 THEN rests ELSE least(g.first_rest, rests) END;
-        g.resting := g.resting + 1;
+        g := with_rest(g, rests, permits);
       END IF;
     END LOOP;
     SELECT * INTO step FROM hand_out_permits(g);

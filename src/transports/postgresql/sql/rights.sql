@@ -23,7 +23,7 @@ BEGIN
   IF part = 'worker' THEN
     functions := functions || '{v1_join, v1_consume, v1_leave, v1_look, v1_round, v1_cancelled, v1_clean, v1_lead,
                                 v1_stop_leading, v1_report, v1_last_number, v1_purge, v1_revise_dead, v1_erase,
-                                v1_news, v1_pass_on, v1_keep_report, v1_stay_alive, v1_hand_over}';
+                                v1_news, v1_pass_on, v1_keep_report, v1_stay_alive, v1_hand_over, v1_counts_costs}';
   END IF;
   EXECUTE format('GRANT USAGE ON SCHEMA %I TO %I', current_schema(), role);
   EXECUTE format('GRANT SELECT ON jobs, dead_jobs, queues, workers TO %I', role);
@@ -45,7 +45,7 @@ BEGIN
                  ('v1_erase', 'v1_purge'), ('v1_damage', 'v1_hello'), ('v1_news', 'v1_look'),
                  ('v1_pass_on', 'v1_look'), ('v1_keep_report', 'v1_look'), ('v1_stay_alive', 'v1_look'),
                  ('v1_dead_that_fit', 'v1_dead'), ('v1_hand_over', 'v1_look'), ('v1_gates_with_oldest', 'v1_gates'),
-                 ('v1_tell_in_transaction', 'v1_change_gates')) like_it (added, earlier),
+                 ('v1_tell_in_transaction', 'v1_change_gates'), ('v1_counts_costs', 'v1_look')) like_it (added, earlier),
          pg_proc new, pg_proc old, aclexplode(old.proacl) acl
     WHERE new.oid = ANY (own) AND new.proname = added AND old.oid = ANY (own) AND old.proname = earlier
       AND acl.grantee <> 0

@@ -59,7 +59,7 @@ BEGIN
   CREATE INDEX ON ready (msg) WHERE msg <> seq;
   -- The columns behind `parked` are set only if that is true. `ticket` is empty while the message waits for its
   -- condition, names it while it waits for a permit, and is null when it has one. With a name, `entries` is 1 if the
-  -- message is ahead.
+  -- message is ahead, and `from_key` has its cost.
   CREATE TABLE delayed (
     due bigint, msg bigint, jobs bigint NOT NULL, bytes bigint NOT NULL,
     xid xid8 NOT NULL DEFAULT pg_current_xact_id(), queue text COLLATE "C" NOT NULL,
@@ -157,7 +157,7 @@ BEGIN
   CREATE TYPE v1_kept_gate AS (gate bytea, job bytea, owner bytea, keep_ms bigint);
   CREATE TYPE v1_entry AS (ref bigint, gate bytea, key bytea, value bytea, failed boolean);
   -- Gives back the permit of `ticket`, unless that is null. `waiting` is 1 if the message `msg` begins to wait, and -1 if
-  -- a message leaves without a permit.
+  -- a message leaves without a permit. With a ticket, `msg` is the `hold` in milliseconds.
   CREATE TYPE v1_limit_change AS (gate bytea, ticket bytea, most bigint, rest_ms bigint, waiting bigint, msg bigint);
   -- `left_ms` is the time until it is due, by the clock of the worker.
   CREATE TYPE v1_parking AS (
@@ -192,5 +192,10 @@ END new_tables;
 IF NOT EXISTS (SELECT FROM pg_index WHERE indrelid = 'delayed'::regclass
                AND strpos(replace(pg_get_indexdef(indexrelid), '"', ''), '(gate, entries, msg)') > 0) THEN
   CREATE INDEX ON delayed (gate, entries, msg) WHERE ticket <> '' AND entries > 0;
+END IF;
+-- The same for the number of permits that a row stands for.
+IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'rest'::regclass AND attname = 'cost') THEN
+  ALTER TABLE permit ADD COLUMN cost bigint NOT NULL DEFAULT 1;
+  ALTER TABLE rest ADD COLUMN cost bigint NOT NULL DEFAULT 1;
 END IF;
 -- )sql"

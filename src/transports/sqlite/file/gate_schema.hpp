@@ -4,7 +4,8 @@
 ///     gate          by name, by job and owner, and by `expires` (0: never). It counts its entries, permits and waiting
 ///                   messages. While its rows are removed in steps, its name is a space and its key
 ///     entry         n; by gate and key
-///     permit        n; held ones by gate and ticket; resting ones have no ticket, and are in order of `rests_until`
+///     permit        n; held ones by gate and ticket; resting ones have no ticket, and are in order of `rests_until`.
+///                   A row for several permits has their number at the end of `queue`, behind a tab
 ///     parked        msg, which is also the order of parking. A row counts only while `due` is ahead and `delayed` has
 ///                   the message. So delayed messages become due without a look at this table. With a ticket,
 ///                   `entries` is 1 if the message is ahead; older programs let it out in the order of parking
@@ -93,9 +94,14 @@ inline constexpr const char* kDropEntry = "DELETE FROM entry WHERE n = ?1";
 inline constexpr const char* kAddPermit =
     "INSERT INTO permit VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7) ON CONFLICT DO NOTHING";
 inline constexpr const char* kHeldPermit =
-    "SELECT n, rests_until, job FROM permit WHERE gate = ?1 AND ticket = ?2 AND ticket <> ''";
+    "SELECT n, rests_until, job, queue FROM permit WHERE gate = ?1 AND ticket = ?2 AND ticket <> ''";
 inline constexpr const char* kRestingPermits =
     "SELECT n, 0, rests_until FROM permit WHERE gate = ?1 AND ticket = '' ORDER BY rests_until";
+inline constexpr const char* kRestsAfter =
+    "SELECT n, rests_until, queue FROM permit WHERE gate = ?1 AND ticket = '' AND rests_until >= ?2 "
+    "AND (rests_until > ?2 OR n > ?3) ORDER BY rests_until, n";
+inline constexpr const char* kSetPermits = "UPDATE permit SET queue = ?2 WHERE n = ?1";
+inline constexpr const char* kHasHolder = "SELECT 1 FROM permit WHERE gate = ?1 AND ticket <> ''";
 inline constexpr const char* kLastRest =
     "SELECT rests_until FROM permit WHERE gate = ?1 AND ticket = '' ORDER BY rests_until DESC LIMIT 1";
 inline constexpr const char* kPermitHolders =

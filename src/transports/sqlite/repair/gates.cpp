@@ -21,8 +21,10 @@ namespace {
 constexpr std::string_view kGateCounts = "(entries, failed, held, resting, waiting)";
 constexpr std::string_view kCountedRows =
     "(SELECT count(*), coalesce(sum(e.failed), 0), "
-    "(SELECT count(*) FROM permit p WHERE p.gate = gate.gate AND p.ticket <> ''), "
-    "(SELECT count(*) FROM permit p WHERE p.gate = gate.gate AND p.ticket = ''), "
+    "(SELECT coalesce(sum(iif(instr(queue, char(9)), substr(queue, instr(queue, char(9)) + 1) + 0, 1)), 0) "
+    "FROM permit p WHERE p.gate = gate.gate AND p.ticket <> ''), "
+    "(SELECT coalesce(sum(iif(instr(queue, char(9)), substr(queue, 2) + 0, 1)), 0) "
+    "FROM permit p WHERE p.gate = gate.gate AND p.ticket = ''), "
     "(SELECT count(*) FROM parked p WHERE p.gate = CAST(gate.name AS BLOB) AND p.due = ?1 AND p.ticket <> '') "
     "FROM entry e WHERE e.gate = gate.gate)";
 

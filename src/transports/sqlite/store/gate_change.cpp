@@ -21,6 +21,75 @@ constexpr std::size_t kPurgeParkedRows = 1000;
 /// does not escape to the end of its queue, and does not wait forever if the purge is interrupted.
 constexpr unix_ms kKeptForPurge = 60'000;
 
+/// The column `queue` of a row for so many permits.
+std::string with_permits(std::string queue, std::int64_t permits) {
+  return permits == 1 ? std::move(queue) : queue + '\t' + std::to_string(permits);
+}
+
+std::int64_t permits_in_row(std::string_view queue) {
+  const std::size_t tab = queue.find('\t');
+  return tab == std::string_view::npos ? 1 : gate_condition{{}, 0, std::string(queue.substr(tab + 1))}.cost();
+}
+
+/// Permits that rest, or were taken from a rest.
+struct permit_row {
+  std::int64_t n = 0;
+  unix_ms rests_until = 0;
+  std::int64_t permits = 0;
+};
+
+/// The resting permits of a gate that waiting messages may take, in the order in which their rests end.
+class usable_rests {
+ public:
+  /// The statements are kRestsAfter, kSetPermits and kDropPermit.
+  usable_rests(gate_row& g, unix_ms now, statement& after, statement& set, statement& drop)
+      : g_(g), now_(now), after_(after), set_(set), drop_(drop) {
+    if (g.waiting <= 0 || g.held >= g.most || surplus() <= 0) return;
+    std::vector<std::int64_t> over;
+    for (rows r = after_.query(g.key, unix_ms{0}, std::int64_t{0}); r.next() && row_of(r).permits <= surplus();) {
+      passed_ = row_of(r);
+      if (passed_.rests_until <= now_) {
+        over.push_back(passed_.n);
+        g.resting -= passed_.permits;
+      } else {
+        ignored_ += passed_.permits;
+      }
+    }
+    for (const std::int64_t n : over) drop_.run(n);
+  }
+
+  /// Takes what the gate lacks, now that it counts another message as a holder. Returns when the last rest ends.
+  unix_ms take() {
+    unix_ms until = 0;
+    while (g_.resting > ignored_ && (surplus() > 0 || until == 0)) {
+      const permit_row rest = next();
+      if (rest.permits == 0) g_.resting = ignored_;  // a repair of the file has lost them
+      if (rest.permits == 0 || (surplus() <= 0 && rest.rests_until > now_)) break;
+      until = rest.rests_until;
+      const std::int64_t taken = until <= now_ ? rest.permits : std::min(rest.permits, surplus());
+      g_.resting = std::max(g_.resting - taken, ignored_);
+      taken == rest.permits ? drop_.run(rest.n) : set_.run(rest.n, with_permits({}, rest.permits - taken));
+    }
+    return until;
+  }
+
+ private:
+  static permit_row row_of(const rows& r) { return {r.integer(0), r.integer(1), permits_in_row(r.text(2))}; }
+  [[nodiscard]] std::int64_t surplus() const { return g_.held + g_.resting - ignored_ - g_.most; }
+  permit_row next() {
+    rows r = after_.query(g_.key, passed_.rests_until, passed_.n);
+    return r.next() ? row_of(r) : permit_row{};
+  }
+
+  gate_row& g_;
+  const unix_ms now_;
+  statement& after_;
+  statement& set_;
+  statement& drop_;
+  permit_row passed_;  // the last of those that are too many
+  std::int64_t ignored_ = 0;
+};
+
 }  // namespace
 
 /// Changes that belong together. The rows of their gates are read once, and written by `finish`.
@@ -97,7 +166,7 @@ class gate_store::gate_change {
   }
 
   void give_back(const returned_permit& back) {
-    gate_row* const g = find(back.gate);
+    gate_row* const g = back.hold.count() > 0 ? &find_or_create({back.gate, {}}) : find(back.gate);
     if (g == nullptr || !g->job.empty()) return;
     if (back.most == kNoLimit && g->most != kNoLimit) {
       for (rows r = prepared(sql::kPermitHolders).query(g->key, g->held); r.next();) {
@@ -105,14 +174,12 @@ class gate_store::gate_change {
       }
     }
     if (back.most != 0) g->most = back.most;
+    if (back.hold.count() > 0) add_rest(*g, now_ + back.hold.count(), g->most);
     limits_.insert(back.gate);
-    const std::optional<unix_ms> earlier_rest = drop_held(*g, back.ticket);
-    if (!earlier_rest) return;
-    const unix_ms until = back.rest.count() > 0 ? now_ + back.rest.count() : *earlier_rest;
-    if (until <= now_) return;
-    const std::string_view none;
-    prepared(sql::kAddPermit).run(s_.next_seq(), g->key, until, std::int64_t{0}, none, none, none);
-    ++g->resting;
+    const std::optional<permit_row> held = drop_held(*g, back.ticket);
+    if (!held) return;
+    const unix_ms until = back.rest.count() > 0 ? now_ + back.rest.count() : held->rests_until;
+    if (until > now_) add_rest(*g, until, held->permits);
   }
 
   void give_back(const std::vector<permits>& removed) {
@@ -289,47 +356,32 @@ class gate_store::gate_change {
     }
   }
 
-  /// Removes the permit of a ticket, and lets its message out if that waits for the permit's rest. Returns the end of
-  /// that rest.
-  std::optional<unix_ms> drop_held(gate_row& g, const std::string& ticket) {
-    std::int64_t n = 0;
-    unix_ms rests_until = 0;
+  /// Removes the permits of a ticket, and lets its message out if that waits for their rest.
+  std::optional<permit_row> drop_held(gate_row& g, const std::string& ticket) {
+    permit_row held;
     std::string job;
     {
       rows r = prepared(sql::kHeldPermit).query(g.key, ticket);
       if (!r.next()) return std::nullopt;
-      n = r.integer(0);
-      rests_until = r.integer(1);
+      held = {r.integer(0), r.integer(1), permits_in_row(r.text(3))};
       job = r.text(2);
     }
-    prepared(sql::kDropPermit).run(n);
-    --g.held;
-    if (rests_until > now_) end_wait(g, ticket, job);
-    return rests_until;
+    prepared(sql::kDropPermit).run(held.n);
+    g.held = std::max<std::int64_t>(g.held - held.permits, 0);
+    if (held.rests_until > now_) end_wait(g, ticket, job);
+    return held;
   }
 
-  /// The rows and times of the resting permits that waiting messages may take, the last to end first.
-  std::vector<std::pair<std::int64_t, unix_ms>> usable_rests(gate_row& g) {
-    std::vector<std::pair<std::int64_t, unix_ms>> usable;
-    std::vector<std::int64_t> over;
-    if (g.waiting <= 0 || g.resting <= 0 || g.held >= g.most) return usable;
-    std::int64_t surplus = g.held + g.resting - g.most;
-    for (rows r = prepared(sql::kRestingPermits).query(g.key);
-         static_cast<std::int64_t>(usable.size()) < g.waiting && r.next(); --surplus) {
-      if (surplus <= 0) {
-        usable.emplace_back(r.integer(0), r.integer(2));
-      } else if (r.integer(2) <= now_) {
-        over.push_back(r.integer(0));
-      }
-    }
-    for (const std::int64_t n : over) g.resting -= prepared(sql::kDropPermit).run(n);
-    if (usable.empty()) g.resting = 0;  // a repair of the file has lost them
-    std::reverse(usable.begin(), usable.end());
-    return usable;
+  void add_rest(gate_row& g, unix_ms until, std::int64_t permits) {
+    const std::string_view none;
+    prepared(sql::kAddPermit).run(s_.next_seq(), g.key, until, std::int64_t{0}, none, none, with_permits({}, permits));
+    g.resting += permits;
   }
 
   void hand_out_permits(gate_row& g) {
-    std::vector<std::pair<std::int64_t, unix_ms>> rests = usable_rests(g);
+    // An older program subtracts only one for each row that it removes.
+    if (g.held > 0 && !prepared(sql::kHasHolder).query(g.key).next()) g.held = 0;
+    usable_rests rests(g, now_, prepared(sql::kRestsAfter), prepared(sql::kSetPermits), prepared(sql::kDropPermit));
     while (g.waiting > 0 && g.held < g.most) {
       std::vector<parked_row> oldest = all_of(prepared(sql::kOldestAhead).query(blob_view{g.name}));
       if (oldest.empty()) oldest = all_of(prepared(sql::kOldestWaiting).query(blob_view{g.name}));
@@ -337,12 +389,11 @@ class gate_store::gate_change {
         g.waiting = 0;
       } else if (!oldest.front().is_delayed) {
         remove(oldest.front());
-      } else if (!rests.empty() && (rests.back().second <= now_ || g.held + g.resting >= g.most)) {
-        g.resting -= prepared(sql::kDropPermit).run(rests.back().first);
-        give_permit(g, std::move(oldest.front()), rests.back().second);
-        rests.pop_back();
       } else {
-        give_permit(g, std::move(oldest.front()), 0);
+        const std::int64_t cost = std::min<std::int64_t>(oldest.front().until.cost(), g.most);
+        if (g.held + cost > g.most) break;
+        g.held += cost;
+        give_permits(g, std::move(oldest.front()), cost, rests.take());
       }
     }
     g.expires = 0;
@@ -350,11 +401,12 @@ class gate_store::gate_change {
     if (rows r = prepared(sql::kLastRest).query(g.key); r.next()) g.expires = r.integer(0);
   }
 
-  void give_permit(gate_row& g, parked_row p, unix_ms rests_until) {
+  void give_permits(gate_row& g, parked_row p, std::int64_t cost, unix_ms rests_until) {
     const bool is_purged = purge_ != nullptr && p.queue == purge_->queue && p.msg <= purge_->delayed_up_to;
     const unix_ms due = std::max(rests_until, is_purged ? now_ + kKeptForPurge : now_);
-    const std::string queue = all_.queue_name(p.queue);
-    g.held += prepared(sql::kAddPermit).run(s_.next_seq(), g.key, rests_until, due, p.ticket, p.job, queue);
+    const std::string queue = with_permits(all_.queue_name(p.queue), cost);
+    if (prepared(sql::kAddPermit).run(s_.next_seq(), g.key, rests_until, due, p.ticket, p.job, queue) == 0)
+      g.held -= cost;
     if (due == now_) return let_out(std::move(p));
     --g.waiting;
     s_.drop_delayed(p.due, p.msg, p.queue);

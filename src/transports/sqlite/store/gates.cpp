@@ -128,7 +128,8 @@ std::vector<gate_info> gate_store::read(const gate_query& query) {
     }
     if (holders == 0 || g.held == 0) continue;
     for (rows r = prepared(sql::kPermitHolders).query(g.key, holders); r.next();) {
-      info.holders.push_back({std::string(r.text(0)), std::string(r.text(1)), std::string(r.text(2)), r.integer(3)});
+      const std::string queue(r.text(2).substr(0, r.text(2).find('\t')));
+      info.holders.push_back({std::string(r.text(0)), std::string(r.text(1)), queue, r.integer(3)});
     }
   }
   return all;

@@ -1,0 +1,13 @@
+// A task with a limit in tokens. It holds its limit if it gets 429 of them.
+#include <chrono>
+#include <leveret/worker.hpp>
+#include <string>
+
+LEVERET_TASKS(tasks) {
+  const auto ask = [](const std::string& /*tenant*/, int tokens) {
+    if (tokens == 429) leveret::hold_limit(std::chrono::hours(1));
+    return tokens;
+  };
+  tasks.add("ask", ask, leveret::arg("tenant"), leveret::arg("tokens"))
+      .limit(leveret::at_most(1000).per(std::chrono::hours(1)).key("tenant").cost("tokens"));
+}
