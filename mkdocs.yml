@@ -64,6 +64,7 @@ nav:
       - steps.md
       - changing-workflows.md
       - rate-limits.md
+      - batch-tasks.md
       - priorities.md
       - ordering.md
       - duplicates.md

@@ -512,6 +512,18 @@ std::unique_ptr<python_handler> make_handler(nb::handle described) {
 
 }  // namespace
 
+std::pair<const python_handler*, leveret_call*> running_call() {
+  if (g_running == nullptr) return {};
+  return {g_running->handler, g_running->frame};
+}
+
+leveret_outcome end_with(const python_handler& handler, leveret_call* frame, nb::handle value) {
+  if (!PyExceptionInstance_Check(value.ptr())) return succeed(handler, frame, value.ptr());
+  verdict v = judge(handler, value, frame->job->retry_count, frame->last_attempt(), {}, false);
+  frame->next = std::move(v.next);
+  return fail(frame, v.outcome, v.text, v.delay_ms);
+}
+
 void add_handlers(nb::handle handlers, core::registry& into) {
   // The tasks of plugins are already registered.
   if (const nb::object begin = nb::getattr(handlers, "begin_native", nb::none()); !begin.is_none()) {
@@ -542,6 +554,7 @@ void add_handlers(nb::handle handlers, core::registry& into) {
 void init_handlers(nb::module_& m) {
   static_cast<void>(python());
   init_contexts(m);
+  init_batch(m);
   pthread_atfork(nullptr, nullptr, [] { g_forked = g_running != nullptr; });
   nb::class_<job_probe>(m, "JobProbe", "Lets a running job see whether it should stop, and report its progress.")
       .def("stopping", &job_probe::stopping)

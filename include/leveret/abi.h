@@ -101,7 +101,7 @@ typedef struct leveret_task {
   int32_t max_retries;  /* -1: not set */
   int32_t per_thread;   /* 1: `make` is called once on each pool thread, at the thread's first job of this task */
   void* state;          /* shared handler: passed to `call` as `self`; per-thread: passed to `make` */
-  /* JSON: {"args":[{"name","type","required"}…],"returns":type} for people, and perhaps "limits" for the worker. */
+  /* JSON: {"args":[{"name","type","required"}…],"returns":type} for people, and perhaps "limits" and "batch". */
   leveret_string signature;
   /* Makes a thread's own handler; called by several threads at once. NULL on failure, after the host's `fail`. */
   void* (*make)(void* state, leveret_call* call);
@@ -214,6 +214,12 @@ typedef struct leveret_host {
   /* Before LEVERET_RETRY_AFTER, and after `next_attempt`: no job with the same keys of the task's rates starts before
    * the delay is over. */
   void (*hold_limit)(leveret_call* call);
+  /* As `add_task`, for a task whose signature has `batch`. Its `call` gets no arguments, and writes no result. */
+  const char* (*add_batch_task)(leveret_registry* registry, const leveret_task* task);
+  /* The jobs of such a call, until it returns. Each is read and written as the attempt of any task is. */
+  leveret_call* const* (*batch_jobs)(leveret_call* call, size_t* count);
+  /* Gives one of these jobs its outcome. A job that gets none has the outcome of the call. */
+  void (*end_job)(leveret_call* job, leveret_outcome outcome);
 } leveret_host;
 
 /* Whether a host has this function of leveret_host. */

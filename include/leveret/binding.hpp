@@ -75,6 +75,9 @@ class parameter_list {
     return text + "]";
   }
 
+  /// For a batch task: `describe_value` takes an unknown name for a field of the only argument.
+  void allow_fields() noexcept { has_fields_ = true; }
+
   /// For a limit whose key or cost (`what`) is the parameter `name`: `,"position":…,"default":…`. Throws
   /// std::invalid_argument.
   [[nodiscard]] std::string describe_value(const std::string& task, const char* what, const std::string& name,
@@ -82,6 +85,11 @@ class parameter_list {
     const std::string wrong = "task \"" + task + "\": the " + what + " \"" + name + "\" of its limit ";
     std::size_t i = 0;
     while (i < all_.size() && (all_[i].name == nullptr || name != all_[i].name)) ++i;
+    if (i == all_.size() && has_fields_) {
+      std::string text = ",\"position\":0,\"field\":";
+      append_quoted(text, name);
+      return text;
+    }
     if (i == all_.size()) {
       throw std::invalid_argument(wrong + "is not the name of an argument; name it with leveret::arg in tasks.add");
     }
@@ -206,6 +214,7 @@ class parameter_list {
 
   std::vector<parameter> all_;
   bool named_ = false;
+  bool has_fields_ = false;
 };
 
 inline std::string bytes_argument_name(int /*depth*/) { return "string or array of integer 0 to 255"; }

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <functional>
+#include <leveret/batch.hpp>
 #include <leveret/handler.hpp>
 #include <leveret/limit.hpp>
 #include <memory>
@@ -136,7 +137,8 @@ class task_options {
           "\" has a limit with a cost, and this worker is too old to count costs; upgrade Leveret");
     }
     if (task_->add == &leveret_host::add_task) task_->add = &leveret_host::add_limited_task;
-    if (!most.cost_.empty()) task_->add = &leveret_host::add_task_with_cost;
+    if (!most.cost_.empty() && task_->add != &leveret_host::add_batch_task)
+      task_->add = &leveret_host::add_task_with_cost;
     const std::string described = most.describe_json(task_->name, about.parameters, about.host);
     task_->limits += (task_->limits.empty() ? "" : ",") + described;
     return *this;
@@ -192,6 +194,34 @@ class task_set {
     added->abi.make = &per_thread::make;
     added->abi.call = &per_thread::call;
     added->abi.destroy_self = &per_thread::destroy;
+    return keep(std::move(added));
+  }
+
+  /// Adds a batch task: each job has one argument, and `handler` gets those of many jobs as a std::vector. It returns a
+  /// std::vector with a result or an `or_error` for each, or nothing. If it throws, each job has failed once, and one
+  /// that would be dead runs once more alone. `said` may name the argument. The key or the cost of a limit may also be
+  /// a field of the argument. Throws std::invalid_argument as `add`, or if the worker is too old for batch tasks.
+  template <class F, class... Said>
+  task_options add_batch(std::string name, const batch& calls, F&& handler, Said&&... said) {
+    if (!LEVERET_HOST_HAS(host_, add_batch_task)) {
+      throw std::invalid_argument("task \"" + name +
+                                  "\" is a batch task, and this worker is too old to run one; upgrade Leveret");
+    }
+    using type = std::decay_t<F>;
+    using state = detail::task_state<type>;
+    using signature = detail::signature_of<type>;
+    using takes = detail::parameters<typename detail::batch_argument<typename signature::takes>::type>;
+    auto added = std::make_unique<detail::pending_task>(std::move(name));
+    auto* made = new state(host_, detail::describe(added->name, takes(), said...), std::forward<F>(handler));
+    added->hold(made, *made, &state::destroy,
+                &detail::type_name<typename detail::batch_result<typename signature::result>::type>);
+    made->parameters.allow_fields();
+    added->signature.insert(added->signature.size() - 1, calls.describe_json(added->name, *made));
+    added->add = &leveret_host::add_batch_task;
+    added->abi.call = [](void* self, leveret_call* call) {
+      auto& task = *static_cast<state*>(self);
+      return detail::run_batch(task, call, task.callable);
+    };
     return keep(std::move(added));
   }
 

@@ -19,6 +19,7 @@ from leveret._base import process_one as _process_one  # noqa: F401 # pyright: i
 from leveret._jobs.job import Ended, Job, Jobs, JobState, JobUpdate, Progress
 from leveret._options.limits import Limit, at_most
 from leveret._options.options import Priority, UniqueUntil
+from leveret._tasks.batch_task import BatchDecorator, BatchTask, batch_task
 from leveret._tasks.current_job import CurrentJob, current_job
 from leveret._tasks.declare import NativeDecorator, TaskDecorator, native, task
 from leveret._tasks.middleware import EndedJob, Middleware, Outgoing
@@ -64,6 +65,8 @@ __version__: str
 __all__ = [
     "App",
     "Args",
+    "BatchDecorator",
+    "BatchTask",
     "BrokerUnavailable",
     "ChildInfo",
     "Children",
@@ -124,6 +127,7 @@ __all__ = [
     "WorkerInfo",
     "WorkflowInfo",
     "at_most",
+    "batch_task",
     "cron",
     "current_job",
     "every",

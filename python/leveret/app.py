@@ -12,6 +12,7 @@ from leveret._base.former_names import with_former_names
 from leveret._base.job_ids import split_id
 from leveret._jobs.connection import GRACE
 from leveret._jobs.job import Ended, Job
+from leveret._tasks.batch_task import batch_task_of_app
 from leveret._tasks.middleware import checked_middleware
 from leveret._tasks.publishing import SendingConnection
 from leveret._tasks.registry import Registry, checked_name, sender_of
@@ -206,6 +207,8 @@ class App:
         if function is None:
             return partial(self._registry.declare, self, Task, name, settings)
         return self._registry.declare(self, Task, name, settings, function)
+
+    batch_task = batch_task_of_app
 
     @overload
     def native(self, function: Callable[P, C], /) -> NativeTask[P, C]: ...

@@ -8,6 +8,7 @@ Children are sent in a span `start children`. That of `call` continues the trace
 
 from __future__ import annotations
 
+import json
 from contextlib import contextmanager
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any
@@ -242,13 +243,14 @@ class _Attempts(Middleware):
             sent = trace.set_span_in_context(trace.INVALID_SPAN, sent)
         attributes = _attributes("process", "process", job.queue, job.task)
         attributes |= {"messaging.message.id": job.id, "leveret.retry_count": job.retry_count}
-        span = self._tracer.start_span(
-            f"process {job.task}",
-            sent,
-            SpanKind.CONSUMER,
-            attributes,
-            [trace.Link(sender)] if sender.is_valid else (),
-        )
+        senders = [sender]
+        if (batch := job._batch) is not None:  # noqa: SLF001 # pyright: ignore[reportPrivateUsage] - not for users
+            senders = [
+                trace.get_current_span(_context_of(json.loads(each))).get_span_context() for each in batch.headers()
+            ]
+            attributes["messaging.batch.message_count"] = len(senders)
+        links = {(each.trace_id, each.span_id): trace.Link(each) for each in senders if each.is_valid}
+        span = self._tracer.start_span(f"process {job.task}", sent, SpanKind.CONSUMER, attributes, list(links.values()))
         token = context.attach(trace.set_span_in_context(span, sent))
         try:
             yield

@@ -14,6 +14,13 @@ std::string with_steps(std::string line) {
 
 bool has_steps(std::string_view line) { return !member_of(line, "has_steps").empty(); }
 
+std::string to_run_alone(std::string line) {
+  if (!runs_alone(line)) line.insert(line.rfind('}'), R"(,"runs_alone":true)");
+  return line;
+}
+
+bool runs_alone(std::string_view line) { return !member_of(line, "runs_alone").empty(); }
+
 std::string progressed(std::string_view line) {
   std::string out;
   for (json::member_scanner members(line); members.next();) {

@@ -12,4 +12,8 @@ namespace leveret::core {
 /// The line after a run that has kept a new step: `with_steps`, and without its failures so far.
 [[nodiscard]] std::string progressed(std::string_view line);
 
+/// The line of a job of a batch task that shares no call any more, because the next failure may be its last.
+[[nodiscard]] std::string to_run_alone(std::string line);
+[[nodiscard]] bool runs_alone(std::string_view line);
+
 }  // namespace leveret::core

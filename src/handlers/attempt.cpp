@@ -9,7 +9,7 @@
 #include "codec/id_since.hpp"
 #include "codec/progressed.hpp"
 #include "codec/record_lines.hpp"
-#include "handlers/running_attempt.hpp"
+#include "handlers/batch_call.hpp"
 #include "message/crashes.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
@@ -39,7 +39,7 @@ std::chrono::milliseconds limit_of(std::int64_t ms) noexcept {
 class deferred_attempt final : public pending_attempt {
  public:
   deferred_attempt(const running_attempt& now, loop::clock::time_point begin, task_key task,
-                   std::unique_ptr<outcome_sink> sink)
+                   std::shared_ptr<batch_call> batch, std::unique_ptr<outcome_sink> sink)
       : begin_(begin),
         key_(task),
         id_(now.who.id),
@@ -47,6 +47,7 @@ class deferred_attempt final : public pending_attempt {
         task_(now.task),
         queue_(now.queue),
         attempt_(now),
+        batch_(std::move(batch)),
         sink_(std::move(sink)) {
     attempt_.who.id = id_;
     attempt_.who.result_id = result_id_;
@@ -59,6 +60,7 @@ class deferred_attempt final : public pending_attempt {
     faults::hit(faults::point::after_effect);
     shared_times* const times = attempt_.settings.parked_times;
     if (times != nullptr) times->add(key_, attempt_.time.now() - begin_);
+    if (batch_) return batch_->end(*sink_, outcome, failure, delay_ms, next_);
     json_writer checked;
     const bool complete = result.empty() || checked.raw(result);
     attempt_.end(*sink_, outcome, result, complete, failure, delay_ms, next_);
@@ -74,6 +76,7 @@ class deferred_attempt final : public pending_attempt {
   std::string queue_;
   running_attempt attempt_;
   std::optional<next_attempt> next_;
+  std::shared_ptr<batch_call> batch_;
   std::unique_ptr<outcome_sink> sink_;
 };
 
@@ -174,6 +177,7 @@ std::string_view attempt_runner::id_of(std::uint32_t number) {
 }
 
 [[gnu::noinline]] void attempt_runner::end_refused(std::uint32_t index, outcome_sink& sink) {
+  if (message_.reply == kCallReply && run_call(sink)) return;
   const char* reason = kReasonMalformed;
   if (refused_.code == refusal::unsupported_field) reason = kReasonUnsupported;
   if (refused_.code == refusal::too_long) reason = kReasonTooLong;
@@ -183,7 +187,7 @@ std::string_view attempt_runner::id_of(std::uint32_t number) {
 }
 
 /// For failures, and for handlers that continue without their thread. Most lines do not need it.
-running_attempt attempt_runner::current() const {
+[[gnu::noinline]] running_attempt attempt_runner::current() const {
   const std::int32_t of_task = task_ != nullptr ? task_->max_retries : -1;
   return {settings_,
           loop_,
@@ -200,20 +204,6 @@ running_attempt attempt_runner::current() const {
 }
 
 std::string_view attempt_runner::task_name() const { return job_.task_with(settings_.default_task); }
-
-[[gnu::noinline]] bool attempt_runner::may_start(outcome_sink& sink) {
-  if (job_.expires_at && loop_.wall() >= *job_.expires_at) {
-    if (job_.retry_count > 0) {
-      current().end_otherwise(sink, line_fate::expired, last_error(frame_.line), job_.retry_count);
-    } else if (!job_.foreign && has_steps(frame_.line)) {
-      current().end_otherwise(sink, line_fate::expired, "it had begun, and its time ended before it could go on", 1);
-    } else {
-      current().end_otherwise(sink, line_fate::expired, {}, 0);
-    }
-    return false;
-  }
-  return true;
-}
 
 inline bool attempt_runner::is_cancelled() const {
   return settings_.control != nullptr && settings_.control->is_cancelled(who_.id, frame_.id_since);
@@ -234,9 +224,11 @@ inline bool attempt_runner::is_cancelled() const {
   frame_.task_retries = task_->max_retries;
   sink.of_task(*task_);
   times_.of_task(*task_);
-  if (task_->limits.empty()) return true;
+  if (task_->limits.empty() && !task_->batch) return true;
   task_number_ = 0;  // so that the next job comes here too, and other tasks need no check
-  return current().is_within_limits(*task_, sink);
+  if (!current().is_within_limits(*task_, sink)) return false;
+  if (task_->batch) run_batch(sink, {});
+  return !task_->batch;
 }
 
 [[gnu::noinline]] void attempt_runner::end_unknown(outcome_sink& sink) const {
@@ -288,37 +280,78 @@ bool attempt_runner::leave_to_other_version(std::string_view why) {
   current().end(sink, outcome, result, complete, frame_.failure, frame_.delay_ms, frame_.next);
 }
 
+[[gnu::always_inline]] inline std::optional<leveret_outcome> attempt_runner::call_handler(outcome_sink& sink) {
+  const registered_task* const task = task_;
+  void* self = handler_of(*task);
+  if (self == nullptr && task->abi.per_thread != 0) {
+    if (frame_.failure.empty()) frame_.failure = "the factory of \"" + task->name + "\" made no handler";
+    return LEVERET_FAILED;
+  }
+  const auto limit = job_.hard_limit_ms ? limit_of(*job_.hard_limit_ms) : task->hard_limit;
+  if (limit.count() > 0) sink.limit(limit);
+  if (message_.wants_results) {
+    if (message_.tells_start || !times_.in_lap()) wall_ = loop_.wall();  // very short jobs share a reading
+    started_ = wall_;
+  }
+  sink_ = &sink;
+  const leveret_outcome outcome = task->abi.call(self, &frame_);
+  if (std::exchange(sink_, nullptr) == nullptr) return std::nullopt;
+  faults::hit(faults::point::after_effect);
+  return outcome;
+}
+
+[[gnu::noinline]] bool attempt_runner::run_call(outcome_sink& sink) {
+  const std::string_view head = head_of_call(frame_.line);
+  if (refused_line refused; !codec_.decode(head, job_, refused) || head.size() == frame_.line.size()) return false;
+  task_ = settings_.tasks->find(job_.task);
+  task_number_ = 0;
+  if (task_ == nullptr || !task_->batch) return false;
+  frame_.task_retries = task_->max_retries;
+  frame_.reply = {};
+  times_.of_task(*task_);
+  const std::string_view jobs = std::exchange(frame_.line, head).substr(head.size());
+  run_batch(sink, jobs);
+  return true;
+}
+
+[[gnu::noinline]] void attempt_runner::run_batch(outcome_sink& sink, std::string_view jobs) {
+  frame_.reset();
+  frame_.job_id = who_.id;
+  frame_.deadline = job_.deadline_ms ? loop_.wall() + *job_.deadline_ms : 0;
+  if (task_->context != inside_) enter(task_->context);
+  if (is_cancelled()) return end_cancelled(sink);
+  if (last_batch_.use_count() != 1) last_batch_ = std::make_shared<batch_call>(settings_, loop_);
+  jobs.empty() ? last_batch_->begin_alone(*task_, frame_, who_) : last_batch_->begin(*task_, frame_, jobs);
+  frame_.batch = last_batch_;
+  const bool wants_result = std::exchange(frame_.wants_result, false);  // the jobs' frames get the results
+  const std::optional<leveret_outcome> outcome = last_batch_->frames().empty() ? LEVERET_SUCCEEDED : call_handler(sink);
+  frame_.wants_result = wants_result;
+  frame_.batch = nullptr;
+  if (!outcome) {
+    last_batch_ = nullptr;  // another thread may still use it
+    return;
+  }
+  if (times_.ended()) times_.look({});
+  last_batch_->end(sink, *outcome, frame_.failure, frame_.delay_ms, frame_.next);
+}
+
 // What few lines need is in functions that are not inlined, so that this one keeps its values in registers.
 [[gnu::always_inline]] inline void attempt_runner::run_task(outcome_sink& sink) {
   if (is_cancelled()) return end_cancelled(sink);
   // Lines of a message usually have the same task. It is reported again for each message.
   if ((job_.task_number == 0 || job_.task_number != task_number_) && !find_task(sink)) return;
-  const registered_task* const task = task_;
 
   frame_.reset();
   frame_.job_id = who_.id;
   frame_.deadline = job_.deadline_ms ? loop_.wall() + *job_.deadline_ms : 0;
 
-  if (task->context != inside_) {
-    enter(task->context);
+  if (task_->context != inside_) {
+    enter(task_->context);
     if (is_cancelled()) return end_cancelled(sink);  // another handler may have kept Python's lock for long
   }
-  void* self = handler_of(*task);
-  leveret_outcome outcome = LEVERET_FAILED;
-  if (self == nullptr && task->abi.per_thread != 0) {
-    if (frame_.failure.empty()) frame_.failure = "the factory of \"" + task->name + "\" made no handler";
-  } else {
-    const auto limit = job_.hard_limit_ms ? limit_of(*job_.hard_limit_ms) : task->hard_limit;
-    if (limit.count() > 0) sink.limit(limit);
-    if (message_.wants_results) {
-      if (message_.tells_start || !times_.in_lap()) wall_ = loop_.wall();  // very short jobs share a reading
-      started_ = wall_;
-    }
-    sink_ = &sink;
-    outcome = task->abi.call(self, &frame_);
-    if (std::exchange(sink_, nullptr) == nullptr) return;  // deferred
-    faults::hit(faults::point::after_effect);
-  }
+  const std::optional<leveret_outcome> ended = call_handler(sink);
+  if (!ended) return;
+  const leveret_outcome outcome = *ended;
   if (times_.ended()) times_.look(outcome == LEVERET_SUCCEEDED ? who_.id : std::string_view());
   const std::string& result = frame_.result.text();
   const bool usable = result.empty() || (frame_.result.complete() && result.size() <= kMaxResultBytes);
@@ -339,13 +372,14 @@ void attempt_runner::run(std::string_view line, std::uint32_t index, outcome_sin
   if (!codec_.decode(line, job_, refused_)) return end_refused(index, sink);
   if (job_.says_more) {
     if (!job_.foreign && !job_.id.empty()) take_id(job_.id, index);
-    if (!may_start(sink)) return;
+    if (job_.expires_at && !current().is_in_time(sink)) return;
   }
   run_task(sink);
 }
 
 std::unique_ptr<pending_attempt> attempt_runner::defer() {
-  auto pending = std::make_unique<deferred_attempt>(current(), times_.deferred(), task_->key, sink_->park());
+  auto pending =
+      std::make_unique<deferred_attempt>(current(), times_.deferred(), task_->key, frame_.batch, sink_->park());
   sink_ = nullptr;
   return pending;
 }
@@ -387,7 +421,8 @@ job_identity line_returner::identify(const message& m, std::string_view line, st
 
 line_returner::charged line_returner::charge(const message& m, std::string_view line, std::uint32_t index,
                                              const char* reason, std::string_view error, const run_settings& settings,
-                                             std::int32_t max_crashes, unix_ms now, bool kept_step) {
+                                             std::int32_t max_crashes, unix_ms now, bool kept_step,
+                                             bool shares_failure) {
   const std::string afresh = kept_step ? progressed(line) : std::string();
   if (kept_step) line = afresh;
   charged out;
@@ -406,10 +441,11 @@ line_returner::charged line_returner::charge(const message& m, std::string_view 
   // Marks the error, so that crashes can be counted later.
   const bool crashed = std::string_view(reason) == kReasonCrashed;
   const failed_attempt attempt{now, settings.worker, (crashed ? std::string(kCrashError) : std::string()) + f.error};
-  if (again) {
+  if (again || (shares_failure && readable)) {
     f.fate = line_fate::retry;
     f.next_retry_count = retry_count + 1;
     f.text = rewrite_line(line, id_, f.next_retry_count, &attempt, name);
+    if (!again) f.text = to_run_alone(std::move(f.text));
   } else {
     f.fate = line_fate::dead;
     f.reason = reason;

@@ -49,6 +49,7 @@ enum class line_fate : std::uint8_t {
   parked,       ///< parked as `wait` says, not counted as an attempt
   put_back,     ///< this worker does not know the task or an argument: published again, not counted
   held,         ///< not run, because of `holds`: published again with its permits, not counted
+  call_ended,   ///< it is a call of a batch task, whose jobs have outcomes of their own: see call_line.hpp
   expired,      ///< ended without running, because its time was over
   cancelled,    ///< ended without running, because it was cancelled
   dead
@@ -150,8 +151,6 @@ class attempt_runner final : deferring {
   [[nodiscard]] std::string_view id_of(std::uint32_t number);
   [[nodiscard]] struct running_attempt current() const;
   [[nodiscard]] std::string_view task_name() const;
-  /// Returns false if the job has ended without running, because its time is over.
-  [[nodiscard]] bool may_start(outcome_sink& sink);
   [[nodiscard]] bool is_behind();
   [[nodiscard]] bool is_cancelled() const;
   /// For a line with an id of its own.
@@ -159,6 +158,12 @@ class attempt_runner final : deferring {
   /// Returns false if the job has its outcome already, for example because this worker has no such task.
   [[nodiscard]] bool find_task(outcome_sink& sink);
   void run_task(outcome_sink& sink);
+  /// Returns false if the line is not a call of one of this worker's batch tasks.
+  [[nodiscard]] bool run_call(outcome_sink& sink);
+  /// `jobs` follow the head of a call. Empty: the current job runs alone.
+  void run_batch(outcome_sink& sink, std::string_view jobs);
+  /// Nullopt if the handler has deferred the attempt.
+  [[nodiscard]] std::optional<leveret_outcome> call_handler(outcome_sink& sink);
   void end_refused(std::uint32_t index, outcome_sink& sink);
   void end_cancelled(outcome_sink& sink) const;
   void end_unknown(outcome_sink& sink) const;
@@ -190,8 +195,9 @@ class attempt_runner final : deferring {
   handler_context* inside_ = nullptr;
   std::vector<handler_context*> entered_;  // all contexts that this thread has entered
   attempt_times times_;
-  outcome_sink* sink_ = nullptr;    // while a handler runs
-  std::time_t checked_second_ = 0;  // when the worker was last not behind
+  std::shared_ptr<batch_call> last_batch_;  // used again for the next call
+  outcome_sink* sink_ = nullptr;            // while a handler runs
+  std::time_t checked_second_ = 0;          // when the worker was last not behind
 };
 
 /// Rewrites a line that was not run, for a new message, with an explicit id and the same retry count. If the codec
@@ -231,10 +237,11 @@ class line_returner {
   };
   /// Records a failed attempt whose process has ended. `reason` is kReasonCrashed or kReasonTimeLimit. It is used if
   /// the job is dead, because it may not be retried or has crashed `max_crashes` times. `error` is the text for the
-  /// records. If the attempt has `kept_step`, its failure is the job's first, and no limit of retries applies.
+  /// records. If the attempt has `kept_step`, its failure is the job's first, and no limit of retries applies. If it
+  /// `shares_failure` with the other jobs of a call, it is not dead, but runs once more alone.
   [[nodiscard]] charged charge(const message& m, std::string_view line, std::uint32_t index, const char* reason,
                                std::string_view error, const run_settings& settings, std::int32_t max_crashes,
-                               unix_ms now, bool kept_step);
+                               unix_ms now, bool kept_step, bool shares_failure = false);
 
  private:
   line_codec codec_;

@@ -17,6 +17,8 @@
 
 namespace leveret::core {
 
+class batch_call;
+
 /// Receives the log lines of handlers. Thread-safe.
 class log_sink {
  public:
@@ -95,6 +97,10 @@ struct leveret_call {
   const leveret::core::retry_policy* retries = nullptr;  ///< the worker's policy; null: no job is retried
   std::int32_t task_retries = -1;                        ///< the task's own limit; -1: none
   std::deque<std::string> raws;                          ///< texts that `raw` has returned, at stable addresses
+  /// While the handler of a batch task runs: its jobs. Each has a frame of its own, in which the next two are set.
+  std::shared_ptr<leveret::core::batch_call> batch;
+  std::optional<leveret_outcome> outcome;  ///< none: that of the call
+  bool fails_with_call = false;            ///< `outcome` is a failure of the whole call
 
   /// Whether a failure of this attempt would end the job.
   [[nodiscard]] bool last_attempt() const noexcept {

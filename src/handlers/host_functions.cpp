@@ -12,6 +12,7 @@
 
 #include "codec/codec.hpp"
 #include "handlers/abi_text.hpp"
+#include "handlers/batch_call.hpp"
 #include "handlers/call_frame.hpp"
 #include "handlers/plugin.hpp"
 #include "handlers/registration.hpp"
@@ -172,6 +173,12 @@ leveret_host make_host_functions() noexcept {
   host.thrown_at = &thrown_at;
   host.add_limited_task = &add_task;
   host.add_task_with_cost = &add_task;
+  host.add_batch_task = &add_task;
+  host.batch_jobs = [](leveret_call* call, std::size_t* count) {
+    *count = call->batch ? call->batch->frames().size() : 0;
+    return call->batch ? call->batch->frames().data() : nullptr;
+  };
+  host.end_job = [](leveret_call* job, leveret_outcome outcome) { job->outcome = outcome; };
   host.hold_limit = [](leveret_call* call) { (call->next ? *call->next : call->next.emplace()).holds_rates = true; };
 
   host.job_id = [](leveret_call* call) { return string_of(call->job_id); };

@@ -42,7 +42,8 @@ std::string name_in(std::string_view object, const std::string& name) {
   if (!json::unescape(member_of(object, name), value)) value.clear();
   const auto control = [](char c) { return static_cast<unsigned char>(c) < 0x20; };
   if (value.size() > kMaxLimitNameBytes || std::any_of(value.begin(), value.end(), control)) {
-    throw std::invalid_argument("the " + name + " of a limit must have at most 255 bytes and no control characters");
+    throw std::invalid_argument("the " + name +
+                                " of a limit or a group must have at most 255 bytes and no control characters");
   }
   return value;
 }

@@ -1,4 +1,5 @@
-/// A value that workers read from a job without its handler: the key or the cost of a limit.
+/// A value that workers read from a job without its handler: the key or the cost of a limit, or its group in a batch
+/// task.
 #pragma once
 
 #include <cstdint>

@@ -87,6 +87,7 @@ std::string registry::add(const leveret_task& given, std::string_view source, ha
   auto added = std::make_unique<registered_task>();
   try {
     added->limits = read_limits(name, view(task.signature));
+    added->batch = read_batch(view(task.signature));
   } catch (const std::exception& wrong) {
     return "task " + quoted + ": " + wrong.what();
   }

@@ -12,6 +12,7 @@
 #include <unordered_map>
 #include <vector>
 
+#include "handlers/task_batch.hpp"
 #include "handlers/task_limit.hpp"
 
 namespace leveret::core {
@@ -60,6 +61,7 @@ struct registered_task {
   std::string signature;          ///< JSON; may be empty
   std::string source;             ///< the plugin's file, or the program, for messages
   std::vector<task_limit> limits;
+  std::optional<task_batch> batch;
   std::uint32_t index = 0;  ///< without gaps, for per-thread tables
   handler_context* context = nullptr;
   std::chrono::milliseconds hard_limit{0};  ///< after this time its process is killed; 0: no limit

@@ -16,7 +16,20 @@ constexpr std::size_t kMaxErrorBytes = std::size_t{64} << 10;
 
 }  // namespace
 
+bool running_attempt::is_in_time(outcome_sink& sink) const {
+  if (!expires_at || time.wall() < *expires_at) return true;
+  if (retry_count > 0) {
+    end_otherwise(sink, line_fate::expired, last_error(line), retry_count);
+  } else if (!foreign && has_steps(line)) {
+    end_otherwise(sink, line_fate::expired, "it had begun, and its time ended before it could go on", 1);
+  } else {
+    end_otherwise(sink, line_fate::expired, {}, 0);
+  }
+  return false;
+}
+
 bool running_attempt::is_within_limits(const registered_task& of, outcome_sink& sink) const {
+  if (of.limits.empty()) return true;
   const unix_ms now = time.wall();
   failed_line held;
   for (const task_limit& limit : of.limits) {
@@ -122,7 +135,10 @@ void running_attempt::decide(outcome_sink& sink, leveret_outcome outcome, std::s
     return;
   }
   failure = failure.substr(0, kMaxErrorBytes);
-  switch (outcome) {
+  // What would end the job, or replace its argument, may be meant for another one. A run alone shows that.
+  bool goes_alone =
+      shares_failure && (outcome == LEVERET_RETRY_AFTER ? next && next->other_arguments : outcome != LEVERET_FAILED);
+  switch (goes_alone ? LEVERET_FAILED : outcome) {
     case LEVERET_SUCCEEDED:
       if (!complete) {
         end_dead(sink, kReasonBadResult, "the result is not one complete JSON value", true);
@@ -159,8 +175,8 @@ void running_attempt::decide(outcome_sink& sink, leveret_outcome outcome, std::s
   const bool unlimited = outcome == LEVERET_RETRY_AFTER && next && !next->limited;
   const bool charged = (unlimited || !given_back) && (outcome != LEVERET_RETRY_AFTER || !next || next->charged);
   if (charged && !unlimited && !may_retry(settings.retries, retry_count, job_retries, task_retries)) {
-    end_dead(sink, kReasonException, failure, true);
-    return;
+    if (!shares_failure) return end_dead(sink, kReasonException, failure, true);
+    goes_alone = true;
   }
   if (outcome == LEVERET_RETRY_AFTER && !given_back && expires_at && time.wall() + delay_ms >= *expires_at) {
     // The job would expire before its next attempt, so its sender need not wait until then.
@@ -178,7 +194,9 @@ void running_attempt::decide(outcome_sink& sink, leveret_outcome outcome, std::s
   retry.holds = holds;
   const failed_attempt attempt{time.wall(), settings.worker, retry.error};
   retry.text = rewrite_line(line, who.id, retry.next_retry_count, charged ? &attempt : nullptr, task);
-  if (outcome == LEVERET_RETRY_AFTER && next && next->other_arguments) {
+  if (goes_alone) {
+    retry.text = to_run_alone(std::move(retry.text));
+  } else if (outcome == LEVERET_RETRY_AFTER && next && next->other_arguments) {
     retry.text = with_arguments(retry.text, {next->args, next->kwargs, next->value_types});
     if (retry.text.size() > kMaxLineBytes) {
       end_dead(sink, kReasonException,

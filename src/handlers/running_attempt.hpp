@@ -25,8 +25,11 @@ struct running_attempt {
   std::optional<unix_ms> expires_at = std::nullopt;
   unix_ms started = 0;  // 0: not needed
   bool foreign = false;
+  bool shares_failure = false;        // with other jobs of its call, any of which may be the cause
   std::vector<rate_hold> holds = {};  // set by `end`
 
+  /// Returns false if the job has ended without running, because its time is over.
+  [[nodiscard]] bool is_in_time(outcome_sink& sink) const;
   /// Returns false if the job has its outcome without running: its cost is invalid, or one of its rates is held.
   [[nodiscard]] bool is_within_limits(const registered_task& of, outcome_sink& sink) const;
   /// Called after the handler has returned. `complete`: `result` is empty or one JSON value.

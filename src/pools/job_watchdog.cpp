@@ -8,6 +8,7 @@
 #include <utility>
 
 #include "codec/id_since.hpp"
+#include "handlers/call_line.hpp"
 #include "pools/processes.hpp"
 
 namespace leveret::core {
@@ -138,7 +139,7 @@ job_watchdog::watched_line job_watchdog::watch(packed_line line) {
   const std::string_view text = block.owner->line(index);
   decoded_job job;
   refused_line refused;
-  if (!codec_.decode(text, job, refused)) return watched;
+  if (!codec_.decode(head_of_call(text), job, refused)) return watched;
   const auto found = tasks_.find(job.task_with(pool_.settings_.default_task));
   if (found == tasks_.end()) return watched;
   watched.limits = found->second;

@@ -10,8 +10,10 @@ constexpr std::chrono::seconds kKeyPatience{1};
 
 }  // namespace
 
-std::shared_ptr<claimed_work> claimed_work::run(delivery d, pool& p, loop& l, key_release key, ended on_ended) {
+std::shared_ptr<claimed_work> claimed_work::run(delivery d, pool& p, loop& l, key_release key, ended on_ended,
+                                                job_start start) {
   auto w = std::make_shared<claimed_work>(std::move(d), p, l, std::move(key), std::move(on_ended));
+  w->start_ = std::move(start);
   w->wait_for_thread();
   return w;
 }
@@ -60,12 +62,13 @@ void claimed_work::on_answer(key_answer answer) {
 }
 
 void claimed_work::run_job() {
-  job_ = pool_.run_reserved(what(), [at = weak_from_this()](const std::shared_ptr<work>& job) {
+  const ended then = [at = weak_from_this()](const std::shared_ptr<work>& job) {
     const auto self = at.lock();
     if (!self) return;
     self->unstarted_ = job->unstarted();
     self->finish();
-  });
+  };
+  job_ = start_ ? start_(what(), then) : pool_.run_reserved(what(), then);
   place_->release_thread();
 }
 

@@ -27,8 +27,11 @@ class claimed_work final : public work, public std::enable_shared_from_this<clai
  public:
   using key_release = std::function<void(std::function<void(key_answer)> then)>;
 
-  /// The pool and the loop must outlive the work.
-  [[nodiscard]] static std::shared_ptr<claimed_work> run(delivery d, pool& p, loop& l, key_release key, ended on_ended);
+  using job_start = std::function<std::shared_ptr<work>(delivery, ended)>;
+
+  /// The pool and the loop must outlive the work. `start` runs the job instead of pool::run_reserved, if it is set.
+  [[nodiscard]] static std::shared_ptr<claimed_work> run(delivery d, pool& p, loop& l, key_release key, ended on_ended,
+                                                         job_start start = {});
   /// Called by `run`.
   claimed_work(delivery d, pool& p, loop& l, key_release key, ended on_ended);
 
@@ -55,6 +58,7 @@ class claimed_work final : public work, public std::enable_shared_from_this<clai
   loop& loop_;
   const key_release release_key_;
   const ended on_ended_;
+  job_start start_;
   std::shared_ptr<work> place_;  // the line that reserves a thread
   std::shared_ptr<work> job_;    // kept after its end
   loop::timer_id patience_ = 0;  // ends the thread's wait

@@ -41,6 +41,9 @@ struct consumed_queue {
   bool offering = false;     ///< is asking whether other workers have room
   loop::clock::time_point offered{};
   loop::clock::time_point turn_until{};  ///< a message that comes before this time is here for the queue's turn
+  std::uint32_t collects = 0;            ///< the least window, which calls of batch tasks need to be full; 0: none
+  loop::clock::time_point collected{};   ///< when the last job of a batch task came
+  loop::clock::time_point needed_all{};  ///< when one last needed about as many messages as `collects`
   subscription_id subscription = 0;
   start_window size{1};
   loop::clock::time_point last_settled{};
@@ -79,6 +82,7 @@ struct held_delivery {
   bool for_turn = false;   ///< no other worker had room for it, so it waits here for its queue's turn
   bool republish = false;  ///< if none of its jobs starts, it is published again instead of released
   bool marked = false;     ///< its only job may be marked as begun
+  bool collected = false;  ///< its jobs share calls of batch tasks
   bool ended = false;      ///< its work has ended, and waits for the checkpoint
   std::vector<job_steps> steps;
 

@@ -240,7 +240,8 @@ window consumed_queues::window_of(const consumed_queue& queue) const {
   if (!c_.can.pushes_messages && queue.rivals) {
     messages = std::min(messages + c_.handlers.threads(), c_.settings.most.messages);
   }
-  return {queue.throttled ? 0 : messages, std::max<std::uint64_t>(c_.settings.most.bytes / family, 1), queue.most};
+  return {queue.throttled ? 0 : std::max(messages, queue.collects),
+          std::max<std::uint64_t>(c_.settings.most.bytes / family, 1), std::max(queue.most, queue.collects)};
 }
 
 void consumed_queues::resize(const consumed_queue& queue) {

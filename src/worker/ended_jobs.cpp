@@ -159,6 +159,7 @@ std::string_view state_of(line_fate fate) {
     case line_fate::parked:
     case line_fate::put_back:
     case line_fate::held:
+    case line_fate::call_ended:
       break;
   }
   return {};

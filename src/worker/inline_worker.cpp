@@ -203,7 +203,10 @@ struct inline_worker::state {
         continue;
       }
       if (!events.inner().idle()) continue;
-      if (!runs->has_unended(older)) return;
+      if (!runs->has_unended(older)) {
+        if (decisions->batches().flush()) continue;  // no further job can come, so none waits for others
+        return;
+      }
       held.unlock();
       events.wait_for_post(seen);
       held.lock();

@@ -16,14 +16,22 @@ bool gets_mark(const broker_behaviour& can, const message& m) {
 
 }  // namespace
 
-std::shared_ptr<work> job_starts::start(const consumed_queue& queue, delivery&& d, work::ended on_ended) {
+std::shared_ptr<work> job_starts::start(const consumed_queue& queue, delivery&& d, work::ended on_ended,
+                                        batch_collector* collector) {
   if (!d.msg.headers.empty()) {
     const std::optional<claimed_key> key = key_of(d.msg);
     if ((key || gets_mark(c_.can, d.msg)) && split_lines(d.msg.data.view()).size() == 2) {
       const auto before = [this, token = d.token, key](const answer& then) { before_begin(token, key, then); };
-      return claimed_work::run(std::move(d), c_.handlers, c_.events, before, std::move(on_ended));
+      claimed_work::job_start collect;
+      if (collector != nullptr) {
+        collect = [collector](delivery job, work::ended then) {
+          return collector->collect(std::move(job), std::move(then));
+        };
+      }
+      return claimed_work::run(std::move(d), c_.handlers, c_.events, before, std::move(on_ended), std::move(collect));
     }
   }
+  if (collector != nullptr) return collector->collect(std::move(d), std::move(on_ended));
   if (queue.ordered) return ordered_work::run(std::move(d), c_.handlers, c_.events, c_.returner, std::move(on_ended));
   return c_.handlers.run(std::move(d), std::move(on_ended));
 }

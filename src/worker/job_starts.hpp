@@ -6,6 +6,7 @@
 #include <memory>
 #include <optional>
 
+#include "worker/batch_collector.hpp"
 #include "worker/claimed_work.hpp"
 #include "worker/consumed_queue.hpp"
 #include "worker/tracker_context.hpp"
@@ -16,7 +17,8 @@ class job_starts {
  public:
   job_starts(tracker_context& context, held_deliveries& held) : c_(context), held_(held) {}
 
-  [[nodiscard]] std::shared_ptr<work> start(const consumed_queue& queue, delivery&& d, work::ended on_ended);
+  [[nodiscard]] std::shared_ptr<work> start(const consumed_queue& queue, delivery&& d, work::ended on_ended,
+                                            batch_collector* collector);
 
  private:
   using answer = std::function<void(key_answer)>;

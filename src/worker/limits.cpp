@@ -1,7 +1,6 @@
 #include "worker/limits.hpp"
 
 #include <algorithm>
-#include <cstring>
 #include <utility>
 
 #include "codec/foreign.hpp"
@@ -12,13 +11,6 @@
 
 namespace leveret::core {
 namespace {
-
-/// With more limited tasks than this, searching a message for each name takes longer than decoding it.
-constexpr std::size_t kMaxSearchedNames = 16;
-
-bool contains(std::string_view text, std::string_view part) {
-  return ::memmem(text.data(), text.size(), part.data(), part.size()) != nullptr;
-}
 
 std::string_view line_at(const message& m, const std::vector<std::uint32_t>& offsets, std::uint32_t i) {
   return m.data.view().substr(offsets[i], offsets[i + 1] - 1 - offsets[i]);
@@ -42,18 +34,9 @@ task_limits::task_limits(const registry* tasks, std::string default_task)
   for (const auto& task : tasks->tasks()) {
     if (task->limits.empty()) continue;
     limited_.push_back(task.get());
-    quoted_names_.push_back('"' + task->name + '"');
+    search_.add(task->name, default_task_);
     for (const task_limit& limit : task->limits) by_gates_.emplace(limit.gates, &limit);
-    const bool may_be_escaped = task->name.find_first_of("/\"\\") != std::string::npos;
-    must_decode_ = must_decode_ || may_be_escaped || task->name == default_task_;
   }
-  must_decode_ = must_decode_ || limited_.size() > kMaxSearchedNames;
-}
-
-bool task_limits::may_concern(const message& m) const {
-  const std::string_view data = m.data.view();
-  const auto is_named = [data](const std::string& name) { return contains(data, name); };
-  return must_decode_ || std::any_of(quoted_names_.begin(), quoted_names_.end(), is_named) || contains(data, "\\u");
 }
 
 const registered_task* task_limits::task_of(const line_returner& returner) const {
@@ -77,7 +60,7 @@ std::vector<std::string> task_limits::gates_of(const message& m, std::string_vie
 }
 
 bool task_limits::must_wait(const message& m, line_returner& returner) const {
-  if (!may_concern(m)) return false;
+  if (!search_.may_be_in(m.data.view())) return false;
   const std::vector<std::uint32_t> offsets = split_lines(m.data.view());
   const std::optional<permits> held = offsets.size() == 2 ? permits_of(m) : std::nullopt;
   for (std::uint32_t i = 0; i + 1 < offsets.size(); ++i) {
@@ -140,7 +123,7 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
 }
 
 unix_ms task_limits::held_until(const message& m, const held_rates& holds, line_returner& returner) const {
-  if (!may_concern(m)) return 0;
+  if (!search_.may_be_in(m.data.view())) return 0;
   const std::vector<std::uint32_t> offsets = split_lines(m.data.view());
   if (offsets.size() != 2) return 0;
   const registered_task* const task = task_of(m, returner);

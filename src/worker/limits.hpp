@@ -15,6 +15,7 @@
 #include "handlers/registry.hpp"
 #include "message/gates.hpp"
 #include "worker/settling.hpp"
+#include "worker/task_search.hpp"
 
 namespace leveret::core {
 
@@ -50,8 +51,6 @@ class task_limits {
   [[nodiscard]] const registered_task* task_of(const message& m, line_returner& returner) const;
 
  private:
-  /// False if no job of `m` has a limit. Much faster than decoding them.
-  [[nodiscard]] bool may_concern(const message& m) const;
   /// The task of the job that `returner` has identified last. Null if it is unknown.
   [[nodiscard]] const registered_task* task_of(const line_returner& returner) const;
   /// The gates of that job of `m`, in the order of its task's limits.
@@ -61,9 +60,8 @@ class task_limits {
   const registry* tasks_;
   std::string default_task_;
   std::vector<const registered_task*> limited_;
-  std::vector<std::string> quoted_names_;  // of these tasks
+  task_search search_;  // for these tasks
   std::map<std::string_view, const task_limit*> by_gates_;
-  bool must_decode_ = false;  // a limited task's name may not be in the text of its jobs
 };
 
 }  // namespace leveret::core

@@ -274,6 +274,11 @@ void plan_failures(planned& plan, const message& m, std::vector<failed_line>& fa
         ++plan.of(task).cancelled;
         if (!m.reply.empty()) record_interruption(plan.what, line, m.queue, now);
         break;
+      case line_fate::call_ended:  // another program has imitated a call
+        line.id = make_job_id(m.id, 1);
+        line.error = "the line is not JSON";
+        line.text = dead_record(line.id, {}, base_queue(m.queue), kReasonMalformed, line.error, nullptr, m.data.view());
+        [[fallthrough]];
       case line_fate::dead:
         keep_dead(plan, m, line.id, line.task, std::move(line.text), now);
         plan.dead.push_back(std::move(line));

@@ -122,10 +122,10 @@ bool sharing::adapt(consumed_queue& queue, bool free) {
 
 // Not if the broker pushes messages: those that it has already sent would wait unseen, so they come here and are
 // returned. Not for queues with different priorities: a thread that becomes free chooses among the jobs that are here.
-// Not while jobs are parked: a job of another key may be behind them.
+// Not while jobs are parked: a job of another key may be behind them. Not while the next call of a batch task fills.
 void sharing::throttle(consumed_queue& queue) {
   if (c_.can.pushes_messages || queue.throttled || queue.held >= queues_.window_of(queue).messages) return;
-  if (queue.rivals || queue.parks || c_.events.now() < queue.turn_until) return;
+  if (queue.rivals || queue.parks || queue.collects != 0 || c_.events.now() < queue.turn_until) return;
   queue.throttled = true;
   ++throttled_;
   queues_.resize(queue);

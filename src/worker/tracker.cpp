@@ -45,6 +45,7 @@ tracker::tracker(transport& t, loop& l, pool& p, tracker_settings settings, rand
           [this] { look_for_ends(); }),
       checkpoints_(c_, held_, settler_, [this](const std::shared_ptr<work>& w) { on_ended(w); }),
       starts_(c_, held_),
+      batches_(c_, queues_),
       lost_(c_, held_),
       quarantine_(c_, queues_, held_, settler_,
                   [this](consumed_queue& queue, delivery&& d) { run(queue, std::move(d)); }),
@@ -139,9 +140,19 @@ void tracker::set_aside(consumed_queue& queue, const delivery& d, redelivery_act
 void tracker::run(consumed_queue& queue, delivery&& d) {
   const delivery_token token = d.token;
   const bool once = starts_once(d.msg);
-  std::shared_ptr<work> w =
-      starts_.start(queue, std::move(d), [this](const std::shared_ptr<work>& ended) { on_ended(ended); });
+  bool collected = false;
+  if (batches_.any()) {
+    const std::vector<std::uint32_t> sharing = batches_.sharing_lines(queue, d.msg);
+    collected = !sharing.empty();
+    if (collected && sharing.size() + 1 < split_lines(d.msg.data.view()).size()) {
+      return settler_.move_on(queue, d, batches_.plan_split(d, sharing));
+    }
+  }
+  std::shared_ptr<work> w = starts_.start(
+      queue, std::move(d), [this](const std::shared_ptr<work>& ended) { on_ended(ended); },
+      collected ? &batches_ : nullptr);
   held_delivery& a = held_[token];
+  a.collected = collected;
   a.running = std::move(w);
   a.queue = &queue;
   a.since = c_.events.now();
@@ -259,7 +270,8 @@ void tracker::on_paused(consumed_queue& queue) {
   for (const auto& each : lost_.take_waiting(&queue)) give_back(queue, each.what, false);
   std::vector<delivery_token> tokens;
   for (const auto& [token, a] : held_) {
-    if (a.queue == &queue && !a.lost && !a.shared && a.running->has_unstarted()) tokens.push_back(token);
+    if (a.queue == &queue && !a.lost && !a.shared && (a.collected || a.running->has_unstarted()))
+      tokens.push_back(token);
   }
   // Starts with the last one, because RabbitMQ puts each released message in front.
   std::sort(tokens.rbegin(), tokens.rend());

@@ -49,6 +49,7 @@ class tracker {
   void find_priorities(std::set<std::string> queues) { queues_.find_priorities(std::move(queues)); }
   /// As consumed_queues::set_former.
   void set_former(const std::set<std::string>& queues) { queues_.set_former(queues); }
+  [[nodiscard]] batch_collector& batches() noexcept { return batches_; }
   /// Some worker holds a rate.
   void hear_of_hold(const rate_hold& hold) { limited_.hear_of_hold(hold); }
   /// As job_control::has_steps. Call it before the job's work ends.
@@ -115,6 +116,7 @@ class tracker {
   returned_deliveries returned_;
   checkpoints checkpoints_;
   job_starts starts_;
+  batch_collector batches_;
   lost_deliveries lost_;
   quarantine quarantine_;
   burst_end burst_;

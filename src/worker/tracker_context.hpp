@@ -21,7 +21,7 @@ struct tracker_settings {
   window most;                          ///< messages and bytes at a time, for each queue
   settling_settings settling;
   std::string worker;               ///< its name in records
-  const registry* tasks = nullptr;  ///< for their limits; null: none has any
+  const registry* tasks = nullptr;  ///< for their limits and batches; null: none has any
   /// A rate's permit rests so much longer, because stores round their time down to milliseconds.
   std::chrono::milliseconds longer_rest{1};
   std::int32_t max_crashes = 3;

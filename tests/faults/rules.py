@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 RULES = {
     1: "Without a fault, a job runs again only for a retry or after a wait. No job is dead as crashed or in "
-    "quarantine. Operators' actions are not faults, except a stop that outlasts its grace period.",
+    "quarantine. Operators' actions are not faults, except a stop that outlasts its grace period. No job is dead "
+    "because of another in its call of a batch task: one that has no retry left gets one more run, alone.",
     2: "A fault repeats only jobs that ran at that moment, or had finished in about the second before it. A worker "
     "never runs one job twice at the same time. One job's crash makes no other job dead, except one that must not "
     "start twice.",

@@ -209,3 +209,14 @@ def celerys_calls() -> None:
     total.delay(1, "two")  # type: ignore[arg-type]
     mail.delay()  # type: ignore[call-arg]
     report.delay_on_commit("2027")  # type: ignore[arg-type]
+
+
+@app.batch_task(size=8)
+def lengths(texts: list[str]) -> list[int]:
+    """A batch task."""
+    return [len(text) for text in texts]
+
+
+def batch_calls() -> None:
+    """Send jobs of a batch task."""
+    lengths.send(["a"])  # type: ignore[arg-type]

@@ -69,3 +69,30 @@ def program() -> None:
     except leveret.SendManyError as error:
         assert_type(error.index, int)
         assert_type(error.accepted.ids[0], str)
+
+
+@app.batch_task(size=8)
+def lengths(texts: list[str]) -> list[int | BaseException]:
+    """A batch task whose jobs may fail one by one."""
+    return [len(text) for text in texts]
+
+
+@app.batch_task(size=8, wait=timedelta(seconds=1), max_retries=1)
+async def vectors(texts: list[str]) -> list[list[float]]:
+    """One that is a coroutine."""
+    return [[0.0] for _ in texts]
+
+
+@leveret.batch_task(size=8)
+def store(numbers: list[int]) -> None:
+    """One without results."""
+    numbers.clear()
+
+
+def batches() -> None:
+    """Jobs of batch tasks have the types of the elements."""
+    assert_type(lengths.send("a").result(), int)
+    assert_type(vectors.options(delay=1).send("a").result(), list[float])
+    assert_type(store.send(1), leveret.Job[None])
+    assert_type(lengths.send_many([("a",)]), leveret.Jobs[int])
+    assert_type(leveret.current_job().call("child", lengths.args("a")), int)

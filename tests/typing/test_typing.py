@@ -54,7 +54,7 @@ def test_right_calls_are_taken(checker: object, tmp_path: Path) -> None:
 def test_exactly_the_wrong_calls_are_refused(checker: object, tmp_path: Path) -> None:
     text = CALLS.read_text()
     wrong = {number for number, line in enumerate(text.splitlines(), 1) if IGNORE.search(line)}
-    assert len(wrong) == 36
+    assert len(wrong) == 37
     file = tmp_path / "calls.py"
     file.write_text(IGNORE.sub("", text))
     assert callable(checker)

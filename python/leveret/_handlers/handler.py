@@ -25,6 +25,7 @@ from leveret._base.django_care import cared_for
 from leveret._base.durations import milliseconds
 from leveret._base.errors import Reject, RetryAfter, Unsupported
 from leveret._base.worker_loops import worker_loops
+from leveret._handlers.batches import checking, described_batch, for_call, parameters_of_call
 from leveret._handlers.coroutines import Coroutines
 from leveret._handlers.middleware_chain import surrounded
 from leveret._handlers.observers import native_watchers, watchers
@@ -39,6 +40,7 @@ from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Task
 from leveret._types.annotations import hints_of, signature_of
 from leveret._types.arguments import parameters_of, readable_or_any
+from leveret._types.batches import batching_of
 from leveret._types.decoding import mismatch
 from leveret._types.describing import describer_of
 from leveret._types.encoding import to_builtins
@@ -168,7 +170,10 @@ class Handler:
 
     def _around(self, function: Callable[..., Any], soft_limit_ms: int | None) -> Callable[..., Any]:
         """Return the function wrapped in its time limit, the app's and the task's middleware, and the job observers."""
-        if self.spawn is not None:
+        is_batch = batching_of(function) is not None
+        if is_batch:
+            function = checking(function, self.name)
+        elif self.spawn is not None:
             function = _finishing_steps(function, self._warn_of_mistakes, has_versions=self.spec.policy.version > 1)
         if soft_limit_ms is not None:
             from leveret._handlers.interrupts import limited
@@ -176,7 +181,8 @@ class Handler:
             function = limited(function, soft_limit_ms / 1000)
         function = surrounded(function, [*watchers(self.spec.policy), *self.spec.all_middleware()], self._loop)
         # Only a test engine is told of failures. There the care would end the transaction of the test.
-        return cared_for(function) if self._told is None else function
+        function = cared_for(function) if self._told is None else function
+        return for_call(function, is_async=self.spawn is not None) if is_batch else function
 
     def with_soft_limit(self, soft_limit_ms: int) -> Callable[..., Any]:
         """Return what to call for a job that has a soft limit of its own."""
@@ -327,6 +333,8 @@ def _types_of(task: Task[..., Any]) -> tuple[Any, Any, str]:
     """Return a task's parameters, what describes its results, and its signature as JSON."""
     spec = spec_of(task)
     parameters = parameters_of(spec.function, task.name, typed=spec.policy.typed)
+    if batching_of(spec.function) is not None:
+        parameters = parameters_of_call(parameters)
     returns = hints_of(spec.function).get("return", Any) if spec.policy.typed else Any
     result_types = describer_of(returns, result=True)
     if returns is not typing.NoReturn and returns is not typing.Never:
@@ -347,7 +355,8 @@ def _signature(task: Task[..., Any]) -> dict[str, Any]:
         for name, parameter in signature_of(spec_of(task).function).parameters.items()
     ]
     limits = described_limits(spec_of(task).policy.limits, spec_of(task).function)
-    return {"args": arguments, "returns": type_words(hints.get("return", Any)), **limits}
+    batch = described_batch(spec_of(task).function)
+    return {"args": arguments, "returns": type_words(hints.get("return", Any)), **limits, **batch}
 
 
 def described(app: AnyApp) -> list[dict[str, Any]]:

@@ -78,7 +78,8 @@ def at_most(  # noqa: PLR0913 - each is named at the call
     Args:
         n: How many jobs may run at the same time. With `per`: how many attempts may start in any such span.
         per: Seconds, a timedelta, or a text like `"1m"`. At most 366 days.
-        key: The name of a parameter. The limit then holds for each of its values, and the values take turns.
+        key: The name of a parameter. The limit then holds for each of its values, and the values take turns. For a
+            batch task it may be a field of the argument, like `cost`.
         header: The name of a header, instead of `key`. Jobs without it share one limit.
         name: Tasks that give the same name, `per` and `until` share one limit. By default it is the task's name.
         until: With `"end"`, a job keeps its permit while it waits for children, a value, a time or a retry. So `n`
@@ -152,6 +153,8 @@ def checked_limits(value: Any, name: str) -> tuple[Limit, ...]:
 
 def described_limits(limits: tuple[Limit, ...], function: Callable[..., Any]) -> dict[str, Any]:
     """Return the member of a task's signature from which workers read its limits: see `src/handlers/task_limit.hpp`."""
+    from leveret._options.job_values import described_value
+
     described: list[dict[str, Any]] = []
     for limit in limits:
         per_ms = None if limit.per is None else milliseconds(limit.per, "per")
@@ -164,42 +167,9 @@ def described_limits(limits: tuple[Limit, ...], function: Callable[..., Any]) ->
         }
         given["until"] = limit.until
         if limit.key is not None:
-            given.update(_parameter(function, limit.key))
+            given.update(described_value(function, limit.key, "key"))
         if limit.cost is not None:
-            cost = {"name": limit.cost, **_parameter(function, limit.cost), "type": None}
+            cost = {"name": limit.cost, **described_value(function, limit.cost, "cost"), "type": None}
             given["cost"] = {name: value for name, value in cost.items() if value is not None}
         described.append({name: value for name, value in given.items() if value is not None})
     return {"limits": described} if described else {}
-
-
-def _parameter(function: Callable[..., Any], name: str) -> dict[str, Any]:
-    """Return where a job has the value of a parameter, its default, and its type if one value has several texts."""
-    from contextlib import suppress
-    from decimal import Decimal
-    from uuid import UUID
-
-    import msgspec
-
-    from leveret._types.annotations import hints_of, signature_of
-    from leveret._types.encoding import to_builtins
-
-    parameters = signature_of(function).parameters
-    parameter = parameters[name]
-    found: dict[str, Any] = {}
-    if parameter.kind is not parameter.KEYWORD_ONLY:
-        found["position"] = list(parameters).index(name)
-    with suppress(Exception):  # no job can have a default that cannot be sent, so null stands for it
-        if parameter.default is not parameter.empty:
-            found["default"] = msgspec.json.decode(msgspec.json.encode(to_builtins(parameter.default)))
-    classes = _classes(hints_of(function).get(name))
-    if str not in classes:
-        found["type"] = "uuid" if UUID in classes else "decimal" if Decimal in classes else None
-    return found
-
-
-def _classes(annotation: Any) -> list[Any]:
-    """Return all that an annotation names, also inside of unions, `Annotated` and `NewType`."""
-    from typing import get_args
-
-    inner = (annotation.__supertype__,) if hasattr(annotation, "__supertype__") else get_args(annotation)
-    return [annotation, *(found for each in inner for found in _classes(each))]

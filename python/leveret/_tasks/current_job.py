@@ -8,6 +8,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 
 from leveret._base.job_ids import shown_id
+from leveret._types.batches import batching_of
 from leveret._workflows.children import MONTH, Children
 
 if TYPE_CHECKING:
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import TypeForm
 
-    from leveret._core import JobProbe
+    from leveret._core import JobProbe, RunningBatch
     from leveret._workflows.steps import Steps
 
 __all__ = ["CurrentJob", "current_job"]
@@ -52,6 +53,8 @@ class CurrentJob:
     `call` have kept under their names then returns immediately. All other code runs each time. A name has at most 255
     bytes, and a run may use it once. These methods need memory, SQLite or PostgreSQL as the broker or as `results=`.
 
+    In a batch task it stands for the whole call: it has the list as its argument, and the headers that all jobs share.
+
     Attributes:
         task: The name of its task.
         queue: The queue that it came from.
@@ -63,6 +66,7 @@ class CurrentJob:
     """
 
     __slots__ = (
+        "_batch",
         "_deadline_ms",
         "_has_seen_cancellation",
         "_headers",
@@ -99,6 +103,7 @@ class CurrentJob:
         self.task = task
         self.queue = queue
         self.retry_count = retry_count
+        self._batch: RunningBatch | None = None
         self._deadline_ms = deadline_ms
         self._probe = probe
         self._has_seen_cancellation = False
@@ -218,6 +223,8 @@ class CurrentJob:
             raise RuntimeError(f"cannot use the steps of {self!r}: only its Python handler can, while it runs")
         steps: Steps | None = self._probe.steps()
         if steps is None:
+            if batching_of(self._spec.function) is not None:
+                raise RuntimeError(f'cannot use steps in "{self.task}": a batch task has none; do that in a parent job')
             from leveret._workflows.steps import Steps
 
             self._probe.set_steps(Steps(self, self._id, self._probe, self._spec))

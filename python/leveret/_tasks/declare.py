@@ -15,6 +15,7 @@ from leveret._tasks.middleware import Middleware, checked_middleware, importable
 from leveret._tasks.sender import Sender
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import NativeTask, Task
+from leveret._types.batches import batching_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -178,6 +179,7 @@ def configure(spec: Spec, registry: _AppSettings | None) -> None:
     try:
         given = own if registry is None else _merged(registry.defaults, own)
         settings, policy = _split(given, native=native)
+        _check_batching(settings, given, function, name)
         settings = _keyed(settings, given, function, name)
         _check_limits(policy, settings, function, name, own="limit" in own)
     except (TypeError, ValueError) as error:
@@ -266,9 +268,35 @@ def _check_limits(policy: Policy, settings: Settings, function: Any, name: str, 
         for setting, parameter in (("key", limit.key), ("cost", limit.cost)):
             try:
                 if parameter is not None:
-                    declared_key(parameter, function, name, setting)
+                    _check_value(parameter, function, name, setting)
             except ValueError as error:
                 raise ValueError(f"{limit!r}: {error}{other}") from None
+
+
+def _check_value(name: str, function: Any, task: str, setting: str) -> None:
+    """Raise ValueError unless workers can read a value of this name from the task's jobs."""
+    if batching_of(function) is None:
+        declared_key(name, function, task, setting)
+    else:
+        from leveret._options.job_values import described_value
+
+        described_value(function, name, setting)
+
+
+def _check_batching(settings: Settings, given: Mapping[str, Any], function: Any, name: str) -> None:
+    """Raise ValueError for a setting that a batch task cannot have."""
+    if (batching := batching_of(function)) is None:
+        return
+    if settings.ordered:
+        raise ValueError("a batch task cannot be ordered, because its jobs run together; leave out ordered=")
+    if settings.max_crashes == 1:
+        raise ValueError(
+            "a batch task cannot have max_crashes=1, because one job's crash would end the others of its call; give 2"
+        )
+    if "version" in given:
+        raise ValueError("a batch task cannot have steps, so it has no version; leave out version=")
+    if batching.group_by is not None:
+        _check_value(batching.group_by, function, name, "group_by")
 
 
 _lock = threading.Lock()
@@ -291,7 +319,8 @@ def shared_tasks(module: str) -> list[Task[..., Any] | NativeTask[..., Any]]:
         return list(_shared.get(module, ()))
 
 
-def _share(kind: Any, name: str | None, given: Mapping[str, Any], function: Any) -> Any:
+def share(kind: Any, name: str | None, given: Mapping[str, Any], function: Any) -> Any:
+    """Make a function a task that an app can include. Raises as `declare`."""
     made = declare(kind, name, given, function, None)
     with _lock:
         tasks = _shared.setdefault(function.__module__, [])
@@ -325,8 +354,8 @@ def task(function: Any = None, /, *, name: str | None = None, **settings: Unpack
         >>> job = add.send(2, 3)
     """
     if function is None:
-        return partial(_share, Task, name, settings)
-    return _share(Task, name, settings, function)
+        return partial(share, Task, name, settings)
+    return share(Task, name, settings, function)
 
 
 @overload
@@ -336,5 +365,5 @@ def native(*, name: str | None = None, **settings: Unpack[NativeSettings]) -> Na
 def native(function: Any = None, /, *, name: str | None = None, **settings: Unpack[NativeSettings]) -> Any:
     """Declare a task whose code is in C++, like `App.native`, in a module that does not import the app."""
     if function is None:
-        return partial(_share, NativeTask, name, settings)
-    return _share(NativeTask, name, settings, function)
+        return partial(share, NativeTask, name, settings)
+    return share(NativeTask, name, settings, function)

@@ -12,6 +12,8 @@ import typing
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from leveret._types.batches import batching_of, hints_of_one
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
@@ -45,7 +47,12 @@ def is_rearranged(function: Callable[..., Any], count: int, names: Iterable[str]
 
 
 def hints_of(function: Callable[..., Any]) -> dict[str, Any]:
-    """Return the annotations of a function. Those that cannot be evaluated are strings."""
+    """Return the annotations of a function, or of a batch task's job. Those that cannot be evaluated are strings."""
+    hints = _written_hints(function)
+    return hints if batching_of(function) is None else hints_of_one(hints)
+
+
+def _written_hints(function: Callable[..., Any]) -> dict[str, Any]:
     with suppress(Exception):  # annotations can run any code
         return typing.get_type_hints(function, include_extras=True)
     names = getattr(function, "__globals__", {})
