@@ -59,7 +59,9 @@ void make_envelope(timed_envelope* self, std::string queue, std::int64_t delay_m
   self->to.id = std::move(message_id);
   if (!claim) return;
   const auto& [key, until, window_ms] = *claim;
-  self->to.once = {key, static_cast<core::held_until>(until), std::chrono::milliseconds(window_ms)};
+  const bool replaces = until == 3;  // see leveret._options.idempotency.Claim
+  self->to.once = {key, replaces ? core::held_until::start : static_cast<core::held_until>(until),
+                   std::chrono::milliseconds(window_ms), replaces};
 }
 
 bool can_share_message(const timed_envelope& a, const timed_envelope& b) {

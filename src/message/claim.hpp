@@ -17,6 +17,9 @@ namespace leveret::core {
 
 /// `<until> <expires> <job id> <key>`, where until is `window`, `start` or `end`.
 inline constexpr const char* kHeaderClaim = "x-leveret-once";
+/// The message is to replace the waiting job that has its key, or has done so. The value differs for each send, because
+/// such a message takes the id of that job's first message.
+inline constexpr const char* kHeaderReplaces = "x-leveret-replaces";
 
 /// The largest size of task and key together: a task name of 255 bytes, a key of 255 bytes, and separators.
 inline constexpr std::size_t kMaxClaimKey = 600;

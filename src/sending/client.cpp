@@ -105,6 +105,11 @@ void client::state::hand_over(const envelope& e, std::string_view group, std::st
                               coalescer::on_sent then) {
   if (e.is_too_small_for(line)) return hand_over(e.for_large(), group, line, std::move(then));
   check_open();
+  if (e.once.replaces && broker->index() == nullptr) {
+    throw unsupported(
+        "cannot replace a waiting job: " + broker->where() +
+        " cannot change its jobs; add ?results=postgresql://… or ?results=sqlite:///… to the URL, for workers too");
+  }
   if (!e.once.key.empty()) check_claims();
   // Two calls, because a single call with a condition inside would copy the envelope of each job.
   const bool claims_id = !e.chosen_id.empty() && e.once.key.empty() && keeps_results;

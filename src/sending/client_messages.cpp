@@ -143,6 +143,9 @@ void client::state::publish(const message& m, const published& made, clock::time
                     const publish_outcome& outcome = outcomes.front();
                     const bool gone =
                         outcome.status == publish_status::refused && outcome.why.code == errc::not_found && again;
+                    if (!outcome.existing.empty() && m.find_header(kHeaderReplaces) != nullptr) {
+                      return replace({m, made, deadline, then}, outcome.existing);
+                    }
                     if (!gone) {
                       const bool stored = outcome.status == publish_status::accepted && outcome.existing.empty();
                       if (!stored) unwant(made.id);
@@ -187,6 +190,7 @@ message client::state::compose(const envelope& e, std::uint32_t shard, std::stri
     const claim c{e.once.until, events.wall() + e.once.window.count(),
                   make_job_id(e.chosen_id.empty() ? m.id : e.chosen_id, 1), e.once.key};
     m.headers.push_back({kHeaderClaim, claim_text(c)});
+    if (e.once.replaces) m.headers.push_back({kHeaderReplaces, m.id});
   }
   if (options.on_publish && e.once.key.empty() && !staged) options.on_publish(m);
   return m;

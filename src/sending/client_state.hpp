@@ -183,6 +183,17 @@ struct client::state final : message_publisher {
   /// `again`: if the queue was deleted since it was declared, declares it and publishes the message once more.
   void publish(const message& m, const published& made, clock::time_point deadline, bool again, const on_answer& then);
 
+  // client_replacing.cpp: a send with kHeaderReplaces has found its key taken.
+
+  struct replacing_send {
+    message msg;
+    published made;
+    clock::time_point deadline;
+    on_answer then;
+  };
+  /// Replaces `job` if it waits. Otherwise takes the key from it, and publishes the message again.
+  void replace(const replacing_send& send, const std::string& job);
+
   // client_results.cpp: results and progress.
 
   /// Creates the reply address if there is none. Returns true if there is one; then `then` is dropped.

@@ -39,6 +39,7 @@ struct wanted_claim {
   std::string key;  ///< empty: none
   held_until until = held_until::window;
   std::chrono::milliseconds window{0};  ///< starting when the job is sent
+  bool replaces = false;                ///< a job that has the key and waits gets this one's arguments and time
 };
 
 /// The common properties of all messages in a batch of jobs.

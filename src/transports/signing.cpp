@@ -104,6 +104,11 @@ class signed_transport final : public forwarding_transport,
     }
     broker_->index()->end_waiting(std::move(changes), std::move(then));
   }
+  void replace_waiting(job_replacement what, reply<bool> then) override {
+    if (what.seen && keys_->verify(*what.seen).reason != nullptr) what.seen.reset();
+    keys_->sign(what.successor);
+    broker_->index()->replace_waiting(std::move(what), std::move(then));
+  }
   subscription_id subscribe(const std::string& queue, window w, subscriber events) override {
     events.on_delivery = [keys = keys_, next = std::move(events.on_delivery)](delivery d) {
       signing_keys::verdict found = keys->verify(d.msg);

@@ -7,6 +7,7 @@
 #include <utility>
 
 #include "base/faults.hpp"
+#include "message/claim.hpp"
 #include "message/crashes.hpp"
 #include "worker/ended_jobs.hpp"
 #include "worker/job_records.hpp"
@@ -28,6 +29,8 @@ std::string with_task(const failed_line& line, const std::string& text) {
 // message is about.
 std::size_t same_as(const consumed_queue& queue, const delivery& d) {
   const std::size_t where = std::hash<const void*>()(&queue.head()) ^ (d.session << 48U);
+  if (const std::string* const send = d.msg.find_header(kHeaderReplaces))
+    return where ^ std::hash<std::string>()(*send);
   return is_unique_id(d.msg.id) ? where : where ^ std::hash<std::string_view>()(d.msg.data.view());
 }
 

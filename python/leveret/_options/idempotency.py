@@ -17,13 +17,17 @@ if TYPE_CHECKING:
 __all__ = ["Claim", "Once"]
 
 Claim: TypeAlias = tuple[str, int, int]
-"""The key as the broker stores it; what releases it (0: the window, 1: the start, 2: the end); the window in ms."""
+"""The key as the broker stores it, what releases it, and the window in ms.
+
+0 is the window, 1 the start, and 2 the end. 3 is the start, for a job that replaces the one that has the key.
+"""
 
 _DAY_MS = 86_400_000
 _MOST_KEY_BYTES = 255
 _SETS = (set, frozenset)
 _ARRAYS = (list, tuple, *_SETS)
 _UNTIL = {None: 0, "start": 1, "end": 2}
+_REPLACES = 3
 
 
 class Once(NamedTuple):
@@ -35,6 +39,7 @@ class Once(NamedTuple):
     window_ms: int = _DAY_MS
     constant: bool = False
     """Whether all jobs have the same key, because it was given in `options`."""
+    replace: bool = False
 
     @property
     def claims(self) -> bool:
@@ -46,9 +51,11 @@ class Once(NamedTuple):
         key: str | int | None,
         window: float | timedelta | None,
         until: str | None,
+        replace: bool | None = None,  # noqa: FBT001 - as the others
     ) -> Once:
         """Return these settings with the arguments that are not None. Raises TypeError or ValueError for wrong ones."""
-        fields = checked({"idempotency_key": key, "idempotency_window": window, "unique_until": until})
+        given = {"idempotency_key": key, "idempotency_window": window, "unique_until": until, "replace": replace}
+        fields = checked(given)
         return self._replace(**fields, constant=self.constant or key is not None)
 
     def claim(
@@ -76,7 +83,7 @@ class Once(NamedTuple):
                 f'cannot send "{task}": its idempotency key has {size} bytes, at most {_MOST_KEY_BYTES} are allowed; '
                 "use a hash of it"
             )
-        return f"{len(task.encode())}:{task}{text}", _UNTIL[self.until], self.window_ms
+        return f"{len(task.encode())}:{task}{text}", _REPLACES if self.replace else _UNTIL[self.until], self.window_ms
 
 
 def _given(

@@ -115,8 +115,8 @@ class SendOptions(_PythonOptions, total=False):
     """The keyword arguments of `task.options` and `App.send_task`. None leaves an option as it is.
 
     They are `at`, `deadline`, `delay`, `expires`, `hard_limit`, `headers`, `id`, `idempotency_key`,
-    `idempotency_window`, `ignore_result`, `key`, `max_crashes`, `max_retries`, `priority`, `queue`, `retry_count`,
-    `shards`, `soft_limit`, `transaction` and `unique_until`.
+    `idempotency_window`, `ignore_result`, `key`, `max_crashes`, `max_retries`, `priority`, `queue`, `replace`,
+    `retry_count`, `shards`, `soft_limit`, `transaction` and `unique_until`.
     """
 
     delay: float | timedelta | None
@@ -145,6 +145,12 @@ class SendOptions(_PythonOptions, total=False):
     It may be a `UUID`, but Leveret's own ids look like version 7, so give `key.hex` for those. If `idempotency_key` or
     `unique_until` is set, that decides which jobs are duplicates. A `Job` stands for the newest job of its id. If you
     replay a dead job while a later one has its id, both run, and the first result counts.
+    """
+    replace: bool | None
+    """With True, a job with the same key that waits in the broker gets this send's arguments, time and options.
+
+    It keeps its id, so all its senders get one result. If a worker has it already, a new job takes the key. It needs
+    `unique_until="start"`, and on RabbitMQ a SQL store. Not with `id`, `ordered` or `transaction`.
     """
     retry_count: int | None
     """How many attempts count as failed already, from 0. For a handler that sends retries of itself."""
@@ -305,6 +311,7 @@ CHECKS: dict[str, tuple[str, Callable[[Any, str], Any]]] = {
     "priority": ("priority", _priority),
     "queue": ("queue", _queue),
     "reject_on": ("reject_on", _exceptions),
+    "replace": ("replace", _bool),
     "retry_count": ("retry_count", _count),
     "retry_on": ("retry_on", _exceptions),
     "shards": ("shards", _int),

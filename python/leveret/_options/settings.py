@@ -132,6 +132,7 @@ class Settings(NamedTuple):
             given.pop("idempotency_key", None),
             given.pop("idempotency_window", None),
             given.pop("unique_until", None),
+            given.pop("replace", None),
         )
         changes = checked(given)
         if "delay_ms" in changes:
@@ -143,13 +144,14 @@ class Settings(NamedTuple):
         changes["retries_of_task"] = self.retries_of_task and "max_retries" not in changes
         if "queue" in changes:
             changes.setdefault("shards", 1)
-        if once != (None, None, None):
+        if once != (None, None, None, None):
             changes["once"] = (self.once or Once()).changed(*once)
         new = self._replace(**changes)
         if "shards" in changes or changes.get("ordered"):
             new.check_queues()
         if "key" in changes and not new.ordered:
             raise ValueError("key= is only for tasks that are declared with ordered=True")
+        _check_replace(new)
         if new.priority != "normal":
             if new.ordered:
                 raise ValueError(
@@ -167,6 +169,25 @@ class Settings(NamedTuple):
         _core.check_shards(self.queue, max(0, min(self.shards, 2**31)))
         if self.ordered:
             _core.check_queue_name(f"{self.queue}.ordered.{_core.ordered_shards - 1}")
+
+
+def _check_replace(settings: Settings) -> None:
+    """Raise ValueError if a job with these settings is to replace another one, and cannot."""
+    if settings.once is None or not settings.once.replace:
+        return
+    if settings.once.until != "start":
+        raise ValueError(
+            'replace=True needs a key that tells which job to replace until that starts: give unique_until="start", '
+            "and idempotency_key= unless only the time changes"
+        )
+    if settings.id is not None:
+        raise ValueError("replace=True cannot be combined with id=, because the waiting job keeps its id")
+    if settings.ordered:
+        raise ValueError("replace=True is not for ordered tasks, because the job would lose its place")
+    if settings.transaction is not None:
+        raise ValueError(
+            "replace=True cannot be part of a transaction: give transaction=False, and send after the commit"
+        )
 
 
 class Policy(NamedTuple):

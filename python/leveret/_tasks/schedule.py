@@ -225,6 +225,8 @@ def define(name: str, when: When, job: Args[Any]) -> Definition:
             f'cannot schedule "{name}": its jobs cannot all have the id "{settings.id}"; leave out id=, or give '
             "each job an id in Middleware.sending"
         )
+    if settings.once is not None and settings.once.replace:
+        raise ValueError(f'cannot schedule "{name}" with replace=True: its jobs are all alike; leave it out')
     if settings.once is not None and settings.once.constant and settings.once.until is None:
         raise ValueError(
             f'cannot schedule "{name}": all of its jobs would have one idempotency key, and only the first would run; '

@@ -211,6 +211,7 @@ void make_due_ready(broker& b, queue& q, unix_ms now);
 [[nodiscard]] queue_stats stats_of(broker& b, queue& q, unix_ms now);
 [[nodiscard]] message_page browse(broker& b, queue& q, const browse_query& query, std::uint64_t after, unix_ms now);
 [[nodiscard]] found_messages find_message(broker& b, const message_search& search, unix_ms now);
+[[nodiscard]] bool replace_waiting(connection& c, job_replacement what, unix_ms now, touched_queues& touched);
 [[nodiscard]] std::vector<bool> end_waiting(connection& c, std::vector<waiting_change> changes, unix_ms now,
                                             touched_queues& touched);
 [[nodiscard]] browse_page dead_page(const std::deque<dead_entry>& list, bool newest, std::uint64_t after,

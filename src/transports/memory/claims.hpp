@@ -13,6 +13,9 @@ class claims {
   /// Reserves the key for the claim's job. Returns the job that has it afterwards, which may be another one.
   [[nodiscard]] std::string take(const claim& c, unix_ms now);
   [[nodiscard]] bool has(const std::string& key, unix_ms now) const;
+  [[nodiscard]] bool is_held_by(const claim& c, unix_ms now) const {
+    return has(c.key, now) && held_.at(c.key).job == c.job;
+  }
   /// Keeps the key at least until then, if the claim's job has it.
   void extend(const claim& c, unix_ms until);
   void release_key(const claimed_key& k);

@@ -276,6 +276,11 @@ class memory_transport final : public database_transport {
         [&](unix_ms now, auto& touched) { return memory::end_waiting(*c_, std::move(changes), now, touched); });
   }
 
+  void replace_waiting(job_replacement what, reply<bool> then) override {
+    ask("replace a waiting job", std::move(then),
+        [&](unix_ms now, auto& touched) { return memory::replace_waiting(*c_, std::move(what), now, touched); });
+  }
+
   void end_delay(const std::string&, const std::string&, reply<bool> then) override {
     then(false, ends_no_delay(where()));
   }

@@ -68,6 +68,12 @@ struct waiting_change {
   std::vector<message> notices = {};
 };
 
+/// Gives a job that waits other arguments and another time: see `replace_waiting`.
+struct job_replacement {
+  message successor;            ///< its claim names the key and the job
+  std::optional<message> seen;  ///< in which the job waits. None: it cannot be replaced
+};
+
 namespace parts {
 
 class message_index : public part {
@@ -80,6 +86,10 @@ class message_index : public part {
   /// change or nothing. Answers which ones it made. A message that stays keeps its place, and one that is removed gives
   /// up its key and its permits. Finds the messages that `find_message` does.
   virtual void end_waiting(std::vector<waiting_change> changes, reply<std::vector<bool>> then) = 0;
+  /// Does nothing unless the job has its key. If `seen` still waits, it is removed as by `end_waiting`, the successor
+  /// is published, and the job keeps the key until the successor's claim expires. Only then the answer is true. Without
+  /// `seen`, the job gives up its key.
+  virtual void replace_waiting(job_replacement what, reply<bool> then) = 0;
   /// Makes a delayed message ready now, behind the other ready ones. Returns false if `queue` has no such delayed
   /// message; a parked one is not delayed. In memory: errc::unsupported.
   virtual void end_delay(const std::string& queue, const std::string& message_id, reply<bool> then) = 0;

@@ -195,6 +195,26 @@ void end_waiting(requests& server, std::vector<waiting_change> changes, transpor
   });
 }
 
+void replace_waiting(requests& server, job_replacement what, transport::reply<bool> then) {
+  const std::string doing = "replace a waiting job";
+  server.ask<bool>(doing, std::move(then), [&server, doing, what = std::move(what)](session& db) {
+    const unix_ms now = server.events().wall();
+    array successors;
+    array seen;
+    db.declare(what.successor.queue);
+    add_message(successors, 0, what.successor, now);
+    if (what.seen) {
+      message nothing;
+      nothing.id = what.seen->id;
+      nothing.queue = what.seen->queue;
+      add_message(seen, 0, nothing, now);
+    }
+    const std::optional<rows> answer = db.call_newer("v1_replace_waiting", {successors, seen});
+    if (!answer) cannot_call(doing, server.at());
+    return answer->first().flag(0);
+  });
+}
+
 void erase(requests& server, erasure what, transport::done then) {
   server.tell("erase jobs", std::move(then), [&server, what = std::move(what)](session& db) {
     array ids(array::of::bytes);

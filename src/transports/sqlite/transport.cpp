@@ -151,6 +151,11 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
     });
   }
 
+  void replace_waiting(job_replacement what, reply<bool> then) override {
+    change("replace a waiting job", then,
+           [what = std::move(what)](store& db, const seat&, unix_ms now) { return db.replace_waiting(what, now); });
+  }
+
   void read_records(const std::string& part, const std::string& cursor, reply<record_page> then) override {
     look("read records", then,
          [part, cursor](store& db, const seat&, unix_ms) { return db.read_records(part, cursor); });

@@ -6,6 +6,7 @@
 #include <utility>
 #include <vector>
 
+#include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
 #include "transports/with_store/shared_answer.hpp"
@@ -42,8 +43,9 @@ class delaying_transport final : public forwarding_transport {
 
  private:
   [[nodiscard]] bool belongs_in_store(const message& m) const {
-    return m.due != 0 && m.due > sql_.calls.events().wall() && !is_ordered(m.queue) && is_unique_id(m.id) &&
-           m.data.size() <= largest_;
+    // Only there can the next send replace it.
+    const bool waits = (m.due != 0 && m.due > sql_.calls.events().wall()) || m.find_header(kHeaderReplaces) != nullptr;
+    return waits && !is_ordered(m.queue) && is_unique_id(m.id) && m.data.size() <= largest_;
   }
 
   void divide(const std::vector<message>& messages, loop::clock::time_point deadline, const on_published& then) {

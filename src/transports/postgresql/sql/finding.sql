@@ -141,4 +141,31 @@ BEGIN
           wake_queues(ARRAY(SELECT queue FROM unnest(notices) UNION SELECT queue FROM unnest(messages) WHERE jobs > 0));
   RETURN QUERY SELECT unnest(made);
 END $$;
+
+-- As message_index::replace_waiting. `successors` has one element. `seen` has at most one, as for v1_end_waiting.
+--
+-- The key is not locked, because gates come first. Only a worker that has the message releases it.
+CREATE OR REPLACE FUNCTION v1_replace_waiting(successors v1_message[], seen v1_message[])
+RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+  m v1_message := successors[1];
+  held bytea := (SELECT value FROM once WHERE key = m.key AND expires + 0 > now_ms() AND names_job(value, m.job));
+BEGIN
+  PERFORM commit_durably();
+  IF cardinality(seen) = 0 THEN
+    DELETE FROM once WHERE key = m.key AND value = held;
+    RETURN false;
+  END IF;
+  IF held IS NULL THEN
+    RETURN false;
+  END IF;
+  PERFORM v1_end_waiting(seen, '{1}', '{}', '{}', '{}');
+  IF NOT FOUND THEN
+    RETURN false;
+  END IF;
+  INSERT INTO once AS old VALUES (m.key, held, now_ms() + m.key_ms)
+  ON CONFLICT (key) DO UPDATE SET expires = excluded.expires WHERE old.value = held;
+  PERFORM store_messages(successors), wake_queues(ARRAY[m.queue]);
+  RETURN true;
+END $$;
 -- )sql"

@@ -18,7 +18,7 @@ BEGIN
   IF part <> 'reader' THEN
     functions := functions || '{v1_declare, v1_publish, v1_publish_in_transaction, v1_receipt, v1_exchange, v1_results,
                                 v1_keep_results, v1_bodies_by_id, v1_cancel, v1_end_delay, v1_set_facts,
-                                v1_change_gates, v1_end_waiting, v1_tell_in_transaction, send}';
+                                v1_change_gates, v1_end_waiting, v1_tell_in_transaction, v1_replace_waiting, send}';
   END IF;
   IF part = 'worker' THEN
     functions := functions || '{v1_join, v1_consume, v1_leave, v1_look, v1_round, v1_cancelled, v1_clean, v1_lead,
@@ -45,7 +45,8 @@ BEGIN
                  ('v1_erase', 'v1_purge'), ('v1_damage', 'v1_hello'), ('v1_news', 'v1_look'),
                  ('v1_pass_on', 'v1_look'), ('v1_keep_report', 'v1_look'), ('v1_stay_alive', 'v1_look'),
                  ('v1_dead_that_fit', 'v1_dead'), ('v1_hand_over', 'v1_look'), ('v1_gates_with_oldest', 'v1_gates'),
-                 ('v1_tell_in_transaction', 'v1_change_gates'), ('v1_counts_costs', 'v1_look')) like_it (added, earlier),
+                 ('v1_tell_in_transaction', 'v1_change_gates'), ('v1_counts_costs', 'v1_look'),
+                 ('v1_replace_waiting', 'v1_cancel')) like_it (added, earlier),
          pg_proc new, pg_proc old, aclexplode(old.proacl) acl
     WHERE new.oid = ANY (own) AND new.proname = added AND old.oid = ANY (own) AND old.proname = earlier
       AND acl.grantee <> 0
@@ -64,7 +65,8 @@ BEGIN
       'v1_publish_in_transaction', 'v1_tell_in_transaction', 'v1_wake_at_commit', 'send', 'announce_priority');
     EXECUTE format('ALTER FUNCTION %s SET lock_timeout = %s', f.signature,
                    CASE WHEN f.proname IN ('v1_publish', 'v1_change_gates') THEN 50
-                        WHEN f.proname IN ('v1_cancel', 'v1_purge', 'v1_end_waiting', 'v1_exchange') THEN 100 ELSE 500 END);
+                        WHEN f.proname IN ('v1_cancel', 'v1_purge', 'v1_end_waiting', 'v1_exchange', 'v1_replace_waiting')
+                        THEN 100 ELSE 500 END);
   END LOOP;
 END $$;
 -- )sql"

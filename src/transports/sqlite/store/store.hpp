@@ -243,6 +243,7 @@ class store {
   /// In a read transaction.
   [[nodiscard]] found_messages find_message(const message_search& search, const seat& here, unix_ms now);
   [[nodiscard]] std::vector<bool> end_waiting(const std::vector<waiting_change>& changes, unix_ms now);
+  [[nodiscard]] bool replace_waiting(const job_replacement& what, unix_ms now);
 
  private:
   friend class gate_store;

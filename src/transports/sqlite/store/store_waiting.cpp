@@ -2,6 +2,7 @@
 #include <algorithm>
 #include <cstring>
 
+#include "message/claim.hpp"
 #include "transports/join_notices.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
 #include "transports/sqlite/store/store.hpp"
@@ -134,6 +135,17 @@ std::vector<bool> store::end_waiting(const std::vector<waiting_change>& changes,
   }
   for (const message& m : join_notices(std::move(notices))) publish(m, declare(m.queue), now);
   if (stored > 0) trim_results(now, 2 * stored);
+  return made;
+}
+
+bool store::replace_waiting(const job_replacement& what, unix_ms now) {
+  const core::claim key = claim_of(what.successor).value_or(core::claim{});
+  std::string value;  // next to a broker, it has a mark besides the job's id
+  if (rows r = holder_.query(key.key, now); r.next()) value = r.text(0);
+  if (value.empty() || drop_claim_of_job_.run(key.key, key.job) == 0 || !what.seen) return false;
+  const bool made = end_waiting({{*what.seen}}, now).front();
+  add_claim(key.key, value, key.expires, now);
+  if (made) publish(what.successor, declare(what.successor.queue), now);
   return made;
 }
 
