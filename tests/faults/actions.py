@@ -15,7 +15,7 @@ from leveret._admin.purge import purge as purge_queue
 from leveret._admin.search import Filter
 from leveret._tasks.publishing import connection_of
 
-from faults.application import TASK_SETTINGS
+from faults.application import TASK_SETTINGS, name_in
 from faults.asking import listed
 from faults.cast import children_of
 from faults.lives import REWIND, STARTS_ONCE
@@ -71,7 +71,7 @@ def purge(day: Day, chance: Random, queue: str = "") -> None:
 
 def _dead(day: Day, chance: Random) -> dict[str, leveret.JobInfo]:
     """Return some dead jobs by their names."""
-    chosen = {job.args[0]: job for job in _some(chance, list(listed(day, "dead")))}
+    chosen = {name_in(job.args): job for job in _some(chance, list(listed(day, "dead")))}
     for name in chosen:
         day.ledger.note("saw", name, by="an operator", state="dead")
     return chosen
@@ -125,7 +125,8 @@ def tell(day: Day, chance: Random) -> None:
 def send_again(day: Day, chance: Random) -> None:
     """Send other jobs with the idempotency keys of earlier ones."""
     lives = [life for life in day.story().lives.values() if "idempotency_key" in life.planned.options]
-    for life in _some(chance, [life for life in lives if not life.entries["sent again"]])[:3]:
+    lives = [life for life in lives if "replace" not in life.planned.features and not life.entries["sent again"]]
+    for life in _some(chance, lives)[:3]:
         features = [name for name in life.planned.features if name in {*TASK_SETTINGS, "native"}]  # keys are by task
         options = {name: value for name, value in life.planned.options.items() if name not in {"id", "delay"}}
         job = Job(f"{life.name}-again", [*features, *({"ignore_result"} & {*options})], options)

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any
 import leveret
 
 from faults.ledger import HOLD, Ledger
-from faults.plan import PERMITS, QUEUES, RETRIES
+from faults.plan import CALL, PERMITS, QUEUES, RETRIES, TOKENS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     Planned = dict[str, Any]
 
@@ -26,6 +26,11 @@ SETTINGS = "site.json"
 """The file in the day's folder from which workers make their site."""
 BACKOFF = (0.1, 0.4)
 LOAD = ("x" * 1000 + '"é\n') * 1100
+
+
+def name_in(args: Sequence[Any]) -> str:
+    """Return the name of the job that has these arguments. A job of a batch task has only what is planned."""
+    return args[0] if isinstance(args[0], str) else args[0]["name"]
 
 
 class Hears(leveret.Middleware):
@@ -37,15 +42,22 @@ class Hears(leveret.Middleware):
 
     def ended(self, job: leveret.EndedJob) -> None:
         """Note it."""
-        self._ledger.note("saw", job.args[0], by="ended", state=job.state)
+        self._ledger.note("saw", name_in(job.args), by="ended", state=job.state)
 
 
 TASK_SETTINGS: dict[str, Callable[[Ledger], dict[str, Any]]] = {
     "order": lambda _: {"ordered": True, "key": "name"},
     "limit": lambda _: {"limit": leveret.at_most(PERMITS, name="permits")},
+    "cost": lambda _: {
+        "limit": [
+            leveret.at_most(TOKENS, cost="tokens", name="tokens"),
+            leveret.at_most(3 * TOKENS, per=0.1, cost="tokens", name="tokens"),
+        ]
+    },
     "ended": lambda ledger: {"middleware": [Hears(ledger)]},
     "payment": lambda _: {"max_crashes": 1},
     "coroutine": lambda _: {},
+    "batch": lambda _: {"size": CALL},
 }
 """The features that belong to a task, not to a send. A day has a task for each combination of those that it uses."""
 
@@ -62,7 +74,16 @@ def with_load(planned: Planned, features: list[str]) -> Planned:
 
 def _check_load(arrived: str) -> None:
     if arrived != LOAD:
-        raise leveret.Reject("a large value has changed")
+        raise leveret.Reject("a large value has changed, or a job that was replaced runs")
+
+
+def _failure(planned: Planned) -> BaseException:
+    return leveret.RetryAfter(0.1, hold_limit=True) if "cost" in planned["features"] else OSError(planned["name"])
+
+
+def _can_be_combined(features: set[str]) -> bool:
+    is_refused = any({*pair.split()} <= features for pair in ("order limit", "order batch", "payment batch"))
+    return not is_refused and ("limit" in features or "cost" not in features)
 
 
 def note_sending(ledger: Ledger, planned: Planned) -> None:
@@ -91,21 +112,35 @@ class Site:
             self._add_django(url)
 
     def _add_tasks(self, used: list[str]) -> None:
-        def work(name: str, planned: dict[str, Any]) -> str:
+        def work(name: str, planned: dict[str, Any], tokens: int = 1) -> str:  # noqa: ARG001 - for the limit
             return self.work(name, planned)
 
-        async def work_async(name: str, planned: dict[str, Any]) -> str:
+        async def work_async(name: str, planned: dict[str, Any], tokens: int = 1) -> str:  # noqa: ARG001 - the same
             with self.run(name, planned):
-                await asyncio.sleep(planned["seconds"] * self._takes_time)
-                while (self._folder / HOLD).exists():  # noqa: ASYNC110 - another process removes it
-                    await asyncio.sleep(0.1)
+                await self._pass_async(planned["seconds"])
             return name
 
+        def call(jobs: list[dict[str, Any]]) -> list[str | BaseException]:
+            with self.call(jobs) as results:
+                self._pass(max(job["seconds"] for job in jobs))
+            return results
+
+        async def call_async(jobs: list[dict[str, Any]]) -> list[str | BaseException]:
+            with self.call(jobs) as results:
+                await self._pass_async(max(job["seconds"] for job in jobs))
+            return results
+
         for names in (each for count in range(len(used) + 1) for each in combinations(used, count)):
-            if not {"order", "limit"} <= {*names}:
+            if _can_be_combined({*names}):
                 settings = {key: value for name in names for key, value in TASK_SETTINGS[name](self.ledger).items()}
-                declare = self.app.task(name=task_name(names), queue=QUEUES[0], backoff=BACKOFF, **settings)
-                declare(work_async if "coroutine" in names else work)
+                kind, handlers = (
+                    (self.app.batch_task, (call, call_async))
+                    if "batch" in names
+                    else (self.app.task, (work, work_async))
+                )
+                kind(name=task_name(names), queue=QUEUES[0], backoff=BACKOFF, **settings)(
+                    handlers["coroutine" in names]
+                )
         for queue in QUEUES[1:]:
             self.app.task(name=queue, queue=queue)(work)  # workers read the queues of their tasks
 
@@ -158,13 +193,49 @@ class Site:
             if not (self._folder / f"mended-{name}").exists():
                 self._crash(name, planned["features"])
                 if job.retry_count < planned["fails"]:
-                    raise OSError(name)
+                    raise _failure(planned)
             how = "returned"
         except leveret.Waiting:
             how = "waits"
             raise
         finally:
             self.ledger.note("left", name, run=run, how=how)
+
+    @contextmanager
+    def call(self, jobs: list[Planned]) -> Iterator[list[str | BaseException]]:
+        """Note a run of each job of a call, and fail those that are planned to. A call does not know their attempts."""
+        runs = {os.urandom(3).hex(): job for job in jobs}
+        where = {"worker": os.getppid(), "process": os.getpid(), "id": "", "others": len(jobs) - 1}
+        failing = set()
+        for run, job in runs.items():
+            _check_load(job.get("load", LOAD))
+            attempt = len(self._failures_of(job).read_bytes()) if self._failures_of(job).exists() else 0
+            self.ledger.note("began", job["name"], run=run, attempt=attempt, **where)
+            if attempt < job["fails"] and not (self._folder / f"mended-{job['name']}").exists():
+                failing.add(run)
+        culprit = next((runs[run] for run in failing if runs[run]["spoils"]), None)
+        yield [_failure(job) if run in failing else job["name"] for run, job in runs.items()]
+        for run, job in runs.items():
+            if has_failed := bool(culprit) or run in failing:
+                with self._failures_of(job).open("a") as failures:
+                    failures.write("x")
+            how = "raised" if has_failed else "returned"
+            self.ledger.note("left", job["name"], run=run, how=how, shared=bool(culprit) and len(jobs) > 1)
+        if culprit:
+            raise _failure(culprit)
+
+    def _failures_of(self, job: Planned) -> Path:
+        return self._folder / f"failures-{job['name']}"
+
+    def _pass(self, seconds: float) -> None:
+        time.sleep(seconds * self._takes_time)
+        while (self._folder / HOLD).exists():
+            time.sleep(0.05)
+
+    async def _pass_async(self, seconds: float) -> None:
+        await asyncio.sleep(seconds * self._takes_time)
+        while (self._folder / HOLD).exists():  # noqa: ASYNC110 - another process removes it
+            await asyncio.sleep(0.1)
 
     def _crash(self, name: str, features: list[str]) -> None:
         victims = {"kills worker": [os.getppid(), os.getpid()], "kills process": [os.getpid()]}
@@ -197,9 +268,7 @@ class Site:
                 keep("sleep", None)
             if "receive" in features:
                 keep("told", job.receive("go"))
-            time.sleep(planned["seconds"] * self._takes_time)
-            while (self._folder / HOLD).exists():
-                time.sleep(0.05)
+            self._pass(planned["seconds"])
             if "steps" in features:
                 keep("last", job.step("last", effect, "last"))
         return name

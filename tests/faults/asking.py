@@ -18,6 +18,7 @@ from leveret.cli import root
 from support.compiled import compiled
 from support.dashboard_requests import ask
 
+from faults.application import name_in
 from faults.ledger import Entry
 from faults.lives import FINISHED, STATES, UNFINISHED
 
@@ -100,19 +101,20 @@ def listed(day: Day, state: str | None = None) -> Iterator[leveret.JobInfo]:
 def _lists(day: Day, jobs: list[Sent]) -> list[str | None]:
     found: dict[str, set[str]] = {}
     for job in listed(day):
-        found.setdefault(job.args[0], set()).add(job.state)
+        found.setdefault(name_in(job.args), set()).add(job.state)
     return [" and ".join(sorted(found.get(job.name, ["not listed"]))) for job in jobs]
 
 
 def _dead_list(day: Day, jobs: list[Sent]) -> list[str | None]:
-    dead = {job.args[0] for job in listed(day, "dead")}
+    dead = {name_in(job.args) for job in listed(day, "dead")}
     return ["dead" if job.name in dead else "not dead" for job in jobs]
 
 
 def _view(day: Day, jobs: list[Sent]) -> list[str | None]:
     import psycopg  # noqa: PLC0415 - as above
 
-    query = "SELECT args->>0, state FROM leveret.jobs UNION ALL SELECT args->>0, 'dead' FROM leveret.dead_jobs"
+    name = "coalesce(args->0->>'name', args->>0)"
+    query = f"SELECT {name}, state FROM leveret.jobs UNION ALL SELECT {name}, 'dead' FROM leveret.dead_jobs"  # noqa: S608 - a constant
     with closing(psycopg.connect(day.url, target_session_attrs="read-write")) as connection:
         found = dict(connection.execute(query).fetchall())
     return [found.get(job.name, "not in the view") for job in jobs]

@@ -7,7 +7,7 @@ import time
 from abc import ABC, abstractmethod
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from itertools import count
 from random import Random
@@ -22,7 +22,7 @@ from faults.asking import WAYS, answers
 from faults.deploy_rules import RULE, WORDS
 from faults.ledger import Entry, ledger_of
 from faults.lives import FINISHED, Story
-from faults.plan import NATIVE_QUEUE, QUEUES, make_plan
+from faults.plan import NATIVE_QUEUE, NEXT_WEEK, QUEUES, make_plan
 from faults.rules import COUNTED, RULES, Breach, Verdict, check_rest, judge
 
 if TYPE_CHECKING:
@@ -165,19 +165,29 @@ class Day(ABC):
     def _sender(self, job: Job) -> Any:
         return self.app.tasks["native" if "native" in job.features else task_name(job.features)].options(**job.options)
 
-    def _arguments(self, job: Job) -> tuple[Any, ...]:
+    def _arguments(self, job: Job, **changes: Any) -> tuple[Any, ...]:
         if "native" in job.features:
             return job.name, job.seconds, job.fails
-        return job.name, with_load(asdict(job), job.features)
+        planned = with_load(asdict(job), job.features) | changes
+        if "batch" in job.features:
+            return (planned,)
+        return (job.name, planned, job.tokens) if "cost" in job.features else (job.name, planned)
 
     def _send_one(self, job: Job) -> Sent:
-        send = next((send for name, send in self._FRAMEWORKS.items() if name in job.features), None)
+        send = next((send for name, send in self._WAYS.items() if name in job.features), None)
         return send(self, job) if send else self._accepted(job, self._sender(job).send(*self._arguments(job)))
 
     def _accepted(self, job: Job, handle: leveret.Job[Any], result_id: str = "") -> Sent:
         if not handle.duplicate:
             self.ledger.note("sent", job.name, id=handle.id)
         return Sent(job.name, job.features, handle.id, handle, result_id)
+
+    def _send_twice(self, job: Job) -> Sent:
+        """Send a job that is not due this week and would be dead if it ran. Then replace it with the planned one."""
+        options = {name: value for name, value in job.options.items() if name != "expires"} | {"delay": NEXT_WEEK}
+        first = self._sender(replace(job, options=options)).send(*self._arguments(job, load="stale"))
+        second = self._sender(job).send(*self._arguments(job))
+        return self._accepted(job, first if second.duplicate else second)
 
     def _send_celery(self, job: Job) -> Sent:
         result = self.site.celery.tasks["celery"].apply_async(self._arguments(job), queue=job.options["queue"])
@@ -197,7 +207,7 @@ class Day(ABC):
         result = self.site.django_task.using(queue_name=job.options["queue"]).enqueue(*self._arguments(job))
         return self._accepted(job, self.app.job(result.id), result.id)
 
-    _FRAMEWORKS = {"celery": _send_celery, "chain": _send_chain, "django": _send_django}  # noqa: RUF012 - constant
+    _WAYS = {"celery": _send_celery, "chain": _send_chain, "django": _send_django, "replace": _send_twice}  # noqa: RUF012 - constant
 
     def note_end(self, name: str, state: str, error: object = None) -> None:
         """Note how a sender's wait has ended."""

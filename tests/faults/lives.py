@@ -49,6 +49,10 @@ class Run:
     how: str = ""
     advanced: bool = False
     """Whether it was the first to pass some step. Its failure may then use up no retry."""
+    others: int = 0
+    """How many other jobs were in its call of a batch task."""
+    shared: bool = False
+    """Whether it failed because its whole call did, with other jobs in it."""
 
 
 @dataclass
@@ -90,8 +94,11 @@ class Life:
             each.run: Run(each.time, each.attempt, each.worker, each.process, getattr(each, "retries", retries))
             for each in self.entries["began"]
         }
+        for each in self.entries["began"]:
+            runs[each.run].others = getattr(each, "others", 0)
         for each in self.entries["left"]:
             runs[each.run].left, runs[each.run].how = each.time, each.how
+            runs[each.run].shared = getattr(each, "shared", False)
         for each in {each.step: each for each in reversed(self.entries["kept"])}.values():
             runs[each.run].advanced = True
         return list(runs.values())
@@ -138,7 +145,7 @@ class Life:
 
     def has_failed_for_good(self, run: Run) -> bool:
         """Tell whether no retry follows a run."""
-        return run.how == "raised" and run.attempt >= run.retries
+        return run.how == "raised" and run.attempt >= run.retries and not run.shared
 
     def possible(self, rest: Entry) -> set[str]:
         """Return the states that it may have at rest. It is `running` only while its handler runs."""

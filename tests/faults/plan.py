@@ -19,6 +19,10 @@ SECONDS = 6.0
 NEXT_WEEK = 7 * 86_400
 """The delay of jobs that stay scheduled until they are cancelled."""
 PERMITS = 2
+TOKENS = 12
+"""The limit of jobs with a cost."""
+CALL = 8
+"""The most jobs in a call of a batch task."""
 
 SETUPS = {
     "memory": {"store", "sql"},
@@ -49,6 +53,10 @@ class Job:
     fails: int = 0
     """How many attempts raise an exception, until an operator replays the job."""
     children: list[Job] = field(default_factory=list)
+    tokens: int = 1
+    """Its cost."""
+    spoils: bool = False
+    """Whether its failure is that of its whole call."""
 
 
 class Feature(NamedTuple):
@@ -66,6 +74,8 @@ class Feature(NamedTuple):
     """Jobs in a send."""
     days: float = 0.7
     """The share of days that have it. Days that lack some features reach states that others do not."""
+    requires: str = ""
+    """The feature, further up in the table, without which it makes no sense."""
 
 
 _WORKFLOW = "steps undo children sleep receive"
@@ -90,6 +100,8 @@ FEATURES = {
     "ended": Feature(0.4, excludes=_OTHER_TASKS),
     "payment": Feature(0.4, excludes=_OTHER_TASKS),  # its task has max_crashes=1
     "max_crashes": Feature(0.2, lambda *_: {"max_crashes": 1}, excludes="celery chain django payment"),
+    "cost": Feature(0.6, needs="sql", most=30, requires="limit"),  # its failures hold the rate
+    "batch": Feature(0.4, excludes=f"{_OTHER_TASKS} {_WORKFLOW} order payment max_crashes", days=0.5),
     "priority": Feature(
         0.3, lambda chance, _: {"priority": chance.choice(("high", "low"))}, excludes="celery chain django order"
     ),
@@ -103,6 +115,13 @@ FEATURES = {
         "send_many celery chain django idempotency_key",
     ),
     "id": Feature(0.3, lambda _, name: {"id": f"id-{name}"}, excludes="send_many celery chain django"),
+    "replace": Feature(  # an earlier send with the key must not run
+        0.4,
+        lambda _, name: {"unique_until": "start", "idempotency_key": name, "replace": True},
+        "sql",
+        f"send_many {_OTHER_TASKS} order idempotency_key unique_until id",
+        most=20,
+    ),
     "delay": Feature(0.2, lambda chance, _: {"delay": chance.uniform(0.05, 1.5)}, excludes="celery chain django"),
     "next_week": Feature(0.1, lambda *_: {"delay": NEXT_WEEK}, excludes="celery chain django delay", days=0.3),
     "expiry": Feature(
@@ -164,7 +183,9 @@ class Plan:
 def _features(chance: Random, of_day: Iterable[str]) -> list[str]:
     chosen: list[str] = []
     for name in of_day:
-        if chance.random() > 1 - FEATURES[name].chance and not {*FEATURES[name].excludes.split()} & {*chosen}:
+        feature = FEATURES[name]
+        fits = {*feature.requires.split()} <= {*chosen} and not {*feature.excludes.split()} & {*chosen}
+        if chance.random() > 1 - feature.chance and fits:
             chosen.append(name)
     return chosen
 
@@ -193,6 +214,9 @@ def plan_send(chance: Random, name: str, plan: Plan, work: float, wanted: Iterab
             job.options |= FEATURES[feature].options(Random(seed), job.name)
         if "failures" in features and chance.random() > 1 - max(0.05, min(0.5, 4 / count)):
             job.fails = chance.choice((1, 1, 2, RETRIES + 1))
+            job.spoils = "batch" in features and chance.random() > 0.4
+        if "cost" in features:
+            job.tokens = chance.choice((0, 1, 2, 5, TOKENS))
         if "children" in features or "chain" in features:
             job.children = _children(chance, job)
         jobs.append(job)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from itertools import combinations
+from itertools import combinations, pairwise
 from typing import TYPE_CHECKING, NamedTuple
 
 from faults.flow_checker import Line, check_steps
@@ -186,6 +186,14 @@ def check_runs(life: Life) -> Iterator[Breach]:
     for first, second in combinations(life.runs, 2):
         if first.worker == second.worker and second.began < first.left < math.inf:
             yield Breach(2, life.name, "one worker ran it twice at the same time", "beside itself", second.began)
+
+
+def check_calls(life: Life) -> Iterator[Breach]:
+    """Check that a job runs alone after a failed call has used up its retries. `check_reasons` notices its death."""
+    for last, run in pairwise(life.runs):
+        is_extra = last.shared and last.attempt >= last.retries and not life.times_of("replay")
+        if is_extra and run.others and life.story.is_calm(run.began):
+            yield Breach(1, life.name, f"it had no retry left, and ran with {run.others} other jobs", time=run.began)
 
 
 def check_one_end(life: Life) -> Iterator[Breach]:
@@ -415,6 +423,7 @@ def _for_each_job(check: Callable[[Life], Iterator[Breach]]) -> Callable[[Story]
 
 CHECKS: tuple[Callable[[Story], Iterator[Breach]], ...] = (
     *map(_for_each_job, (check_runs, check_one_end, check_reasons, check_answers, check_keys, check_workflow)),
+    _for_each_job(check_calls),
     check_unbegun,
     check_quarantine,
     check_restless,

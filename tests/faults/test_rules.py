@@ -53,6 +53,12 @@ class Book:
     def run(self, how: str = "returned", attempt: int = 0) -> Self:
         return self.begin(attempt).leave(how)
 
+    def call(self, how: str = "raised", attempt: int = 1) -> Self:
+        """Run the job with two others, which share its failure."""
+        self.begin(attempt).leave(how)
+        self.entries[-2].others, self.entries[-1].shared = 2, how == "raised"
+        return self
+
     def step(self, value: str, *, runs: bool = True) -> Self:
         if runs:
             self.note("effect", run=self._runs[-1], step="pay")
@@ -92,6 +98,7 @@ class Book:
 
 GOOD = {
     "a retry": Book().send().run("raised").run(attempt=1).saw("succeeded").rest("succeeded", last=True),
+    "one more run after a failed call": Book().send().call(attempt=0).call().run(attempt=2).saw("succeeded"),
     "a wait": Book().send().run("waits").rest("parked", parked=1).run(),
     "a failure after a new step": Book().send().begin().step("x").leave("raised").run("raised").run(attempt=1),
     "a replay": Book().send().run("raised").run("raised", 1).saw("dead").do("replay").run().saw("succeeded"),
@@ -113,6 +120,8 @@ BROKEN = {
     "twice before the fault": (1, Book().send().run().run().fault()),
     "a retry too many": (1, Book().send().run("raised").run("raised", 1).run("raised", 2)),
     "a retry too few": (1, Book().send().run("raised").saw("dead")),
+    "dead of another's failure in its call": (1, Book().send().call(attempt=0).call().saw("dead")),
+    "not alone after a failed call": (1, Book().send().call(attempt=0).call().call("returned", 2)),
     "dead as crashed": (1, Book().send("payment").do("pause", paused="q").saw("dead")),
     "succeeded without a run": (1, Book().send().saw("succeeded")),
     "cancelled by nobody": (1, Book().send().saw("cancelled")),
