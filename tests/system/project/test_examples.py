@@ -134,6 +134,17 @@ def test_primes_are_found_in_parts_and_merged_with_progress(tmp_path: Path) -> N
             program.kill()
 
 
+def test_the_search_service_indexes_only_the_latest_texts_in_shared_calls(tmp_path: Path) -> None:
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    done = run(sys.executable, EXAMPLES / "search/search.py", env={**os.environ, "LEVERET_URL": url})
+    assert done.returncode == 0, done.stderr.decode()
+    counts, best = done.stdout.decode().splitlines()
+    work, _, calls = counts.partition(" in calls of ")
+    assert work == "33 edits of 3 notes; 7 paragraphs"
+    assert len(json.loads(calls)) <= 3
+    assert best == "the best note: Hares sleep in a form"
+
+
 def test_checksums_of_odd_names_are_those_of_sha256sum(odd_folder: Path) -> None:
     done = checksum(odd_folder)
     assert done.returncode == 0, done.stderr.decode(errors="replace")
