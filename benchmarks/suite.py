@@ -19,6 +19,7 @@ postgresql  other task queues on PostgreSQL
 guest       the load of 30 workers on PostgreSQL, idle and at five jobs a second
 celery      the same Celery program on Celery and on `leveret.celery`
 loading     the start and the memory of a worker of a large Django site, on the same two
+calls       batch tasks: their fill, a lone job's delay, and a real model compared with a plain loop and celery-batches
 
 All programs of a comparison run in turn on one machine, with a private server or a new file, and durable settings. A
 result counts only if each job ran once and was acknowledged. Otherwise its row says "not measured", and why.
@@ -49,6 +50,7 @@ sys.path.insert(0, str(ROOT / "tests"))
 
 import around_part  # noqa: E402 - beside this file
 import budget  # noqa: E402 - the same
+import calls_part  # noqa: E402 - the same
 import celery_part  # noqa: E402 - the same
 import guest_part  # noqa: E402 - the same
 import latency_part  # noqa: E402 - the same
@@ -87,6 +89,7 @@ PARTS: dict[str, Callable[[RabbitNode, int, Callable[[str], None]], list[Row]]] 
     "guest": guest_part.measure,
     "celery": celery_part.measure,
     "loading": loading_part.measure,
+    "calls": calls_part.measure,
 }
 SUMMARIES = {
     "usual": usual_part,

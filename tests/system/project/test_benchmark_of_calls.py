@@ -1,0 +1,36 @@
+"""The part of the benchmarks that measures batch tasks."""
+
+import sys
+
+import pytest
+from support.paths import ROOT
+
+sys.path[:0] = [str(ROOT / "benchmarks")]
+
+import calls_part  # noqa: E402 - beside the suite
+from measure import Row  # noqa: E402 - beside the suite
+
+
+@pytest.mark.nightly("starts workers")
+def test_the_fill_and_the_delay_are_measured():
+    assert 50 < calls_part.fill(None, "SQLite", jobs=320)[0] <= 100
+    assert calls_part.delay(None, "SQLite", "lone", jobs=5)[0] >= calls_part.WAIT * 1e6
+
+
+def test_the_rows_say_whether_their_targets_are_met():
+    def row(name, figure, unit, **more):
+        return Row("calls", unit, name, "", "", 1, rates=[figure], unit=unit, **more)
+
+    rows = [
+        row("SQLite", 89, "%"),
+        row("plain", 1_000, "µs"),
+        row(calls_part.OURS, 26_000, "µs", reference="plain"),
+        row(calls_part.LOOP, 100, "jobs/s"),
+        row(calls_part.OURS, 80, "jobs/s", reference=calls_part.LOOP, ratio=0.8),
+    ]
+    calls_part.judge(rows)
+    assert [target for each in rows for target in each.targets] == [
+        "Target missed: 90 % on SQLite; measured 89 %.",
+        "Target met: at most 25,000 µs later; measured 25,000.",
+        "Target missed: 0.9 of a plain loop; measured 0.80.",
+    ]
