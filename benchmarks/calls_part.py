@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from support.rabbitmq_node import RabbitNode
 
 FOLDER = ROOT / "benchmarks/calls"
-PACKAGES = ["onnxruntime", "tokenizers", "huggingface_hub", "celery", "celery-batches"]
+PACKAGES = ["onnxruntime", "tokenizers>=1", "huggingface_hub", "celery", "celery-batches"]
 BROKERS = ("SQLite", "RabbitMQ")
 JOBS = 2_000
 LONE_JOBS = 100
@@ -92,7 +92,7 @@ class Site:
 
         with self.running(*command) as program:
             # It looks rarely, so that it takes no processor time from the worker.
-            wait_until(lambda: _has_exited(program, 0.2) or done() >= jobs, done, 300)
+            wait_until(lambda: _has_exited(program, 0.2) or done() >= jobs, done)
         if done() != jobs:
             raise NotMeasuredError(f"{done():,.0f} of {jobs:,} jobs ran: {last_lines(self._log)}")
         return read()

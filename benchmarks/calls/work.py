@@ -35,26 +35,25 @@ def _model() -> tuple[Any, Any]:
     from tokenizers import Tokenizer  # noqa: PLC0415
 
     tokenizer = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
-    tokenizer.enable_padding()
+    tokenizer.padding = None
     options = onnxruntime.SessionOptions()
     options.intra_op_num_threads = 1
-    return tokenizer, onnxruntime.InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"), options)
+    return tokenizer.compile(), onnxruntime.InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"), options)
 
 
 def embed(batch: list[str]) -> list[list[float]]:
     """Return a vector for each text. Loading the model is not part of the noted time."""
     tokenizer, session = _model()
     began = time.monotonic()
-    tokens = tokenizer.encode_batch(batch)
+    tokens = [tokenizer.encode(text).ids for text in batch]
+    width = max(map(len, tokens))
     inputs = {
-        "input_ids": [each.ids for each in tokens],
-        "attention_mask": [each.attention_mask for each in tokens],
-        "token_type_ids": [each.type_ids for each in tokens],
+        "input_ids": [ids + [0] * (width - len(ids)) for ids in tokens],
+        "attention_mask": [[1] * len(ids) + [0] * (width - len(ids)) for ids in tokens],
+        "token_type_ids": [[0] * width for _ in tokens],
     }
     states = session.run(None, inputs)[0]
-    vectors = [
-        state[: sum(each.attention_mask)].mean(axis=0).tolist() for state, each in zip(states, tokens, strict=True)
-    ]
+    vectors = [state[: len(ids)].mean(axis=0).tolist() for state, ids in zip(states, tokens, strict=True)]
     note(len(batch), began)
     return vectors
 
