@@ -2,6 +2,7 @@
 #pragma once
 
 #include <functional>
+#include <leveret/batch.hpp>
 #include <leveret/handler.hpp>
 #include <leveret/limit.hpp>
 #include <memory>
@@ -17,6 +18,8 @@ struct pending_task {
   std::string signature{};
   std::string limits{};  // JSON objects with commas between them
   leveret_task abi{};
+  /// The function of the host that adds it. Hosts that would ignore a part of its signature lack that function.
+  const char* (*leveret_host::*add)(leveret_registry*, const leveret_task*) = &leveret_host::add_task;
   task_base* about = nullptr;  // part of its state
 
   explicit pending_task(std::string called) : name(std::move(called)) {
@@ -120,14 +123,22 @@ class task_options {
     throw std::invalid_argument("task \"" + task_->name + "\": soft_limit must be more than 0 seconds");
   }
   /// Limits how many of its jobs run or start over all workers: `limit(leveret::at_most(2).key("customer"))`. Call it
-  /// once for each limit. Throws std::invalid_argument if the key is not the name of an argument, or if the worker is
-  /// too old to apply limits.
+  /// once for each limit. Throws std::invalid_argument if the key or the cost is not the name of an argument, or if the
+  /// worker is too old to apply limits.
   task_options& limit(const at_most& most) {
     const detail::task_base& about = *task_->about;
     if (!LEVERET_HOST_HAS(about.host, add_limited_task)) {
       throw std::invalid_argument("task \"" + task_->name +
                                   "\" has a limit, and this worker is too old to apply limits; upgrade Leveret");
     }
+    if (!most.cost_.empty() && !LEVERET_HOST_HAS(about.host, add_task_with_cost)) {
+      throw std::invalid_argument(
+          "task \"" + task_->name +
+          "\" has a limit with a cost, and this worker is too old to count costs; upgrade Leveret");
+    }
+    if (task_->add == &leveret_host::add_task) task_->add = &leveret_host::add_limited_task;
+    if (!most.cost_.empty() && task_->add != &leveret_host::add_batch_task)
+      task_->add = &leveret_host::add_task_with_cost;
     const std::string described = most.describe_json(task_->name, about.parameters, about.host);
     task_->limits += (task_->limits.empty() ? "" : ",") + described;
     return *this;
@@ -186,6 +197,34 @@ class task_set {
     return keep(std::move(added));
   }
 
+  /// Adds a batch task: each job has one argument, and `handler` gets those of many jobs as a std::vector. It returns a
+  /// std::vector with a result or an `or_error` for each, or nothing. If it throws, each job has failed once, and one
+  /// that would be dead runs once more alone. `said` may name the argument. The key or the cost of a limit may also be
+  /// a field of the argument. Throws std::invalid_argument as `add`, or if the worker is too old for batch tasks.
+  template <class F, class... Said>
+  task_options add_batch(std::string name, const batch& calls, F&& handler, Said&&... said) {
+    if (!LEVERET_HOST_HAS(host_, add_batch_task)) {
+      throw std::invalid_argument("task \"" + name +
+                                  "\" is a batch task, and this worker is too old to run one; upgrade Leveret");
+    }
+    using type = std::decay_t<F>;
+    using state = detail::task_state<type>;
+    using signature = detail::signature_of<type>;
+    using takes = detail::parameters<typename detail::batch_argument<typename signature::takes>::type>;
+    auto added = std::make_unique<detail::pending_task>(std::move(name));
+    auto* made = new state(host_, detail::describe(added->name, takes(), said...), std::forward<F>(handler));
+    added->hold(made, *made, &state::destroy,
+                &detail::type_name<typename detail::batch_result<typename signature::result>::type>);
+    made->parameters.allow_fields();
+    added->signature.insert(added->signature.size() - 1, calls.describe_json(added->name, *made));
+    added->add = &leveret_host::add_batch_task;
+    added->abi.call = [](void* self, leveret_call* call) {
+      auto& task = *static_cast<state*>(self);
+      return detail::run_batch(task, call, task.callable);
+    };
+    return keep(std::move(added));
+  }
+
   /// Passes all tasks to the worker. Throws std::invalid_argument for one that is refused.
   void register_with(leveret_registry* registry) {
     for (const std::unique_ptr<detail::pending_task>& each : tasks_) {
@@ -194,8 +233,7 @@ class task_set {
       task.abi.queue = {task.queue.data(), task.queue.size()};
       if (!task.limits.empty()) task.signature.insert(task.signature.size() - 1, ",\"limits\":[" + task.limits + ']');
       task.abi.signature = {task.signature.data(), task.signature.size()};
-      const auto add_task = task.limits.empty() ? host_->add_task : host_->add_limited_task;
-      if (const char* why = add_task(registry, &task.abi)) throw std::invalid_argument(why);
+      if (const char* why = (host_->*task.add)(registry, &task.abi)) throw std::invalid_argument(why);
       task.abi.destroy_state = nullptr;  // the worker will destroy it
     }
   }

@@ -10,6 +10,7 @@
 #include "codec/id_since.hpp"
 #include "codec/progressed.hpp"
 #include "codec/record_lines.hpp"
+#include "handlers/batch_call.hpp"
 #include "message/crashes.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
@@ -26,199 +27,6 @@ message_view view_of(const message& m) {
 }
 
 namespace {
-/// The largest error text. It must fit into a broker's message several times.
-constexpr std::size_t kMaxErrorBytes = std::size_t{64} << 10;
-constexpr const char* kExpiredInBetween = "it had begun, and its time ended before it could go on";
-}  // namespace
-
-/// Everything about an attempt that is needed when it ends.
-struct running_attempt {
-  const run_settings& settings;
-  const loop& time;
-  job_identity who;
-  std::string_view queue;
-  std::string_view task;
-  std::string_view line;
-  std::uint32_t retry_count = 0;
-  std::int32_t job_retries = -1;   // the job's own limit; -1: none
-  std::int32_t task_retries = -1;  // the task's limit
-  std::optional<unix_ms> expires_at = std::nullopt;
-  unix_ms started = 0;   // 0: not needed
-  bool catches = false;  // `registered_task::catches_cancel`
-
-  void end_dead(outcome_sink& sink, const char* reason, std::string_view error, bool ran) const {
-    failed_line dead;
-    dead.fate = line_fate::dead;
-    dead.id = who.id;
-    dead.reason = reason;
-    dead.error = error;
-    dead.task = task;
-    dead.next_retry_count = retry_count + (ran ? 1 : 0);
-    dead.started = started;
-    const failed_attempt attempt{time.wall(), settings.worker, dead.error};
-    dead.text = dead_record(who.id, task, base_queue(queue), reason, error, ran ? &attempt : nullptr, line);
-    if (ran) faults::hit(faults::point::after_result);
-    const std::uint32_t attempts = dead.next_retry_count;
-    sink.failed(who, std::move(dead), reason, attempts);
-  }
-
-  /// Ends the job as expired or cancelled.
-  void end_otherwise(outcome_sink& sink, line_fate fate, std::string error, std::uint32_t attempts) const {
-    failed_line ended;
-    ended.fate = fate;
-    ended.id = who.id;
-    ended.error = std::move(error);
-    ended.task = task;
-    ended.next_retry_count = attempts;
-    ended.started = started;
-    sink.failed(who, std::move(ended), {}, attempts);
-  }
-
-  void park(outcome_sink& sink, const job_wait& wait) const {
-    failed_line parked;
-    parked.fate = line_fate::parked;
-    parked.next_retry_count = retry_count;
-    parked.id = who.id;
-    parked.task = task;
-    parked.text = rewrite_line(line, who.id, retry_count, nullptr, task);
-    parked.wait = wait;
-    parked.wait.due = std::min({wait.due, expires_at.value_or(kNeverDue), kNeverDue - 1});
-    faults::hit(faults::point::after_result);
-    sink.failed(who, std::move(parked), {}, 0);
-  }
-
-  /// Lets the job run again immediately, to undo its work.
-  void catch_end(outcome_sink& sink, job_state state, unix_ms since) const {
-    const std::string caught = with_caught(line, state, since);
-    running_attempt next = *this;
-    next.line = caught;
-    if (caught_state(line).empty()) next.retry_count = 0;
-    job_wait wait;
-    wait.steps = wait.until.gate = steps_gate(who.id, first_since(who.id, line));
-    wait.due = time.wall();
-    next.park(sink, wait);
-  }
-
-  /// For a task that catches cancellations. Returns false if the attempt ends as those of other tasks do.
-  [[nodiscard]] bool decide_catch(outcome_sink& sink, std::optional<unix_ms> next_start,
-                                  const std::optional<next_attempt>& next) const {
-    if (next && (next->ends_cancelled || next->ends_expired)) {
-      const bool has_run = !caught_state(line).empty();
-      const std::string error = !next->ends_expired ? "" : has_run ? kExpiredInBetween : last_error(line);
-      running_attempt last = *this;
-      last.started = has_run ? started : 0;
-      last.end_otherwise(sink, next->ends_expired ? line_fate::expired : line_fate::cancelled, error,
-                         retry_count + (has_run ? 1 : 0));
-    } else if (const unix_ms since = cancellable_since(line);
-               settings.control != nullptr && settings.control->is_cancelled(who.id, since)) {
-      const unix_ms cancelled = settings.control->cancelled_at(who.id);  // first, or it could pass a termination
-      if (settings.control->is_terminated(who.id, since)) return false;
-      catch_end(sink, job_state::cancelled, cancelled + 1);
-    } else if (next_start && expires_at && *next_start >= *expires_at) {
-      catch_end(sink, job_state::expired, 0);
-    } else {
-      return false;
-    }
-    return true;
-  }
-
-  /// Called after the handler has returned. `complete`: `result` is empty or one JSON value.
-  void end(outcome_sink& sink, leveret_outcome outcome, std::string_view result, bool complete,
-           std::string_view failure, std::int64_t delay_ms, const std::optional<next_attempt>& next) const {
-    running_attempt ended = *this;
-    std::string marked;
-    if (next && next->has_steps) {
-      marked = next->progressed ? progressed(line) : with_steps(std::string(line));
-      ended.line = marked;
-      if (next->progressed) ended.retry_count = 0;
-    }
-    ended.decide(sink, outcome, result, complete, failure, delay_ms, next);
-  }
-
-  void decide(outcome_sink& sink, leveret_outcome outcome, std::string_view result, bool complete,
-              std::string_view failure, std::int64_t delay_ms, const std::optional<next_attempt>& next) const {
-    if (catches && outcome != LEVERET_SUCCEEDED) {
-      const bool comes_back = outcome == LEVERET_RETRY_AFTER;
-      if (decide_catch(sink, comes_back ? std::optional(time.wall() + delay_ms) : std::nullopt, next)) return;
-    }
-    if (outcome != LEVERET_SUCCEEDED && settings.control != nullptr &&
-        settings.control->is_cancelled(who.id, cancellable_since(line))) {
-      // It was asked to end, and did. Its error tells where it was.
-      end_otherwise(sink, line_fate::cancelled, std::string(failure.substr(0, kMaxErrorBytes)), retry_count + 1);
-      return;
-    }
-    failure = failure.substr(0, kMaxErrorBytes);
-    switch (outcome) {
-      case LEVERET_SUCCEEDED:
-        if (!complete) {
-          end_dead(sink, kReasonBadResult, "the result is not one complete JSON value", true);
-        } else if (result.size() > kMaxResultBytes) {
-          end_dead(sink, kReasonBadResult,
-                   "result too large: " + std::to_string(result.size()) +
-                       " bytes, at most 64 MiB; store it, and return where it is",
-                   true);
-        } else {
-          faults::hit(faults::point::after_result);
-          sink.succeeded(who, result, started);
-        }
-        return;
-      case LEVERET_REJECTED:
-        end_dead(sink, kReasonRejected, failure, true);
-        return;
-      case LEVERET_BAD_ARGUMENTS:
-        end_dead(sink, kReasonBadArguments, failure, true);
-        return;
-      case LEVERET_BAD_RESULT:
-        end_dead(sink, kReasonBadResult, failure, true);
-        return;
-      case LEVERET_RETRY_AFTER:
-      case LEVERET_FAILED:
-        break;
-    }
-    if (outcome == LEVERET_RETRY_AFTER && next && next->wait) {
-      park(sink, *next->wait);
-      return;
-    }
-    // A job that ends early because the worker stops has not failed. It continues on another worker.
-    const bool given_back =
-        outcome == LEVERET_RETRY_AFTER && (!next || next->asked) && settings.stop_flag->load(std::memory_order_relaxed);
-    const bool unlimited = outcome == LEVERET_RETRY_AFTER && next && !next->limited;
-    const bool charged = (unlimited || !given_back) && (outcome != LEVERET_RETRY_AFTER || !next || next->charged);
-    if (charged && !unlimited && !may_retry(settings.retries, retry_count, job_retries, task_retries)) {
-      end_dead(sink, kReasonException, failure, true);
-      return;
-    }
-    if (outcome == LEVERET_RETRY_AFTER && !given_back && expires_at && time.wall() + delay_ms >= *expires_at) {
-      // The job would expire before its next attempt, so its sender need not wait until then.
-      faults::hit(faults::point::after_result);
-      end_otherwise(sink, line_fate::expired, std::string(failure), retry_count + 1);
-      return;
-    }
-    failed_line retry;
-    retry.fate = outcome == LEVERET_RETRY_AFTER ? line_fate::retry_after : line_fate::retry;
-    retry.next_retry_count = retry_count + (charged ? 1 : 0);
-    retry.delay = std::chrono::milliseconds(std::max<std::int64_t>(delay_ms, 0));
-    retry.id = who.id;
-    retry.error = failure;
-    retry.task = task;
-    const failed_attempt attempt{time.wall(), settings.worker, retry.error};
-    retry.text = rewrite_line(line, who.id, retry.next_retry_count, charged ? &attempt : nullptr, task);
-    if (outcome == LEVERET_RETRY_AFTER && next && next->other_arguments) {
-      retry.text = with_arguments(retry.text, {next->args, next->kwargs, next->value_types});
-      if (retry.text.size() > kMaxLineBytes) {
-        end_dead(sink, kReasonException,
-                 "cannot try again with other arguments: the job would have " + std::to_string(retry.text.size()) +
-                     " bytes, at most 64 MiB; give a reference to the data instead",
-                 true);
-        return;
-      }
-    }
-    faults::hit(faults::point::after_result);
-    sink.failed(who, std::move(retry), {}, 0);
-  }
-};
-
-namespace {
 
 constexpr std::size_t kMaxDigits = 10;  // of a line's number
 
@@ -232,7 +40,7 @@ std::chrono::milliseconds limit_of(std::int64_t ms) noexcept {
 class deferred_attempt final : public pending_attempt {
  public:
   deferred_attempt(const running_attempt& now, loop::clock::time_point begin, task_key task,
-                   std::unique_ptr<outcome_sink> sink)
+                   std::shared_ptr<batch_call> batch, std::unique_ptr<outcome_sink> sink)
       : begin_(begin),
         key_(task),
         id_(now.who.id),
@@ -240,6 +48,7 @@ class deferred_attempt final : public pending_attempt {
         task_(now.task),
         queue_(now.queue),
         attempt_(now),
+        batch_(std::move(batch)),
         sink_(std::move(sink)) {
     attempt_.who.id = id_;
     attempt_.who.result_id = result_id_;
@@ -252,6 +61,7 @@ class deferred_attempt final : public pending_attempt {
     faults::hit(faults::point::after_effect);
     shared_times* const times = attempt_.settings.parked_times;
     if (times != nullptr) times->add(key_, attempt_.time.now() - begin_);
+    if (batch_) return batch_->end(*sink_, outcome, failure, delay_ms, next_);
     json_writer checked;
     const bool complete = result.empty() || checked.raw(result);
     attempt_.end(*sink_, outcome, result, complete, failure, delay_ms, next_);
@@ -267,6 +77,7 @@ class deferred_attempt final : public pending_attempt {
   std::string queue_;
   running_attempt attempt_;
   std::optional<next_attempt> next_;
+  std::shared_ptr<batch_call> batch_;
   std::unique_ptr<outcome_sink> sink_;
 };
 
@@ -367,6 +178,7 @@ std::string_view attempt_runner::id_of(std::uint32_t number) {
 }
 
 [[gnu::noinline]] void attempt_runner::end_refused(std::uint32_t index, outcome_sink& sink) {
+  if (message_.reply == kCallReply && run_call(sink)) return;
   const char* reason = kReasonMalformed;
   if (refused_.code == refusal::unsupported_field) reason = kReasonUnsupported;
   if (refused_.code == refusal::too_long) reason = kReasonTooLong;
@@ -376,7 +188,7 @@ std::string_view attempt_runner::id_of(std::uint32_t number) {
 }
 
 /// For failures, and for handlers that continue without their thread. Most lines do not need it.
-running_attempt attempt_runner::current() const {
+[[gnu::noinline]] running_attempt attempt_runner::current() const {
   const std::int32_t of_task = task_ != nullptr ? task_->max_retries : -1;
   return {settings_,
           loop_,
@@ -389,24 +201,11 @@ running_attempt attempt_runner::current() const {
           of_task,
           job_.expires_at,
           started_,
-          task_ != nullptr && task_->catches_cancel && !job_.foreign};
+          job_.foreign,
+          catches_cancel()};
 }
 
 std::string_view attempt_runner::task_name() const { return job_.task_with(settings_.default_task); }
-
-[[gnu::noinline]] bool attempt_runner::may_start(outcome_sink& sink) {
-  if (job_.expires_at && loop_.wall() >= *job_.expires_at && !catches_cancel()) {
-    if (job_.retry_count > 0) {
-      current().end_otherwise(sink, line_fate::expired, last_error(frame_.line), job_.retry_count);
-    } else if (!job_.foreign && has_steps(frame_.line)) {
-      current().end_otherwise(sink, line_fate::expired, kExpiredInBetween, 1);
-    } else {
-      current().end_otherwise(sink, line_fate::expired, {}, 0);
-    }
-    return false;
-  }
-  return true;
-}
 
 inline bool attempt_runner::is_cancelled() const {
   return settings_.control != nullptr && settings_.control->is_cancelled(who_.id, frame_.id_since) &&
@@ -426,11 +225,18 @@ inline bool attempt_runner::is_cancelled() const {
   const std::string_view name = task_name();
   if (task_ == nullptr || task_->name != name) task_ = settings_.tasks->find(name);
   task_number_ = task_ != nullptr ? job_.task_number : 0;
-  if (task_ == nullptr) return false;
+  if (task_ == nullptr) {
+    end_unknown(sink);
+    return false;
+  }
   frame_.task_retries = task_->max_retries;
   sink.of_task(*task_);
   times_.of_task(*task_);
-  return true;
+  if (task_->limits.empty() && !task_->batch) return true;
+  task_number_ = 0;  // so that the next job comes here too, and other tasks need no check
+  if (!current().is_within_limits(*task_, sink)) return false;
+  if (task_->batch) run_batch(sink, {});
+  return !task_->batch;
 }
 
 [[gnu::noinline]] void attempt_runner::end_unknown(outcome_sink& sink) const {
@@ -482,37 +288,78 @@ bool attempt_runner::leave_to_other_version(std::string_view why) {
   current().end(sink, outcome, result, complete, frame_.failure, frame_.delay_ms, frame_.next);
 }
 
+[[gnu::always_inline]] inline std::optional<leveret_outcome> attempt_runner::call_handler(outcome_sink& sink) {
+  const registered_task* const task = task_;
+  void* self = handler_of(*task);
+  if (self == nullptr && task->abi.per_thread != 0) {
+    if (frame_.failure.empty()) frame_.failure = "the factory of \"" + task->name + "\" made no handler";
+    return LEVERET_FAILED;
+  }
+  const auto limit = job_.hard_limit_ms ? limit_of(*job_.hard_limit_ms) : task->hard_limit;
+  if (limit.count() > 0) sink.limit(limit);
+  if (message_.wants_results) {
+    if (message_.tells_start || !times_.in_lap()) wall_ = loop_.wall();  // very short jobs share a reading
+    started_ = wall_;
+  }
+  sink_ = &sink;
+  const leveret_outcome outcome = task->abi.call(self, &frame_);
+  if (std::exchange(sink_, nullptr) == nullptr) return std::nullopt;
+  faults::hit(faults::point::after_effect);
+  return outcome;
+}
+
+[[gnu::noinline]] bool attempt_runner::run_call(outcome_sink& sink) {
+  const std::string_view head = head_of_call(frame_.line);
+  if (refused_line refused; !codec_.decode(head, job_, refused) || head.size() == frame_.line.size()) return false;
+  task_ = settings_.tasks->find(job_.task);
+  task_number_ = 0;
+  if (task_ == nullptr || !task_->batch) return false;
+  frame_.task_retries = task_->max_retries;
+  frame_.reply = {};
+  times_.of_task(*task_);
+  const std::string_view jobs = std::exchange(frame_.line, head).substr(head.size());
+  run_batch(sink, jobs);
+  return true;
+}
+
+[[gnu::noinline]] void attempt_runner::run_batch(outcome_sink& sink, std::string_view jobs) {
+  frame_.reset();
+  frame_.job_id = who_.id;
+  frame_.deadline = job_.deadline_ms ? loop_.wall() + *job_.deadline_ms : 0;
+  if (task_->context != inside_) enter(task_->context);
+  if (is_cancelled()) return end_cancelled(sink);
+  if (last_batch_.use_count() != 1) last_batch_ = std::make_shared<batch_call>(settings_, loop_);
+  jobs.empty() ? last_batch_->begin_alone(*task_, frame_, who_) : last_batch_->begin(*task_, frame_, jobs);
+  frame_.batch = last_batch_;
+  const bool wants_result = std::exchange(frame_.wants_result, false);  // the jobs' frames get the results
+  const std::optional<leveret_outcome> outcome = last_batch_->frames().empty() ? LEVERET_SUCCEEDED : call_handler(sink);
+  frame_.wants_result = wants_result;
+  frame_.batch = nullptr;
+  if (!outcome) {
+    last_batch_ = nullptr;  // another thread may still use it
+    return;
+  }
+  if (times_.ended()) times_.look({});
+  last_batch_->end(sink, *outcome, frame_.failure, frame_.delay_ms, frame_.next);
+}
+
 // What few lines need is in functions that are not inlined, so that this one keeps its values in registers.
 [[gnu::always_inline]] inline void attempt_runner::run_task(outcome_sink& sink) {
   if (is_cancelled()) return end_cancelled(sink);
   // Lines of a message usually have the same task. It is reported again for each message.
-  if ((job_.task_number == 0 || job_.task_number != task_number_) && !find_task(sink)) return end_unknown(sink);
-  const registered_task* const task = task_;
+  if ((job_.task_number == 0 || job_.task_number != task_number_) && !find_task(sink)) return;
 
   frame_.reset();
   frame_.job_id = who_.id;
   frame_.deadline = job_.deadline_ms ? loop_.wall() + *job_.deadline_ms : 0;
 
-  if (task->context != inside_) {
-    enter(task->context);
+  if (task_->context != inside_) {
+    enter(task_->context);
     if (is_cancelled()) return end_cancelled(sink);  // another handler may have kept Python's lock for long
   }
-  void* self = handler_of(*task);
-  leveret_outcome outcome = LEVERET_FAILED;
-  if (self == nullptr && task->abi.per_thread != 0) {
-    if (frame_.failure.empty()) frame_.failure = "the factory of \"" + task->name + "\" made no handler";
-  } else {
-    const auto limit = job_.hard_limit_ms ? limit_of(*job_.hard_limit_ms) : task->hard_limit;
-    if (limit.count() > 0) sink.limit(limit);
-    if (message_.wants_results) {
-      if (message_.tells_start || !times_.in_lap()) wall_ = loop_.wall();  // very short jobs share a reading
-      started_ = wall_;
-    }
-    sink_ = &sink;
-    outcome = task->abi.call(self, &frame_);
-    if (std::exchange(sink_, nullptr) == nullptr) return;  // deferred
-    faults::hit(faults::point::after_effect);
-  }
+  const std::optional<leveret_outcome> ended = call_handler(sink);
+  if (!ended) return;
+  const leveret_outcome outcome = *ended;
   if (times_.ended()) times_.look(outcome == LEVERET_SUCCEEDED ? who_.id : std::string_view());
   const std::string& result = frame_.result.text();
   const bool usable = result.empty() || (frame_.result.complete() && result.size() <= kMaxResultBytes);
@@ -533,13 +380,14 @@ void attempt_runner::run(std::string_view line, std::uint32_t index, outcome_sin
   if (!codec_.decode(line, job_, refused_)) return end_refused(index, sink);
   if (job_.says_more) {
     if (!job_.foreign && !job_.id.empty()) take_id(job_.id, index);
-    if (!may_start(sink)) return;
+    if (job_.expires_at && !current().is_in_time(sink)) return;
   }
   run_task(sink);
 }
 
 std::unique_ptr<pending_attempt> attempt_runner::defer() {
-  auto pending = std::make_unique<deferred_attempt>(current(), times_.deferred(), task_->key, sink_->park());
+  auto pending =
+      std::make_unique<deferred_attempt>(current(), times_.deferred(), task_->key, frame_.batch, sink_->park());
   sink_ = nullptr;
   return pending;
 }
@@ -587,7 +435,8 @@ bool line_returner::catches_cancel() const {
 
 line_returner::charged line_returner::charge(const message& m, std::string_view line, std::uint32_t index,
                                              const char* reason, std::string_view error, const run_settings& settings,
-                                             std::int32_t max_crashes, unix_ms now, bool kept_step) {
+                                             std::int32_t max_crashes, unix_ms now, bool kept_step,
+                                             bool shares_failure) {
   const std::string afresh = kept_step ? progressed(line) : std::string();
   if (kept_step) line = afresh;
   charged out;
@@ -606,10 +455,11 @@ line_returner::charged line_returner::charge(const message& m, std::string_view 
   // Marks the error, so that crashes can be counted later.
   const bool crashed = std::string_view(reason) == kReasonCrashed;
   const failed_attempt attempt{now, settings.worker, (crashed ? std::string(kCrashError) : std::string()) + f.error};
-  if (again) {
+  if (again || (shares_failure && readable)) {
     f.fate = line_fate::retry;
     f.next_retry_count = retry_count + 1;
     f.text = rewrite_line(line, id_, f.next_retry_count, &attempt, name);
+    if (!again) f.text = to_run_alone(std::move(f.text));
   } else {
     f.fate = line_fate::dead;
     f.reason = reason;

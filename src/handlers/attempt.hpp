@@ -15,6 +15,7 @@
 #include "codec/codec.hpp"
 #include "handlers/attempt_times.hpp"
 #include "handlers/call_frame.hpp"
+#include "handlers/held_rates.hpp"
 #include "handlers/job_control.hpp"
 #include "handlers/registry.hpp"
 #include "handlers/retry.hpp"
@@ -32,7 +33,9 @@ struct run_settings {
   std::string worker;                    ///< the worker's name in records
   std::chrono::milliseconds unknown_task_patience{600'000};
   bool has_other_versions = true;  ///< false: no other worker can come for a job with an unknown argument
+  bool applies_limits = true;      ///< false: no rate is ever held
   log_sink* log = nullptr;
+  mutable held_rates holds;  ///< those of this process's handlers, which count before the worker's loop hears of them
   std::atomic<bool> stopping{false};
   /// The flag that handlers see. In a child process, it belongs to the worker process.
   const std::atomic<bool>* stop_flag = &stopping;
@@ -45,9 +48,17 @@ enum class line_fate : std::uint8_t {
   retry_after,  ///< published again after `delay`
   parked,       ///< parked as `wait` says, not counted as an attempt
   put_back,     ///< this worker does not know the task or an argument: published again, not counted
+  held,         ///< not run, because of `holds`: published again with its permits, not counted
+  call_ended,   ///< it is a call of a batch task, whose jobs have outcomes of their own: see call_line.hpp
   expired,      ///< ended without running, because its time was over
   cancelled,    ///< ended without running, because it was cancelled
   dead
+};
+
+/// No job with this gate of a rate may start before `until`.
+struct rate_hold {
+  std::string gate;
+  unix_ms until = 0;
 };
 
 /// A line that did not succeed.
@@ -62,6 +73,7 @@ struct failed_line {
   std::string error;
   std::string task;  ///< if it is known
   job_wait wait;
+  std::vector<rate_hold> holds;  ///< what its handler has asked for, or what has kept it from running
 };
 
 /// Identifies a job: by its id, and for its sender by its first message and the line there.
@@ -139,17 +151,21 @@ class attempt_runner final : deferring {
   [[nodiscard]] std::string_view id_of(std::uint32_t number);
   [[nodiscard]] struct running_attempt current() const;
   [[nodiscard]] std::string_view task_name() const;
-  /// Returns false if the job has ended without running, because its time is over.
-  [[nodiscard]] bool may_start(outcome_sink& sink);
   [[nodiscard]] bool is_behind();
   /// Whether the job must end as cancelled, without running.
   [[nodiscard]] bool is_cancelled() const;
   [[nodiscard]] bool catches_cancel() const;
   /// For a line with an id of its own.
   void take_id(std::string_view own, std::uint32_t index);
-  /// Returns false if this worker has no such task.
+  /// Returns false if the job has its outcome already, for example because this worker has no such task.
   [[nodiscard]] bool find_task(outcome_sink& sink);
   void run_task(outcome_sink& sink);
+  /// Returns false if the line is not a call of one of this worker's batch tasks.
+  [[nodiscard]] bool run_call(outcome_sink& sink);
+  /// `jobs` follow the head of a call. Empty: the current job runs alone.
+  void run_batch(outcome_sink& sink, std::string_view jobs);
+  /// Nullopt if the handler has deferred the attempt.
+  [[nodiscard]] std::optional<leveret_outcome> call_handler(outcome_sink& sink);
   void end_refused(std::uint32_t index, outcome_sink& sink);
   void end_cancelled(outcome_sink& sink) const;
   void end_unknown(outcome_sink& sink) const;
@@ -181,8 +197,9 @@ class attempt_runner final : deferring {
   handler_context* inside_ = nullptr;
   std::vector<handler_context*> entered_;  // all contexts that this thread has entered
   attempt_times times_;
-  outcome_sink* sink_ = nullptr;    // while a handler runs
-  std::time_t checked_second_ = 0;  // when the worker was last not behind
+  std::shared_ptr<batch_call> last_batch_;  // used again for the next call
+  outcome_sink* sink_ = nullptr;            // while a handler runs
+  std::time_t checked_second_ = 0;          // when the worker was last not behind
 };
 
 /// Rewrites a line that was not run, for a new message, with an explicit id and the same retry count. If the codec
@@ -226,10 +243,11 @@ class line_returner {
   };
   /// Records a failed attempt whose process has ended. `reason` is kReasonCrashed or kReasonTimeLimit. It is used if
   /// the job is dead, because it may not be retried or has crashed `max_crashes` times. `error` is the text for the
-  /// records. If the attempt has `kept_step`, its failure is the job's first, and no limit of retries applies.
+  /// records. If the attempt has `kept_step`, its failure is the job's first, and no limit of retries applies. If it
+  /// `shares_failure` with the other jobs of a call, it is not dead, but runs once more alone.
   [[nodiscard]] charged charge(const message& m, std::string_view line, std::uint32_t index, const char* reason,
                                std::string_view error, const run_settings& settings, std::int32_t max_crashes,
-                               unix_ms now, bool kept_step);
+                               unix_ms now, bool kept_step, bool shares_failure = false);
 
  private:
   line_codec codec_;

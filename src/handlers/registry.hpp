@@ -12,6 +12,7 @@
 #include <unordered_map>
 #include <vector>
 
+#include "handlers/task_batch.hpp"
 #include "handlers/task_limit.hpp"
 
 namespace leveret::core {
@@ -60,8 +61,9 @@ struct registered_task {
   std::string signature;          ///< JSON; may be empty
   std::string source;             ///< the plugin's file, or the program, for messages
   std::vector<task_limit> limits;
-  bool catches_cancel =
-      false;                ///< its handler runs for a cancelled or expired job too; `catch_cancel` in the signature
+  std::optional<task_batch> batch;
+  /// Its handler runs for a cancelled or expired job too: `catch_cancel` in the signature.
+  bool catches_cancel = false;
   std::uint32_t index = 0;  ///< without gaps, for per-thread tables
   handler_context* context = nullptr;
   std::chrono::milliseconds hard_limit{0};  ///< after this time its process is killed; 0: no limit

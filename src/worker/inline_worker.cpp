@@ -203,7 +203,10 @@ struct inline_worker::state {
         continue;
       }
       if (!events.inner().idle()) continue;
-      if (!runs->has_unended(older)) return;
+      if (!runs->has_unended(older)) {
+        if (decisions->batches().flush()) continue;  // no further job can come, so none waits for others
+        return;
+      }
       held.unlock();
       events.wait_for_post(seen);
       held.lock();
@@ -262,6 +265,7 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   if (options.nests) s.broker = std::make_unique<watched_broker>(std::move(s.broker), s.settled);
   s.running.control = &s.jobs;
   s.running.has_other_versions = false;
+  s.running.applies_limits = !options.nests;
   s.runs = std::make_unique<inline_pool>(s.running, s.events, options.nests);
   tracker_settings settings;
   checked.queues = options.queues.empty() ? queues_of(tasks) : std::move(options.queues);

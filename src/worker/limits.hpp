@@ -15,6 +15,7 @@
 #include "handlers/registry.hpp"
 #include "message/gates.hpp"
 #include "worker/settling.hpp"
+#include "worker/task_search.hpp"
 
 namespace leveret::core {
 
@@ -42,12 +43,14 @@ class task_limits {
   [[nodiscard]] permit_returns returns_of(const delivery& d, const permits& held, line_returner& returner) const;
   /// Whether some task has the limit of this gate.
   [[nodiscard]] bool declares(std::string_view gate) const { return by_gates_.count(limit_of_gate(gate)) != 0; }
+  /// The number of permits of a gate's limit. 0 if no task has it.
+  [[nodiscard]] std::uint32_t most_of(std::string_view gate) const;
+  /// When the last hold of a rate ends that concerns the only job of `m`. 0 if there is none.
+  [[nodiscard]] unix_ms held_until(const message& m, const held_rates& holds, line_returner& returner) const;
   /// The task of the first job of `m`. Null if it is unknown.
   [[nodiscard]] const registered_task* task_of(const message& m, line_returner& returner) const;
 
  private:
-  /// False if no job of `m` has a limit. Much faster than decoding them.
-  [[nodiscard]] bool may_concern(const message& m) const;
   /// The task of the job that `returner` has identified last. Null if it is unknown.
   [[nodiscard]] const registered_task* task_of(const line_returner& returner) const;
   /// The gates of that job of `m`, in the order of its task's limits.
@@ -57,9 +60,8 @@ class task_limits {
   const registry* tasks_;
   std::string default_task_;
   std::vector<const registered_task*> limited_;
-  std::vector<std::string> quoted_names_;  // of these tasks
+  task_search search_;  // for these tasks
   std::map<std::string_view, const task_limit*> by_gates_;
-  bool must_decode_ = false;  // a limited task's name may not be in the text of its jobs
 };
 
 }  // namespace leveret::core

@@ -7,6 +7,7 @@
 #include <utility>
 
 #include "base/faults.hpp"
+#include "message/claim.hpp"
 #include "message/crashes.hpp"
 #include "worker/ended_jobs.hpp"
 #include "worker/job_records.hpp"
@@ -28,6 +29,8 @@ std::string with_task(const failed_line& line, const std::string& text) {
 // message is about.
 std::size_t same_as(const consumed_queue& queue, const delivery& d) {
   const std::size_t where = std::hash<const void*>()(&queue.head()) ^ (d.session << 48U);
+  if (const std::string* const send = d.msg.find_header(kHeaderReplaces))
+    return where ^ std::hash<std::string>()(*send);
   return is_unique_id(d.msg.id) ? where : where ^ std::hash<std::string_view>()(d.msg.data.view());
 }
 
@@ -35,6 +38,7 @@ void settler::settle(pending_settlement&& p) {
   ++settling_;
   ++p.queue->held;
   if (p.plan.what.final) tell_.before_last(p.plan);
+  if (!p.plan.holds.empty()) tell_.on_holds(p.plan);
   if (!p.plan.ended.empty()) {
     const unix_ms now = c_.events.wall();
     std::vector<message> notices = p.plan.ended.take(now, c_.random);

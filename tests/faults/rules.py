@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from itertools import combinations
+from itertools import combinations, pairwise
 from typing import TYPE_CHECKING, NamedTuple
 
 from faults.flow_checker import Line, check_steps
@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 RULES = {
     1: "Without a fault, a job runs again only for a retry or after a wait. No job is dead as crashed or in "
-    "quarantine. Operators' actions are not faults, except a stop that outlasts its grace period.",
+    "quarantine. Operators' actions are not faults, except a stop that outlasts its grace period. No job is dead "
+    "because of another in its call of a batch task: one that has no retry left gets one more run, alone.",
     2: "A fault repeats only jobs that ran at that moment, or had finished in about the second before it. A worker "
     "never runs one job twice at the same time. One job's crash makes no other job dead, except one that must not "
     "start twice.",
@@ -188,6 +189,14 @@ def check_runs(life: Life) -> Iterator[Breach]:
     for first, second in combinations(life.runs, 2):
         if first.worker == second.worker and second.began < first.left < math.inf:
             yield Breach(2, life.name, "one worker ran it twice at the same time", "beside itself", second.began)
+
+
+def check_calls(life: Life) -> Iterator[Breach]:
+    """Check that a job runs alone after a failed call has used up its retries. `check_reasons` notices its death."""
+    for last, run in pairwise(life.runs):
+        is_extra = last.shared and last.attempt >= last.retries and not life.times_of("replay")
+        if is_extra and run.others and life.story.is_calm(run.began):
+            yield Breach(1, life.name, f"it had no retry left, and ran with {run.others} other jobs", time=run.began)
 
 
 def check_one_end(life: Life) -> Iterator[Breach]:
@@ -449,6 +458,7 @@ def _for_each_job(check: Callable[[Life], Iterator[Breach]]) -> Callable[[Story]
 CHECKS: tuple[Callable[[Story], Iterator[Breach]], ...] = (
     *map(_for_each_job, (check_runs, check_one_end, check_reasons, check_answers, check_keys, check_workflow)),
     *map(_for_each_job, (check_undo, check_cancel_all)),
+    _for_each_job(check_calls),
     check_unbegun,
     check_quarantine,
     check_restless,

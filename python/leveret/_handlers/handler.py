@@ -25,6 +25,7 @@ from leveret._base.django_care import cared_for
 from leveret._base.durations import milliseconds
 from leveret._base.errors import Reject, RetryAfter, Unsupported
 from leveret._base.worker_loops import worker_loops
+from leveret._handlers.batches import checking, described_batch, for_call, parameters_of_call
 from leveret._handlers.coroutines import Coroutines
 from leveret._handlers.middleware_chain import surrounded
 from leveret._handlers.observers import native_watchers, watchers
@@ -39,6 +40,7 @@ from leveret._tasks.spec import spec_of
 from leveret._tasks.task import Task
 from leveret._types.annotations import hints_of, signature_of
 from leveret._types.arguments import parameters_of, readable_or_any
+from leveret._types.batches import batching_of
 from leveret._types.decoding import mismatch
 from leveret._types.describing import describer_of
 from leveret._types.encoding import to_builtins
@@ -89,6 +91,7 @@ class NextAttempt(NamedTuple):
     wait: Wait | None = None
     ends: str = ""
     """`cancelled` or `expired` if the job has dealt with that, and has no next attempt."""
+    holds_rates: bool = False
 
 
 class Verdict(NamedTuple):
@@ -169,7 +172,10 @@ class Handler:
 
     def _around(self, function: Callable[..., Any], soft_limit_ms: int | None) -> Callable[..., Any]:
         """Return the function wrapped in its time limit, the app's and the task's middleware, and the job observers."""
-        if self.spawn is not None:
+        is_batch = batching_of(function) is not None
+        if is_batch:
+            function = checking(function, self.name)
+        elif self.spawn is not None:
             function = _finishing_steps(function, self._warn_of_mistakes, has_versions=self.spec.policy.version > 1)
         if soft_limit_ms is not None:
             from leveret._handlers.interrupts import limited
@@ -181,7 +187,8 @@ class Handler:
 
             function = catching(function, is_async=self.spawn is not None)
         # Only a test engine is told of failures. There the care would end the transaction of the test.
-        return cared_for(function) if self._told is None else function
+        function = cared_for(function) if self._told is None else function
+        return for_call(function, is_async=self.spawn is not None) if is_batch else function
 
     def with_soft_limit(self, soft_limit_ms: int) -> Callable[..., Any]:
         """Return what to call for a job that has a soft limit of its own."""
@@ -280,7 +287,8 @@ class Handler:
             writer = _core.LineWriter(spec_of(given.sender).compiled().native)
             line = msgspec.json.decode(writer.line(given.positional, given.keywords), type=_Arguments)
             arguments = _NextArguments(*(bytes(each).decode() for each in (line.args, line.kwargs, line.value_types)))
-        again = NextAttempt(asked.charged, bool(asked.limited) or not asked.charged, arguments=arguments)
+        limited = bool(asked.limited) or not asked.charged
+        again = NextAttempt(asked.charged, limited, arguments=arguments, holds_rates=bool(asked.hold_limit))
         return Verdict(RETRY_AFTER, cut(because(asked), LONGEST_TEXT), delay, None if again == NextAttempt() else again)
 
 
@@ -333,6 +341,8 @@ def _types_of(task: Task[..., Any]) -> tuple[Any, Any, str]:
     """Return a task's parameters, what describes its results, and its signature as JSON."""
     spec = spec_of(task)
     parameters = parameters_of(spec.function, task.name, typed=spec.policy.typed)
+    if batching_of(spec.function) is not None:
+        parameters = parameters_of_call(parameters)
     returns = hints_of(spec.function).get("return", Any) if spec.policy.typed else Any
     result_types = describer_of(returns, result=True)
     if returns is not typing.NoReturn and returns is not typing.Never:
@@ -354,7 +364,8 @@ def _signature(task: Task[..., Any]) -> dict[str, Any]:
     ]
     limits = described_limits(spec_of(task).policy.limits, spec_of(task).function)
     catches = {"catch_cancel": True} if spec_of(task).policy.catches_cancel else {}
-    return {"args": arguments, "returns": type_words(hints.get("return", Any)), **limits, **catches}
+    batch = described_batch(spec_of(task).function)
+    return {"args": arguments, "returns": type_words(hints.get("return", Any)), **limits, **batch, **catches}
 
 
 def described(app: AnyApp) -> list[dict[str, Any]]:
@@ -378,9 +389,7 @@ def _not_counted(verdict: Verdict, retry_count: int) -> Verdict:
         return verdict
     if outcome == FAILED:
         delay = delay_of(_WORKERS_BACKOFF, retry_count + 1)
-    return Verdict(
-        RETRY_AFTER, text, delay, NextAttempt(charged=False, arguments=following.arguments if following else None)
-    )
+    return Verdict(RETRY_AFTER, text, delay, (following or NextAttempt())._replace(charged=False, asked=True))
 
 
 def delay_of(policy: Policy, failures: int) -> int:

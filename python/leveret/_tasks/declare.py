@@ -15,6 +15,7 @@ from leveret._tasks.middleware import Middleware, checked_middleware, importable
 from leveret._tasks.sender import Sender
 from leveret._tasks.spec import spec_of
 from leveret._tasks.task import NativeTask, Task
+from leveret._types.batches import batching_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -183,6 +184,7 @@ def configure(spec: Spec, registry: _AppSettings | None) -> None:
     try:
         given = own if registry is None else _merged(registry.defaults, own)
         settings, policy = _split(given, native=native)
+        _check_batching(settings, given, function, name)
         settings = _keyed(settings, given, function, name)
         _check_limits(policy, settings, function, name, own="limit" in own)
         _check_catch(policy, settings)
@@ -269,9 +271,10 @@ def _check_limits(policy: Policy, settings: Settings, function: Any, name: str, 
                 "an ordered task cannot have a limit, because its jobs would overtake each other; leave out limit=, or "
                 f"use at_most(1, key=...) instead of ordered=True if their order does not matter{other}"
             )
-        if limit.key is not None:
+        for setting, parameter in (("key", limit.key), ("cost", limit.cost)):
             try:
-                declared_key(limit.key, function, name)
+                if parameter is not None:
+                    _check_value(parameter, function, name, setting)
             except ValueError as error:
                 raise ValueError(f"{limit!r}: {error}{other}") from None
 
@@ -282,6 +285,34 @@ def _check_catch(policy: Policy, settings: Settings) -> None:
             "an ordered task cannot have catch_cancel=True, because later jobs would overtake its undo; leave one out, "
             'or use at_most(1, key=..., until="end") instead of ordered=True'
         )
+
+
+def _check_value(name: str, function: Any, task: str, setting: str) -> None:
+    """Raise ValueError unless workers can read a value of this name from the task's jobs."""
+    if batching_of(function) is None:
+        declared_key(name, function, task, setting)
+    else:
+        from leveret._options.job_values import described_value
+
+        described_value(function, name, setting)
+
+
+def _check_batching(settings: Settings, given: Mapping[str, Any], function: Any, name: str) -> None:
+    """Raise ValueError for a setting that a batch task cannot have."""
+    if (batching := batching_of(function)) is None:
+        return
+    if settings.ordered:
+        raise ValueError("a batch task cannot be ordered, because its jobs run together; leave out ordered=")
+    if settings.max_crashes == 1:
+        raise ValueError(
+            "a batch task cannot have max_crashes=1, because one job's crash would end the others of its call; give 2"
+        )
+    if "version" in given:
+        raise ValueError("a batch task cannot have steps, so it has no version; leave out version=")
+    if given.get("catch_cancel"):
+        raise ValueError("a batch task cannot have steps, so it has nothing to undo; leave out catch_cancel=")
+    if batching.group_by is not None:
+        _check_value(batching.group_by, function, name, "group_by")
 
 
 _lock = threading.Lock()
@@ -304,7 +335,8 @@ def shared_tasks(module: str) -> list[Task[..., Any] | NativeTask[..., Any]]:
         return list(_shared.get(module, ()))
 
 
-def _share(kind: Any, name: str | None, given: Mapping[str, Any], function: Any) -> Any:
+def share(kind: Any, name: str | None, given: Mapping[str, Any], function: Any) -> Any:
+    """Make a function a task that an app can include. Raises as `declare`."""
     made = declare(kind, name, given, function, None)
     with _lock:
         tasks = _shared.setdefault(function.__module__, [])
@@ -338,8 +370,8 @@ def task(function: Any = None, /, *, name: str | None = None, **settings: Unpack
         >>> job = add.send(2, 3)
     """
     if function is None:
-        return partial(_share, Task, name, settings)
-    return _share(Task, name, settings, function)
+        return partial(share, Task, name, settings)
+    return share(Task, name, settings, function)
 
 
 @overload
@@ -349,5 +381,5 @@ def native(*, name: str | None = None, **settings: Unpack[NativeSettings]) -> Na
 def native(function: Any = None, /, *, name: str | None = None, **settings: Unpack[NativeSettings]) -> Any:
     """Declare a task whose code is in C++, like `App.native`, in a module that does not import the app."""
     if function is None:
-        return partial(_share, NativeTask, name, settings)
-    return _share(NativeTask, name, settings, function)
+        return partial(share, NativeTask, name, settings)
+    return share(NativeTask, name, settings, function)

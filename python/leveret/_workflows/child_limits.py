@@ -87,10 +87,10 @@ def _ancestors(steps: Steps) -> Iterator[tuple[str, Any, _Line]]:
             yield f'its ancestor "{line.task}"', task._spec, line  # noqa: SLF001 - as above
 
 
-def _gates(limit: Limit, spec: Any) -> tuple[str, str | None]:
+def _gates(limit: Limit, spec: Any) -> tuple[str | None, ...]:
     """Return what tells limits apart, as `task_limit::gates` does."""
     by = limit.key or limit.header
-    return limit.name or spec.name, "*" if by and limit.name else by
+    return limit.name or spec.name, *("*" if each and limit.name else each for each in (by, limit.cost))
 
 
 def _key(limit: Limit, spec: Any, job: Any, headers: Any) -> str:
