@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "base/faults.hpp"
-#include "codec/caught.hpp"
 #include "codec/id_since.hpp"
 #include "codec/progressed.hpp"
 #include "message/queue_names.hpp"

@@ -7,6 +7,7 @@
 #include <string_view>
 #include <vector>
 
+#include "codec/caught.hpp"
 #include "handlers/attempt.hpp"
 
 namespace leveret::core {
