@@ -100,9 +100,9 @@ MUTANTS = (
     ),
     Mutant(
         "retry counter not raised",
-        "src/handlers/attempt.cpp",
-        "    retry.next_retry_count = retry_count + (charged ? 1 : 0);\n",
-        "    retry.next_retry_count = retry_count;\n",
+        "src/handlers/running_attempt.cpp",
+        "  retry.next_retry_count = retry_count + (charged ? 1 : 0);\n",
+        "  retry.next_retry_count = retry_count;\n",
         "worker_test",
         "*retries*",
     ),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 from leveret import _core
 from leveret._options.job_values import described_value
@@ -40,15 +40,18 @@ def parameters_of_call(parameters: list[Parameter]) -> list[Parameter]:
     return [("positional", name, mask, decode, False), ("var_keyword", name, mask, decode, False)]
 
 
+def _is_sequence(value: object) -> TypeGuard[Iterable[Any]]:
+    return isinstance(value, Iterable) and not isinstance(value, (str, bytes, Mapping, AbstractSet))
+
+
 def checking(function: Callable[..., Any], task: str) -> Callable[..., Any]:
     """Return a function that raises unless `function` returns one value for each job. Middleware sees that error."""
     returns_nothing = hints_of(function).get("return") in (None, type(None))
 
-    def checked(returned: Any, jobs: int) -> list[Any] | None:
+    def checked(returned: object, jobs: int) -> list[Any] | None:
         if returned is None and returns_nothing:
             return None
-        kind = type(cast("object", returned))
-        if issubclass(kind, Iterable) and not issubclass(kind, (str, bytes, Mapping, AbstractSet)):
+        if _is_sequence(returned):
             if len(results := list(returned)) == jobs:
                 return results
             what = f"{len(results)} results"
