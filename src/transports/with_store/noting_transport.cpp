@@ -156,7 +156,7 @@ class noting_transport final : public forwarding_transport, parts::control {
     const auto to = std::make_shared<const subscriber>(std::move(events));
     subscriber own;
     own.on_delivery = calls_->guarded([this, to](delivery d) {
-      if (returned_messages::has_past(d) || (returned_messages::is_successor(d) && !is_away()))
+      if (returned_messages::has_past(d) || (returned_messages::is_successor(d) && decides_successors(d.msg)))
         return returned_.check(to, std::move(d));
       message whole = d.msg;
       deliver(*to, std::move(d), std::move(whole), {});
@@ -231,6 +231,7 @@ class noting_transport final : public forwarding_transport, parts::control {
  private:
   /// Whether the broker or the store cannot be reached.
   [[nodiscard]] bool is_away() const { return how_it_is().state == health_state::connecting; }
+  [[nodiscard]] bool decides_successors(const message& m) const { return starts_once(m) || !is_away(); }
 
   void deliver(const subscriber& to, delivery&& d, message whole, std::string note) {
     d.needs_new_ids = sql_ == nullptr ? is_unique_id(whole.id) : sql_->owner.hands_over() && !is_ordered(whole.queue);
@@ -416,7 +417,8 @@ class noting_transport final : public forwarding_transport, parts::control {
       s.what.token = going.back().token;
       going.back().gates = nullptr;
       if (!going.back().publish.empty()) prepare_messages(going.back(), s);
-      if (const auto from = held_.find(s.what.token); s.ended && sql_ == nullptr && from != held_.end() && !is_away()) {
+      if (const auto from = held_.find(s.what.token);
+          s.ended && sql_ == nullptr && from != held_.end() && decides_successors(from->second.whole)) {
         s.successors = note_successors(going.back(), from->second.whole, s.ended->data);
       }
       s.what.keeps_content = going.back().keeps_content;
@@ -438,10 +440,10 @@ class noting_transport final : public forwarding_transport, parts::control {
       going.keeps_content = false;
     }
     // Among the records, because the store has those before the broker has the message. If the old one comes back all
-    // the same, the job goes on in only one of them.
+    // the same, the job goes on in only one of them. With Redis, the notes of successors do that.
     const message& next = going.publish.front();
-    if (going.final && going.publish.size() == 1 && starts_once(from) && from.jobs <= 1 && is_unique_id(from.id) &&
-        next.id != from.id) {
+    if (sql_ != nullptr && going.final && going.publish.size() == 1 && starts_once(from) && from.jobs <= 1 &&
+        is_unique_id(from.id) && next.id != from.id) {
       going.records.push_back(note_chunk("retried", from, name_of_note("begun", next)));
       s.published = note_chunk("published", from, next.id);
     }

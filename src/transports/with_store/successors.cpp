@@ -5,7 +5,6 @@
 #include <unordered_set>
 #include <utility>
 
-#include "message/crashes.hpp"
 #include "message/ids.hpp"
 #include "transports/early_ends.hpp"
 #include "transports/message_notes.hpp"
@@ -16,8 +15,7 @@ std::string key_of_successor(const message& m) { return name_of_note("valid", m)
 
 std::vector<std::string> note_successors(settlement& s, const message& from, std::string_view leavers) {
   std::vector<std::string> keys;
-  // The note `begun` does this for a job that must not start twice.
-  if (!is_unique_id(from.id) || leavers.empty() || (starts_once(from) && from.jobs <= 1)) return keys;
+  if (!is_unique_id(from.id) || leavers.empty()) return keys;
   const auto note = [&](message& next, const std::string& jobs) {
     if (next.find_header(kHeaderFollows) == nullptr) next.headers.push_back({kHeaderFollows, "1"});
     keys.push_back(key_of_successor(next));

@@ -5,6 +5,7 @@
 /// first value of that key decides. Whoever knows that the broker has the successor writes `valid`: its publisher, or
 /// the worker that receives it. A worker that gets the old message again with these jobs writes `void`, and keeps
 /// them. A void successor is dropped when it arrives. If the store is down or loses the key, both messages go on.
+/// But a job that must not start twice waits for the store.
 #pragma once
 
 #include <functional>
