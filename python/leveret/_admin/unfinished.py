@@ -46,13 +46,15 @@ class Unfinished(NamedTuple):
     message: str
     """The one in which it was seen."""
     state: str
+    reply: str = ""
+    """That message's reply address."""
 
 
 def unfinished_jobs(client: Client, meant: Filter, until: int) -> list[Unfinished]:
     """Return the matching jobs that were sent until a time. On RabbitMQ only those in its SQL store."""
     states = [state for state in UNFINISHED if state in (meant.states or UNFINISHED)]
     found: dict[tuple[str, int], Unfinished] = {}
-    read: set[int] = set()
+    read: dict[int, tuple[str, str]] = {}
 
     def add(seen: Iterable[tuple[str, Message]]) -> None:
         jobs = (job for job in _fitting(seen, meant, states, read) if (job.time or 0) <= until)
@@ -69,7 +71,8 @@ def unfinished_jobs(client: Client, meant: Filter, until: int) -> list[Unfinishe
         snapshot, is_part = _snapshot(client, meant)
         add(chain(snapshot, _listed(client, meant, states)))
         is_part = is_part and len(found) > before
-    return list(found.values())
+    replies = dict(read.values())
+    return [each._replace(reply=replies.get(each.message, "")) for each in found.values()]
 
 
 def _snapshot(client: Client, meant: Filter) -> tuple[list[tuple[str, Message]], bool]:
@@ -91,12 +94,14 @@ def _listed(client: Client, meant: Filter, states: list[str]) -> Iterator[tuple[
                     yield "queued" if state == "scheduled" and message.due <= time.time() * 1000 else state, message
 
 
-def _fitting(seen: Iterable[tuple[str, Message]], meant: Filter, states: list[str], read: set[int]) -> Iterator[Job]:
-    """Yield the matching jobs of the messages that are not among those `read`, and add the messages to these."""
+def _fitting(
+    seen: Iterable[tuple[str, Message]], meant: Filter, states: list[str], read: dict[int, tuple[str, str]]
+) -> Iterator[Job]:
+    """Yield the matching jobs of the messages that are not among those `read`. Add their ids and reply addresses."""
     for state, message in seen:
         mark = hash((message.id, message.data))
         if (state in states or (state == "running" and "queued" in states)) and mark not in read:
-            read.add(mark)
+            read[mark] = message.id, message.reply
             if meant.may_fit_message(message):
                 yield from (job for _, job in message.read(message.queue, state) if meant.fits(job))
 

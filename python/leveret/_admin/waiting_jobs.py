@@ -12,6 +12,7 @@ from leveret._admin.wording import counted
 from leveret._base.errors import NotFound, Unsupported
 from leveret._jobs.states import FINISHED, UNFINISHED, WAITING
 from leveret._jobs.steps_format import WAKE_UP, WOKEN, entries
+from leveret._workflows.descendants import spared_groups
 
 if TYPE_CHECKING:
     from leveret._admin.jobs import Message
@@ -43,6 +44,8 @@ def count_matching(client: Client, meant: Filter, until: int) -> Matches:
 
 def cancel_matching(client: Client, meant: Filter, until: int) -> Matches:
     """Cancel the unfinished jobs that match a filter, unless they were sent after a time in milliseconds since 1970.
+
+    The children that a workflow has started for its undo do not match.
 
     Raises:
         ValueError: For a state of finished jobs.
@@ -84,6 +87,9 @@ def _matching(client: Client, meant: Filter, until: int) -> tuple[list[Unfinishe
             "queued jobs of a queue with leveret purge QUEUE"
         )
     found = {job.id: job for job in sorted(unfinished_jobs(client, meant, until))}  # the last job with each id
+    groups = {job.reply.removeprefix("gate:") for job in found.values() if job.reply.startswith("gate:")}
+    spared = {f"gate:{group}" for group in spared_groups(client, [*groups])}
+    found = {id_: job for id_, job in found.items() if job.reply not in spared}
     jobs = [job for job in found.values() if has_place(job.id)]
     return jobs, len(found) - len(jobs)
 

@@ -132,7 +132,7 @@ class JobDead(JobFailed):
 
 
 class JobExpired(JobFailed):
-    """Raised for a job that no worker started before it expired."""
+    """Raised for a job that expired before a worker could start it, or go on with it."""
 
 
 class JobCancelled(JobFailed):

@@ -14,6 +14,8 @@ src/message/gates.hpp lists the gates. That of a job's steps has these entries, 
 | `woken NAME` | empty: an operator has ended this sleep |
 | `catches`, `undoes` | empty: the job catches its cancellation, and has begun its undo |
 | `passed NAME` | empty: such a job has got past this sleep, or past a wait for children: `NAME⇥wait N` |
+| `before undo` | a number: how many steps it had stored by then |
+| `spared GROUP` | empty: it has started these children to undo something, so no cancellation reaches them |
 | `caught NAME` | empty: this call raises the job's cancellation |
 | `result N NAME` | not JSON: a copy of the children's ends after that wait, see leveret._workflows.child_ends |
 
@@ -34,6 +36,7 @@ if TYPE_CHECKING:
     from leveret._structs import Gate
 
 __all__ = [
+    "BEFORE_UNDO",
     "CATCHES",
     "CAUGHT",
     "ENDED",
@@ -42,6 +45,7 @@ __all__ = [
     "REFUSED",
     "RESULT",
     "RETURNED",
+    "SPARED",
     "STEP",
     "UNDOES",
     "UNTIL",
@@ -72,6 +76,8 @@ RETURNED = "returned "
 CATCHES = "catches"
 UNDOES = "undoes"
 PASSED = "passed "
+BEFORE_UNDO = "before undo"
+SPARED = "spared "
 CAUGHT = "caught "
 VERSION = "version"
 VERSIONS = "versions"

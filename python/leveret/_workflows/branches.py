@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Branch",
     "adopt",
+    "are_others_alive",
     "here",
     "is_older_sibling",
     "is_raced",
@@ -111,6 +112,12 @@ def make_task(loop: asyncio.AbstractEventLoop, create: Callable[[], asyncio.Task
 def is_older_sibling(of: Branch, at: int) -> bool:
     """Tell whether the caller is in a task that ran next to a branch at some tick, and is not above it."""
     return next((mine.made < at for mine, its in zip(here(), (*of, None), strict=False) if mine != its), False)
+
+
+def are_others_alive(since: int, known: list[Branch]) -> bool:
+    """Tell whether the loop has a task that was made after some tick, and is not above one of the `known` branches."""
+    alive = (_branches.get(task) for task in asyncio.all_tasks())
+    return any(each and each[0].made > since and not any(is_within(its, each) for its in known) for each in alive)
 
 
 def is_within(inner: Branch, outer: Branch) -> bool:

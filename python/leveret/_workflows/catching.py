@@ -2,20 +2,25 @@
 
 The core lets a cancelled or expired job run again, with a mark in its line. Such a run first waits for the job's
 descendants. Then the first call that had not finished raises the cancellation, once in each branch.
+
+Children that are started while an exception is handled may be an undo, also that of a failure. They are *spared*: no
+cancellation reaches them, or ends the wait for them.
 """
 
 from __future__ import annotations
 
+import asyncio
+import time
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Protocol
 
 from leveret._base.clock import now
 from leveret._base.errors import JobCancelled, JobExpired, JobFailed, RetryAfter, TimedOut
-from leveret._jobs.steps_format import CATCHES, CAUGHT, PASSED, UNDOES
+from leveret._jobs.steps_format import BEFORE_UNDO, CATCHES, CAUGHT, PASSED, SPARED, STEP, UNDOES
 from leveret._workflows.blocks import inside_step
-from leveret._workflows.branches import here, is_older_sibling, tick
-from leveret._workflows.descendants import unfinished_groups
-from leveret._workflows.waiting import leaves
+from leveret._workflows.branches import are_others_alive, here, is_older_sibling, tick
+from leveret._workflows.descendants import cancel_unless_spared, unfinished_groups
+from leveret._workflows.waiting import final, leaves
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -31,6 +36,8 @@ __all__ = ["Catch", "pending_end"]
 
 _LOOK_AGAIN = 3_600_000
 """Milliseconds after which a job looks for its descendants again, even if no gate lets it out."""
+_PATIENCE = 10
+"""Seconds for which a cancellation waits for other branches to get to their next stored step."""
 
 
 class _Steps(Protocol):
@@ -62,13 +69,25 @@ class Catch:
     def __init__(self, steps: _Steps, probe: JobProbe, *, is_on: bool) -> None:
         """Create it."""
         self.is_on = is_on
-        self.state = probe.caught() if is_on else ""
+        self.state = probe.caught()
         """`cancelled` or `expired` if this run is to undo the job's work."""
+        if self.state and not is_on:
+            raise final(
+                RuntimeError(
+                    f'cannot go on with this job of "{steps.job.task}": it is {self.state} and has begun its undo, but '
+                    "its task no longer has catch_cancel=True; restore that setting, then replay the job"
+                )
+            )
         self.must_announce = is_on
         self._steps = steps
         self._probe = probe
         self._raised: list[tuple[Branch, int]] = []
         """Where and at which tick this run has raised the cancellation."""
+        self._began = tick()
+        self._met: set[str] = set()
+        """The keys of this run's calls."""
+        self._spared: set[str] = set()
+        """The names of its calls that start spared children."""
 
     def prepare(self) -> None:
         """Raise unless the handler of a cancelled or expired job may run now."""
@@ -79,9 +98,10 @@ class Catch:
         if pending:
             raise RetryAfter(0, charged=False)  # the core marks the line
         if steps.read(UNDOES) is None:
-            steps.client.cancel_children([steps.id])  # after an expiry, or if the canceller has not come that far
+            cancel_unless_spared(steps.client, steps.id, steps.gate)  # the canceller may not have come that far
             for _, group in unfinished_groups(steps.client, {steps.id: steps.first_since}):
                 raise steps.waiting("for its cancelled children", now() + _LOOK_AGAIN, group.name, group.most)
+            steps.write(BEFORE_UNDO, b"%d" % steps.kept.totals[STEP])
             steps.client.keep_catch_gate(steps.gate, steps.id, UNDOES, undoes=True)
         self.must_announce = False
 
@@ -91,6 +111,29 @@ class Catch:
             self._steps.version.store()
             self._steps.client.keep_catch_gate(self._steps.gate, self._steps.id, CATCHES, undoes=False)
         self.must_announce = False
+
+    def note(self, call: Call) -> None:
+        """Note a call of the handler."""
+        if self.is_on:
+            self._met.add(call.key)
+            if call.method in {"call", "start"} and (call.handled is not None or self._has_raised_here()):
+                self._spared.add(call.name)
+
+    def protect(self, name: str, group: str) -> None:
+        """Store that a group of children is spared, if it is. Call it before they are sent."""
+        if name in self._spared:
+            self._steps.client.keep_catch_gate(self._steps.gate, self._steps.id, SPARED + group, undoes=True)
+
+    async def let_branches_pass(self) -> None:
+        """Wait until the other branches have met their stored steps, because the undo must know of those."""
+        steps, met, until = self._steps, -1, 0.0
+        stored = int(await asyncio.to_thread(steps.read, BEFORE_UNDO) or steps.kept.totals[STEP])
+        while (found := len(self._met & steps.kept.values.keys())) < stored:
+            if found > met:
+                met, until = found, time.monotonic() + _PATIENCE
+            if time.monotonic() > until or not are_others_alive(self._began, [each for each, _ in self._raised]):
+                return
+            await asyncio.sleep(0.01)
 
     def meet(self, call: Call) -> None:
         """Raise the cancellation if a call has nothing stored. Waits that have begun use `waiting`."""
@@ -113,9 +156,12 @@ class Catch:
         if self.is_on and self._steps.read(PASSED + name) is None:
             self._steps.write(PASSED + name, b"{}")
 
+    def _has_raised_here(self) -> bool:
+        return not all(is_older_sibling(*each) for each in self._raised.copy())
+
     def _raise_unless(self, name: str, finished: str) -> None:
         steps = self._steps
-        if inside_step.get() is not None or not all(is_older_sibling(*each) for each in self._raised.copy()):
+        if inside_step.get() is not None or name.partition("\t")[0] in self._spared or self._has_raised_here():
             return
         if steps.read(CAUGHT + name) is None:
             if steps.read(finished) is not None:

@@ -128,6 +128,7 @@ def _send(steps: Steps, name: str, jobs: Iterable[Any], carrying: Callable[[Any]
     for copy in _take_copies(steps):
         sender.keep(*copy)
     steps.version.store()
+    steps.catch.protect(name, kept.group)
     status, detail = sender.finish(STEP + name, with_blocks(msgspec.json.encode(kept)))
     _check_opening(steps, name, status, detail)
     return kept if status == "opened" else read_step(detail)

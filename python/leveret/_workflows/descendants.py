@@ -1,19 +1,20 @@
-"""Finds the children of a cancelled job that have not finished yet, and theirs."""
+"""Finds the descendants of a cancelled job that have not finished yet, and the children that its undo needs."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from leveret._base.job_ids import is_made
-from leveret._jobs.steps_format import entries
+from leveret._jobs.steps_format import SPARED, entries
+from leveret._workflows.child_ends import each_child
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
 
     from leveret._core import Client
     from leveret._structs import Gate
 
-__all__ = ["unfinished_groups"]
+__all__ = ["cancel_unless_spared", "spared_groups", "unfinished_groups"]
 
 _PAGE = 1000
 """Jobs whose gates are read in one request."""
@@ -43,6 +44,36 @@ def unfinished_groups(client: Client, jobs: Mapping[str, int]) -> Iterator[tuple
                 yield top, group
             elif group.failed:
                 parents += [(child, time, top) for child, time in _cancelled_with(client, group)]
+
+
+def spared_groups(client: Client, groups: Sequence[str]) -> Iterator[str]:
+    """Yield those groups of children that their parents have started to undo something."""
+    for start in range(0, len(groups), _PAGE):
+        gates = client.read_gates([f"ends {each}" for each in groups[start : start + _PAGE]])
+        catches = client.read_gates([_catch_gate(gate.owner) for gate in gates]) if gates else []
+        undoing = {each.owner for each in catches if each.sealed}
+        for gate in gates:
+            group = gate.name.removeprefix("ends ")
+            if gate.owner in undoing and client.read_entries(gate.owner, [SPARED + group])[0]:
+                yield group
+
+
+def cancel_unless_spared(client: Client, job: str, steps: str) -> None:
+    """Cancel the children of a job that is cancelled or has expired, except those of an undo. `steps` is its gate."""
+    gates = client.read_gates(jobs=[job])
+    if not any(gate.name == _catch_gate(steps) and gate.sealed for gate in gates):
+        client.cancel_children([job])
+        return
+    own = {each.name.removeprefix("ends "): each for each in gates if each.owner == steps and each.name[:5] == "ends "}
+    for group in own.keys() - spared_groups(client, [*own]):
+        ended = {child for child, _, _, _ in entries(client, own[group].name)}
+        unfinished = [child for child, _ in each_child(client, group) if child not in ended]
+        client.cancel(unfinished + [child for child, _ in _cancelled_with(client, own[group]) if is_made(child)])
+
+
+def _catch_gate(steps: str) -> str:
+    """Do what `catch_gate` of src/message/gates.hpp does."""
+    return f"catch {steps.removeprefix('job ')}"
 
 
 def _first_since(steps: Gate) -> int:

@@ -143,6 +143,7 @@ class Steps:
         """Call an operation for the method of `CurrentJob` or `Children`. `name` is that of its step."""
         warn_of_blocking(method)
         call = self._call(method, name)
+        self.catch.note(call)
         self._timeouts.note_begin(call.name)  # a coroutine may wait for this thread
         try:
             with self._noting(call):
@@ -166,6 +167,7 @@ class Steps:
         """Await an operation, and then end the timeouts around it that an earlier run saw end before its next call."""
         self._timeouts.enter()
         call, turns = self._call(method, name, timers_around()), self.turns
+        self.catch.note(call)
         self._timeouts.note_begin(call.name, call.timers)
         was_raced = is_raced(call.branch)  # nothing waits for an eager task yet
         try:
@@ -186,6 +188,9 @@ class Steps:
                 waiting, call.has_waited = raised, True
             except Exception as error:
                 is_found = call.has_found(error) and call.earlier is None and self._is_replaying(turns)
+                if call.branch and self.catch.is_own(error):
+                    with turns.away():
+                        await self.catch.let_branches_pass()
                 if is_found or self.catch.is_own(error):
                     await turns.take(LAST)
                 raise

@@ -10,7 +10,11 @@ import anyio
 import leveret
 import pytest
 from leveret._admin.diagnose import why
+from leveret._admin.search import Filter
+from leveret._admin.waiting_jobs import cancel_matching
+from leveret._base.clock import now
 from leveret._tasks.publishing import connection_of
+from leveret._workflows import catching
 from leveret.testing import Engine
 
 
@@ -368,6 +372,127 @@ def test_the_notice_of_a_cancelled_parent_waits_for_its_children_but_only_for_a_
     for seconds, heard in (19, []), (4, ["ended 20"]), (36, ["ended 20"]), (4, ["ended 20", "ended 3600"]):
         engine.advance(seconds)
         assert done == heard
+
+
+@pytest.mark.parametrize("how", ["cancel", "expire", "cancel all", "cancel all twice"])
+def test_children_that_undo_a_failure_are_spared_and_others_are_cancelled(app, start, done, child, how):
+    @app.task
+    def book():
+        raise leveret.Reject("no car is left")
+
+    @app.task(catch_cancel=True)
+    def trip():
+        job = leveret.current_job()
+        job.start("watch", [child.args("watch", waits=True)])
+        try:
+            job.call("car", book.args())
+        except leveret.JobFailed:
+            for what in ["hotel", "flight"]:
+                job.call(f"give back {what}", child.options(delay=10).args(what))
+        job.step("go on", done.append, "went on")
+
+    engine = start()
+    job = trip.options(expires=7 if how == "expire" else 3600).send()
+    engine.advance(5)
+    if how == "cancel":
+        job.cancel()
+    for _ in range({"cancel all": 1, "cancel all twice": 2}.get(how, 0)):
+        cancel_matching(connection_of(app).client(), Filter(), now())
+        engine.advance(10)
+    engine.advance(600)
+    assert (job.state(), done) == ("expired" if how == "expire" else "cancelled", ["hotel", "flight"])
+    assert not list(app.jobs(state="parked"))
+
+
+def test_an_undo_goes_on_if_the_child_is_cancelled_before_its_parent(app, start, done, child):
+    def undo(job):
+        job.call("refund", child.options(delay=10).args("refund"))
+        job.call("mail", child.args("mail"))
+
+    flow = undoing(app, done, lambda job: job.call("ship", child.options(id="ship").args("ship", waits=True)), undo)
+    engine = start()
+    job = flow.send()
+    engine.run_until_idle()
+    app.job("ship").cancel()
+    engine.advance(1)
+    job.cancel()
+    engine.advance(60)
+    assert (job.state(), done[1:]) == ("cancelled", ["remove 7 for JobCancelled", "refund", "mail"])
+
+
+@pytest.mark.parametrize("together", [by_gather, by_task_group])
+@pytest.mark.parametrize("patience", [10, 0.01])
+def test_the_cancellation_waits_for_a_slow_branch_to_pass_its_steps(app, start, monkeypatch, together, patience):
+    monkeypatch.setattr(catching, "_PATIENCE", patience)
+    booked, pauses = set(), [0]
+
+    @app.task(catch_cancel=True)
+    async def flow():
+        job, tried = leveret.current_job(), []
+
+        async def approve():
+            await job.step_async("ask", asyncio.sleep, 0.2)
+            await job.receive_async("ok")
+
+        async def book():
+            for what in ["flight", "hotel"]:
+                await asyncio.sleep(pauses[0])
+                tried.append(what)
+                await job.step_async(what, booked.add, what)
+
+        try:
+            await together([approve(), book()])
+        except* leveret.JobCancelled:
+            for what in tried.copy():
+                await job.undo_async(f"give back {what}", booked.discard, what)
+            raise
+
+    engine = start()
+    job = flow.send()
+    engine.run_until_idle()
+    pauses[0] = 0.05 if patience > 1 else 5
+    job.cancel()
+    engine.run_until_idle()
+    assert (job.state(), len(booked)) == ("cancelled", 0 if patience > 1 else 2)
+
+
+def test_a_job_in_its_undo_does_not_go_on_with_its_work_after_a_rollback(tmp_path, done):
+    def version(**settings):
+        app = leveret.App(f"sqlite:///{tmp_path}/jobs.db")
+
+        @app.task(name="flow", **settings)
+        def flow():
+            job = leveret.current_job()
+            try:
+                done.append(job.receive("approved"))
+            except leveret.JobCancelled:
+                done.append(job.receive("refunded"))
+                raise
+
+        return app, flow
+
+    (new, flow), (old, _) = version(catch_cancel=True), version()
+    with new, old:
+        job = flow.send()
+        new.worker().run_until_idle()
+        job.cancel()
+        new.worker().run_until_idle()
+        job.tell("approved", "shipped")
+        job.tell("refunded", "refunded")
+        old.worker().run_until_idle()
+        with pytest.raises(leveret.JobDead, match="no longer has catch_cancel=True"):
+            job.result(0)
+        connection_of(new).client().replay("default", [], all=True)
+        new.worker().run_until_idle()
+        assert (new.job(job.id).state(), done) == ("cancelled", ["refunded"])
+
+
+def test_a_batch_task_cannot_catch(app):
+    def embed(texts: list[str]) -> None:
+        pass
+
+    with pytest.raises((TypeError, ValueError), match="catch_cancel"):
+        app.batch_task(size=2, catch_cancel=True)(embed)
 
 
 def test_an_ordered_task_cannot_catch(app):
