@@ -5,8 +5,8 @@
 #include <string>
 #include <string_view>
 
-#include "base/wall_clock.hpp"
 #include "message/job_state.hpp"
+#include "message/message.hpp"
 
 namespace leveret::core {
 

@@ -12,6 +12,7 @@
 #include "message/packer.hpp"
 #include "message/queue_names.hpp"
 #include "transports/stored_jobs.hpp"
+#include "worker/cancelled_lines.hpp"
 #include "worker/job_records.hpp"
 #include "worker/redelivery.hpp"
 #include "worker/waits.hpp"
@@ -401,14 +402,6 @@ message single_message(const message& m, const std::string& queue, std::string l
   one.reply = m.reply;
   one.headers = lasting_headers(m);
   return one;
-}
-
-bool is_cancelled(const work& w, std::uint32_t line, const job_control* control, line_returner& returner) {
-  if (control == nullptr) return false;
-  const job_identity who = returner.identify(w.what().msg, w.line(line), line);
-  if (returner.identified() == nullptr || control->cancelled_at(who.id) == 0) return false;
-  const unix_ms since = cancellable_since(w.line(line));
-  return returner.catches_cancel() ? control->is_terminated(who.id, since) : control->is_cancelled(who.id, since);
 }
 
 planned plan_results(work& w, unix_ms now, line_returner& returner) {

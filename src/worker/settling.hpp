@@ -114,9 +114,6 @@ struct job_steps {
 /// The same message with only these lines, under explicit ids.
 [[nodiscard]] message with_only(const message& m, const std::vector<std::uint32_t>& lines, line_returner& returner);
 
-/// Whether the job of a line is cancelled, and does not catch that. `control` may be null.
-[[nodiscard]] bool is_cancelled(const work& w, std::uint32_t line, const job_control* control, line_returner& returner);
-
 /// Publishes a delivery that did not run again, behind the others of its queue, so that no return is counted. Earlier
 /// counts are kept.
 [[nodiscard]] planned plan_pass_on(const delivery& d);

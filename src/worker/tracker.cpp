@@ -8,6 +8,7 @@
 #include "base/faults.hpp"
 #include "message/crashes.hpp"
 #include "message/queue_names.hpp"
+#include "worker/cancelled_lines.hpp"
 #include "worker/ended_jobs.hpp"
 #include "worker/job_records.hpp"
 #include "worker/redelivery.hpp"

@@ -33,12 +33,17 @@ from leveret._workflows.waiting import final, leaves
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from leveret._workflows.catching import Catch
     from leveret._workflows.kept import Kept
     from leveret._workflows.room import Room
     from leveret._workflows.timers import Timer
 
 __all__ = ["Call", "Failures"]
+
+
+class _Catch(Protocol):
+    """What is needed of `Catch`."""
+
+    def follows(self, call: Call) -> bool: ...
 
 
 class _Steps(Protocol):
@@ -47,8 +52,9 @@ class _Steps(Protocol):
     job: Any
     mistakes: set[Mistake]
     room: Room
-    catch: Catch
 
+    @property
+    def catch(self) -> _Catch: ...
     @property
     def kept(self) -> Kept: ...
     def read(self, key: str) -> bytes | None: ...
