@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 INCLUDE = Path(__file__).resolve().parent.parent / "include/leveret"
-HEADERS = "worker task_set limit context outcome arg args producer job error kinds fields texts json testing"
+HEADERS = "worker task_set limit batch context outcome arg args producer job error kinds fields texts json testing"
 """In the order of the page. The other headers have no public names, apart from version numbers."""
 
 DETAIL = re.compile(r"^namespace detail \{$.*?^\}  // namespace detail$", re.MULTILINE | re.DOTALL)
