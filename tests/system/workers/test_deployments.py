@@ -526,4 +526,4 @@ def test_jobs_are_found_in_a_queue_that_no_worker_reads_any_more(site):
     burst(old)
     assert [each.id for each in site("").app.jobs(state="dead")] == [job.id]
     listed = json.loads(command("queues", "--json", "--url", old.url).stdout)["queues"]
-    assert [each["name"] for each in listed if each["name"] in {"mail", "fax"}] == ["mail"]
+    assert [each["queue"] for each in listed if each["queue"] in {"mail", "fax"}] == ["mail"]
