@@ -94,6 +94,11 @@ class Kept:
         """
         return self._totals.copy()
 
+    @property
+    def changed(self) -> int:
+        """When the newest of these entries was stored, in milliseconds since 1970. 0 if there is none."""
+        return self._newest[0]
+
     def knows(self, key: str) -> bool:
         """Return whether `get` has the answer without the store."""
         return self._has_all or key in self.values or key in self._asked or key.startswith(FAILED)

@@ -38,7 +38,7 @@ from leveret._workflows.timers import timers_around
 from leveret._workflows.turns import LAST, Turns
 from leveret._workflows.undos import Undos
 from leveret._workflows.versions import Version
-from leveret._workflows.waiting import Wait, final, is_wait, wait_of
+from leveret._workflows.waiting import Wait, among, final, is_wait, wait_of
 from leveret._workflows.ways import Ways, with_blocks
 
 if TYPE_CHECKING:
@@ -349,6 +349,9 @@ class Steps:
             for why, wait in (each.args for each in (waiting, *others)):
                 if self.wait is None or wait.due < self.wait.due:
                     self._why, self.wait = why, wait
+            if others and self.wait and self._kept:
+                idle = 0 if self.advanced else now() - (self._kept.changed or now())
+                self.wait = among(self.wait, [each.args[1] for each in (waiting, *others)], idle, now())
 
     def _check_going(self) -> None:
         """Raise if the run is over. A step in a `finally` block does not run for a wait, but in a later run."""

@@ -7,11 +7,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from leveret._base.errors import Waiting
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
-__all__ = ["Wait", "final", "is_final", "is_wait", "leaves", "wait_of"]
+__all__ = ["Wait", "among", "final", "is_final", "is_wait", "leaves", "wait_of"]
 
 E = TypeVar("E", bound=BaseException)
+
+_SOONEST, _LATEST = 1000, 3_600_000
+"""Milliseconds after which a job looks at the waits of its other branches."""
 
 
 class Wait(NamedTuple):
@@ -23,6 +26,19 @@ class Wait(NamedTuple):
     first: str
     behind: str
     due: int
+
+
+def among(chosen: Wait, waits: Iterable[Wait], idle: int, now: int) -> Wait:
+    """Return how a job waits whose branches have several waits. It has stored no step for `idle` milliseconds.
+
+    A job is parked at one gate. An answer may take weeks, or need another branch's next step. So a job with a
+    `receive` beside another wait also runs from time to time.
+    """
+    gates = {each[1:-1] for each in waits}
+    unseen = [each for each in gates if each != chosen[1:-1] and each[0] != chosen.steps]
+    if not unseen or not any(each[0].startswith("told ") for each in gates):
+        return chosen
+    return chosen._replace(due=min(chosen.due, now + min(max(idle // 4, _SOONEST), _LATEST)))
 
 
 def leaves(error: Any) -> Iterator[BaseException]:
