@@ -17,6 +17,8 @@ namespace {
 constexpr std::size_t kCallBytes = std::size_t{32} << 20;
 /// RabbitMQ's prefetch has 16 bits.
 constexpr std::uint64_t kMaxCollectedMessages = 60'000;
+/// Further groups share the room of these, so their calls are less full. Other workers must get jobs too.
+constexpr std::size_t kMaxFillingGroups = 64;
 /// After so long without a job of a batch task, the next message of another task shrinks the window again.
 constexpr std::chrono::seconds kWindowStays{5};
 
@@ -162,7 +164,9 @@ void batch_collector::remove(const batch_work::line_place& place) {
 }
 
 std::uint64_t batch_collector::room_of(const registered_task& task) const noexcept {
-  return std::uint64_t{batch_of(task).size} * (c_.handlers.handler_threads() + 1);
+  std::uint64_t groups = 1;  // a power of two, so that the window changes seldom
+  while (!batch_of(task).group_by.name.empty() && groups < std::min(groups_.size(), kMaxFillingGroups)) groups *= 2;
+  return std::uint64_t{batch_of(task).size} * (c_.handlers.handler_threads() + groups);
 }
 
 bool batch_collector::has_surplus(const registered_task& task) const noexcept {

@@ -52,7 +52,7 @@ class batch_collector {
   };
   using group = std::map<std::uint64_t, collected_job>;  // by `line_place::number`; never empty
 
-  /// How many jobs of a task keep all threads busy, with the next call ready.
+  /// How many jobs of a task keep all threads busy, with the next call of each group ready.
   [[nodiscard]] std::uint64_t room_of(const registered_task& task) const noexcept;
   void resize(consumed_queue& queue, std::uint64_t messages);
   void add(const collected_job& job);

@@ -49,3 +49,12 @@ def patient(texts: list[str]) -> None:
 def single(text: str) -> None:
     """Not a batch task."""
     Path(text).touch()
+
+
+def by_tenant(pages: list[dict[str, int]]) -> None:
+    """Note a call of one tenant."""
+    note([str(page) for page in pages])
+
+
+app.batch_task(name="patient_by_tenant", size=16, wait=600, group_by="tenant")(by_tenant)
+app.batch_task(name="by_tenant", size=2, wait=0.1, group_by="tenant")(by_tenant)

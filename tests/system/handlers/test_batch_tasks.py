@@ -39,6 +39,15 @@ def test_a_backlog_of_single_jobs_fills_each_call(broker, task):
     assert len(calls(broker)) <= 11
 
 
+@pytest.mark.parametrize(("task", "tenants", "each"), [("patient_by_tenant", 20, 16), ("by_tenant", 200, 2)])
+def test_the_prefetch_has_room_for_a_call_of_each_group_and_more_groups_still_run(broker, task, tenants, each):
+    with leveret.App(broker.url) as app:
+        jobs = [app.send_task(task, [{"tenant": n % tenants}], queue=broker.queue) for n in range(tenants * each)]
+        with worker(broker):
+            assert [job.result(PATIENCE) for job in jobs] == [None] * len(jobs)
+    assert sum(calls(broker)) == len(jobs)
+
+
 @pytest.mark.long("waits for a time limit")
 @pytest.mark.parametrize(("bad", "reason"), [("crashes", "crashed"), ("is killed", "crashed"), ("hangs", "time_limit")])
 def test_only_the_job_that_ends_its_process_is_dead(on_sqlite, bad, reason):
