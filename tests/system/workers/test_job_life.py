@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import runpy
 import sqlite3
@@ -25,7 +26,7 @@ APP = """
 import os, time
 import leveret
 
-app = leveret.App(os.environ.get("OTHER_URL", {url!r}))
+app = leveret.App(os.environ.get("OTHER_URL", {url!r}), name=os.environ.get("HEARS"))
 
 def work(name):
     with open({begun!r}, "a") as file:
@@ -251,7 +252,8 @@ def test_a_payment_that_is_dead_after_a_kill_is_not_retried(retrying_in_broker, 
     until(lambda: site.in_the_broker() == 2, "the payment is back, in front of its retry")
     with site.worker("--prefetch", "1") as worker:
         worker.wait_log("job_dead")
-        until(lambda: "1" in site.begun() or "settle_fenced" in "".join(worker.log), "the retry has come")
+        dropped = "duplicate_message" if "redis" in site.url else "settle_fenced"
+        until(lambda: "1" in site.begun() or dropped in "".join(worker.log), "the retry has come")
     assert site.begun() == ["0"]
 
 
@@ -270,7 +272,7 @@ def test_with_redis_a_kill_after_a_retry_leaves_one_copy_of_the_job(with_redis, 
 
 
 def test_with_redis_a_job_without_a_result_does_not_run_after_its_notice(node, tmp_path, monkeypatch) -> None:
-    monkeypatch.setenv("HEARS", "1")
+    monkeypatch.setenv("HEARS", f"hears-{uuid.uuid4().hex}")
     with RedisServer() as store, AmqpProxy(node, lambda frame, send: send(frame)) as proxy:
         site = Site(f"{node.url}?results={store.url}", tmp_path)
         proxy.loses_acks_of = site.queue
@@ -282,7 +284,7 @@ def test_with_redis_a_job_without_a_result_does_not_run_after_its_notice(node, t
                 worker.kill()
             with site.worker():
                 assert site.ends([site.tasks.plain.send("next")]) == ["succeeded"]
-    assert site.begun().count("heard") == 1
+    assert "heard" not in site.begun()[site.begun().index("ended") :]
 
 
 def test_the_old_message_of_a_replayed_job_has_no_effect(retrying_in_broker, node) -> None:
@@ -295,11 +297,12 @@ def test_the_old_message_of_a_replayed_job_has_no_effect(retrying_in_broker, nod
         channel.basic_publish("", site.queue, body, properties)
         with site.worker("--burst") as worker:
             assert worker.summary()["dead"] == 1
-        leveret("dead", "replay", job.id, "--queue", site.queue, "--url", site.url)
+        leveret("dead", "replay", job.id, "--yes", "--queue", site.queue, "--url", site.url)
     until(lambda: site.in_the_broker() == 2, "the message is back, in front of the replay")
     with site.worker("--burst", "--prefetch", "1") as worker:
         assert worker.summary()["dead"] == 1
-    assert [each.reason for each in site.tasks.app.jobs(state="dead", queue=site.queue)] == ["exception"]
+    listed = json.loads(leveret("dead", "list", "--json", "--queue", site.queue, "--url", site.url).stdout)["jobs"]
+    assert [each["reason"] for each in listed] == ["exception"]
 
 
 def test_with_redis_a_job_without_a_result_is_not_running_until_the_next_report(with_redis) -> None:
@@ -318,7 +321,7 @@ def test_a_user_of_redis_with_the_documented_rights_replays_and_erases(with_redi
     assert RIGHTS.replace("~leveret:result:* ~leveret:once:* ", "") in (ROOT / "docs/redis.md").read_text()
     site.redis.cli("ACL", "SETUSER", "default", "-@all", "resetkeys", *RIGHTS.split())
     job = site.tasks.fails_once.options(max_retries=0, id="order-17").send()
-    for command in (("dead", "replay", "--queue", site.queue), ("jobs", "erase", "--yes")):
+    for command in (("dead", "replay", "--yes", "--queue", site.queue), ("jobs", "erase", "--yes")):
         with site.worker("--burst") as worker:
             assert worker.summary()["dead"] == 1
         assert leveret(*command, job.id, "--url", site.url).returncode == 0
