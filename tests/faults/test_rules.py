@@ -252,7 +252,7 @@ def test_redis_excuses_dead_payments_that_had_not_begun_only_after_its_restart()
     restarted = Book("rabbitmq+redis").fault("outage", "store: server killed")
     assert excuses_of(restarted.dead_unbegun(3)).startswith("RabbitMQ without")
     assert rules_of(Book("rabbitmq+redis").dead_unbegun(2)) == {4}
-    assert rules_of(retried("rabbitmq+redis", "outage", "store: down")) == {3}
+    assert excuses_of(retried("rabbitmq+redis", "outage", "store: down")).startswith("A worker that is cut off")
     assert rules_of(retried("rabbitmq+store")) == rules_of(retried("rabbitmq+redis")) == {3}
     assert rules_of(Book("rabbitmq+redis").send("payment").run().later().fault().saw("dead")) == {4}
     assert rules_of(Book("rabbitmq+redis").send().fault().ask("replayed")) == {5}
