@@ -88,6 +88,8 @@ class Catch:
         """The keys of this run's calls."""
         self._spared: set[str] = set()
         """The names of its calls that start spared children."""
+        self._protected: set[str] = set()
+        """The groups of those children."""
 
     def prepare(self) -> None:
         """Raise unless the handler of a cancelled or expired job may run now."""
@@ -122,6 +124,7 @@ class Catch:
     def protect(self, name: str, group: str) -> None:
         """Store that a group of children is spared, if it is. Call it before they are sent."""
         if name in self._spared:
+            self._protected.add(group)
             self._steps.client.keep_catch_gate(self._steps.gate, self._steps.id, SPARED + group, undoes=True)
 
     async def let_branches_pass(self) -> None:
@@ -141,9 +144,9 @@ class Catch:
             self._raise_unless(call.name, call.key)
 
     @contextmanager
-    def waiting(self, name: str) -> Generator[None]:
+    def waiting(self, name: str, group: str = "") -> Generator[None]:
         """Note when the job gets past the wait in a `with` block. If it has not, raise the cancellation instead."""
-        if self.state:
+        if self.state and not (group and self._is_spared(group)):
             self._raise_unless(name, PASSED + name)
         try:
             yield
@@ -151,6 +154,9 @@ class Catch:
             self._pass(name)
             raise
         self._pass(name)
+
+    def _is_spared(self, group: str) -> bool:
+        return group in self._protected or self._steps.read(SPARED + group) is not None
 
     def _pass(self, name: str) -> None:
         if self.is_on and self._steps.read(PASSED + name) is None:
@@ -161,10 +167,10 @@ class Catch:
 
     def _raise_unless(self, name: str, finished: str) -> None:
         steps = self._steps
-        if inside_step.get() is not None or name.partition("\t")[0] in self._spared or self._has_raised_here():
+        if inside_step.get() is not None or self._has_raised_here():
             return
         if steps.read(CAUGHT + name) is None:
-            if steps.read(finished) is not None:
+            if name in self._spared or steps.read(finished) is not None:
                 return
             steps.write(CAUGHT + name, b"{}")  # the handler may use the name again
         self._raised.append((here(), tick()))

@@ -264,7 +264,7 @@ class Group:
         """Return the gate of the ends when all children have ended."""
         number = number or next(self.waits)
         check_may_wait(self.steps, "wait for children")
-        with self.steps.catch.waiting(f"{self.name}\twait {number}"):
+        with self.steps.catch.waiting(f"{self.name}\twait {number}", self._group):
             return self._gate_of_ends(timeout, number)
 
     def _gate_of_ends(self, timeout: Timeout, number: int) -> Gate:

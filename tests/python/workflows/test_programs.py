@@ -434,7 +434,9 @@ def check(ledger, state):
 def check_cancelled(ledger, state):
     """Hold the events against the rules of a caught cancellation."""
     events = ledger.events
-    assert not re.search("swallowed|caught leveret.Waiting|RuntimeError", repr(events)), "Leveret refuses no program"
+    # A run whose timeout would lead it another way is refused, with or without a cancellation.
+    refusals = "swallowed|caught leveret.Waiting|RuntimeError(?!.{1,4}cannot go on to)"
+    assert not re.search(refusals, repr(events)), "Leveret refuses no program"
     caught = [(at, name, kind) for at, (what, name, kind) in enumerate(events) if what == "caught"]
     assert state != ("succeeded" if caught else "nothing")
     for at, name, kind in caught:

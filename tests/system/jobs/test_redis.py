@@ -126,7 +126,7 @@ def test_results_are_there_for_another_process_on_any_machine(
     kind, message, traceback = read["failures"][ids[7]]
     assert (kind, message) == ("ArithmeticError", "7 is odd")
     assert 'raise ArithmeticError(f"{n} is odd")' in traceback
-    keys = store.cli("KEYS", "*").split()
+    keys = set(store.cli("KEYS", "*").splitlines()) - {"leveret:once:intact since"}
     assert {key.removeprefix("leveret:result:") for key in keys} == {job.partition("/")[0] for job in ids}
     assert all(0 < int(store.cli("TTL", key)) <= 86_400 for key in keys)
 
