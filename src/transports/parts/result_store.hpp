@@ -76,6 +76,7 @@ class result_store : public part {
   virtual void exchange(exchanged_value what, reply<std::string> then) = 0;
   /// The time since which the store has certainly lost nothing, such as its last start. Nullopt if it cannot tell. A
   /// store that may lose data learns this time from the first call after each loss.
+  // NOLINTNEXTLINE(performance-unnecessary-value-param): other stores keep it
   virtual void intact_since(reply<std::optional<unix_ms>> then) { then(unix_ms{0}, {}); }
 };
 

@@ -453,7 +453,7 @@ class noting_transport final : public forwarding_transport, parts::control {
     if (outcome.refused && s.what.keeps_content) ++*outcome.refused;  // the caller counts the replacement too
     const auto found = s.rest && !calls_->has_ended() ? held_.find(s.what.token) : held_.end();
     if (outcome.status == settle_status::settled && !calls_->has_ended()) {
-      if (found != held_.end()) found->second.left = s.rest->data;
+      if (s.rest && found != held_.end()) found->second.left = s.rest->data;
       const bool notes_ends = found != held_.end() && is_unique_id(found->second.whole.id);
       // The jobs of a void successor have not left the message.
       confirm_successors(*broker_->results(), s.successors,
