@@ -16,6 +16,7 @@
 #include "message/queue_names.hpp"
 #include "transports/early_ends.hpp"
 #include "transports/message_notes.hpp"
+#include "transports/with_store/move_records.hpp"
 #include "transports/with_store/returned_messages.hpp"
 #include "transports/with_store/shared_answer.hpp"
 #include "transports/with_store/successors.hpp"
@@ -363,6 +364,7 @@ class noting_transport final : public forwarding_transport, parts::control {
     exchanged_value note{name_of_note("moved", c.whole), may_be_new ? "*" : c.note, mark, kNoteKept};
     settlement stored = s.what;
     if (s.ended) stored.records.push_back(*s.ended);
+    record_moves_without_results(stored, sql_->store, calls_->events().wall());
     sql_->moves.add(std::move(stored), std::move(note),
                     [this, mark, s = std::move(s)](bool is_stored, const auto& why) mutable {
                       const auto found = held_.find(s.what.token);

@@ -10,6 +10,7 @@
 #include "transports/consuming_purge.hpp"
 #include "transports/forwarding_transport.hpp"
 #include "transports/with_store/both_dead_jobs.hpp"
+#include "transports/with_store/move_records.hpp"
 #include "transports/with_store/noting_transport.hpp"
 #include "transports/with_store/shared_answer.hpp"
 #include "transports/with_store/store_claims.hpp"
@@ -200,7 +201,10 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
     }
     std::vector<std::vector<result_chunk>> results;
     results.reserve(all.size());
-    for (const settlement& s : all) results.push_back(to_push(s.results));
+    for (settlement& s : all) {
+      results.push_back(to_push(s.results));
+      record_moves_without_results(s, sql_->store, calls_->events().wall());
+    }
     sql_->store.settle(std::move(all), [this, calls = calls_, results = std::move(results),
                                         then = std::move(then)](std::vector<settle_outcome> outcomes) {
       for (std::size_t i = 0; i < outcomes.size() && !calls->has_ended(); ++i) {

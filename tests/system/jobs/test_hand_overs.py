@@ -115,6 +115,30 @@ def test_a_job_without_a_result_is_not_running_until_the_next_report(site):
         assert job.state() == "pending"
 
 
+@pytest.mark.each_broker_in_ci
+@pytest.mark.parametrize("store", ["sqlite"], indirect=True)
+def test_a_job_without_a_result_is_found_wherever_it_waits_in_the_store(site):
+    app = leveret.App(site.url)
+
+    @app.task(name="twice", ignore_result=True, backoff=lambda _: NEXT_WEEK)
+    def twice():
+        leveret.current_job().receive("first")
+        leveret.current_job().receive("second")
+        raise OSError
+
+    def states():
+        return site.app.job(job.id).state(), site.app.find_job(job.id).state
+
+    with app:
+        job = twice.send()
+        for name in ("first", "second"):
+            app.worker().run_until_idle()
+            job.tell(name)
+            assert states() == ("queued", "queued")
+        app.worker().run_until_idle()
+        assert states() == ("scheduled", "scheduled")
+
+
 def test_a_timeout_on_a_paused_queue_does_not_ask_for_another_worker(site):
     site.app.pause("default")
     with site.worker():
