@@ -104,7 +104,12 @@ texts state_of(side& s, const texts& gates, const texts& queues) {
   }
   std::sort(lines.begin(), lines.end());
   for (const std::string& queue : queues) {
-    for (const core::browsed_message& p : browse_parked(s, queue).entries) {
+    // As for `client::browse`, the store next to a broker lacks a queue until a job has waited for it.
+    auto [then, answered] = s.once<core::message_page, core::maybe_failure>("the parked jobs");
+    s.transport().index()->browse({queue, core::message_state::parked, {}, {}, 1000}, std::move(then));
+    const auto [parked, why] = answered.get();
+    EXPECT_TRUE(!why || why->code == errc::not_found);
+    for (const core::browsed_message& p : parked.entries) {
       const core::unix_ms left = std::min(p.msg.due - core::wall_clock_now(), 2 * kOneDay);
       lines.push_back(p.msg.id + " at " + p.until.gate +
                       " for hours: " + std::to_string((left + kOneHour / 2) / kOneHour));

@@ -271,6 +271,27 @@ def test_with_redis_a_kill_after_a_retry_leaves_one_copy_of_the_job(with_redis, 
     assert (site.begun(), site.in_the_broker()) == (["0", "1"] if retry_is_first else ["0", "0", "1"], 0)
 
 
+def test_with_redis_a_payment_starts_once_if_its_worker_is_killed_while_it_passes_it_on(with_redis, node) -> None:
+    site = with_redis
+    with AmqpProxy(node, lambda frame, send: send(frame)) as proxy:
+        environment = {**os.environ, "OTHER_URL": site.url.replace(node.url, proxy.url)}
+        with site.worker(environment=environment) as worker:
+            until(site.tasks.app.workers, "the worker has reported")
+            site.tasks.plain.send("held")
+            until(lambda: site.begun() == ["held"], "the thread is busy")
+            payment = site.tasks.plain.options(max_crashes=1).send("pay")
+            until(lambda: site.in_the_broker() == 0, "the worker has the payment")
+            proxy.loses_acks_of = site.queue
+            worker.process.terminate()
+            until(lambda: not proxy.loses_acks_of, "the acknowledgement is lost")
+            worker.kill()
+    site.gate.touch()
+    until(lambda: site.in_the_broker() >= 3, "the broker has two messages with the payment")
+    with site.worker("--burst") as worker:
+        assert worker.summary()["dead"] == 0
+    assert (payment.state(), site.begun().count("pay")) == ("succeeded", 1)
+
+
 def test_with_redis_a_job_without_a_result_does_not_run_after_its_notice(node, tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("HEARS", f"hears-{uuid.uuid4().hex}")
     with RedisServer() as store, AmqpProxy(node, lambda frame, send: send(frame)) as proxy:
