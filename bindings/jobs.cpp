@@ -42,6 +42,7 @@ void add_view(nb::module_& m) {
       .def_ro("traced", &job_view::traced)
       .def_ro("cut_short", &job_view::cut_short)
       .def_ro("erased", &job_view::erased)
+      .def_ro("undoes", &job_view::undoes)
       .def_prop_ro("result", &view_bytes<&job_view::result>)
       .def_prop_ro("reason", &view_text<&job_view::reason>)
       .def_prop_ro("error", &view_text<&job_view::error>)

@@ -188,6 +188,9 @@ class JobView:
     def erased(self) -> bool: ...
 
     @property
+    def undoes(self) -> bool: ...
+
+    @property
     def result(self) -> bytes: ...
 
     @property

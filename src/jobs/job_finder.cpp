@@ -192,7 +192,8 @@ class look_up {
     for (const auto& [id, gates] : last_gates(broker().read_gates(query))) {
       sought_job& job = jobs_.at(id);
       const std::string_view line = job.message ? job.line : job.view.line;
-      if (gates.catches && gates.first_since == first_since(id, line)) job.cancelled = 0;
+      if (!gates.catches || gates.first_since != first_since(id, line)) continue;
+      job.view.undoes = std::exchange(job.cancelled, 0) >= gates.first_since;
     }
   }
 

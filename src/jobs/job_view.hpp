@@ -19,6 +19,7 @@ struct job_view {
   bool traced = false;
   bool cut_short = false;  ///< too many messages wait to search all of them
   bool erased = false;
+  bool undoes = false;  ///< it is cancelled, has caught that, and has not finished
 
   // Its result.
   std::string result;  ///< a JSON value

@@ -218,6 +218,8 @@ class Handler:
             verdict = self._judged(error, retry_count)
         verdict = verdict if self._told is None else self._told(self, error, verdict, last_attempt)
         if steps is not None:
+            if steps.catch.state:
+                self._warn_of_mistakes(steps)
             steps.close()
         return verdict
 

@@ -12,7 +12,19 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from leveret._base.clock import now
-from leveret._jobs.steps_format import FAILED, REFUSED, STEP, UNTIL, WAKE_UP, entries, first_told, read_step
+from leveret._jobs.steps_format import (
+    CATCHES,
+    CAUGHT,
+    FAILED,
+    REFUSED,
+    STEP,
+    UNDOES,
+    UNTIL,
+    WAKE_UP,
+    entries,
+    first_told,
+    read_step,
+)
 from leveret._jobs.wanted import may_fit
 
 if TYPE_CHECKING:
@@ -35,8 +47,8 @@ class Answer:
         self._earlier = 0
         steps = f"job {job} {first_since}"
         # The step comes last, because a large value ends the page.
-        page, _ = client.read_entries(steps, [f"{UNTIL}1 {name}", REFUSED + name, FAILED + name, STEP + name])
-        kept = {key.partition(" ")[0] + " ": value for key, value, _, _ in page}
+        keys = [CATCHES, UNDOES, CAUGHT + name, f"{UNTIL}1 {name}", REFUSED + name, FAILED + name, STEP + name]
+        kept = {"".join(key.partition(" ")[:2]): value for key, value, _, _ in client.read_entries(steps, keys)[0]}
         wait, refusal = (read_step(kept.get(each, b"{}")) for each in (UNTIL, REFUSED))
         self.until = wait.until
         self._wants = wait.wants if refusal.wants is None else refusal.wants
@@ -44,6 +56,8 @@ class Answer:
         if STEP in kept and (step := read_step(kept[STEP])).kind == "receive":
             self.counts = self._is_same(step)
         elif REFUSED in kept and kept.get(FAILED, b"{}") != b"{}":  # the handler has caught that, and gone on
+            self.counts = False
+        elif CATCHES in kept and self._raises_instead(kept):
             self.counts = False
         else:
             told = entries(client, self.gate, self.key, limit=1)
@@ -70,6 +84,12 @@ class Answer:
         if self.counts is None and self._wants is not None and not may_fit(read_step(self.data), self._wants):
             wanted = msgspec.json.encode({key: each for key, each in self._wants.items() if each}).decode()
             raise ValueError(f"{cannot}: the job waits for another type; give a value with the JSON schema {wanted}")
+
+    def _raises_instead(self, kept: dict[str, bytes]) -> bool:
+        """Tell whether the wait ends with the job's cancellation. Its undo may wait for the same name again."""
+        if CAUGHT in kept:
+            return self.client.look_up(self.job, starts=False).state != "parked"
+        return UNTIL in kept and UNDOES not in kept and self.client.look_up(self.job, starts=False).undoes
 
     def _is_late(self, at: int) -> bool:
         return self._earlier == 0 and 0 < self.until < at  # a correction is never too late

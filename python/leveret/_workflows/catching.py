@@ -19,7 +19,8 @@ from leveret._base.errors import JobCancelled, JobExpired, JobFailed, RetryAfter
 from leveret._jobs.steps_format import BEFORE_UNDO, CATCHES, CAUGHT, PASSED, SPARED, STEP, UNDOES
 from leveret._workflows.blocks import inside_step
 from leveret._workflows.branches import are_others_alive, here, is_older_sibling, tick
-from leveret._workflows.descendants import cancel_unless_spared, unfinished_groups
+from leveret._workflows.descendants import cancel_unless_spared, cancelled_children, unfinished_groups
+from leveret._workflows.mistakes import Mistake
 from leveret._workflows.waiting import final, leaves
 
 if TYPE_CHECKING:
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
     from leveret._base.errors import Waiting
     from leveret._core import Client, JobProbe
+    from leveret._structs import Gate
     from leveret._workflows.branches import Branch
     from leveret._workflows.failures import Call
     from leveret._workflows.kept import Kept
@@ -48,6 +50,7 @@ class _Steps(Protocol):
     first_since: int
     job: Any
     version: Version
+    mistakes: set[Mistake]
 
     @property
     def client(self) -> Client: ...
@@ -66,8 +69,8 @@ def pending_end(probe: JobProbe) -> str:
 class Catch:
     """The cancellation of a job in one run. It does nothing unless the task catches it."""
 
-    def __init__(self, steps: _Steps, probe: JobProbe, *, is_on: bool) -> None:
-        """Create it."""
+    def __init__(self, steps: _Steps, probe: JobProbe, names: set[str], *, is_on: bool) -> None:
+        """Create it. `names` always has those of the calls that this run has made."""
         self.is_on = is_on
         self.state = probe.caught()
         """`cancelled` or `expired` if this run is to undo the job's work."""
@@ -81,6 +84,7 @@ class Catch:
         self.must_announce = is_on
         self._steps = steps
         self._probe = probe
+        self._names = names
         self._raised: list[tuple[Branch, int]] = []
         """Where and at which tick this run has raised the cancellation."""
         self._began = tick()
@@ -155,6 +159,12 @@ class Catch:
             raise
         self._pass(name)
 
+    def await_descendants(self, ends: Gate) -> None:
+        """Raise `Waiting` while jobs below a cancelled child go on, because the handler may undo their work."""
+        if self.is_on:
+            for _, group in unfinished_groups(self._steps.client, dict(cancelled_children(self._steps.client, ends))):
+                raise self._steps.waiting("for its cancelled children", now() + _LOOK_AGAIN, group.name, group.most)
+
     def _is_spared(self, group: str) -> bool:
         return group in self._protected or self._steps.read(SPARED + group) is not None
 
@@ -173,8 +183,15 @@ class Catch:
             if name in self._spared or steps.read(finished) is not None:
                 return
             steps.write(CAUGHT + name, b"{}")  # the handler may use the name again
+            if not here() and not self._has_met_newest_step():
+                steps.mistakes.add(Mistake.cancelled_before_steps)
         self._raised.append((here(), tick()))
         raise self._error()
+
+    def _has_met_newest_step(self) -> bool:
+        times = self._steps.kept.times
+        newest = max(times.values(), default=0)
+        return not times or any(times.get(name) == newest for name in self._names.copy())
 
     def _error(self) -> JobFailed:
         job = self._steps.job

@@ -265,7 +265,10 @@ class Group:
         number = number or next(self.waits)
         check_may_wait(self.steps, "wait for children")
         with self.steps.catch.waiting(f"{self.name}\twait {number}", self._group):
-            return self._gate_of_ends(timeout, number)
+            gate = self._gate_of_ends(timeout, number)
+            if gate.failed:
+                self.steps.catch.await_descendants(gate)
+            return gate
 
     def _gate_of_ends(self, timeout: Timeout, number: int) -> Gate:
         steps = self.steps

@@ -14,8 +14,9 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._structs import Gate
 
-__all__ = ["cancel_unless_spared", "spared_groups", "unfinished_groups"]
+__all__ = ["cancel_unless_spared", "cancelled_children", "spared_groups", "unfinished_groups"]
 
+_CANCELLED = b'"state":"cancelled"'
 _PAGE = 1000
 """Jobs whose gates are read in one request."""
 
@@ -71,6 +72,12 @@ def cancel_unless_spared(client: Client, job: str, steps: str) -> None:
         client.cancel(unfinished + [child for child, _ in _cancelled_with(client, own[group]) if is_made(child)])
 
 
+def cancelled_children(client: Client, group: Gate) -> Iterator[tuple[str, int]]:
+    """Yield the children that have ended as cancelled, each with the time of its end."""
+    ends = entries(client, group.name)
+    return ((child, time) for child, end, has_failed, time in ends if has_failed and _CANCELLED in end)
+
+
 def _catch_gate(steps: str) -> str:
     """Do what `catch_gate` of src/message/gates.hpp does."""
     return f"catch {steps.removeprefix('job ')}"
@@ -83,5 +90,5 @@ def _first_since(steps: Gate) -> int:
 def _cancelled_with(client: Client, group: Gate) -> Iterator[tuple[str, int]]:
     """Yield the children whose own children were cancelled with them, as `client::cancel_children` chooses them."""
     for child, end, has_failed, time in entries(client, group.name):
-        if has_failed and (is_made(child) or b'"state":"cancelled"' in end):
+        if has_failed and (is_made(child) or _CANCELLED in end):
             yield child, time

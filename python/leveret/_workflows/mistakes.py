@@ -29,6 +29,10 @@ class Mistake(Enum):
         "goes on after a step was cancelled, but the step's plain function still runs in its thread and may succeed; "
         "put the timeout into that function, or make it a coroutine"
     )
+    cancelled_before_steps = (
+        "has raised its cancellation before it came to its finished steps, so its undo may miss them; if a deployment "
+        "has added a call in front of them, give that call only to new jobs with version=…"
+    )
     newer_version = (
         "has jobs that began with a higher version than this worker has, so it returns them to their queue; start a "
         "worker with that version within 10 minutes, or they are dead"

@@ -99,7 +99,8 @@ class Steps:
         """The gates of children whose failure the handler has got as an exception."""
         self.failures = Failures(self)
         self.version = Version(self, spec.policy.version)
-        self.catch = Catch(self, probe, is_on=spec.policy.catches_cancel)
+        self._names: set[str] = set()
+        self.catch = Catch(self, probe, self._names, is_on=spec.policy.catches_cancel)
         self.room = Room(self)
         self.is_typed: bool = spec.typed
         self.running = RunningSteps(probe.grace_left)
@@ -117,7 +118,6 @@ class Steps:
         self._lock = new_lock()
         self._reading = new_lock()
         self._kept: Kept | None = None
-        self._names: set[str] = set()
         self._ways = Ways(self, self._names)
         self._why = ""  # the text of `wait`
         self._mark = object()

@@ -420,6 +420,64 @@ def test_an_undo_goes_on_if_the_child_is_cancelled_before_its_parent(app, start,
     assert (job.state(), done[1:]) == ("cancelled", ["remove 7 for JobCancelled", "refund", "mail"])
 
 
+def test_the_undo_for_a_cancelled_child_follows_the_end_of_its_children(app, start, done):
+    slow = undoing(app, done, lambda job: job.receive("never"), lambda job: job.sleep("slow", 30), name="slow")
+
+    @app.task
+    def middle():
+        leveret.current_job().call("slow", slow.args())
+
+    flow = undoing(app, done, lambda job: job.call("middle", middle.options(id="middle").args()))
+    engine = start()
+    job = flow.send()
+    engine.run_until_idle()
+    app.job("middle").cancel()
+    engine.advance(10)
+    assert (job.state(), len(done)) == ("parked", 3)
+    engine.advance(30)
+    assert (job.state(), len(done)) == ("dead", 4)
+
+
+@pytest.mark.parametrize("chosen", [None, "order-17"])
+def test_only_the_waits_of_the_undo_take_answers_after_the_cancellation(app, start, done, chosen):
+    def undo(job):
+        job.sleep("first", 10)
+        done.extend([job.receive("confirmed"), job.receive("answer")])
+
+    flow = undoing(app, done, lambda job: job.receive("answer"), undo)
+    engine = start()
+    job = flow.options(id=chosen).send()
+    engine.run_until_idle()
+    job.cancel()
+    assert (job.tell("answer", "late"), job.tell("confirmed", "yes")) == (False, True)
+    engine.run_until_idle()
+    assert not job.tell("answer", "late")
+    engine.advance(20)
+    assert job.tell("answer", "again")
+    engine.run_until_idle()
+    assert (job.state(), done[2:]) == ("cancelled", ["yes", "again"])
+
+
+def test_a_step_that_a_deployment_adds_in_front_of_finished_ones_is_named(app, start, done):
+    added = []
+
+    @app.task(catch_cancel=True)
+    def flow():
+        job = leveret.current_job()
+        for name in [*added, "book"]:
+            job.step(name, done.append, name)
+        job.receive("answer")
+
+    engine = start()
+    job = flow.send()
+    engine.run_until_idle()
+    added.append("scan")
+    job.cancel()
+    with pytest.warns(RuntimeWarning, match="its undo may miss them"):
+        engine.run_until_idle()
+    assert (job.state(), done) == ("cancelled", ["book"])
+
+
 @pytest.mark.parametrize("together", [by_gather, by_task_group])
 @pytest.mark.parametrize("patience", [10, 0.01])
 def test_the_cancellation_waits_for_a_slow_branch_to_pass_its_steps(app, start, monkeypatch, together, patience):
