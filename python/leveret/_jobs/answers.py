@@ -53,11 +53,10 @@ class Answer:
         self.until = wait.until
         self._wants = wait.wants if refusal.wants is None else refusal.wants
         self._refused = refusal.refused
+        has_caught_refusal = REFUSED in kept and kept.get(FAILED, b"{}") != b"{}"  # and the handler has gone on
         if STEP in kept and (step := read_step(kept[STEP])).kind == "receive":
             self.counts = self._is_same(step)
-        elif REFUSED in kept and kept.get(FAILED, b"{}") != b"{}":  # the handler has caught that, and gone on
-            self.counts = False
-        elif CATCHES in kept and self._raises_instead(kept):
+        elif has_caught_refusal or (CATCHES in kept and self._raises_instead(kept)):
             self.counts = False
         else:
             told = entries(client, self.gate, self.key, limit=1)
@@ -88,7 +87,8 @@ class Answer:
     def _raises_instead(self, kept: dict[str, bytes]) -> bool:
         """Tell whether the wait ends with the job's cancellation. Its undo may wait for the same name again."""
         if CAUGHT in kept:
-            return self.client.look_up(self.job, starts=False).state != "parked"
+            message = self.client.look_up(self.job, starts=False).message
+            return message is None or message["gate_key"] != self._first
         return UNTIL in kept and UNDOES not in kept and self.client.look_up(self.job, starts=False).undoes
 
     def _is_late(self, at: int) -> bool:
