@@ -58,3 +58,16 @@ def by_tenant(pages: list[dict[str, int]]) -> None:
 
 app.batch_task(name="patient_by_tenant", size=16, wait=600, group_by="tenant")(by_tenant)
 app.batch_task(name="by_tenant", size=2, wait=0.1, group_by="tenant")(by_tenant)
+
+
+@app.batch_task(size=10_000, wait=0.1)
+def roomy(texts: list[str]) -> None:
+    """With seven threads, it has room for more messages than RabbitMQ can count."""
+    note(texts)
+
+
+@app.batch_task(size=18, wait=600, max_retries=0)
+def huge(numbers: list[int]) -> list[str]:
+    """The results of a full call have more than 1 GiB."""
+    note([str(each) for each in numbers])
+    return ["x" * (60 << 20 if len(numbers) > 1 else 1)] * len(numbers)

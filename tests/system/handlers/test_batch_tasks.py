@@ -48,6 +48,23 @@ def test_the_prefetch_has_room_for_a_call_of_each_group_and_more_groups_still_ru
     assert sum(calls(broker)) == len(jobs)
 
 
+def test_the_prefetch_for_large_calls_stays_within_what_rabbitmq_can_count(node, tmp_path):
+    broker = Broker(node.url, f"jobs-{tmp_path.name}", tmp_path)
+    with leveret.App(broker.url) as app, worker(broker, threads=7) as running:
+        for _ in range(2):  # the first job enlarges the prefetch
+            assert app.send_task("roomy", ["a"], queue=broker.queue).result(PATIENCE) is None
+    assert not [line for line in running.log if "warning" in line.lower() or "error" in line.lower()]
+
+
+@pytest.mark.nightly("stores 1 GiB")
+def test_a_job_whose_result_does_not_fit_into_its_call_runs_again_alone(on_sqlite):
+    with leveret.App(on_sqlite.url) as app:
+        *_, last = (app.send_task("huge", [n], queue="jobs") for n in range(18))
+        with worker(on_sqlite):
+            assert last.result(PATIENCE) == "x"
+    assert calls(on_sqlite) == [18, 1]
+
+
 @pytest.mark.long("waits for a time limit")
 @pytest.mark.parametrize(("bad", "reason"), [("crashes", "crashed"), ("is killed", "crashed"), ("hangs", "time_limit")])
 def test_only_the_job_that_ends_its_process_is_dead(on_sqlite, bad, reason):
