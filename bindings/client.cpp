@@ -347,18 +347,23 @@ void init_client(nb::module_& m) {
           },
           nb::sig("def health(self) -> tuple[str, str]"))
       .def(
+          "store_outage",
+          [](const client_handle& self) {
+            const core::health health = self.get()->how_it_is();
+            return lossy_text(health.is_of_store && health.state == core::health_state::connecting ? health.detail
+                                                                                                   : "");
+          },
+          nb::sig("def store_outage(self) -> str"))
+      .def(
           "capabilities",
           [](const client_handle& self) {
             const core::capabilities can = self.get()->get_capabilities();
             nb::dict out;
-            out["delivery_count"] = can.delivery_count;
             out["fetch"] = can.fetch;
             out["list_queues"] = can.list_queues;
             out["browse_live"] = can.browse_live;
             out["job_reports"] = can.job_reports;
-            out["exactly_one_end"] = can.exactly_one_end;
             out["claims"] = can.claims;
-            out["facts"] = can.facts;
             out["transactions"] = can.transactions;
             out["gates"] = can.gates;
             out["records"] = can.records;

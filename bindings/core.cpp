@@ -1,7 +1,5 @@
 /// The extension module `leveret._core`. Each subject has its own file.
-#include <sys/syscall.h>
-#include <unistd.h>
-
+#include "base/system.hpp"
 #include "bindings.hpp"
 
 // `exit` destroys nothing of this module, nanobind included: neither static objects nor those of the main thread. uWSGI
@@ -12,7 +10,7 @@ extern "C" {
 int __real___cxa_thread_atexit(void (*destroy)(void*), void* object, void* library);
 [[gnu::used]] int __wrap___cxa_atexit(void (* /*destroy*/)(void*), void* /*object*/, void* /*library*/) { return 0; }
 [[gnu::used]] int __wrap___cxa_thread_atexit(void (*destroy)(void*), void* object, void* library) {
-  return ::syscall(SYS_gettid) == ::getpid() ? 0 : __real___cxa_thread_atexit(destroy, object, library);
+  return leveret::core::os::is_main_thread() ? 0 : __real___cxa_thread_atexit(destroy, object, library);
 }
 }
 // NOLINTEND(*-reserved-identifier,cert-dcl*,readability-identifier-naming)

@@ -5,12 +5,13 @@
 /// waits for the end of the process instead, as with Python 3.14.
 #pragma once
 
-#include <cxxabi.h>
 #include <nanobind/nanobind.h>
 #include <unistd.h>
 
 #include <chrono>
 #include <utility>
+
+#include "base/system.hpp"
 
 namespace leveret::bindings {
 
@@ -22,7 +23,7 @@ template <class Function>
 auto outlive_python(Function&& function) -> decltype(function()) {
   try {
     return std::forward<Function>(function)();
-  } catch (const abi::__forced_unwind&) {
+  } catch (const core::os::thread_exit&) {
     for (;;) ::pause();  // the handler must not be left without throwing again
   }
 }

@@ -42,7 +42,7 @@ class job_probe {
   explicit job_probe(std::shared_ptr<stop_flag> flag) : flag_(std::move(flag)) {}
   [[nodiscard]] bool stopping() const noexcept {
     const std::atomic<bool>* stopping = flag_->stopping.load(std::memory_order_acquire);
-    return stopping != nullptr && stopping->load(std::memory_order_relaxed);
+    return stopping != nullptr && stopping->load(std::memory_order_acquire);
   }
   [[nodiscard]] std::optional<core::unix_ms> grace_left() const {
     const core::unix_ms end = stopping() && flag_->control != nullptr ? flag_->control->grace_end() : 0;

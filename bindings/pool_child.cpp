@@ -3,7 +3,6 @@
 #include <nanobind/stl/pair.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/vector.h>
-#include <sys/mman.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -15,7 +14,7 @@
 #include <utility>
 #include <vector>
 
-#include "base/cores.hpp"
+#include "base/system.hpp"
 #include "bindings.hpp"
 #include "entry/site_log.hpp"
 #include "entry/stderr_log.hpp"
@@ -107,17 +106,21 @@ void init_pool_child(nb::module_& m) {
       },
       nb::arg("socket"), nb::arg("child"), "In a template: forks that process. Returns True in it.");
   m.def(
-      "usable_cores", [] { return core::usable_cores(); },
+      "usable_cores", [] { return core::os::usable_cores(); },
       "The cores that this process can keep busy: its affinity, or the quota of its control group.");
   m.def(
       "memory_file",
       [](const std::string& name) {
-        const int file = memfd_create(name.c_str(), 0);
+        const int file = core::os::memory_file(name.c_str(), true);
         if (file >= 0) return file;
         PyErr_SetFromErrno(PyExc_OSError);
         throw nb::python_error();
       },
-      nb::arg("name"), "As `os.memfd_create(name, 0)`, which builds of Python for old systems lack, such as conda's.");
+      nb::arg("name"), "Returns an empty file without a path, which child processes inherit.");
+  m.def("allowed_cores", &core::os::allowed_cores, "The cores on which this process may run.");
+  m.def("enlarge_stacks", &core::os::enlarge_stacks, "Gives later threads a large stack, and returns its size.");
+  m.def("signal_when_orphaned", &core::os::signal_when_orphaned, nb::arg("signal"),
+        "Sends this process a signal when its parent ends.");
   m.def(
       "keep_plugin", &core::keep_plugin, nb::arg("path"),
       "Keeps the current build of a plugin for child processes. Returns the value that PoolChild takes with its path.");

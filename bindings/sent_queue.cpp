@@ -1,11 +1,10 @@
 #include "sent_queue.hpp"
 
-#include <sys/eventfd.h>
 #include <unistd.h>
 
-#include <cerrno>
-#include <system_error>
 #include <utility>
+
+#include "base/system.hpp"
 
 namespace leveret::bindings {
 
@@ -19,25 +18,19 @@ std::int64_t line_of(const core::sent_job& sent) {
   return sent.existing.empty() ? line : -line;
 }
 
-sent_queue::content::content() : file_(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)) {
-  if (file_ < 0) throw std::system_error(errno, std::generic_category(), "cannot send from an event loop: eventfd");
-}
+sent_queue::content::content() : file_(core::os::make_event()) {}
 
 sent_queue::content::~content() { ::close(file_); }
 
 void sent_queue::content::put(answer a) {
   const std::lock_guard<std::mutex> lock(mutex_);
   answers_.push_back(std::move(a));
-  if (answers_.size() > 1) return;  // the loop has already been woken
-  const std::uint64_t one = 1;
-  // It fails only if the counter is at its maximum, which also wakes the loop.
-  [[maybe_unused]] const ssize_t written = ::write(file_, &one, sizeof one);
+  if (answers_.size() == 1) core::os::set_event(file_);
 }
 
 std::vector<sent_queue::answer> sent_queue::content::take() {
   const std::lock_guard<std::mutex> lock(mutex_);
-  std::uint64_t count = 0;
-  [[maybe_unused]] const ssize_t got = ::read(file_, &count, sizeof count);
+  core::os::clear_event(file_);
   return std::exchange(answers_, {});
 }
 

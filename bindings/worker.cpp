@@ -19,7 +19,7 @@
 #include <vector>
 
 #include "arguments.hpp"
-#include "base/cores.hpp"
+#include "base/system.hpp"
 #include "bindings.hpp"
 #include "entry/stderr_log.hpp"
 #include "entry/worker_command.hpp"
@@ -59,7 +59,7 @@ core::worker_command_options command_options_of(nb::handle given) {
   read_field(given, "log_format", options.log_format);
   read_field(given, "site_log", options.site);
   options.grace = to_milliseconds(field<double>(given, "grace"));
-  if (!options.pool.preload) options.pool.start_early = core::usable_cores() - 1;
+  if (!options.pool.preload) options.pool.start_early = core::os::usable_cores() - 1;
   return options;
 }
 

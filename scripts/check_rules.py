@@ -102,6 +102,17 @@ LOUD = re.compile(
     r"(?=\s*(?:\(|<<))"
 )
 
+# Headers, calls and files that only Linux or glibc has. src/base/system.hpp offers what Leveret needs of them.
+SEAM = re.compile(r"src/base/(linux/.*|system\.hpp)")
+OF_LINUX = re.compile(
+    r"<(?:linux/|asm/|gnu/|sys/(?:epoll|eventfd|inotify|prctl|random|sendfile|signalfd|syscall|sysinfo|sysmacros|vfs)\b"
+    r"|(?:execinfo|features|malloc|sched)\.h)"
+    r"|\b(?:\w+_np|eventfd\w*|fallocate|getrandom|gettid|madvise|memfd_create|mremap|pidfd_\w+|prctl|sched_getaffinity"
+    r"|sendfile|statfs|statx|syscall)\("
+    r"|\b(?:__forced_unwind|GLOB_BRACE|O_TMPFILE|TEMP_FAILURE_RETRY|W_EXITCODE)\b"
+)
+LINUX_FILE = re.compile(r'"/(?:proc|sys)/')
+
 # The first line of a method's definition, with its class.
 METHOD = re.compile(r"\w[\w:<>,*& ]* [*&]?((?:\w+::)*\w+)::\w+\(")
 # Classes that are still to be split, with their rooms or transports. Add none.
@@ -264,6 +275,17 @@ def quiet_core(sources: list[str]) -> Iterator[Breach]:
                     yield Breach(name, number, "quiet-core", text)
 
 
+def one_seam(files: list[str]) -> Iterator[Breach]:
+    """Check that only src/base/linux/ uses what other systems lack. Python may read /proc, but makes no such call."""
+    for name in files:
+        is_cpp = name.endswith(CPP) and name.startswith(("include/", "src/", "bindings/"))
+        if (is_cpp and not SEAM.fullmatch(name)) or (name.startswith("python/") and name.endswith(".py")):
+            for number, line in enumerate(lines(name), 1):
+                if found := OF_LINUX.search(without_comment(line)) or (is_cpp and LINUX_FILE.search(line)):
+                    text = f"{found[0]} is Linux's or glibc's own: use src/base/system.hpp, or add a function there"
+                    yield Breach(name, number, "one-seam", text)
+
+
 def short_files(sources: list[str]) -> Iterator[Breach]:
     """Check that no source file has more than LINES lines."""
     for name in sources:
@@ -343,7 +365,7 @@ def main() -> int:
         small_classes,
     ):
         breaches += of_sources(sources)
-    for of_files in (layers, machine_paths, no_skips, document_paths):
+    for of_files in (layers, one_seam, machine_paths, no_skips, document_paths):
         breaches += of_files(files)
     for breach in sorted(breaches):
         print(f"{breach.file}:{breach.line}: {breach.rule}: {breach.text}")

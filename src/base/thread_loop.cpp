@@ -1,11 +1,10 @@
 #include "base/thread_loop.hpp"
 
-#include <pthread.h>
-
 #include <chrono>
 #include <utility>
 
 #include "base/signals_blocked.hpp"
+#include "base/system.hpp"
 #include "base/wall_clock.hpp"
 
 namespace leveret::core {
@@ -17,6 +16,7 @@ thread_local const thread_loop* current_loop = nullptr;
 }  // namespace
 
 thread_loop::thread_loop(const std::string& name) {
+  os::enlarge_stacks();  // each client and each worker begins with its loop
   const signals_blocked blocked;
   thread_ = std::thread([this, name] { run(name); });
 }
@@ -146,7 +146,7 @@ bool thread_loop::take_due(const due_bound& bound, task& out) {
 
 void thread_loop::run(const std::string& name) {
   current_loop = this;
-  pthread_setname_np(pthread_self(), name.substr(0, 15).c_str());
+  os::name_thread(name);
   std::vector<task> batch;
   for (;;) {
     {

@@ -6,11 +6,10 @@
 #include <array>
 #include <charconv>
 #include <cstring>
+#include <leveret/base64.hpp>
 #include <utility>
 #ifdef __SSE2__
 #include <emmintrin.h>
-
-#include <leveret/base64.hpp>
 #endif
 
 #include "codec/foreign.hpp"

@@ -11,8 +11,9 @@
 #include <cstdlib>
 #include <cstring>
 #include <system_error>
+#include <thread>
 
-#include "pools/shared_state.hpp"
+#include "base/system.hpp"
 
 namespace leveret::core {
 namespace {
@@ -20,6 +21,8 @@ namespace {
 /// Where the lines begin, and the unit in which memory is given back: a multiple of every page size.
 constexpr off_t kLogBlock = 64 << 10;
 constexpr off_t kMostUnread = 16 << 20;
+/// A writer waits this long for a reader that empties the file.
+constexpr std::chrono::milliseconds kEmptyingPatience{50};
 
 /// Reads up to the next zero byte. Returns false if there is none yet.
 bool read_entry(int file, off_t at, std::string& entry) {
@@ -49,6 +52,8 @@ struct site_log::shared {
   std::atomic<std::uint32_t> added;  // a futex
   std::atomic<off_t> next;           // the first line that was not passed on
   std::atomic<off_t> begun;          // the last line that a reader has begun with
+  std::atomic<std::uint32_t> writers;
+  std::atomic<bool> is_emptying;
 };
 
 site_log::site_log(int file) : file_(file) {
@@ -70,20 +75,26 @@ bool site_log::add(const std::string& line) const {
   // Lines contain no zero byte. One at each end sets a line apart from the half of one whose writer was killed.
   const auto now = std::chrono::steady_clock::now().time_since_epoch() / std::chrono::seconds(1);
   const std::string entry = '\0' + std::to_string(now) + ' ' + line + '\0';
-  if (write(file_, entry.data(), entry.size()) != static_cast<ssize_t>(entry.size())) return false;
+  ++shared_->writers;
+  const auto give_up = std::chrono::steady_clock::now() + kEmptyingPatience;
+  while (shared_->is_emptying && std::chrono::steady_clock::now() < give_up) std::this_thread::yield();
+  const bool is_added =
+      !shared_->is_emptying && write(file_, entry.data(), entry.size()) == static_cast<ssize_t>(entry.size());
+  --shared_->writers;
   ++shared_->added;
-  futex_wake(shared_->added, INT_MAX);
-  return true;
+  os::futex_wake(shared_->added, INT_MAX);
+  return is_added;
 }
 
 bool site_log::wait(std::uint32_t milliseconds) const noexcept {
-  if (milliseconds != 0) futex_wait(shared_->added, seen_, milliseconds);
+  if (milliseconds != 0) os::futex_wait(shared_->added, seen_, milliseconds);
   return shared_->added != seen_;
 }
 
 void site_log::read(const std::function<void(const std::string&)>& pass_on, std::chrono::seconds age) {
   seen_ = shared_->added;
   if (!set_reader_lock(file_, F_WRLCK)) return;
+  if (shared_->is_emptying) start_again();  // a reader has died there
   const off_t first = shared_->next;
   const off_t end = lseek(file_, 0, SEEK_END);  // later lines must not keep a process that wants to exit
   const auto newest = (std::chrono::steady_clock::now().time_since_epoch() - age) / std::chrono::seconds(1);
@@ -96,17 +107,31 @@ void site_log::read(const std::function<void(const std::string&)>& pass_on, std:
     }
     at += static_cast<off_t>(entry.size()) + 1;
   }
-  if (const off_t blocks = shared_->next / kLogBlock; blocks > first / kLogBlock) {
-    (void)fallocate(file_, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, kLogBlock, (blocks - 1) * kLogBlock);
+  const off_t blocks = shared_->next / kLogBlock;
+  if (blocks > 1 && (cannot_punch_ || blocks > first / kLogBlock)) {
+    cannot_punch_ = cannot_punch_ || !os::punch_hole(file_, kLogBlock, (blocks - 1) * kLogBlock);
+    if (cannot_punch_) start_again();
   }
   (void)set_reader_lock(file_, F_UNLCK);
+}
+
+// Empties the file, unless a line is unread or being written.
+void site_log::start_again() const {
+  shared_->is_emptying = true;
+  const bool is_quiet = shared_->writers == 0;
+  const off_t end = lseek(file_, 0, SEEK_END);
+  if (end == kLogBlock || (is_quiet && end == shared_->next && ftruncate(file_, kLogBlock) == 0)) {
+    shared_->next = kLogBlock;
+    shared_->begun = 0;
+  }
+  shared_->is_emptying = false;
 }
 
 void site_log::print_unread(std::chrono::seconds age) {
   if (lseek(file_, 0, SEEK_END) == shared_->next) return;
   read(print_line, age);
   ++shared_->added;  // a child may have found the lock taken
-  futex_wake(shared_->added, INT_MAX);
+  os::futex_wake(shared_->added, INT_MAX);
 }
 
 }  // namespace leveret::core

@@ -1,7 +1,7 @@
 /// Carries the core's log lines to the application's own logging, which only the child processes have.
 ///
-/// All processes of a worker append lines to a file in memory, and never wait. One process at a time reads. A line
-/// stays until it was passed on, so none is lost with a child that crashes.
+/// All processes of a worker append lines to a file in memory, and never wait for a reader. One process at a time
+/// reads. A line stays until it was passed on, so none is lost with a child that crashes.
 #pragma once
 
 #include <chrono>
@@ -37,9 +37,12 @@ class site_log {
  private:
   struct shared;
 
+  void start_again() const;
+
   const int file_;
   shared* shared_ = nullptr;
   std::uint32_t seen_ = 0;
+  bool cannot_punch_ = false;  // then memory is freed only at moments when all lines are read
 };
 
 }  // namespace leveret::core

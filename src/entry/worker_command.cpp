@@ -2,7 +2,6 @@
 
 #include <poll.h>
 #include <stdio_ext.h>
-#include <sys/eventfd.h>
 #include <sys/socket.h>
 #include <sys/un.h>
 #include <unistd.h>
@@ -23,7 +22,7 @@
 #include <stdexcept>
 #include <thread>
 
-#include "base/cores.hpp"
+#include "base/system.hpp"
 #include "codec/codec.hpp"
 #include "entry/stderr_log.hpp"
 #include "pools/processes.hpp"
@@ -48,8 +47,7 @@ constexpr std::chrono::seconds kUnreadLine{10};
 void on_signal(int) {
   const int saved = errno;
   signals_seen = signals_seen + 1;
-  const std::uint64_t one = 1;
-  (void)!write(signal_fd, &one, sizeof one);
+  os::set_event(signal_fd);
   errno = saved;
 }
 
@@ -59,8 +57,7 @@ constexpr std::array kStopSignals{SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1};
 /// Handles those signals while it exists, and restores the previous handlers afterwards.
 class signal_watch {
  public:
-  signal_watch() : fd_(eventfd(0, EFD_CLOEXEC)) {
-    if (fd_ < 0) throw std::runtime_error("cannot watch signals: eventfd failed");
+  signal_watch() : fd_(os::make_event()) {
     signal_fd = fd_;
     signals_seen = 0;
     struct sigaction action{};
@@ -88,17 +85,11 @@ class signal_watch {
   signal_watch& operator=(const signal_watch&) = delete;
 
   /// Any thread.
-  void wake() const {
-    const std::uint64_t one = 1;
-    (void)!write(fd_, &one, sizeof one);
-  }
+  void wake() const { os::set_event(fd_); }
   /// Waits for a signal, for `wake`, or until the time has passed (-1: no limit).
   void wait(int milliseconds = -1) const {
     pollfd p{fd_, POLLIN, 0};
-    if (poll(&p, 1, milliseconds) > 0) {
-      std::uint64_t count = 0;
-      (void)!read(fd_, &count, sizeof count);
-    }
+    if (poll(&p, 1, milliseconds) > 0) os::clear_event(fd_);
   }
 
  private:
@@ -226,7 +217,7 @@ void print_summary(const worker_summary& s, bool json) {
 std::unique_ptr<process_pool> start_processes(const worker_command_options& options, registry& tasks,
                                               worker_options& chosen, log_sink& log) {
   process_settings settings = options.pool;
-  settings.threads = chosen.threads != 0 ? chosen.threads : usable_cores();
+  settings.threads = chosen.threads != 0 ? chosen.threads : os::usable_cores();
   // A thread that waits for room among the coroutines has already parked its attempt.
   settings.parked = options.concurrency + settings.threads;
   settings.worker = chosen.name;

@@ -187,7 +187,7 @@ leveret_host make_host_functions() noexcept {
   host.retry_count = [](leveret_call* call) { return call->job->retry_count; };
   host.deadline_ms = [](leveret_call* call) { return call->deadline; };
   host.stopping = [](leveret_call* call) {
-    return call->stopping != nullptr && call->stopping->load(std::memory_order_relaxed) ? 1 : 0;
+    return call->stopping != nullptr && call->stopping->load(std::memory_order_acquire) ? 1 : 0;
   };
   host.log = &log;
   host.cancelled = [](leveret_call* call) {

@@ -19,6 +19,7 @@
 #include <system_error>
 #include <vector>
 
+#include "base/system.hpp"
 #include "handlers/plugin_build.hpp"
 #include "handlers/registration.hpp"
 #include "handlers/symbols.hpp"
@@ -74,17 +75,13 @@ std::string what_else(const unsigned char* head, std::size_t size, const std::st
 /// Adds a remedy to the dynamic linker's text.
 std::string linker_problem(std::string text, const std::string& path) {
   if (text.compare(0, path.size() + 2, path + ": ") == 0) text.erase(0, path.size() + 2);
-  constexpr std::string_view kUndefined = "undefined symbol: ";
-  if (const auto at = text.find(kUndefined); at != std::string::npos) {
-    std::string symbol = text.substr(at + kUndefined.size());
-    if (const auto end = symbol.find_first_of(", \t"); end != std::string::npos) symbol.erase(end);
+  if (const std::string symbol = os::missing_symbol(text); !symbol.empty()) {
     return "it needs \"" + demangled(symbol) +
            "\", which neither it nor its libraries define; build it with the source or library that does: "
            "leveret build FILE… -- -lNAME";
   }
-  constexpr std::string_view kCannotOpen = ": cannot open shared object file";
-  if (const auto at = text.find(kCannotOpen); at != std::string::npos) {
-    return "it needs the library " + text.substr(0, at) +
+  if (const std::string library = os::missing_library(text); !library.empty()) {
+    return "it needs the library " + library +
            ", which was not found; install it, or say where it is: leveret build FILE… -- -Wl,-rpath,FOLDER";
   }
   if (text.find("cannot dynamically load") != std::string::npos) {
@@ -123,7 +120,7 @@ void check_file(const std::string& path) {
 void* open_object(const std::string& path) {
   if (void* const handle = ::dlopen(path.c_str(), RTLD_NOW | RTLD_LOCAL)) return handle;
   const std::string why = ::dlerror();
-  const std::string library = why.substr(0, why.find(':'));
+  const std::string library = os::missing_library(why);
   if (library.compare(0, 14, "libleveret.so.") == 0 && ::dlopen(library.c_str(), RTLD_NOW | RTLD_LOCAL) != nullptr) {
     if (void* const handle = ::dlopen(path.c_str(), RTLD_NOW | RTLD_LOCAL)) return handle;
   }

@@ -3,7 +3,6 @@
 #include <fcntl.h>
 #include <link.h>
 #include <sys/mman.h>
-#include <sys/sendfile.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -14,6 +13,8 @@
 #include <filesystem>
 #include <sstream>
 #include <string_view>
+
+#include "base/system.hpp"
 
 namespace leveret::core {
 
@@ -34,12 +35,15 @@ std::string stamp_of(const struct stat& info) {
 /// A descriptor that keeps the content of `file`. For a large file, `file` itself.
 int kept_content(int file, off_t size) {
   if (size > kMaxCopiedBytes) return file;
-  const int copy = ::memfd_create("plugin", 0);
+  const int copy = os::memory_file("plugin", true);
   if (copy < 0) return file;
-  ssize_t sent = 1;
-  while (sent > 0) sent = ::sendfile(copy, file, nullptr, static_cast<std::size_t>(kMaxCopiedBytes));
-  ::close(sent == 0 ? file : copy);
-  return sent == 0 ? copy : file;
+  std::vector<char> part(std::size_t{1} << 16);
+  ssize_t got = 0;
+  do {
+    got = ::read(file, part.data(), part.size());
+  } while (got > 0 && ::write(copy, part.data(), static_cast<std::size_t>(got)) == got);
+  ::close(got == 0 ? file : copy);
+  return got == 0 ? copy : file;
 }
 
 /// The dynamic section of a shared object. Never reads outside of the file, whatever it contains.
@@ -169,7 +173,7 @@ std::vector<std::string> replaced_build(const std::string& kept) {
     ::fcntl(descriptor, F_SETFD, FD_CLOEXEC);  // not inherited by programs that handlers start
     struct stat info{};
     replaced = replaced || ::stat(path.c_str(), &info) != 0 || stamp_of(info) != stamp;
-    files.push_back("/proc/self/fd/" + std::to_string(descriptor));
+    files.emplace_back(os::path_of_descriptor(descriptor).data());
   }
   return replaced ? files : std::vector<std::string>();
 }

@@ -6,6 +6,8 @@
 
 #include <cstdint>
 
+#include "base/system.hpp"
+
 namespace leveret::core {
 namespace {
 
@@ -55,7 +57,7 @@ class block_pool {
   /// Moves the blocks to memory that has a file descriptor. Returns the descriptor, or -1.
   [[nodiscard]] int share() noexcept {
     static const int memory = [this] {
-      const int fresh = ::memfd_create("leveret-bodies", MFD_CLOEXEC);
+      const int fresh = os::memory_file("leveret-bodies", false);
       if (fresh < 0) return -1;
       void* const mapped = ::ftruncate(fresh, kBytes) == 0
                                ? ::mmap(nullptr, kBytes, PROT_READ | PROT_WRITE, MAP_SHARED, fresh, 0)

@@ -1,16 +1,14 @@
 #include "net/reactor.hpp"
 
 #include <poll.h>
-#include <pthread.h>
-#include <sys/eventfd.h>
 #include <unistd.h>
 
 #include <algorithm>
 #include <cerrno>
-#include <system_error>
 #include <utility>
 
 #include "base/signals_blocked.hpp"
+#include "base/system.hpp"
 
 namespace leveret::core::net {
 namespace {
@@ -20,9 +18,7 @@ thread_local const reactor* lent_to = nullptr;
 
 }  // namespace
 
-reactor::reactor() : event_(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)) {
-  if (event_ < 0) throw std::system_error(errno, std::generic_category(), "cannot make an eventfd for a connection");
-}
+reactor::reactor() : event_(os::make_event()) {}
 
 reactor::~reactor() {
   stop();
@@ -32,8 +28,10 @@ reactor::~reactor() {
 void reactor::start(const std::string& name) {
   // Signals belong to the program's own threads. This includes SIGPIPE, because OpenSSL writes without MSG_NOSIGNAL.
   const signals_blocked blocked;
-  thread_ = std::thread([this] { run(); });
-  ::pthread_setname_np(thread_.native_handle(), name.substr(0, 15).c_str());
+  thread_ = std::thread([this, name] {
+    os::name_thread(name);
+    run();
+  });
 }
 
 void reactor::post(task t) {
@@ -50,10 +48,7 @@ void reactor::post(task t) {
   }
 }
 
-void reactor::wake() const {
-  const std::uint64_t one = 1;
-  [[maybe_unused]] const ssize_t written = ::write(event_, &one, sizeof one);  // full: the thread is awake already
-}
+void reactor::wake() const { os::set_event(event_); }
 
 void reactor::lend_thread(const std::function<void()>& hand_over) {
   lent_to = this;
@@ -201,8 +196,7 @@ void reactor::run() {
     in_round.lock();
     if (!std::exchange(polls_, false) || ready <= 0) continue;
     if (descriptors_[0].revents != 0) {
-      std::uint64_t count = 0;
-      [[maybe_unused]] const ssize_t got = ::read(event_, &count, sizeof count);
+      os::clear_event(event_);
     }
     for (std::size_t i = 1; i < descriptors_.size(); ++i) {
       if (descriptors_[i].revents == 0) continue;

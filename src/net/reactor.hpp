@@ -1,4 +1,4 @@
-/// The I/O thread for connections to a server: one poll() over its few sockets, an eventfd for posts from other
+/// The I/O thread for connections to a server: one poll() over its few sockets, an event for posts from other
 /// threads, and timers. Connections and everything that uses them (on RabbitMQ the publisher, consumers and operations)
 /// run on this one thread, so none of them needs a lock. Other threads enter only through `post`, or take the
 /// thread's place while it sleeps (`lend_thread`).

@@ -18,6 +18,8 @@
 #endif
 
 #include "base/faults.hpp"
+#include "base/signals_blocked.hpp"
+#include "base/system.hpp"
 #include "pools/fault_stack.hpp"
 #include "pools/stop_signals.hpp"
 
@@ -268,7 +270,7 @@ pool_child::~pool_child() {
   if (!interrupts_.joinable()) return;
   over_.store(true, std::memory_order_relaxed);
   state_.header().interrupts.fetch_add(1, std::memory_order_seq_cst);
-  futex_wake(state_.header().interrupts, INT_MAX);
+  os::futex_wake(state_.header().interrupts, INT_MAX);
   interrupts_.join();
 }
 
@@ -287,12 +289,8 @@ void pool_child::start() {
   const std::uint32_t count = count_threads();
   running_threads_ = count;
   for (std::uint32_t t = 0; t < count && count > 1; ++t) threads_.emplace_back([this, t] { serve(t); });
-  sigset_t all;
-  sigset_t before;
-  sigfillset(&all);
-  pthread_sigmask(SIG_SETMASK, &all, &before);
+  const signals_blocked blocked;
   interrupts_ = std::thread([this] { watch_interrupts(); });
-  pthread_sigmask(SIG_SETMASK, &before, nullptr);
 }
 
 std::uint32_t pool_child::count_threads() const noexcept {
@@ -328,7 +326,7 @@ void pool_child::watch_interrupts() {
         parked_out_.notify();
       }
     }
-    if (!over_.load(std::memory_order_relaxed)) futex_wait(h.interrupts, seen);
+    if (!over_.load(std::memory_order_relaxed)) os::futex_wait(h.interrupts, seen);
   }
 }
 
@@ -359,7 +357,7 @@ void pool_child::count_line() noexcept {
 void pool_child::leave() noexcept {
   state_.child(index_).used_up.store(1, std::memory_order_seq_cst);
   state_.lane(lane_).bell.fetch_add(1, std::memory_order_seq_cst);
-  futex_wake(state_.lane(lane_).bell, INT_MAX);  // its other threads end
+  os::futex_wake(state_.lane(lane_).bell, INT_MAX);  // its other threads end
 }
 
 void pool_child::serve(std::uint32_t thread, const std::function<void()>& on_signal) {
@@ -385,10 +383,10 @@ void pool_child::serve(std::uint32_t thread, const std::function<void()>& on_sig
       }
       if (state_.header().closed.load(std::memory_order_acquire) != 0 || retired()) break;
       runner.rest();
-      if (futex_wait(lane.bell, rung) && on_signal) on_signal();
+      if (os::futex_wait(lane.bell, rung) && on_signal) on_signal();
       own.woken = true;
     }
-    if (own.woken) futex_wake(lane.bell, 1);  // the wake-up may have been meant for a thread that continues
+    if (own.woken) os::futex_wake(lane.bell, 1);  // the wake-up may have been meant for a thread that continues
   }
   this_writer = nullptr;
   const std::lock_guard<std::mutex> lock(ended_mutex_);
@@ -460,7 +458,7 @@ void pool_child::hold_thread(thread_state& thread, block_view block, block_key k
     constexpr auto kHeld = static_cast<std::uint32_t>(reservation::held);
     auto wanted = static_cast<std::uint32_t>(reservation::wanted);
     if (head.reserves.compare_exchange_strong(wanted, kHeld)) parked_out_.notify();
-    while (head.reserves.load(std::memory_order_acquire) == kHeld) futex_wait(head.reserves, kHeld);
+    while (head.reserves.load(std::memory_order_acquire) == kHeld) os::futex_wait(head.reserves, kHeld);
     block.set_ended(thread.writer, 0);
   }
   w.running.store(0, std::memory_order_release);
@@ -475,7 +473,7 @@ void pool_child::wake_next(block_view block, bool& woken) noexcept {
   const shared_block& head = block.head();
   if (head.cursor.load(std::memory_order_relaxed) + 1 >= head.lines) return;
   woken = false;
-  futex_wake(state_.lane(lane_).bell, 1);
+  os::futex_wake(state_.lane(lane_).bell, 1);
 }
 
 bool pool_child::has_blocks(std::uint32_t lane) const noexcept {

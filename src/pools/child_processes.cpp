@@ -1,28 +1,22 @@
 #include "pools/child_processes.hpp"
 
-#include <dirent.h>
 #include <fcntl.h>
 #include <poll.h>
 #include <spawn.h>
-#include <sys/eventfd.h>
-#include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
-#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include <algorithm>
 #include <cerrno>
 #include <csignal>
-#include <cstdlib>
-#include <cstring>
-#include <fstream>
-#include <sstream>
 #include <stdexcept>
 #include <system_error>
 #include <utility>
 
+#include "base/signals_blocked.hpp"
+#include "base/system.hpp"
 #include "pools/template_process.hpp"
 
 extern char** environ;
@@ -35,42 +29,13 @@ constexpr int kReapEveryMs = 500;
 
 std::string because(int code) { return std::generic_category().message(code); }
 
-/// The session of a process. 0 if it has ended or cannot be read.
-pid_t session_of(const std::string& process) {
-  std::ifstream file("/proc/" + process + "/stat");
-  std::string stat;
-  std::getline(file, stat);
-  const std::size_t name = stat.rfind(") ");  // it may contain spaces and brackets
-  if (name == std::string::npos) return 0;
-  char state = 0;
-  pid_t parent = 0;
-  pid_t group = 0;
-  pid_t session = 0;
-  std::istringstream fields(stat.substr(name + 2));
-  if (!(fields >> state >> parent >> group >> session)) return 0;
-  return state == 'Z' || state == 'X' ? 0 : session;
-}
-
-/// The processes of a session, without its leader. Empty if there is no /proc.
-std::vector<pid_t> followers_of(pid_t leader) {
-  std::vector<pid_t> found;
-  DIR* const all = opendir("/proc");
-  if (all == nullptr) return found;
-  while (const dirent* entry = readdir(all)) {
-    const auto pid = static_cast<pid_t>(std::strtol(entry->d_name, nullptr, 10));
-    if (pid > 0 && pid != leader && session_of(entry->d_name) == leader) found.push_back(pid);
-  }
-  closedir(all);
-  return found;
-}
-
 /// Kills the processes of a session whose leader has ended.
 void end_session(pid_t leader) {
   ::kill(-leader, SIGKILL);  // usually all of them; without /proc at least some
   std::vector<pid_t> killed;
   for (bool more = true; more;) {  // a process may start another one just before it is killed
     more = false;
-    for (const pid_t pid : followers_of(leader)) {
+    for (const pid_t pid : os::followers_of(leader)) {
       if (std::find(killed.begin(), killed.end(), pid) != killed.end()) continue;
       ::kill(pid, SIGKILL);
       killed.push_back(pid);
@@ -86,11 +51,7 @@ void ask_for(int socket, std::uint32_t child) { (void)!send(socket, &child, size
 
 std::string describe(const child_end& end) {
   if (!end.error.empty()) return end.error;
-  if (WIFSIGNALED(end.status)) {
-    const int signal = WTERMSIG(end.status);
-    const char* name = sigabbrev_np(signal);
-    return "was killed by " + (name != nullptr ? "SIG" + std::string(name) : "signal " + std::to_string(signal));
-  }
+  if (WIFSIGNALED(end.status)) return "was killed by " + os::signal_name(WTERMSIG(end.status));
   return "ended with exit code " + std::to_string(WEXITSTATUS(end.status));
 }
 
@@ -99,20 +60,17 @@ std::string megabytes(std::int64_t bytes) { return std::to_string(bytes >> 20) +
 child_processes::child_processes(std::vector<std::string> command, int memory, int extra, events on, bool adopt)
     : command_(std::move(command)), memory_(memory), extra_(extra), on_(std::move(on)), adopt_(adopt) {
   // Where that fails, as under some emulators, each child loads for itself.
-  forks_ = adopt_ && prctl(PR_SET_CHILD_SUBREAPER, 1) == 0 && on_.template_ended;
-  news_ = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-  wake_ = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-  if (news_ < 0 || wake_ < 0) {
-    const int code = errno;
-    if (news_ >= 0) close(news_);
-    throw std::runtime_error("cannot watch the pool's processes: eventfd: " + because(code));
+  forks_ = adopt_ && os::adopt_orphans() && on_.template_ended;
+  try {
+    news_ = os::make_event();
+    wake_ = os::make_event();
+    const signals_blocked blocked;
+    thread_ = std::thread([this] { watch(); });
+  } catch (const std::runtime_error&) {
+    close(news_);
+    close(wake_);
+    throw;
   }
-  sigset_t all;
-  sigset_t before;
-  sigfillset(&all);
-  pthread_sigmask(SIG_SETMASK, &all, &before);
-  thread_ = std::thread([this] { watch(); });
-  pthread_sigmask(SIG_SETMASK, &before, nullptr);
 }
 
 child_processes::~child_processes() {
@@ -121,10 +79,7 @@ child_processes::~child_processes() {
   close(wake_);
 }
 
-void child_processes::wake() const noexcept {
-  const std::uint64_t one = 1;
-  (void)!write(wake_, &one, sizeof one);
-}
+void child_processes::wake() const noexcept { os::set_event(wake_); }
 
 void child_processes::start(std::uint32_t child) {
   {
@@ -142,7 +97,7 @@ void child_processes::kill(std::uint32_t child, int signal) {
 
 bool child_processes::has_programs(std::uint32_t child) const {
   const pid_t leader = pid(child);
-  return leader != 0 && !followers_of(leader).empty();
+  return leader != 0 && !os::followers_of(leader).empty();
 }
 
 pid_t child_processes::pid(std::uint32_t child) const {
@@ -204,11 +159,10 @@ void child_processes::watch() {
     // Not while an answer is due: a forked child that has already ended would be taken for an orphan.
     if (adopt_ && asked_.empty()) reap_adopted();
     if (poll(fds.data(), fds.size(), adopt_ ? kReapEveryMs : -1) < 0) continue;
-    std::uint64_t count = 0;
-    if ((fds[0].revents & POLLIN) != 0) (void)!read(wake_, &count, sizeof count);
+    if ((fds[0].revents & POLLIN) != 0) os::clear_event(wake_);
     if (fds[2].revents != 0) take_forked();
     if ((fds[1].revents & POLLIN) != 0) {
-      (void)!read(news_, &count, sizeof count);
+      os::clear_event(news_);
       on_.news();
     }
     for (std::size_t i = 0; i < who.size(); ++i) {
@@ -325,7 +279,7 @@ std::string child_processes::spawn(std::uint32_t child, int socket, process& int
   posix_spawn_file_actions_init(&files);
   posix_spawn_file_actions_addopen(&files, STDIN_FILENO, "/dev/null", O_RDONLY, 0);
   posix_spawn_file_actions_adddup2(&files, STDERR_FILENO, STDOUT_FILENO);
-  // Duplicated onto itself, which clears close-on-exec (glibc 2.29 and later).
+  // Duplicated onto itself, which clears close-on-exec.
   for (const int file : inherited) posix_spawn_file_actions_adddup2(&files, file, file);
   posix_spawnattr_t attributes;
   posix_spawnattr_init(&attributes);
@@ -345,14 +299,14 @@ std::string child_processes::spawn(std::uint32_t child, int socket, process& int
 }
 
 std::string child_processes::follow(pid_t pid, process& into) {
-  const int handle = static_cast<int>(syscall(SYS_pidfd_open, pid, 0));
-  if (handle < 0) {
-    const int code = errno;
+  int handle = -1;
+  try {
+    handle = os::watch_child(pid);
+  } catch (const std::runtime_error& why) {
     ::kill(pid, SIGKILL);
     (void)waitpid(pid, nullptr, 0);
-    return "could not be watched: pidfd_open: " + because(code);
+    return std::string("could not be watched: ") + why.what();
   }
-  fcntl(handle, F_SETFD, FD_CLOEXEC);
   const std::lock_guard<std::mutex> lock(mutex_);
   into = {pid, handle};
   if (stopping_) ::kill(pid, SIGKILL);

@@ -4,7 +4,7 @@
 /// program that should live on must start a session of its own (setsid, or `start_new_session=True` in Python).
 ///
 /// A single thread starts and watches all children as long as the object exists, because Linux ends a child together
-/// with the thread that started it (PR_SET_PDEATHSIG), not with its process.
+/// with the thread that started it (`os::signal_when_orphaned`), not with its process.
 ///
 /// With a template (template_process.hpp), only that is started, and it forks the children.
 #pragma once
@@ -66,7 +66,7 @@ class child_processes {
   void start(std::uint32_t child);
   /// Any thread. Does nothing if the child is not running.
   void kill(std::uint32_t child, int signal);
-  /// Whether programs are running that the child's jobs started, and that end with it. Reads /proc.
+  /// Whether programs are running that the child's jobs started, and that end with it. Slow.
   [[nodiscard]] bool has_programs(std::uint32_t child) const;
   /// The child's process id; 0 if it has none. Any thread.
   [[nodiscard]] pid_t pid(std::uint32_t child) const;
@@ -75,13 +75,13 @@ class child_processes {
   /// Kills all children and waits until they have ended. `ended` is still called. Do not call it from an event.
   /// Afterwards no child can be started. A template that has loaded gets `patience` to exit by itself.
   void stop(std::chrono::milliseconds patience = {});
-  /// The eventfd to which children write.
+  /// The event to which children write.
   [[nodiscard]] int news() const noexcept { return news_; }
 
  private:
   struct process {
     pid_t pid = 0;
-    int handle = -1;  // a pidfd
+    int handle = -1;  // from `os::watch_child`
   };
 
   void watch();

@@ -7,6 +7,7 @@
 #include <sstream>
 #include <utility>
 
+#include "base/system.hpp"
 #include "codec/id_since.hpp"
 #include "handlers/call_line.hpp"
 #include "pools/processes.hpp"
@@ -99,7 +100,8 @@ void job_watchdog::find_late(std::uint32_t child, process_status& status) const 
     const std::int64_t at = limit.load(std::memory_order_acquire);
     if (at == 0 || at > now) return;
     const packed_line line = running.load(std::memory_order_acquire);
-    if (line != 0 && status.find(line) == nullptr) {
+    // The late job may have ended just now, and the next one have begun.
+    if (line != 0 && limit.load(std::memory_order_acquire) == at && status.find(line) == nullptr) {
       status.lines.push_back({line, kReasonTimeLimit, "it ran longer than its hard time limit"});
     }
   };
@@ -166,7 +168,7 @@ void job_watchdog::find_greedy_and_idle(std::uint32_t child, process_status& sta
       continue;
     }
     if (limits.bytes == 0) continue;
-    if (!resident) resident = process_pool::resident_bytes(pool_.processes_->pid(child));
+    if (!resident) resident = os::resident_bytes(pool_.processes_->pid(child));
     if (fresh) watched.bytes_before = *resident;
     if (*resident <= limits.bytes) continue;
     if (greedy.second == nullptr || watched.bytes_before < greedy.second->bytes_before) greedy = {line, &watched};

@@ -6,6 +6,8 @@
 #include <climits>
 #include <cstring>
 
+#include "base/system.hpp"
+
 namespace leveret::core {
 namespace {
 
@@ -123,8 +125,7 @@ void outcome_writer::fact(std::string_view name, std::string_view value) {
 void outcome_writer::notify() const noexcept {
   // If it was set, the worker process has been told, and has not started to look yet.
   if (state_.header().news.exchange(1, std::memory_order_seq_cst) != 0) return;
-  const std::uint64_t one = 1;
-  (void)!write(news_, &one, sizeof one);
+  os::set_event(news_);
 }
 
 void outcome_writer::send() {
@@ -146,7 +147,7 @@ void outcome_writer::send() {
         // A closed pool reads nothing any more. A child that was still starting must be able to end.
         if (state_.header().closed.load(std::memory_order_acquire) != 0) return;
         notify();
-        futex_wait(w.space, space, kLookForClosedMs);
+        os::futex_wait(w.space, space, kLookForClosedMs);
       }
       w.blocked.store(0, std::memory_order_relaxed);
       continue;
@@ -175,7 +176,7 @@ void outcome_reader::take(const shared_state& state, std::uint32_t writer) {
   }
   w.read.store(read, std::memory_order_seq_cst);
   w.space.fetch_add(1, std::memory_order_seq_cst);
-  if (w.blocked.load(std::memory_order_seq_cst) != 0) futex_wake(w.space, INT_MAX);
+  if (w.blocked.load(std::memory_order_seq_cst) != 0) os::futex_wake(w.space, INT_MAX);
 }
 
 bool outcome_reader::next(std::size_t& at, std::string_view& event) const noexcept {

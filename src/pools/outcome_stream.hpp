@@ -49,7 +49,7 @@ struct child_description {
 /// Writes events to a ring. One thread at a time.
 class outcome_writer {
  public:
-  /// `news`: an eventfd that wakes the worker process.
+  /// `news`: an event that wakes the worker process.
   outcome_writer(const shared_state& state, std::uint32_t writer, int news)
       : state_(state), writer_(writer), news_(news) {}
 

@@ -5,9 +5,9 @@
 #include <algorithm>
 #include <climits>
 #include <csignal>
-#include <fstream>
 #include <utility>
 
+#include "base/system.hpp"
 #include "codec/codec.hpp"
 #include "message/crashes.hpp"
 #include "pools/processes.hpp"
@@ -103,7 +103,7 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
       const int signal = w.fault.load(std::memory_order_acquire);
       if (signal == 0 || std::find(suspects.begin(), suspects.end(), line) == suspects.end()) continue;
       culprits.push_back(line);
-      ends.emplace(line, end).first->second.status = W_EXITCODE(0, signal);
+      ends.emplace(line, end).first->second.status = os::status_for_signal(signal);
     }
   }
   if (culprits.empty() && suspects.size() == 1) culprits = suspects;
@@ -281,7 +281,7 @@ void process_pool::check_recycling() {
     }
     if (started == 0) continue;  // its replacement would be as large
     const pid_t pid = processes_->pid(child);
-    const std::uint64_t resident = resident_bytes(pid);
+    const std::uint64_t resident = os::resident_bytes(pid);
     if (resident <= settings_.max_bytes_per_child) continue;
     log_->log(
         LEVERET_INFO, "child_recycled", {},
@@ -322,17 +322,6 @@ void process_pool::check_extra() {
   } else if (!slow && statuses_[extra()].running && state_.child(extra()).retired.exchange(1) == 0) {
     ring(kQueueLane, INT_MAX);
   }
-}
-
-std::uint64_t process_pool::resident_bytes(pid_t pid) {
-  std::ifstream file("/proc/" + std::to_string(pid) + "/statm");
-  std::uint64_t size = 0;
-  std::uint64_t resident = 0;
-  std::uint64_t shared = 0;
-  file >> size >> resident >> shared;
-  // Without shared memory, because the pool's memory belongs to all processes.
-  if (!file || resident < shared) return 0;
-  return (resident - shared) * static_cast<std::uint64_t>(sysconf(_SC_PAGESIZE));
 }
 
 }  // namespace leveret::core

@@ -20,7 +20,7 @@ constexpr std::chrono::milliseconds kTurnLength{10};
 // ---- taking outcomes ----
 
 void process_pool::look() {
-  state_.header().news.store(0, std::memory_order_seq_cst);
+  state_.header().news.exchange(0, std::memory_order_seq_cst);  // on ARM64, later loads could pass a store
   // First finds the blocks that have ended, and then reads outcomes, because a line's bit is set after its outcome was
   // written.
   std::vector<block_key> ended;

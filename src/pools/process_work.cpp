@@ -4,6 +4,7 @@
 #include <iterator>
 #include <utility>
 
+#include "base/system.hpp"
 #include "pools/processes.hpp"
 
 namespace leveret::core {
@@ -83,19 +84,16 @@ void process_work::release_thread() {
   for (const block_key key : placed_) {
     std::atomic<std::uint32_t>& state = view_at(key).head().reserves;
     state.store(static_cast<std::uint32_t>(reservation::released), std::memory_order_release);
-    futex_wake(state, 1);
+    os::futex_wake(state, 1);
   }
 }
 
 void process_work::abandon_running() {
   const auto self = shared_from_this();
   stop_starting();
-  pool_.drain();
+  for (const std::uint32_t line : without_outcome()) unstarted_.push_back(line);
   while (!placed_.empty()) {
     process_pool::placed_block& last = pool_.placed_.at(placed_.back());
-    for (std::uint32_t i = 0; i < last.view.head().lines; ++i) {
-      if (!last.view.has_ended(i)) unstarted_.push_back(last.view.index(i));
-    }
     forget_block(last.view);
     last.owner.reset();  // the outcomes of its lines are dropped
   }
@@ -105,6 +103,10 @@ void process_work::abandon_running() {
 
 std::vector<result_chunk> process_work::take_results() {
   pool_.drain();
+  return take_collected();
+}
+
+std::vector<result_chunk> process_work::take_collected() {
   std::vector<result_collector> mine;
   mine.push_back(results_.take());
   return result_collector::write(mine);
@@ -148,16 +150,23 @@ std::vector<std::uint32_t> process_work::unended() const {
 
 // A child writes a line's outcome before it sets its bit. So the bits are read first, and then the outcomes, which may
 // be those of further lines.
-ended_lines process_work::take_ended() {
-  ended_lines ended;
+std::vector<std::uint32_t> process_work::without_outcome() {
   const std::vector<std::uint32_t> before = unended();
   std::vector<std::uint32_t> read;
   read_lines_ = &read;
-  ended.results = take_results();
+  pool_.drain();
   read_lines_ = nullptr;
-  ended.failures = take_failures();
   std::sort(read.begin(), read.end());
-  std::set_difference(before.begin(), before.end(), read.begin(), read.end(), std::back_inserter(ended.unended));
+  std::vector<std::uint32_t> left;
+  std::set_difference(before.begin(), before.end(), read.begin(), read.end(), std::back_inserter(left));
+  return left;
+}
+
+ended_lines process_work::take_ended() {
+  ended_lines ended;
+  ended.unended = without_outcome();
+  ended.results = take_collected();
+  ended.failures = take_failures();
   return ended;
 }
 

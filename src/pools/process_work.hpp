@@ -45,6 +45,9 @@ class process_work final : public work, public std::enable_shared_from_this<proc
   /// One of its blocks has ended. The last one ends the work.
   void close_block();
   void finish();
+  /// Reads the outcomes that children have written, and returns the lines that have not ended by then.
+  [[nodiscard]] std::vector<std::uint32_t> without_outcome();
+  [[nodiscard]] std::vector<result_chunk> take_collected();
 
   process_pool& pool_;
   const std::uint32_t lane_;

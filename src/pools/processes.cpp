@@ -11,6 +11,7 @@
 #include <utility>
 
 #include "base/faults.hpp"
+#include "base/system.hpp"
 
 namespace leveret::core {
 namespace {
@@ -120,7 +121,7 @@ child_description process_pool::start(log_sink* log) {
       throw std::runtime_error("cannot start the worker's processes: process " + std::to_string(end.pid) + " " +
                                describe(end) + " before it was ready; what it printed says why");
     }
-    state_.header().news.store(0, std::memory_order_seq_cst);
+    state_.header().news.exchange(0, std::memory_order_seq_cst);  // on ARM64, later loads could pass a store
     std::uint32_t ready = 0;
     for (std::uint32_t i = 0; i < settings_.processes; ++i) {
       const auto state = static_cast<child_state>(state_.child(i).state.load(std::memory_order_acquire));
@@ -158,7 +159,7 @@ child_description process_pool::start(log_sink* log) {
 
 void process_pool::let_load() noexcept {
   state_.header().may_load.store(1, std::memory_order_seq_cst);
-  futex_wake(state_.header().may_load, INT_MAX);
+  os::futex_wake(state_.header().may_load, INT_MAX);
 }
 
 void process_pool::note_loading() {
@@ -404,7 +405,7 @@ bool process_pool::place_one(std::uint32_t lane_number, const waiting_lines& wha
 void process_pool::ring(std::uint32_t lane, int sleepers) noexcept {
   std::atomic<std::uint32_t>& bell = state_.lane(lane == kQuarantineLane ? kQuarantineLane : kQueueLane).bell;
   bell.fetch_add(1, std::memory_order_seq_cst);
-  futex_wake(bell, sleepers);
+  os::futex_wake(bell, sleepers);
 }
 
 // ---- ending ----
@@ -415,7 +416,7 @@ void process_pool::cut_off(const std::function<bool()>& hurried) {
   shared_header& h = state_.header();
   h.cut_off.store(true, std::memory_order_seq_cst);
   h.interrupts.fetch_add(1, std::memory_order_seq_cst);
-  futex_wake(h.interrupts, INT_MAX);
+  os::futex_wake(h.interrupts, INT_MAX);
   for (const auto end = clock::now() + kCleanupTime; clock::now() < end && !hurried();) {
     std::unique_lock<std::mutex> lock(mutex_);
     if (changed_.wait_until(lock, std::min(end, clock::now() + settings_.tick), [this] { return alive_ == 0; })) return;

@@ -196,8 +196,6 @@ class process_pool final : public pool {
   void check_recycling();
   /// Starts or retires the extra child.
   void check_extra();
-  /// The memory that belongs only to this process.
-  [[nodiscard]] static std::uint64_t resident_bytes(pid_t pid);
   [[nodiscard]] std::uint32_t quarantine() const noexcept { return settings_.processes; }
   [[nodiscard]] std::uint32_t extra() const noexcept { return settings_.processes + 1; }
 

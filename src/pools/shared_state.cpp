@@ -1,21 +1,19 @@
 #include "pools/shared_state.hpp"
 
 #include <fcntl.h>
-#include <linux/futex.h>
 #include <sys/mman.h>
-#include <sys/syscall.h>
 #include <unistd.h>
 
 #include <algorithm>
 #include <cerrno>
 #include <climits>
 #include <cstring>
-#include <ctime>
 #include <memory>
 #include <new>
 #include <stdexcept>
 #include <system_error>
 
+#include "base/system.hpp"
 #include "message/body.hpp"
 
 namespace leveret::core {
@@ -35,7 +33,7 @@ char* map(int memory, std::size_t bytes) {
   void* const mapped = mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, memory, 0);
   if (mapped == MAP_FAILED) throw failed("mmap");
   // A core dump would read every page, and so allocate 512 MiB of untouched pages on disk and in memory.
-  (void)madvise(mapped, bytes, MADV_DONTDUMP);
+  os::keep_out_of_core_dumps(mapped, bytes);
   return static_cast<char*>(mapped);
 }
 
@@ -96,8 +94,8 @@ bool block_view::all_ended() const noexcept {
 
 shared_state::shared_state(shape s) {
   lay_out(s);
-  memory_ = memfd_create("leveret-pool", MFD_CLOEXEC);
-  if (memory_ < 0) throw failed("memfd_create");
+  memory_ = os::memory_file("leveret-pool", false);
+  if (memory_ < 0) throw failed("neither memfd_create nor a file in TMPDIR works");
   if (ftruncate(memory_, static_cast<off_t>(bytes_)) != 0) throw failed("ftruncate");
   base_ = map(memory_, bytes_);
   // All fields start as zero, so only other values are written.
@@ -159,12 +157,8 @@ times_table& shared_state::times(std::uint32_t writer) const noexcept {
 }
 
 void shared_state::discard(std::uint64_t offset, std::uint64_t bytes) const noexcept {
-  const std::uint64_t from = round_up(offset, 4096);
-  const std::uint64_t to = (offset + bytes) / 4096 * 4096;
-  if (from < to) (void)madvise(base_ + from, to - from, MADV_REMOVE);
+  os::discard_pages(base_ + offset, bytes);
 }
-
-// ---- futexes, shared between processes and therefore not private ----
 
 void shared_header::job_name::set(std::string_view id) noexcept {
   size = static_cast<std::uint8_t>(std::min(id.size(), sizeof text));
@@ -178,19 +172,7 @@ void shared_state::interrupt(std::string_view job_id, std::uint32_t stack_from) 
   h.interrupted_ids[number % kInterruptedIds].stack_from = stack_from;
   h.interrupted.store(number + 1, std::memory_order_release);
   h.interrupts.fetch_add(1, std::memory_order_seq_cst);
-  futex_wake(h.interrupts, INT_MAX);
-}
-
-bool futex_wait(const std::atomic<std::uint32_t>& word, std::uint32_t value, std::uint32_t milliseconds) noexcept {
-  timespec limit{};
-  limit.tv_sec = milliseconds / 1000;
-  limit.tv_nsec = static_cast<long>(milliseconds % 1000) * 1'000'000;
-  return syscall(SYS_futex, &word, FUTEX_WAIT, value, milliseconds != 0 ? &limit : nullptr, nullptr, 0) < 0 &&
-         errno == EINTR;
-}
-
-void futex_wake(const std::atomic<std::uint32_t>& word, int sleepers) noexcept {
-  syscall(SYS_futex, &word, FUTEX_WAKE, sleepers, nullptr, nullptr, 0);
+  os::futex_wake(h.interrupts, INT_MAX);
 }
 
 }  // namespace leveret::core

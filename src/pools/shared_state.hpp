@@ -1,7 +1,7 @@
 /// The memory that a process pool shares with its children, and the rules for writing to it.
 ///
-/// It is a single region (a memfd). The worker process and all children map it, at any address, so positions in it are
-/// offsets.
+/// It is a single region (`os::memory_file`). The worker process and all children map it, at any address, so positions
+/// in it are offsets.
 ///
 ///   header     written by the worker process before the first child starts; flags later
 ///   children   one for each child: state and flags
@@ -325,10 +325,5 @@ class shared_state {
   std::uint64_t lanes_at_ = 0;
   std::uint64_t arena_at_ = 0;
 };
-
-/// Sleeps while `word` is `value`, for at most `milliseconds` (0: forever). It may return early. Returns true if a
-/// signal was the reason.
-bool futex_wait(const std::atomic<std::uint32_t>& word, std::uint32_t value, std::uint32_t milliseconds = 0) noexcept;
-void futex_wake(const std::atomic<std::uint32_t>& word, int sleepers) noexcept;
 
 }  // namespace leveret::core

@@ -6,11 +6,13 @@
 
 #include <cerrno>
 
+#include "base/system.hpp"
+
 namespace leveret::core {
 
 std::optional<std::uint32_t> next_child(int socket) {
   std::uint32_t child = 0;
-  if (TEMP_FAILURE_RETRY(recv(socket, &child, sizeof child, 0)) != sizeof child) return std::nullopt;
+  if (os::uninterrupted([&] { return recv(socket, &child, sizeof child, 0); }) != sizeof child) return std::nullopt;
   return child;
 }
 
@@ -30,15 +32,15 @@ bool fork_child(int socket, std::uint32_t child, void (*end)(int code)) {
       end(0);
     }
     setsid();
-    if (TEMP_FAILURE_RETRY(recv(ends[1], &go, 1, 0)) != 1) end(1);  // the template has died
+    if (os::uninterrupted([&] { return recv(ends[1], &go, 1, 0); }) != 1) end(1);  // the template has died
     close(ends[1]);
     return true;
   }
   if (middle > 0) {
-    TEMP_FAILURE_RETRY(waitpid(middle, nullptr, 0));  // now the child is adopted
+    os::uninterrupted([&] { return waitpid(middle, nullptr, 0); });  // now the child is adopted
     (void)!recv(ends[0], &answer, sizeof answer, MSG_DONTWAIT);
   }
-  if (TEMP_FAILURE_RETRY(send(socket, &answer, sizeof answer, MSG_NOSIGNAL)) > 0 && answer.pid != 0) {
+  if (os::uninterrupted([&] { return send(socket, &answer, sizeof answer, MSG_NOSIGNAL); }) > 0 && answer.pid != 0) {
     (void)!send(ends[0], &go, 1, MSG_NOSIGNAL);
   }
   for (const int each : ends) close(each);

@@ -36,7 +36,7 @@ health client::how_it_is() const { return state_->broker->how_it_is(); }
 capabilities client::get_capabilities() const {
   transport& t = *state_->broker;
   capabilities can{t.behaviour()};
-  can.list_queues = can.browse_live = can.exactly_one_end = can.is_database;
+  can.list_queues = can.browse_live = can.is_database;
   can.fetch = can.claims = t.results() != nullptr;
   can.records = can.fetch && t.results()->wants_records();
   can.transactions = t.transactions() != nullptr;

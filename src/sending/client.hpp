@@ -37,17 +37,14 @@ struct client_options {
 
 /// What a client can do with its broker. It follows from the transport's parts and behaviour.
 struct capabilities : broker_behaviour {
-  bool delivery_count = true;  ///< `delivery::returns` is set
-  bool fetch = false;          ///< any process can look up results by message id
+  bool fetch = false;  ///< any process can look up results by message id
   bool list_queues = false;
-  bool browse_live = false;      ///< ready and delayed messages can be listed without consuming them
-  bool job_reports = false;      ///< any process can read the progress of jobs with `known`
-  bool exactly_one_end = false;  ///< a late settlement is rejected as fenced
-  bool claims = false;           ///< messages can claim keys (claim.hpp)
-  bool facts = true;             ///< facts are stored, and each role has one leader
-  bool transactions = false;     ///< messages can be stored in a transaction of the caller: see `query_to_publish`
-  bool gates = false;            ///< jobs can be parked, and can keep steps (message/gates.hpp)
-  bool records = false;          ///< records of finished jobs are wanted: see `transport_limits::keep_finished`
+  bool browse_live = false;   ///< ready and delayed messages can be listed without consuming them
+  bool job_reports = false;   ///< any process can read the progress of jobs with `known`
+  bool claims = false;        ///< messages can claim keys (claim.hpp)
+  bool transactions = false;  ///< messages can be stored in a transaction of the caller: see `query_to_publish`
+  bool gates = false;         ///< jobs can be parked, and can keep steps (message/gates.hpp)
+  bool records = false;       ///< records of finished jobs are wanted: see `transport_limits::keep_finished`
 };
 
 /// Where a job is that was sent alone. Its message may have other jobs too.

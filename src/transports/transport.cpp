@@ -132,8 +132,9 @@ std::string display_url(const std::string& url) {
   }
   if (scheme == "redis" || scheme == "rediss") {
     throw std::invalid_argument(
-        "cannot read the broker's url: Redis keeps results for RabbitMQ and is not a broker of jobs; write "
-        "amqp://host?results=redis://…, or App(\"amqp://host\", results=\"redis://…\")");
+        "cannot read the broker's url: Redis keeps results for RabbitMQ and is not a broker of jobs; use PostgreSQL "
+        "(postgresql://user@host/database, or on Django LEVERET = {\"database\": \"default\"}), SQLite on one machine "
+        "(sqlite:///jobs.db), or amqp://host?results=redis://…");
   }
   throw std::invalid_argument("cannot read the broker's url: unknown scheme \"" + std::string(scheme) +
                               "\"; the known ones are memory, sqlite, postgresql, amqp, amqps: " + kForms);

@@ -59,7 +59,8 @@ struct broker_behaviour {
 enum class health_state { connected, connecting, blocked, failed, closed };
 struct health {
   health_state state = health_state::connected;
-  std::string detail;  ///< for people: what the transport waits for, and since when
+  std::string detail;        ///< for people: what the transport waits for, and since when
+  bool is_of_store = false;  ///< the broker is connected, and the state is that of the store next to it
 };
 
 struct transport_limits {

@@ -194,7 +194,7 @@ std::string own_notice_queue(const std::vector<std::string>& queues) {
   return found == queues.end() ? std::string() : *found;
 }
 
-void hear_of_ends(delivery& d, const std::string& own_queue) {
+void set_notice_queue(delivery& d, const std::string& own_queue) {
   std::vector<header>& headers = d.msg.headers;
   if (d.refused) {
     headers.erase(
@@ -206,8 +206,8 @@ void hear_of_ends(delivery& d, const std::string& own_queue) {
   headers.push_back({kHeaderEnded, own_queue});
 }
 
-void tell_own(std::vector<message>& notices, const std::vector<std::string>& own, unix_ms now,
-              const random_source& random) {
+void copy_to_own_queue(std::vector<message>& notices, const std::vector<std::string>& own, unix_ms now,
+                       const random_source& random) {
   if (own.empty()) return;
   for (std::size_t i = 0, told = notices.size(); i < told; ++i) {
     if (std::find(own.begin(), own.end(), notices[i].queue) != own.end()) continue;

@@ -24,12 +24,12 @@ namespace leveret::core {
 
 /// Sets the worker's own queue for notices in a message that names none, unless the message itself contains notices.
 /// Removes the header from a refused message, because it cannot be trusted.
-void hear_of_ends(delivery& d, const std::string& own_queue);
+void set_notice_queue(delivery& d, const std::string& own_queue);
 
 /// Copies notices for another application, which sent the jobs, to this worker's `own_notice_queue`. So the
 /// application that ran the jobs gets them too.
-void tell_own(std::vector<message>& notices, const std::vector<std::string>& own, unix_ms now,
-              const random_source& random);
+void copy_to_own_queue(std::vector<message>& notices, const std::vector<std::string>& own, unix_ms now,
+                       const random_source& random);
 
 /// Adds the line of a job that is published again. A notice of several jobs becomes one notice for each, so that a
 /// notice that fails or crashes its process does not delay the others.

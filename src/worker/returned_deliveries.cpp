@@ -147,7 +147,7 @@ bool returned_deliveries::settle_finished(consumed_queue& queue, delivery& d) {
   plan.what.final = false;
   plan.what.publish = {rest};
   plan.what.notices = plan.ended.take(now, c_.random);
-  tell_own(plan.what.notices, c_.settings.first, now, c_.random);
+  copy_to_own_queue(plan.what.notices, c_.settings.first, now, c_.random);
   const delivery_token token = d.token;
   checking_.emplace(token, std::move(d));
   c_.broker.settle({std::move(plan.what)}, [this, &queue, token, rest](const std::vector<settle_outcome>& outcomes) {

@@ -42,7 +42,7 @@ void settler::settle(pending_settlement&& p) {
   if (!p.plan.ended.empty()) {
     const unix_ms now = c_.events.wall();
     std::vector<message> notices = p.plan.ended.take(now, c_.random);
-    tell_own(notices, c_.settings.first, now, c_.random);
+    copy_to_own_queue(notices, c_.settings.first, now, c_.random);
     std::move(notices.begin(), notices.end(), std::back_inserter(p.plan.what.notices));
   }
   enqueue(std::move(p));

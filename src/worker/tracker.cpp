@@ -82,13 +82,13 @@ void tracker::on_delivery(consumed_queue& queue, delivery&& d) {
   // id is not remembered either, because a valid message may have the same one.
   if (d.refused || has_too_many_lines(d.msg)) {
     if (c_.stopping || queues_.is_paused(queue)) return settler_.release(d.token);
-    hear_of_ends(d, c_.settings.settling.ended_queue);
+    set_notice_queue(d, c_.settings.settling.ended_queue);
     limited_.note_permits(d);  // only the job's own message knows their ticket
     c_.log.log(LEVERET_WARNING, "message_refused", d.msg.id, d.refused ? d.refused->text : "it has too many lines");
     return settler_.settle({d.refused ? plan_refused(d, *d.refused, c_.returner) : plan_too_many_lines(d), &queue});
   }
   if (d.is_settled) return drop_copy(queue, d);
-  hear_of_ends(d, c_.settings.settling.ended_queue);
+  set_notice_queue(d, c_.settings.settling.ended_queue);
   if (!d.msg.headers.empty()) {
     queues_.hear_of_shards(queue, d.msg);
     limited_.note_permits(d);  // a copy may have got permits of its own
@@ -324,7 +324,7 @@ void tracker::stop(std::function<void()> drained) {
     if (!a.queue->ordered && !a.lost) checkpoints_.split(a);  // other jobs need not wait for the running ones
   }
   // Set last, so that a handler that returns because of it finds no further job to start.
-  stopping_flag_.store(true, std::memory_order_relaxed);
+  stopping_flag_.store(true, std::memory_order_release);
   for (const auto& [queue, d] : lost_.take_waiting()) give_back(*queue, d, false);
   c_.events.post([this] { check_drained(); });
 }

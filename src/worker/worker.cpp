@@ -1,6 +1,5 @@
 #include "worker/worker.hpp"
 
-#include <sys/stat.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -15,7 +14,7 @@
 #include <utility>
 #include <vector>
 
-#include "base/cores.hpp"
+#include "base/system.hpp"
 #include "base/thread_loop.hpp"
 #include "base/wall_clock.hpp"
 #include "codec/notices.hpp"
@@ -96,11 +95,9 @@ void check_worker_options(const worker_options& options, const registry& tasks) 
 std::string default_worker_name() {
   char host[256] = {};
   if (gethostname(host, sizeof host - 1) != 0) host[0] = '?';
-  // Containers may share a host name, and each has a process 1. The kernel gives the first pid namespace this number.
-  constexpr ino_t kFirstNamespace = 0xEFFFFFFC;
+  // Containers may share a host name, and each has a process 1.
   static const std::string container = [] {
-    struct stat found{};
-    if (stat("/proc/self/ns/pid", &found) == 0 && found.st_ino == kFirstNamespace) return std::string();
+    if (os::has_machine_wide_pids()) return std::string();
     char text[16];
     std::snprintf(text, sizeof text, "-%06x", std::random_device()() & 0xffffffU);
     return std::string(text);
@@ -302,7 +299,7 @@ worker::worker(worker_options options, const registry& tasks, log_sink& log, std
   }
   std::sort(options.ordered.begin(), options.ordered.end());
   options.ordered.erase(std::unique(options.ordered.begin(), options.ordered.end()), options.ordered.end());
-  if (options.threads == 0) options.threads = usable_cores();
+  if (options.threads == 0) options.threads = os::usable_cores();
   if (options.name.empty()) options.name = default_worker_name();
   state_ = std::make_shared<state>(std::move(options), tasks, log);
   state_->has_given_queues = has_given_queues;

@@ -117,7 +117,7 @@ MUTANTS = (
     Mutant(
         "who is woken wakes nobody else",
         "src/pools/child.cpp",
-        "  woken = false;\n  futex_wake(state_.lane(lane_).bell, 1);\n}",
+        "  woken = false;\n  os::futex_wake(state_.lane(lane_).bell, 1);\n}",
         "  woken = false;\n}",
         "processes_test",
         also=("pool_child",),

@@ -136,10 +136,11 @@ class Worker:
         banner: bool = True,
         environment: dict[str, str] | None = None,
         cwd: Path | None = None,
+        inside: tuple[str, ...] = (),
     ) -> None:
-        """Start it and wait for the last line of its banner, which it prints once it consumes."""
+        """Start it and wait for the last line of its banner. `inside` is a program that becomes the worker."""
         Worker.started += 1
-        command = [str(LEVERET), "worker", str(plugin), *words, "--json"]
+        command = [*inside, str(LEVERET), "worker", str(plugin), *words, "--json"]
         self.process = subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment, cwd=cwd
         )

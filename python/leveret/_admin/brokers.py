@@ -37,8 +37,6 @@ class Abilities(NamedTuple):
     """Any program can look up how a job ended."""
     keeps_progress: bool
     """Any program can look up the progress of a job."""
-    keeps_facts: bool
-    """It stores pauses and schedules."""
     keeps_gates: bool
     """It has steps, children and limits. Parked and scheduled jobs can be read, even if other waiting jobs cannot."""
 
@@ -56,7 +54,6 @@ def abilities(client: Client) -> Abilities:
         locks_dead_jobs=not browses,
         keeps_results=can["fetch"],
         keeps_progress=can["job_reports"],
-        keeps_facts=can["facts"],
         keeps_gates=can["gates"],
     )
 
@@ -86,5 +83,4 @@ def file_of(url: str) -> Path | None:
 
 def store_outage(client: Client | None) -> str:
     """Return what is wrong if RabbitMQ answers and the store next to it does not; otherwise an empty text."""
-    detail = "" if client is None else client.health()[1]
-    return detail if detail.startswith("the store does not answer") else ""
+    return "" if client is None else client.store_outage()

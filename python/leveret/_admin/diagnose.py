@@ -252,7 +252,7 @@ def _of_unseen(client: Client, queue: str | None, running: list[WorkerReport]) -
         if name in paused:
             state = _paused(name, paused[name])
         elif consumers[name]:
-            state = f"{counted(consumers[name], 'worker')} read{'s' * (consumers[name] == 1)} it."
+            state = f"{counted(consumers[name], 'worker')} read{'s' if consumers[name] == 1 else ''} it."
         else:
             state = f"no worker reads it{_others(running)}. {_start(name)}"
         said.append(f'The queue "{name}" has {counted(waiting[name], "waiting message")}, and {state}')
@@ -261,10 +261,10 @@ def _of_unseen(client: Client, queue: str | None, running: list[WorkerReport]) -
     busy = next(filter(None, (_busy(each, f' of the queue "{name}"') for name, each in readers.items())), "")
     if not any(waiting.values()):
         there = f" in {_list([*waiting])}" if not said else ""
-        received = "waits in a worker, " * bool(busy)
+        received = "waits in a worker, " if busy else ""
         said.append(f"None waits{there}: the job is not due yet, {received}runs, or has finished.")
     if not queue:
-        said.append(f"If it was sent to another queue, name that: --queue QUEUE{'.' * bool(busy)}")
+        said.append(f"If it was sent to another queue, name that: --queue QUEUE{'.' if busy else ''}")
     return " ".join([begin, *said]) + busy
 
 
@@ -359,7 +359,7 @@ def _of_limit(client: Client, message: Message, *, discreet: bool) -> str:
     if message.due < NEVER:
         return f"It waits for its limit: {rule}. It may start {_moment(message.due)}."
     before = message.jobs_before or 0
-    behind = f" behind {'more than ' * message.more_before}{counted(before, 'job')}" if before else ""
+    behind = f" behind {'more than ' if message.more_before else ''}{counted(before, 'job')}" if before else ""
     said = f"It waits{behind} for its limit: {rule}."
     name = main_queue(message.queue)
     if pause := paused_queues(client).get(name):
@@ -377,7 +377,7 @@ def _rule(limit: LimitInfo, *, discreet: bool) -> str:
     """Describe a limit: at most 2 of export run for customer 17."""
     by = "key" if limit.by == "*" else limit.by
     key = "" if by is None else f" for each {by}" if discreet else f" for {by} {limit.key}"
-    verb = ("start" if limit.per else "run") + "s" * (limit.most == 1)
+    verb = ("start" if limit.per else "run") + ("s" if limit.most == 1 else "")
     return f"at most {limit.most or 0:,} of {limit.name} {verb}{f' in {span(limit.per)}' if limit.per else ''}{key}"
 
 
@@ -462,8 +462,8 @@ def _pace(look: _Look, before: int) -> str:
     if not seconds or not threads:
         return ""
     return (
-        f" {counted(threads, 'thread')} run{'s' * (threads == 1)} them, {_rounded(seconds)} each on average: about "
-        f"{duration(before * seconds / threads)} in all."
+        f" {counted(threads, 'thread')} run{'s' if threads == 1 else ''} them, {_rounded(seconds)} each on average: "
+        f"about {duration(before * seconds / threads)} in all."
     )
 
 
@@ -481,7 +481,7 @@ def _others(running: list[WorkerReport]) -> str:
     if not running:
         return ": no worker is running"
     queues = sorted({queue for worker in running for queue in worker.main_queues})
-    return f": {counted(len(running), 'running worker')} read{'s' * (len(running) == 1)} {_list(queues)}"
+    return f": {counted(len(running), 'running worker')} read{'s' if len(running) == 1 else ''} {_list(queues)}"
 
 
 def _start(name: str) -> str:

@@ -71,7 +71,7 @@ class Erased(NamedTuple):
 
 
 def _named(ids: list[str]) -> str:
-    return f"the job{'s' * (len(ids) > 1)} {first_of([shown_id(each) for each in ids], _NAMED)}"
+    return f"the job{'s' if len(ids) > 1 else ''} {first_of([shown_id(each) for each in ids], _NAMED)}"
 
 
 def choose(client: Client, meant: Filter, progress: Callable[[int], object] | None = None) -> Chosen:
@@ -118,7 +118,7 @@ def erase(client: Client, chosen: Chosen, progress: Callable[[int, int], object]
                 progress(min(start + step, len(ids)), len(ids))
     finally:
         # Also for unknown jobs: a history may have their errors for longer than the broker has their results.
-        if ids and abilities(client).keeps_facts:
+        if ids:
             client.set_facts([(_FACT, str(time.time_ns()).encode())])
     return Erased(len(outcomes["erased"]), outcomes["unfinished"], outcomes["unknown"])
 
@@ -173,9 +173,8 @@ class Erasures:
 
     def last(self, client: Client) -> str:
         """Return a text that changes with each erasure. It is empty if there has been none."""
-        if abilities(client).keeps_facts:
-            self._revision, _, facts = client.facts(self._revision)
-            self._last = next((value.decode() for name, value, _ in facts if name == _FACT and value), self._last)
+        self._revision, _, facts = client.facts(self._revision)
+        self._last = next((value.decode() for name, value, _ in facts if name == _FACT and value), self._last)
         return self._last
 
 

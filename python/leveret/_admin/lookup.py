@@ -161,7 +161,7 @@ def _why_not_found(client: Client, view: JobView) -> str:
     if not can.shows_waiting_jobs:
         stored = ", scheduled, parked" if can.keeps_gates else ""
         return f"it waits, or {gone}; RabbitMQ can show only running{stored} and dead jobs"
-    return f"it {gone}" + f"; or it waits for a retry or has an id of its own: {CUT_SHORT}" * view.cut_short
+    return f"it {gone}" + (f"; or it waits for a retry or has an id of its own: {CUT_SHORT}" if view.cut_short else "")
 
 
 def final_state(client: Client, id_: str) -> str | None:

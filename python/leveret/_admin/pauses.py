@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from leveret._admin.brokers import abilities
 from leveret._base.clock import now as now_ms
 from leveret._base.durations import moment
 
@@ -51,15 +50,12 @@ def resume(client: Client, queue: str) -> None:
 
 def note_purged(client: Client, queues: Iterable[str]) -> None:
     """Note that the waiting jobs of queues were deleted, so that no schedule waits for one of them."""
-    if abilities(client).keeps_facts:
-        now = str(now_ms()).encode()
-        client.set_facts([(PURGED + queue, now) for queue in queues])
+    now = str(now_ms()).encode()
+    client.set_facts([(PURGED + queue, now) for queue in queues])
 
 
 def paused_queues(client: Client) -> dict[str, PausedQueue]:
     """Return the queues that are paused now."""
-    if not abilities(client).keeps_facts:
-        return {}
     now = now_ms()
     found = {
         name.removeprefix(PAUSED): msgspec.json.decode(value, type=PausedQueue)

@@ -445,7 +445,8 @@ def unseen(client: Client, meant: Filter) -> list[str]:
     elif finished and not client.capabilities()["records"]:
         said.append("Workers keep finished jobs here only if their app sets keep_finished above 0.")
     if not can.lists_queues and not meant.queues and in_queues:
-        said.append(f"Searched default, native and the queues that workers read{' or tasks use' * bool(meant.known)}.")
+        of_tasks = " or tasks use" if meant.known else ""
+        said.append(f"Searched default, native and the queues that workers read{of_tasks}.")
     return said
 
 

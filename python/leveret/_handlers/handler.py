@@ -11,6 +11,7 @@ import json
 import logging
 import os
 import sys
+import threading
 import traceback
 import typing
 from contextlib import ExitStack, suppress
@@ -449,6 +450,11 @@ class Handlers:
 
     def __enter__(self) -> Self:
         """Enter the lifespans and compile the tasks. Each job starts with the context variables that lifespans set."""
+        from leveret import _core
+
+        # Coroutines and steps run in Python's own threads, whose stacks are small in Alpine's images.
+        if chosen := threading.stack_size(_core.enlarge_stacks()):
+            threading.stack_size(chosen)
         self.context = copy_context()
         with ExitStack() as stack:
             for app in self._apps:
@@ -472,12 +478,12 @@ class Handlers:
                 if isinstance(task, Task):
                     self._add(task)
         _log.disabled = False  # logging.config.dictConfig disables all loggers that it does not name
-        self._hear_of_ends()
+        self._add_notice_handlers()
 
     def _add(self, task: Task[..., Any]) -> None:
         self._handlers.append(Handler(task, context=self.context, coroutines=self._coroutines, told=self._told))
 
-    def _hear_of_ends(self) -> None:
+    def _add_notice_handlers(self) -> None:
         """Add the task that notifies middleware of finished jobs, if any middleware needs these notices."""
         found = [ended_queue(connection_of(app).middleware, app) for app in self._apps]
         for app in self._apps:

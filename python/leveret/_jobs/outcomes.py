@@ -390,7 +390,7 @@ class Outcomes:
     def failure(self, message: int, line: int, row: Row[Any]) -> JobFailed:
         """Return the error for a job that did not succeed."""
         job = shown_id(self.job_id(message, line))
-        attempts = f"after {row.attempts} attempt{'s' * (row.attempts != 1)}"
+        attempts = f"after {row.attempts} attempt{'s' if row.attempts != 1 else ''}"
         if row.state == "expired":
             how = f" {attempts}, the last of which failed: {row.error}" if row.attempts else " before a worker took it"
             return JobExpired(f"{self.named(job)} expired{how}", job, self.task)

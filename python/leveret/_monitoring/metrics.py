@@ -48,7 +48,7 @@ def written(families: Iterable[Family], *, open_metrics: bool = False, comment: 
     """
     lines = [f"# {comment}"] if comment and not open_metrics else []
     for name, kind, about, samples in families:
-        declared = name + "_total" * (kind == "counter" and not open_metrics)
+        declared = name + ("_total" if kind == "counter" and not open_metrics else "")
         lines += [f"# HELP {declared} {about}", f"# TYPE {declared} {kind}"]
         for end, labels, value in samples:
             said = ",".join(f'{label}="{text.translate(_ESCAPED)}"' for label, text in labels.items())

@@ -62,7 +62,10 @@ class Report:
             self.descriptor = _core.memory_file("leveret-settings")
             self.log = _core.memory_file("leveret-log")
         except OSError as error:
-            raise OSError(f"cannot start a worker: memfd_create: {error.strerror}") from None
+            raise OSError(
+                f"cannot start a worker: neither memfd_create nor a file in TMPDIR works: {error.strerror}; set TMPDIR "
+                "to a directory that it may write to"
+            ) from None
         return self
 
     def __exit__(self, *_error: object) -> None:

@@ -45,7 +45,7 @@ def share_of_cores(processes: int) -> dict[str, str]:
 
     share = max(1, _core.usable_cores() // processes)
     name = "OMP_NUM_THREADS"  # OpenBLAS, MKL, BLIS and PyTorch read it unless their own variable is set
-    return {name: str(share)} if share < len(os.sched_getaffinity(0)) and name not in os.environ else {}
+    return {name: str(share)} if share < _core.allowed_cores() and name not in os.environ else {}
 
 
 def command(  # noqa: PLR0913 - each is named at the call

@@ -161,7 +161,6 @@ class Failures:
     """The failures of one run. Thread-safe. Only `keep`, `store` and `judge` block."""
 
     def __init__(self, steps: _Steps) -> None:
-        """Create it."""
         self.undone_at = 0
         """The tick of the last undo, or of the last failure that an earlier run has answered with one."""
         self._steps = steps

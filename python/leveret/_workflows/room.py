@@ -31,7 +31,6 @@ class Room:
     """Counts what one run adds to the steps that earlier runs have kept. Thread-safe."""
 
     def __init__(self, steps: _Steps) -> None:
-        """Create it."""
         self._steps = steps
         self._lock = new_lock()
         self._counts = {STEP: 0, UNTIL: 0}

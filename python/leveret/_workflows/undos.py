@@ -28,7 +28,6 @@ class Undos:
     """Those of one run. It must see the calls in the handler's own threads, after the entries have been read."""
 
     def __init__(self, failures: Failures) -> None:
-        """Create it."""
         self._failures = failures
         self._calls: dict[tuple[int, Branch], list[Call]] = {}
         """Those of each thread and task."""

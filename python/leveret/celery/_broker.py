@@ -141,9 +141,9 @@ class Broker:
         """Return the broker's URL for Leveret, with its store. Raises Unsupported if it cannot be used."""
         conf = self._app.conf
         if not conf.broker_url:
-            of_site = ', or LEVERET = {"database": "default"} for the site\'s own PostgreSQL' * bool(self.find_site)
+            of_site = ', or LEVERET = {"database": "default"} for the site\'s own PostgreSQL' if self.find_site else ""
             what = f'the app "{self._app.main or "__main__"}" without a broker'
-            where = f" in {environ.get('DJANGO_SETTINGS_MODULE', 'the settings')}" * bool(self.find_site)
+            where = f" in {environ.get('DJANGO_SETTINGS_MODULE', 'the settings')}" if self.find_site else ""
             raise refusal(what, remedy=f"set broker_url{where}{of_site}; {_CHOOSE}")
         scheme, url = _plain(str(conf.broker_url))
         if scheme not in _BROKERS or not isinstance(conf.broker_url, str) or ";amqp" in url:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from leveret import __version__
+from leveret import __version__, _core
 from leveret._admin.wording import counted
 from leveret._base.config import PROCESS_NUMBER, lookup
 from leveret._programs.aside import Aside
@@ -287,7 +287,7 @@ def worker(**options: Any) -> int:
         options["scheduler"] = options["statedb"]
     # Libraries read their share of the cores at the import, when only the command line is known.
     forks = POOLS.get(options["pool"] or "prefork") == "prefork"
-    expected = (options["concurrency"] or len(os.sched_getaffinity(0))) if forks else 1
+    expected = (options["concurrency"] or _core.allowed_cores()) if forks else 1
     preloads = forks if options["preload"] is None else options["preload"]
     variables = share_of_cores(expected) | ({} if preloads else {PROCESS_NUMBER: "0"})
     if options["purge"]:
@@ -319,7 +319,7 @@ def _plan_worker(options: dict[str, Any]) -> tuple[dict[str, Any], list[str]]:
     given["queues"] = _chosen(options, declared_queues(conf))
     given["has_queues"] = bool(_names(options["queues"]) or options["exclude_queues"])
     given |= {"beat": options["beat"], "node": _node(options["hostname"]), "flows": f"leveret.celery.{app.broker.name}"}
-    count = int(conf.worker_concurrency or 0) or len(os.sched_getaffinity(0))
+    count = int(conf.worker_concurrency or 0) or _core.allowed_cores()
     given["processes"] = count if pool == "prefork" else 1
     words = [f"--processes={given['processes']}", f"--threads={count if pool == 'threads' else 1}"]
     words += [f"--queue={','.join([*given['queues'], given['flows']])}", f"--name={given['node']}", "--unlimited-grace"]
@@ -437,7 +437,7 @@ def _ask(question: str, destination: str | None, *, as_json: bool, reply: str = 
     else:
         print(
             *(f"->  {node}: OK{reply}" for node in answers),
-            f"\n{len(answers)} node{'s' * (len(answers) != 1)} online.",
+            f"\n{len(answers)} node{'s' if len(answers) != 1 else ''} online.",
             sep="\n",
         )
     return 0

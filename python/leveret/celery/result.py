@@ -136,7 +136,7 @@ class AsyncResult(ResultBase):
                 why = (
                     f"no result of job {self.id} within {timeout or 0:g} s: the broker does not have the job; a chain "
                     "or a chord sends it only after the tasks before it, so wait longer"
-                ) + ", unless it was never sent or its result has expired" * (self.parent is None)
+                ) + (", unless it was never sent or its result has expired" if self.parent is None else "")
             raise exceptions.TimeoutError(why) from None
         except leveret.NotFound as error:
             raise _NoResultError(str(error)) from None

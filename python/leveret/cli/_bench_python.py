@@ -15,7 +15,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -376,7 +376,7 @@ def machine(folder: Path | None) -> dict[str, Any]:
     from leveret.cli.doctor import mount_of
 
     cpu = platform.processor() or platform.machine()
-    with open("/proc/cpuinfo", encoding="utf-8", errors="replace") as file:  # noqa: PTH123 - a name, no path of ours
+    with suppress(OSError), open("/proc/cpuinfo", encoding="utf-8", errors="replace") as file:  # noqa: PTH123 - a name, no path of ours
         for line in file:
             key, _, value = line.partition(":")
             if key.strip() == "model name":
@@ -384,7 +384,7 @@ def machine(folder: Path | None) -> dict[str, Any]:
                 break
     return {
         "cpu": cpu,
-        "cores": len(os.sched_getaffinity(0)),
+        "cores": _core.allowed_cores(),
         "kernel": platform.release(),
         "python": platform.python_version(),
         "leveret": __version__,

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import signal
 import sys
 from typing import TYPE_CHECKING
 
+from leveret import _core
+
 if TYPE_CHECKING:
     from typing import NoReturn
-
-_PR_SET_PDEATHSIG = 1
 
 
 def main() -> NoReturn:
     """Run it. The arguments: the supervisor's process id, then those of `leveret worker`."""
     # SIGTERM, not SIGKILL: running jobs may still finish, and the others return to the queue.
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM))
+    _core.signal_when_orphaned(signal.SIGTERM)
     if os.getppid() != int(sys.argv[1]):
         sys.exit(0)  # it ended before it could have been noticed
     from leveret.cli import main as command_line

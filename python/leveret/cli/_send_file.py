@@ -83,7 +83,7 @@ def send_file(app: App, source: str, options: Mapping[str, Any], *, as_json: boo
         _common.emit({"url": app.url, "queue": queue, "jobs": count, "messages": sent.messages, "queues": sent.jobs})
     else:
         there = f"; {total - count:,} {'was' if total - count == 1 else 'were'} there already" if total > count else ""
-        print(f"sent {count:,} job{'s' * (count != 1)} to {', '.join(names)} at {client.where()}{there}")
+        print(f"sent {count:,} job{'s' if count != 1 else ''} to {', '.join(names)} at {client.where()}{there}")
 
 
 class _Tasks:

@@ -8,6 +8,8 @@ import resource
 import subprocess
 from pathlib import Path
 
+from leveret import _core
+
 __all__ = ["findings"]
 
 _LEAST_FILES = 256
@@ -38,9 +40,9 @@ def findings(own: Path = Path("/proc/self/cgroup"), root: Path = Path("/sys/fs/c
         )
     elif policy := _stopping_unit(own):
         wrong.append(policy)
-    share = min([len(os.sched_getaffinity(0)), *_quotas(own, root)])
-    threads = math.ceil(share)  # as src/base/cores.cpp chooses them
-    limits.append(f"{share:g} of {os.cpu_count()} cores ({threads} thread{'s' * (threads != 1)} by default)")
+    share = min([_core.allowed_cores(), *_quotas(own, root)])
+    threads = math.ceil(share)  # as src/base/linux/cores.cpp chooses them
+    limits.append(f"{share:g} of {os.cpu_count()} cores ({threads} thread{'s' if threads != 1 else ''} by default)")
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     limits.append("any number of open files" if files == resource.RLIM_INFINITY else f"{files:,} open files")
     if files != resource.RLIM_INFINITY and files < _LEAST_FILES:

@@ -102,7 +102,7 @@ def compiler() -> list[str]:
         path = shutil.which(name)
         if path is not None:
             return [path]
-    raise ValueError("cannot find a C++ compiler: install g++ (Debian, Ubuntu: apt-get install g++)")
+    raise ValueError("cannot find a C++ compiler: apt-get install g++, apk add g++ or dnf install gcc-c++")
 
 
 def tasks_of(plugin: Path) -> list[dict[str, Any]]:

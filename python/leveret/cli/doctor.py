@@ -8,6 +8,7 @@ import socket
 import ssl
 import struct
 import subprocess
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -261,7 +262,7 @@ def service_status() -> tuple[str, str]:
 def mount_of(path: Path) -> tuple[str, str]:
     """Return mount point and file system type of a folder."""
     best = ("/", "unknown")
-    with open("/proc/self/mounts", encoding="utf-8", errors="surrogateescape") as mounts:  # noqa: PTH123 - a name, no path of ours
+    with suppress(OSError), open("/proc/self/mounts", encoding="utf-8", errors="surrogateescape") as mounts:  # noqa: PTH123 - a name, no path of ours
         for line in mounts:
             _, point, kind, *_ = line.split(" ")
             point = point.encode("latin-1", "backslashreplace").decode("unicode_escape", "replace")

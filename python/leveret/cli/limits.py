@@ -79,7 +79,7 @@ def _row(key: Key) -> list[Any]:
     unit = "" if key.cost is None else " of cost" if key.cost == "*" else f" {key.cost}"
     most = "-" if info.most is None else f"{info.most:,}{unit}" + (f" in {span(info.per)}" if info.per else "")
     waited = duration(key.waited) if key.waiting_since else None
-    row = [info.name, most + " until end" * bool(key.until), info.by, info.key, info.running, info.waiting, waited]
+    row = [info.name, most + (" until end" if key.until else ""), info.by, info.key, info.running, info.waiting, waited]
     if not key.permits:
         return [*row, None, None]
     oldest = key.permits[0]

@@ -134,7 +134,10 @@ def _run(app: App | None, plugins: Sequence[str], job: str, line: dict[str, Any]
         end = client.look_up(job or f"{message}/1")
         if end.state in FINISHED:
             return end
-    raise ValueError(f'the job of "{task}" asked to run again, and leveret run makes one attempt: use a worker')
+    raise ValueError(
+        f'the job of "{task}" has not finished, because it waits, asked to run again, or has failed after a new step; '
+        "leveret run makes one attempt, so use a worker"
+    )
 
 
 def _report(end: JobView, *, as_json: bool) -> int:

@@ -7,7 +7,6 @@ import sqlite3
 import threading
 from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._admin.brokers import abilities
 from leveret._admin.limits import longest_waits
 from leveret._admin.queue_totals import Queues, with_busy_readers
 from leveret._admin.stalls import Stalls
@@ -119,8 +118,6 @@ class Watch:
 
     def _late(self, client: Client, now: int) -> list[Late]:
         """Return the schedules whose job should have run and has not."""
-        if not abilities(client).keeps_facts:
-            return []
         if self._schedules is None or self._schedules.client is not client:
             self._schedules = LateSchedules(client)
         seconds = self._schedules.seconds(now / 1000)

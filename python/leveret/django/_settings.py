@@ -126,4 +126,4 @@ def database_url(alias: str, schema: str | None, *, ask_backend: bool = False) -
         server = f"{taken('host')}:{taken('port')}".removesuffix(":")
     name = taken("dbname", database["NAME"])
     query = urlencode(parameters, quote_via=quote)
-    return f"postgresql://{login}{'@' * bool(login)}{server}/{name}{'?' * bool(query)}{query}"
+    return f"postgresql://{login}{'@' if login else ''}{server}/{name}{'?' if query else ''}{query}"

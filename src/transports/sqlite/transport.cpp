@@ -1,13 +1,12 @@
 // The SQLite transport: implements `transport.hpp` by passing every call to the writer's thread.
 #include "transports/transport.hpp"
 
-#include <sys/random.h>
-
 #include <algorithm>
 #include <atomic>
 #include <mutex>
 #include <utility>
 
+#include "message/ids.hpp"
 #include "message/queue_names.hpp"
 #include "transports/sqlite/file/fork.hpp"
 #include "transports/sqlite/writer/calls.hpp"
@@ -117,15 +116,8 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
       return;
     }
     // An address is a unique name. Results contain it, so nothing has to be stored in advance.
-    unsigned char bits[16];
-    while (::getrandom(bits, sizeof bits, 0) != static_cast<ssize_t>(sizeof bits)) {
-    }
-    static constexpr char kDigits[] = "0123456789abcdef";
-    std::string address = "reply-";
-    for (const unsigned char byte : bits) {
-      address.push_back(kDigits[byte >> 4]);
-      address.push_back(kDigits[byte & 15]);
-    }
+    const random_source random = system_random();
+    const std::string address = "reply-" + std::to_string(random()) + "-" + std::to_string(random() >> 32);
     loop_.post([then, address] { then(address, std::nullopt); });
   }
 

@@ -45,7 +45,7 @@ class storing_transport final : public forwarding_transport, parts::result_store
     health broker = broker_->how_it_is();
     if (broker.state != health_state::connected) return broker;
     health store = store_->how_it_is();
-    // python/leveret/_admin/brokers.py knows these words.
+    store.is_of_store = true;
     if (store.state == health_state::connecting) store.detail.insert(0, "the store does not answer: ");
     return store;
   }

@@ -1,6 +1,4 @@
 /// The cores that a process can use, with control groups as the kernel shows them.
-#include "base/cores.hpp"
-
 #include <gtest/gtest.h>
 
 #include <algorithm>
@@ -9,6 +7,7 @@
 #include <map>
 #include <string>
 
+#include "base/system.hpp"
 #include "cpp/support/folder.hpp"
 
 namespace leveret::core::cores_test {
@@ -21,7 +20,7 @@ std::uint32_t cores_with(const std::string& own, const std::map<std::string, std
     std::filesystem::create_directories(std::filesystem::path(root.file(name)).parent_path());
     std::ofstream(root.file(name)) << text << "\n";
   }
-  return usable_cores(root.file("own"), root.path());
+  return os::usable_cores(root.file("own"), root.path());
 }
 
 TEST(cores, a_quota_counts_rounded_up) {

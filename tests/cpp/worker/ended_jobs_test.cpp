@@ -254,24 +254,24 @@ TEST(EndedJobs, CostNothingWhereNobodyHears) {
 
 TEST(HearOfEnds, TakesTheWorkersQueueWhereTheMessageNamesNone) {
   delivery d = delivered(kLine, {});
-  hear_of_ends(d, "");
+  set_notice_queue(d, "");
   EXPECT_TRUE(d.msg.headers.empty());
-  hear_of_ends(d, kQueue);
+  set_notice_queue(d, kQueue);
   ASSERT_NE(d.msg.find_header(kHeaderEnded), nullptr);
   EXPECT_EQ(*d.msg.find_header(kHeaderEnded), kQueue);
   delivery own = delivered(kLine);
-  hear_of_ends(own, "leveret.ended.other");
+  set_notice_queue(own, "leveret.ended.other");
   EXPECT_EQ(*own.msg.find_header(kHeaderEnded), kQueue);
   delivery notice = delivered(kLine, {});
   notice.msg.queue = kQueue;
-  hear_of_ends(notice, kQueue);
+  set_notice_queue(notice, kQueue);
   EXPECT_TRUE(notice.msg.headers.empty());
 }
 
 TEST(HearOfEnds, BelievesNothingOfARefusedMessage) {
   delivery d = delivered(kLine, {{kHeaderEnded, "somebody's"}});
   d.refused = refused_delivery{kReasonUnsigned, "no signature"};
-  hear_of_ends(d, "");
+  set_notice_queue(d, "");
   EXPECT_TRUE(d.msg.headers.empty());
 }
 

@@ -24,7 +24,6 @@ def clients(request: pytest.FixtureRequest, url_on) -> Iterator[tuple[_core.Clie
 
 def test_facts_have_names_and_values_of_bytes(clients: tuple[_core.Client, _core.Client]) -> None:
     one, other = clients
-    assert one.capabilities()["facts"]
     first, everything, facts = one.facts(0)
     # On PostgreSQL, revisions begin at the time when the schema was created.
     assert (first > 0, everything, facts) == (one.where().startswith("postgresql"), True, [])

@@ -168,6 +168,8 @@ PLANTS = {
     ),
     "core exits": Plant("rules", "src/planted.cpp", "void f() { std::exit(1); }\n", ("quiet-core", "exit")),
     "core aborts": Plant("rules", "bindings/planted.cpp", "void f() { abort(); }\n", ("quiet-core", "abort")),
+    "a call of Linux": Plant("rules", "src/pools/planted.cpp", "int f() { return eventfd(0, 0); }\n", ("one-seam",)),
+    "a file of Linux": Plant("rules", "src/pools/planted.cpp", 'auto path = "/proc/self";\n', ("one-seam", "/proc/")),
     "long file": Plant("rules", "src/planted.cpp", "\n" * 601, ("file-length", "601 lines")),
     "large class": Plant(
         "rules", "src/base/planted.cpp", "void large::method() {}\n" * 31, ("class-size", "large has 31 methods")

@@ -93,7 +93,7 @@ def test_a_failure_is_said_with_its_trace(plugin: Path, project: Path) -> None:
     ("words", "said"),
     [
         (("scale", "[2, 3]"), "neither an app"),
-        (("values.so", "collect", "[1]"), "asked to run again, and leveret run makes one attempt"),
+        (("values.so", "collect", "[1]"), "asked to run again, or has failed after a new step; leveret run"),
         (("values.so",), "say which task"),
         (("values.so", "scale", "{}"), "args must be a JSON array"),
         (("values.so", "scale", "[2,"), "args are not JSON"),

@@ -17,14 +17,15 @@ namespace {
 void add_packaged_copies(std::vector<std::string>& paths) {
   Dl_info own{};
   if (::dladdr(reinterpret_cast<void*>(&pq), &own) == 0 || own.dli_fname == nullptr) return;
-  const std::string pattern =
-      std::filesystem::path(own.dli_fname).parent_path().string() + "/{..,../..}/psycopg{,2}_binary.libs/libpq*.so*";
-  glob_t found{};
-  // NOLINTNEXTLINE(concurrency-mt-unsafe): only with GLOB_TILDE
-  if (::glob(pattern.c_str(), GLOB_BRACE, nullptr, &found) == 0) {
-    paths.insert(paths.end(), found.gl_pathv, found.gl_pathv + found.gl_pathc);
+  const std::string folder = std::filesystem::path(own.dli_fname).parent_path();
+  for (const char* const above : {"/..", "/../.."}) {
+    glob_t found{};
+    // NOLINTNEXTLINE(concurrency-mt-unsafe): only with GLOB_TILDE
+    if (::glob((folder + above + "/psycopg*_binary.libs/libpq*.so*").c_str(), 0, nullptr, &found) == 0) {
+      paths.insert(paths.end(), found.gl_pathv, found.gl_pathv + found.gl_pathc);
+    }
+    ::globfree(&found);
   }
-  ::globfree(&found);
 }
 
 void* open_library() {
@@ -50,8 +51,8 @@ void* open_library() {
   }
   if (newest != nullptr) return newest;
   throw broker_unavailable("cannot use PostgreSQL: its client library libpq cannot be loaded (" + why +
-                           "); install it with apt-get install libpq5 or pip install 'psycopg[binary]', or set "
-                           "LEVERET_LIBPQ to its path");
+                           "); install it with pip install 'psycopg[binary]', apt-get install libpq5 or apk add libpq, "
+                           "or set LEVERET_LIBPQ to its path");
 }
 
 libpq load() {

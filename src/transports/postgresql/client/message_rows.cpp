@@ -63,7 +63,8 @@ maybe_failure wrong_message(const message& m, const transport_limits& lim) {
   if (m.data.size() <= lim.max_message_bytes) return std::nullopt;
   return failure{errc::refused, "cannot publish to \"" + m.queue + "\": the message has " +
                                     std::to_string(m.data.size()) + " bytes, the limit is " +
-                                    std::to_string(lim.max_message_bytes) + "; send smaller batches or arguments"};
+                                    std::to_string(lim.max_message_bytes) +
+                                    "; send fewer jobs in a message, or smaller arguments"};
 }
 
 }  // namespace leveret::core::postgresql

@@ -1,8 +1,6 @@
 #include "transports/postgresql/driver/driver.hpp"
 
 #include <poll.h>
-#include <pthread.h>
-#include <sys/eventfd.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -11,6 +9,7 @@
 
 #include "base/faults.hpp"
 #include "base/signals_blocked.hpp"
+#include "base/system.hpp"
 #include "message/ids.hpp"
 #include "transports/postgresql/client/hosts.hpp"
 
@@ -35,8 +34,11 @@ std::chrono::milliseconds max_idle() {
 driver::driver(const address& to, loop& l, const transport_limits& lim, store_need need)
     : at_(to), loop_(l), limits_(lim), id_(random_id()), last_work_(l.now()) {
   connect_first(need);
-  wakeup_ = ::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-  if (wakeup_ < 0) throw broker_unavailable("cannot use " + at_.shown + ": too many open files; raise ulimit -n");
+  try {
+    wakeup_ = os::make_event();
+  } catch (const std::runtime_error& why) {
+    throw broker_unavailable("cannot use " + at_.shown + ": " + why.what());
+  }
 }
 
 driver::~driver() { ::close(wakeup_); }
@@ -58,7 +60,7 @@ bool driver::hand_in(std::function<void()> note) {
   return true;
 }
 
-void driver::wake() const { ::eventfd_write(wakeup_, 1); }
+void driver::wake() const { os::set_event(wakeup_); }
 
 void driver::close(time_point deadline) {
   {
@@ -211,13 +213,12 @@ void driver::sleep(time_point until) {
   const timespec timeout{time / std::chrono::seconds(1), (time % std::chrono::seconds(1)).count()};
   pollfd watched[] = {{wakeup_, POLLIN, 0}, {session_ ? session_->raw().socket() : -1, POLLIN, 0}};
   if (::ppoll(watched, 2, &timeout, nullptr) <= 0) return;
-  eventfd_t ignored = 0;
-  if (watched[0].revents != 0) ::eventfd_read(wakeup_, &ignored);
+  if (watched[0].revents != 0) os::clear_event(wakeup_);
   if (watched[1].revents != 0) read_notifications(true);
 }
 
 void driver::run() {
-  ::pthread_setname_np(::pthread_self(), "leveret-pg");
+  os::name_thread("leveret-pg");
   const std::chrono::milliseconds idle = max_idle();
   while (true) {
     const bool was_closing = is_closing();  // before the inbox is taken, so that nothing stays in it

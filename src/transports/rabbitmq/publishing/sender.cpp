@@ -117,7 +117,7 @@ void sender::send(std::vector<message>& messages, const std::shared_ptr<publish_
       group->end(index, refused(errc::refused, "cannot publish " + to_queue(m.queue) + ": the message has " +
                                                    std::to_string(m.data.size()) + " bytes, at most " +
                                                    std::to_string(limits_.max_message_bytes) +
-                                                   " are allowed; send smaller batches"));
+                                                   " are allowed; send fewer jobs in a message"));
       continue;
     }
     if (m.queue.empty() || m.queue.size() > kMaxQueueName) {

@@ -2,9 +2,7 @@
 
 #include <fcntl.h>
 #include <sys/mman.h>
-#include <sys/random.h>
 #include <sys/stat.h>
-#include <sys/sysmacros.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -12,17 +10,17 @@
 #include <cerrno>
 #include <cstdio>
 #include <cstring>
-#include <fstream>
 #include <functional>
 #include <leveret/error.hpp>
 #include <map>
 #include <mutex>
 #include <new>
-#include <sstream>
 #include <string_view>
 #include <thread>
 #include <utility>
 
+#include "base/system.hpp"
+#include "message/ids.hpp"
 #include "transports/sqlite/file/bell_layout.hpp"
 #include "transports/sqlite/file/database.hpp"
 #include "transports/sqlite/file/location.hpp"
@@ -51,12 +49,7 @@ constexpr std::size_t kBytes = 4096 + seat::kSlots * sizeof(bell_slot);
 
 std::uint32_t ticket_bit(std::uint32_t ticket) { return 1u << (ticket & 31u); }
 
-std::uint64_t random_bits() {
-  std::uint64_t out = 0;
-  while (::getrandom(&out, sizeof out, 0) != static_cast<ssize_t>(sizeof out)) {
-  }
-  return out;
-}
+std::uint64_t random_bits() { return system_random()(); }
 
 bool set_lock(int fd, short type, off_t at) { return lock_bytes(fd, type, at, 1); }
 
@@ -116,7 +109,10 @@ bool initialize(int fd, const std::string& path) {
   if (::fstat(fd, &about) != 0) fail(path, std::strerror(errno));
   if (about.st_size == 0) {
     // The blocks must exist before they are mapped. Otherwise a full disk would later lead to SIGBUS.
-    if (const int code = ::posix_fallocate(fd, 0, static_cast<off_t>(kBytes)); code != 0) {
+    const std::string zeros(kBytes, '\0');
+    errno = ENOSPC;  // for a short write
+    if (::ftruncate(fd, kBytes) != 0 || ::pwrite(fd, zeros.data(), kBytes, 0) != static_cast<ssize_t>(kBytes)) {
+      const int code = errno;
       if (::ftruncate(fd, 0) != 0) fail(path, std::strerror(errno));
       fail(path, std::string(std::strerror(code)) + "; free some space on its disk");
     }
@@ -344,7 +340,7 @@ void seat::wait(std::uint32_t seen, std::chrono::nanoseconds time) {
   // Set before the kernel compares the word. A process that rings afterwards sees it, and one that rang before has
   // changed the word.
   slot->sleeping.store(1);
-  futex_wait(&slot->word, seen, time, kAllWaiters);
+  os::futex_wait_for_bits(slot->word, seen, time, kAllWaiters);
   slot->sleeping.store(0);
 }
 
@@ -363,7 +359,7 @@ bool seat::linger(std::uint32_t seen, std::chrono::nanoseconds time) const {
 void seat::ring_self() {
   bell_slot* slot = slot_.load();
   slot->word.fetch_add(1);
-  if (slot->sleeping.load() != 0) futex_wake(&slot->word, kAllWaiters);
+  if (slot->sleeping.load() != 0) os::futex_wake_bits(slot->word, kAllWaiters);
 }
 
 void seat::ring(std::uint64_t mask) {
@@ -374,7 +370,7 @@ void seat::ring(std::uint64_t mask) {
     if (i == index_ || (slot.interest.load(std::memory_order_relaxed) & mask) == 0) continue;
     slot.rung.fetch_or(mask);
     slot.word.fetch_add(1);
-    if (slot.sleeping.load() != 0) futex_wake(&slot.word, kAllWaiters);
+    if (slot.sleeping.load() != 0) os::futex_wake_bits(slot.word, kAllWaiters);
   }
 }
 
@@ -397,9 +393,9 @@ void seat::wait_for_turn(turn_watch& watch, std::chrono::milliseconds patience) 
   while (is_before(watch.look(), ticket_) && watch.waited() <= patience) {
     std::uint32_t serving = watch.serving();
     if (watch.until_skip().count() > 0) {
-      futex_wait(&h.serving, serving, watch.until_skip(), ticket_bit(ticket_));
+      os::futex_wait_for_bits(h.serving, serving, watch.until_skip(), ticket_bit(ticket_));
     } else if (h.serving.compare_exchange_strong(serving, serving + 1)) {
-      futex_wake(&h.serving, ticket_bit(serving + 1));
+      os::futex_wake_bits(h.serving, ticket_bit(serving + 1));
     }
   }
 }
@@ -411,7 +407,7 @@ void seat::end_turn() {
   std::uint32_t seen = h.serving.load();
   while (is_before(seen, after)) {
     if (h.serving.compare_exchange_weak(seen, after)) {
-      if (h.next.load() != after) futex_wake(&h.serving, ticket_bit(after));
+      if (h.next.load() != after) os::futex_wake_bits(h.serving, ticket_bit(after));
       return;
     }
   }
@@ -476,39 +472,13 @@ bool seat::rebind() noexcept {
 }
 
 std::string describe_lock_holder(const std::string& database, std::uint32_t last_writer) {
-  std::uint32_t pid = 0;
-  struct stat about{};
-  if (::stat((database + "-shm").c_str(), &about) == 0) {
-    // A line looks like "1: POSIX  ADVISORY  WRITE 4711 fe:00:12345 120 120", where byte 120 is SQLite's WAL write
-    // lock. Leveret's own locks appear as OFDLCK, without a pid.
-    std::ifstream locks("/proc/locks");
-    for (std::string line; pid == 0 && std::getline(locks, line);) {
-      std::istringstream fields(line);
-      std::string number, kind, mode, type, owner, file, first, last;
-      fields >> number >> kind >> mode >> type >> owner >> file >> first >> last;
-      const std::size_t colon = file.rfind(':');
-      if (kind != "POSIX" || type != "WRITE" || colon == std::string::npos) continue;
-      char device[32];
-      std::snprintf(device, sizeof device, "%02x:%02x", major(about.st_dev), minor(about.st_dev));
-      if (file.substr(0, colon) != device || file.substr(colon + 1) != std::to_string(about.st_ino)) continue;
-      if (std::strtoll(first.c_str(), nullptr, 10) > 120) continue;
-      if (last != "EOF" && std::strtoll(last.c_str(), nullptr, 10) < 120) continue;
-      pid = static_cast<std::uint32_t>(std::strtoul(owner.c_str(), nullptr, 10));
-    }
-  }
+  constexpr off_t kWriteLock = 120;  // of SQLite's log. Leveret's own locks belong to open files, not to processes
+  pid_t pid = os::holder_of_lock(database + "-shm", kWriteLock);
   // The process that asks is waiting for the lock itself.
-  if (pid == 0 && last_writer != static_cast<std::uint32_t>(::getpid())) pid = last_writer;
+  if (pid == 0 && static_cast<pid_t>(last_writer) != ::getpid()) pid = static_cast<pid_t>(last_writer);
   if (pid == 0) return {};
-  std::string name;
-  std::string state;
-  std::ifstream status("/proc/" + std::to_string(pid) + "/status");
-  for (std::string line; std::getline(status, line);) {
-    if (line.compare(0, 6, "Name:\t") == 0) name = line.substr(6);
-    if (line.compare(0, 8, "State:\tT") == 0) state = "stopped";
-  }
-  std::string out = "process " + std::to_string(pid);
-  if (!name.empty()) out += " (" + name + (state.empty() ? "" : ", " + state) + ")";
-  return out;
+  const std::string name = os::describe_process(pid);
+  return "process " + std::to_string(pid) + (name.empty() ? "" : " (" + name + ")");
 }
 
 }  // namespace leveret::core::sqlite

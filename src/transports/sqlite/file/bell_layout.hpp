@@ -1,18 +1,10 @@
-/// The content of the sidecar `<file>-bell` (bell.hpp), and how processes wait for its words. It has the native byte
+/// The content of the sidecar `<file>-bell` (bell.hpp). It has the native byte
 /// order, because the file is used on a single machine. Programs of different releases share the file, so no field may
 /// move, and its size may not change. Releases that do not know a field leave it at zero or as it is.
 #pragma once
 
-#include <linux/futex.h>
-#include <sys/syscall.h>
-#include <unistd.h>
-
-#include <algorithm>
 #include <atomic>
-#include <chrono>
-#include <climits>
 #include <cstdint>
-#include <ctime>
 
 namespace leveret::core::sqlite {
 
@@ -49,23 +41,7 @@ struct bell_slot {
 static_assert(sizeof(bell_slot) == 64);
 static_assert(std::atomic<std::uint64_t>::is_always_lock_free && std::atomic<std::uint32_t>::is_always_lock_free);
 
-inline constexpr std::uint32_t kAllWaiters = FUTEX_BITSET_MATCH_ANY;
-
-/// Sleeps while `word` is `seen`, until `futex_wake` names one of `bits` or the time has passed.
-inline void futex_wait(std::atomic<std::uint32_t>* word, std::uint32_t seen, std::chrono::nanoseconds time,
-                       std::uint32_t bits) {
-  // WAIT_BITSET takes an absolute time of CLOCK_MONOTONIC.
-  timespec until{};
-  ::clock_gettime(CLOCK_MONOTONIC, &until);
-  const std::int64_t total = until.tv_nsec + std::max<std::int64_t>(0, time.count());
-  until.tv_sec += static_cast<time_t>(total / 1'000'000'000);
-  until.tv_nsec = static_cast<long>(total % 1'000'000'000);
-  ::syscall(SYS_futex, word, FUTEX_WAIT_BITSET, seen, &until, nullptr, bits);
-}
-
-inline void futex_wake(std::atomic<std::uint32_t>* word, std::uint32_t bits) {
-  ::syscall(SYS_futex, word, FUTEX_WAKE_BITSET, INT_MAX, nullptr, nullptr, bits);
-}
+inline constexpr std::uint32_t kAllWaiters = UINT32_MAX;  ///< as bits of a futex
 
 /// The order of tickets, which wrap around.
 [[nodiscard]] inline bool is_before(std::uint32_t ticket, std::uint32_t other) noexcept {

@@ -14,6 +14,7 @@
 #include <limits>
 #include <utility>
 
+#include "base/system.hpp"
 #include "transports/sqlite/file/locks.hpp"
 
 namespace leveret::core::sqlite {
@@ -160,11 +161,7 @@ bool locked_by_others(int fd, off_t first, off_t size) noexcept {
   return lock_file(fd, F_GETLK, &lock) != 0 || lock.l_type != F_UNLCK;
 }
 
-int open_again(int fd) noexcept {
-  char path[32] = "/proc/self/fd/";
-  *std::to_chars(path + 14, path + sizeof path - 1, fd).ptr = '\0';
-  return ::open(path, O_RDWR | O_CLOEXEC);
-}
+int open_again(int fd) noexcept { return ::open(os::path_of_descriptor(fd).data(), O_RDWR | O_CLOEXEC); }
 
 void note_locks(int fd) noexcept {
   static const int asked = ::pthread_atfork(nullptr, nullptr, &open_noted_again);

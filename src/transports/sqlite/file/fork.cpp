@@ -4,6 +4,7 @@
 #include <pthread.h>
 #include <unistd.h>
 
+#include <atomic>
 #include <cerrno>
 #include <chrono>
 #include <cstring>
@@ -25,9 +26,8 @@ class fork_lock {
  public:
   fork_lock() {
     initialize();
-    // The child gets a new lock, because the C library identifies a writer by its thread id, which is different there.
-    ::pthread_atfork([] { ::pthread_rwlock_wrlock(&here().lock_); }, [] { ::pthread_rwlock_unlock(&here().lock_); },
-                     [] { here().initialize(); });
+    // The child gets new locks, because the C library identifies an owner by its thread id, which is different there.
+    ::pthread_atfork([] { here().before_fork(); }, [] { here().after_fork(); }, [] { here().initialize(); });
   }
 
   /// Never destroyed, because a process may fork at any time.
@@ -36,19 +36,36 @@ class fork_lock {
     return *lock;
   }
 
-  void initialize() {
-    pthread_rwlockattr_t attributes;
-    ::pthread_rwlockattr_init(&attributes);
-    // Otherwise a busy process could never fork.
-    ::pthread_rwlockattr_setkind_np(&attributes, PTHREAD_RWLOCK_PREFER_WRITER_NONRECURSIVE_NP);
-    ::pthread_rwlock_init(&lock_, &attributes);
-    ::pthread_rwlockattr_destroy(&attributes);
+  // Not every C library lets a writer go first, and a busy process could then never fork.
+  void enter() {
+    if (is_forking_.load(std::memory_order_relaxed)) {
+      ::pthread_mutex_lock(&forking_);
+      ::pthread_mutex_unlock(&forking_);
+    }
+    ::pthread_rwlock_rdlock(&lock_);
   }
-  void enter() { ::pthread_rwlock_rdlock(&lock_); }
   void leave() { ::pthread_rwlock_unlock(&lock_); }
 
  private:
+  void initialize() {
+    ::pthread_rwlock_init(&lock_, nullptr);
+    ::pthread_mutex_init(&forking_, nullptr);
+    is_forking_ = false;
+  }
+  void before_fork() {
+    ::pthread_mutex_lock(&forking_);
+    is_forking_ = true;
+    ::pthread_rwlock_wrlock(&lock_);
+  }
+  void after_fork() {
+    ::pthread_rwlock_unlock(&lock_);
+    is_forking_ = false;
+    ::pthread_mutex_unlock(&forking_);
+  }
+
   pthread_rwlock_t lock_{};
+  pthread_mutex_t forking_{};
+  std::atomic<bool> is_forking_{false};
 };
 
 void take_for_life(const std::string& path, off_t first, off_t length) {

@@ -2,25 +2,20 @@
 
 #include <fcntl.h>
 #include <sys/stat.h>
-#include <sys/vfs.h>
 #include <unistd.h>
 
 #include <algorithm>
 #include <cerrno>
 #include <cstdlib>
 #include <cstring>
-#include <fstream>
 #include <leveret/error.hpp>
 #include <memory>
 #include <stdexcept>
 #include <string_view>
 
+#include "base/system.hpp"
 #include "base/typed_text.hpp"
 #include "base/url_text.hpp"
-
-#ifndef STATX_ATTR_MOUNT_ROOT
-#define STATX_ATTR_MOUNT_ROOT 0x2000
-#endif
 
 namespace leveret::core::sqlite {
 
@@ -58,53 +53,26 @@ std::string resolved(const std::string& path) {
   return real == nullptr ? std::string() : std::string(real.get());
 }
 
-/// The file system type in /proc/self/mountinfo for the mount that contains `path`: "fuse.sshfs", "fuseblk".
-std::string mounted_type(const std::string& path) {
-  std::ifstream mounts("/proc/self/mountinfo");
-  std::string best;
-  std::string type;
-  for (std::string line; std::getline(mounts, line);) {
-    // 36 35 98:0 /root /mount/point options … - type source …
-    std::size_t from = 0;
-    for (int field = 0; field < 4 && from != std::string::npos; ++field) from = line.find(' ', from + (field > 0));
-    const std::size_t dash = line.find(" - ");
-    if (from == std::string::npos || dash == std::string::npos) continue;
-    const std::string point = line.substr(from + 1, line.find(' ', from + 1) - from - 1);
-    const bool holds =
-        point == "/" || path == point || (path.compare(0, point.size(), point) == 0 && path[point.size()] == '/');
-    if (!holds || point.size() < best.size()) continue;
-    best = point;
-    type = line.substr(dash + 3, line.find(' ', dash + 3) - dash - 3);
-  }
-  return type;
-}
-
 void check_file_system(const std::string& folder, const std::string& path) {
-  struct statfs about{};
-  if (::statfs(folder.c_str(), &about) != 0) return;
-  const auto type = static_cast<std::uint64_t>(static_cast<std::uint32_t>(about.f_type));
+  const std::uint64_t type = os::file_system_number(folder);
   const char* name = refused_file_system(type);
   if (name == nullptr && type == kFuseMagic) {
-    const std::string fuse = mounted_type(folder);
+    const std::string fuse = os::file_system_name(folder);
     if (is_local_fuse(fuse)) return;
     cannot_open(path, "it is on a FUSE file system (" + (fuse.empty() ? "of unknown type" : fuse) +
                           ") that may be a network, or another way to files that programs also reach directly; there "
                           "several processes cannot share SQLite's write-ahead log. Use a folder on a disk of this "
-                          "machine, or RabbitMQ for several machines");
+                          "machine, or PostgreSQL for several machines");
   }
   if (name == nullptr) return;
   cannot_open(path,
               "it is on a network file system (" + std::string(name) +
                   "), where several processes cannot share SQLite's write-ahead log; use a folder on a disk of this "
-                  "machine, or RabbitMQ for several machines");
+                  "machine, or PostgreSQL for several machines");
 }
 
 void check_not_mounted_itself(const std::string& path) {
-  struct statx about{};
-  if (::statx(AT_FDCWD, path.c_str(), 0, STATX_TYPE, &about) != 0) return;
-  if ((about.stx_attributes_mask & STATX_ATTR_MOUNT_ROOT) == 0 || (about.stx_attributes & STATX_ATTR_MOUNT_ROOT) == 0) {
-    return;
-  }
+  if (!os::is_mount_point(path)) return;
   cannot_open(
       path,
       "the file itself is a mount (a bind mount of a single file), so its write-ahead log would not be shared and "

@@ -49,7 +49,7 @@ struct file_identity {
 /// storage_failed.
 void prepare_file(location& at);
 
-/// Why a file system of this kind (f_type of statfs) is refused. nullptr: it is accepted. Also used by tests.
+/// Why a file system of this kind (`os::file_system_number`) is refused. nullptr: it is accepted. Also used by tests.
 [[nodiscard]] const char* refused_file_system(std::uint64_t type) noexcept;
 /// Whether a FUSE file system, by its type in /proc/self/mountinfo, keeps its files on this machine and is the only way
 /// to access them. Also used by tests.

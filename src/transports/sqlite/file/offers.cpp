@@ -10,6 +10,7 @@
 #include <utility>
 
 #include "base/faults.hpp"
+#include "base/system.hpp"
 #include "transports/sqlite/file/bell_layout.hpp"
 #include "transports/stored_headers.hpp"
 
@@ -148,7 +149,7 @@ bool offers::offer(const message& m, turn_watch& watch, std::chrono::millisecond
     const offer_state state = state_of(seat_.slot_at(seat_.index()).offer.load());
     if ((state != offer_state::open && state != offer_state::taken) || turn_is_over) return true;
     if (watch.until_skip().count() <= 0 || watch.waited() > patience) return true;
-    futex_wait(&h.answers, answers, watch.until_skip(), sender_bit(seat_.index()));
+    os::futex_wait_for_bits(h.answers, answers, watch.until_skip(), sender_bit(seat_.index()));
   }
 }
 
@@ -172,7 +173,7 @@ void offers::arrive() {
   std::uint32_t awaited = h.awaited.load();
   while (awaited > 0 && !h.awaited.compare_exchange_weak(awaited, awaited - 1)) {
   }
-  if (awaited == 1 && h.serving.load() != h.next.load()) futex_wake(&h.awaited, kAllWaiters);
+  if (awaited == 1 && h.serving.load() != h.next.load()) os::futex_wake_bits(h.awaited, kAllWaiters);
 }
 
 void offers::take_turn(turn_watch& watch, std::chrono::milliseconds patience) {
@@ -193,7 +194,7 @@ void offers::wait_for_awaited() {
   for (std::uint32_t awaited = h.awaited.load(); awaited > 0; awaited = h.awaited.load()) {
     const std::int64_t now = steady_nanoseconds();
     if (now >= until) break;
-    futex_wait(&h.awaited, awaited, std::chrono::nanoseconds(until - now), kAllWaiters);
+    os::futex_wait_for_bits(h.awaited, awaited, std::chrono::nanoseconds(until - now), kAllWaiters);
   }
   h.awaited.store(0);
 }
@@ -236,7 +237,7 @@ void offers::answer(const std::vector<collected_offer>& all, offer_fate commit, 
   }
   if (senders == 0) return;
   h.answers.fetch_add(1);
-  futex_wake(&h.answers, senders);
+  os::futex_wake_bits(h.answers, senders);
 }
 
 }  // namespace leveret::core::sqlite

@@ -1,6 +1,5 @@
 #include "transports/sqlite/repair/upkeep.hpp"
 
-#include <dirent.h>
 #include <fcntl.h>
 #include <sqlite3.h>
 #include <sys/stat.h>
@@ -14,6 +13,7 @@
 #include <optional>
 #include <set>
 
+#include "base/system.hpp"
 #include "message/gates.hpp"
 #include "transports/sqlite/file/database.hpp"
 #include "transports/sqlite/file/gate_schema.hpp"
@@ -78,19 +78,6 @@ pid_t locked_by(const std::string& path, off_t first, off_t size) {
   return lock.l_pid > 0 ? lock.l_pid : -1;
 }
 
-/// Whether this process has the file open. Opening and closing it again would then drop its locks.
-bool open_here(const std::string& path) {
-  const auto close = [](DIR* d) { ::closedir(d); };
-  const std::unique_ptr<DIR, decltype(close)> all(::opendir("/proc/self/fd"), close);
-  if (all == nullptr) return false;
-  char target[4096];
-  while (const dirent* entry = ::readdir(all.get())) {
-    const ssize_t size = ::readlinkat(::dirfd(all.get()), entry->d_name, target, sizeof target);
-    if (size > 0 && std::string_view(target, static_cast<std::size_t>(size)) == path) return true;
-  }
-  return false;
-}
-
 /// The other process that has the database open. 0: none.
 pid_t user_of(const std::string& path) {
   const pid_t user = locked_by(path + "-shm", kSomebodyHere, 1);
@@ -99,7 +86,7 @@ pid_t user_of(const std::string& path) {
 
 void check_unused(const std::string& path) {
   const std::string doing = "cannot recover " + path + ": ";
-  if (open_here(path)) throw storage_failed(doing + "this program has it open; close it first");
+  if (os::has_open(path)) throw storage_failed(doing + "this program has it open; close it first");
   const pid_t user = user_of(path);
   if (user == 0) return;
   throw storage_failed(doing + (user > 0 ? "process " + std::to_string(user) : std::string("another program")) +
@@ -418,7 +405,7 @@ file_state examine(const std::string& path) {
   prepare_file(at);
   struct stat about{};
   if (::stat(at.path.c_str(), &about) == 0) out.bytes = static_cast<std::uint64_t>(about.st_size);
-  if (out.bytes > 0 && !open_here(at.path) && user_of(at.path) == 0) {
+  if (out.bytes > 0 && !os::has_open(at.path) && user_of(at.path) == 0) {
     const log_state log = look_at_log(at.path);
     if (log.header_damaged) out.notes.emplace_back("the head of the write-ahead log is damaged");
     if (log.behind > 0) {

@@ -7,9 +7,9 @@
 
 #include <algorithm>
 #include <cstring>
-#include <fstream>
 
 #include "base/faults.hpp"
+#include "base/system.hpp"
 #include "message/queue_names.hpp"
 #include "transports/sqlite/file/schema.hpp"
 #include "transports/stored_headers.hpp"
@@ -27,13 +27,6 @@ constexpr std::int64_t kReserve = 1024;
 constexpr std::int64_t kLongLog = 8;  // this many times the size at which a checkpoint is due
 // After an incomplete checkpoint, the next one is due when the log has grown by this fraction.
 constexpr std::int64_t kCheckpointAgain = 8;
-
-std::string boot_id() {
-  std::ifstream file("/proc/sys/kernel/random/boot_id");
-  std::string id;
-  std::getline(file, id);
-  return id;
-}
 
 /// The size of the disk and the free space for this process. Very large if the system does not tell.
 struct disk_space {
@@ -60,7 +53,7 @@ store::store(const location& at, store_options options)
     : db_(open_database(at, options.patience_ms)),
       second_(open_second(at)),
       options_(std::move(options)),
-      boot_(boot_id()),
+      boot_(os::boot_id()),
       random_(options_.seed != 0 ? options_.seed : std::random_device()()) {
   db_.busy_timeout(kReadPatienceMs);
   db_.count_wal_pages();

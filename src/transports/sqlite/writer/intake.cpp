@@ -38,7 +38,7 @@ void intake::step(publish_op& op) {
       out = {publish_status::refused,
              {errc::refused, "cannot publish to \"" + m.queue + "\": the message has " + std::to_string(m.data.size()) +
                                  " bytes, the limit is " + std::to_string(limits_.max_message_bytes) +
-                                 "; send smaller batches or arguments"},
+                                 "; send fewer jobs in a message, or smaller arguments"},
              {}};
     } else if (!queue) {
       out = {publish_status::refused, no_queue("publish to", m.queue, file_.at.path), {}};

@@ -1,11 +1,10 @@
 #include "transports/sqlite/writer/writer.hpp"
 
-#include <pthread.h>
-
 #include <algorithm>
 
 #include "base/faults.hpp"
 #include "base/signals_blocked.hpp"
+#include "base/system.hpp"
 
 namespace leveret::core::sqlite {
 
@@ -68,7 +67,7 @@ void writer::close(loop::clock::time_point deadline) {
 }
 
 void writer::run() {
-  ::pthread_setname_np(::pthread_self(), "leveret-sqlite");
+  os::name_thread("leveret-sqlite");
   std::unique_lock in_round(round_mutex_);
   const inside_sqlite inside;
   while (true) {
