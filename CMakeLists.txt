@@ -11,6 +11,8 @@ include(GNUInstallDirs)
 include(LeveretDependencies)
 
 option(LEVERET_TESTS "Build the C++ tests" OFF)
+# Off for users, because a newer compiler has new warnings.
+option(LEVERET_WERROR "Treat warnings as errors" ${LEVERET_TESTS})
 option(LEVERET_PYTHON "Build the Python extension module (scikit-build-core turns it on)" OFF)
 # Compiling a directory's sources as one file takes a third of the time. Use a smaller number for development, because
 # an edit recompiles the whole group.
@@ -45,7 +47,7 @@ if(LEVERET_SANITIZE)
 endif()
 
 add_library(leveret_warnings INTERFACE)
-target_compile_options(leveret_warnings INTERFACE -Wall -Wextra -Wconversion -Werror)
+target_compile_options(leveret_warnings INTERFACE -Wall -Wextra -Wconversion $<$<BOOL:${LEVERET_WERROR}>:-Werror>)
 
 # The core is everything except the user interfaces. This static library is linked into the extension module, the shared
 # library and the tests.

@@ -7,7 +7,7 @@ MINUTES ?= 10
 DAYS ?= 50
 CUTS ?= 65536
 
-.PHONY: help setup demo test test-more test-all test-longest test-threads test-shaken analyze cpp-test faults model soak mutants test-brokers test-postgresql test-hosts test-examples wheel test-wheel docs check format bench fuzz clean
+.PHONY: help setup demo test test-more test-all test-longest test-threads test-shaken analyze cpp-test faults model soak mutants test-brokers test-postgresql test-hosts test-examples test-musl test-arm64 wheel test-wheel docs check format bench fuzz clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -25,7 +25,7 @@ test-more: ## run the rest of CI: the long tests, broker faults, AddressSanitize
 	@$(PYTHON) scripts/test more
 
 # The nightly workflow has the same list.
-NIGHTLY = test-longest test-threads test-shaken analyze test-brokers test-postgresql test-hosts test-examples soak mutants fuzz docs
+NIGHTLY = test-longest test-threads test-shaken analyze test-brokers test-postgresql test-hosts test-examples test-musl test-arm64 soak mutants fuzz docs
 
 test-all: ## run CI's tests, then all that run at night; takes hours (needs root)
 	@failed=; for target in test test-more $(NIGHTLY); do $(MAKE) $$target || failed="$$failed $$target"; done; \
@@ -81,6 +81,12 @@ test-hosts: ## test workflows, web servers and frozen time with the oldest and t
 
 test-examples: ## test the framework examples against the real frameworks from PyPI
 	@$(PYTHON) scripts/test_examples $(ARGS)
+
+test-musl: ## build Python and Leveret against musl, as Alpine has it, and run the Python and system tests (needs root)
+	@scripts/test_musl $(ARGS)
+
+test-arm64: ## cross-build for ARM64, and run the demo and the C++ tests under qemu (needs root)
+	@scripts/test_arm64 $(ARGS)
 
 wheel: ## build the source distribution and wheels for every supported Python, in dist/
 	@$(PYTHON) scripts/make_wheel

@@ -92,6 +92,7 @@ nav:
   - Production:
       - guarantees.md
       - deployment.md
+      - systems.md
       - checking-deployments.md
       - monitoring.md
       - sqlite.md

@@ -3,7 +3,7 @@
 
 function(leveret_missing library package)
   message(FATAL_ERROR "leveret needs ${library}: install ${package} (Debian, Ubuntu: apt-get install ${package}), "
-    "or run scripts/setup, which installs what is missing")
+    "or run scripts/setup, which installs what is missing. docs/systems.md has the packages for apk and dnf")
 endfunction()
 
 find_package(Threads REQUIRED)

@@ -1,4 +1,4 @@
-"""The build backend for pip: checks for the required Debian packages, then builds with scikit-build-core.
+"""The build backend for pip: checks the system and its packages, then builds with scikit-build-core.
 
 Missing packages are listed in one line before anything is compiled. CMake and Ninja are not checked, because pip gets
 them from PyPI.
@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 import sysconfig
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -22,6 +23,12 @@ class Need(NamedTuple):
 
     package: str
     here: Callable[[], bool]
+    apk: str = ""
+    dnf: str = ""
+
+    def name_for(self, manager: str) -> str:
+        """Return the package for `apt-get`, `apk` or `dnf`."""
+        return {"apk": self.apk, "dnf": self.dnf}.get(manager) or self.package
 
 
 def program(*names: str) -> Callable[[], bool]:
@@ -54,29 +61,43 @@ def python_headers() -> bool:
 
 
 TO_BUILD = (
-    Need("g++", program("g++")),
-    Need("pkg-config", program("pkg-config")),
-    Need("libhiredis-dev", library("hiredis")),
-    Need("librabbitmq-dev", library("librabbitmq")),
-    Need("libsimdjson-dev", library("simdjson")),
-    Need("libsqlite3-dev", library("sqlite3")),
-    Need("libssl-dev", library("libssl")),
-    Need("libcli11-dev", header("CLI/CLI.hpp")),
-    Need("python3-dev", python_headers),
+    Need("g++", program("g++"), "g++", "gcc-c++"),
+    Need("pkg-config", program("pkg-config"), "pkgconf", "pkgconf-pkg-config"),
+    Need("libhiredis-dev", library("hiredis"), "hiredis-dev", "hiredis-devel"),
+    Need("librabbitmq-dev", library("librabbitmq"), "rabbitmq-c-dev", "librabbitmq-devel"),
+    Need("libsimdjson-dev", library("simdjson"), "simdjson-dev", "simdjson-devel"),
+    Need("libsqlite3-dev", library("sqlite3"), "sqlite-dev", "sqlite-devel"),
+    Need("libssl-dev", library("libssl"), "openssl-dev", "openssl-devel"),
+    Need("libcli11-dev", header("CLI/CLI.hpp"), "cli11-dev", "cli11-devel"),
+    Need("python3-dev", python_headers, "python3-dev", "python3-devel"),
 )
+MANAGERS = {"apt-get": "install", "apk": "add", "dnf": "install"}
+
+
+def stop_unless_linux() -> None:
+    """Stop the build before it compiles anything that cannot work."""
+    if not sys.platform.startswith("linux"):
+        raise SystemExit(
+            "cannot build leveret: it runs only on Linux; open its repository in the dev container of .devcontainer/, "
+            "or on Windows use WSL"
+        )
 
 
 def stop_if_packages_are_missing() -> None:
     """Stop the build with one line that lists the missing packages, if there are any."""
     if os.environ.keys() & {"CXX", "CMAKE_ARGS", "CMAKE_PREFIX_PATH"}:
         return  # the requirements may be in places that only CMake searches
-    missing = " ".join(need.package for need in TO_BUILD if not need.here())
-    if missing:
-        raise SystemExit(f"cannot build leveret: Debian packages are missing; run: apt-get install {missing}")
+    if missing := [need for need in TO_BUILD if not need.here()]:
+        commands = (
+            " ".join([manager, MANAGERS[manager], *(need.name_for(manager) for need in missing)])
+            for manager in [each for each in MANAGERS if shutil.which(each)][:1] or MANAGERS
+        )
+        raise SystemExit(f"cannot build leveret: system packages are missing; run: {'; or '.join(commands)}")
 
 
 def get_requires_for_build_wheel(config_settings: dict[str, str | list[str]] | None = None) -> list[str]:
     """Check the system packages and return the build requirements. pip calls this hook first."""
+    stop_unless_linux()
     stop_if_packages_are_missing()
     from scikit_build_core import build  # noqa: PLC0415 - scripts/setup reads this file before it has that package
 

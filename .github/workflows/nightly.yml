@@ -1,4 +1,5 @@
-# Runs what does not fit into CI: NIGHTLY in the Makefile. `make test-all` runs the same on your machine.
+# Runs what does not fit into CI: NIGHTLY in the Makefile. `make test-all` runs the same on your machine,
+# except for the last two jobs.
 name: Nightly
 
 on:
@@ -15,7 +16,7 @@ jobs:
       fail-fast: false
       matrix:
         debian: [12, 13]
-        target: [test-longest, test-threads, test-shaken, analyze, test-brokers, test-postgresql, test-hosts, test-examples, soak, mutants, fuzz, docs]
+        target: [test-longest, test-threads, test-shaken, analyze, test-brokers, test-postgresql, test-hosts, test-examples, test-musl, test-arm64, soak, mutants, fuzz, docs]
     runs-on: ubuntu-24.04
     container:
       image: debian:${{ matrix.debian }}
@@ -38,3 +39,21 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           echo 28 >/proc/sys/vm/mmap_rnd_bits # the sanitizers need addresses less random than Ubuntu's default
           make ${{ matrix.target }}
+
+  arm64: # qemu cannot show its order of memory accesses
+    runs-on: ubuntu-24.04-arm
+    container:
+      image: debian:13
+      options: --privileged
+    timeout-minutes: 350
+    steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make python3
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          make test STAGES="python system cpp-all system-long faults"
+
+  wheels: # as for a release, with those for Alpine
+    uses: ./.github/workflows/wheels.yml

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import importlib.metadata
+import json
 import os
 import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -38,7 +40,7 @@ def test_the_version_stands_once() -> None:
 
 
 @pytest.mark.parametrize("compiler", [True, False], ids=["a library", "everything"])
-def test_pip_is_told_in_one_line_which_debian_packages_are_missing(tmp_path: Path, *, compiler: bool) -> None:
+def test_pip_is_told_in_one_line_which_packages_are_missing(tmp_path: Path, *, compiler: bool) -> None:
     programs = tmp_path / "bin"
     programs.mkdir()
     if compiler:
@@ -59,14 +61,33 @@ def test_pip_is_told_in_one_line_which_debian_packages_are_missing(tmp_path: Pat
     )
     assert answer.returncode == 1
     packages = "libsimdjson-dev" if compiler else "g++ pkg-config libhiredis-dev librabbitmq-dev libsimdjson-dev"
-    expected = f"cannot build leveret: Debian packages are missing; run: apt-get install {packages}"
+    expected = f"cannot build leveret: system packages are missing; run: apt-get install {packages}"
     assert answer.stderr.startswith(expected)
     assert answer.stderr.count("\n") == 1
+    assert re.search(r"; or apk add [^;]*\bsimdjson-dev[^;]*; or dnf install [^;]*\bsimdjson-devel", answer.stderr)
+
+
+@pytest.mark.parametrize("system", ["darwin", "win32"])
+def test_pip_stops_at_once_on_another_system(monkeypatch, system) -> None:
+    backend = runpy.run_path(str(ROOT / "scripts/build_backend.py"))
+    with monkeypatch.context() as other:
+        other.setattr(sys, "platform", system)
+        with pytest.raises(SystemExit, match=r"only on Linux.*\.devcontainer/.*WSL"):
+            backend["get_requires_for_build_wheel"]()
+    assert json.loads((ROOT / ".devcontainer/devcontainer.json").read_text())["postCreateCommand"] == "make demo"
+
+
+def test_the_manual_names_the_packages_of_a_build() -> None:
+    backend = runpy.run_path(str(ROOT / "scripts/build_backend.py"))
+    for manager, verb in backend["MANAGERS"].items():
+        command = " ".join([manager, verb, *(need.name_for(manager) for need in backend["TO_BUILD"])])
+        assert command in (ROOT / "docs/systems.md").read_text()
+        assert manager != "apt-get" or command in (ROOT / "README.md").read_text()
 
 
 def test_workflows_pin_the_actions_that_they_use() -> None:
     files = sorted((ROOT / ".github/workflows").glob("*.yml"))
-    used = [line for file in files for line in re.findall(r"uses: (.*)", file.read_text())]
+    used = [line for file in files for line in re.findall(r"uses: (?!\./)(.*)", file.read_text())]
     assert used
     assert [line for line in used if not re.fullmatch(r"[\w./-]+@[0-9a-f]{40} # v[\d.]+", line)] == []
 
