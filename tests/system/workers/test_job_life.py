@@ -268,6 +268,7 @@ def test_with_redis_a_kill_after_a_retry_leaves_one_copy_of_the_job(with_redis, 
     with site.worker("--prefetch", "1") as worker:
         worker.wait_log("duplicate_message")
         until(lambda: "1" in site.begun(), "a retry has run")
+        worker.stop()  # a kill would return the retry
     assert (site.begun(), site.in_the_broker()) == (["0", "1"] if retry_is_first else ["0", "0", "1"], 0)
 
 
