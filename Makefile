@@ -31,8 +31,8 @@ test-all: ## run CI's tests, then all that run at night; takes hours (needs root
 	@failed=; for target in test test-more $(NIGHTLY); do $(MAKE) $$target || failed="$$failed $$target"; done; \
 	  [ -z "$$failed" ] || { echo "failed:$$failed"; exit 1; }
 
-test-longest: ## run all C++ tests at full size with the core as users get it, and the Python tests marked nightly
-	@$(PYTHON) scripts/test cpp-all nightly
+test-longest: ## run all C++ tests, at full size with the core as users get it and under AddressSanitizer, and the Python tests marked nightly
+	@$(PYTHON) scripts/test cpp-all nightly asan-all
 
 test-threads: ## run the C++ tests under ThreadSanitizer
 	@$(PYTHON) scripts/test tsan

@@ -34,9 +34,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         and not item.get_closest_marker("nightly")
     ]
     on_rabbitmq = {item.function for item in long if "rabbitmq" in brokers_of(item)}
+    on_sqlite = {item.function for item in long if "sqlite" in brokers_of(item)}  # these need no case with --preload
     for item in long:
         later = {*ON_POSTGRESQL, "sqlite"} if item.function in on_rabbitmq else ON_POSTGRESQL
-        if brokers_of(item) & later:
+        if brokers_of(item) & (later | {"sqlite-preload"} if item.function in on_sqlite else later):
             item.add_marker(pytest.mark.nightly("CI has no time for a long test on each broker"))
 
 
