@@ -112,9 +112,9 @@ class DeployDay(RealDay):
         options = {name: job.options[name] for name in job.options.keys() & {"delay", "priority"}}
         return self._tasks[job.options["task"], job.options["release"]].options(**options)
 
-    def _arguments(self, job: Job) -> tuple[Any, ...]:
+    def _arguments(self, job: Job, **changes: Any) -> tuple[Any, ...]:
         if "task" not in job.options:
-            return super()._arguments(job)
+            return super()._arguments(job, **changes)
         code = self._deployment.tasks[job.options["task"]][job.options["release"]]
         return tuple(arguments(code, job.name, asdict(job)).values())
 
