@@ -48,7 +48,7 @@ void futex_wake_bits(const std::atomic<std::uint32_t>& word, std::uint32_t bits)
 
 // ---- memory and files ----
 
-/// Returns an empty file in memory, or else one without a name in the temporary directory. -1 and errno if both fail.
+/// Returns an empty file in memory, or -1 and errno. A temporary file would end the process when its disk is full.
 [[nodiscard]] int memory_file(const char* name, bool is_inherited) noexcept;
 /// Frees the whole pages in a part of a shared mapping, if the system can.
 void discard_pages(char* begin, std::size_t bytes) noexcept;
@@ -111,6 +111,8 @@ void signal_when_orphaned(int signal);
 /// The name that a text of `dlerror` misses, or else nothing. There is no code for that.
 [[nodiscard]] std::string missing_library(const std::string& error);
 [[nodiscard]] std::string missing_symbol(const std::string& error);
+/// Whether that text shows that an object for glibc has met musl, or the other way round.
+[[nodiscard]] bool needs_other_libc(const std::string& error);
 
 // ---- the machine ----
 
@@ -118,7 +120,8 @@ void signal_when_orphaned(int signal);
 [[nodiscard]] std::string boot_id();
 /// Whether process ids are those of the machine, and not of a container. False if that is not known.
 [[nodiscard]] bool has_machine_wide_pids() noexcept;
-/// The cores on which this process may run: its affinity, which a cpuset limits too, or else all.
+/// The cores on which this process may run: its affinity, which a cpuset limits too. If that is refused, all with
+/// glibc, and 1 with musl.
 [[nodiscard]] std::uint32_t allowed_cores() noexcept;
 /// The same, or the CPU quota of its control group, rounded up, if that is less. At least 1. `own` names its control
 /// groups, which are mounted below `root`. Only tests pass these.

@@ -294,6 +294,9 @@ int run(const worker_command_options& options, const registry& own_tasks) {
       print_summary({}, options.json || options.log_format == "json");
       return 0;
     }
+    if (os::resident_bytes(getpid()) == 0) {
+      log.log(LEVERET_WARNING, "memory_not_measured", {}, "limits of memory have no effect here; mount /proc");
+    }
     // All jobs that can run without a thread must fit into the prefetch, even if each has a message of its own.
     chosen.lim.prefetch_messages = std::max(chosen.lim.prefetch_messages, std::min(processes->threads(), 65'535u));
   }

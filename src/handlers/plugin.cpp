@@ -75,6 +75,9 @@ std::string what_else(const unsigned char* head, std::size_t size, const std::st
 /// Adds a remedy to the dynamic linker's text.
 std::string linker_problem(std::string text, const std::string& path) {
   if (text.compare(0, path.size() + 2, path + ": ") == 0) text.erase(0, path.size() + 2);
+  if (os::needs_other_libc(text)) {
+    return "it was built for another C library (glibc or musl); build it on the system that runs it: leveret build";
+  }
   if (const std::string symbol = os::missing_symbol(text); !symbol.empty()) {
     return "it needs \"" + demangled(symbol) +
            "\", which neither it nor its libraries define; build it with the source or library that does: "

@@ -95,7 +95,7 @@ bool block_view::all_ended() const noexcept {
 shared_state::shared_state(shape s) {
   lay_out(s);
   memory_ = os::memory_file("leveret-pool", false);
-  if (memory_ < 0) throw failed("neither memfd_create nor a file in TMPDIR works");
+  if (memory_ < 0) throw failed("memfd_create");
   if (ftruncate(memory_, static_cast<off_t>(bytes_)) != 0) throw failed("ftruncate");
   base_ = map(memory_, bytes_);
   // All fields start as zero, so only other values are written.

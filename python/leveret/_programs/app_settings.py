@@ -63,8 +63,7 @@ class Report:
             self.log = _core.memory_file("leveret-log")
         except OSError as error:
             raise OSError(
-                f"cannot start a worker: neither memfd_create nor a file in TMPDIR works: {error.strerror}; set TMPDIR "
-                "to a directory that it may write to"
+                f"cannot start a worker: {error.strerror}; let the sandbox allow the system call memfd_create"
             ) from None
         return self
 

@@ -47,6 +47,10 @@ def findings(own: Path = Path("/proc/self/cgroup"), root: Path = Path("/sys/fs/c
     limits.append("any number of open files" if files == resource.RLIM_INFINITY else f"{files:,} open files")
     if files != resource.RLIM_INFINITY and files < _LEAST_FILES:
         wrong.append(f"{files} open files are too few: ulimit -n 1024, or LimitNOFILE=1024 in a systemd unit")
+    try:
+        os.close(_core.memory_file("leveret-doctor"))
+    except OSError:
+        wrong.append("no worker can start; let the sandbox allow the system call memfd_create")
     return limits, wrong
 
 

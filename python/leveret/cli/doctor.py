@@ -303,8 +303,10 @@ def file_system_status(path: Path) -> tuple[str, str]:
             f"chown --reference={path} {' '.join(strange)}, as root"
         )
     point, kind = mount_of(folder.resolve())
-    free = os.statvfs(folder)
-    text = f"{kind} at {point}, {free.f_bavail * free.f_frsize / 1e9:.1f} GB free"
+    text = f"{kind} at {point}"
+    with suppress(OSError):  # a sandbox may refuse it
+        free = os.statvfs(folder)
+        text += f", {free.f_bavail * free.f_frsize / 1e9:.1f} GB free"
     if kind in _NETWORK:
         return FAILED, f"{text}: SQLite needs a local disk, since locks are not safe on a network file system"
     if kind in _RAM_ONLY:

@@ -13,8 +13,6 @@
 #include <algorithm>
 #include <climits>
 #include <csignal>
-#include <cstdio>
-#include <cstdlib>
 #include <ctime>
 #include <stdexcept>
 #include <system_error>
@@ -89,15 +87,7 @@ void futex_wake_bits(const std::atomic<std::uint32_t>& word, std::uint32_t bits)
 }
 
 int memory_file(const char* name, bool is_inherited) noexcept {
-  const int in_memory = ::memfd_create(name, is_inherited ? 0 : MFD_CLOEXEC);
-  if (in_memory >= 0) return in_memory;
-  // Not in /dev/shm, which has only 64 MiB in a container.
-  const char* const folder = std::getenv("TMPDIR");
-  std::array<char, PATH_MAX> path{};
-  std::snprintf(path.data(), path.size(), "%s/%s-XXXXXX", folder != nullptr && *folder != 0 ? folder : "/tmp", name);
-  const int file = ::mkostemp(path.data(), is_inherited ? 0 : O_CLOEXEC);
-  if (file >= 0) ::unlink(path.data());
-  return file;
+  return ::memfd_create(name, is_inherited ? 0 : MFD_CLOEXEC);
 }
 
 void discard_pages(char* begin, std::size_t bytes) noexcept {

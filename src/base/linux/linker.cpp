@@ -30,4 +30,11 @@ std::string missing_symbol(const std::string& error) {
   return word_after(error, "undefined symbol: ") + word_before(error, ": symbol not found");
 }
 
+bool needs_other_libc(const std::string& error) {
+  const std::string library = missing_library(error);
+  // glibc's libc.so is a script for the linker, and musl's is the library.
+  return library.rfind("ld-linux", 0) == 0 || library.rfind("libc.musl-", 0) == 0 || library == "libc.so" ||
+         error.find("/libc.so: invalid ELF header") != std::string::npos;
+}
+
 }  // namespace leveret::core::os

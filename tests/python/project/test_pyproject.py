@@ -50,7 +50,9 @@ def test_pip_is_told_in_one_line_which_packages_are_missing(tmp_path: Path, *, c
     known.mkdir()
     for module in ("hiredis", "librabbitmq", "sqlite3", "libssl"):
         (known / f"{module}.pc").write_text(f"Name: {module}\nDescription: here\nVersion: 9\n")
-    environment = {name: value for name, value in os.environ.items() if name not in {"CXX", "CMAKE_ARGS"}}
+    environment = {
+        name: value for name, value in os.environ.items() if name not in {"CXX", "CMAKE_ARGS", "CMAKE_PREFIX_PATH"}
+    }
     answer = subprocess.run(
         [sys.executable, "-c", "import build_backend; build_backend.get_requires_for_build_wheel()"],
         check=False,

@@ -57,7 +57,8 @@ WITHOUT_PROC = (
     'mount -t tmpfs none /proc && exec "$@"',
     "sh",
 )
-WITH_FALLBACK = sorted(refusing.CALLS.keys() - {"eventfd2"})
+NEEDED = ["eventfd2", "memfd_create"]
+WITH_FALLBACK = sorted(refusing.CALLS.keys() - {*NEEDED})
 
 
 def without(call, error="EPERM"):
@@ -86,11 +87,12 @@ def test_a_worker_runs_jobs_notices_a_crash_and_takes_its_processes_along(app, t
             app.send_task("crash", max_crashes=1).result(PATIENCE)
         second = app.send_task("pid").result(PATIENCE)
         assert second not in {first, worker.pid}
+        assert ("memory_not_measured" in "".join(worker.log)) == (call == "/proc")
         worker.kill()
         until(lambda: not is_alive(second), "the worker's process has ended")
 
 
-@pytest.mark.parametrize("call", ["getrandom", "fallocate", "statx", "sched_getaffinity", "/proc"])
+@pytest.mark.parametrize("call", ["getrandom", "fallocate", "statfs", "statx", "sched_getaffinity", "/proc"])
 def test_a_program_creates_a_file_and_the_doctor_examines_it(tmp_path, call) -> None:
     url = f"sqlite:///{tmp_path}/new.db"
     for words in (("demo", "--jobs", "10"), ("doctor",)):
@@ -99,9 +101,10 @@ def test_a_program_creates_a_file_and_the_doctor_examines_it(tmp_path, call) -> 
         assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_without_eventfd_a_worker_names_the_call(app, tmp_path) -> None:
-    with Worker("tasks:app", cwd=tmp_path, inside=without("eventfd2"), banner=False) as worker:
-        worker.wait_log("let the sandbox allow the system call eventfd2")
+@pytest.mark.parametrize("call", NEEDED)
+def test_a_worker_names_a_call_that_it_cannot_do_without(app, tmp_path, call) -> None:
+    with Worker("tasks:app", cwd=tmp_path, inside=without(call), banner=False) as worker:
+        worker.wait_log(f"let the sandbox allow the system call {call}")
         assert worker.process.wait(PATIENCE) != 0
     assert "Traceback" not in "".join(worker.log)
     assert not app.workers()
