@@ -21,7 +21,7 @@ demo: setup ## send 10,000 jobs from Python through a SQLite file, run them in C
 test: ## set up and run the main tests; STAGES="python cpp" runs only those stages
 	@$(PYTHON) scripts/test $(STAGES)
 
-test-more: ## run the rest of CI: the long tests, broker faults, AddressSanitizer and make check
+test-more: ## run the rest of CI: the long tests, broker faults and make check
 	@$(PYTHON) scripts/test more
 
 # The nightly workflow has the same list.
@@ -32,7 +32,7 @@ test-all: ## run CI's tests, then all that run at night; takes hours (needs root
 	  [ -z "$$failed" ] || { echo "failed:$$failed"; exit 1; }
 
 test-longest: ## run all C++ tests, at full size with the core as users get it and under AddressSanitizer, and the Python tests marked nightly
-	@$(PYTHON) scripts/test cpp-all nightly asan-all
+	@$(PYTHON) scripts/test cpp-all nightly asan
 
 test-threads: ## run the C++ tests under ThreadSanitizer
 	@$(PYTHON) scripts/test tsan

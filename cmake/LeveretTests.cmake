@@ -49,10 +49,6 @@ add_dependencies(leveret_tests leveret_quick_tests)
 # They start servers of their own, or break files. The conformance suite checks each transport in `make test`.
 set(LEVERET_LONG_TESTS "/transports/|/failpoints_test|/start_once_test")
 
-# Under a sanitizer these and the conformance suite take most of the time. They repeat for each seed, write or byte.
-set(LEVERET_REPEATING_TESTS "^(simulation_test|sqlite_power_cut_test|rabbitmq_cuts_test)$")
-option(LEVERET_REPEATS "Build and run the tests that repeat themselves many times" ON)
-
 add_library(leveret_test_main OBJECT tests/cpp/main.cpp)
 target_link_libraries(leveret_test_main PRIVATE leveret_test_base)
 
@@ -85,9 +81,6 @@ set(LEVERET_JOINED_TESTS)
 foreach(source IN LISTS LEVERET_TEST_SOURCES)
   get_filename_component(name "${source}" NAME_WE)
   leveret_test_program(${name} "${source}")
-  if(NOT LEVERET_REPEATS AND name MATCHES "${LEVERET_REPEATING_TESTS}")
-    continue()
-  endif()
   file(STRINGS "${source}" own_main REGEX "^int main\\(")
   if(NOT own_main)
     target_link_libraries(${name} PRIVATE leveret_test_main)
@@ -119,10 +112,8 @@ foreach(program core_tests transport_tests conformance_test)
   leveret_has_joined(${program})
 endforeach()
 # In two halves, or it would run alone long after the other tests have ended.
-if(LEVERET_REPEATS)
-  leveret_test(conformance_test quick conformance_test --gtest_filter=-*/postgresql)
-  leveret_test(conformance_postgresql quick conformance_test --gtest_filter=*/postgresql)
-endif()
+leveret_test(conformance_test quick conformance_test --gtest_filter=-*/postgresql)
+leveret_test(conformance_postgresql quick conformance_test --gtest_filter=*/postgresql)
 
 # The simulation runs 10,000 seeds, so -O2 is worth the slower build. Sanitizer builds run fewer seeds. The precompiled
 # headers do not work with -O2.
