@@ -4,7 +4,7 @@
 
 # The folders that take longest. Ninja starts with them, so that no core has to wait for a long one at the end.
 set(LEVERET_LONG_FOLDERS src/transports/rabbitmq src/transports/sqlite src/transports/postgresql src/entry src/pools
-  src/worker src/codec
+  src/worker src/codec src/settling
   tests/cpp/transports tests/cpp/worker tests/cpp/handlers tests/cpp/sending tests/cpp/pools)
 # Compiled with -O1, which takes half the time. This code runs at most once per message or single send.
 set(LEVERET_COLD_FOLDERS bindings src/entry src/jobs src/net src/transports src/transports/memory src/transports/rabbitmq
@@ -13,7 +13,7 @@ set(LEVERET_COLD_FOLDERS bindings src/entry src/jobs src/net src/transports src/
 # has grown by a certain percentage. In a whole directory, other code uses up that budget, and `send_many` takes 25%
 # longer.
 set(LEVERET_HOT_SOURCES bindings/arguments.cpp bindings/contexts.cpp bindings/encode.cpp bindings/handlers.cpp
-  bindings/send_many.cpp bindings/signature.cpp src/handlers/attempt.cpp src/worker/ended_jobs.cpp)
+  bindings/send_many.cpp bindings/signature.cpp src/handlers/attempt.cpp src/settling/ended_jobs.cpp)
 
 # Replaces the sources in a list by files that include up to LEVERET_UNITY of them, by paths relative to the checkout.
 function(leveret_join list)

@@ -9,8 +9,8 @@
 #include <string>
 
 #include "message/gates.hpp"
+#include "settling/redelivery.hpp"
 #include "transports/rabbitmq/amqp/wire.hpp"
-#include "worker/redelivery.hpp"
 
 namespace {
 

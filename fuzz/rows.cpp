@@ -16,10 +16,10 @@
 #include <string>
 
 #include "codec/codec.hpp"
+#include "settling/redelivery.hpp"
 #include "transports/sqlite/file/bell.hpp"
 #include "transports/sqlite/file/database.hpp"
 #include "transports/sqlite/store/store.hpp"
-#include "worker/redelivery.hpp"
 
 namespace {
 

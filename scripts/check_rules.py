@@ -51,8 +51,9 @@ ROOMS = {
     "jobs": "base message codec transports sending",
     "handlers": "base message codec",
     "pools": "base message codec handlers",
-    "worker": "base message codec transports handlers pools",
-    "entry": "base net message codec transports sending jobs handlers pools worker",
+    "settling": "message codec transports handlers pools",
+    "worker": "base message codec transports handlers pools settling",
+    "entry": "base net message codec transports sending jobs handlers pools settling worker",
 }
 
 # The folders and top-level modules of python/leveret, lowest layer first. Each may import itself and the lines before

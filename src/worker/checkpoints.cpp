@@ -4,8 +4,8 @@
 #include <numeric>
 #include <string>
 
-#include "worker/job_records.hpp"
-#include "worker/redelivery.hpp"
+#include "settling/job_records.hpp"
+#include "settling/redelivery.hpp"
 
 namespace leveret::core {
 namespace {

@@ -11,8 +11,8 @@
 
 #include "message/queue_names.hpp"
 #include "pools/work.hpp"
+#include "settling/settling.hpp"
 #include "transports/transport.hpp"
-#include "worker/settling.hpp"
 #include "worker/start_window.hpp"
 
 namespace leveret::core {

@@ -12,8 +12,8 @@
 #include "handlers/call_frame.hpp"
 #include "handlers/registry.hpp"
 #include "message/message.hpp"
+#include "settling/settling.hpp"
 #include "transports/transport.hpp"
-#include "worker/settling.hpp"
 
 namespace leveret::core {
 

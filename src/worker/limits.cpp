@@ -7,7 +7,7 @@
 #include "codec/foreign.hpp"
 #include "message/packer.hpp"
 #include "message/queue_names.hpp"
-#include "worker/waits.hpp"
+#include "settling/waits.hpp"
 
 namespace leveret::core {
 namespace {

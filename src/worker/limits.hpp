@@ -14,7 +14,7 @@
 #include "handlers/attempt.hpp"
 #include "handlers/registry.hpp"
 #include "message/gates.hpp"
-#include "worker/settling.hpp"
+#include "settling/settling.hpp"
 #include "worker/task_search.hpp"
 
 namespace leveret::core {

@@ -4,7 +4,7 @@
 #include <iterator>
 
 #include "message/crashes.hpp"
-#include "worker/redelivery.hpp"
+#include "settling/redelivery.hpp"
 
 namespace leveret::core {
 

@@ -15,8 +15,8 @@
 #include "handlers/attempt_times.hpp"
 #include "handlers/registry.hpp"
 #include "pools/pool.hpp"
+#include "settling/settling.hpp"
 #include "worker/causes.hpp"
-#include "worker/settling.hpp"
 #include "worker/worker_report.hpp"
 
 namespace leveret::core {

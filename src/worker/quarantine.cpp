@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-#include "worker/redelivery.hpp"
+#include "settling/redelivery.hpp"
 
 namespace leveret::core {
 namespace {

@@ -10,7 +10,7 @@
 #include "codec/result_lines.hpp"
 #include "message/crashes.hpp"
 #include "message/ids.hpp"
-#include "worker/redelivery.hpp"
+#include "settling/redelivery.hpp"
 
 namespace leveret::core {
 namespace {

@@ -9,10 +9,10 @@
 #include "base/faults.hpp"
 #include "message/claim.hpp"
 #include "message/crashes.hpp"
-#include "worker/ended_jobs.hpp"
-#include "worker/job_records.hpp"
+#include "settling/ended_jobs.hpp"
+#include "settling/job_records.hpp"
+#include "settling/redelivery.hpp"
 #include "worker/measures.hpp"
-#include "worker/redelivery.hpp"
 
 namespace leveret::core {
 namespace {

@@ -8,10 +8,10 @@
 #include "base/faults.hpp"
 #include "message/crashes.hpp"
 #include "message/queue_names.hpp"
-#include "worker/cancelled_lines.hpp"
-#include "worker/ended_jobs.hpp"
-#include "worker/job_records.hpp"
-#include "worker/redelivery.hpp"
+#include "settling/cancelled_lines.hpp"
+#include "settling/ended_jobs.hpp"
+#include "settling/job_records.hpp"
+#include "settling/redelivery.hpp"
 
 namespace leveret::core {
 namespace {

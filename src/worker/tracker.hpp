@@ -13,6 +13,7 @@
 #include <utility>
 #include <vector>
 
+#include "settling/redelivery.hpp"
 #include "worker/burst_end.hpp"
 #include "worker/checkpoints.hpp"
 #include "worker/consumed_queues.hpp"
@@ -21,7 +22,6 @@
 #include "worker/lost_deliveries.hpp"
 #include "worker/quarantine.hpp"
 #include "worker/recent_ids.hpp"
-#include "worker/redelivery.hpp"
 #include "worker/returned_deliveries.hpp"
 #include "worker/settler.hpp"
 #include "worker/sharing.hpp"

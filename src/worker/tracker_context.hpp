@@ -9,8 +9,8 @@
 
 #include "handlers/call_frame.hpp"
 #include "pools/pool.hpp"
+#include "settling/settling.hpp"
 #include "transports/transport.hpp"
-#include "worker/settling.hpp"
 
 namespace leveret::core {
 

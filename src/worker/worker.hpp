@@ -12,8 +12,8 @@
 #include "handlers/call_frame.hpp"
 #include "handlers/registry.hpp"
 #include "pools/processes.hpp"
+#include "settling/settling.hpp"
 #include "transports/transport.hpp"
-#include "worker/settling.hpp"
 #include "worker/worker_report.hpp"
 
 namespace leveret::core {

@@ -10,7 +10,7 @@
 
 #include "base/loop.hpp"
 #include "codec/codec.hpp"
-#include "worker/settling.hpp"
+#include "settling/settling.hpp"
 
 namespace leveret::core {
 

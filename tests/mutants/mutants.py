@@ -63,14 +63,14 @@ MUTANTS = (
     ),
     Mutant(
         "retries forgotten",
-        "src/worker/settling.cpp",
+        "src/settling/settling.cpp",
         "        add_again(by_count.try_emplace(line.next_retry_count, none).first->second, m, line.text);\n",
         "",
         "simulation_test",
     ),
     Mutant(
         "dead job not stored",
-        "src/worker/settling.cpp",
+        "src/settling/settling.cpp",
         "        keep_dead(plan, m, line.id, line.task, std::move(line.text), now);\n",
         "",
         "worker_test",
@@ -78,14 +78,14 @@ MUTANTS = (
     ),
     Mutant(
         "nobody hears of jobs that crashed",
-        "src/worker/settling.cpp",
+        "src/settling/settling.cpp",
         "  plan.ended.add(m, ended);\n",
         "",
         "ended_jobs_test",
     ),
     Mutant(
         "results dropped at settling",
-        "src/worker/settling.cpp",
+        "src/settling/settling.cpp",
         "  if (w.wants_results()) add_taken(ended.results, w.take_results());\n",
         "  (void)w.take_results();\n",
         "worker_test",
@@ -93,7 +93,7 @@ MUTANTS = (
     ),
     Mutant(
         "unstarted lines forgotten",
-        "src/worker/settling.cpp",
+        "src/settling/settling.cpp",
         "  if (w.unstarted().empty()) return;\n  const message& m = w.what().msg;\n  packer rest",
         "  if (w.lines() > 0) return;\n  const message& m = w.what().msg;\n  packer rest",
         "simulation_test",

@@ -11,8 +11,8 @@
 #include "message/claim.hpp"
 #include "message/shards.hpp"
 #include "sending/once.hpp"
+#include "settling/redelivery.hpp"
 #include "transports/signing.hpp"
-#include "worker/redelivery.hpp"
 
 namespace leveret::core::contract_test {
 namespace {

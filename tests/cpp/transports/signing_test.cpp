@@ -14,7 +14,7 @@
 #include "cpp/support/folder.hpp"
 #include "cpp/support/session.hpp"
 #include "message/queue_names.hpp"
-#include "worker/redelivery.hpp"
+#include "settling/redelivery.hpp"
 
 namespace leveret::core::signing_test {
 namespace {

@@ -3,8 +3,8 @@
 #include <algorithm>
 
 #include "handlers/retry.hpp"
-#include "worker/redelivery.hpp"
-#include "worker/settling.hpp"
+#include "settling/redelivery.hpp"
+#include "settling/settling.hpp"
 #include "worker/start_window.hpp"
 #include "worker/worker_report.hpp"
 

@@ -1,4 +1,4 @@
-#include "worker/ended_jobs.hpp"
+#include "settling/ended_jobs.hpp"
 
 #include <algorithm>
 #include <charconv>

@@ -1,4 +1,4 @@
-#include "worker/job_records.hpp"
+#include "settling/job_records.hpp"
 
 #include <algorithm>
 #include <map>

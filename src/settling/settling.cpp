@@ -1,4 +1,4 @@
-#include "worker/settling.hpp"
+#include "settling/settling.hpp"
 
 #include <algorithm>
 #include <map>
@@ -11,11 +11,11 @@
 #include "message/crashes.hpp"
 #include "message/packer.hpp"
 #include "message/queue_names.hpp"
+#include "settling/cancelled_lines.hpp"
+#include "settling/job_records.hpp"
+#include "settling/redelivery.hpp"
+#include "settling/waits.hpp"
 #include "transports/stored_jobs.hpp"
-#include "worker/cancelled_lines.hpp"
-#include "worker/job_records.hpp"
-#include "worker/redelivery.hpp"
-#include "worker/waits.hpp"
 
 namespace leveret::core {
 namespace {

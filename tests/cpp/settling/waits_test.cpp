@@ -1,5 +1,5 @@
 // When the gates of jobs with steps begin to expire.
-#include "worker/waits.hpp"
+#include "settling/waits.hpp"
 
 #include <gtest/gtest.h>
 

@@ -3,7 +3,7 @@
 
 #include <vector>
 
-#include "worker/settling.hpp"
+#include "settling/settling.hpp"
 
 namespace leveret::core {
 

@@ -13,7 +13,7 @@
 #include "handlers/retry.hpp"
 #include "message/ids.hpp"
 #include "pools/work.hpp"
-#include "worker/ended_jobs.hpp"
+#include "settling/ended_jobs.hpp"
 
 namespace leveret::core {
 

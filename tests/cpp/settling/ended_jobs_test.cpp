@@ -1,5 +1,5 @@
 /// Who asked to hear of jobs that end hears of each kind of end, whichever function makes the settlement.
-#include "worker/ended_jobs.hpp"
+#include "settling/ended_jobs.hpp"
 
 #include <gtest/gtest.h>
 
@@ -9,7 +9,7 @@
 #include <vector>
 
 #include "message/claim.hpp"
-#include "worker/settling.hpp"
+#include "settling/settling.hpp"
 
 namespace ended_jobs_test {
 

@@ -1,4 +1,4 @@
-#include "worker/waits.hpp"
+#include "settling/waits.hpp"
 
 #include <algorithm>
 #include <string>

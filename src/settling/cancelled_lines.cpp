@@ -1,4 +1,4 @@
-#include "worker/cancelled_lines.hpp"
+#include "settling/cancelled_lines.hpp"
 
 #include "codec/caught.hpp"
 

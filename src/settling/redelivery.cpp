@@ -1,4 +1,4 @@
-#include "worker/redelivery.hpp"
+#include "settling/redelivery.hpp"
 
 #include <algorithm>
 #include <charconv>
