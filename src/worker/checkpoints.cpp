@@ -29,9 +29,10 @@ void checkpoints::tick() {
   const loop::clock::time_point now = c_.events.now();
   for (auto& [token, a] : held_) {
     // A single job is stored together with its end, so that its key is free when the result is visible.
-    if (a.lost || a.running->lines() == 1) continue;
+    if (a.is_lost() || a.running->lines() == 1) continue;
     watch();
-    if (a.flushing || a.ended || now < a.checkpoint_due || !a.running->started()) continue;
+    if (a.checkpoint == checkpoint_state::unanswered || a.ended) continue;
+    if (now < a.checkpoint_due || !a.running->started()) continue;
     const bool is_first_look = a.checkpoint_due == loop::clock::time_point();
     const std::chrono::milliseconds by_size(is_first_look ? 0
                                                           : a.running->what().msg.data.size() / kBytesPerMillisecond);
@@ -42,7 +43,7 @@ void checkpoints::tick() {
 }
 
 bool checkpoints::make(held_delivery& a) {
-  if (a.lost || a.doubtful) return false;
+  if (a.is_lost() || a.checkpoint == checkpoint_state::doubtful) return false;
   if (can_drop_lines(a)) return settle_ended(a, false);
   if (!a.running->wants_results()) return false;
   planned plan = plan_results(*a.running, c_.events.wall(), c_.returner);
@@ -68,9 +69,9 @@ bool checkpoints::can_drop_lines(held_delivery& a) {
 
 void checkpoints::split(held_delivery& a) {
   const std::shared_ptr<work> w = a.running;
-  a.splits = true;
   w->stop_starting();
-  if (a.flushing || a.doubtful || w->unstarted().empty() || w->unstarted().size() == w->lines()) return;
+  if (a.checkpoint != checkpoint_state::stored) return;
+  if (w->unstarted().empty() || w->unstarted().size() == w->lines()) return;
   c_.log.log(LEVERET_INFO, "split_slow_message", w->what().msg.id,
              std::to_string(w->unstarted().size()) + " unstarted jobs of it go to other workers");
   if (!w->unended().empty()) settle_ended(a, true);
@@ -111,7 +112,7 @@ bool checkpoints::settle_ended(held_delivery& a, bool gives_away) {
 
 void checkpoints::begin(held_delivery& a, pending_settlement&& p) {
   add_records(p.plan.what, a);
-  a.flushing = true;
+  a.checkpoint = checkpoint_state::unanswered;
   settler_.settle(std::move(p));
 }
 
@@ -120,11 +121,11 @@ void checkpoints::on_answer(pending_settlement&& p, const settle_outcome& outcom
   if (found == held_.end()) return;
   held_delivery& a = found->second;
   const std::shared_ptr<work> w = a.running;
-  if (outcome.refused && !a.lost) {
+  if (outcome.refused && !a.is_lost()) {
     give_up_publish(p.plan, *outcome.refused, outcome.why, c_.returner);
     return settler_.settle(std::move(p));
   }
-  if (outcome.status == settle_status::failed && !a.lost) {
+  if (outcome.status == settle_status::failed && !a.is_lost()) {
     // Only a database cannot tell a repeated settlement from a new one.
     const bool again = (!c_.can.is_database && can_drop_lines(a)) || is_repeatable(p.plan.what);
     c_.log.log(LEVERET_ERROR, again ? "results_not_stored" : "split_failed", w->what().msg.id,
@@ -133,13 +134,13 @@ void checkpoints::on_answer(pending_settlement&& p, const settle_outcome& outcom
   }
   if (outcome.status == settle_status::settled) {
     settler_.count(p);
+    a.checkpoint = checkpoint_state::stored;
   } else {
-    a.doubtful = true;
+    a.checkpoint = checkpoint_state::doubtful;
     w->stop_starting();
   }
-  a.flushing = false;
   if (a.ended) return on_ended_(w);
-  if (a.splits && !a.lost) split(a);
+  if (!a.is_lost() && !a.queue->ordered && (a.is_shared() || c_.stopping)) split(a);
 }
 
 void checkpoints::add_records(settlement& s, held_delivery& a) {

@@ -72,30 +72,55 @@ struct consumed_queue {
   }
 };
 
+/// Whether the broker still counts a delivery as this worker's. Only lost_deliveries changes it.
+enum class hold_state : std::uint8_t {
+  held,
+  lost,      ///< its message may come back, and take its place
+  given_up,  ///< its outcomes are dropped, whatever comes back
+};
+
+/// Where the jobs of a delivery go that have not started. Only the tracker changes it.
+enum class unstarted_jobs : std::uint8_t {
+  stay,
+  wait_for_turn,  ///< no other worker had room, so they wait here for their queue's turn
+  released,       ///< to other workers
+  republished,    ///< the same, but in a new message also if none has started
+};
+
+/// The state of a delivery's last checkpoint. Only checkpoints changes it.
+enum class checkpoint_state : std::uint8_t {
+  stored,      ///< or there was none
+  unanswered,  ///< the end waits for the answer, because it could otherwise fence the checkpoint
+  doubtful,    ///< it may not be stored, so the message is returned when it has ended
+};
+
 /// A delivery whose jobs run, or wait for a thread.
 struct held_delivery {
   std::shared_ptr<work> running;
   consumed_queue* queue = nullptr;
   loop::clock::time_point since;
-  bool lost = false;
-  bool shared = false;     ///< the jobs that had not started go to other workers
-  bool for_turn = false;   ///< no other worker had room for it, so it waits here for its queue's turn
-  bool republish = false;  ///< if none of its jobs starts, it is published again instead of released
-  bool marked = false;     ///< its only job may be marked as begun
   bool collected = false;  ///< its jobs share calls of batch tasks
-  bool ended = false;      ///< its work has ended, and waits for the checkpoint
+
+  hold_state hold = hold_state::held;
+  unstarted_jobs unstarted = unstarted_jobs::stay;
+  checkpoint_state checkpoint = checkpoint_state::stored;
+  bool marked = false;  ///< job_starts may have marked its only job as begun
+  bool ended = false;   ///< the tracker has seen the end of its work, which waits for a checkpoint or a return
   std::vector<job_steps> steps;
 
   // For checkpoints.hpp:
-  bool flushing = false;  ///< a checkpoint has no answer. The end waits for it, because it could otherwise fence it
-  bool splits = false;    ///< its unstarted jobs are to return to the queue while the others run
-  bool doubtful = false;  ///< a checkpoint may not be stored, so the message is returned when it has ended
   loop::clock::time_point checkpoint_due{};  ///< zero until it has been seen running
   std::optional<bool> has_stable_ids;        ///< its lines can leave the message without changing the ids of others
   std::vector<std::uint32_t> kept;           ///< the lines that are left after the last checkpoint; empty: all
   std::optional<ended_lines> last_ends;      ///< taken for a checkpoint that would have left no line
   std::set<std::uint32_t> reported;          ///< the lines that a report has called running; see record_left
   std::set<std::string> recorded;            ///< see record_ends
+
+  [[nodiscard]] bool is_lost() const noexcept { return hold != hold_state::held; }
+  [[nodiscard]] bool is_shared() const noexcept {
+    return unstarted == unstarted_jobs::released || unstarted == unstarted_jobs::republished;
+  }
+  [[nodiscard]] bool starts_jobs() const noexcept { return !is_lost() && !is_shared(); }
 };
 using held_deliveries = std::unordered_map<delivery_token, held_delivery>;
 

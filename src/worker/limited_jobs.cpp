@@ -70,7 +70,7 @@ void limited_jobs::report_starts() {
   for (const auto& [token, taken] : unreported_) {
     const auto running = held_.find(token);
     const auto held = permits_.find(token);
-    if (running == held_.end() || held == permits_.end() || running->second.lost) continue;
+    if (running == held_.end() || held == permits_.end() || running->second.is_lost()) continue;
     if (!taken) {
       waiting.emplace_back(token, !running->second.running->running_lines(1).empty());
     } else {
@@ -155,7 +155,7 @@ bool limited_jobs::note_hold(const rate_hold& hold) {
   c_.events.post([this] {
     std::vector<delivery_token> tokens;
     for (const auto& [token, a] : held_) {
-      if (a.lost || a.shared || a.running->started()) continue;
+      if (!a.starts_jobs() || a.running->started()) continue;
       if (limits_.held_until(a.running->what().msg, holds_, c_.returner) > c_.events.wall()) tokens.push_back(token);
     }
     std::sort(tokens.begin(), tokens.end());

@@ -9,14 +9,21 @@
 namespace leveret::core {
 
 void lost_deliveries::lose(held_delivery& a) {
-  if (std::exchange(a.lost, true)) return;
+  if (a.is_lost()) return;
+  a.hold = hold_state::lost;
   ++running_;
   // Not while results are being stored, because they may be the reason for the lost connection, and would break the
   // next one too. Not after a long time either, because a broker that takes back messages after a timeout would do so
   // forever.
   const message& m = a.running->what().msg;
-  if (!a.flushing && c_.events.now() - a.since < c_.settings.forgiven && !starts_once(m)) excuse(m.id);
+  const bool is_storing = a.checkpoint == checkpoint_state::unanswered;
+  if (!is_storing && c_.events.now() - a.since < c_.settings.forgiven && !starts_once(m)) excuse(m.id);
   a.running->stop_starting();
+}
+
+void lost_deliveries::give_up(held_delivery& a) {
+  lose(a);
+  a.hold = hold_state::given_up;
 }
 
 void lost_deliveries::on_ended(held_delivery&& a) {
@@ -51,14 +58,15 @@ held_delivery* lost_deliveries::resume(const consumed_queue& queue, const delive
   for (held_deliveries* const all : {&held_, &ended_}) {
     const auto found = std::find_if(all->begin(), all->end(), [&](const auto& each) {
       const held_delivery& a = each.second;
-      return a.lost && is_as_left(a, queue, d) && (all == &ended_ || !a.running->running_lines(1).empty());
+      return a.hold == hold_state::lost && is_as_left(a, queue, d) &&
+             (all == &ended_ || !a.running->running_lines(1).empty());
     });
     if (found == all->end()) continue;
     auto node = all->extract(found);
     node.key() = d.token;
     held_delivery& a = held_.insert(std::move(node)).position->second;
     all == &ended_ ? ++a.queue->held : --running_;
-    a.lost = false;
+    a.hold = hold_state::held;
     a.running->continue_as(d.token);
     return &a;
   }
@@ -67,7 +75,7 @@ held_delivery* lost_deliveries::resume(const consumed_queue& queue, const delive
 
 bool lost_deliveries::is_as_left(const held_delivery& a, const consumed_queue& queue, const delivery& d) const {
   const message& m = a.running->what().msg;
-  if (a.queue != &queue || m.id != d.msg.id || a.flushing || a.doubtful) return false;
+  if (a.queue != &queue || m.id != d.msg.id || a.checkpoint != checkpoint_state::stored) return false;
   const bool is_whole = a.kept.empty() || a.kept.size() == a.running->lines();
   return d.msg.data.view() == (is_whole ? m : with_only(m, a.kept, c_.returner)).data.view();
 }
@@ -76,7 +84,7 @@ bool lost_deliveries::keep_waiting(consumed_queue& queue, delivery& d) {
   if (running_ == 0) return false;
   const bool waits = std::any_of(held_.begin(), held_.end(), [&](const auto& each) {
     const held_delivery& a = each.second;
-    return a.lost && ((queue.ordered && a.queue == &queue) || runs_job_of(a, d.msg));
+    return a.is_lost() && ((queue.ordered && a.queue == &queue) || runs_job_of(a, d.msg));
   });
   if (waits) waiting_.push_back({&queue, std::move(d)});
   return waits;

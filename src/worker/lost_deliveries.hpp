@@ -30,6 +30,8 @@ class lost_deliveries {
 
   /// No more of its lines start.
   void lose(held_delivery& a);
+  /// The same, and no later delivery takes its place.
+  void give_up(held_delivery& a);
   /// The work of a lost delivery has ended. Its outcomes are kept for a while.
   void on_ended(held_delivery&& a);
   /// The next return of this message is not a crash.

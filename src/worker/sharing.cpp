@@ -70,19 +70,19 @@ void sharing::tick_threads() {
   std::unordered_set<const consumed_queue*> served;
   bool threads_go_on = false;  // they have jobs to start that are not here for a turn
   for (const auto& [token, a] : held_) {
-    if (a.lost || a.shared || !a.running->has_unstarted()) continue;
+    if (!a.starts_jobs() || !a.running->has_unstarted()) continue;
     served.insert(a.queue);
-    threads_go_on = threads_go_on || !a.for_turn || a.running->started();
+    threads_go_on = threads_go_on || a.unstarted != unstarted_jobs::wait_for_turn || a.running->started();
   }
   const loop::clock::time_point now = c_.events.now();
   waiting_queues waiting;
   for (const auto& [token, a] : held_) {
-    if (a.lost || a.shared || a.queue->ordered || !a.running->has_unstarted()) continue;
+    if (!a.starts_jobs() || a.queue->ordered || !a.running->has_unstarted()) continue;
     again = true;
     // If the queue is throttled, messages that have just arrived are returned too.
     if (now - a.since < c_.patience && !a.queue->throttled) continue;
     const bool too_long = c_.can.delivery_timeout && now - a.since >= c_.settings.most_waiting;
-    if (a.for_turn && threads_go_on && !a.running->started() && !too_long) continue;
+    if (a.unstarted == unstarted_jobs::wait_for_turn && threads_go_on && !a.running->started() && !too_long) continue;
     loop::clock::time_point& since = waiting.emplace(a.queue, a.since).first->second;
     since = std::min(since, a.since);
   }
@@ -220,7 +220,7 @@ void sharing::share(consumed_queue& queue, bool republish) {
   std::vector<delivery_token> tokens;
   std::uint32_t running = 0;
   for (const auto& [token, a] : held_) {
-    if (a.queue != &queue || a.lost || a.shared) continue;
+    if (a.queue != &queue || !a.starts_jobs()) continue;
     if (a.running->started()) ++running;
     if (a.running->has_unstarted()) tokens.push_back(token);
   }
@@ -258,7 +258,7 @@ void sharing::limit_start_once(consumed_queue& queue, bool stuck) {
   std::vector<delivery_token> waiting;
   std::size_t started = 0;  // may be more than the threads, because coroutines wait without one
   for (const auto& [token, a] : held_) {
-    if (a.queue != &queue || a.lost || a.shared) continue;
+    if (a.queue != &queue || !a.starts_jobs()) continue;
     if (a.running->started()) {
       ++started;
     } else if (starts_once(a.running->what().msg)) {

@@ -167,7 +167,7 @@ void tracker::run(consumed_queue& queue, delivery&& d) {
   a.running = std::move(w);
   a.queue = &queue;
   a.since = c_.events.now();
-  a.for_turn = a.since < std::exchange(queue.turn_until, {});
+  if (a.since < std::exchange(queue.turn_until, {})) a.unstarted = unstarted_jobs::wait_for_turn;
   queue.peak = std::max(queue.peak, ++queue.held);
   if (a.running->lines() > 1) checkpoints_.watch();
   sharing_.watch_threads();
@@ -190,16 +190,16 @@ void tracker::on_ended(const std::shared_ptr<work>& w) {
   const bool none_ran = w->unstarted().size() == w->lines();
   const bool is_cut = found->second.queue->ordered && !none_ran && !w->unstarted().empty();
   found->second.ended = true;
-  if (found->second.flushing || (is_cut && checkpoints_.make(found->second))) return;
+  if (found->second.checkpoint == checkpoint_state::unanswered || (is_cut && checkpoints_.make(found->second))) return;
   held_delivery a = std::move(found->second);
   held_.erase(found);
   --a.queue->held;
   sharing_.on_ended(*a.queue, *w);
-  if (a.lost) {
+  if (a.is_lost()) {
     lost_.on_ended(std::move(a));
     for (auto& [queue, d] : lost_.take_waiting()) admit(*queue, std::move(d));
     look_for_ends();
-  } else if (a.doubtful) {
+  } else if (a.checkpoint == checkpoint_state::doubtful) {
     settler_.release(w->token());
   } else if (is_cut || (none_ran && (a.queue->ordered || !has_cancelled(*w)))) {
     give_back_whole(a);
@@ -217,7 +217,7 @@ bool tracker::has_cancelled(const work& w) {
 
 void tracker::settle(held_delivery& a) {
   work& w = *a.running;
-  const std::uint32_t part = a.shared ? checkpoints_.jobs_per_part(a) : UINT32_MAX;
+  const std::uint32_t part = a.is_shared() ? checkpoints_.jobs_per_part(a) : UINT32_MAX;
   const auto ran = w.lines() - static_cast<std::uint32_t>(w.unstarted().size());
   const unix_ms now = c_.events.wall();
   const unix_ms since = now - std::chrono::duration_cast<std::chrono::milliseconds>(c_.events.now() - a.since).count();
@@ -281,8 +281,7 @@ void tracker::on_paused(consumed_queue& queue) {
   for (const auto& each : lost_.take_waiting(&queue)) give_back(queue, each.what, false);
   std::vector<delivery_token> tokens;
   for (const auto& [token, a] : held_) {
-    if (a.queue == &queue && !a.lost && !a.shared && (a.collected || a.running->has_unstarted()))
-      tokens.push_back(token);
+    if (a.queue == &queue && a.starts_jobs() && (a.collected || a.running->has_unstarted())) tokens.push_back(token);
   }
   // Starts with the last one, because RabbitMQ puts each released message in front.
   std::sort(tokens.rbegin(), tokens.rend());
@@ -291,15 +290,14 @@ void tracker::on_paused(consumed_queue& queue) {
 
 void tracker::give_back_unstarted(held_delivery& a, bool republish) {
   if (a.queue->ordered) return a.running->wind_down();
-  a.shared = true;
-  a.republish = republish;
+  a.unstarted = republish ? unstarted_jobs::republished : unstarted_jobs::released;
   checkpoints_.split(a);
 }
 
 void tracker::give_back_whole(const held_delivery& a) {
   delivery d = a.running->what();
   d.token = a.running->token();
-  if (!a.marked) return give_back(*a.queue, d, a.republish);
+  if (!a.marked) return give_back(*a.queue, d, a.unstarted == unstarted_jobs::republished);
   // Its job has not begun after all, so it continues without the mark.
   if (c_.can.is_database) return settler_.settle({plan_pass_on(d), a.queue});
   settler_.move_on(*a.queue, d, plan_return_as_new(d, c_.events.wall(), c_.random, c_.returner));
@@ -321,7 +319,7 @@ void tracker::stop(std::function<void()> drained) {
   quarantine_.look();
   for (auto& [token, a] : held_) {
     a.running->wind_down();
-    if (!a.queue->ordered && !a.lost) checkpoints_.split(a);  // other jobs need not wait for the running ones
+    if (!a.queue->ordered && !a.is_lost()) checkpoints_.split(a);  // other jobs need not wait for the running ones
   }
   // Set last, so that a handler that returns because of it finds no further job to start.
   stopping_flag_.store(true, std::memory_order_release);
@@ -331,9 +329,8 @@ void tracker::stop(std::function<void()> drained) {
 
 void tracker::abandon() {
   for (auto& [token, a] : held_) {
-    if (!a.lost && starts_once(a.running->what().msg) && !a.running->running_lines(1).empty()) {
-      a.doubtful = true;
-      lost_.lose(a);  // it has begun and must not begin again, so its outcome is dropped
+    if (!a.is_lost() && starts_once(a.running->what().msg) && !a.running->running_lines(1).empty()) {
+      lost_.give_up(a);  // it has begun and must not begin again
       planned plan = plan_crashed(a.running->what(), 1, c_.returner);
       plan.what.token = token;
       settler_.settle({std::move(plan), a.queue});
