@@ -19,25 +19,8 @@ std::optional<job_state> state_of_result(const std::string& word) {
   return state && is_finished(*state) ? state : std::nullopt;
 }
 
-void read_result_line(std::string_view text, const std::function<void(std::uint32_t, const job_result&)>& each) {
-  job_result job;
-  std::optional<job_state> state = job_state::succeeded;
-  std::uint32_t line = 0;
-  std::optional<std::uint32_t> count;
-  std::string_view results;
-  for (json::member_scanner members(text); members.next();) {
-    const std::string_view key = members.key();
-    const std::string_view value = members.raw_value();
-    if (key == "line") line = json::number_of<std::uint32_t>(value);
-    if (key == "count") count = json::number_of<std::uint32_t>(value);
-    if (key == "attempts") job.attempts = json::number_of<std::uint32_t>(value);
-    if (key == "result") job.result = value;
-    if (key == "results" && value != "null") results = value;
-    if (key == "state") state = state_of_result(json::text_of(value));
-    if (key == "reason") job.reason = json::text_of(value);
-    if (key == "error") job.error = json::text_of(value);
-    if (key == "message") job.message = json::text_of(value);
-  }
+void read_jobs(std::string_view text, const std::function<void(std::uint32_t, const job_result&)>& each) {
+  auto [line, count, results, state, job] = read_result_line(text);
   if (!state || line == 0) return;
   job.state = *state;
   if (!results.empty()) {
@@ -56,8 +39,26 @@ void read_result_line(std::string_view text, const std::function<void(std::uint3
 
 }  // namespace
 
+result_line read_result_line(std::string_view text) {
+  result_line line;
+  for (json::member_scanner members(text); members.next();) {
+    const std::string_view key = members.key();
+    const std::string_view value = members.raw_value();
+    if (key == "line") line.number = json::number_of<std::uint32_t>(value);
+    if (key == "count") line.count = json::number_of<std::uint32_t>(value);
+    if (key == "results" && value != "null") line.results = value;
+    if (key == "state") line.state = state_of_result(json::text_of(value));
+    if (key == "attempts") line.job.attempts = json::number_of<std::uint32_t>(value);
+    if (key == "result") line.job.result = value;
+    if (key == "reason") line.job.reason = json::text_of(value);
+    if (key == "error") line.job.error = json::text_of(value);
+    if (key == "message") line.job.message = json::text_of(value);
+  }
+  return line;
+}
+
 void read_results(std::string_view chunk, const std::function<void(std::uint32_t, const job_result&)>& each) {
-  while (!chunk.empty()) read_result_line(json::take_line(chunk), each);
+  while (!chunk.empty()) read_jobs(json::take_line(chunk), each);
 }
 
 }  // namespace leveret::core

@@ -16,8 +16,6 @@ inline constexpr std::size_t kMaxValueBytes = 64u << 20;
 inline constexpr std::size_t kSmallBytes = 1u << 20;
 /// A page of dead jobs ends when it has this size.
 inline constexpr std::size_t kDeadPageBytes = 16u << 20;
-/// In the error that a sender gets in place of a result that is too large for the broker.
-inline constexpr std::string_view kBrokerTakes = "RabbitMQ takes at most ";
 
 /// Whether JSON has a packed array (contracts/README.md). Shorter texts would be small with the numbers too.
 [[nodiscard]] inline bool has_packed_array(std::string_view json) noexcept {

@@ -12,6 +12,7 @@
 /// | `mail.priority.high`, `mail.priority.low` | jobs of `mail` that start before or after the others |
 /// | `mail.with-permit` | jobs of `mail` that wait for a permit of their limit, or have one (gates.hpp) |
 /// | `mail.over-1mib`, `mail.priority.high.over-1mib`, … | the large messages of these queues (large.hpp) |
+/// | `leveret.ended.shop` | notices of ended jobs, for the application `shop` |
 #pragma once
 
 #include <cstdint>
@@ -34,6 +35,15 @@ inline constexpr std::uint32_t kOrderedShards = 16;
 /// The maximum number of shards. Each shard costs the broker two queues (jobs and dead jobs), and each worker a
 /// consumer.
 inline constexpr std::uint32_t kMaxShards = 256;
+
+/// The queue of notices that hears only of the jobs that name it, and not of their success. A notice costs as much as a
+/// job, so this suits code that every worker of a site runs. The wire contract fixes its name.
+inline constexpr std::string_view kFailureNotices = "leveret.ended.leveret-celery";
+/// Whether the jobs of this queue are notices, which users did not send.
+[[nodiscard]] constexpr bool is_notice_queue(std::string_view name) noexcept {
+  constexpr std::string_view kStart = "leveret.ended.";
+  return name.substr(0, kStart.size()) == kStart;
+}
 
 /// Throws std::invalid_argument if `name` is not a valid queue name: 1 to 128 bytes of letters, digits, '.', '_', '-'
 /// and ':', without a reserved ending ('.dead', '.suspects', '.ordered').

@@ -7,16 +7,12 @@
 #include <unordered_map>
 #include <utility>
 
+#include "codec/json_fields.hpp"
 #include "codec/scanner.hpp"
 #include "message/queue_names.hpp"
 
 namespace leveret::core {
 namespace {
-
-constexpr std::string_view kEndedQueues = "leveret.ended.";
-/// Each worker of leveret.celery reads it, and a notice costs as much as a job. So it hears only of the jobs that name
-/// it, and not of their success.
-constexpr std::string_view kOfChains = "leveret.ended.leveret-celery";
 
 /// Removes digits from the front, and returns their value.
 std::int64_t take_number(std::string_view& text) {
@@ -37,9 +33,8 @@ bool take(std::string_view& text, std::string_view expected) {
 template <class Then>
 void for_each_result(std::string_view chunk, Then&& then) {
   while (!chunk.empty()) {
-    const std::string_view whole = chunk.substr(0, chunk.find('\n'));
+    const std::string_view whole = json::take_line(chunk);
     std::string_view left = whole;
-    chunk.remove_prefix(std::min(chunk.size(), left.size() + 1));
     if (!take(left, R"({"line":)")) continue;
     auto line = static_cast<std::uint32_t>(take_number(left));
     left = left.substr(1, left.size() - 2);  // the text between the comma and the last bracket
@@ -178,8 +173,6 @@ ended_job told_of(const failed_line& failed) {
 
 }  // namespace
 
-bool is_notice_queue(std::string_view queue) noexcept { return queue.substr(0, kEndedQueues.size()) == kEndedQueues; }
-
 void add_again(packer& lines, const message& m, std::string_view line) {
   if (is_notice_queue(m.queue)) {
     const std::vector<std::string> singles = single_notices(line);
@@ -190,7 +183,8 @@ void add_again(packer& lines, const message& m, std::string_view line) {
 }
 
 std::string own_notice_queue(const std::vector<std::string>& queues) {
-  const auto found = std::find_if(queues.begin(), queues.end(), [](const auto& each) { return each != kOfChains; });
+  const auto found =
+      std::find_if(queues.begin(), queues.end(), [](const auto& each) { return each != kFailureNotices; });
   return found == queues.end() ? std::string() : *found;
 }
 
@@ -260,7 +254,7 @@ void ended_jobs::add(const work& w, const std::vector<result_chunk>& results, co
     put(job);
   };
   for (const result_chunk& chunk : results) {
-    if (queue_ == kOfChains) break;
+    if (queue_ == kFailureNotices) break;
     const std::uint32_t own = chunk.id == m.id ? w.lines() : 0;
     const start_finder starts(chunk);
     ended_job job;
@@ -304,12 +298,7 @@ void ended_jobs::add(ended_jobs&& others) {
   others.finish_last();
   queue_ = std::move(others.queue_);
   for (const packed& batch : others.lines_.take()) {
-    std::string_view left = batch.lines;
-    while (!left.empty()) {
-      const std::string_view line = left.substr(0, left.find('\n'));
-      lines_.add(line);
-      left.remove_prefix(line.size() + 1);
-    }
+    for (std::string_view left = batch.lines; !left.empty();) lines_.add(json::take_line(left));
   }
 }
 

@@ -16,9 +16,6 @@
 
 namespace leveret::core {
 
-/// Whether the jobs of this queue are notices, which users did not send.
-[[nodiscard]] bool is_notice_queue(std::string_view queue) noexcept;
-
 /// Of the queues of notices that a worker reads, the one that hears of all its jobs. Empty if there is none.
 [[nodiscard]] std::string own_notice_queue(const std::vector<std::string>& queues);
 

@@ -1,11 +1,12 @@
 #include "transports/stored_jobs.hpp"
 
 #include <algorithm>
-#include <charconv>
 #include <vector>
 
 #include "codec/codec.hpp"
 #include "codec/id_since.hpp"
+#include "codec/json_fields.hpp"
+#include "codec/result_lines.hpp"
 #include "codec/scanner.hpp"
 #include "message/crashes.hpp"
 #include "message/ids.hpp"
@@ -14,51 +15,23 @@
 namespace leveret::core {
 namespace {
 
-/// One line of a chunk of results.
-struct result_row {
-  std::uint32_t line = 0;
-  std::uint32_t count = 1;
-  std::vector<std::string_view> results;  // if it has several
-  std::string others;                     // its members but for these three, each after a comma
-
-  /// A note has no count, but is about its line.
-  [[nodiscard]] std::uint64_t behind() const { return std::uint64_t{line} + std::max(count, 1u); }
-};
-
-result_row read_result_row(std::string_view text) {
-  result_row row;
-  for (json::member_scanner members(text); members.next();) {
-    const std::string_view value = members.raw_value();
-    if (members.key() == "line" || members.key() == "count") {
-      std::from_chars(value.data(), value.data() + value.size(), members.key() == "line" ? row.line : row.count);
-    } else if (members.key() == "results") {
-      for (json::element_scanner each(value); each.next();) row.results.push_back(each.raw_value());
-      row.count = static_cast<std::uint32_t>(row.results.size());
-    } else {
-      row.others.append(",").append(members.raw_key()).append(":").append(value);
-    }
-  }
-  return row;
-}
-
-std::string_view take_text_line(std::string_view& text) {
-  const std::string_view line = text.substr(0, text.find('\n'));
-  text.remove_prefix(std::min(text.size(), line.size() + 1));
-  return line;
-}
-
-/// Appends what `row` says about the lines from `first` up to `behind`.
-void append_row_part(std::string& to, const result_row& row, std::uint64_t first, std::uint64_t behind) {
+/// Appends what a line of results says about the jobs from `first` up to `behind`. `values` are its `results`, from
+/// that of `first` on, or null.
+void append_part(std::string& to, std::string_view text, const std::string_view* values, std::uint64_t first,
+                 std::uint64_t behind) {
   if (first == behind) return;
-  if (row.results.empty()) {
-    to.append(R"({"line":)").append(std::to_string(first));
-    if (behind - first > 1) to.append(R"(,"count":)").append(std::to_string(behind - first));
-    to.append(row.others).append("}\n");
-    return;
+  if (values != nullptr) {
+    std::string joined;
+    for (std::uint64_t i = 0; i < behind - first; ++i) joined.append(values[i]).push_back(',');
+    return append_results(to, static_cast<std::uint32_t>(first), joined, behind - first);
   }
-  std::string values;
-  for (std::uint64_t line = first; line < behind; ++line) values.append(row.results[line - row.line]).push_back(',');
-  append_results(to, static_cast<std::uint32_t>(first), values, behind - first);
+  to.append(R"({"line":)").append(std::to_string(first));
+  if (behind - first > 1) to.append(R"(,"count":)").append(std::to_string(behind - first));
+  for (json::member_scanner members(text); members.next();) {
+    if (members.key() == "line" || members.key() == "count" || members.key() == "results") continue;
+    to.append(",").append(members.raw_key()).append(":").append(members.raw_value());
+  }
+  to.append("}\n");
 }
 
 /// The line in `message_id` of a record's job. 0 if it is from another message.
@@ -80,23 +53,33 @@ std::uint32_t number_in_record(std::string_view line, std::uint32_t position, st
 std::string without_results(std::string_view results, const chosen_lines& lines) {
   std::string out;
   while (!results.empty()) {
-    const std::string_view text = take_text_line(results);
-    const result_row row = read_result_row(text);
-    auto chosen = lines.lower_bound(row.line);
-    if (chosen == lines.end() || chosen->first >= row.behind()) {
+    const std::string_view text = json::take_line(results);
+    const result_line line = read_result_line(text);
+    std::vector<std::string_view> values;
+    if (!line.results.empty()) {
+      for (json::element_scanner each(line.results); each.next();) values.push_back(each.raw_value());
+    }
+    // A note has the count 0, but is about its job.
+    const std::uint64_t jobs = values.empty() ? std::max(line.count.value_or(1), 1u) : values.size();
+    const std::uint64_t behind = line.number + jobs;
+    auto chosen = lines.lower_bound(line.number);
+    if (chosen == lines.end() || chosen->first >= behind) {
       out.append(text).push_back('\n');
       continue;
     }
-    std::uint64_t next = row.line;
-    for (; chosen != lines.end() && chosen->first < row.behind(); ++chosen) {
-      append_row_part(out, row, next, chosen->first);
+    std::uint64_t next = line.number;
+    const auto append_up_to = [&](std::uint64_t end) {
+      append_part(out, text, values.empty() ? nullptr : values.data() + (next - line.number), next, end);
+    };
+    for (; chosen != lines.end() && chosen->first < behind; ++chosen) {
+      append_up_to(chosen->first);
       out.append(R"({"line":)")
           .append(std::to_string(chosen->first))
           .append(R"(,"count":0,"state":"erased"})"
                   "\n");
       next = std::uint64_t{chosen->first} + 1;
     }
-    append_row_part(out, row, next, row.behind());
+    append_up_to(behind);
   }
   return out;
 }
@@ -106,7 +89,7 @@ std::string without_lines(const result_chunk& record, std::string_view message_i
   const bool is_of_one = record.first_line == record.last_line;
   bool has_own_line = false;  // the record of a start has no positions
   std::string out;
-  for (json::member_scanner head(take_text_line(rest)); head.next();) {
+  for (json::member_scanner head(json::take_line(rest)); head.next();) {
     has_own_line = has_own_line || head.key() == "running";
     if (head.key() == "interrupted" && is_of_one && lines.count(record.first_line) != 0) continue;
     out.append(out.empty() ? "{" : ",").append(head.raw_key()).append(":").append(head.raw_value());
@@ -114,7 +97,7 @@ std::string without_lines(const result_chunk& record, std::string_view message_i
   if (out.empty()) return record.data;
   out.append("}\n");
   for (std::uint32_t position = 1; !rest.empty(); ++position) {
-    const std::string_view line = take_text_line(rest);
+    const std::string_view line = json::take_line(rest);
     const auto chosen = lines.find(has_own_line ? record.first_line : number_in_record(line, position, message_id));
     if (chosen == lines.end() || id_since(line) > chosen->second) out.append(line);
     out.push_back('\n');

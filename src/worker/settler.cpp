@@ -9,6 +9,7 @@
 #include "base/faults.hpp"
 #include "message/claim.hpp"
 #include "message/crashes.hpp"
+#include "message/queue_names.hpp"
 #include "settling/ended_jobs.hpp"
 #include "settling/job_records.hpp"
 #include "settling/redelivery.hpp"

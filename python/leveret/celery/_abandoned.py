@@ -27,7 +27,7 @@ class Abandoned(leveret.Middleware):
     """The middleware of walking jobs."""
 
     _ended_name = "leveret-celery"
-    """Names the queue of the notices, which src/settling/ended_jobs.cpp knows too.
+    """Names the queue of the notices: `kFailureNotices` of src/message/queue_names.hpp.
 
     No worker would read that of a sender whose app has a name of its own.
     """

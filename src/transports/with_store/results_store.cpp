@@ -15,6 +15,7 @@
 
 #include "base/typed_text.hpp"
 #include "base/url_text.hpp"
+#include "codec/codec.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "transports/forwarding_transport.hpp"
@@ -111,10 +112,10 @@ class storing_transport final : public forwarding_transport, parts::result_store
     broker_->control().watch_cancelled(std::move(on_cancelled), std::move(then));
   }
   [[nodiscard]] bool wants_records() const override { return results_.wants_records(); }
-  // The store has all of a result that the broker has refused for its size.
+  // A result that the broker has refused for its size is pushed as a bad one. The store has all of it.
   void watch(const std::string& address, std::function<void(result_chunk)> on_result, done then) override {
     const auto on_pushed = [this, on_result = std::move(on_result)](result_chunk pushed) {
-      if (pushed.first_line == 0 || pushed.data.find(kBrokerTakes) == std::string::npos)
+      if (pushed.first_line == 0 || pushed.data.find(kReasonBadResult) == std::string::npos)
         return on_result(std::move(pushed));
       results_.fetch({pushed.id}, [on_result, pushed](std::vector<result_chunk> stored, const maybe_failure&) {
         for (result_chunk& each : stored) {

@@ -1,12 +1,12 @@
 #include "transports/rabbitmq/publishing/fitting.hpp"
 
 #include <algorithm>
-#include <charconv>
 #include <string_view>
 #include <utility>
 
 #include "codec/codec.hpp"
 #include "codec/notices.hpp"
+#include "codec/result_lines.hpp"
 #include "codec/scanner.hpp"
 #include "message/claim.hpp"
 #include "transports/rabbitmq/operations/topology.hpp"
@@ -31,27 +31,18 @@ std::vector<std::string_view> parts_of(std::string_view lines, std::size_t most)
 }
 
 std::string limit_text(std::size_t size, std::size_t most) {
-  return std::to_string(size) + " bytes, and " + std::string(kBrokerTakes) + std::to_string(most) +
+  return std::to_string(size) + " bytes, and RabbitMQ takes at most " + std::to_string(most) +
          " in a message; raise max_message_size in rabbitmq.conf";
 }
 
 std::string too_large_result(std::string_view line, std::size_t most) {
-  std::uint32_t number = 0;
-  std::uint32_t attempts = 1;
-  std::string reason = kReasonBadResult;
-  std::string error = "the result has " + limit_text(line.size(), most) + ", or return less";
-  const auto read = [](std::string_view from, std::uint32_t& to) {
-    (void)std::from_chars(from.data(), from.data() + from.size(), to);
-  };
-  for (json::member_scanner members(line); members.next();) {
-    if (members.key() == "line") read(members.raw_value(), number);
-    if (members.key() == "attempts") read(members.raw_value(), attempts);
-    if (members.key() == "reason") (void)json::unescape(members.raw_value(), reason);
-    if (members.key() == "error") (void)json::unescape(members.raw_value(), error);
-  }
-  error.resize(std::min(error.size(), most / (kMaxEscaped + 1)));
+  result_line read = read_result_line(line);
+  job_result& job = read.job;
+  if (job.reason.empty()) job.reason = kReasonBadResult;
+  if (job.error.empty()) job.error = "the result has " + limit_text(line.size(), most) + ", or return less";
+  job.error.resize(std::min(job.error.size(), most / (kMaxEscaped + 1)));
   std::string failure;
-  append_dead_result(failure, number, reason, error, attempts);
+  append_dead_result(failure, read.number, job.reason, job.error, std::max(job.attempts, 1u));
   return failure;
 }
 
