@@ -250,11 +250,12 @@ void init_client(nb::module_& m) {
           "stats",
           [](const client_handle& self, const std::string& queue, bool counts) {
             const auto ask = [&](core::client& c) { return counts ? c.stats(queue) : c.glance(queue); };
-            list_of<any_dict> out;
+            nb::list out;
             for (const core::queue_stats& stats : without_gil(self, ask)) out.append(stats_to_python(stats));
             return out;
           },
-          nb::arg("queue"), nb::arg("counts") = true)
+          nb::arg("queue"), nb::arg("counts") = true,
+          nb::sig("def stats(self, queue: str, counts: bool = True) -> list[leveret._structs.QueueCounts]"))
       .def(
           "dead",
           [](const client_handle& self, const std::string& queue, const std::string& cursor, std::size_t limit) {
@@ -281,12 +282,14 @@ void init_client(nb::module_& m) {
              const std::string& cursor, std::size_t limit, bool counts, bool in_store) {
             core::browse_query query{queue, state_of(state), id, cursor, limit, counts, in_store};
             const core::message_page page = without_gil(self, [&](core::client& c) { return c.browse(query); });
-            list_of<any_dict> entries;
+            nb::list entries;
             for (const core::browsed_message& entry : page.entries) entries.append(message_to_python(entry));
             return std::pair(entries, page.more);
           },
           nb::arg("queue"), nb::arg("state"), nb::arg("id"), nb::arg("cursor"), nb::arg("limit"),
           nb::arg("counts") = true, nb::arg("in_store") = false,
+          nb::sig("def browse(self, queue: str, state: str, id: str, cursor: str, limit: int, counts: bool = True, "
+                  "in_store: bool = False) -> tuple[list[leveret._structs.BrowsedMessage], bool]"),
           "Messages that are `ready`, `delayed`, `running` or `parked`, and whether there are more. Without `counts`, "
           "`jobs_before` may be missing. With `in_store`, those in the SQL store of RabbitMQ are enough.")
       .def("end_delay", blocking(&core::client::end_delay), nb::arg("queue"), nb::arg("message"),
@@ -355,21 +358,13 @@ void init_client(nb::module_& m) {
           },
           nb::sig("def store_outage(self) -> str"))
       .def(
-          "capabilities",
+          "abilities",
           [](const client_handle& self) {
-            const core::capabilities can = self.get()->get_capabilities();
-            nb::dict out;
-            out["fetch"] = can.fetch;
-            out["list_queues"] = can.list_queues;
-            out["browse_live"] = can.browse_live;
-            out["job_reports"] = can.job_reports;
-            out["claims"] = can.claims;
-            out["transactions"] = can.transactions;
-            out["gates"] = can.gates;
-            out["records"] = can.records;
-            return out;
+            const core::abilities can = self.get()->get_abilities();
+            return struct_class("Abilities")(can.is_database, can.is_database, can.keeps_results, can.keeps_records,
+                                             can.keeps_gates, can.has_transactions);
           },
-          nb::sig("def capabilities(self) -> dict[str, bool]"))
+          nb::sig("def abilities(self) -> leveret._structs.Abilities"))
       .def("close", &client_handle::close, nb::arg("grace"))
       .def("abandon", &client_handle::abandon, "After fork, in the child: never touch the parent's connection again.");
 }

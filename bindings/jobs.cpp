@@ -64,7 +64,7 @@ void add_view(nb::module_& m) {
       .def_prop_ro(
           "message",
           [](const job_view& view) { return view.message ? nb::object(message_to_python(*view.message)) : nb::none(); },
-          nb::sig("def message(self, /) -> dict[str, typing.Any] | None"));
+          nb::sig("def message(self, /) -> leveret._structs.BrowsedMessage | None"));
 }
 
 job_view look_up(const client_handle& self, const std::string& id, bool quick, bool lines, bool counts, bool starts,
@@ -201,7 +201,8 @@ void init_jobs(nb::module_& m) {
            "Finds a job by its id as the broker has it: see `src/jobs/job_finder.hpp`.")
       .def("job_states", &job_states, nb::arg("ids"), nb::arg("messages") = std::vector<std::string>(),
            "The states of many jobs, in as many calls as for one. `messages`: those in which the caller has seen them.")
-      .def("snapshot", &snapshot, nb::sig("def snapshot(self) -> tuple[list[tuple[str, dict[str, typing.Any]]], bool]"),
+      .def("snapshot", &snapshot,
+           nb::sig("def snapshot(self) -> tuple[list[tuple[str, leveret._structs.BrowsedMessage]], bool]"),
            "The messages of all queues at one moment with their states, and whether it has left out some: see "
            "`message_search::seek`.")
       .def("last_reply", &last_reply, nb::arg("message"), "The reply address of a message's last stored results.")

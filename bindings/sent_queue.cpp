@@ -36,13 +36,13 @@ std::vector<sent_queue::answer> sent_queue::content::take() {
 
 namespace {
 
-/// [(ticket, message id, line, jobs of the message, error or None)…]
 nb::list take(const sent_queue& self) {
+  const nb::object answer = struct_class("SendAnswer");
   nb::list out;
   for (const sent_queue::answer& a : self.shared()->take()) {
     const core::published at = place_of(a.job);
-    out.append(nb::make_tuple(a.ticket, nb::str(at.id.c_str(), at.id.size()), line_of(a.job), at.jobs,
-                              python_error_of(a.failed)));
+    out.append(
+        answer(a.ticket, nb::str(at.id.c_str(), at.id.size()), line_of(a.job), at.jobs, python_error_of(a.failed)));
   }
   return out;
 }
@@ -55,8 +55,8 @@ void init_sent_queue(nb::module_& m) {
       .def(
           "fileno", [](const sent_queue& self) { return self.shared()->file(); },
           "Readable when there is something to take.")
-      .def("take", &take, nb::sig("def take(self) -> list[tuple[int, str, int, int, Exception | None]]"),
-           "Returns (ticket, message id, line, jobs of the message, error) for each outcome since the last call.");
+      .def("take", &take, nb::sig("def take(self) -> list[leveret._structs.SendAnswer]"),
+           "Returns the answers since the last call.");
 }
 
 }  // namespace leveret::bindings

@@ -77,7 +77,8 @@ nb::dict recover(const std::string& from, const std::string& to, const nb::objec
 }  // namespace
 
 void init_upkeep(nb::module_& m) {
-  m.def("examine_sqlite", &examined, nb::arg("path"), nb::sig("def examine_sqlite(path: str) -> dict[str, typing.Any]"),
+  m.def("examine_sqlite", &examined, nb::arg("path"),
+        nb::sig("def examine_sqlite(path: str) -> leveret._structs.FileState"),
         "Reads a whole database file. Returns its size, and lists of damage and notes with a sentence for each.");
   m.def(
       "back_up_sqlite", &back_up, nb::arg("path"), nb::arg("to"), nb::arg("progress").none(),
@@ -86,7 +87,7 @@ void init_upkeep(nb::module_& m) {
       "Copies the state of a database file at one moment, while other programs use it. No job is running in the copy.");
   m.def("recover_sqlite", &recover, nb::arg("path"), nb::arg("to"), nb::arg("progress").none(),
         nb::sig("def recover_sqlite(path: str, to: str, "
-                "progress: collections.abc.Callable[[int, int], object] | None) -> dict[str, typing.Any]"),
+                "progress: collections.abc.Callable[[int, int], object] | None) -> leveret._structs.Recovered"),
         "Copies all readable data of a database file to a new one. Returns what was saved and lost. The old file is "
         "only read, and no other program may use it.");
 }

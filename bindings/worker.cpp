@@ -113,7 +113,7 @@ class embedded_worker {
       if (PyErr_CheckSignals() != 0) throw nb::python_error();
     }
   }
-  any_dict stop(double grace) {
+  nb::dict stop(double grace) {
     core::worker_summary summary;
     {
       const gil_released released;
@@ -219,6 +219,7 @@ void init_worker(nb::module_& m) {
       .def("wait_finished", &embedded_worker::wait_finished, nb::arg("seconds"),
            "Waits for a burst. Returns whether it has emptied its queues in time.")
       .def("stop", &embedded_worker::stop, nb::arg("grace"),
+           nb::sig("def stop(self, grace: float) -> leveret._structs.WorkerSummary"),
            "Lets running jobs finish within `grace` seconds. Returns the counts.")
       .def("hurry", &embedded_worker::hurry, "Ends the grace period of a `stop` that another thread has called.")
       .def("take_log", &embedded_worker::take_log, nb::arg("seconds"),
@@ -254,7 +255,7 @@ void init_worker(nb::module_& m) {
       [](const std::vector<std::string>& plugins) {
         core::registry tasks;
         load(plugins, tasks);
-        list_of<any_dict> out;
+        nb::list out;
         for (const auto& task : tasks.tasks()) {
           nb::dict one;
           one["name"] = task->name;
@@ -266,7 +267,9 @@ void init_worker(nb::module_& m) {
         }
         return out;
       },
-      nb::arg("plugins"), "Loads plugins and returns their tasks. This runs their code, and they stay loaded.");
+      nb::arg("plugins"),
+      nb::sig("def load_plugins(plugins: collections.abc.Sequence[str]) -> list[leveret._structs.PluginTask]"),
+      "Loads plugins and returns their tasks. This runs their code, and they stay loaded.");
 }
 
 }  // namespace leveret::bindings

@@ -377,7 +377,7 @@ class App:
         """
         message, line = split_id(id)
         client = self._connection.client()
-        if not client.capabilities()["fetch"]:
+        if not client.abilities().keeps_results:
             raise Unsupported(
                 f"cannot look up job {id!r}: {client.where()} sends results only to the program that sent the job; "
                 'keep them in a store: App(results="redis://…"), postgresql://… or sqlite:///…, also for the workers'

@@ -6,7 +6,7 @@ import math
 import threading
 import warnings
 from collections import Counter
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 from leveret._base.blocking import in_cell
 from leveret._base.clock import monotonic
@@ -103,8 +103,8 @@ class _Core:
 
     def _stop(self, grace: float) -> None:
         try:
-            counts = self.core.stop(grace)
-            self.counts = {name: counts[name] for name in WorkerCounts._fields}
+            summary = self.core.stop(grace).items()
+            self.counts = {name: cast("int", count) for name, count in summary if name in WorkerCounts._fields}
         finally:
             self._log.stop()
 

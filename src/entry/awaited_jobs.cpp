@@ -75,7 +75,7 @@ awaited_end message_ends::wait(std::uint32_t line, clock::time_point deadline) {
   std::unique_lock<std::mutex> lock(mutex_);
   while (true) {
     const awaited_end end = known();
-    const bool can_look = end.how != job_state::succeeded && client_->get_capabilities().fetch;
+    const bool can_look = end.how != job_state::succeeded && client_->get_abilities().keeps_results;
     if (end.how != job_state::unknown && (end.how != job_state::dead || confirmed || !can_look)) return end;
     if (end.how == job_state::dead) stored = confirmed = true;
     const clock::time_point now = clock::now();

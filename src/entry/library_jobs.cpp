@@ -84,7 +84,7 @@ int jobs_of(leveret_batch* batch, leveret_jobs** out) {
 int find_job(leveret_producer* producer, leveret_string id, leveret_jobs** out) {
   return guarded([&] {
     const std::shared_ptr<client>& asking = producer->asking();
-    if (!asking->get_capabilities().fetch) {
+    if (!asking->get_abilities().keeps_results) {
       throw unsupported("cannot look up job \"" + std::string(view(id)) + "\": " + asking->where() +
                         " sends results only to the program that sent the job; keep them in a store, also for the "
                         "workers: amqp://HOST?results=redis://HOST");

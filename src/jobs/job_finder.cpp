@@ -60,22 +60,22 @@ bool holds(const live_worker& worker, const browsed_message& held) {
 class look_up {
  public:
   look_up(client& broker, const std::vector<job_id>& ids, const job_search& how)
-      : broker_(broker), can_(broker.get_capabilities()), how_(how) {
+      : broker_(broker), can_(broker.get_abilities()), how_(how) {
     for (auto& [id, view] : read_stored(ids)) jobs_[id].view = std::move(view);
     find_messages(false);
     const auto has_died = [](const auto& each) { return each.second.is_open() && !each.second.dead_record.empty(); };
-    if (can_.browse_live || (can_.gates && how_.lines && !how_.quick)) {
+    if (can_.is_database || (can_.keeps_gates && how_.lines && !how_.quick)) {
       search();
     } else if (std::any_of(jobs_.begin(), jobs_.end(), has_died)) {
       read_open_again();  // its times were stored after step 1
     }
     ignore_caught();
     for (auto& [id, job] : jobs_) decide(id, job);
-    if (!can_.browse_live && how_.starts) {
+    if (!can_.is_database && how_.starts) {
       doubt_purged();
       add_reported();
     }
-    if (can_.gates) add_starts();
+    if (can_.keeps_gates) add_starts();
   }
 
   [[nodiscard]] const job_view& view(const job_id& id) const { return jobs_.at(id.text()).view; }
@@ -96,7 +96,7 @@ class look_up {
       if (with_records) asked.push_back(record_id(message));
     }
     std::map<std::string, stored_chunks> stored;
-    if (can_.fetch && how_.results && !asked.empty()) stored = by_message(broker().fetch_results(asked));
+    if (can_.keeps_results && how_.results && !asked.empty()) stored = by_message(broker().fetch_results(asked));
     std::map<std::string, job_view> views;
     for (const auto& [message, numbers] : lines) {
       for (auto& [line, history] : read_histories(message, stored[message], numbers)) {
@@ -124,7 +124,7 @@ class look_up {
       likely.insert({job.view.id.message, job.view.sent_in});
       likely.insert(moves.end() - static_cast<std::ptrdiff_t>(std::min(moves.size(), kLikelyMoves)), moves.end());
     }
-    if (query.jobs.empty() || !can_.gates) return;
+    if (query.jobs.empty() || !can_.keeps_gates) return;
     likely.erase(std::string());
     query.message_ids.assign(likely.begin(), likely.end());
     query.jobs.insert(query.jobs.end(), how_.spellings.begin(), how_.spellings.end());
@@ -217,7 +217,7 @@ class look_up {
       view.reason = json::text_of(member_of(job.dead_record, "reason"));
       view.error = json::text_of(member_of(job.dead_record, "error"));
       for (json::element_scanner each(member_of(job.dead_record, "attempts")); each.next();) ++view.attempts;
-    } else if (can_.browse_live) {
+    } else if (can_.is_database) {
       view.cut_short = cut_short_ && !view.erased;
       view.state = view.cut_short ? job_state::pending : job_state::unknown;
       view.traced = view.cut_short && (view.traced || !view.moves.empty());
@@ -389,7 +389,7 @@ class look_up {
   }
 
   client& broker_;
-  const capabilities can_;
+  const abilities can_;
   const job_search& how_;
   std::map<std::string, sought_job> jobs_;  // by the text of their ids
   std::set<std::string> sent_again_;

@@ -75,7 +75,7 @@ void result_watch::put_off() {
 }
 
 std::optional<job_view> result_watch::look(client& broker) {
-  if (!broker.get_capabilities().fetch) return std::nullopt;
+  if (!broker.get_abilities().keeps_results) return std::nullopt;
   const bool was_missing = std::exchange(was_missing_, false);
   job_view job;
   try {
@@ -105,7 +105,7 @@ std::optional<job_view> result_watch::look(client& broker) {
 }
 
 bool result_watch::may_be_in_transaction(client& broker) {
-  if (!broker.get_capabilities().transactions) return false;
+  if (!broker.get_abilities().has_transactions) return false;
   std::set<std::string> open;
   for (report& each : broker.known("transaction", {})) {
     if (!senders_ || senders_->count(each.id) != 0) open.insert(std::move(each.id));

@@ -33,14 +33,13 @@ client::~client() { close(std::chrono::milliseconds(0)); }
 std::string client::where() const { return state_->broker->where(); }
 health client::how_it_is() const { return state_->broker->how_it_is(); }
 
-capabilities client::get_capabilities() const {
+abilities client::get_abilities() const {
   transport& t = *state_->broker;
-  capabilities can{t.behaviour()};
-  can.list_queues = can.browse_live = can.is_database;
-  can.fetch = can.claims = t.results() != nullptr;
-  can.records = can.fetch && t.results()->wants_records();
-  can.transactions = t.transactions() != nullptr;
-  can.gates = can.job_reports = t.gates() != nullptr;
+  abilities can{t.behaviour()};
+  can.keeps_results = t.results() != nullptr;
+  can.keeps_records = can.keeps_results && t.results()->wants_records();
+  can.has_transactions = t.transactions() != nullptr;
+  can.keeps_gates = t.gates() != nullptr;
   return can;
 }
 

@@ -36,15 +36,11 @@ struct client_options {
 };
 
 /// What a client can do with its broker. It follows from the transport's parts and behaviour.
-struct capabilities : broker_behaviour {
-  bool fetch = false;  ///< any process can look up results by message id
-  bool list_queues = false;
-  bool browse_live = false;   ///< ready and delayed messages can be listed without consuming them
-  bool job_reports = false;   ///< any process can read the progress of jobs with `known`
-  bool claims = false;        ///< messages can claim keys (claim.hpp)
-  bool transactions = false;  ///< messages can be stored in a transaction of the caller: see `query_to_publish`
-  bool gates = false;         ///< jobs can be parked, and can keep steps (message/gates.hpp)
-  bool records = false;       ///< records of finished jobs are wanted: see `transport_limits::keep_finished`
+struct abilities : broker_behaviour {
+  bool keeps_results = false;     ///< any process can look them up by message id, and messages can claim keys
+  bool keeps_records = false;     ///< of finished jobs: see `transport_limits::keep_finished`
+  bool keeps_gates = false;       ///< jobs can be parked and keep steps, and any process can read their progress
+  bool has_transactions = false;  ///< messages can be stored in a transaction of the caller: see `query_to_publish`
 };
 
 /// Where a job is that was sent alone. Its message may have other jobs too.
@@ -72,7 +68,7 @@ struct sending_query {
 enum class erase_outcome {
   erased,
   unfinished,  ///< nothing was changed
-  unknown      ///< nothing is stored. On a broker without `browse_live` the job may wait
+  unknown      ///< nothing is stored. On a broker without `is_database` the job may wait
 };
 
 class batch_publisher;
@@ -90,7 +86,7 @@ class client {
   client& operator=(const client&) = delete;
 
   [[nodiscard]] std::string where() const;
-  [[nodiscard]] capabilities get_capabilities() const;
+  [[nodiscard]] abilities get_abilities() const;
   [[nodiscard]] health how_it_is() const;
 
   /// Publishes `lines` (NDJSON with `jobs` lines, each with a newline) as one message, and waits until it is accepted.
@@ -169,11 +165,11 @@ class client {
   [[nodiscard]] std::uint64_t mark_done(const std::string& queue, const std::vector<std::string>& ids,
                                         const std::string& result, const std::vector<std::string>& cursors = {});
   /// Erases the results, lines in records, dead records, steps and progress of those jobs that have finished. Answers
-  /// in the order of `job_ids`. Without `browse_live` it looks for dead records only in `queues`.
+  /// in the order of `job_ids`. Without `is_database` it looks for dead records only in `queues`.
   [[nodiscard]] std::vector<erase_outcome> erase(const std::vector<std::string>& job_ids,
                                                  const std::vector<std::string>& queues = {});
   /// Cancels jobs, their children and theirs. Returns, in the order of `job_ids`, whether each one has ended
-  /// immediately. With `browse_live`, a waiting job leaves its message. If no record says where a job has moved,
+  /// immediately. With `is_database`, a waiting job leaves its message. If no record says where a job has moved,
   /// `message_ids` must name that message. Throws std::invalid_argument for an invalid id, and unsupported.
   [[nodiscard]] std::vector<bool> cancel(const std::vector<std::string>& job_ids, bool terminate = false,
                                          const std::vector<std::string>& message_ids = {});

@@ -58,9 +58,9 @@ browse_page client::find_dead(const std::string& queue, const std::vector<std::s
 }
 
 std::uint64_t client::purge(const std::string& queue) {
-  const capabilities can = get_capabilities();
+  const abilities can = get_abilities();
   if (!is_dead_queue(queue)) return early_ender(*this).purge(queue);
-  if (can.records || can.gates) return drop_dead(std::string(without_dead(queue)), {}, true);
+  if (can.keeps_records || can.keeps_gates) return drop_dead(std::string(without_dead(queue)), {}, true);
   return state_->wait_for<std::uint64_t>([&](transport& t, const auto& then) { t.purge(queue, then); });
 }
 
@@ -115,7 +115,7 @@ unix_ms client::state::time_for_chosen(const std::vector<std::string>& chosen) {
 std::vector<bool> client::cancel(const std::vector<std::string>& job_ids, bool terminate,
                                  const std::vector<std::string>& message_ids) {
   std::vector<bool> ended = cancel_only(job_ids, terminate, message_ids);
-  if (get_capabilities().gates && !job_ids.empty()) cancel_children(job_ids, terminate);
+  if (get_abilities().keeps_gates && !job_ids.empty()) cancel_children(job_ids, terminate);
   return ended;
 }
 

@@ -207,10 +207,10 @@ std::uint64_t client::mark_done(const std::string& queue, const std::vector<std:
     gates.finished.push_back(job.steps);
     if (is_unique_id(job.result.id)) gates.finished.push_back(told_gate(job.id));
     results.push_back(std::move(job.result));
-    if (job.record && get_capabilities().records) records.push_back(std::move(*job.record));
+    if (job.record && get_abilities().keeps_records) records.push_back(std::move(*job.record));
   }
   state_->push_results(results);
-  if (get_capabilities().gates && !gates.finished.empty()) static_cast<void>(change_gates(gates));
+  if (get_abilities().keeps_gates && !gates.finished.empty()) static_cast<void>(change_gates(gates));
   if (records.empty()) return removed;
   state_->wait_done([&](transport& t, const auto& then) { t.results()->keep_results(std::move(records), then); });
   return removed;

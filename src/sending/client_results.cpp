@@ -105,7 +105,7 @@ std::optional<bool> client::is_id_held(const std::string& chosen_id) {
 
 std::string client::progress(const std::string& job_id) {
   state& s = *state_;
-  const capabilities can = get_capabilities();
+  const abilities can = get_abilities();
   const auto stored = [&] {
     const std::vector<report> found = known(kReportProgress, job_id);
     return found.empty() ? std::string() : found.front().body;
@@ -123,7 +123,7 @@ std::string client::progress(const std::string& job_id) {
     const auto pushed = s.progress.find(std::string(message));
     if (pushed != s.progress.end() && pushed->second.count(line) != 0) return pushed->second.at(line);
   }
-  return can.job_reports && how_it_is().state != health_state::connecting ? stored() : std::string();
+  return can.keeps_gates && how_it_is().state != health_state::connecting ? stored() : std::string();
 }
 
 bool client::state::make_reply(std::function<void(const maybe_failure&)> then) {

@@ -55,7 +55,7 @@ std::vector<bool> early_ender::make(std::vector<early_end> ends) {
 
 std::map<std::string, unix_ms> early_ender::find_catching(const std::vector<std::string>& ids) {
   std::map<std::string, unix_ms> catching;
-  if (terminates_ || !can_.gates || ids.empty()) return catching;
+  if (terminates_ || !can_.keeps_gates || ids.empty()) return catching;
   for (const auto& [id, job] : last_gates(client_.read_gates({{}, ids}))) {
     if (job.catches) catching.emplace(id, job.first_since);
   }
@@ -108,7 +108,7 @@ bool early_ender::try_to_take_out(const message_search& search) {
       if (each.state != message_state::running) stuck_.insert(own.begin(), own.end());
       continue;
     }
-    ends.push_back(end_cancelled(m, jobs, can_.records, client_.state_->events.wall()));
+    ends.push_back(end_cancelled(m, jobs, can_.keeps_records, client_.state_->events.wall()));
     ids.push_back(std::move(own));
   }
   const std::vector<bool> made = make(std::move(ends));
@@ -154,7 +154,7 @@ std::vector<bool> early_ender::cancel(const std::vector<cancellation>& jobs,
   client::state& s = *client_.state_;
   time_ = jobs.front().not_before;
   terminates_ = jobs.front().terminate;
-  bool has_looked = can_.gates;
+  bool has_looked = can_.keeps_gates;
   for (const cancellation& job : jobs) wanted_.insert(job.id);
   const auto unseen = [this] {
     std::vector<std::string> ids;
@@ -164,12 +164,12 @@ std::vector<bool> early_ender::cancel(const std::vector<cancellation>& jobs,
   };
   try {
     const std::set<std::string> named(message_ids.begin(), message_ids.end());
-    for (auto next = named.begin(); can_.gates && next != named.end();) {
+    for (auto next = named.begin(); can_.keeps_gates && next != named.end();) {
       message_search search;
       while (next != named.end() && search.message_ids.size() < kNamedAtOnce) search.message_ids.push_back(*next++);
       take_out(search);
     }
-    in_parts(can_.gates ? unseen() : std::vector<std::string>(), [&](const job_places& part) {
+    in_parts(can_.keeps_gates ? unseen() : std::vector<std::string>(), [&](const job_places& part) {
       take_out({job_ids_of(part), likely_messages(part, s.stored_chunks(chunk_ids_of(part)))});
     });
   } catch (const unsupported&) {  // an old schema of PostgreSQL; workers end the jobs
@@ -184,7 +184,8 @@ std::vector<bool> early_ender::cancel(const std::vector<cancellation>& jobs,
       if (outcomes[i] == cancel_outcome::ended) ended_.insert(others[i].id);
     }
     for (const message& m : to_wake_) static_cast<void>(client_.end_delay(m.queue, m.id));
-    if (can_.browse_live && can_.gates) in_parts(unseen(), [this](const job_places& part) { end_lost_children(part); });
+    if (can_.is_database && can_.keeps_gates)
+      in_parts(unseen(), [this](const job_places& part) { end_lost_children(part); });
   }
   std::vector<bool> ended;
   ended.reserve(jobs.size());
@@ -291,11 +292,11 @@ std::uint64_t early_ender::purge(const std::string& queue) {
   };
   std::uint64_t removed = 0;
   try {
-    if (can_.transactions) client_.check_access(queue);  // a role that may only send may still end waiting jobs
+    if (can_.has_transactions) client_.check_access(queue);  // a role that may only send may still end waiting jobs
     const queue_stats before = client_.stats(queue).at(0);
-    if (can_.gates)
+    if (can_.keeps_gates)
       removed = purge_listed(queue, before.ready + before.delayed.value_or(0) + before.parked.value_or(0));
-    if (can_.browse_live) return removed;
+    if (can_.is_database) return removed;
     // Only one consumer gets the messages of an ordered queue.
     if (is_ordered(queue) && before.consumers.value_or(0) > 0) return removed + purge_silently();
     return removed + s.wait_for<std::uint64_t>([&](transport& t, const auto& then) {

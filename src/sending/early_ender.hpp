@@ -17,7 +17,7 @@ namespace leveret::core {
 
 class early_ender {
  public:
-  explicit early_ender(client& of) : client_(of), can_(of.get_capabilities()) {}
+  explicit early_ender(client& of) : client_(of), can_(of.get_abilities()) {}
 
   /// As `client::cancel`, without children. All jobs have the same time.
   [[nodiscard]] std::vector<bool> cancel(const std::vector<cancellation>& jobs,
@@ -43,7 +43,7 @@ class early_ender {
   std::vector<bool> make(std::vector<early_end> ends);
 
   client& client_;
-  const capabilities can_;
+  const abilities can_;
   const std::shared_ptr<std::uint64_t> purged_jobs_ = std::make_shared<std::uint64_t>();
   unix_ms time_ = 0;
   bool terminates_ = false;

@@ -50,7 +50,7 @@ job_eraser::stored_jobs job_eraser::look_at(const job_places& jobs, bool seek, s
     });
   }
   for (const auto& [root, lines] : jobs) {
-    if (lines.count(1) == 0 || !can_.claims || is_unique_id(root)) continue;
+    if (lines.count(1) == 0 || !can_.keeps_results || is_unique_id(root)) continue;
     if (client_.is_id_held(root).value_or(false)) all[make_job_id(root, 1)].is_live = true;
   }
   message_search open{{}, {}, true};
@@ -58,8 +58,8 @@ job_eraser::stored_jobs job_eraser::look_at(const job_places& jobs, bool seek, s
     if (!job.is_live && !job.is_dead && job.end.value_or(job_state::pending) == job_state::pending)
       open.jobs.push_back(id);
   }
-  if (seek && can_.browse_live && !open.jobs.empty()) note(client_.find_message(open));
-  for (const gate_info& gate : can_.gates ? client_.read_gates({{}, ids}) : std::vector<gate_info>()) {
+  if (seek && can_.is_database && !open.jobs.empty()) note(client_.find_message(open));
+  for (const gate_info& gate : can_.keeps_gates ? client_.read_gates({{}, ids}) : std::vector<gate_info>()) {
     all[gate.job].has_gates = true;
     if (first_since_of_gate(gate.gate)) all[gate.job].has_returned = gate.sealed;  // the latest one comes last
   }
@@ -94,14 +94,15 @@ void job_eraser::clear(const std::map<std::string, unix_ms>& jobs, bool with_res
   std::vector<std::string> ids;
   ids.reserve(jobs.size());
   for (const auto& each : jobs) ids.push_back(each.first);
-  in_parts(can_.fetch ? ids : std::vector<std::string>(), [&](const job_places& part) {
+  in_parts(can_.keeps_results ? ids : std::vector<std::string>(), [&](const job_places& part) {
     std::map<std::string, chosen_lines> chosen;
     for (const auto& [root, lines] : part) {
       for (const std::uint32_t line : lines) chosen[root][line] = jobs.at(make_job_id(root, line));
     }
     erasure what;
     what.progress = job_ids_of(part);
-    for (const gate_info& gate : can_.gates ? client_.read_gates({{}, what.progress}) : std::vector<gate_info>()) {
+    for (const gate_info& gate :
+         can_.keeps_gates ? client_.read_gates({{}, what.progress}) : std::vector<gate_info>()) {
       const std::optional<unix_ms> since = first_since_of_gate(gate.owner.empty() ? gate.gate : gate.owner);
       if (since && others_.count({gate.job, *since}) != 0) continue;
       if (since.value_or(0) <= jobs.at(gate.job)) what.gates.push_back(gate.gate);
@@ -128,7 +129,7 @@ void job_eraser::clear(const std::map<std::string, unix_ms>& jobs, bool with_res
 std::vector<erase_outcome> job_eraser::erase(const std::vector<std::string>& job_ids,
                                              const std::vector<std::string>& queues) {
   std::set<std::string> dead_queues;
-  if (!can_.browse_live) dead_queues.insert(queues.begin(), queues.end());
+  if (!can_.is_database) dead_queues.insert(queues.begin(), queues.end());
   stored_jobs all;
   std::vector<std::string> chosen;
   in_parts(job_ids, [&](const job_places& part) {
@@ -145,7 +146,7 @@ std::vector<erase_outcome> job_eraser::erase(const std::vector<std::string>& job
     for (const browse_entry& dead : client_.find_message(own_ids).dead) dead_queues.insert(dead.queue);
   }
   const unix_ms now = client_.state_->time_for_chosen(chosen);
-  if (can_.transactions) {  // fails before anything is removed if the role or the schema cannot do it
+  if (can_.has_transactions) {  // fails before anything is removed if the role or the schema cannot do it
     client_.state_->wait_done([](transport& t, const auto& then) { t.results()->erase({}, then); });
   }
 
@@ -177,7 +178,7 @@ std::vector<erase_outcome> job_eraser::erase(const std::vector<std::string>& job
 }
 
 void job_eraser::clear_dropped(const std::vector<dropped_job>& jobs) {
-  if (!can_.records && !can_.gates) return;
+  if (!can_.keeps_records && !can_.keeps_gates) return;
   std::map<std::string, unix_ms> since;
   std::vector<std::string> ids;
   for (const dropped_job& job : jobs) {
@@ -190,7 +191,7 @@ void job_eraser::clear_dropped(const std::vector<dropped_job>& jobs) {
       std::map<std::string, unix_ms> gone;
       for (const auto& [id, job] : look_at(part, false, dead_queues)) {
         // A job may have had two dead records, or a success besides.
-        const bool may_run = job.is_live || job.is_dead || (job.end == job_state::pending && !can_.browse_live);
+        const bool may_run = job.is_live || job.is_dead || (job.end == job_state::pending && !can_.is_database);
         if (!may_run && job.end != job_state::succeeded) gone[id] = since.at(id);
       }
       clear(gone, false);

@@ -27,7 +27,7 @@ class job_eraser {
  public:
   /// An id that is not in `meant` stands for all jobs that have had it.
   explicit job_eraser(client& of, meant_jobs meant = {})
-      : client_(of), can_(of.get_capabilities()), meant_(std::move(meant)) {}
+      : client_(of), can_(of.get_abilities()), meant_(std::move(meant)) {}
 
   /// As `client::erase`.
   [[nodiscard]] std::vector<erase_outcome> erase(const std::vector<std::string>& job_ids,
@@ -56,7 +56,7 @@ class job_eraser {
   void clear(const std::map<std::string, unix_ms>& jobs, bool with_results);
 
   client& client_;
-  const capabilities can_;
+  const abilities can_;
   const meant_jobs meant_;
   std::set<std::pair<std::string, unix_ms>> others_;  ///< id and `first_since` of jobs that are not meant, and may run
 };

@@ -10,7 +10,6 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._admin.brokers import abilities
 from leveret._admin.jobs import NEWEST, page_for_all, records
 from leveret._admin.names import main_queue, without_suspects
 from leveret._admin.queues import family, has_some, known_queues, queues_to_search
@@ -160,7 +159,7 @@ class Selection:
 
 def list_dead(client: Client, meant: Filter, limit: int, search: Search) -> list[DeadJob]:
     """Return the matching dead jobs queue by queue: at most `limit` of each, oldest first."""
-    can = abilities(client)
+    can = client.abilities()
     backwards = can.numbers_dead_jobs and meant.newer is not None  # the newest are found first
     queues = _queues(client, meant)
     reader = ahead(client, queues)
@@ -191,7 +190,7 @@ def dead_with_id(client: Client, id_: str, queue: str | None = None) -> Iterator
 def count_dead(client: Client, meant: Filter, most: int = sys.maxsize - 1) -> tuple[int, bool]:
     """Count dead jobs. The second value tells whether there are more than `most`, at which counting stops."""
     queues = _queues(client, meant)
-    if meant.all and abilities(client).has_true_counts:
+    if meant.all and client.abilities().has_true_counts:
         count = sum(stats.dead or 0 for stats in queues)
     else:
         count = sum(1 for _ in islice(_matching(client, queues, meant), most + 1))

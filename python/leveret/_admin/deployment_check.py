@@ -11,7 +11,6 @@ import msgspec
 
 from leveret import _core
 from leveret._admin.argument_check import ArgumentCheck
-from leveret._admin.brokers import abilities
 from leveret._admin.jobs import job_of, messages
 from leveret._admin.limits import LIMIT
 from leveret._admin.lookup import has_place
@@ -109,7 +108,7 @@ class DeploymentCheck:
             plugins: The queues of its C++ tasks, by task.
             named: Only these queues are checked, and workers will read them. All queues if it is empty.
         """
-        if not abilities(client).keeps_gates:
+        if not client.abilities().keeps_gates:
             raise Unsupported(
                 f"cannot check the waiting jobs at {client.where()}: RabbitMQ does not show them; with a SQL store "
                 "(?results=sqlite:///PATH or ?results=postgresql://…), scheduled and parked jobs can be checked"
@@ -159,7 +158,7 @@ class DeploymentCheck:
 
     def run(self, progress: Callable[[int, int | None], None]) -> Report:
         """Check the jobs. `progress` gets how many were read, and how many there are."""
-        client, shows_all = self._client, abilities(self._client).shows_waiting_jobs
+        client, shows_all = self._client, self._client.abilities().shows_waiting_jobs
         likely = set[str]() if shows_all else {*map(main_queue, [*self._read, *notes_of(client).existing()])}
         queues = [each for each in known_queues(client, self._named, likely=sorted(likely)) if not is_notice(each.name)]
         total = sum(each.waiting + each.scheduled + (each.parked or 0) + (each.running_jobs or 0) for each in queues)

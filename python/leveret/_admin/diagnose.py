@@ -9,7 +9,6 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._admin.brokers import abilities
 from leveret._admin.jobs import NEVER, Job, browse
 from leveret._admin.limits import LIMIT, key_at, span
 from leveret._admin.lookup import CUT_SHORT, look_up
@@ -125,7 +124,7 @@ def why(
     job, message, view = look_up(client, job_id, queue)
     if job is not None and job.state in FINISHED:
         return _of_ended(client, job)
-    if view.state == "unknown" or (message is None and abilities(client).shows_waiting_jobs):
+    if view.state == "unknown" or (message is None and client.abilities().shows_waiting_jobs):
         return _of_missing(client, view)
     if isinstance(job, Job) and message is not None and job.state == "parked":
         if message.gate.startswith(LIMIT):
@@ -209,7 +208,7 @@ def _of_dead(client: Client, job: Job | Outcome) -> str:
     reason = _REASONS.get(job.reason or "", f"of the reason {job.reason}")
     because = error if error and job.reason in _LIMITS else f"{reason}{f': {error}' if error else ''}"
     if not isinstance(job, Job):  # only its result is there
-        unseen = "" if abilities(client).lists_queues else " Or it is in a queue that no worker reads: add --queue."
+        unseen = "" if client.abilities().lists_queues else " Or it is in a queue that no worker reads: add --queue."
         return f"It is dead, because {because}. It was dropped, so it cannot be replayed: send a new job.{unseen}"
     dead = f"It has been dead since {_moment(job.time)}" if job.time else "It is dead"
     raised = error.partition(":")[0].rpartition(".")[2]
@@ -412,7 +411,7 @@ def _of_queued(look: _Look) -> str:
         return f'No worker takes jobs from its queue "{look.name}"{_others(look.workers)}. {_start(look.name)}'
     task = look.job.task
     readers = look.readers
-    if readers and not abilities(look.client).shows_waiting_jobs and not any(worker.begins for worker in readers):
+    if readers and not look.client.abilities().shows_waiting_jobs and not any(worker.begins for worker in readers):
         return f'It waits in the store, which the workers of its queue "{look.name}" lack: add results= to their URL.'
     if readers and task and not any(worker.has_task(task) for worker in readers):
         return f'No worker of its queue "{look.name}" has its task "{task}": start or update one that has it.'

@@ -8,7 +8,6 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from leveret._admin.brokers import abilities
 from leveret._admin.lookup import has_place
 from leveret._admin.names import without_suspects
 from leveret._admin.queues import has_some, known_queues
@@ -88,7 +87,7 @@ def choose(client: Client, meant: Filter, progress: Callable[[int], object] | No
     """
     if meant.ids:
         named = map(without_suspects, meant.queues)
-        found = [] if abilities(client).lists_queues else known_queues(client, named, likely=meant.likely_queues)
+        found = [] if client.abilities().lists_queues else known_queues(client, named, likely=meant.likely_queues)
         return Chosen(list(dict.fromkeys(meant.ids)), [each.name for each in found if has_some(client, each, "dead")])
     # A list may miss a job that moves. One that finishes during the search is found again.
     is_finished = {(job.id, job.since): False for job in unfinished_jobs(client, meant, now())}
@@ -109,7 +108,7 @@ def erase(client: Client, chosen: Chosen, progress: Callable[[int, int], object]
     """Erase those of the jobs that have finished. `progress` gets how many are through, and how many there are."""
     outcomes: dict[str, list[str]] = {"erased": [], "unfinished": [*chosen.unfinished], "unknown": []}
     ids = chosen.ids
-    step = max(len(ids), 1) if chosen.queues and abilities(client).locks_dead_jobs else _PAGE  # each step reads all
+    step = max(len(ids), 1) if chosen.queues and client.abilities().locks_dead_jobs else _PAGE  # each step reads all
     try:
         for start in range(0, len(ids), step):
             for id_, outcome in _erase(client, ids[start : start + step], chosen.queues, chosen.since).items():

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 import msgspec
 
 from leveret import _core
-from leveret._admin.brokers import abilities
 from leveret._base.job_ids import is_made, made_at
 from leveret._jobs.steps_format import WOKEN
 
@@ -316,7 +315,7 @@ def messages(  # noqa: PLR0913 - those of Client.browse
 
 def page_for_all(client: Client) -> int:
     """Return the size of pages for reading all dead records of a queue. RabbitMQ reads it from its start for each."""
-    return RECORDS if abilities(client).numbers_dead_jobs else sys.maxsize
+    return RECORDS if client.abilities().numbers_dead_jobs else sys.maxsize
 
 
 def records(client: Client, queue: str, cursor: str = "", page: int = RECORDS) -> Iterator[tuple[str, str]]:

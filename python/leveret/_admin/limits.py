@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from leveret._admin.brokers import abilities
 from leveret._admin.search import Search
 from leveret._base.clock import now
 from leveret._base.job_ids import made_at, shown_id
@@ -168,7 +167,7 @@ def find_limits(  # noqa: PLR0913 - each is named at the call
 def _limits(client: Client, name: str | None) -> Iterator[str]:
     """Yield for each limit what the names of its gates begin with. It takes one question for each."""
     prefix, after = LIMIT if name is None else f"{LIMIT}{name}\t", ""
-    while abilities(client).keeps_gates and (first := client.read_gates(prefix=prefix, after=after, limit=1)):
+    while client.abilities().keeps_gates and (first := client.read_gates(prefix=prefix, after=after, limit=1)):
         limit = first[0].name.rpartition("\t")[0]
         yield f"{limit}\t"
         after = f"{limit}\n"  # behind all of its keys

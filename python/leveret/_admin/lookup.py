@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import msgspec
 
-from leveret._admin.brokers import abilities
 from leveret._admin.jobs import NEVER, DeadJob, Job, Message, Outcome, for_people, job_of, sent
 from leveret._admin.queues import family, has_some, known_queues, stats_of
 from leveret._admin.read_ahead import ahead
@@ -82,7 +81,7 @@ def look_up(
 
 
 def _look_up(client: Client, id_: str, queue: str | None, effort: str) -> Found:
-    quick, can = effort == "quick", abilities(client)
+    quick, can = effort == "quick", client.abilities()
     escaped = {json.dumps(id_, ensure_ascii=each)[1:-1] for each in (True, False)} - {id_}
     view = client.look_up(id_, quick=quick, lines=True, counts=not quick, spellings=[*escaped])
     if view.state == "dead" and quick and view.line:
@@ -123,7 +122,7 @@ def _plain(result: bytes) -> Any:
 
 def find_job(client: Client, id_: str, queue: str | None = None) -> Details:
     """Return all that the broker has of a job, after a thorough `look_up`. Raises NotFound if nothing is there."""
-    can = abilities(client)
+    can = client.abilities()
     found, message, view = look_up(client, id_, queue, effort="thorough")
     more: dict[str, Any] = {"error": view.interrupted} if view.state == "cancelled" and view.interrupted else {}
     if isinstance(found, Job) and found.state == "running" and message is None:
@@ -155,7 +154,7 @@ def _reply(client: Client, view: JobView) -> str:
 
 
 def _why_not_found(client: Client, view: JobView) -> str:
-    can, gone = abilities(client), "was never sent there, or it has finished and its result is not kept"
+    can, gone = client.abilities(), "was never sent there, or it has finished and its result is not kept"
     if view.erased:
         return "it has finished, and was erased"
     if not can.shows_waiting_jobs:
@@ -166,7 +165,7 @@ def _why_not_found(client: Client, view: JobView) -> str:
 
 def final_state(client: Client, id_: str) -> str | None:
     """Return the state of a job that has finished; None if it has not, or if the broker cannot tell."""
-    state = look_up(client, id_, effort="quick").view.state if abilities(client).keeps_results else None
+    state = look_up(client, id_, effort="quick").view.state if client.abilities().keeps_results else None
     return state if state in FINISHED else None
 
 
@@ -189,7 +188,7 @@ def _cancellable(client: Client, id_: str) -> str:
         return id_
     if client.look_up(f"{id_}/1", starts=False).traced:  # a store notes each send with a chosen id
         return f"{id_}/1"
-    if abilities(client).shows_waiting_jobs:
+    if client.abilities().shows_waiting_jobs:
         _, message, view = _look_up(client, id_, None, "normal")
         if message is not None and b"\n" not in message.data.strip() and not view.held:
             return f"{message.id}/1"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from leveret._admin.brokers import abilities
 from leveret._admin.names import main_queue
 from leveret._base.errors import Error
 
@@ -23,7 +22,7 @@ _TOLD_FOR = 7 * 86_400
 
 def lost_dead_jobs(client: Client, queues: Iterable[str] = ()) -> list[str]:
     """Return a warning for each of these queues that has lost dead jobs in the last 7 days. No names means all."""
-    if abilities(client).has_true_counts:
+    if client.abilities().has_true_counts:
         return []
     try:
         facts = client.facts(0)[2]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from leveret._admin.brokers import abilities
 from leveret._admin.jobs import DeadJob
 from leveret._admin.limits import LIMIT, key_at, keys
 from leveret._admin.names import main_queue, suspects_queue
@@ -33,7 +32,7 @@ _MOST_REPORTED = 100
 
 def uses_gates(client: Client) -> bool:
     """Tell whether some job is under a limit, or has steps or children."""
-    prefixes = (LIMIT, "job ") if abilities(client).keeps_gates else ()
+    prefixes = (LIMIT, "job ") if client.abilities().keeps_gates else ()
     return any(client.read_gates(prefix=prefix, limit=1) for prefix in prefixes)
 
 
@@ -48,7 +47,7 @@ def is_lost(client: Client, permit: Permit) -> bool:
     view = client.look_up(permit.job, starts=False, results=False)
     if view.message is not None or view.cut_short:
         return False
-    if not abilities(client).shows_waiting_jobs and not _is_missed(client, permit):
+    if not client.abilities().shows_waiting_jobs and not _is_missed(client, permit):
         return False
     now = key_at(client, permit.gate, _ALL)  # the job may have finished during the search
     return now is not None and permit in now.permits

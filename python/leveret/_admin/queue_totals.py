@@ -7,7 +7,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from leveret._admin.brokers import abilities
 from leveret._admin.names import as_reported, is_side_queue, is_suspects, main_queue
 from leveret._admin.queue_notes import notes_of
 from leveret._admin.queue_stats import with_held_jobs
@@ -59,7 +58,7 @@ class Queues:
             names: The queues to look for where the broker cannot list its own.
             live: The reports of the workers that have not stopped.
         """
-        found = known_queues(client) if abilities(client).lists_queues else self._named(client, names)
+        found = known_queues(client) if client.abilities().lists_queues else self._named(client, names)
         parts: dict[str, list[Queue]] = {}
         for queue in with_pauses(client, with_held_jobs(found, live)):
             parts.setdefault(main_queue(queue.name), []).append(queue)
@@ -125,7 +124,7 @@ def _sum(counts: Iterable[int | None]) -> int | None:
 
 def with_busy_readers(client: Client, rows: list[QueueTotal], live: list[WorkerReport]) -> list[QueueTotal]:
     """Count a worker as a consumer also while it is too busy to be one, as SQLite and PostgreSQL do."""
-    if abilities(client).shows_waiting_jobs:
+    if client.abilities().shows_waiting_jobs:
         return rows
     return [
         replace(row, consumers=busy_readers(live, row.name)) if row.consumers == 0 and not row.paused else row

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from itertools import count, takewhile
 from typing import TYPE_CHECKING, Any
 
 from leveret import _core
-from leveret._admin.brokers import abilities
 from leveret._admin.jobs import browse, sent
 from leveret._admin.names import (
     is_notice,
@@ -32,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from leveret._core import Client
+    from leveret._structs import QueueCounts
 
 __all__ = [
     "Queue",
@@ -67,10 +67,6 @@ _missing: dict[tuple[str, str], tuple[float, int]] = {}
 """By broker and queue: when the queue was last found missing, and the revision of its note at that time."""
 
 
-_COUNTS = {field.name for field in fields(QueueStats)} - {"name", "running_jobs", "prefetched_jobs"}
-"""The fields that the broker gives under the same names."""
-
-
 @dataclass(frozen=True)
 class Queue(QueueStats):
     """A queue with its pause."""
@@ -92,15 +88,28 @@ def stats_of(client: Client, name: str) -> list[QueueStats]:
     return _read(client.stats(name))
 
 
-def _read(found: list[dict[str, Any]]) -> list[QueueStats]:
+def _read(found: list[QueueCounts]) -> list[QueueStats]:
     return [
-        QueueStats(each["queue"], running_jobs=each["held_jobs"], **{n: each[n] for n in _COUNTS}) for each in found
+        QueueStats(
+            each["queue"],
+            ready=each["ready"],
+            ready_jobs=each["ready_jobs"],
+            delayed=each["delayed"],
+            delayed_jobs=each["delayed_jobs"],
+            parked=each["parked"],
+            running=each["running"],
+            running_jobs=each["held_jobs"],
+            dead=each["dead"],
+            consumers=each["consumers"],
+            approximate=each["approximate"],
+        )
+        for each in found
     ]
 
 
 def queues_to_search(client: Client) -> list[QueueStats]:
     """Return the queues of `known_queues`, for a caller that needs no counts: they tell only where nothing is."""
-    if not abilities(client).lists_queues:
+    if not client.abilities().lists_queues:
         return known_queues(client)
     return [stats for stats in _read(client.stats("", counts=False)) if stats.dead != 0 or not is_notice(stats.name)]
 
@@ -121,7 +130,7 @@ def known_queues(client: Client, named: Iterable[str] = (), *, likely: Iterable[
     names = dict.fromkeys(named)
     if names:
         return [stats for name in names for stats in (*check_exists(client, name), *_all_beside(client, name))]
-    if abilities(client).lists_queues:
+    if client.abilities().lists_queues:
         return [stats for stats in stats_of(client, "") if stats.dead or not is_notice(stats.name)]
     # Show the queues that tasks have by default, and those that workers take from.
     read = dict.fromkeys(queue for worker in workers(client) for queue in worker.main_queues)
@@ -149,7 +158,7 @@ def maybe(client: Client, name: str, again: float = _AGAIN, *, is_read: bool = F
         again: Seconds after which a missing queue is asked for again.
         is_read: A worker says that it reads the queue, which counts for more than the notes.
     """
-    if abilities(client).lists_queues:
+    if client.abilities().lists_queues:
         return _if_there(client, name)
     notes = notes_of(client)
     if notes and not is_read:
@@ -182,14 +191,14 @@ def has_some(client: Client, stats: QueueStats, state: str) -> bool:
     if stats.count(state) != 0:
         return True
     # Checking a count of 0 takes a few tenths of a second on RabbitMQ: too long for 16 ordered queues.
-    return not abilities(client).has_true_counts and not stats.is_part
+    return not client.abilities().has_true_counts and not stats.is_part
 
 
 def with_pauses(client: Client, queues: Iterable[QueueStats]) -> list[Queue]:
     """Add to the statistics of queues whether each is paused, and whether its dead jobs are counted exactly."""
     paused = paused_queues(client)
     found = [(stats, paused.get(main_queue(stats.name))) for stats in queues]
-    notes = None if abilities(client).has_true_counts else notes_of(client)
+    notes = None if client.abilities().has_true_counts else notes_of(client)
     return [
         Queue(
             **vars(stats),
@@ -203,7 +212,7 @@ def with_pauses(client: Client, queues: Iterable[QueueStats]) -> list[Queue]:
 
 def oldest_wait(client: Client, stats: QueueStats) -> float | None:
     """Return the seconds for which a queue's first job has been due; None if none is queued, or that is unknown."""
-    if not stats.waiting or not abilities(client).shows_waiting_jobs:
+    if not stats.waiting or not client.abilities().shows_waiting_jobs:
         return None
     # If workers have all queued jobs, the newest message counts: the jobs of an older one may all be running.
     first = browse(client, stats.name, "queued", 1) if stats.ready else browse(client, stats.name, "running", _HELD)
@@ -254,7 +263,7 @@ def shards(client: Client, name: str) -> list[str]:
 
 def side_queues(client: Client, name: str) -> list[str]:
     """Return the queues in which the limited, urgent, unimportant and large jobs of a queue wait, if there are any."""
-    names = [permit_queue(name)] if abilities(client).keeps_gates else []
+    names = [permit_queue(name)] if client.abilities().keeps_gates else []
     names += [priority_queue(name, priority) for priority in ("high", "low")]
     names += [large_queue(each) for each in (name, *names)]
     return [stats.name for one in names for stats in maybe(client, one)]
@@ -287,7 +296,7 @@ def beside(client: Client, name: str) -> list[QueueStats]:
 def _ordered(client: Client, name: str) -> list[QueueStats]:
     """Return the statistics of a queue's ordered queues. A worker creates them all, a sender only those it needs."""
     names = [ordered_queue(name, shard) for shard in range(_core.ordered_shards)]
-    if abilities(client).lists_queues:
+    if client.abilities().lists_queues:
         there = {each["queue"] for each in client.stats("", counts=False)}
         names = [one for one in names if one in there]
     elif not (any(map(notes_of(client).revision_of, names)) or maybe(client, names[0])):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING, Any, cast
 
-from leveret._admin.brokers import abilities
 from leveret._admin.queues import has_some
 
 if TYPE_CHECKING:
@@ -26,7 +25,7 @@ def ahead(client: Client, queues: Sequence[QueueStats]) -> Client:
         client: The connection. It is returned unchanged if its broker reads dead jobs quickly.
         queues: The statistics of the queues, in the order in which they will be read.
     """
-    if not abilities(client).locks_dead_jobs:
+    if not client.abilities().locks_dead_jobs:
         return client
     return cast("Client", _Ahead(client, [stats.name for stats in queues if has_some(client, stats, "dead")]))
 

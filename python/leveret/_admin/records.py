@@ -37,7 +37,7 @@ def note_start(app: Connected, job: CurrentJob) -> str:
     head = msgspec.json.encode({"time": now(), "queue": job.queue, "worker": worker, "running": True})
     try:
         client = (connection.of_worker or connection).client()
-        if client.capabilities()["records"]:
+        if client.abilities().keeps_records:
             client.keep_record(*split_id(id_), b"%b\n%b" % (head, _core.shortened_line(line)))
     except Exception as error:  # noqa: BLE001 - the job can run without its record
         _log.warning("cannot record the start of a job, so it may be shown as waiting: %s", error)

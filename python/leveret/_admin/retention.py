@@ -9,7 +9,6 @@ from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from leveret import _core
-from leveret._admin.brokers import abilities
 from leveret._admin.jobs import DeadJob, page_for_all
 from leveret._admin.names import ordered_queue
 from leveret._admin.queues import stats_of
@@ -74,7 +73,7 @@ class OldDead:
 
     def _queues(self) -> set[str]:
         """Return the queues that may have some. Where the broker can't list them: the app's, and those of workers."""
-        if abilities(self._client).lists_queues:
+        if self._client.abilities().lists_queues:
             return {stats.name for stats in stats_of(self._client, "") if stats.dead}
         found: set[str] = set()
         for settings in {task.queue: spec_of(task).settings for task in self._app.load().values()}.values():

@@ -13,7 +13,6 @@ import time
 from itertools import dropwhile, islice, takewhile
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from leveret._admin.brokers import abilities
 from leveret._admin.calls import contains, part_of
 from leveret._admin.finished import jobs_of, record_pages
 from leveret._admin.job_filter import Filter, filter_of_arguments
@@ -207,7 +206,7 @@ def finished_jobs(client: Client, meant: Filter, search: Search) -> Iterator[Job
         Unsupported: If only such jobs are meant, and the broker keeps none.
     """
     states = meant.finished_states
-    if not states or not abilities(client).keeps_results:
+    if not states or not client.abilities().keeps_results:
         if states and set(meant.states) == set(states):
             raise Unsupported(f"cannot list {' or '.join(states)} jobs: {_NO_STORE}")
         return
@@ -247,7 +246,7 @@ def _may_have(record: Record, meant: Filter) -> bool:
 
 
 def _shown_states(client: Client, meant: Filter) -> list[str]:
-    can = abilities(client)
+    can = client.abilities()
     # A SQL store has only some queued and running jobs. A list of one of these states would seem to be complete.
     if can.keeps_gates and not meant.states:
         return [*STATES]
@@ -284,7 +283,7 @@ def find_jobs(client: Client, meant: Filter, limit: int = 100, after: str = "", 
     sources: list[Iterator[Job | None]] = [
         _search(reader, *each, meant, search, limit) for each in _sources(client, stats, states, place)
     ]
-    if abilities(client).keeps_results:
+    if client.abilities().keeps_results:
         sources.append(finished_jobs(client, meant, search))
     for source in sources:
         for job in filter(None, source):
@@ -313,7 +312,7 @@ def _sources(
     client: Client, stats: list[QueueStats], states: Sequence[str], at: _Place | None
 ) -> Iterator[tuple[str, list[QueueStats]]]:
     """Yield each state with its queues in search order, starting with those of `at`."""
-    merged = abilities(client).numbers_dead_jobs
+    merged = client.abilities().numbers_dead_jobs
     found = [
         (state, queues)
         for state in _places(states)
@@ -346,7 +345,7 @@ def _search(  # noqa: PLR0913, PLR0917 - two callers
     queues = [stats for stats in queues if has_some(client, stats, stored)]
     if not queues:
         return
-    can = abilities(client)
+    can = client.abilities()
     name = queues[0].name if len(queues) == 1 else ""
     of = sum(stats.count(stored) or 0 for stats in queues) if can.has_true_counts else None
     here = _Place(state, "" if can.numbers_dead_jobs and state == "dead" else name)
@@ -430,7 +429,7 @@ def _states_of(client: Client, jobs: Sequence[Job]) -> dict[str, str]:
 
 def unseen(client: Client, meant: Filter) -> list[str]:
     """Return sentences about the jobs that a search cannot find at this broker."""
-    can = abilities(client)
+    can = client.abilities()
     said: list[str] = []
     finished = meant.finished_states
     in_queues = not meant.states or set(meant.states) != set(finished)
@@ -442,7 +441,7 @@ def unseen(client: Client, meant: Filter) -> list[str]:
         said.append(f"RabbitMQ can show only {joined(shown)} jobs{stored}.")
     if finished and not can.keeps_results:
         said.append(f"{_NO_STORE}.")
-    elif finished and not client.capabilities()["records"]:
+    elif finished and not client.abilities().keeps_records:
         said.append("Workers keep finished jobs here only if their app sets keep_finished above 0.")
     if not can.lists_queues and not meant.queues and in_queues:
         of_tasks = " or tasks use" if meant.known else ""

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from leveret._admin.brokers import abilities
 from leveret._admin.jobs import for_people
 from leveret._base.clock import now
 from leveret._base.job_ids import shown_id
@@ -136,7 +135,7 @@ def steps_gate(client: Client, job: str) -> StepsGate | None:
     """Return the gate of the last job with an id that has kept steps. The id is as the broker writes it."""
     found: list[tuple[int, str, bool]] = []
     after = ""
-    while abilities(client).keeps_gates and (gates := client.read_gates(prefix=f"job {job} ", after=after)):
+    while client.abilities().keeps_gates and (gates := client.read_gates(prefix=f"job {job} ", after=after)):
         found += [(int(gate.name.rpartition(" ")[2]), gate.name, gate.sealed) for gate in gates if gate.job == job]
         after = gates[-1].name
     return StepsGate(*max(found)[1:]) if found else None
@@ -222,7 +221,7 @@ def parent_of(client: Client, reply: str) -> str | None:
 
 def awaited(client: Client, groups: list[str]) -> Iterator[str]:
     """Yield the groups whose parent may still use the result of a replayed child. All, if the store is not at hand."""
-    if not abilities(client).keeps_gates:
+    if not client.abilities().keeps_gates:
         yield from groups
         return
     for first in range(0, len(groups), _BATCH):
@@ -237,7 +236,7 @@ def dead_children(client: Client, parents: Mapping[str, str]) -> Iterator[tuple[
 
     `parents` has the ids of jobs by the gates of their steps.
     """
-    ids = sorted(set(parents.values())) if abilities(client).keeps_gates else []
+    ids = sorted(set(parents.values())) if client.abilities().keeps_gates else []
     for first in range(0, len(ids), _BATCH):
         for gate in client.read_gates(jobs=ids[first : first + _BATCH]):
             if gate.name.startswith("ends ") and gate.owner in parents and gate.failed and not gate.sealed:

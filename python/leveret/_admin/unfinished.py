@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from leveret._admin.brokers import abilities
 from leveret._admin.jobs import Message, messages
 from leveret._admin.lookup import has_place
 from leveret._admin.names import is_notice, main_queue
@@ -61,7 +60,7 @@ def unfinished_jobs(client: Client, meant: Filter, until: int) -> list[Unfinishe
         while page := list(islice(jobs, _PAGE)):
             found.update(((each.id, each.since), each) for each in _confirmed(client, page, meant, states))
 
-    if not states or not abilities(client).keeps_gates:
+    if not states or not client.abilities().keeps_gates:
         return []
     snapshot, is_part = _snapshot(client, meant)
     add(chain(snapshot, _listed(client, meant, states)))

@@ -5,7 +5,6 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
-from leveret._admin.brokers import abilities
 from leveret._jobs.steps_format import RETURNED, VERSION, VERSIONS, entries, read_step
 
 if TYPE_CHECKING:
@@ -25,7 +24,7 @@ def highest_versions(client: Client) -> dict[str, int]:
 
 def versions_at(client: Client, gates: Sequence[str]) -> dict[str, int]:
     """Return the versions of jobs by the gates of their steps. A job that has stored nothing has none yet."""
-    found = client.read_gates(gates, limit=len(gates)) if gates and abilities(client).keeps_gates else []
+    found = client.read_gates(gates, limit=len(gates)) if gates and client.abilities().keeps_gates else []
     pages = {gate.name: client.read_entries(gate.name, [VERSION])[0] for gate in found if gate.entries}
     return {gate: int(page[0][1]) if page else 1 for gate, page in pages.items()}
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from leveret._admin.brokers import abilities
 from leveret._admin.jobs import NEVER, Job
 from leveret._admin.lookup import has_place, look_up
 from leveret._admin.unfinished import unfinished_jobs
@@ -77,7 +76,7 @@ def _matching(client: Client, meant: Filter, until: int) -> tuple[list[Unfinishe
     if wrong := [state for state in meant.states if state not in UNFINISHED]:
         raise ValueError(f"cannot cancel jobs that are {wrong[0]}: they have finished; choose another state")
     states = [state for state in UNFINISHED if state in (meant.states or UNFINISHED)]
-    can = abilities(client)
+    can = client.abilities()
     if not can.shows_waiting_jobs and not (
         can.keeps_gates and (meant.in_store or {*states} <= {"scheduled", "parked"})
     ):
@@ -113,7 +112,7 @@ def delayed_message(client: Client, id_: str) -> tuple[Job, Message]:
     cannot = f"cannot run the job {id_} now"
     job, message, _ = look_up(client, id_)
     is_hidden = message is None and (job is None or job.state not in FINISHED)
-    if not abilities(client).keeps_gates or (is_hidden and not abilities(client).shows_waiting_jobs):
+    if not client.abilities().keeps_gates or (is_hidden and not client.abilities().shows_waiting_jobs):
         raise Unsupported(
             f"{cannot}: RabbitMQ cannot reach a scheduled job, unless it waits in a SQL store; cancel the job, and "
             "send it again"

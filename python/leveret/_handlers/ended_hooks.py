@@ -241,7 +241,7 @@ class _Ended(EndedJob, msgspec.Struct, gc=False):
         # Not through `app.job`, which refuses brokers that keep no results. The notice has all the data.
         notice, about = self.notice, self.about
         client = about.connection.client()
-        kept = client.capabilities()["fetch"]
+        kept = client.abilities().keeps_results
         messages = [(notice.message, self.line)]
         return Outcomes(
             about.connection, client, notice.task, notice.queue, about.returns, messages, wanted=kept, stored=kept
@@ -351,7 +351,7 @@ def _has_running_descendants(jobs: list[_Ended]) -> bool:
     if not cancelled or now() >= jobs[0].notice.ended + _DESCENDANTS_PATIENCE:
         return False
     client = jobs[0].about.connection.client()
-    return client.capabilities()["gates"] and any(unfinished_groups(client, cancelled))
+    return client.abilities().keeps_gates and any(unfinished_groups(client, cancelled))
 
 
 def _pause_of(notice: _Notice) -> float:

@@ -158,7 +158,7 @@ class _Collector:
         places = iter(list(self.waiting))
         while asked := list(islice(places, _AT_ONCE)):
             for client, _, group in _by_client(asked):
-                fetch(client, group, None if client.capabilities()["fetch"] else 0)
+                fetch(client, group, None if client.abilities().keeps_results else 0)
         return self.known()
 
     def missing(self, seconds: float) -> ResultTimeout:

@@ -116,14 +116,14 @@ class _Rounds:
     def look(self, watchers: list[_Watcher]) -> int:
         """Give each watcher what the broker has of its job. Return the most queries that this took."""
         client = watchers[0].outcomes.connection.client()
-        can = client.capabilities()
+        can = client.abilities()
         jobs = sorted({each.job for each in watchers})
         states = dict(zip(jobs, client.job_states(jobs), strict=True))
-        for each in () if can["fetch"] else watchers:  # without a store, only the sender learns of the end
+        for each in () if can.keeps_results else watchers:  # without a store, only the sender learns of the end
             if each.outcomes.wanted and (row := each.outcomes.look(each.message, each.line)):
                 states[each.job] = row.state
         told, queries = self._progress(client, states)
-        silent = {job: state for job, state in states.items() if can["gates"] and not told.get(job)}
+        silent = {job: state for job, state in states.items() if can.keeps_gates and not told.get(job)}
         children = _children(client, silent) if silent else {}
         self._seen = {job: Seen(states[job], told.get(job, ""), children.get(job, (0, 0))) for job in jobs}
         for each in watchers:
@@ -132,13 +132,13 @@ class _Rounds:
 
     def _progress(self, client: Client, states: dict[str, str]) -> tuple[dict[str, str], int]:
         """Return the progress of jobs, and the number of queries. A broker tells that of one job, or that of all."""
-        can, seen = client.capabilities(), self._seen
-        if not can["job_reports"]:  # it was pushed to this program
+        can, seen = client.abilities(), self._seen
+        if not can.keeps_progress:  # it was pushed to this program
             return {job: client.progress(job) for job in states}, 0
         asked = {job for job, now in states.items() if now == "running" or job not in seen or now != seen[job].state}
         self._turn += 1
         asked.add(list(states)[self._turn % len(states)])  # any job may have run between two rounds
-        if can["gates"] and len(states) > 1 and self._rows < _ROWS * len(asked):
+        if can.keeps_gates and len(states) > 1 and self._rows < _ROWS * len(asked):
             told = {job: text for job, _, text in client.known("progress", "")}
             self._rows = len(told)
             return told, 1

@@ -225,7 +225,7 @@ class Outcomes:
 
     def _ask(self, message: int) -> None:
         """Fetch the outcomes of a message that have arrived at this connection or are in the broker's store."""
-        if self.connection.client().capabilities()["fetch"]:
+        if self.connection.client().abilities().keeps_results:
             fetch(self.connection.client(), [(self, message)], None)
         elif self._is_pushed(message):
             with self.kept.changed:  # a thread that waits for this message must get it itself
@@ -245,7 +245,7 @@ class Outcomes:
         found: dict[int, Row[Any]] = {}
         with suppress(Error):
             client = self.connection.client()
-            if client.capabilities()["fetch"]:
+            if client.abilities().keeps_results:
                 reader = ChunkReader(self._returns)
                 chunks = [chunk for _, _, _, chunk in client.fetch_results([self.messages[message][0]])]
                 for chunk in chunks:
@@ -303,7 +303,7 @@ class Outcomes:
         if self._stored or self._is_pushed(message):
             return self._stored
         client = self.connection.client()
-        if not client.capabilities()["fetch"]:
+        if not client.abilities().keeps_results:
             gone = (
                 "results() has returned it already"
                 if message in self.kept.given

@@ -72,7 +72,7 @@ class _Tell:
     def store(self, value: object, *, checks_type: bool = False) -> bool:
         """Store a value unless it cannot count, and return whether it counts."""
         data, client, job = self._written(value), self._outcomes.connection.client(), self._job
-        if client.capabilities()["gates"]:  # otherwise `tell` raises the error with the remedy
+        if client.abilities().keeps_gates:  # otherwise `tell` raises the error with the remedy
             if not self._is_unfinished(client):
                 return False
             if (since := _first_since(client, job)) is not None:
@@ -159,7 +159,7 @@ def _was_never_sent(client: Client, job: str) -> bool:
 def ended_children(outcomes: Outcomes, message: int, line: int) -> tuple[int, int]:
     """Return how many children of a job have ended, and how many it has started."""
     client, job = outcomes.connection.client(), outcomes.job_id(message, line)
-    if not client.capabilities()["gates"]:
+    if not client.abilities().keeps_gates:
         return 0, 0
     steps, groups = last_gates(client, job)
     if steps is not None and steps.sealed and not is_made(job) and outcomes.look(message, line) is None:

@@ -29,7 +29,7 @@ class TransactionTell:
     def __init__(self, client: Client, given: Any, cannot: str, *, may_await: bool) -> None:
         """Check what can be checked without a query. Errors begin with `cannot`."""
         self._client, self._cannot = client, f"{cannot} in this transaction"
-        if not client.capabilities()["transactions"]:
+        if not client.abilities().has_transactions:
             raise Unsupported(
                 f"{self._cannot}: the broker {client.where()} is not PostgreSQL; use the application's database as the "
                 "broker, or leave out transaction= and tell after the commit"

@@ -168,7 +168,7 @@ class TransactionSend:
     def _begin(self, client: _core.Client, async_method: str = "") -> None:
         """Check what can be checked without a query. A caller that cannot await names the method that can."""
         name = self._spec.name
-        if not client.capabilities()["transactions"]:
+        if not client.abilities().has_transactions:
             raise Unsupported(
                 f'cannot send "{name}" in a transaction: the broker {client.where()} is not PostgreSQL; use the '
                 "application's database as the broker, or leave out transaction= and send after the commit"

@@ -335,11 +335,11 @@ class Broker:
     def keeps_records(self) -> bool:
         """Tell whether `find_job` knows that a job has started or is retried. Otherwise its progress says so."""
         connection = connection_of(self.native)
-        return bool((connection.of_worker or connection).client().capabilities()["records"])
+        return bool((connection.of_worker or connection).client().abilities().keeps_records)
 
     def check_steps(self) -> None:
         """Raise Unsupported if the broker cannot keep a job that waits."""
-        if not connection_of(self.native).client().capabilities()["gates"]:
+        if not connection_of(self.native).client().abilities().keeps_gates:
             raise refusal(
                 "chains, chords, links, replace and retries with other options on RabbitMQ without a database",
                 remedy="set result_backend to postgresql://host/database, or to sqlite:///path on one machine",
@@ -350,7 +350,7 @@ class Broker:
         job = stored_id(job)
         native, (message, line) = self.native, split_id(job)
         client = connection_of(native).client()
-        if client.cancel([f"{message}/{line}"], terminate)[0] or is_made(message) or not client.capabilities()["gates"]:
+        if client.cancel([f"{message}/{line}"], terminate)[0] or is_made(message) or not client.abilities().keeps_gates:
             return
         # A chain may send the job later, and a cancellation does not apply to later jobs. So leave a mark, which the
         # chain looks for after its send, and the job before it starts. Then cancel again: the send may have come first.
@@ -378,7 +378,7 @@ class Broker:
     def was_revoked_unsent(self, job: str) -> bool:
         """Tell whether a chain has sent this job after its revocation. Such a job never runs its task."""
         client = connection_of(self.native).client()
-        if not client.capabilities()["gates"] or not client.fetch_results([_mark_of(job, "unsent")]):
+        if not client.abilities().keeps_gates or not client.fetch_results([_mark_of(job, "unsent")]):
             return False
         info = self.native.find_job(job)
         return info is not None and (info.task == _flows.SKIP or "passes" in info.headers.get(HEADER, {}))

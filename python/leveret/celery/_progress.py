@@ -65,8 +65,8 @@ reports: dict[str, Report] = {}
 def read(app: Any, job: str, retries: int | None) -> End | None:
     """Return the state that a job has reported. With `retries`, only one of that attempt."""
     client, job = connection_of(app.leveret).client(), "{}/{}".format(*split_id(job))
-    text, can = client.progress(job), client.capabilities()
-    if not text and can["fetch"] and not can["job_reports"]:
+    text, can = client.progress(job), client.abilities()
+    if not text and can.keeps_results and not can.keeps_progress:
         text = "".join(body for _, _, body in client.known("progress", job))
     body = json.loads(text or "{}")
     if "celery" in body:

@@ -351,7 +351,7 @@ class AsyncResult(ResultBase):
         self.app.eager_results.forget(self.id)
         if self.sent is not None or not self.app.conf.task_always_eager:
             client = connection_of(self.app.leveret).client()
-            if client.capabilities()["fetch"]:
+            if client.abilities().keeps_results:
                 forget(client, stored_id(self.id))
                 self.sent = None  # it has a copy of the result
         self._end = None

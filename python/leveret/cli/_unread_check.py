@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from leveret._admin.brokers import abilities
 from leveret._admin.names import is_notice, main_queue
 from leveret._admin.queue_notes import notes_of
 from leveret._admin.queue_totals import unread_queues
@@ -56,7 +55,7 @@ def noted_queues(client: Client, named: Sequence[str]) -> tuple[list[QueueStats]
     def is_meant(name: str) -> bool:
         return not is_notice(name) and (not named or main_queue(name) in named)
 
-    if abilities(client).lists_queues:
+    if client.abilities().lists_queues:
         return [stats for stats in known_queues(client) if is_meant(stats.name)], 0
     names = list(filter(is_meant, dict.fromkeys([*(named or ["default", "native"]), *notes_of(client).existing()])))
     deadline = time.monotonic() + _PATIENCE

@@ -24,6 +24,7 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
+    from leveret._structs import PluginTask
     from leveret._tasks.task import NativeTask
     from leveret.app import App
 
@@ -70,7 +71,7 @@ def command(targets: tuple[str, ...], waiting: bool, queues: tuple[str, ...], ur
     plugins = [target for target in targets if not is_app(target)]
     if not apps or not (plugins or waiting):
         raise ValueError("missing an app (module:name) or a plugin (a file): leveret check tasks:app work.so")
-    registered: dict[str, Any] = {task["name"]: task for task in _core.load_plugins(plugins)}
+    registered = {task["name"]: task for task in _core.load_plugins(plugins)}
     found = [(name, what) for app in apps for name, what in _problems(app, registered)] if plugins else []
     facts: dict[str, Any] = {"tasks": checked, "mismatches": [{"task": name, "what": what} for name, what in found]}
     lines = [f"{name}: {what}" for name, what in found]
@@ -104,7 +105,7 @@ def _lines_of(report: Report, where: str) -> Iterator[str]:
     yield from (f"not checked: {what}" for what in report.unseen)
 
 
-def _problems(app: App, registered: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def _problems(app: App, registered: Mapping[str, PluginTask]) -> Iterator[tuple[str, str]]:
     """Give (task, what is wrong) of an app's tasks."""
     for name, task in sorted(app.load().items()):
         native, place = registered.get(name), spec_of(task).place
@@ -118,7 +119,7 @@ def _problems(app: App, registered: Mapping[str, Any]) -> Iterator[tuple[str, st
             yield from ((name, f"{what} ({place})") for what in _differences(task, native))
 
 
-def _differences(task: NativeTask[..., Any], native: Mapping[str, Any]) -> Iterator[str]:
+def _differences(task: NativeTask[..., Any], native: PluginTask) -> Iterator[str]:
     """Give what is different between a declaration and its C++ function."""
     if task.queue != native["queue"]:
         yield f'Python sends it to the queue "{task.queue}", but its worker reads "{native["queue"]}" by default'

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from leveret._admin.brokers import abilities
 from leveret._admin.dead_jobs import Selection, dead_with_id, list_dead
 from leveret._admin.losses import lost_dead_jobs
 from leveret._admin.queues import check_name
@@ -69,7 +68,7 @@ def show_all(
         _common.emit({"url": _common.shown_url(url), "jobs": records, "left_out": _search.left_out(search)})
     elif not jobs:
         print(f"no {'' if meant.all else 'such '}dead jobs at {broker.where()}")
-        if not meant.queues and not abilities(broker).lists_queues:
+        if not meant.queues and not broker.abilities().lists_queues:
             print("searched default, native and the queues that workers read: name others, which RabbitMQ cannot list")
     else:
         rows = [[r.queue, shown_id(r.id), r.task, r.reason, len(r.attempts), _common.first_line(r.error)] for r in jobs]

@@ -100,7 +100,7 @@ class _Thread:
 
     def stop(self) -> dict[str, Any]:
         """End it, and return its counts."""
-        return self._worker.stop(STOP_GRACE)
+        return dict(self._worker.stop(STOP_GRACE))
 
 
 class _Process:

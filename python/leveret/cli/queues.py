@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from leveret._admin.brokers import abilities, store_outage
+from leveret._admin.brokers import store_outage
 from leveret._admin.names import main_queue
 from leveret._admin.queues import list_queues
 from leveret.cli import _common, _unread_check
@@ -86,7 +86,7 @@ def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, se
         _serve_metrics(serve, _common.shared_url(url), [*names, *queues] or ["default", "native"])
         return
     broker = _common.existing_broker(url)
-    named, lists = [*names, *queues], abilities(broker).lists_queues
+    named, lists = [*names, *queues], broker.abilities().lists_queues
     noted = [] if named or lists else _unread_check.noted_queues(broker, ())[0]
     found = list_queues(broker, named, likely=[main_queue(each.name) for each in noted if each.waiting])
     if outage := store_outage(broker):

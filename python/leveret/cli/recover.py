@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
 from leveret.cli import _common
+
+if TYPE_CHECKING:
+    from leveret._structs import Recovered
 
 __all__ = ["command"]
 
@@ -37,7 +40,7 @@ def command(file: Path, new: Path | None, as_json: bool) -> int:
     return 1 if saved["damage"] or saved["lost"] else 0
 
 
-def show(new: Path, saved: dict[str, Any]) -> None:
+def show(new: Path, saved: Recovered) -> None:
     """Print what was saved and what was not."""
     rows = [
         ["messages that are queued", saved["waiting"]],

@@ -8,7 +8,7 @@ from concurrent.futures import Future, wait
 from typing import TYPE_CHECKING, TypeVar
 
 from leveret import _core
-from leveret._admin.brokers import abilities, is_in_process, store_outage
+from leveret._admin.brokers import is_in_process, store_outage
 from leveret._tasks.publishing import connection_of
 from leveret.dashboard.errors import Refused
 
@@ -128,6 +128,6 @@ class Broker:
         state, detail = self._state()
         why = "" if state == "connected" else f": {detail or 'it is not connected yet'}"
         client = self._connection.connected
-        if searching and not why and client is not None and abilities(client).locks_dead_jobs:
+        if searching and not why and client is not None and client.abilities().locks_dead_jobs:
             why = "; a search waits while another program lists or changes the same dead jobs"
         return Refused(503, f"the broker {self.app.url} did not answer within {limit:g} s{why}")

@@ -5,7 +5,6 @@ from __future__ import annotations
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from leveret._admin.brokers import abilities
 from leveret._admin.calls import parameters_of
 from leveret._admin.diagnose import why
 from leveret._admin.jobs import Job, sent
@@ -125,7 +124,7 @@ class Data:
             try:
                 details = find_job(client, id_, queue)
             except NotFound as error:
-                if abilities(client).shows_waiting_jobs:
+                if client.abilities().shows_waiting_jobs:
                     raise
                 raise NotFound(f"{error}. {why(client, id_, queue, discreet=bool(self._hiding))}") from None
             reason = None if details.job.state == "succeeded" else why(client, id_, queue, discreet=bool(self._hiding))

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import parse_qsl
 
 from leveret import _core
-from leveret._admin.brokers import abilities
 from leveret._base.controls import plain
 from leveret.dashboard.actions import Actions
 from leveret.dashboard.broker import Broker
@@ -214,7 +213,7 @@ class Site:
             "login": isinstance(self._user, Login),
             "read_only": self._read_only,
             "warning": self._warning,
-            "can": {"list": self._broker.ask(abilities).shows_waiting_jobs},
+            "can": {"list": self._broker.ask(lambda client: client.abilities().shows_waiting_jobs)},
         }
 
     def _act(self, name: str, environ: WSGIEnvironment) -> Answer:

@@ -17,7 +17,6 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.utils import timezone
 
-from leveret._admin.brokers import abilities
 from leveret._base.job_ids import is_made, split_id, with_slash
 from leveret._jobs.job import place_of
 from leveret._options.options import DefaultSettings, SendOptions, check_names, checked
@@ -93,7 +92,7 @@ class LeveretBackend(BaseTaskBackend):
         """False on RabbitMQ without a store, and with `ignore_result`. This connects to the broker."""
         app = site_app()
         ignored = (registry_of(app).defaults | self._settings).get("ignore_result")
-        return not ignored and connection_of(app).client().capabilities()["fetch"]
+        return not ignored and connection_of(app).client().abilities().keeps_results
 
     def validate_task(self, task: Task[..., Any]) -> None:
         """Check a task, and give it to the site's app. Django calls this for each task that it creates."""
@@ -189,9 +188,9 @@ def _job(app: SiteApp, job_id: str) -> JobInfo | None:
                 return callback.job
     client, job = connection_of(app).client(), app.find_job(job_id)
     if job is None:
-        may_wait = is_made(job_id) and not abilities(client).shows_waiting_jobs
+        may_wait = is_made(job_id) and not client.abilities().shows_waiting_jobs
         return waiting_job(job_id) if may_wait and not client.look_up(job_id, starts=False).erased else None
-    is_only_received = job.state == "running" and job.started is None and client.capabilities()["records"]
+    is_only_received = job.state == "running" and job.started is None and client.abilities().keeps_records
     return job._replace(state="queued") if is_only_received else job
 
 

@@ -231,7 +231,7 @@ class Schedules:
 
         task = self._app.tasks.get(definition.task)
         returns = Any if task is None else spec_of(task).compiled().returns
-        stored = asked or client.capabilities()["fetch"]
+        stored = asked or client.abilities().keeps_results
         message = job.removesuffix("/1")
         record = Outcomes(
             self._connection,
@@ -295,7 +295,7 @@ def _find(known: Known, name: str) -> tuple[Definition, Group]:
 
 def _states(client: Client, jobs: dict[str, str]) -> dict[str, Any]:
     """Return the state of each schedule's last job, as `Job.state()` names it."""
-    if not client.capabilities()["fetch"]:
+    if not client.abilities().keeps_results:
         return {}
     states = ends_of(client, jobs.values())
     states |= places_of(client, [job for job in jobs.values() if job not in states], _MOST_LOOKS)

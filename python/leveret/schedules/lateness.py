@@ -68,7 +68,7 @@ class LateSchedules:
 
     def _waiting(self, schedules: dict[str, tuple[Definition, Group]]) -> set[str]:
         """Return the schedules whose last job waits for a worker."""
-        if not self.client.capabilities()["fetch"]:
+        if not self.client.abilities().keeps_results:
             return set()
         states = self.known.states
         last = {states[name].job: name for name in schedules if name in states and states[name].job}

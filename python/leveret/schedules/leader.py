@@ -139,7 +139,7 @@ class Keeper:
             if self._trouble != str(error):
                 self._trouble = str(error)
                 _log.warning("cannot keep the schedules: %s; trying again", error)
-            if self._scheduler is not None and not self._client.capabilities()["fetch"]:
+            if self._scheduler is not None and not self._client.abilities().keeps_results:
                 self._scheduler.last_jobs.lost = clock.now()  # the broker may have lost the results on their way here
             return None
         finally:

@@ -21,7 +21,7 @@ def ends_of(client: Client, jobs: Collection[str]) -> dict[str, str]:
     can ask, and it gets each outcome once.
     """
     messages = list({job.rpartition("/")[0] for job in jobs})
-    keeps = client.capabilities()["fetch"]
+    keeps = client.abilities().keeps_results
     chunks = client.fetch_results(messages) if keeps else client.take_results(messages, 0)
     return _core.finished_states([chunk for chunk in chunks if chunk[1] != 0])  # line 0 is progress
 

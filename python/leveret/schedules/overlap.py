@@ -72,7 +72,7 @@ class LastJobs:
 
     def sent(self, packets: list[Packet], client: Client) -> None:
         """Note the messages that were sent."""
-        if client.capabilities()["fetch"]:  # results are looked up, not waited for
+        if client.abilities().keeps_results:  # results are looked up, not waited for
             client.forget_results([each.message for each in packets])
         else:
             wanted = [each for each in packets if not each.jobs[0].entry.definition.overlap]
@@ -90,17 +90,19 @@ class LastJobs:
         jobs = [entry for entry in entries if entry.runs]
         if not jobs:
             return by_hand
-        can = client.capabilities()
-        ended, lost = self._stored_ends(jobs, known, now, client) if can["fetch"] else (self.heard(jobs, client), 0)
+        can = client.abilities()
+        ended, lost = (
+            self._stored_ends(jobs, known, now, client) if can.keeps_results else (self.heard(jobs, client), 0)
+        )
         waiting: list[Entry] = []
         doubtful: list[Entry] = []
         for entry in jobs:
             if entry.state.job not in ended:
                 gone = max(lost, self.lost, known.purged.get(entry.definition.queue, 0), now - _DAY)
-                comes = entry.state.sent_at >= gone and (can["fetch"] or entry.asked > 0)
+                comes = entry.state.sent_at >= gone and (can.keeps_results or entry.asked > 0)
                 (waiting if comes else doubtful).append(entry)
         found = dict.fromkeys((entry.definition.name for entry in waiting), "running")
-        if can["browse_live"] and can["fetch"]:
+        if can.shows_waiting_jobs and can.keeps_results:
             stale = [entry for entry in waiting if now - max(entry.state.sent_at, entry.asked) > _MINUTE]
             stale.sort(key=lambda entry: max(entry.state.sent_at, entry.asked))  # so that each gets its turn
             for entry, place in _places(stale, _MOST_ASKS, client):
@@ -154,7 +156,7 @@ class LastJobs:
         # Without a witness the store is new, and the results of earlier jobs went elsewhere.
         witness = known.witness.get("") or Witness(lost=self._began)
         found = set(ends_of(client, [*(entry.state.job for entry in entries), witness.job]))
-        if client.capabilities()["browse_live"]:
+        if client.abilities().shows_waiting_jobs:
             return found, 0
         if witness.job not in found and now - witness.sent < _DAY - _HOUR:
             _log.warning("the store has lost results, or is another one: schedules do not wait for these results")
@@ -175,7 +177,7 @@ class LastJobs:
         if not definitions:
             return set()
         jobs = {runs[each.name].job: each for each in definitions}
-        keeps = client.capabilities()["fetch"]
+        keeps = client.abilities().keeps_results
         ended = ends_of(client, jobs) if keeps else {}
         names: set[str] = set()
         asking: list[str] = []

@@ -51,15 +51,15 @@ def send_now(client: Client, definition: Definition, tick: int, message: str, se
 
     line, chosen = seen
     answers = _core.SentQueue()
-    claim = (f"0::schedule {message}", 0, _HOUR) if client.capabilities()["claims"] and not chosen else None
+    claim = (f"0::schedule {message}", 0, _HOUR) if client.abilities().keeps_results and not chosen else None
     client.send_line_soon(definition.body(now(), line), definition.envelope(message, claim, chosen), answers, ticket=0)
     answered = select.poll()
     answered.register(answers, select.POLLIN)
     answered.poll()
-    ((_, sent, _, _, error),) = answers.take()
-    if error is not None:
-        raise error
-    job = f"{sent}/1"
+    (answer,) = answers.take()
+    if answer.error is not None:
+        raise answer.error
+    job = f"{answer.message}/1"
     client.set_facts([(RUNS + definition.name, msgspec.json.encode(State("", 0, done=now(), last=tick, job=job)))])
     return job
 

@@ -146,7 +146,7 @@ class Scheduler:
 
     def hand_over(self, client: Client) -> None:
         """Record which last jobs have ended, if only this process gets their results."""
-        if client.capabilities()["fetch"]:
+        if client.abilities().keeps_results:
             return
         sent = [entry for entry in self.entries.values() if entry.runs and entry.asked and not entry.definition.overlap]
         ended = self.last_jobs.heard(sent, client) if sent else set[str]()
@@ -360,7 +360,7 @@ class Scheduler:
     def _run(self, due: list[Entry], now: int, client: Client) -> bool:
         """Send the jobs of schedules that are due, or note why not. False: another worker may have done so."""
         sending = self._seen(self._chosen(due, now, client))
-        if client.capabilities()["claims"]:
+        if client.abilities().keeps_results:
             sending = self._new(sending, client)
         packets = pack(sending, self._bursts)
         if any(each.noted for each in packets) and self._leads():
@@ -373,7 +373,7 @@ class Scheduler:
 
     def _chosen(self, due: list[Entry], now: int, client: Client) -> list[Sending]:
         """Return the jobs to send. The other ticks are left out, or stay due."""
-        claims = client.capabilities()["claims"]
+        claims = client.abilities().keeps_results
         alone = [entry for entry in due if not entry.definition.overlap]
         running = self.last_jobs.unfinished(alone, self._known, now, client)
         sending: list[Sending] = []
@@ -460,7 +460,7 @@ class Scheduler:
         answers = _core.SentQueue()
         answered = select.poll()
         answered.register(answers, select.POLLIN)
-        can = client.capabilities()
+        can = client.abilities()
         on_their_way = 0
         failed: Exception | None = None
 
@@ -485,8 +485,10 @@ class Scheduler:
             tick_key = message if noted else f"{definition.name} {first.tick}"
             # Until its next time has come, a new leader may send this tick again.
             lasts = max(each.entry.following for each in jobs) - now + _HOUR
-            claim = (definition.once or (f"0::schedule {tick_key}", 0, lasts)) if can["claims"] else None
-            to = definition.envelope(message, claim, first.chosen, want_results=can["fetch"] or not definition.overlap)
+            claim = (definition.once or (f"0::schedule {tick_key}", 0, lasts)) if can.keeps_results else None
+            to = definition.envelope(
+                message, claim, first.chosen, want_results=can.keeps_results or not definition.overlap
+            )
             lines = b"".join([_body(each, now) for each in jobs])
             client.send_line_soon(lines, to, answers, ticket, jobs=len(jobs))
             on_their_way += 1

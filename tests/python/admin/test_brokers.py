@@ -16,8 +16,8 @@ class Unlisted:
     def __getattr__(self, name):
         return getattr(self._client, name)
 
-    def capabilities(self):
-        return {**self._client.capabilities(), "list_queues": False}
+    def abilities(self):
+        return self._client.abilities()._replace(lists_queues=False)
 
 
 def test_a_broker_that_cannot_list_its_queues_still_shows_the_newest_dead_jobs_first(app):

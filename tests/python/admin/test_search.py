@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 import time
-from collections import defaultdict
 from typing import TYPE_CHECKING, Any
 
 import leveret
@@ -14,6 +13,7 @@ from leveret._admin.jobs import records
 from leveret._admin.queues import QueueStats
 from leveret._admin.read_ahead import ahead
 from leveret._admin.search import Filter, Search, find_jobs, list_jobs
+from leveret._structs import Abilities
 from leveret._tasks.publishing import connection_of
 from support.processes import until
 
@@ -125,8 +125,8 @@ def test_queues_of_a_broker_that_answers_late_are_read_at_once() -> None:
     together = threading.Barrier(3)
 
     class Late:
-        def capabilities(self) -> dict[str, bool]:
-            return defaultdict(bool)
+        def abilities(self):
+            return Abilities._make([False] * len(Abilities._fields))
 
         def dead(self, queue: str, cursor: str, _limit: int) -> tuple[list[tuple[str, str]], bool]:
             if not cursor:

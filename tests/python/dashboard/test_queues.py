@@ -24,8 +24,8 @@ class _Unlisted:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._client, name)
 
-    def capabilities(self) -> dict[str, bool]:
-        return {**self._client.capabilities(), "list_queues": False}
+    def abilities(self):
+        return self._client.abilities()._replace(lists_queues=False)
 
     def where(self) -> str:
         return f"unlisted {id(self)}"

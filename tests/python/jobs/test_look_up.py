@@ -61,7 +61,7 @@ class Counting:
             inner = {"between_calls": self.count} if name == "look_up" else {}
             return getattr(self.counted, name)(*args, **kwargs, **inner)
 
-        return getattr(self.counted, name) if name in {"capabilities", "where", "forget_results"} else call
+        return getattr(self.counted, name) if name in {"abilities", "where", "forget_results"} else call
 
 
 def test_a_look_up_makes_at_most_8_calls_with_1_queue_or_500(site, monkeypatch):

@@ -17,7 +17,7 @@ FILES = sorted(
 CHECK_A_BROKER = {"cli/doctor.py", "cli/setup.py", "cli/_policies.py", "cli/_redis.py", "cli/_store_owner.py"}
 """They check or set up one kind of broker, so they may know it and the names of its queues."""
 
-METHODS = {"capabilities", "stats", "dead", "find_dead", "browse", "known", "facts", "progress"}
+METHODS = {"stats", "dead", "find_dead", "browse", "known", "facts", "progress"}
 METHODS |= {"purge", "replay", "drop_dead", "cancel", "set_facts", "read_gates", "read_entries", "return_permit"}
 """Of the core's client."""
 PART_NAMES = {"shard_queue", "ordered_queue", "priority_queue", "suspects_queue", "dead_queue", "ordered_shards"}
@@ -61,7 +61,7 @@ def test_the_command_line_the_dashboard_and_the_metrics_ask_only_the_admin_layer
 @pytest.mark.parametrize(
     "line",
     [
-        'app.client().capabilities()["list_queues"]',
+        'app.client().stats("mail")',
         'broker.browse(queue, "ready", "", "", 1)',
         'name = f"{queue}.dead"',
         'queue.removesuffix(".suspects")',
@@ -77,5 +77,5 @@ def test_each_kind_of_knowledge_is_found(line):
     assert findings(line) == [1]
 
 
-def test_a_check_of_one_broker_may_know_its_queues_but_not_read_capabilities():
-    assert findings('name = queue + ".dead"\nbroker.capabilities()', checks_a_broker=True) == [2]
+def test_a_check_of_one_broker_may_know_its_queues_but_not_ask_the_client():
+    assert findings('name = queue + ".dead"\nbroker.stats(name)', checks_a_broker=True) == [2]

@@ -152,8 +152,8 @@ class Plain:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._client, name)
 
-    def capabilities(self) -> dict[str, bool]:
-        return self._client.capabilities() | {"claims": False, "fetch": False}
+    def abilities(self):
+        return self._client.abilities()._replace(keeps_results=False)
 
     def forget_results(self, ids: list[str]) -> None:
         self.forgotten += ids
@@ -194,8 +194,8 @@ class Store(Plain):
 
     lost = False
 
-    def capabilities(self) -> dict[str, bool]:
-        return self._client.capabilities() | {"browse_live": False}
+    def abilities(self):
+        return self._client.abilities()._replace(shows_waiting_jobs=False)
 
     def fetch_results(self, ids: list[str]) -> Any:
         return [] if self.lost else self._client.fetch_results(ids)

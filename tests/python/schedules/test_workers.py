@@ -38,8 +38,9 @@ class Connection:
     def __getattr__(self, name):
         return getattr(self._client, name)
 
-    def capabilities(self):
-        return self._client.capabilities() | dict.fromkeys(("claims", "fetch", "browse_live") * self._plain, False)
+    def abilities(self):
+        can = self._client.abilities()
+        return can._replace(keeps_results=False, shows_waiting_jobs=False) if self._plain else can
 
     def set_facts(self, changes):
         self.writes += 1
