@@ -132,7 +132,7 @@ class Engine:
             eager: Run each job inside its `send`, with its retries, and raise the exception of its last attempt there.
                 Any thread may send. Nothing waits: the clock moves past delays and `RetryAfter`. Exceptions are
                 retried only if the task sets `max_retries`, and then immediately. A sleep passes immediately too.
-                At a `receive` the send returns, and the job goes on inside `tell`.
+                At a `receive` the send returns, and the job goes on inside `tell` or `cancel`.
             now: The time at the start, a datetime with a time zone. By default the computer's time.
             transactions: Send a job with `transaction=` only when that commits, and not after a rollback. By default it
                 is sent immediately, because Django's `TestCase` never commits. It needs Django's connection, a session

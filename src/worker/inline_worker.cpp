@@ -162,6 +162,28 @@ class watched_broker final : public forwarding_transport {
   settled_jobs& noted_;
 };
 
+/// Knows each cancellation as soon as it is stored. The worker's loop stands still while a handler runs, so this has a
+/// connection and a loop of its own. Thread-safe.
+class current_cancellations {
+ public:
+  explicit current_cancellations(const std::string& url) : broker_(open_memory(url, events_, {})) {
+    broker_->control().watch_cancelled(
+        [this](cancelled_job job) { cancelled_.add(std::move(job.id), job.time, job.terminate); },
+        [](const maybe_failure&) {});
+  }
+  [[nodiscard]] unix_ms time_of(std::string_view job_id) {
+    const std::lock_guard<std::mutex> lock(mutex_);
+    events_.run_until_idle();
+    return cancelled_.time_of(job_id);
+  }
+
+ private:
+  std::mutex mutex_;
+  cancelled_jobs cancelled_;
+  manual_loop events_;
+  const std::unique_ptr<transport> broker_;
+};
+
 /// Stops the process's wall clock while it exists.
 class stopped_clock {
  public:
@@ -183,6 +205,7 @@ struct inline_worker::state {
   state(const inline_worker_options& options, const registry& tasks, log_sink& log)
       : in_use(options.url),
         clock(options.now.value_or(wall_clock_now())),
+        jobs(*this, options.url),
         events(options.now.value_or(wall_clock_now())) {
     running.tasks = &tasks;
     running.default_task = options.default_task;
@@ -222,8 +245,8 @@ struct inline_worker::state {
   /// waits.
   class jobs_of_test final : public job_control {
    public:
-    explicit jobs_of_test(state& of) : of_(of) {}
-    [[nodiscard]] unix_ms cancelled_at(std::string_view job_id) const override { return cancelled.time_of(job_id); }
+    jobs_of_test(state& of, const std::string& url) : of_(of), cancelled_(url) {}
+    [[nodiscard]] unix_ms cancelled_at(std::string_view job_id) const override { return cancelled_.time_of(job_id); }
     void progress(std::string_view job_id, std::string_view reply, std::string_view body) override {
       of_.broker->control().publish_report(
           {kReportProgress, std::string(job_id), std::string(body), std::string(reply), 0, kProgressKept},
@@ -235,17 +258,16 @@ struct inline_worker::state {
       });
     }
 
-    cancelled_jobs cancelled;
-
    private:
     state& of_;
+    mutable current_cancellations cancelled_;
   };
 
   const broker_in_use in_use;
   std::mutex turn;  // held by the thread that runs the loop or uses the pool, but not while a handler runs
   settled_jobs settled;
   stopped_clock clock;
-  jobs_of_test jobs{*this};
+  jobs_of_test jobs;
   run_settings running;
   waiting_loop events;
   std::unique_ptr<transport> broker;
@@ -287,9 +309,6 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   s.paused = std::make_unique<pauses>(*s.broker, s.events,
                                       [&s](const std::set<std::string>& queues) { s.decisions->set_paused(queues); });
   s.paused->on_priorities([&s](std::set<std::string> queues) { s.decisions->find_priorities(std::move(queues)); });
-  s.broker->control().watch_cancelled(
-      [&s](cancelled_job job) { s.jobs.cancelled.add(std::move(job.id), job.time, job.terminate); },
-      [](const maybe_failure&) {});
   std::optional<maybe_failure> ready;
   s.events.post([&s, &ready] {
     s.paused->look([&s, &ready](const maybe_failure&) {

@@ -30,7 +30,7 @@ from leveret._workflows.waiting import leaves
 from leveret.errors import JobDead, Reject, RetryAfter, Waiting
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Generator
+    from collections.abc import Callable, Coroutine, Generator, Sequence
     from contextvars import Context
 
     from leveret._core import Client, PendingJob, TestWorker
@@ -104,6 +104,11 @@ class _InTurn:
         self._turn.release()
 
 
+def _as_sent(job: str) -> tuple[str, int, int]:
+    """Return what the core would answer to the send of a job."""
+    return *split_id(job), 1
+
+
 class _EagerClient:
     """The app's connection in eager mode. Each job runs before the call that sent it returns."""
 
@@ -116,9 +121,16 @@ class _EagerClient:
 
         def tell() -> tuple[str, int, int]:
             self.__wrapped__.tell(job, name, value)
-            return *split_id(job), 1
+            return _as_sent(job)
 
         self._runs.send(tell, tells=True)
+
+    def cancel(self, ids: Sequence[str], *args: Any, **kwargs: Any) -> list[bool]:
+        """Cancel jobs, and let their undos and their parents go on. Inside a handler, these run after it."""
+        ended = self.__wrapped__.cancel(ids, *args, **kwargs)
+        for job in () if current_job(None) else ids:
+            self._runs.send(partial(_as_sent, job), tells=True)
+        return ended
 
     def __getattr__(self, name: str) -> Any:
         """Return an attribute of the connection. Methods that send also run the jobs."""

@@ -556,3 +556,47 @@ def test_a_batch_task_cannot_catch(app):
 def test_an_ordered_task_cannot_catch(app):
     with pytest.raises(ValueError, match="later jobs would overtake its undo"):
         app.task(name="flow", catch_cancel=True, ordered=True)(lambda: None)
+
+
+def test_a_cancellation_during_a_step_keeps_the_next_one_from_running(app, start, done):
+    @app.task(catch_cancel=True)
+    def order():
+        job = leveret.current_job()
+        try:
+            job.step("reserve", app.job(job.id).cancel)
+            job.step("charge", done.append, "charge")
+        except leveret.JobCancelled:
+            job.undo("release", done.append, "release")
+            raise
+
+    engine = start()
+    job = order.send()
+    engine.run_until_idle()
+    assert (job.state(), done) == ("cancelled", ["release"])
+
+
+def test_a_child_that_cancels_its_parent_keeps_the_next_child_from_running(app, start, done):
+    @app.task
+    def parcel(number: int):
+        done.append(number)
+        app.job("order").cancel()
+        done.append(leveret.current_job().cancelled)
+
+    @app.task
+    def order():
+        leveret.current_job().start("parcels", [parcel.args(1), parcel.args(2)]).results()
+
+    engine = start()
+    job = order.options(id="order").send()
+    engine.run_until_idle()
+    assert (job.state(), done) == ("cancelled", [1, True])
+
+
+@pytest.mark.parametrize("wait", ["receive", "call"])
+def test_an_eager_engine_runs_the_undo_inside_cancel(app, done, child, wait):
+    flow = undoing(app, done, waits(child)[wait])
+    with Engine(app, eager=True):
+        job = flow.send()
+        assert job.state() == "parked"
+        job.cancel()
+        assert (job.state(), done) == ("cancelled", ["index", "remove 7 for JobCancelled"])
