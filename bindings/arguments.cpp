@@ -36,11 +36,15 @@ bool binder::refuse(std::string why) {
   return false;
 }
 
-bool binder::take_foreign() {
-  const auto required = [](const std::vector<parameter_in>& all) {
+std::ptrdiff_t binder::required() const {
+  const auto among = [](const std::vector<parameter_in>& all) {
     return std::count_if(all.begin(), all.end(), [](const parameter_in& each) { return each.required; });
   };
-  if (required(handler_.positional) + required(handler_.keyword_only) > 1) {
+  return among(handler_.positional) + among(handler_.keyword_only);
+}
+
+bool binder::take_foreign() {
+  if (required() > 1) {
     keywords_ = core::host_functions().size_of(job_.whole);
     return take_named(job_.whole);
   }
@@ -127,9 +131,10 @@ bool binder::take_named(leveret_value object) {
 
 bool binder::complete() {
   const auto missing = [this](const parameter_in& p, const std::string& place) {
-    return refuse(job_.has_whole()
-                      ? "the object." + p.name + ": missing; send this key, or give the parameter a default"
-                      : place + ": missing, and it has no default");
+    if (!job_.has_whole()) return refuse(place + ": missing, and it has no default");
+    // With a default, the only required parameter would get the whole object.
+    return refuse("the object." + p.name + ": missing; send this key, or " +
+                  (required() > 2 ? "give the parameter a default" : "take one class in which it is optional"));
   };
   for (std::size_t i = positional_; i < handler_.positional.size(); ++i) {
     const parameter_in& p = handler_.positional[i];

@@ -123,6 +123,8 @@ class binder {
  private:
   [[nodiscard]] bool refuse(std::string why);
   [[nodiscard]] bool mismatched(const std::string& place);
+  /// How many parameters have no default.
+  [[nodiscard]] std::ptrdiff_t required() const;
   [[nodiscard]] bool take_foreign();
   [[nodiscard]] bool take_positional();
   /// Takes the members of `object` as named arguments. A foreign object may have more of them.

@@ -182,7 +182,7 @@ class parameter_list {
     (void)in.host->foreign(in.call, &whole);
     std::size_t required = 0;
     for (const parameter& each : all_) required += each.required() ? 1U : 0U;
-    if (required > 1 && named_) return read_members(in, whole, slots, given) || in.why.in_root("job");
+    if (required > 1 && named_) return read_members(in, whole, slots, given, required) || in.why.in_root("job");
     given[0] = true;
     if (all_[0].read(in, whole, slots[0])) return true;
     leveret_value member;
@@ -192,12 +192,16 @@ class parameter_list {
     }
     return in.why.in_root("job");
   }
-  [[nodiscard]] bool read_members(reader& in, leveret_value whole, void* const* slots, bool* given) const {
+  [[nodiscard]] bool read_members(reader& in, leveret_value whole, void* const* slots, bool* given,
+                                  std::size_t required) const {
     for (std::size_t i = 0; i < all_.size(); ++i) {
       leveret_value member;
       given[i] = find_member(in, whole, all_[i].name, member);
       if (given[i] ? all_[i].read(in, member, slots[i]) : !all_[i].required()) continue;
-      if (!given[i]) in.why.set("missing; send this key, or give the parameter a default");
+      if (!given[i]) {  // with a default, the only required parameter would get the whole object
+        in.why.set(required > 2 ? "missing; send this key, or give the parameter a default"
+                                : "missing; send this key, or take one struct in which it is optional");
+      }
       in.why.in_member(all_[i].name);
       return false;
     }

@@ -15,6 +15,7 @@ from leveret.cli import _common
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from leveret._admin.jobs import DeadJob
     from leveret._core import JobView
     from leveret.app import App
 
@@ -28,9 +29,12 @@ _QUEUE = "leveret-run"
 @click.argument("words", nargs=-1, required=True, metavar="APP|PLUGIN... [TASK [ARGS_JSON]]")
 @click.option("--kwargs", metavar="JSON", help="Named arguments in addition to ARGS_JSON, as an object.")
 @click.option("--dead", metavar="JOB", help="Run the dead job of this id again, with its arguments. It stays dead.")
+@click.option("--queue", metavar="QUEUE", help="The queue of the dead job. Needed on RabbitMQ if no worker reads it.")
 @_common.plain_url_option
 @_common.as_json
-def command(words: Sequence[str], kwargs: str | None, dead: str | None, url: str | None, as_json: bool) -> int:
+def command(  # noqa: PLR0913, PLR0917 - one for each option
+    words: Sequence[str], kwargs: str | None, dead: str | None, queue: str | None, url: str | None, as_json: bool
+) -> int:
     """Run one job in this process, and print its result: for gdb, perf and sanitizers.
 
     The task is one of an APP (module:name) or a compiled PLUGIN. There is no worker and no retry, and no time limit
@@ -56,7 +60,7 @@ def command(words: Sequence[str], kwargs: str | None, dead: str | None, url: str
         if apps and not _common.url_given(url):
             apps[0].load()
             url = connection_of(apps[0]).broker_url()
-        line = _line_of(_dead_body(job, url))
+        line = _line_of(_dead_job(job, url, queue))
         line["id"] = job
     elif not rest or len(rest) > 2:  # noqa: PLR2004 - TASK and ARGS_JSON
         raise ValueError("say which task to run, and its arguments in JSON: leveret run work.so scale '[2, 3]'")
@@ -86,27 +90,33 @@ def _new_line(task: str, args: str, kwargs: str) -> dict[str, Any]:
     return line
 
 
-def _line_of(body: bytes) -> dict[str, Any]:
+def _line_of(dead: DeadJob) -> dict[str, Any]:
     """Return a dead job's line, for one attempt: its time to expire is over, and there is no retry."""
     try:
-        line: dict[str, Any] = dict(msgspec.json.decode(body, type=dict[str, msgspec.Raw]))
+        line: dict[str, Any] = dict(msgspec.json.decode(dead.body, type=dict[str, msgspec.Raw]))
     except msgspec.DecodeError as error:
         raise ValueError(f"cannot run the job: its text is not a job: {error}") from None
+    if "task" not in line:
+        if not dead.task:
+            raise ValueError("cannot run the job: it names no task, and its worker had no --default-task")
+        # As a worker wraps a plain object: contracts/README.md, Foreign objects.
+        return {"task": dead.task, "args": [line], "foreign_object": True, "retry_count": 0}
     line.pop("expires_at", None)
     return line
 
 
-def _dead_body(job: str, url: str | None) -> bytes:
-    """Return the text of a dead job. Raises NotFound."""
+def _dead_job(job: str, url: str | None, queue: str | None) -> DeadJob:
+    """Return a dead job. Raises NotFound."""
     from leveret._admin.dead_jobs import dead_with_id
     from leveret.errors import NotFound
 
     broker = _common.client(url, must_exist=True)
     try:
-        for dead in dead_with_id(broker, job):
+        for dead in dead_with_id(broker, job, queue):
             if dead.id == job:
-                return dead.body
-        raise NotFound(f'cannot find the job "{job}" among the dead jobs of {broker.where()}: see leveret dead list')
+                return dead
+        remedy = "see leveret dead list" if queue or broker.abilities().lists_queues else "name its queue with --queue"
+        raise NotFound(f'cannot find the job "{job}" among the dead jobs of {broker.where()}: {remedy}')
     finally:
         broker.close(1.0)
 

@@ -131,7 +131,7 @@ TEST(binding, a_foreign_object_is_the_one_argument_or_has_all_of_them) {
   expect_refused(call.call_line(line, "none"), "job: the default task takes no argument");
   EXPECT_EQ(call.call_line(line, "keys").result, "10");
   expect_refused(call.call_line(R"({"id":1})", "keys"),
-                 "job.value: missing; send this key, or give the parameter a default");
+                 "job.value: missing; send this key, or take one struct in which it is optional");
   expect_refused(call.call_line(R"({"id":1,"value":"7"})", "keys"), "job.value: expected integer, got string");
   expect_refused(
       call.call_line(line, "key"),

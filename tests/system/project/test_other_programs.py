@@ -9,6 +9,7 @@ import struct
 import subprocess
 import uuid
 from contextlib import ExitStack
+from itertools import islice
 from pathlib import Path
 
 import leveret
@@ -126,6 +127,35 @@ def test_the_page_loses_no_job(tmp_path):
     assert "connection_restored" in log.read_text()
     assert "prefer a quorum queue" in log.read_text()
     assert log.read_text().count("duplicate_message") < 50
+
+
+def test_a_dead_plain_job_runs_in_the_callers_process_after_its_workers_have_stopped(site):
+    site.publish({"id": 7})
+    with site.python("--default-task", "keys") as worker:
+        worker.wait_log("job_dead")
+    (dead,) = site.dead()
+    assert dead["error"].endswith("value: missing; send this key, or take one class in which it is optional")
+    (site.folder / "tasks.py").write_text(TASKS.replace("id: int, value: int, *", "id: dict, value: int = 1, *"))
+    words = "run", "--dead", dead["id"], "tasks:app", "--url", site.url
+    assert "name its queue with --queue" in run(*words, cwd=site.folder, expect=2).stderr
+    run(*words, "--queue", site.queue, cwd=site.folder)
+    assert site.ran() == [[dead["id"], {"id": 7}, 1, "kg"]]
+
+
+def test_a_plain_producer_gets_results_in_the_queue_that_it_names(site):
+    with pika.BlockingConnection(pika.URLParameters(site.url)) as connection:
+        channel = connection.channel()
+        channel.queue_declare(site.queue, durable=True)
+        replies = channel.queue_declare("", exclusive=True).method.queue
+        for name, body in (("good", {"id": 1, "value": 2}), ("bad", {"id": 1})):
+            properties = pika.BasicProperties(message_id=name, reply_to=replies)
+            channel.basic_publish("", site.queue, json.dumps(body), properties)
+        with site.python("--default-task", "keys"):
+            coming = channel.consume(replies, auto_ack=True, inactivity_timeout=PATIENCE)
+            got = {properties.message_id: json.loads(body) for _, properties, body in islice(coming, 2)}
+    assert got["good"] == {"line": 1, "result": None}
+    assert (got["bad"]["state"], got["bad"]["reason"]) == ("dead", "bad_arguments")
+    assert "value: missing" in got["bad"]["error"]
 
 
 def test_a_plain_job_keeps_its_id_and_its_errors_through_retries_and_a_replay(site):
