@@ -192,6 +192,11 @@ def _cancellable(client: Client, id_: str) -> str:
         _, message, view = _look_up(client, id_, None, "normal")
         if message is not None and b"\n" not in message.data.strip() and not view.held:
             return f"{message.id}/1"
+        if view.state == "unknown" and not view.cut_short:
+            raise ValueError(
+                f'cannot cancel "{id_}": there is no such job at {client.where()}. To cancel a job with this chosen id '
+                f"that is being sent right now, write {id_}/1"
+            )
     raise ValueError(
         f'cannot cancel "{id_}": a job with an id of its own can be cancelled only on SQLite and PostgreSQL, while it '
         f"waits alone in its message; see leveret jobs show {id_}. If the application chose the id, "

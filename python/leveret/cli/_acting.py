@@ -101,7 +101,7 @@ def cancel_all(
         return
     print(f"cancelled {_jobs(done.waiting)}")
     if done.running:
-        print(f"workers are asked to stop {_jobs(done.running)} that they run")
+        print(f"workers are asked to stop {_jobs(done.running)} that they run, or that must undo their work first")
     if done.left:
         print(f"left {_jobs(done.left)} with ids of other programs: cancel each with leveret jobs cancel JOB")
 

@@ -32,7 +32,7 @@ _QUEUE = "leveret-run"
 @click.option("--queue", metavar="QUEUE", help="The queue of the dead job. Needed on RabbitMQ if no worker reads it.")
 @_common.plain_url_option
 @_common.as_json
-def command(  # noqa: PLR0913, PLR0917 - one for each option
+def command(
     words: Sequence[str], kwargs: str | None, dead: str | None, queue: str | None, url: str | None, as_json: bool
 ) -> int:
     """Run one job in this process, and print its result: for gdb, perf and sanitizers.
