@@ -22,6 +22,7 @@
 namespace leveret::core {
 
 client::client(const std::string& url, client_options options) : state_(std::make_unique<state>(std::move(options))) {
+  state_->options.lim.lock_patience = state_->options.publish_deadline;  // a first send declares its queue
   state_->broker = open_transport(url, state_->events, state_->options.lim, store_need::later);
   state_->keeps_results = state_->broker->results() != nullptr;
   state_->makes_queue = state_->broker->behaviour().reply_queues;

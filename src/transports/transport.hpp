@@ -72,6 +72,8 @@ struct transport_limits {
   std::uint64_t confirm_window_bytes = 4ull << 20;
   std::chrono::milliseconds heartbeat{10'000};
   std::chrono::milliseconds connect_timeout{10'000};
+  /// How long a declaration or a change of facts waits for a locked SQLite file. Nullopt: until it is free.
+  std::optional<std::chrono::milliseconds> lock_patience;
   std::chrono::milliseconds reconnect_min{100};
   std::chrono::milliseconds reconnect_max{10'000};
   std::chrono::milliseconds lease{30'000};

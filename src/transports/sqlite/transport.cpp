@@ -43,10 +43,10 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
       });
       return;
     }
-    change("declare \"" + queue + "\"", then, [queue](store& db, const seat&, unix_ms) {
-      db.declare(queue);
-      return declared{true};
-    });
+    change_in_time("declare \"" + queue + "\"", call_for(then, [queue](store& db, const seat&, unix_ms) {
+                     db.declare(queue);
+                     return declared{true};
+                   }));
   }
 
   void stats(const std::string& queue, reply<std::vector<queue_stats>> then) override {
@@ -231,8 +231,9 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
       loop_.post([then = std::move(then), wrong = std::move(wrong)] { then(wrong); });
       return;
     }
-    change("set facts", then,
-           [changes = std::move(changes)](store& db, const seat&, unix_ms) { db.set_facts(changes); });
+    change_in_time(
+        "set facts",
+        {[changes = std::move(changes)](store& db, const seat&, unix_ms) { db.set_facts(changes); }, std::move(then)});
   }
 
   void read_facts(std::int64_t after, reply<changed_facts> then) override {
@@ -269,6 +270,12 @@ class sqlite_transport final : public database_transport, parts::hand_over_store
   template <class Work>
   void change(std::string_view doing, const done& then, Work work) {
     pass(doing, change_op{{std::move(work), then}});
+  }
+  void change_in_time(const std::string& doing, store_call call) {
+    change_op op{std::move(call)};
+    if (limits_.lock_patience) op.deadline = loop_.now() + *limits_.lock_patience;
+    op.doing = doing;
+    pass(doing, std::move(op));
   }
 
   const location at_;

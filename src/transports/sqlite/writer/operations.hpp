@@ -61,6 +61,9 @@ struct change_gates_op {
 struct change_op : store_call {
   bool may_be_lost = false;              ///< in a power cut, so its commit need not be synced
   std::function<void()> on_commit = {};  ///< called in the round, before the answer is posted
+  /// If the file is still locked then, it fails with "cannot `doing`".
+  loop::clock::time_point deadline = loop::clock::time_point::max();
+  std::string doing = {};
 };
 /// Removes messages or jobs in limited steps, one in each transaction. Answers with their number.
 struct removal_op {

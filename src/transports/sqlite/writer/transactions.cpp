@@ -175,7 +175,9 @@ bool transactions::wait_for_lock() {
       file_.here.beat();
       if (shared_.is_stored()) withdraw_offer();
       while_locked_();
-      refuse_expired(text + "; let that program go on (kill -CONT) or end it");
+      const std::string why = text + "; let that program go on (kill -CONT) or end it";
+      refuse_expired(why);
+      refuse_late_changes(why);
       file_.out.flush();
       if (inbox_.is_overdue(file_.events.now()) || (writes_.empty() && !is_needed())) return false;
     }
@@ -318,6 +320,18 @@ void transactions::refuse_expired(const std::string& why) {
     std::string text = "cannot publish to \"";
     text.append(queue).append("\": ").append(why);
     refuse(*i, {errc::broker_unavailable, std::move(text)}, false);
+    i = writes_.erase(i);
+  }
+}
+
+void transactions::refuse_late_changes(const std::string& why) {
+  for (auto i = writes_.begin(); i != writes_.end();) {
+    const auto* change = std::get_if<change_op>(&*i);
+    if (change == nullptr || change->deadline > file_.events.now()) {
+      ++i;
+      continue;
+    }
+    refuse(*i, {errc::broker_unavailable, "cannot " + change->doing + ": " + why}, false);
     i = writes_.erase(i);
   }
 }

@@ -68,6 +68,7 @@ class transactions {
   void answer(write_op& op);
   void refuse(write_op& op, const failure& why, bool unknown);
   void refuse_expired(const std::string& why);
+  void refuse_late_changes(const std::string& why);
 
   open_file& file_;
   const transport_limits& limits_;
