@@ -364,7 +364,7 @@ int run(const worker_command_options& options, const registry& own_tasks) {
   if (summary.grace_exceeded) {
     if (options.site != nullptr) options.site->print_unread();
     say(options, LEVERET_ERROR, "grace_exceeded",
-        "running jobs did not end within the grace; they were given back uncharged");
+        "running jobs did not end within the grace period; they will start again, which uses up no retry");
     std::fflush(stderr);
     std::_Exit(1);  // their threads still run, so nothing may be destroyed
   }

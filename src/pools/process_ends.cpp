@@ -115,8 +115,8 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
     if (end.pid != 0) text += " (at most " + megabytes(end.peak_bytes) + " resident)";
     if (!suspects.empty()) {
       text += culprits.empty() ? "; " + std::to_string(suspects.size()) + " jobs ran in it: each runs again alone"
-                               : "; " + std::to_string(culprits.size()) + " of " + std::to_string(suspects.size()) +
-                                     " jobs end by this";
+                               : "; this counts against " + std::to_string(culprits.size()) + " of the " +
+                                     std::to_string(suspects.size()) + " jobs that ran in it";
     }
     log_->log(LEVERET_ERROR, "child_ended", {}, text);
   }

@@ -42,8 +42,7 @@ void refuse_list(std::string_view rest) {
   if (has(rest, "://") || has(behind, "," + user) || has(behind, ";" + user)) {
     throw std::invalid_argument(
         "cannot read the broker's url: it holds a second url or login; write the hosts of a cluster with commas and "
-        "one "
-        "login: amqp://user:password@a,b,c/vhost");
+        "one login: amqp://user:password@a,b,c/vhost. A store follows as ?results=URL");
   }
 }
 

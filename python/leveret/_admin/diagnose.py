@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from leveret._admin.jobs import NEVER, Job, browse
 from leveret._admin.limits import LIMIT, key_at, span
 from leveret._admin.lookup import CUT_SHORT, look_up
-from leveret._admin.names import is_ordered, is_side_queue, main_queue, priority_queue
+from leveret._admin.names import is_notice, is_ordered, is_side_queue, main_queue, priority_queue
 from leveret._admin.pauses import paused_queues
+from leveret._admin.queue_notes import notes_of
 from leveret._admin.queues import known_queues, stats_of
 from leveret._admin.steps import group_at, name_of_wait, unfinished_child
 from leveret._admin.versions import returned_until
@@ -83,6 +84,8 @@ _SOON = 120
 _SAMPLE = 20
 """How many messages at the front of a queue are taken as a sample of its tasks."""
 _SHORT = 0.1
+_ASKED = 20
+"""Queues that RabbitMQ is asked for besides those of workers. The answer says how to name any other."""
 _NAMED = 3
 """Workers or queues that are named in a sentence."""
 
@@ -230,13 +233,19 @@ def _of_missing(client: Client, view: JobView) -> str:
     )
 
 
+def _lately_used(client: Client) -> list[str]:
+    """Return the newest queues that programs have created. A mistyped one has jobs and no worker."""
+    names = dict.fromkeys(main_queue(name) for name in notes_of(client).existing() if not is_notice(name))
+    return [*names][:_ASKED]
+
+
 def _of_unseen(client: Client, queue: str | None, running: list[WorkerReport]) -> str:
     """Describe the state of the queues, for brokers that do not show single jobs."""
     begin = "RabbitMQ does not show single waiting jobs."
     waiting: Counter[str] = Counter()
     consumers: Counter[str] = Counter()
     with suppress(NotFound):
-        for stats in known_queues(client, [queue] if queue else []):
+        for stats in known_queues(client, [queue] if queue else [], likely=() if queue else _lately_used(client)):
             name = main_queue(stats.name)
             waiting[name] += stats.ready
             consumers[name] = max(consumers[name], stats.consumers or busy_readers(running, name))

@@ -90,7 +90,10 @@ def command(names: tuple[str, ...], queues: tuple[str, ...], url: str | None, se
     noted = [] if named or lists else _unread_check.noted_queues(broker, ())[0]
     found = list_queues(broker, named, likely=[main_queue(each.name) for each in noted if each.waiting])
     if outage := store_outage(broker):
-        print(f"leveret queues: parked jobs are not counted, because {_common.plain(outage)}", file=sys.stderr)
+        print(
+            f"leveret queues: scheduled, parked and dead jobs are not counted, because {_common.plain(outage)}",
+            file=sys.stderr,
+        )
     if as_json:
         _common.emit({"url": _common.shown_url(url), "queues": [queue.as_json() for queue in found]})
     elif not found:

@@ -410,7 +410,8 @@ broker_and_results split_results(const std::string& url) {
   if (at == std::string::npos) return split;
   if (!begins(url, "amqp://") && !begins(url, "amqps://")) {
     throw std::invalid_argument("cannot use a results store with the broker " + url.substr(0, url.find(':')) +
-                                "://…: results= is for RabbitMQ, the others keep results themselves; leave it out");
+                                "://…: results= is for RabbitMQ, the others keep results themselves; leave it out, or "
+                                "begin the URL with amqp://");
   }
   const std::size_t value = at + 1 + kParameter.size();
   std::size_t end = std::min(url.find('&', value), url.size());

@@ -111,6 +111,7 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
       parts[from].push_back(std::move(settlements[i]));
       places[from].push_back(i);
     }
+    // NOLINTNEXTLINE(clang-analyzer-cplusplus.NewDeleteLeaks): it loses track of a function that a lambda owns
     calls_->on_loop([this, stored = std::move(parts[kFromStore]), of = answer.of(places[kFromStore])]() mutable {
       settle_in_store(std::move(stored), std::move(of));
     });
@@ -230,6 +231,7 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
         const std::uint64_t others = all.parked.value_or(0) + all.delayed.value_or(0) + all.dead.value_or(0);
         if (why && all.ready + others == 0) return then({}, why);
         if (is_glance && failed && !is_missing(failed)) ++all.ready;
+        if (!is_glance && failed && !is_missing(failed)) all.dead.reset();  // the store has most of them
         then({std::move(all)}, std::nullopt);
       };
       sql_->owner.refresh([=] {

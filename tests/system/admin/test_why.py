@@ -66,6 +66,12 @@ def test_a_job_waits_for_a_worker_runs_and_survives_its_worker(broker: Broker) -
         worker.stop()
 
 
+def test_rabbitmq_names_a_queue_that_no_worker_has_ever_read(node: RabbitNode, tmp_path: Path) -> None:
+    broker = Broker(node.add_vhost(f"unread-{os.getpid()}"), "mistyped", tmp_path)
+    told = why(broker, send(broker, "note", "a path"))
+    assert 'The queue "mistyped" has 1 waiting message, and no worker reads it' in told
+
+
 def test_rabbitmq_says_what_it_cannot_show(node: RabbitNode, tmp_path: Path) -> None:
     queue = f"why-{os.getpid()}"
     broker = Broker(node.url, queue, tmp_path)

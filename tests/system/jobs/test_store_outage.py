@@ -23,7 +23,9 @@ def test_plain_jobs_are_sent_and_counted_and_the_store_is_used_when_it_is_back(n
         def is_counted():
             shown = command("queues", queue, "--url", url, "--json")
             assert "the store does not answer" in shown.stderr
-            return json.loads(shown.stdout)["queues"][0]["ready"] == 1
+            (counts,) = json.loads(shown.stdout)["queues"]
+            assert counts["dead"] == (None if server is PostgresServer else 0)
+            return counts["ready"] == 1
 
         until(is_counted, "the job is counted")
         store.start()
