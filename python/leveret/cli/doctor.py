@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from leveret._admin.brokers import file_of, kind_of
-from leveret._base.errors import Error
 from leveret._base.more_checks import more_checks
 from leveret.cli import (
     _common,
@@ -348,11 +347,6 @@ def permission_status(url: str, queues: Sequence[str]) -> tuple[str, str]:
     try:
         for queue in queues:
             broker.check_access(queue)
-    except Error:
-        state, detail = broker.health()
-        if state == "blocked":
-            return FAILED, f"not checked, because {detail}"
-        raise
     finally:
         broker.close(1.0)
     return OK, f"the user may create, write and read queues like {', '.join(queues)}"

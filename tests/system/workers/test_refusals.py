@@ -249,3 +249,14 @@ def test_the_permissions_that_the_guide_names_are_enough(node: RabbitNode, tmp_p
         worker.stop()
         assert not any("ACCESS_REFUSED" in line for line in worker.log), worker.log
     assert [job["task"] for job in broker.dead()] == ["reject"]
+
+
+@pytest.mark.nightly("waits 30 s for RabbitMQ")
+def test_doctor_names_an_alarm() -> None:
+    with RabbitNode() as node:
+        node.ctl("set_vm_memory_high_watermark", "0.000001")
+        until(lambda: "memory" in node.ctl("eval", "rabbit_alarm:get_alarms()."), "the alarm is raised")
+        management = f"http://127.0.0.1:{free_port()}"
+        said = leveret("doctor", "--url", node.url, "--management", management, "--json", expect=1).stdout
+    (failed,) = (check for check in json.loads(said)["checks"] if check["status"] == "failed")
+    assert "low on memory" in failed["detail"]

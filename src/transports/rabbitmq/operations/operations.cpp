@@ -117,6 +117,7 @@ void operations::start_timer(const std::shared_ptr<operation>& op) {
   op->timer_ = reactor_.after(kOperationTimeout, [this, op] {
     std::string why = "the broker did not answer";
     if (op->locked_out_) why = "another program lists or changes these dead jobs; try again when it has finished";
+    if (link_.blocked()) why = link_.detail();
     if (link_.up() == nullptr) why = "there is no connection (" + link_.detail() + ")";
     op->fail({errc::broker_unavailable,
               "cannot " + op->what_ + " within " + std::to_string(kOperationTimeout.count()) + " s: " + why});
