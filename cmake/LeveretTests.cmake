@@ -46,8 +46,9 @@ target_precompile_headers(leveret_test_helpers PRIVATE
 add_custom_target(leveret_quick_tests)
 add_custom_target(leveret_tests)
 add_dependencies(leveret_tests leveret_quick_tests)
-# They start servers of their own, or break files. The conformance suite checks each transport in `make test`.
-set(LEVERET_LONG_TESTS "/transports/|/failpoints_test|/start_once_test")
+# They start servers of their own, break files, or take a minute to compile. The conformance suite checks each transport
+# in `make test`.
+set(LEVERET_LONG_TESTS "/transports/|/failpoints_test|/start_once_test|/simulation_test")
 
 add_library(leveret_test_main OBJECT tests/cpp/main.cpp)
 target_link_libraries(leveret_test_main PRIVATE leveret_test_base)

@@ -18,6 +18,8 @@ from support.ports import free_port
 from support.postgresql_server import PostgresServer, _program, new_schema
 from support.processes import leveret, until
 
+pytestmark = pytest.mark.more
+
 PASSWORD = "canary-8"  # noqa: S105 - of a role of a private server
 
 

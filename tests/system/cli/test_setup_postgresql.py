@@ -15,6 +15,8 @@ from support.postgresql_schema import connect, do_the_main_job, query, shop
 from support.postgresql_server import new_schema
 from support.processes import leveret
 
+pytestmark = pytest.mark.more
+
 
 def parts(postgres, schema, role):
     """Return whether a role may read, send and work."""

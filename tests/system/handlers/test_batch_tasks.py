@@ -11,6 +11,8 @@ from support.compiled import compiled
 from support.paths import PLUGINS, ROOT
 from support.processes import PATIENCE, Broker, Worker, until
 
+pytestmark = pytest.mark.more
+
 ENVIRONMENT = os.environ | {"PYTHONPATH": str(ROOT / "tests/system/apps")}
 
 

@@ -15,6 +15,8 @@ from support.paths import PLUGINS
 from support.processes import PATIENCE, Worker, until
 from support.processes import leveret as command
 
+pytestmark = pytest.mark.more
+
 
 @pytest.fixture(params=["sqlite", "postgresql", "rabbitmq"])
 def url(request, url_on):

@@ -15,6 +15,8 @@ from support.database import run_sql
 from support.processes import PATIENCE, until
 from support.redis_server import RedisServer
 
+pytestmark = pytest.mark.more
+
 SQL = ["memory", "sqlite", "postgresql"]
 GATES = [*SQL, "rabbitmq with sqlite", "rabbitmq with postgresql"]
 STORED = [*GATES, "rabbitmq with redis"]

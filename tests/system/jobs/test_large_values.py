@@ -17,6 +17,8 @@ from leveret.cli._store_owner import has_sql_store
 from support.processes import PATIENCE, Worker, until
 from support.processes import leveret as command
 
+pytestmark = pytest.mark.more
+
 MIB = 1 << 20
 PHOTO = np.random.default_rng(1).bytes(MIB)
 PAGE = 'a "long" päge\n' * 100_000

@@ -14,6 +14,8 @@ from support.amqp_proxy import DELIVER, HEADER, METHOD, AmqpProxy
 from support.processes import PATIENCE, until
 from support.redis_server import RedisServer
 
+pytestmark = pytest.mark.more
+
 
 @pytest.fixture(scope="module")
 def store():

@@ -11,6 +11,8 @@ import leveret
 import pytest
 from support.processes import PATIENCE, until
 
+pytestmark = pytest.mark.more
+
 
 @pytest.fixture(params=["memory", "sqlite", "postgresql", "rabbitmq+sqlite", "rabbitmq+postgresql"])
 def url(request, url_on, monkeypatch):

@@ -15,6 +15,8 @@ import pytest
 from support.postgresql_schema import connect, query, schema_of
 from support.processes import PATIENCE, until
 
+pytestmark = pytest.mark.more
+
 
 def reviews(url):
     app = leveret.App(url)

@@ -13,6 +13,8 @@ from leveret._admin.purge import purge
 from leveret._tasks.publishing import connection_of
 from support.processes import PATIENCE, until
 
+pytestmark = pytest.mark.more
+
 ONE = leveret.at_most(1, key="tenant", until="end", name="flows")
 
 

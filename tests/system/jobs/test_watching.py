@@ -18,6 +18,8 @@ from leveret.testing import Engine
 from support.postgresql_server import PostgresServer
 from support.processes import PATIENCE, until
 
+pytestmark = pytest.mark.more
+
 STORES = ["sqlite", "postgresql", "rabbitmq with sqlite"]
 
 

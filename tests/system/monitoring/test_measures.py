@@ -19,6 +19,8 @@ from support.processes import Worker, until
 if TYPE_CHECKING:
     from types import ModuleType
 
+pytestmark = pytest.mark.more
+
 
 ENDS = ("succeeded", "dead", "expired", "cancelled", "retried")
 WANTED = {

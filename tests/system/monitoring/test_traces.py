@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+pytestmark = pytest.mark.more
+
 _TRACED = """
 import os
 import leveret, leveret.otel

@@ -8,6 +8,8 @@ import pytest
 from support.postgresql_site import RESULTS, new_site
 from support.processes import PATIENCE, until
 
+pytestmark = pytest.mark.more
+
 # Less than the minute after which a worker reads its queues from the start anyway.
 SOON = 40
 

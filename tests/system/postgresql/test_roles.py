@@ -15,6 +15,8 @@ from support.postgresql_schema import connect, do_the_main_job, query, schema_of
 from support.processes import PATIENCE, until
 from support.processes import leveret as command
 
+pytestmark = pytest.mark.more
+
 PASSWORD = "s3cr3t-w0rd"  # noqa: S105 - of a private server
 VIEWS = ("jobs", "dead_jobs", "queues", "workers")
 

@@ -12,6 +12,8 @@ from support.postgresql_server import PostgresServer
 from support.postgresql_site import QUEUE, TESTS, make_app, new_site
 from support.processes import PATIENCE, until
 
+pytestmark = pytest.mark.more
+
 STOPPED_CLOCK = "CREATE OR REPLACE FUNCTION now_ms() RETURNS bigint LANGUAGE sql AS 'SELECT 1000000::bigint'"
 AS_IF_FULL = """
 ALTER FUNCTION pg_catalog.pg_notification_queue_usage RENAME TO real_usage;

@@ -24,6 +24,8 @@ from support.paths import ROOT
 from support.processes import LEVERET, PATIENCE, until
 from support.rabbitmq_node import free_port
 
+pytestmark = pytest.mark.more
+
 RELEASED = ROOT / "tests/released"
 RELEASES = sorted(folder.name for folder in RELEASED.iterdir() if (folder / "api.json").exists())
 FIRST = "e3af0a2"

@@ -23,6 +23,8 @@ from support.paths import ROOT
 from support.processes import PATIENCE, Worker, until
 from support.processes import leveret as command
 
+pytestmark = pytest.mark.more
+
 LONG = pytest.mark.long("starts the workers of several versions")
 WITH_STORES = ["sqlite", *(pytest.param(each, marks=pytest.mark.nightly) for each in ("postgresql", "rabbitmq+store"))]
 EACH_BROKER = pytest.mark.parametrize("site", [*WITH_STORES, pytest.param("rabbitmq", marks=LONG)], indirect=True)
