@@ -86,6 +86,20 @@ def test_what_has_not_begun_goes_back_uncharged_and_what_runs_ends(broker: Broke
     assert broker.dead() == []
 
 
+@pytest.mark.each_broker_in_ci
+def test_a_worker_whose_queues_are_paused_returns_the_job_of_a_killed_one(
+    broker: Broker, effects: Path, facts: Facts
+) -> None:
+    broker.send({"task": "gated", "args": [str(broker.effects_file), 0, str(broker.folder / "gate")]})
+    with broker.worker(effects) as killed:
+        until(lambda: len(broker.effects()) == 1, "the job runs")
+        pause(facts, broker.queue)
+        killed.kill()
+    with broker.worker(effects):
+        until(lambda: waiting(broker) == 1, "the job is queued again")
+        assert broker.stats()["running"] in {0, None}
+
+
 def test_a_pause_ends_by_itself(broker: Broker, effects: Path, facts: Facts) -> None:
     end = time.time() + 2
     pause(facts, broker.queue, int(end * 1000))

@@ -143,7 +143,8 @@ void consumer::work(session& db) {
     db.listen();
     is_direct_ = db.is_direct();
     check_new_subscriptions(db);
-    while ((is_owner_ || !subs_.empty()) && joined_in_ != db.id()) join(db);
+    // A worker joins even if all its queues are paused, because only owners remove the dead ones.
+    while ((is_owner_ || !subs_.empty() || on_cancelled_) && joined_in_ != db.id()) join(db);
     if (consumers_changed_ && note_consumers_at_ <= driver_.now()) note_consumers(db);
     if (next_look() <= driver_.now()) look(db);
     if (joined_in_ == db.id() && next_round() <= driver_.now()) round(db);

@@ -21,6 +21,8 @@ class watchers {
   void watch_cancelled(watch_cancelled_op& op);
   void close();
 
+  /// Only workers watch for cancelled jobs.
+  [[nodiscard]] bool is_of_worker() const noexcept { return on_cancelled_ != nullptr; }
   [[nodiscard]] std::uint64_t interest() const;
   void note_rings(std::uint64_t rung);
   void look_for_cancelled() noexcept { maybe_cancelled_ = true; }

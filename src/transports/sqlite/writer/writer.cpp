@@ -142,7 +142,7 @@ void writer::tick() {
   note_rings(kAllInterests);
   subs_.share_out();
   roles_.give_up_unasked();
-  if (subs_.active() > 0 || held_.size() > 0) {
+  if (subs_.active() > 0 || held_.size() > 0 || watchers_.is_of_worker()) {  // its queues may all be paused
     if (owner_.find_removal()) held_.lose_everything();
     owner_.look_at_others();
   }
