@@ -219,9 +219,11 @@ bool settler::give_back(consumed_queue& queue, const delivery& d, bool republish
     // A return is all that tells the next worker that the job may have begun, unless a begin leaves a mark.
     releases = may_have_begun || (queue.ordered && c_.can.replaces_in_place);
   }
+  // A new id needs the store. Without it a kill may leave two copies, and each could later get a new id and begin.
+  const bool waits_for_store = c_.can.replaces_in_place || starts_once(d.msg);
   if (releases) {
     release(d.token);
-  } else if (d.needs_new_ids && (c_.can.replaces_in_place || c_.broker.how_it_is().state == health_state::connected)) {
+  } else if (d.needs_new_ids && (waits_for_store || c_.broker.how_it_is().state == health_state::connected)) {
     move_on(queue, d, plan_return_as_new(d, c_.events.wall(), c_.random, c_.returner));
   } else {
     settle({plan_pass_on(d), &queue});
