@@ -232,7 +232,10 @@ class RealDay(Day):
     def patience(self) -> float:
         """Return the seconds without any run after which the answers must be right."""
         faults = {fault.name for fault in self.story().faults}
-        healing = LEASE if any("sidecar lost" in name for name in faults) else self.broker.heals_within
+        # Without its sidecar, SQLite knows dead workers only by their leases. A restore removes it too.
+        lacks_sidecar = any("sidecar lost" in name for name in faults)
+        lacks_sidecar |= "sqlite" in self.plan.has and "backup restored" in faults
+        healing = LEASE if lacks_sidecar else self.broker.heals_within
         return PATIENCE + 4 * self.slack + (healing if faults else 0)
 
     def _look_patiently(self, *, last: bool) -> list[Any]:

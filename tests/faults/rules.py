@@ -48,7 +48,6 @@ COUNTED = {
     "dead": "dead",
 }
 """The counts of `app.queues()`, and the state of their jobs."""
-EXACT_UP_TO = 10_000
 
 
 class Breach(NamedTuple):
@@ -83,14 +82,19 @@ def _lacks_begins(story: Story, breach: Breach) -> bool:
 def _lacks_store(story: Story, breach: Breach) -> bool:
     if "sql" in story.day.has or breach.kind in {"beside itself", "started again", "innocent"}:
         return False
-    if not breach.job:
-        return breach.kind == "dead twice" and not story.is_calm(breach.time)
     if "store" in story.day.has:
         return _lacks_begins(story, breach)
-    if breach.kind == "crossed a pause":
+    if not breach.job:
+        return breach.kind == "dead twice" and not story.is_calm(breach.time)
+    life = story.lives[breach.job]
+    if breach.kind == "crossed a pause" or (breach.rule == 5 and life.times_of("replay", "mark done", "drop", "erase")):
         return True
-    replayed = breach.rule == 5 and story.lives[breach.job].times_of("replay", "mark done", "drop", "erase")
-    return breach.rule in {2, 3, 4, 5} and bool(replayed or not story.is_calm(breach.time))
+    return breach.rule in {2, 3, 4, 5} and any(_may_have_returned(life, fault, breach) for fault in story.faults)
+
+
+def _may_have_returned(life: Life, fault: Entry, breach: Breach) -> bool:
+    """Tell whether a fault came before a breach, and after the job's send."""
+    return fault.since < breach.time and life.planned.time < fault.time + CUT_OFF
 
 
 def _may_go_back(life: Life) -> bool:
@@ -108,9 +112,20 @@ def _has_one_successor(life: Life) -> bool:
     return has_redis and not _lost_store(life) and not dies_unseen
 
 
+def _died_at_a_fault(life: Life, breach: Breach) -> bool:
+    """Tell whether a fault may have come between the result of a dead job, its record and its acknowledgement."""
+    story = life.story
+    faults = [fault for fault in story.faults if fault.since < breach.time]
+    return any(_is_near(story, run, fault) for run in life.runs[-1:] if run.how != "returned" for fault in faults)
+
+
 def _has_two_copies(story: Story, breach: Breach) -> bool:
     """Tell whether a fault may have come between the job's retry or wait and the acknowledgement of its message."""
-    if "rabbitmq" not in story.day.has or breach.rule not in {2, 3} or breach.kind == "innocent":
+    if not {"rabbitmq", "store"} <= {*story.day.has} or breach.kind in {"innocent", "beside itself"}:
+        return False
+    if breach.kind == "dead twice":
+        return "sql" not in story.day.has and any(_died_at_a_fault(life, breach) for life in story.lives.values())
+    if breach.rule not in {2, 3}:
         return False
     life = story.lives[breach.job]
     if not _may_go_back(life) or _has_one_successor(life):
@@ -134,9 +149,6 @@ EXCEPTIONS: dict[str, Callable[[Story, Breach], bool]] = {
     ),
     "RabbitMQ without a SQL store does not know which jobs have begun or finished": _lacks_store,
     "RabbitMQ and its store do not change in one transaction": _has_two_copies,
-    "PostgreSQL's counts above 10,000 are approximate": lambda story, breach: (
-        "postgresql" in story.day.has and breach.kind == "large count"
-    ),
     "A worker that is cut off may finish a job while another worker runs it": lambda story, breach: (
         breach.kind == "after its end" and _was_cut_off(story, breach)
     ),
@@ -345,7 +357,7 @@ def _check_counts(story: Story, rest: Entry, states: dict[str, set[str]]) -> Ite
         found = rest.counts[count]
         if not least <= found <= most:
             is_vague = state not in exact and not (rest.last and found)
-            kind = "large count" if least > EXACT_UP_TO else "unfinished count" if is_vague else ""
+            kind = "unfinished count" if is_vague else ""
             kind = "dead twice" if state == "dead" and found > most else kind
             kind = "cancelled late" if state in {"queued", "scheduled"} and most < found <= most + late else kind
             between = f"{least}" if least == most else f"{least} to {most}"

@@ -183,7 +183,6 @@ EXCUSED: dict[str, tuple[str, Callable[[Book], Book]]] = {
         "rabbitmq+store",
         lambda book: book.send("order").run("raised").fault().saw("dead").run(),
     ),
-    "PostgreSQL's counts": ("postgresql", lambda book: book.many(10_001, lambda _: None).rest(ready_jobs=10_000)),
 }
 
 
@@ -256,6 +255,19 @@ def test_redis_excuses_dead_payments_that_had_not_begun_only_after_its_restart()
     assert rules_of(retried("rabbitmq+store")) == rules_of(retried("rabbitmq+redis")) == {3}
     assert rules_of(Book("rabbitmq+redis").send("payment").run().later().fault().saw("dead")) == {4}
     assert rules_of(Book("rabbitmq+redis").send().fault().ask("replayed")) == {5}
+
+
+def test_without_a_store_a_fault_excuses_only_jobs_that_were_sent_before_it() -> None:
+    assert excuses_of(Book("rabbitmq").send().run().later().fault().run()).startswith("RabbitMQ without")
+    assert rules_of(Book("rabbitmq").fault().later().send().run().run()) == {2}
+
+
+def test_with_redis_a_dead_job_is_counted_twice_only_if_it_died_at_a_fault() -> None:
+    def dead() -> Book:
+        return Book("rabbitmq+redis").send().run("raised").run("raised", 1).saw("dead")
+
+    assert excuses_of(dead().fault().rest("dead", dead=2)).startswith("RabbitMQ and its store")
+    assert rules_of(dead().later().fault().rest("dead", dead=2)) == {6}
 
 
 def test_a_store_leaves_two_copies_only_of_an_ordered_job_or_while_it_is_down() -> None:
