@@ -16,6 +16,8 @@ import leveret
 import pytest
 from leveret.cli import COMMANDS
 
+pytestmark = pytest.mark.more
+
 PLUGIN = str(Path(leveret.__file__).parent / "plugins/demo.so")
 
 

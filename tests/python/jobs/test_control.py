@@ -330,8 +330,8 @@ def test_a_job_with_an_id_of_its_own_is_shown_and_cancelled_while_it_waits(
         cli("jobs", "cancel", "order-17", 'käse "1"', "--url", url)[0] == 'order-17: cancelled\nkäse "1": cancelled\n'
     )
     assert connection_of(app).client().stats("native")[0]["ready_jobs"] == 2
-    for id_ in ("order-17", "order-19"):
-        assert "while it waits alone in its message" in cli("jobs", "cancel", id_, "--url", url, expect=2)[1]
+    for id_, said in (("order-17", "there is no such job"), ("order-19", "while it waits alone in its message")):
+        assert said in cli("jobs", "cancel", id_, "--url", url, expect=2)[1]
 
 
 def test_ids_stay_whole_in_a_narrow_terminal(app: leveret.App, url: str) -> None:

@@ -49,13 +49,9 @@ if "OWN_LOG" in os.environ:
 """
 WITHOUT_PROC = (
     "unshare",
-    "--user",
-    "--map-root-user",
-    "--mount",
-    "sh",
-    "-c",
-    'mount -t tmpfs none /proc && exec "$@"',
-    "sh",
+    *(("--user", "--map-root-user") if os.geteuid() else ()),  # root needs none, and gets none in a chroot
+    *("--mount", "--propagation", "unchanged"),
+    *("sh", "-c", 'mount --make-private /proc && mount -t tmpfs none /proc && exec "$@"', "sh"),
 )
 NEEDED = ["eventfd2", "memfd_create"]
 WITH_FALLBACK = sorted(refusing.CALLS.keys() - {*NEEDED})
