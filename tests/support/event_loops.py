@@ -21,10 +21,16 @@ def own_factory(loop, coroutine, **options):
     return task
 
 
+def eager_factory(loop, coroutine, **options):
+    """Call asyncio's. On Python 3.13 that refuses an option which uvloop 0.24 passes."""
+    options.pop("eager_start", None)
+    return asyncio.eager_task_factory(loop, coroutine, **options)
+
+
 LOOPS = {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
 FACTORIES = {"none": None, "own": own_factory}
 if hasattr(asyncio, "eager_task_factory"):  # from Python 3.12 on
-    FACTORIES["eager"] = asyncio.eager_task_factory
+    FACTORIES["eager"] = eager_factory
 MAKERS = {
     "plain": asyncio.ensure_future,
     "context": lambda coroutine: asyncio.create_task(coroutine, context=contextvars.copy_context()),

@@ -72,7 +72,15 @@ class Coroutines:
         while self._waiting:
             coroutine, context, pending = self._waiting.popleft()
             finishing = self._finish(coroutine, context, pending)
-            if not (task := loop.create_task(finishing, context=context)).done():  # an eager task may be
+            try:
+                task = loop.create_task(finishing, context=context)
+            except Exception as error:  # noqa: BLE001 - of the program's task factory
+                finishing.close()
+                coroutine.close()
+                pending.failed(error)
+                self._room.put(None)
+                continue
+            if not task.done():  # an eager task may be
                 self._running[coroutine] = task, context
 
     async def _finish(self, coroutine: Coroutine[Any, Any, Any], context: Context, pending: PendingJob) -> None:

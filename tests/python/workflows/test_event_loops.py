@@ -57,6 +57,30 @@ def test_each_timer_calls_its_own_callback(any_app):
     assert outcome(any_app, flow, max_retries=0) == [1, 2, 3]
 
 
+def test_a_job_fails_with_the_error_of_a_task_factory_and_leaves_room_for_the_next(monkeypatch):
+    errors = []
+
+    def refusing(loop, coroutine, **options):
+        if errors:
+            raise errors.pop()
+        return asyncio.Task(coroutine, loop=loop, **options)
+
+    monkeypatch.setitem(FACTORIES, "refusing", refusing)
+    app = app_with("asyncio", "refusing", monkeypatch)
+
+    @app.task(max_retries=0)
+    async def one():
+        return 1
+
+    with Engine(app) as engine:
+        errors.append(TypeError("no such option"))
+        refused, accepted = one.send(), one.send()
+        engine.run_until_idle()
+        with pytest.raises(leveret.JobDead, match="TypeError: no such option"):
+            refused.result(0)
+        assert accepted.result(0) == 1
+
+
 def test_the_loop_has_only_the_programs_task_factory_and_keeps_no_finished_job(any_app):
     @any_app.task
     async def flow():
