@@ -148,6 +148,9 @@ struct returned_permit {
 
 /// What a message waits for, at most until its due time: a number of entries, or an entry with a key from `from` up to
 /// but not including `to`. Without either, it waits only for its time.
+///
+/// It does not wait for a number of entries at an `ends_gate` that does not exist. The store has then lost the
+/// children, as in a failover, and their parent must send them again.
 struct gate_condition {
   std::string gate;
   std::uint64_t entries = 0;

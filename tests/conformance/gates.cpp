@@ -422,6 +422,16 @@ TEST_P(gates, an_opening_that_fails_a_check_lets_out_no_child) {
   EXPECT_EQ(ids_of(consumer(s, queue, {}).next(2)), (texts{first.id, last.id}));
 }
 
+TEST_P(gates, a_parent_does_not_wait_for_children_that_the_store_has_lost) {
+  side s(broker());
+  const std::string queue = declared(s);
+  consumer c(s, queue, {});
+  const test_group never_opened;
+  const parked_message parent = waiting_for(queue, {never_opened.ends, 2}, never_opened.parent);
+  park(s, {parent});
+  EXPECT_EQ(c.next().msg.id, parent.msg.id);
+}
+
 TEST_P(gates, results_of_children_become_entries_and_let_their_parent_out) {
   side s(broker());
   const std::string queue = declared(s);

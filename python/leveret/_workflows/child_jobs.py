@@ -312,6 +312,8 @@ class Group:
 
     def _read_gate(self) -> Gate:
         found = self.steps.client.read_gates(names=[self._gate])
+        if not found and self._is_new:  # a failover has lost their step too, so the next run sends them again
+            raise self.steps.waiting(f'to send its children "{self.name}" again', now())
         if not found:
             raise final(
                 NotFound(f'cannot wait for the children "{self.name}": the store has lost them; send a new job')

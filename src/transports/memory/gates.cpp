@@ -66,7 +66,7 @@ gate& keep_gate(gates& all, const kept_gate& kept, unix_ms now) {
 
 bool is_met(gates& all, const gate_condition& until) {
   const gate* const g = find_gate(all, until.gate);
-  if (g == nullptr) return false;
+  if (g == nullptr) return until.entries > 0 && !group_of_gate(until.gate).empty();
   if (until.entries > 0 && g->entries.size() >= until.entries) return true;
   const auto first = g->entries.lower_bound(until.from);
   return first != g->entries.end() && first->first < until.to;

@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import threading
 
+import leveret
 import pytest
 from leveret._admin.postgresql import Database
 from leveret.cli import doctor
@@ -134,6 +135,39 @@ def test_a_restore_under_a_running_batch_loses_none_of_its_jobs(postgres):
             postgres.sql("DROP DATABASE {0} WITH (FORCE); ALTER DATABASE {1} RENAME TO {0}".format(*names))
             may_end[1].set()
             assert [app.job(job.id).result(PATIENCE) for job in jobs] == [True, True]
+
+
+@pytest.mark.parametrize("way", ["call", "start"])
+def test_a_parent_sends_its_children_again_if_a_restore_has_lost_them(postgres, way):
+    names = new_schema(), new_schema()
+    url, backup = map(postgres.add_database, names)
+    runs = []
+
+    def lose_children():
+        if len(runs) == 1:
+            postgres.sql("DROP DATABASE {0} WITH (FORCE); ALTER DATABASE {1} RENAME TO {0}".format(*names))
+
+    with shop(url) as app:
+
+        @app.task
+        def parent():
+            runs.append(job := leveret.current_job())
+            if len(runs) == 1:
+                restore(url, backup)
+            child = app.tasks["echo"].args(7)
+            if way == "call":
+                try:
+                    return job.call("child", child)
+                finally:
+                    lose_children()
+            children = job.start("children", [child])
+            lose_children()
+            return next(children.results())
+
+        sent = parent.send()
+        with app.worker(threads=1):
+            until(lambda: len(runs) > 1, "the parent runs again")
+            assert app.job(sent.id).result(PATIENCE) == [[7], {}]
 
 
 def test_a_transaction_in_a_copy_next_to_the_original_is_refused(postgres):

@@ -13,7 +13,8 @@ RETURN value IN (job, '!'::bytea || job) OR position('?'::bytea || job || ' '::b
 CREATE OR REPLACE FUNCTION is_met(its_gate bytea, wanted bigint, from_key bytea, to_key bytea)
 RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
-  RETURN wanted > 0 AND EXISTS (SELECT FROM gate WHERE name = its_gate AND entries >= wanted)
+  RETURN wanted > 0 AND coalesce((SELECT entries >= wanted FROM gate WHERE name = its_gate),
+                                 position('ends '::bytea IN its_gate) = 1)
       OR from_key < to_key AND EXISTS (SELECT FROM entry WHERE gate = its_gate AND key >= from_key AND key < to_key);
 END $$;
 

@@ -290,7 +290,7 @@ class gate_store::gate_change {
 
   bool is_met(const gate_condition& until) {
     const gate_row* const g = find(until.gate);
-    if (g == nullptr) return false;
+    if (g == nullptr) return until.entries > 0 && !group_of_gate(until.gate).empty();
     if (until.entries > 0 && static_cast<std::uint64_t>(g->entries) >= until.entries) return true;
     return until.from < until.to &&
            prepared(sql::kHasEntry).query(g->key, blob_view{until.from}, blob_view{until.to}).next();
