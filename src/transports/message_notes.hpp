@@ -18,6 +18,8 @@ inline constexpr const char* kNotesAddress = "leveret.notes";
 inline constexpr std::chrono::hours kNoteKept{48};
 /// The note `moved` starts with this if no job is left in the message.
 inline constexpr const char* kAllMoved = "all ";
+/// The note `begun` starts with this if the job has not begun, but was about to go on in another message.
+inline constexpr const char* kLeftUnbegun = "left ";
 
 /// Another program may use an id for several messages, and send one message to several queues.
 [[nodiscard]] std::string name_of_note(const char* kind, const message& m);

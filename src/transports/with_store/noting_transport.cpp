@@ -32,12 +32,14 @@ struct carried {
   message whole;  ///< as the broker has it
   body left;      ///< its jobs that have not left it
   bool came_back = false;
-  std::string note{};  ///< the value of its note `moved`
+  std::string note{};        ///< the value of its note `moved`
+  std::string begin_note{};  ///< the value of its note `begun`, as far as this delivery knows it
   std::uint32_t moves = 0;
   bool is_settling = false;
   bool is_lost = false;
   bool is_overtaken = false;      ///< another delivery of the message has changed a note, so this one stores nothing
   bool is_copy = false;           ///< that was a second message with the same id
+  bool has_begin_note = false;    ///< it has written the note `begun`, or counts as begun without that
   bool has_gates_stored = false;  ///< by a settlement that failed later, and is repeated
   bool store_has_failed = false;
 };
@@ -135,15 +137,14 @@ class noting_transport final : public forwarding_transport, parts::control {
         calls_(std::move(calls)),
         warn_(lim.warn),
         mark_(make_message_id(calls_->events().wall(), system_random())),
-        returned_(*broker_, sql == nullptr ? nullptr : &sql->store, *calls_, lim,
-                  {[this](returned_messages::returned&& one, message whole) {
-                     deliver(*one.to, std::move(one.what), std::move(whole), std::move(one.note));
-                   },
-                   [this](const message& m) {
-                     return std::any_of(held_.begin(), held_.end(), [&m](const auto& each) {
-                       return each.second.is_settling && each.second.whole.id == m.id;
-                     });
-                   }}) {}
+        returned_(
+            *broker_, sql == nullptr ? nullptr : &sql->store, *calls_, lim,
+            {[this](returned_messages::returned&& one, message whole) { deliver(std::move(one), std::move(whole)); },
+             [this](const message& m) {
+               return std::any_of(held_.begin(), held_.end(), [&m](const auto& each) {
+                 return each.second.is_settling && each.second.whole.id == m.id;
+               });
+             }}) {}
 
   parts::control& control() override { return *this; }
   [[nodiscard]] broker_behaviour behaviour() const override {
@@ -160,7 +161,7 @@ class noting_transport final : public forwarding_transport, parts::control {
       if (returned_messages::has_past(d) || (returned_messages::is_successor(d) && decides_successors(d.msg)))
         return returned_.check(to, std::move(d));
       message whole = d.msg;
-      deliver(*to, std::move(d), std::move(whole), {});
+      deliver({to, std::move(d)}, std::move(whole));
     });
     own.on_lost = calls_->guarded([this, to](const std::vector<delivery_token>& tokens) { lose(*to, tokens); });
     own.on_ended = to->on_ended;
@@ -234,11 +235,14 @@ class noting_transport final : public forwarding_transport, parts::control {
   [[nodiscard]] bool is_away() const { return how_it_is().state == health_state::connecting; }
   [[nodiscard]] bool decides_successors(const message& m) const { return starts_once(m) || !is_away(); }
 
-  void deliver(const subscriber& to, delivery&& d, message whole, std::string note) {
+  void deliver(returned_messages::returned&& one, message whole) {
+    delivery& d = one.what;
     d.needs_new_ids = sql_ == nullptr ? is_unique_id(whole.id) : sql_->owner.hands_over() && !is_ordered(whole.queue);
     const bool came_back = d.redelivered || whole.find_header(kHeaderCrashes) != nullptr;
-    held_.emplace(d.token, carried{std::move(whole), d.msg.data, came_back, std::move(note)});
-    to.on_delivery(std::move(d));
+    carried c{std::move(whole), d.msg.data, came_back, std::move(one.note), std::move(one.begin_note)};
+    c.has_begin_note = starts_once(c.whole) && (d.refused || d.msg.find_header(kHeaderBegun) != nullptr);
+    held_.emplace(d.token, std::move(c));
+    one.to->on_delivery(std::move(d));
   }
 
   // The subscriber learns nothing of a delivery that it has never seen.
@@ -297,7 +301,10 @@ class noting_transport final : public forwarding_transport, parts::control {
         continue;
       }
       if (marks_begin(s, c)) {
-        note_begin(std::move(s), c);
+        s.what.publish.clear();
+        note_begin(std::move(s), c, {});
+      } else if (moves_unbegun(s, c)) {
+        note_begin(std::move(s), c, kLeftUnbegun);
       } else if (find_leavers(s, c); may_hand_over(s, c)) {
         hand_over(std::move(s), c);
       } else if (sql_ != nullptr && !c.has_gates_stored && (s.what.gates || s.ends_child_with_key())) {
@@ -329,22 +336,33 @@ class noting_transport final : public forwarding_transport, parts::control {
            s.what.publish.front().find_header(kHeaderBegun) != nullptr;
   }
 
+  /// Whether a job that must not start twice goes on in another message, whose note `begun` has another name.
+  [[nodiscard]] static bool moves_unbegun(const noted_settlement& s, const carried& c) {
+    if (!s.what.final || c.has_begin_note || !starts_once(c.whole) || c.whole.jobs > 1) return false;
+    const auto is_new = [&c](const message& m) { return m.id != c.whole.id; };
+    return std::any_of(s.what.publish.begin(), s.what.publish.end(), is_new) ||
+           (s.what.gates && !s.what.gates->parked.empty());
+  }
+
   // A key, because results may be dropped early, and because only one of two copies of a message gets it.
-  void note_begin(noted_settlement s, const carried& c) {
-    const std::string mark = make_job_id(mark_, static_cast<std::uint32_t>(s.what.token));
-    s.what.publish.clear();
-    auto go_on = [this, mark, s](const std::string& value, const maybe_failure& why) mutable {
+  void note_begin(noted_settlement s, const carried& c, const std::string& prefix) {
+    const std::string own = make_job_id(mark_, static_cast<std::uint32_t>(s.what.token));
+    const std::string mark = prefix + own;
+    auto go_on = [this, own, mark, s](const std::string& value, const maybe_failure& why) mutable {
       if (why) return s.then({settle_status::failed, why->text});
       if (const auto found = held_.find(s.what.token); found != held_.end()) {
-        found->second.is_overtaken = value != mark;
+        carried& from = found->second;
+        from.has_begin_note = true;
+        from.begin_note = value;
+        from.is_overtaken = value != mark && value != own;  // the answer to its own begin may have been lost
         // A copy can go, because the other message gives the job its end. One that has come back may be that message.
-        found->second.is_copy = value != mark && !found->second.came_back;
+        from.is_copy = from.is_overtaken && !from.came_back;
       }
       route({std::move(s)});
     };
     // Other programs may use an id again, so a message of theirs that comes back always counts as begun.
     if (!is_unique_id(c.whole.id)) return go_on(mark, {});
-    broker_->results()->exchange({name_of_note("begun", c.whole), {}, mark, kNoteKept}, go_on);
+    broker_->results()->exchange({name_of_note("begun", c.whole), c.begin_note, mark, kNoteKept}, go_on);
   }
 
   [[nodiscard]] bool may_hand_over(const noted_settlement& s, const carried& c) const {
@@ -435,6 +453,11 @@ class noting_transport final : public forwarding_transport, parts::control {
     const auto found = held_.find(going.token);
     if (found == held_.end()) return;
     const message& from = found->second.whole;
+    // The header makes the next worker read the note `begun`. Otherwise that note would make the message a copy.
+    message& first = going.publish.front();
+    if (first.id == from.id && !found->second.begin_note.empty() && first.find_header(kHeaderFollows) == nullptr) {
+      first.headers.push_back({kHeaderFollows, "1"});
+    }
     // Jobs that go to other workers must not come back with the message, whatever happens to the note.
     const auto is_given_away = [](const message& m) { return m.due == 0; };
     if (s.rest && std::any_of(going.publish.begin(), going.publish.end(), is_given_away)) {

@@ -22,6 +22,7 @@
 #include "transports/postgresql/client/url.hpp"
 #include "transports/replayed.hpp"
 #include "transports/stores/redis/url.hpp"
+#include "transports/with_store/noted_dead_jobs.hpp"
 #include "transports/with_store/store_claims.hpp"
 #include "transports/with_store/store_progress.hpp"
 
@@ -383,8 +384,7 @@ class storing_transport final : public forwarding_transport, parts::result_store
   loop& loop_;
   std::unique_ptr<backend> store_;
   parts::result_store& results_ = *store_->results();
-  wrapped_dead_jobs dead_{broker_->dead(),
-                          [this](dead_decision decide) { return noting_in(results_, std::move(decide)); }};
+  noted_dead_jobs dead_{broker_->dead(), *store_};
   store_claims claims_;
   std::shared_ptr<store_progress> progress_ = std::make_shared<store_progress>(results_);
   std::atomic<bool> closing_{false};

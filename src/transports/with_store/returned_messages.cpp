@@ -176,7 +176,7 @@ void returned_messages::read_notes(std::size_t place, const answers_ptr& all) {
 
 void returned_messages::read_begin(checked& one, const answers_ptr& all) {
   if (!starts_once(one.what.msg)) return;
-  read_key(name_of_note("begun", one.what.msg), all, [&one](const std::string& value) { one.begun = !value.empty(); });
+  read_key(name_of_note("begun", one.what.msg), all, [&one](std::string value) { one.begin_note = std::move(value); });
 }
 
 void returned_messages::read_key(const std::string& key, const answers_ptr& all,
@@ -286,9 +286,10 @@ void returned_messages::decide(checked&& one, const answers& all) const {
   }
   if (starts_once(whole) && whole.jobs <= 1) {
     const bool has_all_notes = all.intact_since && *all.intact_since <= time_of(whole.id);
-    if (!one.begun && has_all_notes && all.workers && all_note_begins(*all.workers, whole, calls_.events().wall())) {
+    const bool has_begun = !one.begin_note.empty() && one.begin_note.rfind(kLeftUnbegun, 0) != 0;
+    if (!has_begun && has_all_notes && all.workers && all_note_begins(*all.workers, whole, calls_.events().wall())) {
       d.returns = 0;
-    } else if (one.begun || d.was_returned()) {
+    } else if (has_begun || d.was_returned()) {
       d.msg.headers.push_back({kHeaderBegun, "1"});
     }
   }

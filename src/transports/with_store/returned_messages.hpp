@@ -20,7 +20,8 @@ class returned_messages {
   struct returned {
     receiver to;
     delivery what;
-    std::string note{};  ///< the value of its note `moved`
+    std::string note{};        ///< the value of its note `moved`
+    std::string begin_note{};  ///< that of its note `begun`
   };
   struct listener {
     /// `what` has only the jobs that have not left `whole`, and says whether its only job may have begun.
@@ -50,7 +51,6 @@ class returned_messages {
  private:
   struct checked : returned {
     bool lost = false;
-    bool begun = false;
     bool goes_on_elsewhere = false;
     bool is_void = false;
     std::string left{};  ///< the ids of its jobs in the gate `parked`, or in valid successors

@@ -56,6 +56,20 @@ settlement retrying(const delivery& d) {
   return s;
 }
 
+message payment() {
+  message m = jobs(line(1));
+  m.headers.push_back({kHeaderMaxCrashes, "1"});
+  return m;
+}
+
+settlement beginning(const delivery& d) {
+  settlement s;
+  s.token = d.token;
+  s.final = false;
+  s.publish.emplace_back(d.msg).headers.push_back({kHeaderBegun, "1"});
+  return s;
+}
+
 /// A broker that fails the next settlements, or a store that loses its answers or is down. Memory drops a second
 /// message with an id, and RabbitMQ does not. So an id arrives without what follows a `#` in it.
 class faulty final : public forwarding_transport, parts::hand_over_store {
@@ -260,21 +274,50 @@ TEST_P(hand_overs, of_two_copies_only_one_goes_on_also_among_others) {
 
 TEST_P(hand_overs, a_payment_that_has_begun_says_so_when_it_comes_back) {
   side a(*this, "a");
-  message m = jobs(line(1));
-  m.headers.push_back({kHeaderMaxCrashes, "1"});
-  a.s.must_publish({m});
+  a.s.must_publish({payment()});
   subscription worker(a.s, "q");
   static_cast<void>(worker.next());
   lose_memory_deliveries(a.broker->inner());
   const delivery unbegun = worker.next();
   EXPECT_EQ(unbegun.msg.find_header(kHeaderBegun), nullptr);
-  settlement begin;
-  begin.token = unbegun.token;
-  begin.final = false;
-  begin.publish.emplace_back(m).headers.push_back({kHeaderBegun, "1"});
-  EXPECT_EQ(a.s.settle(begin).status, settle_status::settled);
+  EXPECT_EQ(a.s.settle(beginning(unbegun)).status, settle_status::settled);
   lose_memory_deliveries(a.broker->inner());
   EXPECT_NE(worker.next().msg.find_header(kHeaderBegun), nullptr);
+}
+
+TEST_P(hand_overs, of_two_copies_of_a_payment_one_either_begins_or_gets_a_new_id) {
+  side a(*this, "a");
+  subscription worker(a.s, "q");
+  for (const bool begins_first : {true, false}) {
+    const message m = payment();
+    message copy = m;
+    copy.id += "#copy";
+    a.s.must_publish({m, copy});
+    const std::vector<delivery> both = worker.next(2);
+    std::vector<settlement> steps{beginning(both[0]), retrying(both[1])};
+    if (!begins_first) std::swap(steps[0], steps[1]);
+    EXPECT_EQ(a.s.settle(steps[0]).status, settle_status::settled);
+    EXPECT_EQ(a.s.settle(steps[1]).status, settle_status::fenced);
+    EXPECT_EQ(in_store().delayed, begins_first ? 0u : 1u);
+  }
+}
+
+TEST_P(hand_overs, a_payment_that_has_failed_to_get_a_new_id_begins_also_after_it_was_passed_on) {
+  side a(*this, "a");
+  a.s.must_publish({payment()});
+  subscription worker(a.s, "q");
+  a.store->is_down = a.broker->fails = true;  // so the move goes to the broker, and fails there
+  settlement move = retrying(worker.next());
+  move.publish.push_back(move.publish.front());
+  EXPECT_EQ(a.s.settle(move).status, settle_status::failed);
+  a.store->is_down = a.broker->fails = false;
+  lose_memory_deliveries(a.broker->inner());
+  const delivery back = worker.next();
+  settlement passing_on;
+  passing_on.token = back.token;
+  passing_on.publish = {back.msg};
+  EXPECT_EQ(a.s.settle(passing_on).status, settle_status::settled);
+  EXPECT_EQ(a.s.settle(beginning(worker.next())).status, settle_status::settled);
 }
 
 TEST_P(hand_overs, a_job_frees_its_key_when_it_ends_in_the_store) {

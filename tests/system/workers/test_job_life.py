@@ -327,6 +327,54 @@ def test_the_old_message_of_a_replayed_job_has_no_effect(retrying_in_broker, nod
     assert [each["reason"] for each in listed] == ["exception"]
 
 
+@pytest.mark.parametrize("action", ["list", "replay"])
+def test_a_late_copy_of_a_replayed_dead_record_is_dropped(retrying_in_broker, node, action) -> None:
+    site, app = retrying_in_broker, retrying_in_broker.tasks.app
+    job = site.tasks.fails_once.options(max_retries=0).send()
+    replay = ("dead", "replay", "--all", "--yes", "--queue", site.queue, "--url", site.url)
+    with site.worker("--burst") as worker:
+        assert worker.summary()["dead"] == 1
+    with pika.BlockingConnection(pika.URLParameters(node.url)) as connection:
+        _, properties, body = connection.channel().basic_get(f"{site.queue}.dead")
+    until(lambda: list(app.jobs(state="dead", queue=site.queue)), "the record is back")
+    leveret(*replay)
+    with pika.BlockingConnection(pika.URLParameters(node.url)) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.basic_publish("", f"{site.queue}.dead", body, properties)
+    if action == "list":
+        assert list(app.jobs(state="dead", queue=site.queue)) == []
+    else:
+        leveret(*replay)
+    assert [(each.ready, each.dead) for each in app.queues() if each.name == site.queue] == [(1, 0)]
+    with site.worker("--burst") as worker:
+        assert worker.summary()["dead"] == 1
+    assert [each.id for each in app.jobs(state="dead", queue=site.queue)] == [job.id], "a new death is no copy"
+
+
+def test_a_payment_that_was_sent_twice_starts_once_if_one_copy_is_passed_on(retrying_in_broker, node) -> None:
+    site = retrying_in_broker
+    site.tasks.plain.options(max_crashes=1, ignore_result=True).send("pay")
+    with pika.BlockingConnection(pika.URLParameters(node.url)) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        method, properties, body = channel.basic_get(site.queue)
+        channel.basic_ack(method.delivery_tag)
+        with site.worker() as worker:
+            site.tasks.plain.send("held")
+            until(lambda: site.begun() == ["held"], "the thread is busy")
+            channel.basic_publish("", site.queue, body, properties)
+            until(lambda: site.in_the_broker() == 0, "the worker has the payment")
+            worker.process.terminate()
+            until(lambda: site.in_the_broker() == 1, "it has passed the payment on")
+            site.gate.touch()
+            worker.summary()
+        channel.basic_publish("", site.queue, body, properties)
+    with site.worker("--burst") as worker:
+        assert worker.summary()["dead"] == 0
+    assert site.begun() == ["held", "pay"]
+
+
 def test_with_redis_a_job_without_a_result_is_not_running_until_the_next_report(with_redis) -> None:
     site = with_redis
     job = site.tasks.plain.options(ignore_result=True).send("held")
