@@ -39,6 +39,8 @@ if TYPE_CHECKING:
 
 FOLDER = ROOT / "benchmarks/calls"
 PACKAGES = ["onnxruntime", "tokenizers>=1", "huggingface_hub", "celery", "celery-batches"]
+MARK = "<!-- batch tasks by benchmarks/suite.py -->"
+MODEL = "all-MiniLM-L6-v2"
 BROKERS = ("SQLite", "RabbitMQ")
 JOBS = 2_000
 LONE_JOBS = 100
@@ -162,6 +164,14 @@ def judge(rows: list[Row]) -> None:
         row.targets.append(f"Target {'met' if is_met else 'missed'}: {text}.")
 
 
+def table(rows: list[Row]) -> str:
+    """Return the summary for the manual."""
+    lines = [f"| {MODEL} in | texts a second | share of {LOOP} |", "| --- | ---: | ---: |"]
+    measured = [row for row in rows if row.comparison == MODEL and row.rates]
+    lines += [f"| {row.name} | {row.median:,.0f} | {row.ratio or 1:.2f} |" for row in measured]
+    return "\n".join([*lines, ""])
+
+
 def _contenders(node: RabbitNode) -> Iterator[Contender]:
     row = functools.partial(Row, "calls", version=version("leveret"), command="make bench ARGS=calls", jobs=JOBS)
     for broker in BROKERS:
@@ -173,7 +183,7 @@ def _contenders(node: RabbitNode) -> Iterator[Contender]:
             lone = row(title, name, jobs=LONE_JOBS, unit="µs", reference="an ordinary task")
             yield Contender(lone, functools.partial(delay, node, broker, task))
     for name, (_, _, note) in MODEL_ROWS.items():
-        modelled = row("all-MiniLM-L6-v2", name, note=note, reference=LOOP)
+        modelled = row(MODEL, name, note=note, reference=LOOP)
         if package := {LOOP: "onnxruntime", "celery-batches": "celery-batches"}.get(name):
             with contextlib.suppress(NotMeasuredError):  # its first round says why
                 modelled.version = version_in(environment("calls", PACKAGES), package)

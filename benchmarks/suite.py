@@ -50,6 +50,7 @@ sys.path.insert(0, str(ROOT / "tests"))
 
 import around_part  # noqa: E402 - beside this file
 import budget  # noqa: E402 - the same
+import bulk  # noqa: E402 - the same
 import calls_part  # noqa: E402 - the same
 import celery_part  # noqa: E402 - the same
 import guest_part  # noqa: E402 - the same
@@ -97,6 +98,7 @@ SUMMARIES = {
     "guest": guest_part,
     "celery": celery_part,
     "loading": loading_part,
+    "calls": calls_part,
 }
 """The parts that have a table in the manual."""
 
@@ -250,8 +252,10 @@ def main() -> int:
         stored = [Row.from_json(row) for row in whole["rows"]]  # rounded, so that all pages agree
         if chosen.page:
             write_page(chosen.page, whole, stored, chosen.summary)
-        if chosen.publish and any(row.part == "usual" for row in rows):
+        if chosen.publish:
             put(ROOT / "README.md", usual_part.MARK, usual_part.headline(stored))
+            for page in (ROOT / "README.md", chosen.summary):
+                put(page, bulk.MARK, bulk.table(stored))
         if chosen.plots:
             draw(chosen.output, chosen.plots)
     if chosen.json:

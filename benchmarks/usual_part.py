@@ -254,13 +254,12 @@ def judge(rows: list[Row]) -> None:
 
 def headline(rows: list[Row]) -> str:
     """Return the table for the README: Leveret next to the fastest other task queue."""
-    other = "fastest other queue that syncs to disk"
-    lines = [f"| jobs a second with stored results, {RATES[USUAL]} | Leveret | {other} | ratio |"]
-    lines.append("| --- | ---: | ---: | ---: |")
+    lines = ["| Leveret on | jobs a second | the fastest other task queue, and its broker | jobs a second | ratio |"]
+    lines.append("| --- | ---: | --- | ---: | ---: |")
     for broker in AS_DURABLE:
         for ours, others in rivals(rows, broker):
             best = max(others, key=lambda row: row.median)
-            other = f"{best.median:,.0f} ({best.name})"
+            other = f"{best.name} | {best.median:,.0f}"
             lines.append(f"| {broker} | {ours.median:,.0f} | {other} | {ours.median / best.median:.1f} |")
     return "\n".join(lines) + "\n"
 

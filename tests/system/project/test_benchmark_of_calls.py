@@ -34,3 +34,13 @@ def test_the_rows_say_whether_their_targets_are_met():
         "Target met: at most 25,000 µs later; measured 25,000.",
         "Target missed: 0.9 of a plain loop; measured 0.80.",
     ]
+
+
+def test_the_manual_gets_the_rates_of_the_model():
+    rates = {calls_part.LOOP: (1_500, None), calls_part.OURS: (1_200, 0.8)}
+    rows = [Row("calls", calls_part.MODEL, name, "", "", 1, rates=[r], ratio=x) for name, (r, x) in rates.items()]
+    rows.append(Row("calls", calls_part.MODEL, "celery-batches", "", "", 1, not_measured="it failed"))
+    assert calls_part.table(rows).splitlines()[2:] == [
+        "| a plain loop | 1,500 | 1.00 |",
+        "| a batch task | 1,200 | 0.80 |",
+    ]

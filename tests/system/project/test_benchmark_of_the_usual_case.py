@@ -75,6 +75,14 @@ def test_targets_are_judged_against_the_best_that_is_as_durable_and_the_manual_g
     read_again = [measure.Row.from_json(row.as_json()) for row in rows]
     suite.write_page(page, {"machine": where, "date": "d", "rounds": 3}, read_again, summary)
     lines = summary.read_text().splitlines()
-    assert "| SQLite | 3,000 | 1,500 (celery, Redis synced) | 2.0 |" in lines
+    assert "| SQLite | 3,000 | celery, Redis synced | 1,500 | 2.0 |" in lines
     assert "| leveret, SQLite | 1,000 | 3,000 | 1,000 | 333 | 1.0 | 1.0 | 1.0 | 1 | 1,000 |" in lines
     assert not [line for line in lines if line.startswith(("| PostgreSQL", "| pgqueuer"))]
+
+
+def test_the_readme_has_the_figures_of_the_stored_run():
+    rows = [measure.Row.from_json(row) for row in suite.read(ROOT / "benchmarks/results.json")["rows"]]
+    readme = (ROOT / "README.md").read_text()
+    assert part.headline(rows) in readme
+    assert suite.bulk.table(rows) in readme
+    assert len(suite.bulk.table(rows).splitlines()) == 2 + len(suite.bulk.SHOWN)
