@@ -99,6 +99,7 @@ struct held_delivery {
   std::shared_ptr<work> running;
   consumed_queue* queue = nullptr;
   loop::clock::time_point since;
+  std::size_t origin = 0;  ///< see `lost_deliveries::origin_of`
   bool collected = false;  ///< its jobs share calls of batch tasks
 
   hold_state hold = hold_state::held;

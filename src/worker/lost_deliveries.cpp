@@ -3,7 +3,9 @@
 #include <algorithm>
 #include <iterator>
 
+#include "codec/id_since.hpp"
 #include "message/crashes.hpp"
+#include "message/ids.hpp"
 #include "settling/redelivery.hpp"
 
 namespace leveret::core {
@@ -94,11 +96,48 @@ bool lost_deliveries::keep_waiting(consumed_queue& queue, delivery& d) {
 bool lost_deliveries::runs_job_of(const held_delivery& a, const message& m) const {
   const work& w = *a.running;
   if (w.what().msg.id == m.id) return true;
+  std::unordered_set<std::string> ids;
+  const std::string_view data = m.data.view();
+  const std::vector<std::uint32_t> starts = split_lines(data);
+  for (std::uint32_t i = 0; i + 1 < starts.size(); ++i) {
+    ids.emplace(c_.returner.identify(m, data.substr(starts[i], starts[i + 1] - 1 - starts[i]), i).id);
+  }
   const std::vector<std::uint32_t> running = w.unended();
   return std::any_of(running.begin(), running.end(), [&](std::uint32_t i) {
-    const std::string_view id = c_.returner.identify(w.what().msg, w.line(i), i).id;
-    return m.data.view().find('"' + std::string(id) + '"') != std::string_view::npos;
+    return ids.count(std::string(c_.returner.identify(w.what().msg, w.line(i), i).id)) != 0;
   });
+}
+
+std::size_t lost_deliveries::origin_of(const consumed_queue& queue, const message& m) const {
+  if (c_.can.is_database || queue.ordered) return 0;  // ordered messages run one after another
+  const std::string_view first = m.data.view().substr(0, m.data.view().find('\n'));
+  const std::string_view root = c_.returner.identify(m, first, 0).result_id;
+  if (is_unique_id(root)) return std::hash<std::string_view>()(root) | 1U;
+  const auto since = static_cast<std::size_t>(id_since(first));  // other programs may use one id for many jobs
+  return since == 0 ? 0 : (std::hash<std::string_view>()(root) + 2 * since) | 1U;
+}
+
+bool lost_deliveries::keep_behind_copy(consumed_queue& queue, delivery& d, std::size_t origin) {
+  if (origin == 0) return false;
+  std::uint32_t& count = origins_[origin];
+  const auto has_copy = [&](const auto& each) {
+    return each.second.origin == origin && runs_job_of(each.second, d.msg);
+  };
+  if (count > 0 && std::any_of(held_.begin(), held_.end(), has_copy)) {
+    behind_copies_.insert(d.token);
+    ++queue.held;  // so that the window grows if a thread is free
+    waiting_.push_back({&queue, std::move(d)});
+    return true;
+  }
+  ++count;
+  return false;
+}
+
+bool lost_deliveries::forget_origin(held_delivery& a) {
+  const auto found = origins_.find(std::exchange(a.origin, 0));
+  if (found == origins_.end()) return false;
+  if (--found->second == 0) origins_.erase(found);
+  return !waiting_.empty();
 }
 
 void lost_deliveries::begin_move(delivery_token token) {
@@ -135,6 +174,9 @@ std::vector<lost_deliveries::waiting_delivery> lost_deliveries::take_waiting(con
   const auto first = std::stable_partition(waiting_.begin(), waiting_.end(), stays);
   std::vector<waiting_delivery> taken(std::make_move_iterator(first), std::make_move_iterator(waiting_.end()));
   waiting_.erase(first, waiting_.end());
+  for (const waiting_delivery& each : taken) {
+    if (behind_copies_.erase(each.what.token) != 0) --each.queue->held;
+  }
   return taken;
 }
 
@@ -142,6 +184,7 @@ bool lost_deliveries::drop_waiting(delivery_token token) {
   const auto is_it = [token](const waiting_delivery& each) { return each.what.token == token; };
   const auto found = std::find_if(waiting_.begin(), waiting_.end(), is_it);
   if (found == waiting_.end()) return false;
+  if (behind_copies_.erase(token) != 0) --found->queue->held;
   waiting_.erase(found);
   return true;
 }

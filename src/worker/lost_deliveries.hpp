@@ -3,6 +3,9 @@
 ///
 /// Such a return is no crash. If the message is as the worker left it, the new delivery takes the place of the lost
 /// one, and its jobs count as having run. Otherwise it waits until none of its jobs runs here any more.
+///
+/// So does a second message with the same job. A broker that is no database has one if a worker was lost between a
+/// retry and its acknowledgement, or if a sender has missed its confirmation.
 #pragma once
 
 #include <cstdint>
@@ -45,6 +48,13 @@ class lost_deliveries {
   [[nodiscard]] held_delivery* resume(const consumed_queue& queue, const delivery& d);
   /// Returns true if `d` must wait for lost jobs that still run, and keeps it.
   bool keep_waiting(consumed_queue& queue, delivery& d);
+  /// Names the jobs that were sent together with those of `m`. 0 if they have no copies, or copies cannot be told.
+  [[nodiscard]] std::size_t origin_of(const consumed_queue& queue, const message& m) const;
+  /// Returns true if a held delivery has an unfinished job of `d`, and keeps `d`. Otherwise `d` must be held from now
+  /// on.
+  bool keep_behind_copy(consumed_queue& queue, delivery& d, std::size_t origin);
+  /// Call it when a delivery is not held any more. Returns true if others may have waited for it.
+  bool forget_origin(held_delivery& a);
   /// The delivery is being replaced by a new message, because it may have crashed a worker.
   void begin_move(delivery_token token);
   /// Calls `then` if no other one is left, once the acknowledgement has had time to leave.
@@ -69,6 +79,8 @@ class lost_deliveries {
   std::size_t running_ = 0;  ///< lost deliveries in `held_`
   held_deliveries ended_;
   std::vector<waiting_delivery> waiting_;
+  std::unordered_map<std::size_t, std::uint32_t> origins_;  ///< how many deliveries in `held_` have each
+  std::unordered_set<delivery_token> behind_copies_;        ///< those of `waiting_` that count as held in their queues
   std::unordered_set<delivery_token> moving_;
   std::uint64_t copies_ = 0;                               ///< since the last line about one
   std::unordered_map<std::string, std::int32_t> excused_;  ///< returns, by message id

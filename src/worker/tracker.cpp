@@ -159,10 +159,13 @@ void tracker::run(consumed_queue& queue, delivery&& d) {
       return settler_.move_on(queue, d, batches_.plan_split(d, sharing));
     }
   }
+  const std::size_t origin = lost_.origin_of(queue, d.msg);
+  if (lost_.keep_behind_copy(queue, d, origin)) return sharing_.watch_threads();
   std::shared_ptr<work> w = starts_.start(
       queue, std::move(d), [this](const std::shared_ptr<work>& ended) { on_ended(ended); },
       collected ? &batches_ : nullptr);
   held_delivery& a = held_[token];
+  a.origin = origin;
   a.collected = collected;
   a.running = std::move(w);
   a.queue = &queue;
@@ -195,10 +198,9 @@ void tracker::on_ended(const std::shared_ptr<work>& w) {
   held_.erase(found);
   --a.queue->held;
   sharing_.on_ended(*a.queue, *w);
+  const bool was_awaited = lost_.forget_origin(a) || a.is_lost();
   if (a.is_lost()) {
     lost_.on_ended(std::move(a));
-    for (auto& [queue, d] : lost_.take_waiting()) admit(*queue, std::move(d));
-    look_for_ends();
   } else if (a.checkpoint == checkpoint_state::doubtful) {
     settler_.release(w->token());
   } else if (is_cut || (none_ran && (a.queue->ordered || !has_cancelled(*w)))) {
@@ -206,6 +208,12 @@ void tracker::on_ended(const std::shared_ptr<work>& w) {
   } else {
     settle(a);
   }
+  if (was_awaited) admit_waiting();
+}
+
+void tracker::admit_waiting() {
+  for (auto& [queue, d] : lost_.take_waiting()) admit(*queue, std::move(d));
+  look_for_ends();
 }
 
 bool tracker::has_cancelled(const work& w) {
@@ -237,10 +245,7 @@ void tracker::settle(held_delivery& a) {
 
 void tracker::on_settled(const pending_settlement& p, bool stored, std::uint32_t held, loop::clock::time_point now) {
   limited_.forget(p.plan.what.token, p.parks);
-  lost_.end_move(p.plan.what.token, [this] {
-    for (auto& [queue, d] : lost_.take_waiting()) admit(*queue, std::move(d));
-    look_for_ends();
-  });
+  lost_.end_move(p.plan.what.token, [this] { admit_waiting(); });
   if (!stored) return;
   if (!p.message_id.empty()) settled_ids_.add(p.message_id, p.same);
   lost_.forget(p.message_id);

@@ -80,6 +80,7 @@ class tracker {
   void drop_copy(consumed_queue& queue, const delivery& d);
   /// Decides whether a valid delivery runs, waits, or goes elsewhere.
   void admit(consumed_queue& queue, delivery&& d, bool forgiven = false);
+  void admit_waiting();
   /// For a delivery that may have crashed workers.
   void set_aside(consumed_queue& queue, const delivery& d, redelivery_action action);
   void run(consumed_queue& queue, delivery&& d);

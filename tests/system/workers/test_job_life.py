@@ -272,6 +272,27 @@ def test_with_redis_a_kill_after_a_retry_leaves_one_copy_of_the_job(with_redis, 
     assert (site.begun(), site.in_the_broker()) == (["0", "1"] if retry_is_first else ["0", "0", "1"], 0)
 
 
+@pytest.mark.parametrize("copy", ["retry", "same message"])
+@pytest.mark.parametrize("options", [{}, {"id": "order-17"}])
+def test_without_a_store_a_worker_runs_two_copies_of_a_job_one_after_the_other(site, node, options, copy) -> None:
+    job = site.tasks.plain.options(**options).send("held")
+    with pika.BlockingConnection(pika.URLParameters(node.url)) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        _, properties, body = channel.basic_get(site.queue)  # it returns when the connection closes
+        if copy == "retry":
+            properties.message_id = str(uuid.uuid4())
+            body = json.dumps({"id": job.id} | json.loads(body) | {"retry_count": 1})
+        channel.basic_publish("", site.queue, body, properties)
+    until(lambda: site.in_the_broker() == 2, "the broker has both copies")
+    with Worker("life:app", "--threads", "3", "--prefetch", "3", cwd=site.folder):
+        site.tasks.plain.send("next").result(PATIENCE)
+        until(lambda: "held" in site.begun(), "one copy runs")
+        assert sorted(site.begun()) == ["held", "next"]
+        site.gate.touch()
+        until(lambda: site.begun().count("held") == 2, "the other copy runs")
+
+
 def test_with_redis_a_payment_starts_once_if_its_worker_is_killed_while_it_passes_it_on(with_redis, node) -> None:
     site = with_redis
     with AmqpProxy(node, lambda frame, send: send(frame)) as proxy:
