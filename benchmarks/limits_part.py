@@ -42,7 +42,8 @@ def codec() -> str:
     """Build the program that reads lines as a worker does, once a run; return its path."""
     program = ROOT / "build/bench/codec"
     program.parent.mkdir(parents=True, exist_ok=True)
-    sources = ["benchmarks/codec.cpp", *map(str, [*ROOT.glob("src/message/*.cpp"), *ROOT.glob("src/codec/*.cpp")])]
+    folders = ("src/base/linux", "src/message", "src/codec")
+    sources = ["benchmarks/codec.cpp", *(str(path) for folder in folders for path in (ROOT / folder).glob("*.cpp"))]
     command = ["g++", "-std=c++17", "-O3", "-DNDEBUG", "-Isrc", "-Iinclude", *sources, "-lsimdjson", "-o", str(program)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
     if done.returncode != 0:

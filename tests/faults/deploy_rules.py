@@ -230,7 +230,8 @@ def check_prediction(task: Task) -> Iterator[Breach]:
         lives = [life for life in task.lives if life.planned.time < checked.time]
         most = sum(bool(task.obstacle(life, release, math.inf)) or task.may_be_unread(life, release) for life in lives)
         if all(code.ordered for code in task.codes) and other.queue != task.codes[release].queue:
-            most = len(lives)  # they would lose their order
+            ticks = [tick for tick in task.story.others["tick"] if tick.task == task.number and tick.due < checked.time]
+            most = len(lives) + len(ticks)  # they would lose their order
         if named > most and not (other.every and refusal(other, task.codes[release])):  # ticks are not in the ledger
             yield Breach(RULE, "", f"{other.name} has {most} jobs that cannot run, and leveret check names {named}")
 

@@ -213,11 +213,12 @@ class FlowRun:
         for pool in POOLS:
             kinds = ("", pool, *self._name.split("+"))
             for point in (*(point for kind in kinds for point in POINTS.get(kind, ())), *COMMIT_POINTS):
-                hit = self._chance.randrange(1, 2 if point == "after_reserve" else 40)
+                needs_key = point in {"after_reserve", "before_mark"}  # only a send with a key gets there
+                hit = self._chance.randrange(1, 2 if needs_key else 40)
                 log = self._folder / f"worker{len(self._workers)}.log"
                 log.touch()
                 worker = self._worker(pool, path, f"LEVERET_FAULT_POINT={point}:KILL:{hit}")
-                said, keys = f"KILL at {point}", ["key"] * (point == "after_reserve")
+                said, keys = f"KILL at {point}", ["key"] * needs_key
                 self._rounds_until(lambda said=said, log=log: said in log.read_text(), f"{log} has {said}", *keys)
                 worker.retire(0)
                 self._faults[f"killed at {point}"] += 1

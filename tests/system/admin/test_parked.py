@@ -17,6 +17,7 @@ from leveret._tasks.publishing import connection_of
 from leveret.cli import _gates_check
 from support.processes import Worker, until
 from support.processes import leveret as run
+from support.store_site import create_without_owner
 
 HOUR = 3600
 
@@ -86,6 +87,7 @@ def export(name: str, seconds: float) -> None:
 def test_the_permit_of_a_job_in_a_deleted_queue_is_named_and_freed(app, queue, node, tmp_path, monkeypatch):
     (tmp_path / "tasks.py").write_text(_EXPORT)
     url = connection_of(app).broker_url()
+    create_without_owner(url.partition("?results=")[2])  # otherwise the store keeps the job with the permit
     words = ["tasks:app", "--url", url, "--queue", queue, "--processes", "1", "--threads", "2"]
     lost = app.send_task("export", ["lost", HOUR], queue=queue)
     behind = app.send_task("export", ["behind", 0], queue=queue)
