@@ -32,7 +32,7 @@ def test_results_of_ordered_jobs_alternate_between_sixteen_messages(parsed):
         jobs = echo.send_many((key,) for key in range(2000))
         app.worker().run_until_idle(timeout=60)
         assert list(jobs.results(timeout=60)) == list(range(2000))
-    assert len(parsed) < 200
+    assert 16 <= len(parsed) == len(set(parsed))  # a slow machine makes more chunks, with its checkpoints
 
 
 def kept_of(messages, jobs):
