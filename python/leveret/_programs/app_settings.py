@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from leveret._base.config import KEYS
 from leveret._programs.loading import load_app
-from leveret._tasks.publishing import connection_of
+from leveret._tasks.publishing import SendingConnection, connection_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -39,6 +39,7 @@ _VARIABLES = (
 def load_apps(targets: Sequence[str], *, one_url: bool) -> list[App]:
     """Import a worker's apps. With `one_url` they send to the worker's LEVERET_URL, whatever they set."""
     url = os.environ.get(_URL, "")
+    SendingConnection.in_worker = True
     apps = [load_app(target) for target in targets]
     if one_url:
         os.environ[_URL] = url

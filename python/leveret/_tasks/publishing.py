@@ -7,7 +7,7 @@ import threading
 import weakref
 from contextvars import Context
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 from leveret._jobs.connection import Connection
 from leveret._jobs.job import Job, outcomes_of
@@ -206,6 +206,8 @@ class SendingConnection(Connection):
     """The app's middleware, which runs around each job."""
     of_worker: Connection | None = None
     """The connection to the broker from which this process's worker takes jobs, if it may not be the app's."""
+    in_worker: ClassVar[bool] = False
+    """Whether this process runs a worker's handlers or schedules."""
 
     def _begin(self) -> None:
         super()._begin()

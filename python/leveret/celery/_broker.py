@@ -205,7 +205,8 @@ class Broker:
         conf = self._app.conf
         is_server = _plain(str(conf.broker_url))[0].startswith(("amqp", "postgres"))
         connection: Any = connection_of(native)
-        if is_server and not process.command and config.lookup("publish_deadline").source == config.DEFAULT:
+        in_worker = process.command or connection.in_worker
+        if is_server and not in_worker and config.lookup("publish_deadline").source == config.DEFAULT:
             connection._publish_deadline = connection._publish_deadline or conf.seconds_to_send()  # noqa: SLF001 - a site's app is made before the settings are read
         if connection.seconds_to_keep() is None:
             connection.keep_finished = conf.seconds_to_keep()

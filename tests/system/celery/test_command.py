@@ -12,11 +12,12 @@ from contextlib import contextmanager
 
 import pika
 import pytest
+from leveret import App
 from leveret._tasks.publishing import connection_of
 from leveret.celery import Celery
 from leveret.celery.exceptions import OperationalError
 from support.django_site import Site
-from support.processes import LEVERET, PATIENCE, leveret, until
+from support.processes import LEVERET, PATIENCE, Worker, leveret, until
 from support.proxy import ProxyProcess
 from support.redis_server import RedisServer
 
@@ -414,6 +415,24 @@ def test_a_send_gives_up_soon_while_rabbitmq_is_away(node, monkeypatch):
         until(lambda: client.health()[0] == "connected", "the connection is back without a send")
         app.send_task("mail", retry=False)
         app.leveret.close()
+
+
+@pytest.mark.long("starts RabbitMQ and a worker")
+def test_a_send_in_leverets_own_worker_waits_longer_than_celerys_settings_say(node, tmp_path):
+    with ProxyProcess(node.port) as proxy:
+        proxy.tell("delay 0.02 1")
+        slow = node.url.replace(f":{node.port}", f":{proxy.port}", 1)
+        (tmp_path / "hasty.py").write_text(f"""
+from leveret.celery import Celery
+app = Celery("hasty", broker={slow!r})
+app.conf.update(broker_connection_timeout=0.01, task_publish_retry_policy={{"max_retries": 0}})
+
+@app.leveret.task(name="forward", queue="celery-hasty", max_retries=0)
+def forward() -> str:
+    return app.send_task("mail", queue="celery-hasty-mail").id
+""")
+        with Worker("hasty:app.leveret", "--processes", "1", cwd=tmp_path), App(node.url) as app:
+            assert app.send_task("forward", queue="celery-hasty").result(PATIENCE)
 
 
 @pytest.mark.long("starts a worker")
