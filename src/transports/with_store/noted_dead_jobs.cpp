@@ -70,6 +70,7 @@ void noted_dead_jobs::remove_copies(const std::string& queue, const browse_page&
     if (const auto note = note_of_removal(dead)) job_of_note.emplace(notes.emplace_back(note->id), dead.id);
   }
   if (notes.empty()) return then(false);
+  // NOLINTNEXTLINE(clang-analyzer-cplusplus.NewDeleteLeaks): it loses track of a function that a lambda owns
   auto remove = [this, queue, job_of_note = std::move(job_of_note), then](const auto& found, const maybe_failure& why) {
     if (why || found.empty()) return then(false);
     std::set<std::string> noted;
