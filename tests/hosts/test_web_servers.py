@@ -19,6 +19,7 @@ from support.processes import LEVERET, PATIENCE, Worker, until
 
 UWSGI = "uwsgi --master --need-app --http-socket fd://{fd} --virtualenv {venv} --module shop:wsgi --max-requests 3"
 UWSGI += " --min-worker-lifetime 0 --hook-master-start 'unix_signal:15 gracefully_kill_them_all'"
+UWSGI += " --forkbomb-delay 0"  # after a SIGTERM during that delay, uWSGI starts a process that it never stops
 GUNICORN = "gunicorn shop:wsgi --bind fd://{fd} --max-requests 3 --timeout 0 --no-control-socket"
 SERVERS = {
     "uwsgi": UWSGI,
