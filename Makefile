@@ -64,7 +64,7 @@ soak: ## run make model, faults for MINUTES=10 per broker, break workflows, then
 	@CXX=$${CXX:-g++} cmake --preset release >/dev/null && cmake --build build/release --target rabbitmq_cuts_test
 	@LEVERET_TEST_CUTS=$(CUTS) build/release/rabbitmq_cuts_test
 
-mutants: ## insert bugs one at a time, and check that a test catches each: about 25 minutes; ARGS=rule for those of the model test
+mutants: ## insert bugs one at a time, and check that a test catches each: about an hour; ARGS=rule for those of the model test
 	@$(PYTHON) scripts/setup --test
 	@scripts/mutants $(ARGS)
 

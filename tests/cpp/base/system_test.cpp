@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include <csignal>
+#include <cstdlib>
 #include <cstring>
 #include <string>
 
@@ -16,7 +17,9 @@ TEST(system, only_whole_pages_are_discarded) {
       static_cast<char*>(mmap(nullptr, 3 * page, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0));
   std::memset(memory, 'x', 3 * page);
   os::discard_pages(memory + 1, 3 * page - 2);
-  EXPECT_EQ(std::string(memory, 3 * page), std::string(page, 'x') + std::string(page, '\0') + std::string(page, 'x'));
+  // qemu accepts MADV_REMOVE, but does not pass it on to the kernel.
+  const char middle = std::getenv("QEMU_LD_PREFIX") == nullptr ? '\0' : 'x';
+  EXPECT_EQ(std::string(memory, 3 * page), std::string(page, 'x') + std::string(page, middle) + std::string(page, 'x'));
   munmap(memory, 3 * page);
 }
 
