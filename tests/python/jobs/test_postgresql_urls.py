@@ -37,6 +37,7 @@ def test_a_url_is_shown_without_its_password(url, shown):
         ("postgresql://ann:secret@::1/shop", "in brackets"),
         ("postgresql://ann:se?c=secret@db/shop", "%3F"),
         ("postgresql://ann:12?c=secret@db/shop", "%3F"),
+        ("postgresql://ann:12?c=secret&currentSchema=d@db/shop", "%3F"),
         ("postgresql://db/shop?password=a&secret", "%26"),
         ("postgresql://ann:secret@db/shop?schema=My-App", "lower-case letters"),
         ("postgresql://ann:secret@db/shop?schema=" + "a" * 64, "1 to 63"),

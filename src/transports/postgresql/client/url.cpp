@@ -121,13 +121,14 @@ void read_query(std::string_view query, address& out) {
     const std::string_view pair = take_until(query, '&');
     std::string_view value = pair;
     const std::string name(take_until(value, '='));
-    if (pair.empty() || name == "currentSchema") continue;
+    if (pair.empty()) continue;
+    const bool is_of_jdbc = name == "currentSchema";
     // Python's urlencode writes a space as '+'. In other parameters, such as passwords, it must stay.
     std::string spaced(value);
     if (name == "options" && spaced.find("-c+") != std::string::npos) {
       std::replace(spaced.begin(), spaced.end(), '+', ' ');
     }
-    if (name.size() == pair.size() || name.empty() || !has_only(name, kNameSigns)) {
+    if (!is_of_jdbc && (name.size() == pair.size() || name.empty() || !has_only(name, kNameSigns))) {
       refuse_url("a parameter is not name=value with a name in lower case. In a value, write & as %26");
     }
     const bool is_password = name.find("password") != std::string::npos || name.find("secret") != std::string::npos;
@@ -136,6 +137,7 @@ void read_query(std::string_view query, address& out) {
     if (!is_password && name != "user" && value.find('@') != std::string_view::npos) {
       refuse_url("a parameter has an @. In a password, write ? as %3F; in a parameter, write @ as %40");
     }
+    if (is_of_jdbc) continue;
     name == "host" ? hosts.push_back(unescaped(value)) : read_parameter(name, unescaped(spaced), out);
     if (is_hidden) continue;
     out.shown.append(1, std::exchange(separator, '&')).append(pair);
