@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import leveret
 from leveret import at_most
 
-from faults.flow_checker import JOURNAL
+from faults.flow_checker import JOURNAL, read_journal
 from faults.history import append
 
 if TYPE_CHECKING:
@@ -45,6 +45,14 @@ def is_first(what: str) -> bool:
     return True
 
 
+def has_died(moment: str) -> bool:
+    """Tell whether a job has killed its process at that moment.
+
+    `is_first` would not do: another thread may kill the process between its file and the line of the journal.
+    """
+    return any((line.what, line.subject) == ("died", moment) for line in read_journal(Path(JOURNAL)))
+
+
 class Run:
     """One run of a handler."""
 
@@ -62,7 +70,7 @@ class Run:
 
     def reach(self, moment: str) -> None:
         """Have the flow's trouble, once, if this is its moment."""
-        if self._trouble == moment and is_first(self._flow):
+        if self._trouble == moment and not has_died(moment):
             self.note("died", moment)
             os.kill(os.getpid(), signal.SIGKILL)
         if self._trouble == "slow" and moment in ("in-step", "with-permit") and is_first(self._flow + moment):
