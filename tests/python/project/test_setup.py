@@ -231,6 +231,15 @@ def test_a_changed_source_changes_the_fingerprint_and_a_touched_one_does_not(
     assert setup.fingerprint() not in {before, changed}
 
 
+def test_nothing_is_built_again_for_a_link_to_the_same_python(setup, tmp_path, monkeypatch):
+    before = setup.fingerprint()
+    (tmp_path / "python3").symlink_to(sys.executable)
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "python3"))
+    assert setup.fingerprint() == before
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "another"))
+    assert setup.fingerprint() != before
+
+
 def test_test_tools_are_installed_without_a_second_build(setup, tmp_path, monkeypatch):
     """What `make demo` has built stays when `make test` follows, and when a test tool is upgraded."""
     steps = []
