@@ -13,11 +13,34 @@ SHOWN = {
     "5,000,000 jobs in messages of 64 KiB drained, SQLite": "a C++ worker runs from a backlog",
 }
 """The comparisons, and what the table calls Leveret's row of each."""
+SENDS_MARK = "<!-- ways to send by benchmarks/suite.py -->"
+SENDS = {
+    "one by one": "one thread",
+    "one by one, 64 senders at once": "64 threads",
+    "as many at once as it can": "`send_many`",
+}
+"""The same for the ways to send. Each has a comparison on each broker."""
+
+
+def _medians(rows: list[Row]) -> dict[str, str]:
+    """Return Leveret's median in each comparison, rounded to two digits."""
+    ours = [row for row in rows if row.name == "leveret" and row.rates]
+    return {row.comparison: f"{float(f'{row.median:.2g}'):,.0f}" for row in ours}
 
 
 def table(rows: list[Row]) -> str:
-    """Return the table, with medians that are rounded to two digits."""
+    """Return the table of SHOWN."""
     lines = ["| trivial jobs without results, on SQLite | jobs a second |", "| --- | ---: |"]
-    ours = {row.comparison: row.median for row in rows if row.name == "leveret" and row.rates}
-    lines += [f"| {name} | {float(f'{ours[each]:.2g}'):,.0f} |" for each, name in SHOWN.items() if each in ours]
+    ours = _medians(rows)
+    lines += [f"| {name} | {ours[each]} |" for each, name in SHOWN.items() if each in ours]
+    return "\n".join([*lines, ""])
+
+
+def sends_table(rows: list[Row]) -> str:
+    """Return the table of SENDS."""
+    lines = ["| jobs a second, sent and run without results | SQLite | RabbitMQ |", "| --- | ---: | ---: |"]
+    ours = _medians(rows)
+    for each, name in SENDS.items():
+        rates = [ours.get(f"{each}, {broker}", "not measured") for broker in ("SQLite", "RabbitMQ")]
+        lines.append(f"| {name} | {' | '.join(rates)} |")
     return "\n".join([*lines, ""])

@@ -33,6 +33,7 @@ import datetime as dt
 import json
 import subprocess
 import sys
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -227,37 +228,41 @@ def arguments() -> argparse.Namespace:
     return chosen
 
 
+def store(result: dict[str, Any], chosen: argparse.Namespace) -> None:
+    """Write a result to the file and the pages that were asked for."""
+    chosen.output.write_text(json.dumps(result, indent=1) + "\n")
+    rows = [Row.from_json(row) for row in result["rows"]]  # rounded, so that all pages agree
+    if chosen.page:
+        write_page(chosen.page, result, rows, chosen.summary)
+    if chosen.publish:
+        put(ROOT / "README.md", usual_part.MARK, usual_part.headline(rows))
+        put(chosen.summary, bulk.SENDS_MARK, bulk.sends_table(rows))
+        for page in (ROOT / "README.md", chosen.summary):
+            put(page, bulk.MARK, bulk.table(rows))
+
+
 def main() -> int:
     """Measure and print."""
     chosen = arguments()
     before = read(chosen.compare)["rows"] if chosen.compare else []
-    earlier = read(chosen.output) if chosen.parts and chosen.output and chosen.output.exists() else None
+    earlier = read(chosen.output) if chosen.output and chosen.output.exists() else None
     said = Console(stderr=True)
-    where = machine()
+    today = dt.datetime.now(dt.UTC).date().isoformat()
+    result: dict[str, Any] = {"date": today, "machine": machine(), "rounds": chosen.rounds}
     rows: list[Row] = []
+    parts = chosen.parts or [*PARTS]
     node = RabbitNode()
-    needs_node = set(chosen.parts or PARTS) - {"postgresql", "guest"}
+    needs_node = set(parts) - {"postgresql", "guest"}
     with node if needs_node else contextlib.nullcontext(), said.status("") as status:
-        for part in chosen.parts or PARTS:
+        for number, part in enumerate(parts, 1):
+            began = time.monotonic()
             rows += PARTS[part](node, chosen.rounds, status.update)
-    result: dict[str, Any] = {
-        "date": dt.datetime.now(dt.UTC).date().isoformat(),
-        "machine": where,
-        "rounds": chosen.rounds,
-        "rows": [row.as_json() for row in rows],
-    }
-    if chosen.output:
-        whole = with_earlier(result, earlier) if earlier else result
-        chosen.output.write_text(json.dumps(whole, indent=1) + "\n")
-        stored = [Row.from_json(row) for row in whole["rows"]]  # rounded, so that all pages agree
-        if chosen.page:
-            write_page(chosen.page, whole, stored, chosen.summary)
-        if chosen.publish:
-            put(ROOT / "README.md", usual_part.MARK, usual_part.headline(stored))
-            for page in (ROOT / "README.md", chosen.summary):
-                put(page, bulk.MARK, bulk.table(stored))
-        if chosen.plots:
-            draw(chosen.output, chosen.plots)
+            result["rows"] = [row.as_json() for row in rows]
+            if chosen.output:  # after each part, so that an interrupted run keeps what it has measured
+                store(with_earlier(result, earlier) if earlier else result, chosen)
+            said.print(f"{part}: measured in {time.monotonic() - began:.0f} s, part {number} of {len(parts)}")
+    if chosen.output and chosen.plots:
+        draw(chosen.output, chosen.plots)
     if chosen.json:
         print(json.dumps(result))
     else:

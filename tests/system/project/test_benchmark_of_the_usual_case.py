@@ -80,9 +80,23 @@ def test_targets_are_judged_against_the_best_that_is_as_durable_and_the_manual_g
     assert not [line for line in lines if line.startswith(("| PostgreSQL", "| pgqueuer"))]
 
 
-def test_the_readme_has_the_figures_of_the_stored_run():
+def test_the_readme_and_the_manual_have_the_figures_of_the_stored_run():
     rows = [measure.Row.from_json(row) for row in suite.read(ROOT / "benchmarks/results.json")["rows"]]
     readme = (ROOT / "README.md").read_text()
     assert part.headline(rows) in readme
     assert suite.bulk.table(rows) in readme
     assert len(suite.bulk.table(rows).splitlines()) == 2 + len(suite.bulk.SHOWN)
+    assert suite.bulk.sends_table(rows) in (ROOT / "docs/performance.md").read_text()
+    assert "not measured" not in suite.bulk.sends_table(rows)
+
+
+def test_an_interrupted_run_keeps_the_parts_that_it_has_measured(tmp_path, monkeypatch):
+    def interrupted(*_):
+        raise KeyboardInterrupt
+
+    row = measure.Row("postgresql", "one sender", "leveret", "1", "make bench", 10, rates=[7.0])
+    monkeypatch.setattr(suite, "PARTS", {"postgresql": lambda *_: [row], "guest": interrupted})
+    monkeypatch.setattr(sys, "argv", ["suite.py", "--output", str(tmp_path / "results.json")])
+    with pytest.raises(KeyboardInterrupt):
+        suite.main()
+    assert suite.read(tmp_path / "results.json")["rows"] == [row.as_json()]
