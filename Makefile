@@ -105,7 +105,7 @@ format: ## format Python and C++ in place
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python scripts/check --format
 
-bench: ## compare Leveret with other task queues and plain programs: about 50 minutes; ARGS="publish --rounds 3"
+bench: ## compare Leveret with other task queues and plain programs: about two hours; ARGS="publish --rounds 3"
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python benchmarks/suite.py $(ARGS)
 

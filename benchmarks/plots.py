@@ -100,9 +100,7 @@ def processes(rows: list[dict[str, Any]], folder: Path) -> None:
     for row in doubled:
         if row["name"].startswith(BARE):
             panel.axhline(row["ratio"], color=OTHERS, linestyle="--", label="bare loops: what the cores give")
-    panel.set(
-        xscale="log", ylim=(0.9, 2.1), xlabel="steps a job, some 0.9 ns each (logarithmic)", ylabel="x one process"
-    )
+    panel.set(xscale="log", ylim=(0.9, 2.1), xlabel="steps a job (logarithmic)", ylabel="x one process")
     panel.set_xticks(places, [f"{place:,.0f}" for place in places])
     panel.minorticks_off()
     panel.grid(alpha=0.3)

@@ -309,7 +309,7 @@ def test_what_was_measured_is_drawn(tmp_path: Path) -> None:
     shown = {
         "peers": ["one by one, jobs/s", "celery", "3,000"],
         "scaling": ["1 process", "drained, results, SQLite, jobs/s"],
-        "scaling-processes": ["steps a job, some 0.9 ns each (logarithmic)", "1,000", "10,000", "leveret"],
+        "scaling-processes": ["steps a job (logarithmic)", "1,000", "10,000", "leveret"],
         "sends": ["senders, of whom each waits for its send before its next (logarithmic)", "SQLite", "64"],
         "scaling-message": ["jobs a message (logarithmic)", "SQLite", "RabbitMQ", "100"],
         "scaling-backlog": ["jobs that wait when the worker starts (logarithmic)", "SQLite", "RabbitMQ", "100,000"],
