@@ -17,6 +17,8 @@ from leveret.errors import NotFound
 from support.dashboard_requests import ask
 from support.processes import PATIENCE, until
 
+pytestmark = pytest.mark.more
+
 LATER = 2**44
 
 

@@ -11,6 +11,8 @@ from leveret._admin.search import Filter, find_jobs
 from leveret._tasks.publishing import connection_of
 from leveret.cli import main
 
+pytestmark = pytest.mark.more
+
 BROKERS = pytest.mark.parametrize("app", ["sqlite", "postgresql", "memory"], indirect=True)
 
 

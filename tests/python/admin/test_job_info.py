@@ -12,6 +12,8 @@ from leveret._admin.records import note_start
 from leveret._tasks.publishing import connection_of
 from support.processes import until
 
+pytestmark = pytest.mark.more
+
 
 @dataclass
 class Order:

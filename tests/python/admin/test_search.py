@@ -20,6 +20,8 @@ from support.processes import until
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+pytestmark = pytest.mark.more
+
 
 @pytest.fixture(params=["sqlite", "postgresql", "memory"])
 def site(request: pytest.FixtureRequest, url_on) -> Iterator[leveret.App]:

@@ -21,6 +21,8 @@ from leveret.celery import Celery, Task, _packing, _state, _walking, chain, chor
 from leveret.celery.exceptions import ChordError, Ignore, TaskRevokedError
 from leveret.celery.result import result_from_tuple
 
+pytestmark = pytest.mark.more
+
 
 @pytest.fixture
 def t(app):

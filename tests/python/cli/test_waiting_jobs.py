@@ -20,6 +20,8 @@ from leveret._tasks.publishing import connection_of
 from leveret.cli import _gates_check, main
 from support.processes import until
 
+pytestmark = pytest.mark.more
+
 HOUR = 3600
 CANARY = "canary-of-no-number"
 

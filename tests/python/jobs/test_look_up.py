@@ -16,6 +16,8 @@ from leveret._jobs.states import UNFINISHED
 from leveret._tasks.publishing import connection_of
 from support.processes import until
 
+pytestmark = pytest.mark.more
+
 HOUR = 3600
 NEVER_SENT = "01936c7a-0000-7000-8000-000000000000/1"
 

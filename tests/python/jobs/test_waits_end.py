@@ -14,6 +14,8 @@ from leveret._jobs.watch import Watch
 from leveret._tasks.publishing import connection_of
 from support.processes import until
 
+pytestmark = pytest.mark.more
+
 GONE = "has no trace of the job: its result was not kept, has expired or was dropped"
 PATIENCE = 100
 

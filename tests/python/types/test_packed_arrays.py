@@ -18,6 +18,8 @@ from leveret._admin.jobs import browse
 from leveret._tasks.publishing import connection_of
 from leveret._types.equality import is_same
 
+pytestmark = pytest.mark.more
+
 FLOATS = np.random.default_rng(1).random((300, 200))
 """1.1 MiB as numbers."""
 MANY = np.arange(600_000)

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+pytestmark = pytest.mark.more
+
 ACTION = {"X-Leveret": "1", "Content-Type": "application/json"}
 
 

@@ -16,6 +16,8 @@ from support.processes import LEVERET, PATIENCE, Worker, until
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+pytestmark = pytest.mark.more
+
 PROGRAMS = """
 import os, subprocess, time
 import leveret

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
     from support.rabbitmq_node import RabbitNode
 
+pytestmark = pytest.mark.more
+
 APP = """
 import leveret, signal, subprocess
 app = leveret.App({url})

@@ -13,6 +13,8 @@ from support.postgresql_schema import connect, do_the_main_job, query, shop
 from support.postgresql_server import PostgresServer, _program, new_schema
 from support.processes import PATIENCE, until
 
+pytestmark = pytest.mark.more
+
 KEYS = """SELECT conrelid::regclass::text, conname, pg_get_constraintdef(oid) FROM pg_constraint
 WHERE connamespace = 'leveret'::regnamespace AND contype IN ('p', 'u') ORDER BY 1, 2"""
 

@@ -21,6 +21,8 @@ from support.postgresql_schema import do_the_main_job, query, schema_of, shop
 from support.postgresql_server import PostgresServer, new_schema
 from support.processes import LEVERET, PATIENCE, until
 
+pytestmark = pytest.mark.more
+
 
 @pytest.fixture
 def silent():

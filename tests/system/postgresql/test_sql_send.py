@@ -12,6 +12,8 @@ import pytest
 from support.postgresql_schema import connect, in_schema, query, send, shop
 from support.processes import PATIENCE, until
 
+pytestmark = pytest.mark.more
+
 
 def started(url):
     """Return an application whose queue `default` exists and is empty."""

@@ -15,6 +15,8 @@ from support.processes import LEVERET, Broker, Worker, leveret, until
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.more
+
 CONTAINER = (
     *("unshare", "--uts", "--pid", "--fork", "--kill-child", "--mount", "--propagation", "unchanged"),
     *(() if os.geteuid() == 0 else ("--user", "--map-root-user")),

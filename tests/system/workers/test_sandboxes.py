@@ -14,6 +14,8 @@ import pytest
 from support import refusing
 from support.processes import LEVERET, PATIENCE, Worker, until
 
+pytestmark = pytest.mark.more
+
 APP = """
 import asyncio, ctypes, logging, os, threading
 import leveret

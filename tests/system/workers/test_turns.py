@@ -13,6 +13,8 @@ import pytest
 from support.processes import PATIENCE, Broker, Worker, until
 from support.redis_server import RedisServer
 
+pytestmark = pytest.mark.more
+
 APP = """
 import os, time
 import leveret
