@@ -88,6 +88,8 @@ void init_pool_child(nb::module_& m) {
   init_interrupts(m);
   m.def("follow_parent", &core::follow_parent, nb::arg("memory"),
         "Makes the system kill this process when its parent exits. Leaves signals that reach both to the parent.");
+  m.def("record_python_frames", &core::record_python_frames, nb::arg("signal"), nb::arg("pipe"),
+        "Adds to the stack of a crash what the handler of `signal` writes to `pipe`.");
   m.def("is_cut_off", &core::is_cut_off,
         "Whether the grace period has ended, so that no outcome of this process counts.");
   m.def("wait_to_load", &core::wait_to_load, nb::arg("memory"), nb::arg("child"), nb::call_guard<gil_released>(),

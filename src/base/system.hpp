@@ -3,6 +3,7 @@
 /// then. All are thread-safe.
 #pragma once
 
+#include <signal.h>
 #include <sys/types.h>
 
 #include <array>
@@ -105,6 +106,29 @@ void signal_when_orphaned(int signal);
 [[nodiscard]] std::string signal_name(int signal);
 /// What `waitpid` reports for a process that this signal has killed.
 [[nodiscard]] constexpr int status_for_signal(int signal) noexcept { return signal; }
+
+/// The file that this process runs, even after another has taken its name. Opening it fails without /proc.
+inline constexpr const char* kOwnProgram = "/proc/self/exe";
+/// The command line of this process. Empty without /proc.
+[[nodiscard]] std::vector<std::string> own_arguments();
+
+// ---- stacks ----
+
+struct code_location {
+  const char* file;       ///< a library or `kOwnProgram`; null: the code was generated, or there is none
+  std::uintptr_t offset;  ///< as addr2line takes it; without a file, the address
+};
+/// Does not allocate, so a signal handler may call it.
+[[nodiscard]] code_location locate_code(std::uintptr_t address) noexcept;
+
+struct signal_stack {
+  std::array<std::uintptr_t, 32> frames{};  ///< an address in the current instruction of each, innermost first
+  std::size_t count = 0;
+};
+/// In a signal handler: reads the stack that the signal has interrupted, or the first signal if its handler has raised
+/// this one. With musl, that may be only one frame. It may change the registers in `context`, and may crash on a damaged
+/// stack; `into` then has the frames so far.
+void read_signal_stack(const siginfo_t& info, ucontext_t& context, signal_stack& into);
 
 // ---- libraries ----
 

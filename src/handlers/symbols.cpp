@@ -1,7 +1,6 @@
 #include "handlers/symbols.hpp"
 
 #include <cxxabi.h>
-#include <dlfcn.h>
 #include <elf.h>
 #include <sys/stat.h>
 
@@ -10,12 +9,15 @@
 #include <cstdlib>
 #include <cstring>
 #include <ctime>
+#include <filesystem>
 #include <fstream>
+#include <map>
 #include <memory>
 #include <mutex>
 #include <string_view>
 #include <typeinfo>
-#include <unordered_map>
+
+#include "base/system.hpp"
 
 namespace leveret::core {
 namespace {
@@ -29,6 +31,7 @@ const timespec kBegan = now();
 
 /// Whether the file was not changed since this process loaded it.
 bool is_as_loaded(const char* path) {
+  if (std::string_view(path) == os::kOwnProgram) return true;
   struct stat file{};
   if (stat(path, &file) != 0) return false;
   return std::pair(file.st_ctim.tv_sec, file.st_ctim.tv_nsec) < std::pair(kBegan.tv_sec, kBegan.tv_nsec);
@@ -42,7 +45,7 @@ bool read_from(std::ifstream& file, std::uint64_t at, T* out, std::size_t count)
 }
 
 /// The function at an address of a library or program. Uses the symbol table for debuggers, which has hidden functions
-/// too. Empty if the file was stripped or has changed.
+/// too. A stripped file has only those that it exports. Empty if there is none, or if the file has changed.
 std::string function_in(const char* path, std::uint64_t address) {
   if (!is_as_loaded(path)) return {};
   std::ifstream file(path, std::ios::binary);
@@ -51,13 +54,14 @@ std::string function_in(const char* path, std::uint64_t address) {
   std::vector<Elf64_Shdr> sections(header.e_shnum);
   if (!read_from(file, header.e_shoff, sections.data(), sections.size())) return {};
   for (const Elf64_Shdr& section : sections) {
-    if (section.sh_type != SHT_SYMTAB || section.sh_link >= sections.size()) continue;
+    if ((section.sh_type != SHT_SYMTAB && section.sh_type != SHT_DYNSYM) || section.sh_link >= sections.size())
+      continue;
     std::vector<Elf64_Sym> symbols(section.sh_size / sizeof(Elf64_Sym));
     if (!read_from(file, section.sh_offset, symbols.data(), symbols.size())) return {};
     const auto found = std::find_if(symbols.begin(), symbols.end(), [&](const Elf64_Sym& each) {
       return ELF64_ST_TYPE(each.st_info) == STT_FUNC && address - each.st_value < each.st_size;
     });
-    if (found == symbols.end()) return {};
+    if (found == symbols.end()) continue;
     std::string name;
     file.seekg(static_cast<std::streamoff>(sections[section.sh_link].sh_offset + found->st_name));
     std::getline(file, name, '\0');
@@ -72,29 +76,21 @@ struct stack_frame {
 };
 
 /// Remembers the result for each address, because a task may fail again and again.
-stack_frame frame_at(const void* address) {
+stack_frame frame_at(const code_address& code) {
   constexpr std::size_t kMaxKnown = 4096;
   static std::mutex mutex;
-  static std::unordered_map<const void*, stack_frame> known;
+  static std::map<std::pair<std::string, std::uint64_t>, stack_frame> known;
   const std::lock_guard<std::mutex> lock(mutex);
-  if (const auto found = known.find(address); found != known.end()) return found->second;
-  Dl_info info{};
-  stack_frame frame;
-  // One byte less: after a call that never returns, another function may begin.
-  const auto* const call = static_cast<const char*>(address) - 1;
-  if (dladdr(call, &info) != 0 && info.dli_fname != nullptr) {
-    const auto offset = static_cast<std::uint64_t>(call - static_cast<const char*>(info.dli_fbase));
-    const std::string_view path(info.dli_fname);
-    char digits[24];
-    std::snprintf(digits, sizeof digits, "+0x%llx", static_cast<unsigned long long>(offset));
-    frame.place = std::string(path.substr(path.rfind('/') + 1)) + digits;
-    frame.function = function_in(info.dli_fname, offset);
-    if (frame.function.empty() && info.dli_sname != nullptr && path.find(".so.") != std::string_view::npos) {
-      frame.function = info.dli_sname;  // from a system library, which exports its functions
-    }
-  }
+  const std::pair key(code.file, code.offset);
+  if (const auto found = known.find(key); found != known.end()) return found->second;
+  std::error_code unreadable;
+  std::filesystem::path file = code.file;
+  if (code.file == os::kOwnProgram) file = std::filesystem::read_symlink(file, unreadable);
+  char digits[24];
+  std::snprintf(digits, sizeof digits, "%s0x%llx", file.empty() ? "" : "+",
+                static_cast<unsigned long long>(code.offset));
   if (known.size() == kMaxKnown) known.clear();
-  return known.emplace(address, std::move(frame)).first->second;
+  return known[key] = {function_in(code.file.c_str(), code.offset), file.filename().string() + digits};
 }
 
 /// Whether the public headers use this function to call a handler. Frames from there on belong to the worker.
@@ -116,24 +112,43 @@ std::string shortened(std::string name) {
   return name.substr(0, name.find(" [clone "));
 }
 
+std::string frame_line(std::string function, const std::string& place) {
+  constexpr std::size_t kMaxBytes = 160;
+  if (function.size() > kMaxBytes) function.replace(kMaxBytes, std::string::npos, "…");
+  return function + (function.empty() ? "" : " in ") + place;
+}
+
 }  // namespace
 
 std::vector<std::string> stack_lines(void* const* frames, std::size_t count) {
   constexpr std::size_t kMaxLines = 8;
-  constexpr std::size_t kMaxBytes = 160;
   std::vector<std::string> lines;
   for (std::size_t i = 0; i < count && frames[i] != nullptr; ++i) {
-    const stack_frame frame = frame_at(frames[i]);
+    // One byte less: after a call that never returns, another function may begin.
+    const os::code_location call = os::locate_code(reinterpret_cast<std::uintptr_t>(frames[i]) - 1);
+    const stack_frame frame = frame_at({call.file != nullptr ? call.file : "", call.offset});
     if (frame.function == "__cxa_throw" || frame.function == "__cxa_rethrow") {
       lines.clear();  // the runtime's search for a catch block
       continue;
     }
-    std::string line = shortened(demangled(frame.function));
-    if (is_own(line)) break;
-    if (line.size() > kMaxBytes) line.replace(kMaxBytes, std::string::npos, "…");
-    lines.push_back(line + (line.empty() ? "" : " in ") + frame.place);
+    const std::string function = shortened(demangled(frame.function));
+    if (is_own(function)) break;
+    lines.push_back(frame_line(function, frame.place));
   }
   if (lines.size() > kMaxLines) lines.resize(kMaxLines);
+  std::reverse(lines.begin(), lines.end());
+  return lines;
+}
+
+std::vector<std::string> crash_lines(const std::vector<code_address>& frames) {
+  std::vector<std::string> lines;
+  for (const code_address& code : frames) {
+    const stack_frame frame = frame_at(code);
+    const std::string function = shortened(demangled(frame.function));
+    // The compiler may have inlined the handler into its caller, so that place counts too.
+    lines.push_back(frame_line(is_own(function) ? "the handler" : function, frame.place));
+    if (is_own(function) || function.find("PyEval_EvalFrame") != std::string::npos) break;
+  }
   std::reverse(lines.begin(), lines.end());
   return lines;
 }

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <cstddef>
+#include <cstdint>
 #include <string>
 #include <vector>
 
@@ -17,5 +18,13 @@ namespace leveret::core {
 /// The stack of an exception for people: the functions between the handler's call and the `throw`, innermost last. Each
 /// has its place in the file, which addr2line accepts. `frames` are return addresses, innermost first.
 [[nodiscard]] std::vector<std::string> stack_lines(void* const* frames, std::size_t count);
+
+/// An `os::code_location` of this process or of one of its children.
+struct code_address {
+  std::string file;
+  std::uint64_t offset = 0;
+};
+/// The same for a crash, from the handler or from the innermost Python function on.
+[[nodiscard]] std::vector<std::string> crash_lines(const std::vector<code_address>& frames);
 
 }  // namespace leveret::core

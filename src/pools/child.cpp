@@ -7,7 +7,6 @@
 #include <algorithm>
 #include <chrono>
 #include <climits>
-#include <csignal>
 #include <cstdlib>
 #include <stdexcept>
 #include <string>
@@ -20,7 +19,6 @@
 #include "base/faults.hpp"
 #include "base/signals_blocked.hpp"
 #include "base/system.hpp"
-#include "pools/fault_stack.hpp"
 #include "pools/stop_signals.hpp"
 
 namespace leveret::core {
@@ -50,17 +48,6 @@ void leave_block() { __tsan_release(&blocks_in_order); }
 void enter_block() {}
 void leave_block() {}
 #endif
-
-constexpr int kFaults[] = {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT, SIGTRAP};
-
-// The record of the interrupted thread, which the signal handler may use.
-thread_local shared_writer* this_writer = nullptr;
-
-void on_fault(int signal) {
-  if (this_writer != nullptr) this_writer->fault.store(signal, std::memory_order_release);
-  // SA_RESETHAND has restored the default, so the signal now ends the process as usual.
-  (void)raise(signal);
-}
 
 // Why this process reports no outcomes. In a copy, a handler has forked, and only the forking thread exists.
 enum class silence { none, copy, cut_off };
@@ -242,11 +229,6 @@ pool_child::pool_child(int memory, int news, std::uint32_t index, const registry
     close(h.bodies);
   }
   follow_parent(memory);
-  struct sigaction action{};
-  action.sa_handler = on_fault;
-  sigemptyset(&action.sa_mask);
-  action.sa_flags = SA_ONSTACK | static_cast<int>(SA_RESETHAND) | SA_NODEFER;
-  for (const int fault : kFaults) sigaction(fault, &action, nullptr);
   pthread_atfork(nullptr, nullptr, note_copy);
 
   for (std::uint32_t i = h.parked; i > 0; --i) parked_free_.push_back(i - 1);
@@ -362,10 +344,8 @@ void pool_child::leave() noexcept {
 
 void pool_child::serve(std::uint32_t thread, const std::function<void()>& on_signal) {
   const std::uint32_t number = state_.first_writer(index_) + thread;
-  shared_writer& w = state_.writer(number);
   const shared_lane& lane = state_.lane(lane_);
-  const fault_stack stack;
-  this_writer = &w;
+  const crash_scope recorded(thread);
   {
     attempt_runner runner(settings_, *clock_, &state_.times(number));
     thread_state own{number, runner};
@@ -388,7 +368,6 @@ void pool_child::serve(std::uint32_t thread, const std::function<void()>& on_sig
     }
     if (own.woken) os::futex_wake(lane.bell, 1);  // the wake-up may have been meant for a thread that continues
   }
-  this_writer = nullptr;
   const std::lock_guard<std::mutex> lock(ended_mutex_);
   --running_threads_;
   ended_.notify_all();

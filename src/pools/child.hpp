@@ -13,6 +13,7 @@
 
 #include "base/loop.hpp"
 #include "handlers/attempt.hpp"
+#include "pools/crash_handler.hpp"
 #include "pools/outcome_stream.hpp"
 #include "pools/priority_order.hpp"
 #include "pools/shared_state.hpp"
@@ -102,6 +103,7 @@ class pool_child {
   const char* bodies_ = nullptr;  // the memory for large bodies
   const int news_;
   const std::uint32_t index_;
+  const crash_handler crashes_{state_, index_};
   const std::uint32_t lane_;
   const std::function<void()> end_copy_;
   const std::uint64_t max_jobs_ = state_.header().max_jobs_per_child;

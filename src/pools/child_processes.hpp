@@ -30,6 +30,7 @@ struct child_end {
   int status = 0;               ///< as returned by waitpid
   std::int64_t peak_bytes = 0;  ///< its highest resident memory
   std::string error;            ///< why it could not be started
+  std::string stack;  ///< where it has crashed, once that is known (crash_report.hpp)
 };
 /// "was killed by SIGSEGV", "ended with exit code 3".
 [[nodiscard]] std::string describe(const child_end& end);

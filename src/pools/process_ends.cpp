@@ -10,6 +10,7 @@
 #include "base/system.hpp"
 #include "codec/codec.hpp"
 #include "message/crashes.hpp"
+#include "pools/crash_report.hpp"
 #include "pools/processes.hpp"
 
 namespace leveret::core {
@@ -19,11 +20,10 @@ bool went_wrong(const child_end& end) noexcept {
   return !end.error.empty() || !WIFEXITED(end.status) || WEXITSTATUS(end.status) != 0;
 }
 
-/// The stack of a killed line, to follow its error. Empty if it is unknown. It is not called a traceback, because
+/// A stack, to follow an error. Empty if it is unknown. It is not called a traceback, because
 /// senders would then take the start of the error for the type of an exception.
-std::string stack_text(const killed_line* killed) {
-  if (killed == nullptr || !killed->stack || killed->stack->empty()) return {};
-  return "\n\nStack (most recent call last):\n" + *killed->stack;
+std::string stack_text(const std::string& stack) {
+  return stack.empty() ? "" : "\n\nStack (most recent call last):\n" + stack;
 }
 
 }  // namespace
@@ -94,19 +94,19 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
   for (const packed_line line : suspects) {
     if (watchdog_.killed_for(child, line) != nullptr) culprits.push_back(line);
   }
-  // A second signal may end the process while the first one is being handled. Each culprit has its own on record.
+  const std::vector<crashed_thread> crashed = take_crashes(state_, end);
   std::map<packed_line, child_end> ends;
   if (culprits.empty()) {
-    for (std::uint32_t t = 0; t < settings_.threads; ++t) {
-      const shared_writer& w = state_.writer(state_.first_writer(child) + t);
-      const packed_line line = w.running.load(std::memory_order_acquire);
-      const int signal = w.fault.load(std::memory_order_acquire);
-      if (signal == 0 || std::find(suspects.begin(), suspects.end(), line) == suspects.end()) continue;
-      culprits.push_back(line);
-      ends.emplace(line, end).first->second.status = os::status_for_signal(signal);
+    for (const crashed_thread& thread : crashed) {
+      if (std::find(suspects.begin(), suspects.end(), thread.line) == suspects.end()) continue;
+      culprits.push_back(thread.line);
+      ends.emplace(thread.line, thread.end);
     }
   }
-  if (culprits.empty() && suspects.size() == 1) culprits = suspects;
+  if (culprits.empty() && suspects.size() == 1) {
+    culprits = suspects;
+    if (!crashed.empty()) ends.emplace(suspects.front(), crashed.front().end);
+  }
 
   const bool wrong = went_wrong(end);
   if (wrong) {
@@ -118,6 +118,7 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
                                : "; this counts against " + std::to_string(culprits.size()) + " of the " +
                                      std::to_string(suspects.size()) + " jobs that ran in it";
     }
+    if (ends.empty() && !crashed.empty()) text += stack_text(crashed.front().end.stack);
     log_->log(LEVERET_ERROR, "child_ended", {}, text);
   }
 
@@ -166,7 +167,6 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
     w.at.store(0, std::memory_order_relaxed);
     w.running.store(0, std::memory_order_relaxed);
     w.limit.store(0, std::memory_order_relaxed);
-    w.fault.store(0, std::memory_order_relaxed);
     w.started.store(0, std::memory_order_relaxed);
     readers_[number].reset(state_, number);
   }
@@ -215,13 +215,14 @@ void process_pool::charge(const placed_block& block, std::uint32_t line, const c
     if (WIFSIGNALED(end.status) && WTERMSIG(end.status) == SIGKILL) {
       error += "; the kernel does that where memory runs out";
     }
+    error += stack_text(end.stack);
   }
   process_work& w = *block.owner;
   const bool kept_step =
       w.kept_step_.count(std::string(returner_.identify(w.what().msg, w.line(index), index).id)) != 0;
   line_returner::charged charged =
       returner_.charge(w.what().msg, w.line(index), index, killed != nullptr ? killed->reason : kReasonCrashed,
-                       error + stack_text(killed), charging_,
+                       error + stack_text(killed != nullptr ? killed->stack.value_or("") : ""), charging_,
                        max_crashes_of(w.what().msg.headers, settings_.max_crashes), loop_->wall(), kept_step);
   log_->log(LEVERET_WARNING, killed != nullptr ? "job_over_limit" : "job_crashed", charged.failure.id, error);
   charged.failure.started = add_time(end, pack(block.view.head().key, line), charged.failure.task);
@@ -239,7 +240,8 @@ void process_pool::end_terminated(const placed_block& block, std::uint32_t line,
   failed_line gone;
   gone.fate = line_fate::cancelled;
   gone.id = who.id;
-  gone.error = killed.error + ": process " + std::to_string(end.pid) + " was killed for it" + stack_text(&killed);
+  gone.error = killed.error + ": process " + std::to_string(end.pid) + " was killed for it" +
+               stack_text(killed.stack.value_or(""));
   if (const decoded_job* const job = returner_.identified()) gone.task = job->task_with(settings_.default_task);
   gone.started = add_time(end, pack(block.view.head().key, line), gone.task);
   w.fail(std::move(gone), who.result_id, who.result_line, {}, 0);

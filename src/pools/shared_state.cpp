@@ -20,7 +20,7 @@ namespace leveret::core {
 namespace {
 
 // The version of the layout. Both sides use the same library, but a child may have another version by mistake.
-constexpr std::uint64_t kMagic = 0x4c6576726574000cULL;
+constexpr std::uint64_t kMagic = 0x4c6576726574000dULL;
 
 constexpr std::size_t round_up(std::size_t n, std::size_t to) noexcept { return (n + to - 1) / to * to; }
 
@@ -135,7 +135,8 @@ void shared_state::lay_out(shape s) noexcept {
   parked_at_ = round_up(writers_at_ + writers * sizeof(shared_writer), 4096);
   rings_at_ = round_up(parked_at_ + std::size_t{s.processes} * s.parked * sizeof(shared_parked), 4096);
   times_at_ = round_up(rings_at_ + writers * kRingBytes, 4096);
-  lanes_at_ = round_up(times_at_ + writers * sizeof(times_table), 4096);
+  crashes_at_ = round_up(times_at_ + writers * sizeof(times_table), 4096);
+  lanes_at_ = round_up(crashes_at_ + writers * sizeof(shared_crash), 4096);
   arena_at_ = round_up(lanes_at_ + kLanes * sizeof(shared_lane), 4096);
   // Even the block of a message with the most lines must fit, which has a bitmap for each writer.
   bytes_ = arena_at_ + kArenaBytes + writers * ((std::size_t{1} << 20) / 8 + 64);
@@ -154,6 +155,10 @@ char* shared_state::ring(std::uint32_t writer) const noexcept { return base_ + r
 
 times_table& shared_state::times(std::uint32_t writer) const noexcept {
   return reinterpret_cast<times_table*>(base_ + times_at_)[writer];
+}
+
+shared_crash& shared_state::crash(std::uint32_t writer) const noexcept {
+  return reinterpret_cast<shared_crash*>(base_ + crashes_at_)[writer];
 }
 
 void shared_state::discard(std::uint64_t offset, std::uint64_t bytes) const noexcept {

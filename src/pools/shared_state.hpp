@@ -9,6 +9,7 @@
 ///   parked     one for each attempt of a child that may continue without a thread
 ///   rings      one for each writer: a stream of outcomes from the child to the worker process
 ///   times      one for each writer: how long its attempts take (attempt_times.hpp)
+///   crashes    one for each writer: where its thread has crashed (crash_handler.hpp)
 ///   lanes      the blocks that wait, in order
 ///   arena      blocks: one for each message in work. Only the worker process allocates and frees them
 ///   (behind)   the cancelled jobs: not mapped, so that the list can grow (shared_cancellations.hpp)
@@ -170,12 +171,23 @@ struct alignas(64) shared_writer {
   std::atomic<packed_line> running;    ///< the line that it runs
   std::atomic<std::int64_t> limit;     ///< when its line must have ended, on the steady clock in ns; 0: no limit
   std::atomic<std::uint64_t> started;  ///< the total number of lines
-  std::atomic<std::int32_t> fault;     ///< the signal that its thread has caused; 0: none
 
   alignas(64) std::atomic<std::uint64_t> written;  ///< total bytes written to the ring
   alignas(64) std::atomic<std::uint64_t> read;     ///< total bytes read; written by the worker process
   std::atomic<std::uint32_t> space;                ///< a futex that changes when bytes were read
   std::atomic<std::uint32_t> blocked;              ///< the writer waits for that, or is about to
+};
+
+/// The worker process reads it only after the child has ended. Stacks begin with the innermost frame, and may be cut.
+struct shared_crash {
+  std::atomic<std::int32_t> fatal_signal;  ///< one for which the application has no handler; 0: none
+  /// The number of a signal among those of its process, until the application's handler has recovered from it; or 0.
+  std::atomic<std::uint64_t> unhandled;
+  std::atomic<packed_line> line;  ///< what the thread ran
+  std::uint32_t native_size;
+  std::uint32_t python_size;
+  char native[8192];  ///< lines with `OFFSET FILE`
+  char python[4096];  ///< as `faulthandler` writes it
 };
 
 struct alignas(16) shared_parked {
@@ -297,6 +309,7 @@ class shared_state {
   [[nodiscard]] shared_parked& parked(std::uint32_t child, std::uint32_t i) const noexcept;
   [[nodiscard]] char* ring(std::uint32_t writer) const noexcept;
   [[nodiscard]] times_table& times(std::uint32_t writer) const noexcept;
+  [[nodiscard]] shared_crash& crash(std::uint32_t writer) const noexcept;
   [[nodiscard]] shared_lane& lane(std::uint32_t i) const noexcept {
     return reinterpret_cast<shared_lane*>(base_ + lanes_at_)[i];
   }
@@ -322,6 +335,7 @@ class shared_state {
   std::uint64_t parked_at_ = 0;
   std::uint64_t rings_at_ = 0;
   std::uint64_t times_at_ = 0;
+  std::uint64_t crashes_at_ = 0;
   std::uint64_t lanes_at_ = 0;
   std::uint64_t arena_at_ = 0;
 };

@@ -6,6 +6,7 @@ one paragraph to standard error. With `--preload` it is the template (template.p
 
 from __future__ import annotations
 
+import faulthandler
 import os
 import signal
 import sys
@@ -227,6 +228,18 @@ def _apply_options(arguments: _Arguments) -> None:
         options["interrupts"] = arguments.interrupts
 
 
+def _record_frames_of_crashes() -> None:
+    """Let the core's crash handler read Python's frames. `faulthandler.enable` stays free for the application."""
+    from leveret import _core
+
+    # Libraries choose theirs at either end of the range.
+    unused = (signal.SIGRTMIN + signal.SIGRTMAX) // 2
+    if signal.getsignal(unused) is signal.SIG_DFL:
+        reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        faulthandler.register(unused, writer, all_threads=False)
+        _core.record_python_frames(unused, reader)
+
+
 def _become_child(arguments: _Arguments, socket: int) -> None:
     """Serve as the template. Returns in each process that it forks."""
     from leveret import _core
@@ -281,6 +294,7 @@ def _serve(arguments: _Arguments) -> None:
             lines,
         )
         _tell_facts(child, apps, handlers)
+        _record_frames_of_crashes()
         if child.alone and not is_green():
             from leveret._handlers.interrupts import interrupt_by_signal
 

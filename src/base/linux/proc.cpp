@@ -159,4 +159,11 @@ bool has_machine_wide_pids() noexcept {
   return ::stat("/proc/self/ns/pid", &found) == 0 && found.st_ino == kFirstNamespace;
 }
 
+std::vector<std::string> own_arguments() {
+  std::ifstream file("/proc/self/cmdline");
+  std::vector<std::string> words;
+  for (std::string word; std::getline(file, word, '\0');) words.push_back(word);
+  return words;
+}
+
 }  // namespace leveret::core::os
