@@ -44,6 +44,12 @@ std::string other_queues(const std::vector<live_worker>& workers) {
   return names.empty() ? names : " (" + workers_take(workers.size()) + " those of " + names + ")";
 }
 
+bool has_reader(const std::vector<live_worker>& workers, const std::string& queue) {
+  return std::any_of(workers.begin(), workers.end(), [&queue](const live_worker& each) {
+    return std::find(each.queues.begin(), each.queues.end(), queue) != each.queues.end();
+  });
+}
+
 /// Whether workers read the queue, and none of them has the task.
 bool is_unknown_task(const std::vector<live_worker>& workers, const std::string& task, const std::string& queue) {
   const auto is_queue = [&queue](const std::string& name) { return base_queue(name) == base_queue(queue); };
@@ -136,15 +142,20 @@ std::string why_no_result(client& broker, const job_view& job, std::string task,
       return where + ": no worker" + of_queue + " knows the task \"" + task +
              "\"; start or update a worker that has it";
     }
+    if (is_ordered(queue) || is_ordered(job.queue)) {
+      const std::string name(unordered_queue(queue));
+      if (!has_reader(workers, name + ".ordered.*")) {
+        return where + ": no worker takes the ordered jobs of queue \"" + name + '"' + other_queues(workers) +
+               "; start one: leveret worker --ordered " + name;
+      }
+    }
     const std::vector<queue_stats> stats = is_sender ? broker.glance(queue) : std::vector<queue_stats>();
     const std::optional<std::uint64_t> consumers = stats.empty() ? std::nullopt : stats.front().consumers;
     if (!consumers) return where;
     const std::string said = where + ": " + workers_take(*consumers) + " jobs" + of_queue;
     // The workers of a paused queue are no consumers.
-    const bool has_worker = std::any_of(workers.begin(), workers.end(), [&queue](const live_worker& each) {
-      return std::find(each.queues.begin(), each.queues.end(), queue) != each.queues.end();
-    });
-    if (*consumers == 0 && !has_worker) return said + other_queues(workers) + "; start one: leveret worker";
+    if (*consumers == 0 && !has_reader(workers, queue))
+      return said + other_queues(workers) + "; start one: leveret worker";
     return said + "; ask why the job waits: leveret jobs why " + job.id.shown();
   } catch (const error& wrong) {
     return where + "; cannot find out whether a worker takes jobs" + of_queue + ": " + wrong.what();

@@ -244,11 +244,14 @@ def _of_unseen(client: Client, queue: str | None, running: list[WorkerReport]) -
     begin = "RabbitMQ does not show single waiting jobs."
     waiting: Counter[str] = Counter()
     consumers: Counter[str] = Counter()
+    unread_ordered: dict[str, str] = {}
     with suppress(NotFound):
         for stats in known_queues(client, [queue] if queue else [], likely=() if queue else _lately_used(client)):
             name = main_queue(stats.name)
             waiting[name] += stats.ready
             consumers[name] = max(consumers[name], stats.consumers or busy_readers(running, name))
+            if is_ordered(stats.name) and stats.ready and not any(f"{name}.ordered.*" in one.queues for one in running):
+                unread_ordered[name] = stats.name
     if queue and not waiting:
         return f'{begin} There is no queue "{queue}": no job was sent there.'
     paused = paused_queues(client)
@@ -259,6 +262,8 @@ def _of_unseen(client: Client, queue: str | None, running: list[WorkerReport]) -
     for name in shown[:_NAMED]:
         if name in paused:
             state = _paused(name, paused[name])
+        elif name in unread_ordered:
+            state = f"no worker takes its ordered jobs. {_start(unread_ordered[name])}"
         elif consumers[name]:
             state = f"{counted(consumers[name], 'worker')} read{'s' if consumers[name] == 1 else ''} it."
         else:
@@ -280,8 +285,8 @@ def _of_running(look: _Look) -> str:
     if look.message.holder_gone:
         if look.stats.consumers:
             return "Its worker is gone. It starts again by itself within seconds."
-        return (
-            f"Its worker is gone. It starts again by itself as soon as another one reads its queue. {_start(look.name)}"
+        return "Its worker is gone. It starts again by itself as soon as another one reads its queue. " + _start(
+            look.job.queue
         )
     at = _running_at(look.workers, look.job.id)
     if at is not None:
@@ -417,7 +422,7 @@ def _of_queued(look: _Look) -> str:
             f"{worker_command('--queue', look.name, '--ordered', look.name)}"
         )
     if not look.stats.consumers and not found_soon:
-        return f'No worker takes jobs from its queue "{look.name}"{_others(look.workers)}. {_start(look.name)}'
+        return f'No worker takes jobs from its queue "{look.name}"{_others(look.workers)}. {_start(look.job.queue)}'
     task = look.job.task
     readers = look.readers
     if readers and not look.client.abilities().shows_waiting_jobs and not any(worker.begins for worker in readers):
@@ -492,9 +497,10 @@ def _others(running: list[WorkerReport]) -> str:
     return f": {counted(len(running), 'running worker')} read{'s' if len(running) == 1 else ''} {_list(queues)}"
 
 
-def _start(name: str) -> str:
+def _start(queue: str) -> str:
     """Say how to start a worker for a queue."""
-    return f"Start one: {worker_command('--queue', name)}"
+    name = main_queue(queue)
+    return f"Start one: {worker_command('--queue', name, *['--ordered', name] * is_ordered(queue))}"
 
 
 def _list(names: Sequence[str]) -> str:
