@@ -1,6 +1,4 @@
 // The part of the library's C ABI that waits for results.
-#include <unistd.h>
-
 #include <algorithm>
 #include <chrono>
 #include <leveret/error.hpp>
@@ -18,11 +16,11 @@
 
 struct leveret_jobs {
   leveret::core::awaited_jobs all;
-  const pid_t process = ::getpid();
+  const pid_t process = leveret::core::own_pid();
 
   /// To ask the broker about the jobs. Throws closed in a child process, which does not have the threads of its parent.
   [[nodiscard]] const leveret::core::awaited_jobs& here() const {
-    if (process == ::getpid()) return all;
+    if (process == leveret::core::own_pid()) return all;
     throw leveret::closed("cannot ask for job \"" + all.id(0) +
                           "\": the process was forked after the job was sent; ask in the parent process, or find the "
                           "job again with producer.job<T>(id)");
@@ -182,7 +180,7 @@ void set_job_functions(leveret_library& library) noexcept {
   library.jobs_of = &jobs_of;
   library.find_job = &find_job;
   library.delete_jobs = [](leveret_jobs* jobs) {
-    if (jobs->process == ::getpid()) delete jobs;  // otherwise the threads that this needs are the parent's
+    if (jobs->process == own_pid()) delete jobs;  // otherwise the threads that this needs are the parent's
   };
   library.count_jobs = [](leveret_jobs* jobs) { return jobs->all.size(); };
   library.id_of_job = [](leveret_jobs* jobs, std::size_t index, leveret_string* id) {

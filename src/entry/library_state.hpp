@@ -2,6 +2,7 @@
 #pragma once
 
 #include <leveret/library.h>
+#include <pthread.h>
 #include <unistd.h>
 
 #include <atomic>
@@ -19,6 +20,19 @@
 #include "sending/once_publisher.hpp"
 #include "sending/ordered_publisher.hpp"
 
+namespace leveret::core {
+
+/// `getpid` without its system call, which takes longer than reading a result.
+inline pid_t own_pid() {
+  static pid_t pid = [] {
+    pthread_atfork(nullptr, nullptr, [] { pid = ::getpid(); });
+    return ::getpid();
+  }();
+  return pid;
+}
+
+}  // namespace leveret::core
+
 /// The connections of a producer. A child process after a fork gets new ones at its first use of the producer: it does
 /// not have the threads of its parent, and must not use the parent's sockets and locks.
 struct leveret_producer {
@@ -26,7 +40,7 @@ struct leveret_producer {
   /// In a child process, the parent's connection stays as it is.
   ~leveret_producer() {
     const connection* const open = open_;
-    if (open->process == ::getpid()) delete open;
+    if (open->process == leveret::core::own_pid()) delete open;
   }
   leveret_producer(const leveret_producer&) = delete;
   leveret_producer& operator=(const leveret_producer&) = delete;
@@ -42,7 +56,7 @@ struct leveret_producer {
   [[nodiscard]] leveret::core::shared_messages& messages() { return here().messages; }
   void close() {
     connection& open = *open_;
-    if (open.process != ::getpid()) return;
+    if (open.process != leveret::core::own_pid()) return;
     open.client.close();
     const std::lock_guard<std::mutex> lock(open.mutex);
     if (open.asking != nullptr) open.asking->close();
@@ -50,7 +64,7 @@ struct leveret_producer {
 
  private:
   struct connection {
-    const pid_t process = ::getpid();
+    const pid_t process = leveret::core::own_pid();
     leveret::core::client client;
     leveret::core::shared_messages messages{};
     std::mutex mutex{};
@@ -61,7 +75,7 @@ struct leveret_producer {
 
   [[nodiscard]] connection& here() {
     connection* open = open_;
-    if (open->process == ::getpid()) return *open;
+    if (open->process == leveret::core::own_pid()) return *open;
     auto made = std::make_unique<connection>(url_);
     return open_.compare_exchange_strong(open, made.get()) ? *made.release() : *open;
   }
