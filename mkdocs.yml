@@ -107,6 +107,7 @@ nav:
       - performance.md
   - C++:
       - cpp-tasks.md
+      - cpp-workers.md
       - cpp-types.md
       - cpp-sending.md
       - cpp-building.md

@@ -42,6 +42,8 @@ class pool_child {
     core::print_by_lines();
     for (const auto& [path, kept] : plugins) core::load_plugin(path, tasks_, kept);
     add_handlers(handlers, tasks_);
+    const gil_released released;
+    tasks_.enter_lifespans();
     child_ = std::make_unique<core::pool_child>(memory, news, child, tasks_, log_, [] { _exit(0); });
   }
   pool_child(const pool_child&) = delete;

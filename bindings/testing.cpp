@@ -18,6 +18,7 @@
 #include "handlers.hpp"
 #include "handlers/plugin.hpp"
 #include "message/queue_names.hpp"
+#include "transports/default_url.hpp"
 #include "worker.hpp"
 #include "worker/inline_worker.hpp"
 
@@ -41,6 +42,8 @@ class test_worker {
     options.now = now;
     options.nests = nests;
     const gil_released released;
+    const core::broker_in_use in_use(options.url);
+    tasks_.enter_lifespans();
     worker_ = std::make_unique<core::inline_worker>(std::move(options), tasks_, log_);
   }
   test_worker(const test_worker&) = delete;

@@ -3,6 +3,7 @@
 
 #include <nanobind/stl/function.h>
 #include <nanobind/stl/optional.h>
+#include <nanobind/stl/pair.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/string_view.h>
 #include <nanobind/stl/tuple.h>
@@ -21,6 +22,7 @@
 #include "arguments.hpp"
 #include "base/system.hpp"
 #include "bindings.hpp"
+#include "entry/metrics.hpp"
 #include "entry/stderr_log.hpp"
 #include "entry/worker_command.hpp"
 #include "gil.hpp"
@@ -60,6 +62,12 @@ core::worker_command_options command_options_of(nb::handle given) {
   read_field(given, "site_log", options.site);
   options.grace = to_milliseconds(field<double>(given, "grace"));
   if (!options.pool.preload) options.pool.start_early = core::os::usable_cores() - 1;
+  options.pool.adopt = true;
+  const bool recycles = options.pool.max_jobs_per_child != 0 || options.pool.max_bytes_per_child != 0;
+  if (options.pool.command.empty() && (recycles || options.pool.processes > 1)) {
+    options.warnings = {
+        "--processes, --max-jobs-per-child and --max-memory-per-child have no effect with --pool threads"};
+  }
   return options;
 }
 
@@ -75,7 +83,7 @@ int run_command(nb::handle worker, nb::handle command) {
 }
 
 std::optional<std::tuple<bool, bool, std::string>> liveness(double patience) {
-  const auto found = core::running_worker(to_milliseconds(patience));
+  const auto found = core::command_health().check(to_milliseconds(patience));
   if (!found) return std::nullopt;
   return std::tuple(found->live, found->ready, found->detail);
 }
@@ -89,6 +97,8 @@ class embedded_worker {
     load(field<std::vector<std::string>>(options, "plugins"), used_->tasks);
     if (!handlers.is_none()) add_handlers(handlers, used_->tasks);
     worker_ = std::make_unique<core::worker>(worker_options_of(options), used_->tasks, *used_->log);
+    const gil_released released;
+    used_->tasks.enter_lifespans();
   }
   embedded_worker(const embedded_worker&) = delete;
   embedded_worker& operator=(const embedded_worker&) = delete;
@@ -232,11 +242,19 @@ void init_worker(nb::module_& m) {
         "SIGTERM and SIGINT, so call it on the main thread. Raises ValueError if a plugin cannot be loaded.");
   m.def("running_worker", &liveness, nb::arg("patience"), nb::call_guard<gil_released>(),
         "(live, ready, what is wrong) of the worker of run_worker_command; None if none runs.");
-  m.def("running_worker_has_fact", &core::running_worker_has_fact, nb::arg("prefix"), nb::call_guard<gil_released>(),
-        "Whether the worker of run_worker_command has read a fact whose name has this prefix. It reads them twice a "
-        "second.");
+  m.def(
+      "running_worker_has_fact", [](const std::string& prefix) { return core::command_health().has_fact(prefix); },
+      nb::arg("prefix"), nb::call_guard<gil_released>(),
+      "Whether the worker of run_worker_command has read a fact whose name has this prefix. It reads them twice a "
+      "second.");
   m.def("worker_measures", &core::worker::newest_measures, nb::call_guard<gil_released>(),
         "What the running worker of this process has measured since it started, as in its reports; None if none runs.");
+  m.def("worker_metrics", &core::worker_metrics, nb::arg("ready"), nb::arg("measured"), nb::arg("url"),
+        "The metrics for a text of `worker_measures`: src/entry/metrics.hpp.");
+  m.def("render_metrics", &core::render_metrics, nb::arg("families"), nb::arg("accept"), nb::arg("comment"),
+        "The content type and the text of metrics, for a request's header Accept.");
+  m.attr("prometheus_type") = core::kPrometheusType;
+  m.attr("open_metrics_type") = core::kOpenMetricsType;
   m.def("running_worker_url", &core::worker::newest_url,
         "The broker's URL of the running worker of this process, with its password; empty if none runs.");
   m.def(

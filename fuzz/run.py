@@ -5,8 +5,8 @@
 
 Runs the codec's differential fuzzer (C++ against Python), then libFuzzer under the address and undefined-behaviour
 sanitizers. Each target gets the same time: the codec, AMQP properties, rows of a SQLite file, pages of a damaged file,
-and PostgreSQL's URLs and answers. Needs clang++ and its runtime library (Debian: clang, libclang-rt-dev or
-libclang-rt-14-dev). A target starts from its directory in fuzz/corpus, and the codec from the golden vectors. New
+PostgreSQL's URLs and answers, and HTTP requests. Needs clang++ and its runtime library (Debian: clang, libclang-rt-dev
+or libclang-rt-14-dev). A target starts from its directory in fuzz/corpus, and the codec from the golden vectors. New
 inputs are kept in build/fuzz. The exit code is 1 if a fault was found, and 2 if a requirement is missing.
 """
 
@@ -23,7 +23,7 @@ from pathlib import Path
 import differential
 
 ROOT = Path(__file__).resolve().parent.parent
-LONGEST = {"codec": 4096, "properties": 4096, "rows": 4096, "pages": 32_768, "postgresql": 256}
+LONGEST = {"codec": 4096, "properties": 4096, "rows": 4096, "pages": 32_768, "postgresql": 256, "http": 70_000}
 """The maximum size of an input in bytes, by target."""
 DIFFERENTIAL = "differential"
 

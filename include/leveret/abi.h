@@ -101,7 +101,8 @@ typedef struct leveret_task {
   int32_t max_retries;  /* -1: not set */
   int32_t per_thread;   /* 1: `make` is called once on each pool thread, at the thread's first job of this task */
   void* state;          /* shared handler: passed to `call` as `self`; per-thread: passed to `make` */
-  /* JSON: {"args":[{"name","type","required"}…],"returns":type} for people, and perhaps "limits" and "batch". */
+  /* JSON: {"args":[{"name","type","required"}…],"returns":type} for people, and perhaps "limits", "batch",
+   * "backoff_ms" with "longest_backoff_ms", and "memory_limit" in bytes. */
   leveret_string signature;
   /* Makes a thread's own handler; called by several threads at once. NULL on failure, after the host's `fail`. */
   void* (*make)(void* state, leveret_call* call);
@@ -110,6 +111,13 @@ typedef struct leveret_task {
   void (*destroy_state)(void* state); /* when the registry ends; may be NULL */
   int64_t hard_limit_ms;              /* an attempt that runs longer is ended with its process; 0: no limit */
 } leveret_task;
+
+/* Code that runs once in each process that runs handlers, before it takes jobs. The host owns `state`. */
+typedef struct leveret_lifespan {
+  void* state;
+  const char* (*enter)(void* state); /* returns NULL, or why it failed; that text lives as long as `state` */
+  void (*destroy)(void* state);      /* after the last handler; also if `enter` was never called */
+} leveret_lifespan;
 
 /* The host's functions. */
 typedef struct leveret_host {
@@ -220,6 +228,8 @@ typedef struct leveret_host {
   leveret_call* const* (*batch_jobs)(leveret_call* call, size_t* count);
   /* Gives one of these jobs its outcome. A job that gets none has the outcome of the call. */
   void (*end_job)(leveret_call* job, leveret_outcome outcome);
+  /* A host without this function would also ignore the backoff and the memory limit in a signature. */
+  void (*add_lifespan)(leveret_registry* registry, const leveret_lifespan* lifespan);
 } leveret_host;
 
 /* Whether a host has this function of leveret_host. */

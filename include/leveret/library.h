@@ -21,6 +21,9 @@ typedef struct leveret_producer leveret_producer;
 /* A stream of jobs being sent. One thread at a time. */
 typedef struct leveret_batch leveret_batch;
 
+/* Asks an embedded worker to stop. Thread-safe, except for its deletion. */
+typedef struct leveret_stop leveret_stop;
+
 /* When a job releases its idempotency key. The end of the key's window always releases it. */
 typedef enum leveret_until {
   LEVERET_UNTIL_WINDOW = 0, /* only at the end of the window */
@@ -161,6 +164,17 @@ struct leveret_library {
 
   /* Gives job number `index` one JSON value under a name, for `job.receive` in its Python handler. */
   int (*tell_job)(leveret_jobs* jobs, size_t index, leveret_string name, leveret_string value);
+
+  /* What follows may be missing in a library: compare `size` first. */
+
+  int (*new_stop)(leveret_stop** out);
+  /* Returns at once, and is safe in a signal handler. Further calls change nothing. */
+  void (*request_stop)(leveret_stop* stop);
+  void (*delete_stop)(leveret_stop* stop);
+  /* As `run_worker` without `--processes`, but it ends by `stop`, and leaves signals and the exit to the program.
+   * `options` lack the program's name. */
+  int (*run_embedded_worker)(const leveret_plugin_info* tasks, int count, const char* const* options,
+                             leveret_stop* stop);
 };
 
 /* Returns the library's table, or NULL if the library does not support this version. */

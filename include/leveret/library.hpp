@@ -31,14 +31,14 @@ inline const leveret_library* host_library = nullptr;
   return leveret_get_library(LEVERET_ABI_VERSION);
 }
 
-/// Throws leveret::unsupported if there is no library, or if it is older than these headers.
-[[nodiscard]] inline const leveret_library& need_library() {
+/// Throws leveret::unsupported if there is no library, or if it is too old to have `size` bytes of the table.
+[[nodiscard]] inline const leveret_library& need_library(std::size_t size = offsetof(leveret_library, new_stop)) {
   const leveret_library* found = find_library();
   if (found == nullptr) {
     throw unsupported("this program is not linked with libleveret " LEVERET_VERSION
                       ": compile it with $(leveret config --cflags --libs), or by leveret build --exe");
   }
-  if (found->size < sizeof(leveret_library)) {
+  if (found->size < size) {
     throw unsupported(std::string("libleveret ") + found->version +
                       " is older than the headers this was compiled with (" LEVERET_VERSION "): install that version");
   }

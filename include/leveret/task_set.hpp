@@ -1,9 +1,11 @@
 /// Defines the tasks that a program or plugin can run.
 #pragma once
 
+#include <algorithm>
 #include <functional>
 #include <leveret/batch.hpp>
 #include <leveret/handler.hpp>
+#include <leveret/lifespan.hpp>
 #include <leveret/limit.hpp>
 #include <memory>
 
@@ -16,7 +18,9 @@ struct pending_task {
   std::string name;
   std::string queue{};
   std::string signature{};
-  std::string limits{};  // JSON objects with commas between them
+  std::string limits{};   // JSON objects with commas between them
+  std::string backoff{};  // members of the signature, each after a comma; the next one too
+  std::string memory_limit{};
   leveret_task abi{};
   /// The function of the host that adds it. Hosts that would ignore a part of its signature lack that function.
   const char* (*leveret_host::*add)(leveret_registry*, const leveret_task*) = &leveret_host::add_task;
@@ -100,13 +104,36 @@ class task_options {
     task_->abi.max_retries = count;
     return *this;
   }
+  /// A retry waits for a random time: at most `first` after the first failure, and this limit doubles up to `longest`.
+  /// Default: 1 s and 300 s. Throws std::invalid_argument unless `first` is more than 0, or if the worker is too old.
+  task_options& backoff(std::chrono::duration<double, std::milli> first,
+                        std::chrono::duration<double, std::milli> longest = std::chrono::seconds(300)) {
+    detail::require_lifespans(task_->about->host, "the backoff of task \"" + task_->name + '"');
+    const auto base = detail::to_milliseconds(first).count();
+    if (base == 0) throw std::invalid_argument("task \"" + task_->name + "\": backoff must be more than 0 seconds");
+    task_->backoff = ",\"backoff_ms\":" + std::to_string(base) + ",\"longest_backoff_ms\":" +
+                     std::to_string(std::max(base, detail::to_milliseconds(longest).count()));
+    return *this;
+  }
+  /// If its process has more resident memory than this during an attempt, it is killed as for a `hard_limit`. Throws
+  /// std::invalid_argument below 1 MiB, or if the worker is too old.
+  task_options& memory_limit(std::int64_t bytes) {
+    detail::require_lifespans(task_->about->host, "the memory limit of task \"" + task_->name + '"');
+    if (bytes < 1 << 20) {
+      throw std::invalid_argument("task \"" + task_->name +
+                                  "\": memory_limit must be a number of bytes from 1 MiB, like 4LL << 30, not " +
+                                  std::to_string(bytes));
+    }
+    task_->memory_limit = ",\"memory_limit\":" + std::to_string(bytes);
+    return *this;
+  }
   /// The queue that a worker consumes for this task if it gets no list of queues. Default: `native`.
   task_options& queue(std::string name) {
     task_->queue = std::move(name);
     return *this;
   }
-  /// An attempt that takes longer is killed with its process. `leveret worker` starts a new process, and the job is
-  /// retried as after a crash. A worker that runs handlers on threads of its own program cannot kill them. Rounded up
+  /// An attempt that takes longer is killed with its process. The worker starts a new process, and the job is
+  /// retried as after a crash. A program needs `--processes` for that, and warns without it. Rounded up
   /// to milliseconds. Throws std::invalid_argument unless it is more than 0.
   template <class Rep, class Period>
   task_options& hard_limit(std::chrono::duration<Rep, Period> time) {
@@ -225,6 +252,16 @@ class task_set {
     return keep(std::move(added));
   }
 
+  /// Calls `enter` once in each process that runs handlers, before it takes jobs and the worker is ready: to load a
+  /// model or open connections. What it returns is destroyed after the last handler. If it throws, the worker does not
+  /// start. Several are entered in order, and end in reverse. Throws std::invalid_argument if the worker is too old.
+  template <class F>
+  void lifespan(F&& enter) {
+    static_assert(std::is_invocable_v<std::decay_t<F>&>, "leveret: lifespan takes a function without parameters");
+    detail::require_lifespans(host_, "a lifespan");
+    lifespans_.push_back(std::make_unique<detail::lifespan_of<std::decay_t<F>>>(std::forward<F>(enter)));
+  }
+
   /// Passes all tasks to the worker. Throws std::invalid_argument for one that is refused.
   void register_with(leveret_registry* registry) {
     for (const std::unique_ptr<detail::pending_task>& each : tasks_) {
@@ -232,9 +269,14 @@ class task_set {
       task.abi.name = {task.name.data(), task.name.size()};
       task.abi.queue = {task.queue.data(), task.queue.size()};
       if (!task.limits.empty()) task.signature.insert(task.signature.size() - 1, ",\"limits\":[" + task.limits + ']');
+      task.signature.insert(task.signature.size() - 1, task.backoff + task.memory_limit);
       task.abi.signature = {task.signature.data(), task.signature.size()};
       if (const char* why = (host_->*task.add)(registry, &task.abi)) throw std::invalid_argument(why);
       task.abi.destroy_state = nullptr;  // the worker will destroy it
+    }
+    for (std::unique_ptr<detail::lifespan>& each : lifespans_) {
+      const leveret_lifespan given{each.release(), &detail::lifespan::enter, &detail::lifespan::destroy};
+      host_->add_lifespan(registry, &given);
     }
   }
 
@@ -253,6 +295,7 @@ class task_set {
 
   const leveret_host* host_;
   std::vector<std::unique_ptr<detail::pending_task>> tasks_;  // task_options has their addresses
+  std::vector<std::unique_ptr<detail::lifespan>> lifespans_;
 };
 
 }  // namespace LEVERET_INLINE_NAMESPACE LEVERET_HIDDEN

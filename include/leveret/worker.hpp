@@ -16,6 +16,8 @@
 #include <cstdio>
 #include <leveret/library.hpp>
 #include <leveret/task_set.hpp>
+#include <string>
+#include <vector>
 
 namespace leveret {
 inline namespace LEVERET_INLINE_NAMESPACE LEVERET_HIDDEN {
@@ -72,6 +74,8 @@ inline namespace LEVERET_INLINE_NAMESPACE LEVERET_HIDDEN {
 /// Runs this program's tasks as a worker, with the command line of `leveret worker` (see `--help`). Handles SIGTERM and
 /// SIGINT during that time. Returns the exit code: 0; 1 after a failure, or if the grace period was exceeded; 2 for
 /// invalid options or a failed start.
+///
+/// With `--processes`, each child process runs `main` again up to this call, and exits inside it.
 [[nodiscard]] inline int run_worker(int argc, char** argv) {
   try {
     return detail::need_library().run_worker(&leveret_plugin, argc, argv);
@@ -80,6 +84,42 @@ inline namespace LEVERET_INLINE_NAMESPACE LEVERET_HIDDEN {
     return 2;
   }
 }
+
+/// A worker inside a program that does other things too. It runs the program's tasks on threads, handles no signal,
+/// and never ends the process.
+class LEVERET_VISIBLE_TYPE embedded_worker {
+ public:
+  /// `options` are those of `run_worker`, except for `--processes`: `{"--threads", "4"}`. Throws leveret::error.
+  LEVERET_HIDDEN explicit embedded_worker(std::vector<std::string> options = {})
+      : library_(&detail::need_library(sizeof(leveret_library))), options_(std::move(options)) {
+    if (const int code = library_->new_stop(&stop_)) {
+      const leveret_string why = library_->last_error();
+      throw_error(static_cast<errc>(code), std::string(why.data, why.size));
+    }
+  }
+  LEVERET_HIDDEN embedded_worker(std::initializer_list<std::string> options)
+      : embedded_worker(std::vector<std::string>(options)) {}
+  /// `run` must have returned.
+  LEVERET_HIDDEN ~embedded_worker() { library_->delete_stop(stop_); }
+  embedded_worker(const embedded_worker&) = delete;
+  embedded_worker& operator=(const embedded_worker&) = delete;
+
+  /// Runs jobs until `stop`, or until a `--burst` has finished. Call it once, on any thread. Returns what `run_worker`
+  /// does. Handlers that exceed the grace period go on running after that, and their jobs return to the queue.
+  [[nodiscard]] LEVERET_HIDDEN int run() {
+    std::vector<const char*> words;
+    words.reserve(options_.size());
+    for (const std::string& option : options_) words.push_back(option.c_str());
+    return library_->run_embedded_worker(&leveret_plugin, static_cast<int>(words.size()), words.data(), stop_);
+  }
+  /// Lets running jobs finish, and starts no others. Returns at once. Any thread or signal handler, also before `run`.
+  LEVERET_HIDDEN void stop() noexcept { library_->request_stop(stop_); }
+
+ private:
+  const leveret_library* library_;
+  std::vector<std::string> options_;
+  leveret_stop* stop_ = nullptr;
+};
 
 }  // namespace LEVERET_INLINE_NAMESPACE LEVERET_HIDDEN
 }  // namespace leveret

@@ -126,8 +126,8 @@ struct signal_stack {
   std::size_t count = 0;
 };
 /// In a signal handler: reads the stack that the signal has interrupted, or the first signal if its handler has raised
-/// this one. With musl, that may be only one frame. It may change the registers in `context`, and may crash on a damaged
-/// stack; `into` then has the frames so far.
+/// this one. With musl, that may be only one frame. It may change the registers in `context`, and may crash on a
+/// damaged stack; `into` then has the frames so far.
 void read_signal_stack(const siginfo_t& info, ucontext_t& context, signal_stack& into);
 
 // ---- libraries ----

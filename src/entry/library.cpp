@@ -12,6 +12,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/system.hpp"
 #include "codec/codec.hpp"
 #include "entry/library_state.hpp"
 #include "entry/worker_command.hpp"
@@ -24,6 +25,11 @@
 #include "sending/once_publisher.hpp"
 #include "sending/ordered_publisher.hpp"
 #include "transports/default_url.hpp"
+
+struct leveret_stop {
+  leveret::core::stop_requests requests;
+  std::atomic<bool> is_requested{false};
+};
 
 namespace leveret::core {
 
@@ -136,6 +142,14 @@ int place(leveret_batch* batch, std::size_t index, std::size_t* message, std::ui
   return 1;
 }
 
+int run_embedded_worker(const leveret_plugin_info* tasks, int count, const char* const* options, leveret_stop* stop) {
+  // The name is also that of the application, whose former queues the worker reads.
+  const std::vector<std::string> own = os::own_arguments();
+  std::vector<const char*> words{own.empty() ? "worker" : own.front().c_str()};
+  words.insert(words.end(), options, options + count);
+  return run_worker_main(tasks, count + 1, words.data(), &stop->requests);
+}
+
 leveret_call* new_value() { return new (std::nothrow) leveret_call; }
 
 leveret_library make_library() noexcept {
@@ -149,7 +163,15 @@ leveret_library make_library() noexcept {
   made.clear_value = [](leveret_call* value) { value->reset(); };
   made.value_text = [](leveret_call* value) { return string_of(value->result.text()); };
   made.delete_value = [](leveret_call* value) { delete value; };
-  made.run_worker = &run_worker_main;
+  made.run_worker = [](const leveret_plugin_info* tasks, int argc, char** argv) {
+    return run_worker_main(tasks, argc, argv, nullptr);
+  };
+  made.new_stop = [](leveret_stop** out) { return guarded([out] { *out = new leveret_stop; }); };
+  made.request_stop = [](leveret_stop* stop) {
+    if (!stop->is_requested.exchange(true)) stop->requests.add();
+  };
+  made.delete_stop = [](leveret_stop* stop) { delete stop; };
+  made.run_embedded_worker = &run_embedded_worker;
   made.open = &open;
   made.close = &close;
   made.send = &send;

@@ -1,23 +1,19 @@
 #include "entry/worker_command.hpp"
 
-#include <poll.h>
 #include <stdio_ext.h>
 #include <sys/socket.h>
 #include <sys/un.h>
 #include <unistd.h>
 
 #include <algorithm>
-#include <array>
 #include <atomic>
-#include <cerrno>
-#include <csignal>
 #include <cstddef>
 #include <cstdio>
 #include <cstdlib>
 #include <cstring>
 #include <leveret/version.hpp>
 #include <memory>
-#include <mutex>
+#include <optional>
 #include <sstream>
 #include <stdexcept>
 #include <thread>
@@ -32,91 +28,12 @@
 namespace leveret::core {
 namespace {
 
-// The variables that the signal handler uses. Only one worker command can run in a process, because signals belong to
-// the process.
-volatile std::sig_atomic_t signals_seen = 0;
-int signal_fd = -1;
-
 /// Signals within this time are one request to stop: `timeout` sends one to the worker and one to its process group,
 /// and programs that start the worker pass on the Ctrl-C that the terminal sends as well.
 constexpr std::chrono::milliseconds kOneRequest{250};
 
 /// After this time the worker prints a line that no child has passed to the application's logging.
 constexpr std::chrono::seconds kUnreadLine{10};
-
-void on_signal(int) {
-  const int saved = errno;
-  signals_seen = signals_seen + 1;
-  os::set_event(signal_fd);
-  errno = saved;
-}
-
-/// The signals that ask for a stop. The others would end the worker too, but without the grace period.
-constexpr std::array kStopSignals{SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1};
-
-/// Handles those signals while it exists, and restores the previous handlers afterwards.
-class signal_watch {
- public:
-  signal_watch() : fd_(os::make_event()) {
-    signal_fd = fd_;
-    signals_seen = 0;
-    struct sigaction action{};
-    action.sa_handler = on_signal;
-    sigemptyset(&action.sa_mask);
-    action.sa_flags = SA_RESTART;
-    for (std::size_t i = 0; i < kStopSignals.size(); ++i) {
-      const int number = kStopSignals[i];
-      sigaction(number, nullptr, &before_[i]);
-      // `nohup` ignores SIGHUP, and a program with a worker inside may handle SIGUSR1 itself.
-      if (number == SIGTERM || number == SIGINT || before_[i].sa_handler == SIG_DFL)
-        sigaction(number, &action, nullptr);
-    }
-    // The program that started this one may ignore SIGCHLD. Then this worker and its handlers could not learn how a
-    // process ended.
-    struct sigaction children{};
-    if (sigaction(SIGCHLD, nullptr, &children) == 0 && children.sa_handler == SIG_IGN) std::signal(SIGCHLD, SIG_DFL);
-  }
-  ~signal_watch() {
-    for (std::size_t i = 0; i < kStopSignals.size(); ++i) sigaction(kStopSignals[i], &before_[i], nullptr);
-    signal_fd = -1;
-    ::close(fd_);
-  }
-  signal_watch(const signal_watch&) = delete;
-  signal_watch& operator=(const signal_watch&) = delete;
-
-  /// Any thread.
-  void wake() const { os::set_event(fd_); }
-  /// Waits for a signal, for `wake`, or until the time has passed (-1: no limit).
-  void wait(int milliseconds = -1) const {
-    pollfd p{fd_, POLLIN, 0};
-    if (poll(&p, 1, milliseconds) > 0) os::clear_event(fd_);
-  }
-
- private:
-  int fd_;
-  std::array<struct sigaction, kStopSignals.size()> before_{};
-};
-
-// The running worker, for functions that query its state.
-std::mutex running_mutex;
-const worker* running = nullptr;
-/// When it stops being ready unless a child is. A replacement should not make it flap.
-std::atomic<loop::clock::time_point> ready_until{loop::clock::time_point::max()};
-constexpr std::chrono::seconds kReplacement{3};
-
-class announced {
- public:
-  explicit announced(const worker& w) { set(&w); }
-  ~announced() { set(nullptr); }
-  announced(const announced&) = delete;
-  announced& operator=(const announced&) = delete;
-
- private:
-  static void set(const worker* w) {
-    const std::lock_guard<std::mutex> lock(running_mutex);
-    running = w;
-  }
-};
 
 /// Sends a notification to systemd if it started this process (sd_notify(3): one datagram to the socket that
 /// NOTIFY_SOCKET names). Ignores errors.
@@ -168,7 +85,8 @@ void say(const worker_command_options& options, leveret_log_level level, const c
 }
 
 std::string banner(const worker& w, const registry& tasks, const std::string& threads,
-                   std::chrono::milliseconds grace) {
+                   const worker_command_options& options) {
+  const std::chrono::milliseconds grace = options.grace;
   char time[32] = "all the time they need";
   if (grace <= std::chrono::hours(24))
     std::snprintf(time, sizeof time, "%.3g s", static_cast<double>(grace.count()) / 1000.0);
@@ -178,6 +96,7 @@ std::string banner(const worker& w, const registry& tasks, const std::string& th
   if (!w.options().ordered.empty()) text += "; in order " + join(w.options().ordered);
   text += "\n  tasks    " + shortened(tasks.names());
   text += "\n  threads  " + threads;
+  if (options.embedded != nullptr) return text + "\n  stop     by the program: running jobs get " + time;
   return text + "\n  stop     Ctrl-C or SIGTERM: running jobs get " + time + ", a second signal ends them";
 }
 
@@ -215,7 +134,7 @@ void print_summary(const worker_summary& s, bool json) {
 
 /// Starts the processes that run the handlers. Adds their tasks to `tasks`.
 std::unique_ptr<process_pool> start_processes(const worker_command_options& options, registry& tasks,
-                                              worker_options& chosen, log_sink& log) {
+                                              worker_options& chosen, worker_health& health, log_sink& log) {
   process_settings settings = options.pool;
   settings.threads = chosen.threads != 0 ? chosen.threads : os::usable_cores();
   // A thread that waits for room among the coroutines has already parked its attempt.
@@ -224,10 +143,9 @@ std::unique_ptr<process_pool> start_processes(const worker_command_options& opti
   settings.default_task = chosen.default_task;
   settings.retries = chosen.retries;
   settings.max_crashes = chosen.max_crashes;
-  settings.stopped = [] { return signals_seen != 0; };
-  settings.on_ready = [] { ready_until = loop::clock::now() + kReplacement; };
+  settings.stopped = chosen.stopped;
+  settings.on_ready = [&health] { health.on_child_ready(); };
   settings.drain_patience = options.grace;
-  settings.adopt = true;
   auto processes = std::make_unique<process_pool>(std::move(settings));
   const child_description described = processes->start(&log);
   for (const described_task& one : described.tasks) {
@@ -275,21 +193,98 @@ void tell_queues_without_tasks(const std::vector<std::string>& queues, const reg
   }
 }
 
+/// Warns once for each limit that threads cannot enforce. Returns the function for the hard limits that jobs bring.
+std::function<void(const registered_task&)> warn_of_limits(const registry& tasks, const std::string& remedy,
+                                                           log_sink& log) {
+  const auto warn = [remedy, &log](const registered_task& task, const char* limit) {
+    log.log(LEVERET_WARNING, "limit_ignored", {},
+            limit + (" of task \"" + task.name) + "\" has no effect, because a thread cannot be killed; " + remedy);
+  };
+  for (const auto& task : tasks.tasks()) {
+    if (task->hard_limit.count() > 0) warn(*task, "the hard limit");
+    if (task->memory_limit > 0) warn(*task, "the memory limit");
+  }
+  const auto warned = std::make_shared<std::vector<std::atomic<bool>>>(tasks.tasks().size());
+  return [warn, warned](const registered_task& task) {
+    if (task.hard_limit.count() == 0 && !(*warned)[task.index].exchange(true)) warn(task, "the hard limit in jobs");
+  };
+}
+
+/// Waits until the worker is asked to stop or its burst has finished, and stops it.
+worker_summary run_until_stopped(worker& w, const worker_command_options& options, const stop_requests& requests,
+                                 log_sink& log) {
+  const bool is_service = options.embedded == nullptr;
+  if (is_service && requests.count() == 0) tell_systemd("READY=1");
+  const int watchdog = is_service ? watchdog_ms() : 0;
+  const auto wait = [&requests, site = options.site](int milliseconds) {
+    if (site == nullptr) return requests.wait(milliseconds);
+    requests.wait(milliseconds > 0 ? std::min(milliseconds, 2'000) : 2'000);
+    site->print_unread(kUnreadLine);
+  };
+  while (requests.count() == 0 && !w.finished()) {
+    wait(watchdog > 0 ? watchdog : -1);
+    // Only while the loop runs, so that systemd restarts a worker that hangs.
+    if (watchdog > 0 && w.look(std::chrono::milliseconds(watchdog)).live) tell_systemd("WATCHDOG=1");
+  }
+  if (is_service) tell_systemd("STOPPING=1");
+  const bool asked = requests.count() > 0;
+  const auto log_stop = [&log] { log.log(LEVERET_INFO, "stopping", {}, "no new jobs start; running jobs may finish"); };
+  const bool processes_log = options.site != nullptr && options.site->is_wanted();
+  if (asked && processes_log) log_stop();  // while they are still there
+
+  // `stop` blocks during the grace period, and this thread continues to wait for a second signal.
+  worker_summary summary;
+  std::atomic<bool> stopped{false};
+  std::thread stopping([&] {
+    summary = w.stop(options.grace);
+    stopped.store(true);
+    requests.wake();
+  });
+  int first_request = 1;  // the number of its signals
+  if (asked) {
+    const auto until = std::chrono::steady_clock::now() + kOneRequest;
+    while (!stopped.load() && std::chrono::steady_clock::now() < until) requests.wait(10);
+    first_request = requests.count();
+    if (!processes_log) log_stop();
+  }
+  while (!stopped.load()) {
+    if (requests.count() > first_request) w.hurry();
+    wait(-1);
+  }
+  stopping.join();
+  return summary;
+}
+
 int run(const worker_command_options& options, const registry& own_tasks) {
-  stderr_log log(options.log_level, options.log_format, options.site);
-  print_by_lines();
+  const bool is_embedded = options.embedded != nullptr;
+  const auto shared_log = std::make_shared<stderr_log>(options.log_level, options.log_format, options.site);
+  log_sink& log = *shared_log;
+  if (!is_embedded) print_by_lines();
+  for (const std::string& text : options.warnings) log.log(LEVERET_WARNING, "setting_ignored", {}, text);
+  worker_health own_health;
+  worker_health& health = is_embedded ? own_health : command_health();
+  const auto server = options.health.empty() ? nullptr : health.serve(options.health);
   worker_options chosen = options.worker;
   chosen.name = default_worker_name();
   if (!options.worker.name.empty()) chosen.name.replace(0, chosen.name.rfind(':'), options.worker.name);
 
-  const signal_watch signals;
-  chosen.on_finished = [&signals] { signals.wake(); };
-  chosen.stopped = [] { return signals_seen != 0; };
+  if (options.pool.command.empty()) {
+    chosen.on_hard_limit = warn_of_limits(own_tasks, options.remedy_for_limits, log);
+    own_tasks.enter_lifespans();
+  }
+  chosen.used_by_handlers.push_back(shared_log);
+
+  stop_requests of_signals;
+  std::optional<signal_watch> signals;
+  if (!is_embedded) signals.emplace(of_signals);
+  const stop_requests& requests = is_embedded ? *options.embedded : of_signals;
+  chosen.on_finished = [&requests] { requests.wake(); };
+  chosen.stopped = [&requests] { return requests.count() != 0; };
   registry tasks_of_processes;
   std::unique_ptr<process_pool> processes;
   if (!options.pool.command.empty()) {
     try {
-      processes = start_processes(options, tasks_of_processes, chosen, log);
+      processes = start_processes(options, tasks_of_processes, chosen, health, log);
     } catch (const start_stopped&) {
       print_summary({}, options.json || options.log_format == "json");
       return 0;
@@ -308,63 +303,25 @@ int run(const worker_command_options& options, const registry& own_tasks) {
   }
   worker w(std::move(chosen), tasks, log, std::move(processes));
   w.start();
-  if (!options.quiet && signals_seen == 0) {
+  if (!options.quiet && requests.count() == 0) {
     std::string threads = std::to_string(w.options().threads);
     if (!options.pool.command.empty()) {
       threads += " in each of " + std::to_string(options.pool.processes) +
                  (options.pool.processes == 1 ? " process" : " processes");
     }
-    say(options, LEVERET_INFO, "started", banner(w, tasks, threads, options.grace));
+    say(options, LEVERET_INFO, "started", banner(w, tasks, threads, options));
   }
 
   if (options.worker.default_task.empty()) tell_queues_without_tasks(options.worker.queues, tasks, log);
 
-  ready_until = options.pool.command.empty() ? loop::clock::time_point::max() : loop::clock::now() + kReplacement;
-  const announced known(w);
-  if (signals_seen == 0) tell_systemd("READY=1");
-  const int watchdog = watchdog_ms();
-  const auto wait = [&signals, site = options.site](int milliseconds) {
-    if (site == nullptr) return signals.wait(milliseconds);
-    signals.wait(milliseconds > 0 ? std::min(milliseconds, 2'000) : 2'000);
-    site->print_unread(kUnreadLine);
-  };
-  while (signals_seen == 0 && !w.finished()) {
-    wait(watchdog > 0 ? watchdog : -1);
-    // Only while the loop runs, so that systemd restarts a worker that hangs.
-    if (watchdog > 0 && w.look(std::chrono::milliseconds(watchdog)).live) tell_systemd("WATCHDOG=1");
-  }
-  tell_systemd("STOPPING=1");
-  const bool asked = signals_seen > 0;
-  const auto log_stop = [&log] { log.log(LEVERET_INFO, "stopping", {}, "no new jobs start; running jobs may finish"); };
-  const bool processes_log = options.site != nullptr && options.site->is_wanted();
-  if (asked && processes_log) log_stop();  // while they are still there
-
-  // `stop` blocks during the grace period, and this thread continues to wait for a second signal.
-  worker_summary summary;
-  std::atomic<bool> stopped{false};
-  std::thread stopping([&] {
-    summary = w.stop(options.grace);
-    stopped.store(true);
-    signals.wake();
-  });
-  int first_request = 1;  // the number of its signals
-  if (asked) {
-    const auto until = std::chrono::steady_clock::now() + kOneRequest;
-    while (!stopped.load() && std::chrono::steady_clock::now() < until) signals.wait(10);
-    first_request = signals_seen;
-    if (!processes_log) log_stop();
-  }
-  while (!stopped.load()) {
-    if (signals_seen > first_request) w.hurry();
-    wait(-1);
-  }
-  stopping.join();
-
-  print_summary(summary, options.json || options.log_format == "json");
+  const worker_health::attached known(health, w, !options.pool.command.empty());
+  const worker_summary summary = run_until_stopped(w, options, requests, log);
+  if (!is_embedded || options.json) print_summary(summary, options.json || options.log_format == "json");
   if (summary.grace_exceeded) {
     if (options.site != nullptr) options.site->print_unread();
     say(options, LEVERET_ERROR, "grace_exceeded",
         "running jobs did not end within the grace period; they will start again, which uses up no retry");
+    if (is_embedded) return 1;
     std::fflush(stderr);
     std::_Exit(1);  // their threads still run, so nothing may be destroyed
   }
@@ -377,25 +334,18 @@ void print_by_lines() {
   if (__fbufsize(stdout) == 0) (void)std::setvbuf(stdout, nullptr, _IOLBF, BUFSIZ);
 }
 
-std::optional<worker::liveness> running_worker(std::chrono::milliseconds patience) {
-  const std::lock_guard<std::mutex> lock(running_mutex);
-  if (running == nullptr) return std::nullopt;
-  worker::liveness found = running->look(patience);
-  if (found.ready && loop::clock::now() > ready_until.load()) {
-    found.ready = false;
-    found.detail = "no process can run a job: they load the app, or fail to; see the worker's log";
-  }
-  return found;
-}
-
-bool running_worker_has_fact(const std::string& prefix) {
-  const std::lock_guard<std::mutex> lock(running_mutex);
-  return running != nullptr && running->has_fact(prefix);
+worker_health& command_health() {
+  static worker_health health;
+  return health;
 }
 
 int run_worker_command(const worker_command_options& options, const registry& tasks) {
+  return with_errors_printed(options, [&] { return run(options, tasks); });
+}
+
+int with_errors_printed(const worker_command_options& options, const std::function<int()>& run) {
   try {
-    return run(options, tasks);
+    return run();
   } catch (const std::invalid_argument& wrong) {
     say(options, LEVERET_ERROR, "worker_failed", wrong.what());
     return 2;

@@ -5,10 +5,13 @@
 
 #include <chrono>
 #include <cstdint>
-#include <optional>
+#include <functional>
 #include <string>
+#include <vector>
 
 #include "entry/site_log.hpp"
+#include "entry/stop_requests.hpp"
+#include "entry/worker_health.hpp"
 #include "handlers/registry.hpp"
 #include "pools/processes.hpp"
 #include "worker/worker.hpp"
@@ -24,8 +27,14 @@ struct worker_command_options {
   bool json = false;   ///< print the summary as a JSON object on standard output
   bool quiet = false;  ///< no start message
   std::string log_level = "info";
-  std::string log_format = "text";  ///< or json
-  site_log* site = nullptr;         ///< may be null; the caller prints what is unread at the end
+  std::string log_format = "text";    ///< or json
+  site_log* site = nullptr;           ///< may be null; the caller prints what is unread at the end
+  std::string health;                 ///< the address for probes and metrics; empty: the caller serves them, if at all
+  std::vector<std::string> warnings;  ///< about settings that have no effect
+  /// How to get processes, for the warning about a limit that needs them.
+  std::string remedy_for_limits = "start the worker with --pool processes";
+  /// Set for a worker inside a program. It leaves signals, systemd, standard output and the exit to that program.
+  stop_requests* embedded = nullptr;
 };
 
 /// Runs a worker in this process until burst ends, a signal comes, or it fails. Handles SIGTERM and SIGINT during that
@@ -38,15 +47,17 @@ struct worker_command_options {
 /// the program has already printed something or set up its output itself.
 void print_by_lines();
 
-/// The state of the worker in `run_worker_command`. Returns nullopt if none runs. Any thread. Blocks for at most
-/// `patience`.
-[[nodiscard]] std::optional<worker::liveness> running_worker(std::chrono::milliseconds patience);
-/// Whether that worker knows a fact whose name starts with `prefix`. Any thread. Blocks for at most a second.
-[[nodiscard]] bool running_worker_has_fact(const std::string& prefix);
+/// Returns the exit code of `run`. If it throws, prints the error and returns the code for that.
+[[nodiscard]] int with_errors_printed(const worker_command_options& options, const std::function<int()>& run);
 
-/// Parses the command line of a standalone worker (CLI11), and runs it. `--help` and `--describe` print and return 0.
-[[nodiscard]] int run_worker_main(int argc, char** argv, const registry& tasks);
-/// The same with the tasks that the program itself defines. Prints tasks that are refused, and then returns 2.
-[[nodiscard]] int run_worker_main(const leveret_plugin_info* tasks, int argc, char** argv);
+/// The state of the worker in `run_worker_command`, unless that is embedded.
+[[nodiscard]] worker_health& command_health();
+
+/// Parses the command line of a standalone worker (CLI11), and runs it with the tasks that the program defines.
+/// `--help` and `--describe` print and return 0. Prints tasks that are refused, and then returns 2. In a child process
+/// of
+/// `--processes`, it exits instead of returning. `embedded` is as in the options.
+[[nodiscard]] int run_worker_main(const leveret_plugin_info* tasks, int argc, const char* const* argv,
+                                  stop_requests* embedded);
 
 }  // namespace leveret::core

@@ -4,12 +4,14 @@
 #include <CLI/CLI.hpp>
 #include <cmath>
 #include <cstdio>
+#include <cstdlib>
 #include <exception>
 #include <leveret/version.hpp>
 
 #include "base/typed_text.hpp"
 #include "codec/codec.hpp"
 #include "entry/worker_command.hpp"
+#include "entry/worker_main_child.hpp"
 #include "handlers/plugin.hpp"
 #include "message/queue_names.hpp"
 #include "transports/default_url.hpp"
@@ -91,8 +93,10 @@ std::string seconds_of(const std::string& text) {
   return std::to_string(std::llround(*seconds * 1000)) + "e-3";  // without a decimal sign, which locales differ in
 }
 
+/// A number without a unit counts in `Plain` bytes.
+template <std::uint64_t Plain>
 std::string bytes_of(const std::string& text) {
-  const std::optional<std::uint64_t> bytes = read_size(text);
+  const std::optional<std::uint64_t> bytes = read_size(text, Plain);
   if (!bytes) throw CLI::ValidationError(text + " is not a size like 256MB or 1.5GiB");
   return std::to_string(*bytes);
 }
@@ -104,19 +108,70 @@ std::string word_of(const std::string& text) {
   return word == "warn" ? "warning" : word;
 }
 
-}  // namespace
+bool is_set(const std::string& variable) {
+  const char* said = std::getenv(variable.c_str());
+  return said != nullptr && !trimmed(said).empty();
+}
 
-int run_worker_main(int argc, char** argv, const registry& tasks) {
-  open_standard_files();
-  char name[] = "worker";
-  char* alone[] = {name, nullptr};
-  if (argc < 1) {  // the program was started without a name
-    argc = 1;
-    argv = alone;
+/// A warning for each environment variable that `leveret worker` would honour, and this program does not.
+std::vector<std::string> ignored_variables(const std::vector<setting>& only_flags) {
+  std::vector<std::string> warnings;
+  for (const auto& [option, variable] : only_flags) {
+    if (option->count() > 0 || !is_set(variable)) continue;
+    warnings.push_back(variable + " has no effect in a worker without Python; use the option " + option->get_name());
   }
+  for (const char* name :
+       {"APP", "BATCH_BYTES", "CONCURRENCY", "LINGER", "POOL", "PRELOAD", "PUBLISH_DEADLINE", "SCHEDULES"}) {
+    const std::string variable = std::string("LEVERET_") + name;
+    if (is_set(variable)) warnings.push_back(variable + " has no effect in a worker without Python; unset it here");
+  }
+  return warnings;
+}
+
+/// Adds the options that no environment variable sets. A site may have set theirs for its Python workers, and a
+/// program's `main` may not be fit to run again.
+std::vector<setting> add_only_flags(CLI::App& app, worker_command_options& options) {
+  process_settings& pool = options.pool;
+  CLI::Option* const processes =
+      app.add_option(
+             "--processes", pool.processes,
+             "Run handlers in child processes, so that a crash or a limit ends only an attempt; each runs main again")
+          ->check(CLI::Range(1, 256));
+  return {{processes, "LEVERET_PROCESSES"},
+          {app.add_option("--max-jobs-per-child", pool.max_jobs_per_child,
+                          "Replace a process after this many jobs (default: never)")
+               ->check(CLI::Range(0, INT32_MAX))
+               ->needs(processes),
+           "LEVERET_MAX_JOBS_PER_CHILD"},
+          {app.add_option("--max-memory-per-child", pool.max_bytes_per_child,
+                          "Replace a process that has more memory: 1GiB, or a number of MiB (default: never)")
+               ->transform(bytes_of<1u << 20>)
+               ->needs(processes),
+           "LEVERET_MAX_MEMORY_PER_CHILD"},
+          {app.add_option("--max-crashes", options.worker.max_crashes, "Crashes after which a job is dead (default: 3)")
+               ->check(CLI::Range(1, 1'000'000)),
+           "LEVERET_MAX_CRASHES"},
+          {app.add_option("--health", options.health, "HOST:PORT at which to answer /livez, /readyz and /metrics"),
+           "LEVERET_HEALTH"}};
+}
+
+void check_processes(const worker_command_options& options) {
+  if (options.embedded != nullptr) {
+    throw CLI::ValidationError("--processes", "an embedded_worker has no processes; call run_worker from main");
+  }
+  if (options.pool.processes * options.worker.threads > 4096) {
+    throw CLI::ValidationError("--processes", "a worker has at most 4,096 threads in all; use fewer --threads");
+  }
+}
+
+int parse_and_run(int argc, const char* const* argv, std::shared_ptr<const registry> tasks, stop_requests* embedded) {
   CLI::App app{"A Leveret worker: executes jobs of the tasks compiled into it."};
   worker_command_options options;
+  options.embedded = embedded;
+  options.remedy_for_limits =
+      embedded == nullptr ? "start the worker with --processes 1, or more" : "use run_worker with --processes";
   worker_options& chosen = options.worker;
+  chosen.used_by_handlers = {tasks};
   double grace = 25;
   double keep_finished = -1;
   bool describe_only = false;
@@ -127,8 +182,10 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
   add("--url", "LEVERET_URL", chosen.url, "Broker: sqlite:///PATH, postgresql://HOST/DATABASE, amqp[s]://HOST");
   add("--queue", "LEVERET_QUEUE", chosen.queues, "Queues to consume: a,b or repeated (default: those of the tasks)");
   add("--ordered", "LEVERET_ORDERED", chosen.ordered, "Queue whose jobs with keys are run too, in order; repeatable");
-  add("--threads", "LEVERET_THREADS", chosen.threads, "Threads that run handlers (default: one a core)")
+  add("--threads", "LEVERET_THREADS", chosen.threads,
+      "Threads that run handlers, in each process (default: one a core)")
       ->check(CLI::Range(1, 4096));
+  const std::vector<setting> only_flags = add_only_flags(app, options);
   app.add_flag("--burst", chosen.burst, "End when the queues are empty and nothing is running");
   add("--default-task", "LEVERET_DEFAULT_TASK", chosen.default_task, "Task that gets objects without a \"task\"");
   add("--grace", "LEVERET_GRACE", grace, "Time that running jobs get at a stop: 90, 2min (default: 25s)")
@@ -142,7 +199,7 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
       ->check(CLI::Range(1, 65'535));
   add("--max-memory", "LEVERET_MAX_MEMORY", chosen.max_memory,
       "Memory for messages that are held: 256MB, 1GiB (default: 256MiB)")
-      ->transform(bytes_of)
+      ->transform(bytes_of<1>)
       ->check(CLI::Range(kLeastMemory, std::uint64_t{1} << 40));
   add("--keep-finished", "LEVERET_KEEP_FINISHED", keep_finished,
       "Time for which finished jobs keep their arguments: 0, 7d (default: 1d, and 0 in Redis)")
@@ -162,13 +219,14 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
   try {
     app.parse(argc, argv);
     read_variables(settings);
+    if (app.count("--processes") > 0) check_processes(options);
   } catch (const CLI::ParseError& stop) {
     if (stop.get_exit_code() == 0) return app.exit(stop);
     std::fprintf(stderr, "%s: %s\n", argv[0], stop.what());
     return 2;
   }
   if (describe_only) {
-    describe(tasks);
+    describe(*tasks);
     return 0;
   }
   chosen.queues = split(chosen.queues);
@@ -176,19 +234,37 @@ int run_worker_main(int argc, char** argv, const registry& tasks) {
   if (trimmed(chosen.url).empty()) chosen.url = default_url();
   options.grace = std::chrono::milliseconds(std::llround(grace * 1000));
   if (keep_finished >= 0) chosen.lim.keep_finished = std::chrono::seconds(std::llround(std::ceil(keep_finished)));
-  return run_worker_command(options, tasks);
+  options.health = trimmed(options.health);
+  options.warnings = ignored_variables(only_flags);
+  if (app.count("--processes") > 0) use_own_program(options.pool, {argv, argv + argc});
+  const broker_in_use in_use(chosen.url);
+  const int code = (embedded == nullptr && is_pool_child() ? run_pool_child : run_worker_command)(options, *tasks);
+  // Lifespans end here, so that what they send last still goes to the worker's broker.
+  chosen.used_by_handlers.clear();
+  tasks.reset();
+  return code;
 }
 
-int run_worker_main(const leveret_plugin_info* tasks, int argc, char** argv) {
-  const char* program = argc > 0 ? argv[0] : "worker";
-  registry registered;
-  try {
-    register_plugin(tasks, registered, program);
-  } catch (const std::exception& wrong) {
-    std::fprintf(stderr, "%s: %s\n", program, wrong.what());
-    return 2;
+}  // namespace
+
+int run_worker_main(const leveret_plugin_info* tasks, int argc, const char* const* argv, stop_requests* embedded) {
+  open_standard_files();
+  const char* const unnamed[] = {"worker", nullptr};
+  if (argc < 1) {
+    argc = 1;
+    argv = unnamed;
   }
-  return run_worker_main(argc, argv, registered);
+  int code = 2;
+  try {
+    auto registered = std::make_shared<registry>();
+    register_plugin(tasks, *registered, argv[0]);
+    code = parse_and_run(argc, argv, std::move(registered), embedded);
+  } catch (const std::exception& wrong) {
+    std::fprintf(stderr, "%s: %s\n", argv[0], wrong.what());
+  }
+  // The rest of `main` is for the end of the worker, and may remove its files.
+  if (embedded == nullptr && is_pool_child()) std::exit(code);  // NOLINT(concurrency-mt-unsafe): as a return from main
+  return code;
 }
 
 }  // namespace leveret::core

@@ -296,7 +296,10 @@ bool attempt_runner::leave_to_other_version(std::string_view why) {
     return LEVERET_FAILED;
   }
   const auto limit = job_.hard_limit_ms ? limit_of(*job_.hard_limit_ms) : task->hard_limit;
-  if (limit.count() > 0) sink.limit(limit);
+  if (limit.count() > 0) {
+    sink.limit(limit);
+    if (settings_.on_hard_limit && std::exchange(last_limited_, task) != task) settings_.on_hard_limit(*task);
+  }
   if (message_.wants_results) {
     if (message_.tells_start || !times_.in_lap()) wall_ = loop_.wall();  // very short jobs share a reading
     started_ = wall_;

@@ -5,6 +5,7 @@
 #include <atomic>
 #include <chrono>
 #include <ctime>
+#include <functional>
 #include <memory>
 #include <string>
 #include <string_view>
@@ -35,6 +36,8 @@ struct run_settings {
   bool has_other_versions = true;  ///< false: no other worker can come for a job with an unknown argument
   bool applies_limits = true;      ///< false: no rate is ever held
   log_sink* log = nullptr;
+  /// Called on the thread of a job with a hard limit, at least once for each task. May be null.
+  std::function<void(const registered_task&)> on_hard_limit;
   mutable held_rates holds;  ///< those of this process's handlers, which count before the worker's loop hears of them
   std::atomic<bool> stopping{false};
   /// The flag that handlers see. In a child process, it belongs to the worker process.
@@ -194,6 +197,7 @@ class attempt_runner final : deferring {
   std::uint32_t id_number_ = 0;  // the number at its end
   std::string own_id_;           // for a line with its own id
   std::vector<void*> own_;       // per-thread handlers by task index
+  const registered_task* last_limited_ = nullptr;  // for `on_hard_limit`
   handler_context* inside_ = nullptr;
   std::vector<handler_context*> entered_;  // all contexts that this thread has entered
   attempt_times times_;

@@ -174,6 +174,9 @@ leveret_host make_host_functions() noexcept {
   host.add_limited_task = &add_task;
   host.add_task_with_cost = &add_task;
   host.add_batch_task = &add_task;
+  host.add_lifespan = [](leveret_registry* registry, const leveret_lifespan* lifespan) {
+    registry->into->add_lifespan(*lifespan, registry->source);
+  };
   host.batch_jobs = [](leveret_call* call, std::size_t* count) {
     *count = call->batch ? call->batch->frames().size() : 0;
     return call->batch ? call->batch->frames().data() : nullptr;

@@ -5,8 +5,10 @@
 #include <cstring>
 #include <exception>
 #include <functional>
+#include <stdexcept>
 
 #include "codec/codec.hpp"
+#include "codec/json_fields.hpp"
 #include "codec/record_lines.hpp"
 #include "handlers/abi_text.hpp"
 #include "message/queue_names.hpp"
@@ -48,6 +50,7 @@ task_key key_of(std::string_view task) noexcept {
 }
 
 registry::~registry() {
+  for (auto each = lifespans_.rbegin(); each != lifespans_.rend(); ++each) each->first.destroy(each->first.state);
   for (auto task = tasks_.rbegin(); task != tasks_.rend(); ++task) {
     const leveret_task& abi = (*task)->abi;
     if (abi.destroy_state != nullptr) abi.destroy_state(abi.state);
@@ -97,6 +100,12 @@ std::string registry::add(const leveret_task& given, std::string_view source, ha
     if (!why.empty()) return why.insert(0, "task " + quoted + ": ");
   }
   added->catches_cancel = member_of(view(task.signature), "catch_cancel") == "true";
+  const auto number = [&task](const char* key) {
+    return json::number_of<std::uint64_t>(member_of(view(task.signature), key));
+  };
+  added->memory_limit = number("memory_limit");
+  added->backoff_base = std::chrono::milliseconds(number("backoff_ms"));
+  added->backoff_cap = std::chrono::milliseconds(number("longest_backoff_ms"));
   added->name = name;
   added->key = key_of(name);
   added->queue = view(task.queue);
@@ -115,6 +124,18 @@ std::string registry::add(const leveret_task& given, std::string_view source, ha
   by_name_.emplace(added->name, added.get());
   tasks_.push_back(std::move(added));
   return {};
+}
+
+void registry::add_lifespan(const leveret_lifespan& lifespan, const std::string& source) {
+  lifespans_.emplace_back(lifespan, source);
+}
+
+void registry::enter_lifespans() const {
+  for (const auto& [lifespan, source] : lifespans_) {
+    if (const char* const why = lifespan.enter(lifespan.state)) {
+      throw std::invalid_argument("cannot start a worker: a lifespan of " + source + " threw: " + why);
+    }
+  }
 }
 
 const registered_task* registry::find(std::string_view name) const noexcept {

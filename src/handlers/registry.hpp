@@ -66,8 +66,11 @@ struct registered_task {
   bool catches_cancel = false;
   std::uint32_t index = 0;  ///< without gaps, for per-thread tables
   handler_context* context = nullptr;
-  std::chrono::milliseconds hard_limit{0};  ///< after this time its process is killed; 0: no limit
-  leveret_task abi{};                       ///< its strings point into this object
+  std::chrono::milliseconds hard_limit{0};    ///< after this time its process is killed; 0: no limit
+  std::uint64_t memory_limit = 0;             ///< of a C++ task, in bytes; 0: no limit
+  std::chrono::milliseconds backoff_base{0};  ///< of a C++ task, as in `retry_policy`; 0: the worker's
+  std::chrono::milliseconds backoff_cap{0};
+  leveret_task abi{};  ///< its strings point into this object
 };
 
 /// Filled before the worker starts, and constant afterwards, so lookups need no lock.
@@ -76,7 +79,7 @@ class registry {
   registry() = default;
   registry(const registry&) = delete;
   registry& operator=(const registry&) = delete;
-  ~registry();  ///< calls each task's destroy_state
+  ~registry();  ///< ends the lifespans, and calls each task's destroy_state
 
   /// Adds a task. Returns an empty text, or why it was refused (for two tasks with the same name, the text names both
   /// sources). `context` must outlive every pool that runs the task; null: no context is needed. A hard limit needs a
@@ -87,7 +90,12 @@ class registry {
   [[nodiscard]] const std::vector<std::unique_ptr<registered_task>>& tasks() const noexcept { return tasks_; }
   [[nodiscard]] std::string names() const;  ///< sorted, with commas, for messages
 
+  void add_lifespan(const leveret_lifespan& lifespan, const std::string& source);
+  /// Call it once, before this process runs handlers. Throws std::invalid_argument if a lifespan fails.
+  void enter_lifespans() const;
+
  private:
+  std::vector<std::pair<leveret_lifespan, std::string>> lifespans_;  // with their sources
   std::vector<std::unique_ptr<registered_task>> tasks_;
   std::unordered_map<std::string_view, const registered_task*> by_name_;
 };

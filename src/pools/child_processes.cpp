@@ -11,6 +11,7 @@
 #include <algorithm>
 #include <cerrno>
 #include <csignal>
+#include <cstring>
 #include <stdexcept>
 #include <system_error>
 #include <utility>
@@ -47,6 +48,26 @@ void end_session(pid_t leader) {
 /// Asks the template for a child. If that fails, the template has died, and its successor is asked.
 void ask_for(int socket, std::uint32_t child) { (void)!send(socket, &child, sizeof child, MSG_NOSIGNAL); }
 
+std::vector<char*> null_terminated(std::vector<std::string>& texts) {
+  std::vector<char*> all;
+  all.reserve(texts.size() + 1);
+  for (std::string& text : texts) all.push_back(text.data());
+  all.push_back(nullptr);
+  return all;
+}
+
+/// The environment of this process, with `variables` in place of those of the same names.
+std::vector<std::string> environment_with(const std::vector<std::string>& variables) {
+  std::vector<std::string> all = variables;
+  for (char** own = environ; own != nullptr && *own != nullptr; ++own) {
+    const auto replaces = [own](const std::string& given) {
+      return std::strncmp(*own, given.c_str(), given.find('=') + 1) == 0;
+    };
+    if (std::none_of(variables.begin(), variables.end(), replaces)) all.emplace_back(*own);
+  }
+  return all;
+}
+
 }  // namespace
 
 std::string describe(const child_end& end) {
@@ -57,8 +78,14 @@ std::string describe(const child_end& end) {
 
 std::string megabytes(std::int64_t bytes) { return std::to_string(bytes >> 20) + " MiB"; }
 
-child_processes::child_processes(std::vector<std::string> command, int memory, int extra, events on, bool adopt)
-    : command_(std::move(command)), memory_(memory), extra_(extra), on_(std::move(on)), adopt_(adopt) {
+child_processes::child_processes(std::vector<std::string> command, int memory, int extra, events on, bool adopt,
+                                 child_program program)
+    : command_(std::move(command)),
+      program_(std::move(program)),
+      memory_(memory),
+      extra_(extra),
+      on_(std::move(on)),
+      adopt_(adopt) {
   // Where that fails, as under some emulators, each child loads for itself.
   forks_ = adopt_ && os::adopt_orphans() && on_.template_ended;
   try {
@@ -263,17 +290,18 @@ void child_processes::end_template() {
 std::string child_processes::spawn(std::uint32_t child, int socket, process& into) {
   std::vector<std::string> words = command_;
   if (socket >= 0) words.insert(words.end(), {"--template", std::to_string(socket)});
-  words.insert(words.end(), {"--memory", std::to_string(memory_), "--news", std::to_string(news_), "--child",
-                             std::to_string(child)});
+  std::vector<std::string> environment;
+  if (program_.variables) {
+    environment = environment_with(program_.variables(memory_, news_, child));
+  } else {
+    words.insert(words.end(), {"--memory", std::to_string(memory_), "--news", std::to_string(news_), "--child",
+                               std::to_string(child)});
+  }
   std::vector<int> inherited;
   for (const int file : {memory_, news_, extra_, socket}) {
     if (file != -1) inherited.push_back(file);
   }
   if (const pid_t waiting = on_.starting ? on_.starting(words, inherited) : 0) return follow(waiting, into);
-  std::vector<char*> argv;
-  argv.reserve(words.size() + 1);
-  for (std::string& word : words) argv.push_back(word.data());
-  argv.push_back(nullptr);
 
   posix_spawn_file_actions_t files;
   posix_spawn_file_actions_init(&files);
@@ -292,7 +320,9 @@ std::string child_processes::spawn(std::uint32_t child, int socket, process& int
   posix_spawnattr_setflags(&attributes, POSIX_SPAWN_SETSIGMASK | POSIX_SPAWN_SETSID);
 
   pid_t pid = 0;
-  const int code = posix_spawnp(&pid, argv[0], &files, &attributes, argv.data(), environ);
+  const int code =
+      posix_spawnp(&pid, (program_.file.empty() ? words[0] : program_.file).c_str(), &files, &attributes,
+                   null_terminated(words).data(), environment.empty() ? environ : null_terminated(environment).data());
   posix_spawnattr_destroy(&attributes);
   posix_spawn_file_actions_destroy(&files);
   return code == 0 ? follow(pid, into) : "could not be started: " + words[0] + ": " + because(code);

@@ -30,12 +30,19 @@ struct child_end {
   int status = 0;               ///< as returned by waitpid
   std::int64_t peak_bytes = 0;  ///< its highest resident memory
   std::string error;            ///< why it could not be started
-  std::string stack;  ///< where it has crashed, once that is known (crash_report.hpp)
+  std::string stack;            ///< where it has crashed, once that is known (crash_report.hpp)
 };
 /// "was killed by SIGSEGV", "ended with exit code 3".
 [[nodiscard]] std::string describe(const child_end& end);
 /// Whole MiB, for people.
 [[nodiscard]] std::string megabytes(std::int64_t bytes);
+
+/// For a program that reads its command line itself, so that no words can be added.
+struct child_program {
+  std::string file;  ///< what is executed; empty: the first word of the command
+  /// Returns `NAME=VALUE` for the environment, in place of the added words.
+  std::function<std::vector<std::string>(int memory, int news, std::uint32_t child)> variables;
+};
 
 class child_processes {
  public:
@@ -57,7 +64,8 @@ class child_processes {
   /// that handlers do not write into the worker's own output. Events are called on the watching thread. `adopt`: this
   /// process becomes the parent of orphans below it, as process 1 of a container always is, and reaps any child that
   /// has ended. Only for programs that start no other processes. Throws std::runtime_error.
-  child_processes(std::vector<std::string> command, int memory, int extra, events on, bool adopt = false);
+  child_processes(std::vector<std::string> command, int memory, int extra, events on, bool adopt,
+                  child_program program);
   /// Kills all running children.
   ~child_processes();
   child_processes(const child_processes&) = delete;
@@ -101,6 +109,7 @@ class child_processes {
   void wake() const noexcept;
 
   const std::vector<std::string> command_;
+  const child_program program_;
   const int memory_;
   const int extra_;
   const events on_;

@@ -126,6 +126,12 @@ void job_watchdog::learn(std::string_view fact) {
   }
 }
 
+void job_watchdog::learn(const registry& tasks) {
+  for (const auto& task : tasks.tasks()) {
+    if (task->memory_limit != 0) tasks_[task->name].bytes = task->memory_limit;
+  }
+}
+
 void job_watchdog::on_progress(std::string_view job_id) {
   for (auto& [line, watched] : watched_) {
     if (watched.job == job_id) watched.progress = clock::now();

@@ -45,6 +45,8 @@ class job_watchdog {
 
   /// Reads the fact `kFactResourceLimits`.
   void learn(std::string_view fact);
+  /// Reads the memory limits of C++ tasks.
+  void learn(const registry& tasks);
   /// A job has reported progress.
   void on_progress(std::string_view job_id);
   /// Ends a job, by force if necessary. Does nothing if it is not running.

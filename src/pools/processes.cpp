@@ -96,7 +96,7 @@ process_pool::process_pool(process_settings settings)
     };
   }
   processes_ = std::make_unique<child_processes>(settings_.command, state_.memory(), bodies_.memory(), std::move(on),
-                                                 settings_.adopt);
+                                                 settings_.adopt, settings_.program);
 }
 
 process_pool::~process_pool() { stop(); }
@@ -176,7 +176,8 @@ void process_pool::note_loading() {
     status.next_note = 2 * took;
     log_->log(took < kLongLoad ? LEVERET_INFO : LEVERET_WARNING, "child_loading", {},
               "process " + std::to_string(processes_->loading_pid(child)) +
-                  " has been importing the app or entering its " + "lifespan for " + std::to_string(took.count()) +
+                  (settings_.program.variables ? " has been running main" : " has been importing the app") +
+                  " or entering its lifespan for " + std::to_string(took.count()) +
                   " s; it takes jobs when that is done");
   }
 }
@@ -186,6 +187,7 @@ void process_pool::attach(loop& l, const registry& tasks, log_sink& log, job_con
   control_ = &control;
   tasks_ = &tasks;
   log_ = &log;
+  watchdog_.learn(tasks);
   charging_.tasks = &tasks;
   charging_.log = &log;
   l.post([this] {

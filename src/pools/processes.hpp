@@ -52,6 +52,7 @@ inline constexpr const char* kFactEnded = "ended";
 
 struct process_settings {
   std::vector<std::string> command;  ///< the command that starts a child (child_processes.hpp)
+  child_program program;
   child_processes::hand_over waiting_process;
   std::uint32_t processes = 1;
   std::uint32_t threads = 1;  ///< in each child

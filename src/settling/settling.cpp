@@ -12,6 +12,7 @@
 #include "message/packer.hpp"
 #include "message/queue_names.hpp"
 #include "settling/cancelled_lines.hpp"
+#include "settling/delays.hpp"
 #include "settling/job_records.hpp"
 #include "settling/redelivery.hpp"
 #include "settling/waits.hpp"
@@ -185,22 +186,6 @@ void note_again(planned& plan, failed_line&& line) {
   plan.again.push_back(std::move(line));
 }
 
-/// Whether the list `tasks` ("a, b, c") contains the name in the error `unknown task "b"`.
-bool names_task(const std::string& tasks, const std::string& error) {
-  const std::size_t begin = error.find('"') + 1;
-  const std::string name = error.substr(begin, error.rfind('"') - begin);
-  for (std::size_t at = tasks.find(name); at != std::string::npos; at = tasks.find(name, at + 1)) {
-    const std::size_t end = at + name.size();
-    if ((at == 0 || tasks[at - 1] == ' ') && (end == tasks.size() || tasks[end] == ',')) return true;
-  }
-  return false;
-}
-
-/// Whether a running worker may know a job that was put back. Reports name tasks, but not their parameters.
-bool is_known_elsewhere(const failed_line& line, const settling_settings& settings) {
-  return line.reason != kReasonBadArguments && (!settings.known_tasks || names_task(*settings.known_tasks, line.error));
-}
-
 /// Counts by task. A message usually has a single task, which the pool has noted. Otherwise its lines are read again.
 void count_succeeded(planned& plan, const work& w, const std::string& default_task, line_returner& returner) {
   if (plan.counts.succeeded == 0) return;
@@ -226,8 +211,8 @@ void count_succeeded(planned& plan, const work& w, const std::string& default_ta
 void plan_failures(planned& plan, const message& m, std::vector<failed_line>& failures,
                    const settling_settings& settings, unix_ms now, const random_source& random) {
   // All lines with the same due time share a message, so that an outage does not turn a batch into single messages.
-  std::map<std::uint32_t, packer> by_count;  // backoff: one delay for each retry count
-  std::map<std::int64_t, packer> by_delay;   // retry_after: by time bucket
+  std::map<backoff_group, packer> by_backoff;
+  std::map<std::int64_t, packer> by_delay;  // retry_after: by time bucket
   const packer none(kBatchBytes, most_jobs(m));
   packer put_back = none;
   packer put_back_soon = none;  // another worker knows the task
@@ -238,7 +223,7 @@ void plan_failures(planned& plan, const message& m, std::vector<failed_line>& fa
     plan.holds.insert(plan.holds.end(), line.holds.begin(), line.holds.end());
     switch (line.fate) {
       case line_fate::retry:
-        add_again(by_count.try_emplace(line.next_retry_count, none).first->second, m, line.text);
+        add_again(by_backoff.try_emplace(backoff_group_of(line, settings), none).first->second, m, line.text);
         ++plan.counts.retried;
         ++plan.of(task).retried;
         note_again(plan, std::move(line));
@@ -298,12 +283,16 @@ void plan_failures(planned& plan, const message& m, std::vector<failed_line>& fa
 
   // A job that failed with an exception is not a suspect, so it stays in its own queue.
   shared_properties shared{origin_of(m), 0, true, m.reply, m.priority, lasting_headers(m)};
-  for (auto& [count, lines] : by_count) {
-    shared.due = now + backoff(settings.retries, count - 1, random).count();
-    plan.last_retry_due = std::max(plan.last_retry_due, shared.due);
+  for (auto& [group, lines] : by_backoff) {
+    const auto& [count, base, cap] = group;
+    const std::chrono::milliseconds delay = backoff({0, base, cap}, count - 1, random);
+    shared.due = now + delay.count();
+    // RabbitMQ must not round up a delay that the application has chosen.
+    shared.rough_due = base == settings.retries.backoff_base && cap == settings.retries.backoff_cap;
+    if (delay <= settings.retries.backoff_cap) plan.last_retry_due = std::max(plan.last_retry_due, shared.due);
     for (failed_line& line : plan.again) {
-      if (line.fate == line_fate::retry && line.next_retry_count == count) {
-        line.delay = std::chrono::milliseconds(shared.due - now);
+      if (line.fate == line_fate::retry && backoff_group_of(line, settings) == group) {
+        line.delay = delay;
       }
     }
     publish_all(plan.what, lines, shared, now, random);

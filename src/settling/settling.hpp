@@ -46,8 +46,9 @@ class measures;
 
 struct settling_settings {
   retry_policy retries;
-  std::string default_task;      ///< for lines without a task
-  measures* measured = nullptr;  ///< counts what was settled; null: not measured
+  const registry* tasks = nullptr;  ///< for their own backoff; may be null
+  std::string default_task;         ///< for lines without a task
+  measures* measured = nullptr;     ///< counts what was settled; null: not measured
   /// The first and the longest delay for a job whose task only another worker knows.
   std::chrono::milliseconds put_back_soon{10};
   std::chrono::milliseconds put_back_delay{5'000};

@@ -294,6 +294,7 @@ inline_worker::inline_worker(inline_worker_options options, const registry& task
   settings.worker = s.running.worker;
   settings.settling.control = &s.jobs;
   settings.settling.default_task = options.default_task;
+  settings.settling.tasks = &tasks;
   if (!options.nests) settings.tasks = &tasks;  // a send that runs its job cannot wait for a permit
   settings.longer_rest = {};
   settings.settling.ended_queue = own_notice_queue(options.ended_queues);

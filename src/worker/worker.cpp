@@ -1,14 +1,10 @@
 #include "worker/worker.hpp"
 
-#include <unistd.h>
-
 #include <algorithm>
 #include <atomic>
 #include <condition_variable>
-#include <cstdio>
 #include <future>
 #include <mutex>
-#include <random>
 #include <set>
 #include <stdexcept>
 #include <utility>
@@ -18,8 +14,6 @@
 #include "base/thread_loop.hpp"
 #include "base/wall_clock.hpp"
 #include "codec/notices.hpp"
-#include "codec/record_lines.hpp"
-#include "codec/scanner.hpp"
 #include "handlers/cancelled_jobs.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
@@ -35,76 +29,6 @@
 #include "worker/tracker.hpp"
 
 namespace leveret::core {
-
-std::vector<std::string> queues_of(const registry& tasks) {
-  std::set<std::string> names;
-  for (const auto& task : tasks.tasks()) {
-    if (task->name == kEndedTask) continue;  // its queue is in `first_queues`
-    names.insert(task->queue.empty() ? std::string(kNativeQueue) : task->queue);
-  }
-  return {names.begin(), names.end()};
-}
-
-std::vector<std::string> subscribed_queues(const worker_options& options) {
-  std::set<std::string> names(options.queues.begin(), options.queues.end());
-  names.insert(options.first_queues.begin(), options.first_queues.end());
-  for (const std::string& queue : options.ordered) {
-    for (std::string& one : ordered_queues(queue)) names.insert(std::move(one));
-  }
-  return {names.begin(), names.end()};
-}
-
-namespace {
-
-/// Refuses a default task that would make every object dead.
-void check_default_task(const registered_task& task) {
-  const std::string_view args = member_of(task.signature, "args");
-  int unnamed = 0;
-  for (json::element_scanner each(args); each.next();) {
-    if (member_of(each.raw_value(), "name") == "null" && member_of(each.raw_value(), "required") == "true") ++unnamed;
-  }
-  if (unnamed < 2 && args != "[]") return;
-  throw std::invalid_argument(
-      "cannot start a worker: the default task \"" + task.name + "\" cannot take a JSON object; " +
-      (unnamed < 2 ? "give it a parameter" : "name its parameters after the keys, with leveret::arg in tasks.add"));
-}
-
-}  // namespace
-
-void check_worker_options(const worker_options& options, const registry& tasks) {
-  if (tasks.tasks().empty()) {
-    throw std::invalid_argument("cannot start a worker: no task is registered; name a plugin that registers some");
-  }
-  if (!options.default_task.empty() && tasks.find(options.default_task) == nullptr) {
-    throw std::invalid_argument("cannot start a worker: the default task \"" + options.default_task +
-                                "\" is not among its tasks: " + tasks.names());
-  }
-  if (!options.default_task.empty()) check_default_task(*tasks.find(options.default_task));
-  for (const std::string& queue : options.queues) check_queue_name(queue);
-  for (const std::string& queue : options.first_queues) check_queue_name(queue);
-  if (options.max_memory > 0 && options.max_memory < kLeastMemory) {
-    throw std::invalid_argument("cannot start a worker: " + std::to_string(options.max_memory) +
-                                " bytes of memory; at least 16 MiB");
-  }
-  for (const std::string& queue : options.ordered) check_queue_name(ordered_queue(queue, kOrderedShards - 1));
-  if (options.threads > 4'096) {
-    throw std::invalid_argument("cannot start a worker: " + std::to_string(options.threads) + " threads; at most 4096");
-  }
-}
-
-std::string default_worker_name() {
-  char host[256] = {};
-  if (gethostname(host, sizeof host - 1) != 0) host[0] = '?';
-  // Containers may share a host name, and each has a process 1.
-  static const std::string container = [] {
-    if (os::has_machine_wide_pids()) return std::string();
-    char text[16];
-    std::snprintf(text, sizeof text, "-%06x", std::random_device()() & 0xffffffU);
-    return std::string(text);
-  }();
-  return std::string(host) + ":" + std::to_string(getpid()) + container;
-}
-
 namespace {
 
 /// The progress of each job is sent at most this often.
@@ -158,6 +82,7 @@ struct worker::state {
   measures measured{tasks};
   unix_ms started = 0;
   bool has_given_queues = false;
+  bool is_measurable = false;  // guarded by `newest_mutex`
   bool reports_ended = false;  // used on the loop, like the next one
   bool report_failed = false;
   unix_ms last_report = 0;
@@ -195,7 +120,8 @@ struct worker::state {
     const std::vector<running_job> now = decisions->running(kReportedJobs);
     if (std::none_of(now.begin(), now.end(), [&](const running_job& job) { return job.id == id; })) return;
     log.log(LEVERET_WARNING, "job_not_terminated", id,
-            "a thread can't be ended from outside: its handler was asked; use --pool processes");
+            "a thread can't be ended from outside: its handler was asked; use --pool processes, or --processes in a "
+            "program");
   }
 
   /// Answers if this worker runs the job. An id that an application has chosen may lack its line.
@@ -270,6 +196,16 @@ struct worker::state {
     broker->control().publish_report(std::move(r), [](const maybe_failure&) {});
   }
 
+  /// Needs `newest_mutex`.
+  [[nodiscard]] std::optional<std::string> read_measures() {
+    if (!is_measurable) return std::nullopt;
+    const auto answer = std::make_shared<std::promise<std::string>>();
+    std::future<std::string> told = answer->get_future();
+    events.post([this, answer] { answer->set_value(measured.json(*handlers, decisions->running(SIZE_MAX).size())); });
+    if (told.wait_for(std::chrono::seconds(1)) != std::future_status::ready) return std::nullopt;
+    return told.get();
+  }
+
   [[nodiscard]] worker_summary read_summary() {
     // The loop owns the counts, so it must be asked.
     if (!decisions) return {};
@@ -309,6 +245,7 @@ worker::worker(worker_options options, const registry& tasks, log_sink& log, std
   run.retries = state_->options.retries;
   run.worker = state_->options.name;
   run.log = &log;
+  run.on_hard_limit = state_->options.on_hard_limit;
   run.control = &state_->jobs;
   // Distinguishes several workers of one process.
   static std::atomic<std::uint64_t> workers{0};
@@ -347,6 +284,7 @@ void worker::start() {
     settings.most.bytes = std::max<std::uint64_t>(s.options.max_memory / kMemoryPerByte / settings.queues.size(),
                                                   1);  // only one message is necessary
   }
+  settings.settling.tasks = &s.tasks;
   settings.settling.retries = s.options.retries;
   settings.settling.ended_queue = own_notice_queue(s.options.first_queues);
   settings.settling.default_task = s.options.default_task;
@@ -434,18 +372,17 @@ void worker::start() {
   });
   const std::lock_guard<std::mutex> lock(newest_mutex);
   newest = state_.get();
+  s.is_measurable = true;
+}
+
+std::optional<std::string> worker::read_measures() const {
+  const std::lock_guard<std::mutex> lock(newest_mutex);
+  return state_->read_measures();
 }
 
 std::optional<std::string> worker::newest_measures() {
   const std::lock_guard<std::mutex> lock(newest_mutex);
-  if (newest == nullptr) return std::nullopt;
-  state& s = *static_cast<state*>(newest);
-  const auto answer = std::make_shared<std::promise<std::string>>();
-  std::future<std::string> told = answer->get_future();
-  s.events.post(
-      [&s, answer] { answer->set_value(s.measured.json(*s.handlers, s.decisions->running(SIZE_MAX).size())); });
-  if (told.wait_for(std::chrono::seconds(1)) != std::future_status::ready) return std::nullopt;
-  return told.get();
+  return newest == nullptr ? std::nullopt : static_cast<state*>(newest)->read_measures();
 }
 
 std::string worker::newest_url() {
@@ -520,6 +457,7 @@ worker_summary worker::stop(std::chrono::milliseconds grace) {
   {
     const std::lock_guard<std::mutex> lock(newest_mutex);
     if (newest == state_.get()) newest = nullptr;
+    s.is_measurable = false;
   }
   summary.grace_exceeded = exceeded;
   s.broker->close(std::chrono::steady_clock::now() + std::chrono::seconds(exceeded ? 1 : 5));

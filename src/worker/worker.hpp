@@ -51,6 +51,10 @@ struct worker_options {
   std::function<void()> on_finished;
   /// Called from time to time by `start`. If it returns true, `start` returns early, and the caller must call `stop`.
   std::function<bool()> stopped;
+  /// As in `run_settings`, if threads of this process run the handlers. They cannot enforce the limit.
+  std::function<void(const registered_task&)> on_hard_limit;
+  /// Owned by the worker, and never freed if its threads outlast the grace period: the tasks, the log.
+  std::vector<std::shared_ptr<const void>> used_by_handlers;
 };
 
 /// A message needs several times its size: as it was received, where processes read it, and in what is published.
@@ -107,8 +111,10 @@ class worker {
   /// loop's.
   [[nodiscard]] bool has_fact(const std::string& prefix) const;
 
-  /// The measurements of the newest running worker in this process, as JSON (measures.hpp). Nullopt if none runs. Any
-  /// thread but a loop's. Blocks for at most a second.
+  /// Its measurements as JSON (measures.hpp). Nullopt unless it runs. Any thread but a loop's. Blocks for at most a
+  /// second.
+  [[nodiscard]] std::optional<std::string> read_measures() const;
+  /// The same for the newest running worker in this process.
   [[nodiscard]] static std::optional<std::string> newest_measures();
   /// The URL of that worker, with its password. Empty if none runs. Any thread.
   [[nodiscard]] static std::string newest_url();

@@ -129,7 +129,7 @@ class Worker:
     started = 0
     """How many this program has started."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - each is named at the call
         self,
         plugin: Path | str,
         *words: str,
@@ -137,10 +137,13 @@ class Worker:
         environment: dict[str, str] | None = None,
         cwd: Path | None = None,
         inside: tuple[str, ...] = (),
+        is_program: bool = False,
     ) -> None:
         """Start it and wait for the last line of its banner. `inside` is a program that becomes the worker."""
         Worker.started += 1
         command = [*inside, str(LEVERET), "worker", str(plugin), *words, "--json"]
+        if is_program:  # `plugin` is a worker by itself
+            command = [*inside, str(plugin), "--json", *words]
         self.process = subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment, cwd=cwd
         )

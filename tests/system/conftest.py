@@ -6,11 +6,12 @@ import uuid
 from typing import TYPE_CHECKING
 
 import pytest
-from leveret import _core
+from leveret import App, _core
 from support.compiled import compiled
 from support.paths import PLUGINS, PROGRAMS
 from support.processes import PATIENCE, Broker, Worker
 from support.rabbitmq_node import RabbitNode
+from support.service import Service
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -63,3 +64,10 @@ def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Broker:
         return Broker(request.getfixturevalue("postgres").new_url(), "jobs", tmp_path)
     node: RabbitNode = request.getfixturevalue("node")
     return Broker(node.url, f"jobs-{uuid.uuid4().hex[:12]}", tmp_path)
+
+
+@pytest.fixture
+def service(broker: Broker) -> Iterator[Service]:
+    """The program of programs/service.cpp on that queue."""
+    with App(broker.url) as app:
+        yield Service(broker, app)

@@ -8,6 +8,7 @@ The body is `{"ok": …, "detail": …}`. `/metrics` returns what leveret/_monit
 from __future__ import annotations
 
 import json
+import socket
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import TYPE_CHECKING, Any, cast
@@ -37,6 +38,10 @@ def parse_address(text: str) -> tuple[str, int]:
 class _Server(ThreadingHTTPServer):
     daemon_threads = True
     metrics: Callable[[str], tuple[str, bytes]] | None = None
+
+
+class _Server6(_Server):
+    address_family = socket.AF_INET6
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -90,7 +95,7 @@ def serve(address: str, metrics: Callable[[str], tuple[str, bytes]] | None = Non
     """
     host, port = parse_address(address)
     try:
-        server = _Server((host, port), _Handler)
+        server = (_Server6 if ":" in host else _Server)((host, port), _Handler)
     except OSError as error:
         raise ValueError(f"cannot serve health at {address}: {error.strerror or error}") from None
     server.metrics = metrics

@@ -159,18 +159,19 @@ def _tell_of_schedules(arguments: _Arguments, apps: Sequence[AnyApp]) -> None:
     say_so(arguments.schedules_to)
 
 
-def _agree_on_broker(child: PoolChild, apps: Sequence[AnyApp]) -> None:
-    """Tell the worker the URL of its apps, if they have the same."""
+def _agree_on_broker(apps: Sequence[AnyApp]) -> str:
+    """Return the URL of the apps for the worker, if they have the same. Otherwise return an empty text."""
     from leveret import _core
 
     urls = sorted({connection_of(app).broker_url() for app in apps})
     if len(urls) == 1:
-        child.tell("url", urls[0])
         os.environ["LEVERET_URL"] = urls[0]  # for the producers of plugins
-    elif urls:  # the worker then uses the default, and steps must be kept where their jobs are
+        return urls[0]
+    if urls:  # the worker then uses the default, and steps must be kept where their jobs are
         shared = Connection(_core.default_url(), publish_deadline=None, batch_bytes=None, linger=None, results=None)
         for app in apps:
             connection_of(app).of_worker = shared
+    return ""
 
 
 def _agree_on_records(child: PoolChild, apps: Sequence[AnyApp]) -> None:
@@ -186,9 +187,10 @@ def _agree_on_records(child: PoolChild, apps: Sequence[AnyApp]) -> None:
         os.environ["LEVERET_KEEP_FINISHED"] = str(given[0])  # for the other apps
 
 
-def _tell_facts(child: PoolChild, apps: Sequence[AnyApp], handlers: Handlers) -> None:
+def _tell_facts(child: PoolChild, apps: Sequence[AnyApp], handlers: Handlers, url: str) -> None:
     """Tell the worker what it must know of its apps."""
-    _agree_on_broker(child, apps)
+    if url:
+        child.tell("url", url)
     _agree_on_records(child, apps)
     if apps:
         child.tell("application", _application(apps[0]))
@@ -283,6 +285,7 @@ def _serve(arguments: _Arguments) -> None:
                 'App(include=["shop.tasks"]), or with Django add their app to INSTALLED_APPS'
             )
         lines = _core.SiteLog(arguments.log_to)
+        url = _agree_on_broker(apps)  # before the lifespans of plugins
         child = _core.PoolChild(
             arguments.memory,
             arguments.news,
@@ -293,7 +296,7 @@ def _serve(arguments: _Arguments) -> None:
             arguments.log_format,
             lines,
         )
-        _tell_facts(child, apps, handlers)
+        _tell_facts(child, apps, handlers, url)
         _record_frames_of_crashes()
         if child.alone and not is_green():
             from leveret._handlers.interrupts import interrupt_by_signal

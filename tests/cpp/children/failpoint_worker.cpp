@@ -100,6 +100,7 @@ int run_with_children(int argc, char** argv) {
     if (word == "--prefetch") options.worker.lim.prefetch_messages = static_cast<std::uint32_t>(std::atoi(argv[i + 1]));
   }
   options.pool.command = {argv[0], "--in-child"};
+  options.pool.adopt = true;
   return core::run_worker_command(options, core::registry());
 }
 
