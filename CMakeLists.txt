@@ -11,8 +11,12 @@ include(GNUInstallDirs)
 include(LeveretDependencies)
 
 option(LEVERET_TESTS "Build the C++ tests" OFF)
-# Off for users, because a newer compiler has new warnings.
-option(LEVERET_WERROR "Treat warnings as errors" ${LEVERET_TESTS})
+# Off for users, because a newer compiler has new warnings. CI sets the environment variable of the same name. It reaches
+# all builds, which need the same options to share ccache's entries.
+option(LEVERET_WERROR "Treat warnings as errors" OFF)
+if("$ENV{LEVERET_WERROR}")
+  set(LEVERET_WERROR ON)
+endif()
 option(LEVERET_PYTHON "Build the Python extension module (scikit-build-core turns it on)" OFF)
 # Compiling a directory's sources as one file takes a third of the time. Use a smaller number for development, because
 # an edit recompiles the whole group.
@@ -52,24 +56,28 @@ target_compile_options(leveret_warnings INTERFACE -Wall -Wextra -Wconversion $<$
 # The core is everything except the user interfaces. This static library is linked into the extension module, the shared
 # library and the tests.
 file(GLOB_RECURSE LEVERET_SOURCES CONFIGURE_DEPENDS src/*.cpp)
-# Some sources have fault points, where tests stop or kill the process. Only test builds enable them. These sources are
-# compiled separately, so that the rest is identical in both builds and ccache can share it.
-set(LEVERET_POINTED_SOURCES)
-foreach(source IN LISTS LEVERET_SOURCES)
-  file(STRINGS "${source}" points REGEX "base/faults\\.hpp")
-  if(points AND (LEVERET_CCACHE OR LEVERET_TESTS))
-    list(APPEND LEVERET_POINTED_SOURCES "${source}")
-  endif()
-endforeach()
-list(REMOVE_ITEM LEVERET_SOURCES "" ${LEVERET_POINTED_SOURCES})
-leveret_join(LEVERET_POINTED_SOURCES)
+# Only test builds enable the fault points, where tests stop or kill the process. Their source is compiled separately, so
+# that the rest is identical in both builds and ccache can share it.
+file(GLOB LEVERET_FAULTS_SOURCE src/base/faults.cpp)
+list(REMOVE_ITEM LEVERET_SOURCES "" ${LEVERET_FAULTS_SOURCE})
+leveret_join(LEVERET_FAULTS_SOURCE)
 leveret_join(LEVERET_SOURCES)
+if(LEVERET_TESTS)
+  set_property(SOURCE ${LEVERET_FAULTS_SOURCE} PROPERTY COMPILE_DEFINITIONS LEVERET_FAULT_POINTS)
+endif()
 if(LEVERET_PYTHON)
   include(LeveretPython)  # first, because Ninja builds in this order and the bindings take long
 endif()
-add_library(leveret_pointed OBJECT cmake/empty.cpp ${LEVERET_POINTED_SOURCES})
-add_library(leveret_core STATIC ${LEVERET_SOURCES} $<TARGET_OBJECTS:leveret_pointed>)
-foreach(part leveret_pointed leveret_core)
+# One target for each level of optimization, because precompiled headers are made for one level.
+foreach(level O1 O2 O3 O0)
+  add_library(leveret_${level} OBJECT cmake/empty.cpp ${LEVERET_SOURCES_${level}})
+endforeach()
+leveret_precompile(O1)
+leveret_precompile(O2)
+# The fastest code comes first, because the linker keeps the first copy of each inline function.
+add_library(leveret_core STATIC $<TARGET_OBJECTS:leveret_O3> $<TARGET_OBJECTS:leveret_O2> $<TARGET_OBJECTS:leveret_O1>
+  $<TARGET_OBJECTS:leveret_O0> ${LEVERET_FAULTS_SOURCE})
+foreach(part leveret_O0 leveret_O1 leveret_O2 leveret_O3 leveret_core)
   target_include_directories(${part} PUBLIC src include)
   target_link_libraries(${part}
     PUBLIC Threads::Threads ${CMAKE_DL_LIBS}
@@ -77,9 +85,6 @@ foreach(part leveret_pointed leveret_core)
             leveret::openssl leveret::cli11)
   leveret_has_joined(${part})
 endforeach()
-if(LEVERET_TESTS)
-  target_compile_definitions(leveret_pointed PRIVATE LEVERET_FAULT_POINTS)
-endif()
 
 include(LeveretLibrary)
 

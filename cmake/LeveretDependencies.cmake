@@ -1,35 +1,56 @@
-# Finds the system libraries and defines each as leveret::<name>. If one is missing, the configure step fails and names
-# the Debian package to install.
+# Finds the system libraries and defines each as leveret::<name>. If one is missing or too old, the configure step fails
+# and names the version and this system's package. scripts/build_backend.py checks the same before CMake runs.
 
-function(leveret_missing library package)
-  message(FATAL_ERROR "leveret needs ${library}: install ${package} (Debian, Ubuntu: apt-get install ${package}), "
-    "or run scripts/setup, which installs what is missing. docs/systems.md has the packages for apk and dnf")
+# Stops with the package for this system. A last argument is the installed version, which is too old.
+function(leveret_missing library for_apt for_apk for_dnf)
+  find_program(leveret_manager NAMES apt-get apk dnf NAMES_PER_DIR NO_CACHE)
+  set(package ${for_apt})
+  set(how "apt-get install ${package}")
+  if(leveret_manager MATCHES "apk$")
+    set(package ${for_apk})
+    set(how "apk add ${package}")
+  elseif(leveret_manager MATCHES "dnf$")
+    set(package ${for_dnf})
+    set(how "dnf install ${package}")
+  elseif(NOT leveret_manager)
+    set(how "Debian's name for it")
+  endif()
+  if(ARGN)
+    message(FATAL_ERROR "leveret needs ${library}, but ${package} has version ${ARGN}: use a newer system "
+      "(see docs/systems.md), or build a newer version and add it to PKG_CONFIG_PATH")
+  endif()
+  message(FATAL_ERROR "leveret needs ${library}: install ${package} (${how})")
 endfunction()
 
 find_package(Threads REQUIRED)
 find_package(PkgConfig QUIET)
 if(NOT PKG_CONFIG_FOUND)
-  leveret_missing("pkg-config" "pkg-config")
+  leveret_missing(pkg-config pkg-config pkgconf pkgconf-pkg-config)
 endif()
 
-function(leveret_need name library package)
-  pkg_check_modules(LEVERET_${name} QUIET IMPORTED_TARGET GLOBAL ${ARGN})
+# The last arguments are the packages for apt-get, apk and dnf.
+function(leveret_need name modules oldest)
+  list(TRANSFORM modules APPEND ">=${oldest}" OUTPUT_VARIABLE wanted)
+  pkg_check_modules(LEVERET_${name} QUIET IMPORTED_TARGET GLOBAL ${wanted})
   if(NOT LEVERET_${name}_FOUND)
-    leveret_missing("${library}" "${package}")
+    list(GET modules 0 module)
+    pkg_check_modules(LEVERET_OLD QUIET "${module}<${oldest}")
+    unset(LEVERET_OLD_FOUND CACHE)  # so that the next run looks again
+    leveret_missing("${module} ${oldest} or newer" ${ARGN} ${LEVERET_OLD_VERSION})
   endif()
   add_library(leveret::${name} ALIAS PkgConfig::LEVERET_${name})
 endfunction()
 
-leveret_need(rabbitmq "librabbitmq" "librabbitmq-dev" "librabbitmq>=0.11")
-leveret_need(hiredis "libhiredis" "libhiredis-dev" "hiredis>=0.14")
-leveret_need(simdjson "libsimdjson" "libsimdjson-dev" "simdjson>=3")
-leveret_need(sqlite "libsqlite3" "libsqlite3-dev" "sqlite3>=3.40")
-leveret_need(openssl "OpenSSL" "libssl-dev" "libssl>=3" "libcrypto>=3")
+leveret_need(rabbitmq librabbitmq 0.11 librabbitmq-dev rabbitmq-c-dev librabbitmq-devel)
+leveret_need(hiredis hiredis 0.14 libhiredis-dev hiredis-dev hiredis-devel)
+leveret_need(simdjson simdjson 3 libsimdjson-dev simdjson-dev simdjson-devel)
+leveret_need(sqlite sqlite3 3.40 libsqlite3-dev sqlite-dev sqlite-devel)
+leveret_need(openssl "libssl;libcrypto" 3 libssl-dev openssl-dev openssl-devel)
 
 # CLI11 is header-only. Search for the header, because Debian's CMake package for it moved between releases.
 find_path(LEVERET_CLI11_INCLUDE CLI/CLI.hpp)
 if(NOT LEVERET_CLI11_INCLUDE)
-  leveret_missing("CLI11" "libcli11-dev")
+  leveret_missing(CLI11 libcli11-dev cli11-dev cli11-devel)
 endif()
 add_library(leveret_cli11 INTERFACE)
 add_library(leveret::cli11 ALIAS leveret_cli11)

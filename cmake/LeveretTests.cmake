@@ -7,7 +7,7 @@
 
 find_package(GTest QUIET)
 if(NOT GTest_FOUND)
-  leveret_missing("GoogleTest" "libgtest-dev")
+  leveret_missing(GoogleTest libgtest-dev gtest-dev gtest-devel)
 endif()
 
 file(GLOB LEVERET_TEST_SOURCES CONFIGURE_DEPENDS tests/cpp/*_test.cpp tests/cpp/*/*_test.cpp)

@@ -94,7 +94,7 @@ STANDARD = frozenset(
 # These files may print and exit: the worker program, its child processes, and the fault points of test builds.
 PROGRAM = re.compile(
     r"src/entry/worker_(command|main)((_\w+)?\.cpp|/.*)|include/leveret/worker\.hpp|bindings/pool_child\.cpp"
-    r"|src/base/faults\.hpp"
+    r"|src/base/faults\.cpp"
 )
 # Does not match calls, definitions or declarations of member functions with these names.
 LOUD = re.compile(

@@ -10,6 +10,9 @@ on:
 permissions:
   contents: read
 
+env:
+  LEVERET_WERROR: 1 # as in .ci/run
+
 jobs:
   test:
     strategy:

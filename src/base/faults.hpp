@@ -1,5 +1,5 @@
-/// Named failpoints: moments at which tests stop, kill or delay a process, or make it skip a step. They exist only with
-/// LEVERET_FAULT_POINTS, which the builds of tests define (CMakeLists.txt) for the sources that include this.
+/// Named failpoints: moments at which tests stop, kill or delay a process, or make it skip a step. They act only with
+/// LEVERET_FAULT_POINTS, which the builds of tests define (CMakeLists.txt) for faults.cpp.
 ///
 /// The environment variable LEVERET_FAULT_POINT names a point, an action and optionally which hit of this process is
 /// meant, counted from 1: `after_effect:KILL:5`. Each child process of a pool counts its own hits. An unknown name ends
@@ -31,23 +31,9 @@
 ///   SKIP     the step is skipped: the only action of checkpoint_lock, and of no other   every hit
 #pragma once
 
-#include <cstdint>
-
-#ifdef LEVERET_FAULT_POINTS
-#include <signal.h>
-#include <unistd.h>
-
-#include <atomic>
-#include <charconv>
-#include <chrono>
 #include <cstddef>
-#include <cstdio>
-#include <cstdlib>
-#include <optional>
+#include <cstdint>
 #include <string_view>
-#include <system_error>
-#include <thread>
-#endif
 
 namespace leveret::core::faults {
 
@@ -71,8 +57,6 @@ enum class point : std::uint8_t {
   checkpoint_lock
 };
 
-#ifdef LEVERET_FAULT_POINTS
-
 inline constexpr std::string_view kNames[] = {
     "after_delivery", "in_block",      "in_take",      "in_child",      "after_effect",   "after_result",
     "in_io_process",  "before_settle", "after_offer",  "before_commit", "after_commit",   "after_reserve",
@@ -80,104 +64,13 @@ inline constexpr std::string_view kNames[] = {
 inline constexpr std::size_t kPoints = sizeof kNames / sizeof kNames[0];
 static_assert(kPoints == static_cast<std::size_t>(point::checkpoint_lock) + 1);
 
-enum class action : std::uint8_t { stop, kill, pause, skip };
-
-/// The content of LEVERET_FAULT_POINT.
-struct wish {
-  point where = point::after_delivery;
-  action what = action::stop;
-  std::uint64_t hit = 0;  ///< 0: every hit
-};
-
-[[noreturn]] inline void refuse(std::string_view text, const char* why) noexcept {
-  std::fprintf(stderr, "leveret: LEVERET_FAULT_POINT=%.*s: %s (see src/base/faults.hpp)\n",
-               static_cast<int>(text.size()), text.data(), why);
-  std::abort();
-}
-
-/// Reads the environment variable on every call, because tests set it temporarily.
-inline std::optional<wish> read_wish() noexcept {
-  const char* variable = std::getenv("LEVERET_FAULT_POINT");
-  if (variable == nullptr || *variable == 0) return std::nullopt;
-  const std::string_view text = variable;
-  const std::size_t colon = text.find(':');
-  if (colon == std::string_view::npos) refuse(text, "no action is named");
-  wish w;
-  std::size_t index = 0;
-  while (index < kPoints && kNames[index] != text.substr(0, colon)) ++index;
-  if (index == kPoints) refuse(text, "there is no such point");
-  w.where = static_cast<point>(index);
-  std::string_view rest = text.substr(colon + 1);
-  const std::string_view what = rest.substr(0, rest.find(':'));
-  rest.remove_prefix(what.size());
-  if (what == "STOP") {
-    w.what = action::stop;
-  } else if (what == "KILL") {
-    w.what = action::kill;
-  } else if (what == "PAUSE") {
-    w.what = action::pause;
-  } else if (what == "SKIP") {
-    w.what = action::skip;
-  } else {
-    refuse(text, "there is no such action");
-  }
-  if ((w.what == action::skip) != (w.where == point::checkpoint_lock)) {
-    refuse(text, "this action does nothing at this point");
-  }
-  if (w.what == action::stop || w.what == action::kill) w.hit = 1;
-  if (!rest.empty()) {
-    rest.remove_prefix(1);
-    const auto end = std::from_chars(rest.data(), rest.data() + rest.size(), w.hit);
-    if (end.ec != std::errc() || end.ptr != rest.data() + rest.size() || w.hit == 0) {
-      refuse(text, "which hit is meant is a number from 1");
-    }
-  }
-  return w;
-}
-
-/// Refuses a misspelt name even if its point is never reached.
-inline const bool kReadAtStart = (static_cast<void>(read_wish()), true);
-
-/// Counts a hit of `here` if the variable names it. Returns the action that is due now, if any.
-inline std::optional<action> due(point here, std::uint64_t& number) noexcept {
-  static std::atomic<std::uint64_t> hits[kPoints];
-  const std::optional<wish> w = read_wish();
-  if (!w || w->where != here) return std::nullopt;
-  number = hits[static_cast<std::size_t>(here)].fetch_add(1, std::memory_order_relaxed) + 1;
-  if (w->hit != 0 && w->hit != number) return std::nullopt;
-  return w->what;
-}
-
 /// Marks a moment.
-inline void hit(point here) noexcept {
-  std::uint64_t number = 0;
-  const std::optional<action> what = due(here, number);
-  if (what == action::pause) std::this_thread::sleep_for(std::chrono::milliseconds(50));
-  if (what != action::stop && what != action::kill) return;
-  const bool kill = what == action::kill;
-  const std::string_view name = kNames[static_cast<std::size_t>(here)];
-  std::fprintf(stderr, "leveret: %s at %.*s, hit %llu, process %d\n", kill ? "KILL" : "STOP",
-               static_cast<int>(name.size()), name.data(), static_cast<unsigned long long>(number),
-               static_cast<int>(::getpid()));
-  ::raise(kill ? SIGKILL : SIGSTOP);
-}
+void hit(point here) noexcept;
 
 /// Whether to skip a step.
-inline bool skips(point here) noexcept {
-  std::uint64_t number = 0;
-  return due(here, number) == action::skip;
-}
+bool skips(point here) noexcept;
 
 /// A threshold. Tests lower it with an environment variable, so that they need not write megabytes to reach it.
-inline std::int64_t threshold(const char* variable, std::int64_t usual) {
-  const char* value = std::getenv(variable);
-  return value == nullptr ? usual : std::strtoll(value, nullptr, 10);
-}
-
-#else
-inline void hit(point /*here*/) noexcept {}
-inline bool skips(point /*here*/) noexcept { return false; }
-inline std::int64_t threshold(const char* /*variable*/, std::int64_t usual) { return usual; }
-#endif
+std::int64_t threshold(const char* variable, std::int64_t usual);
 
 }  // namespace leveret::core::faults

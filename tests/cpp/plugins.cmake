@@ -4,7 +4,7 @@
 set(LEVERET_TEST_PLUGINS "${PROJECT_BINARY_DIR}/test_plugins")
 set(LEVERET_PLUGIN_SOURCES "${PROJECT_SOURCE_DIR}/tests/cpp/plugins")
 # No optimization, which takes more than half of the compile time. The system tests build optimized plugins.
-set(LEVERET_USER_OPTIONS -O0 -Wall -Wextra -Wconversion -Wshadow -pedantic -Werror)
+set(LEVERET_USER_OPTIONS -O0 -Wall -Wextra -Wconversion -Wshadow -pedantic $<$<BOOL:${LEVERET_WERROR}>:-Werror>)
 
 function(leveret_test_plugin name)
   list(TRANSFORM ARGN PREPEND "${LEVERET_PLUGIN_SOURCES}/")

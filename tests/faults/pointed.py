@@ -16,7 +16,7 @@ BUILD = ROOT / "build/pointed"
 
 
 def pointed_package() -> Path:
-    """Return a directory for PYTHONPATH. With ccache, only the sources with fault points are compiled again."""
+    """Return a directory for PYTHONPATH. With ccache, only src/base/faults.cpp is compiled again."""
     installed = Path(leveret._core.__file__)  # noqa: SLF001 - the file to replace
     if b"LEVERET_FAULT_POINT" in installed.read_bytes():
         return installed.parent.parent
