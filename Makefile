@@ -6,8 +6,10 @@ T ?= policies_test
 MINUTES ?= 10
 DAYS ?= 50
 CUTS ?= 65536
+# CMake and Ninja from pip, if scripts/setup had to install them.
+export PATH := $(CURDIR)/.venv/build-tools:$(PATH)
 
-.PHONY: help setup demo test test-more test-all test-longest test-threads test-shaken analyze cpp-test faults model soak mutants test-brokers test-postgresql test-hosts test-examples test-musl test-arm64 wheel test-wheel docs check format bench fuzz clean
+.PHONY: help setup demo demo-rabbitmq test test-more test-all test-longest test-threads test-shaken analyze cpp-test faults model soak mutants test-brokers test-postgresql test-hosts test-examples test-musl test-arm64 wheel test-wheel docs check format bench fuzz clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -17,6 +19,10 @@ setup: ## install missing packages, create .venv and build
 
 demo: setup ## send 10,000 jobs from Python through a SQLite file, run them in C++ and check every result
 	@.venv/bin/leveret demo $(ARGS)
+
+demo-rabbitmq: ## run the demo on a temporary RabbitMQ on loopback; installs the server if it is missing
+	@$(PYTHON) scripts/setup --rabbitmq
+	@exec .venv/bin/python scripts/demo_rabbitmq $(ARGS)
 
 test: ## set up and run the main tests; STAGES="python cpp" runs only those stages
 	@$(PYTHON) scripts/test $(STAGES)

@@ -92,4 +92,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    os.environ["PATH"] = os.pathsep.join([str(ROOT / ".venv/build-tools"), *os.get_exec_path()])  # see scripts/setup
     sys.exit(main())

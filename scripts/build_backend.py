@@ -7,6 +7,7 @@ them from PyPI.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -15,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
 
 class Need(NamedTuple):
@@ -25,6 +26,8 @@ class Need(NamedTuple):
     here: Callable[[], bool]
     apk: str = ""
     dnf: str = ""
+    oldest: tuple[str, str] | None = None
+    """A library's pkg-config name, and its oldest version that works."""
 
     def name_for(self, manager: str) -> str:
         """Return the package for `apt-get`, `apk` or `dnf`."""
@@ -63,15 +66,55 @@ def python_headers() -> bool:
 TO_BUILD = (
     Need("g++", program("g++"), "g++", "gcc-c++"),
     Need("pkg-config", program("pkg-config"), "pkgconf", "pkgconf-pkg-config"),
-    Need("libhiredis-dev", library("hiredis"), "hiredis-dev", "hiredis-devel"),
-    Need("librabbitmq-dev", library("librabbitmq"), "rabbitmq-c-dev", "librabbitmq-devel"),
-    Need("libsimdjson-dev", library("simdjson"), "simdjson-dev", "simdjson-devel"),
-    Need("libsqlite3-dev", library("sqlite3"), "sqlite-dev", "sqlite-devel"),
-    Need("libssl-dev", library("libssl"), "openssl-dev", "openssl-devel"),
+    Need("libhiredis-dev", library("hiredis"), "hiredis-dev", "hiredis-devel", ("hiredis", "0.14")),
+    Need("librabbitmq-dev", library("librabbitmq"), "rabbitmq-c-dev", "librabbitmq-devel", ("librabbitmq", "0.11")),
+    Need("libsimdjson-dev", library("simdjson"), "simdjson-dev", "simdjson-devel", ("simdjson", "3")),
+    Need("libsqlite3-dev", library("sqlite3"), "sqlite-dev", "sqlite-devel", ("sqlite3", "3.40")),
+    Need("libssl-dev", library("libssl"), "openssl-dev", "openssl-devel", ("libssl", "3")),
     Need("libcli11-dev", header("CLI/CLI.hpp"), "cli11-dev", "cli11-devel"),
     Need("python3-dev", python_headers, "python3-dev", "python3-devel"),
 )
+OLDEST_CMAKE = (3, 25)
 MANAGERS = {"apt-get": "install", "apk": "add", "dnf": "install"}
+
+
+def managers() -> list[str]:
+    """Return this system's package manager, or all that we know if it has none of them."""
+    return [each for each in MANAGERS if shutil.which(each)][:1] or list(MANAGERS)
+
+
+def how_to_install(needs: Sequence[Need]) -> str:
+    """Return the command that installs these packages on this system, and the versions that they must have."""
+    commands = (" ".join([each, MANAGERS[each], *(need.name_for(each) for need in needs)]) for each in managers())
+    versions = ", ".join(" ".join(need.oldest) for need in needs if need.oldest)
+    return "; or ".join(commands) + (f"  # at least {versions}" if versions else "")
+
+
+def too_old(needs: Sequence[Need]) -> str:
+    """Return an error that names the installed libraries that are too old, or an empty string."""
+    found = []
+    for need in needs:
+        if need.oldest and library(" < ".join(need.oldest))():
+            module, oldest = need.oldest
+            version = subprocess.check_output(["pkg-config", "--modversion", module], text=True).strip()
+            found.append(f"{module} {oldest} or newer, but {need.name_for(managers()[0])} has version {version}")
+    remedy = "use a newer system (see docs/systems.md), or build a newer version and add it to PKG_CONFIG_PATH"
+    return f"leveret needs {'; and '.join(found)}: {remedy}" if found else ""
+
+
+def recent_cmake() -> bool:
+    """Return whether a recent enough CMake is installed."""
+    path = shutil.which("cmake")
+    if path is None:
+        return False
+    answer = subprocess.run([path, "--version"], check=False, capture_output=True, text=True).stdout
+    version = re.search(r"version (\d+)\.(\d+)", answer)
+    return version is not None and (int(version[1]), int(version[2])) >= OLDEST_CMAKE
+
+
+def tools_from_pip() -> list[str]:
+    """Return pip's requirements for the build tools that this system lacks."""
+    return ([] if recent_cmake() else ["cmake==4.5.2"]) + ([] if shutil.which("ninja") else ["ninja==1.13.2"])
 
 
 def stop_unless_linux() -> None:
@@ -87,12 +130,10 @@ def stop_if_packages_are_missing() -> None:
     """Stop the build with one line that lists the missing packages, if there are any."""
     if os.environ.keys() & {"CXX", "CMAKE_ARGS", "CMAKE_PREFIX_PATH"}:
         return  # the requirements may be in places that only CMake searches
+    if error := too_old(TO_BUILD):
+        raise SystemExit(error)
     if missing := [need for need in TO_BUILD if not need.here()]:
-        commands = (
-            " ".join([manager, MANAGERS[manager], *(need.name_for(manager) for need in missing)])
-            for manager in [each for each in MANAGERS if shutil.which(each)][:1] or MANAGERS
-        )
-        raise SystemExit(f"cannot build leveret: system packages are missing; run: {'; or '.join(commands)}")
+        raise SystemExit(f"cannot build leveret: system packages are missing; run: {how_to_install(missing)}")
 
 
 def get_requires_for_build_wheel(config_settings: dict[str, str | list[str]] | None = None) -> list[str]:

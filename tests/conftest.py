@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
+import re
 import uuid
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from support.paths import ROOT
 from support.postgresql_server import PostgresServer
 
 if TYPE_CHECKING:
@@ -14,6 +17,17 @@ if TYPE_CHECKING:
 
 SYSTEM_TESTS = Path(__file__).parent / "system"
 ON_POSTGRESQL = {"postgresql", "rabbitmq with postgresql"}
+QUICK = "not (long or more or nightly)"
+"""The tests of `make test`, as scripts/test chooses them."""
+SLOW_FILE = re.compile(r"^pytestmark = \[?\s*pytest\.mark\.(long|more|nightly)\b", re.MULTILINE)
+
+os.environ["PATH"] = os.pathsep.join([str(ROOT / ".venv/build-tools"), *os.get_exec_path()])  # see scripts/setup
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import a file that has no test for `make test`, which does not install the packages of such files."""
+    quick = config.option.markexpr == QUICK and collection_path.match("test_*.py")
+    return True if quick and SLOW_FILE.search(collection_path.read_text()) else None
 
 
 def brokers_of(item: pytest.Item) -> set[str]:

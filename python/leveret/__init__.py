@@ -154,8 +154,18 @@ if not TYPE_CHECKING:  # otherwise type checkers would accept every name
 
         if name in _LAZY:
             return getattr(import_module(_LAZY[name]), name)
+        if name == "_core":  # `from leveret import _core` asks here first
+            try:
+                return import_module("leveret._core")
+            except ImportError as error:
+                if "cannot open shared object" in str(error) or "Error loading shared library" in str(error):
+                    error.msg = (
+                        f"cannot load Leveret's core: {error}; install the system's package of that library. "
+                        "A wheel needs libsqlite3-0 and libssl3 on Debian; docs/systems.md lists all packages"
+                    )
+                raise
         if name == "__version__":
-            return import_module("leveret._core").version
+            return __getattr__("_core").version
         if f"leveret.{name}" in _moved.MOVED:  # `import leveret` was enough to use `leveret.job.Job`
             return import_module(f"leveret.{name}")
         raise AttributeError(f"module 'leveret' has no attribute {name!r}")

@@ -370,6 +370,8 @@ def _state_and_parent(pid: int) -> tuple[str, int]:
 def _program(name: str) -> str:
     # Not /usr/bin: the wrappers there look for the machine's own servers.
     installed = sorted(Path("/usr/lib/postgresql").glob("*/bin/postgres"), key=lambda path: float(path.parts[-3]))
+    if not installed and (server := shutil.which("postgres")):  # as on Fedora and Alpine
+        installed = [Path(server).resolve()]
     folder = os.environ.get("LEVERET_POSTGRESQL_BIN") or (installed[-1].parent if installed else None)
     if folder is None or not Path(folder, name).exists():
         msg = f"{name} is missing: install PostgreSQL (apt-get install postgresql) or set LEVERET_POSTGRESQL_BIN"

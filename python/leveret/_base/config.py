@@ -334,7 +334,7 @@ def unknown_variables() -> list[tuple[str, str]]:
     return [
         (name, f"there is no setting of the variable {name}{nearest(name, known)}")
         for name in sorted(os.environ)
-        if name.startswith(PREFIX) and name not in known
+        if name.startswith(PREFIX) and name not in known and name != "LEVERET_WERROR"  # a switch of the build
     ]
 
 

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import importlib.util
+import json
 import os
+import re
 import shutil
 import stat
 import subprocess
 import sys
+from contextlib import redirect_stderr
 from importlib.machinery import SourceFileLoader
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 from support.paths import ROOT
 
 if TYPE_CHECKING:
-    from pathlib import Path
     from types import ModuleType
 
 SYSTEM_PATH = os.environ["PATH"]
@@ -71,8 +74,6 @@ def test_without_apt_it_lists_every_package_and_exits_with_2(
     assert "no apt-get" in said
     for package in (
         "g++",
-        "cmake",
-        "ninja-build",
         "pkg-config",
         "libhiredis-dev",
         "librabbitmq-dev",
@@ -201,6 +202,93 @@ def test_an_old_python_is_named_and_exits_with_2(
     assert "3.11 or newer" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    ("manager", "command"), [("dnf", "dnf install gcc-c++ "), ("apk", "apk add g++ pkgconf "), ("apt-get", "apt-get i")]
+)
+def test_the_error_has_versions_and_this_systems_packages_but_not_those_of_pip(  # noqa: PLR0913, PLR0917 - fixtures
+    machine, setup, monkeypatch, capsys, manager, command
+):
+    add_program(machine, manager, "exit 1")
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    with pytest.raises(SystemExit):
+        setup.install_packages(setup.TO_USE + setup.TO_TEST, setup.USEFUL)
+    said = capsys.readouterr().err
+    assert command in said
+    assert "sqlite3 3.40" in said
+    assert ("libgtest-dev" in said) == (manager == "apt-get")
+    assert [name for name in ("cmake", "ninja", "ccache") if name in said] == []
+
+
+@pytest.mark.long("runs CMake five times")
+def test_setup_and_cmake_name_both_versions_of_an_old_library(machine, setup, tmp_path, monkeypatch, capsys):
+    for name in ("pkg-config", "cmake"):
+        add_program(machine, name, f'PATH={machine}:$PATH exec "{shutil.which(name, path=SYSTEM_PATH)}" "$@"')
+    add_program(machine, "dnf", "exit 1")
+    monkeypatch.setenv("PKG_CONFIG_PATH", str(tmp_path))
+    for need in [need for need in setup.TO_USE if need.oldest]:
+        module, oldest = need.oldest
+        (tmp_path / f"{module}.pc").write_text("Name: old\nDescription: old\nVersion: 0.9\n")
+        expected = f"needs {module} {oldest} or newer, but {need.dnf} has version 0.9: use a newer system"
+        with pytest.raises(SystemExit):
+            setup.install_packages(setup.TO_USE)
+        assert expected in capsys.readouterr().err
+        command = ["cmake", "-S", ROOT, "-B", tmp_path / "build", "-ULEVERET_*_FOUND"]
+        done = subprocess.run(command, check=False, capture_output=True, text=True)
+        assert expected in " ".join(done.stderr.split())
+        (tmp_path / f"{module}.pc").unlink()
+
+
+def test_a_step_is_announced_and_shows_progress_while_it_runs(setup, tmp_path, monkeypatch):
+    log = tmp_path / "log"
+    script = f"grep -q compiling {log} || exit 1; echo '  [3/7] Building CXX object a.o'; echo noise"
+    script += f"; until grep -q '3 of 7 files built' {log}; do sleep 0.01; done"
+    monkeypatch.setattr(setup, "PROGRESS_SECONDS", 0.01)
+    with log.open("w") as file, redirect_stderr(file):
+        assert setup.step("compiling", ["timeout", "120", "sh", "-c", script])
+    assert "noise" not in log.read_text()
+
+
+def test_a_step_that_fails_shows_its_output(setup, capsys):
+    assert not setup.step("compiling", ["sh", "-c", "echo the cause >&2; exit 1"])
+    assert "the cause" in capsys.readouterr().err
+
+
+@pytest.mark.usefixtures("machine")
+def test_missing_build_tools_come_from_pip_and_are_then_found(setup, tmp_path, monkeypatch):
+    def pip(_what, *words):
+        for word in words:
+            add_program(tmp_path / ".venv/bin", word.partition("==")[0], "echo cmake version 4.0")
+
+    (tmp_path / ".venv/bin").mkdir(parents=True)
+    monkeypatch.setattr(setup, "VENV", tmp_path / ".venv")
+    monkeypatch.setattr(setup, "pip", pip)
+    assert len(setup.tools_from_pip()) == 2
+    setup.install_build_tools()
+    assert setup.tools_from_pip() == []
+
+
+@pytest.mark.long("runs CMake three times")
+def test_one_switch_makes_warnings_errors_and_the_tests_share_the_core_with_the_package(tmp_path):
+    def commands(tests, switch):
+        command = ["cmake", "--preset", "release", "-B", tmp_path, f"-DLEVERET_TESTS={tests}"]
+        subprocess.run(command, check=True, cwd=ROOT, env={**os.environ, "LEVERET_WERROR": switch})
+        return {entry["command"] for entry in json.loads((tmp_path / "compile_commands.json").read_text())}
+
+    package = commands("OFF", "1")
+    assert all("-Werror" in command for command in package if "joined" in command)
+    (different,) = package - commands("ON", "1")
+    assert "FAULTS" in different
+    assert not any("-Werror" in command for command in commands("ON", ""))
+
+
+def test_a_missing_library_of_the_core_has_a_remedy(tmp_path):
+    core = Path(importlib.util.find_spec("leveret._core").origin)
+    (tmp_path / core.name).write_bytes(core.read_bytes().replace(b"libsqlite3.so", b"libmissing.so"))
+    use = f"import leveret; leveret.__path__.insert(0, {str(tmp_path)!r}); leveret.App('memory://').queues()"
+    said = subprocess.run([sys.executable, "-c", use], check=False, capture_output=True, text=True).stderr
+    assert re.search(r"libmissing\.so.*install.*libsqlite3-0", said), said
+
+
 def test_an_old_cmake_counts_as_missing(machine: Path, setup: ModuleType) -> None:
     assert not setup.recent_cmake()
     add_program(machine, "cmake", "echo cmake version 3.22.1")
@@ -250,12 +338,18 @@ def test_test_tools_are_installed_without_a_second_build(setup, tmp_path, monkey
     monkeypatch.setattr(setup, "__file__", str(tmp_path / ".venv/bin/leveret"))
     monkeypatch.setattr(setup, "install_packages", lambda *_, **__: None)
     monkeypatch.setattr(setup, "install_project", lambda: steps.append("build"))
-    monkeypatch.setattr(setup, "pip", lambda *_: steps.append("tools"))
-    for words, version in (([], 1), (["--test"], 1), (["--test"], 1), ([], 2), (["--test"], 2)):
-        (tmp_path / "requirements-dev.txt").write_text(f"pytest=={version}")
+    monkeypatch.setattr(setup, "pip", lambda *words: steps.append(words[-1].rpartition("-")[2]))
+    monkeypatch.delenv("LEVERET_WERROR", raising=False)
+    (tmp_path / "requirements-dev.txt").write_text("ruff==1\n")
+    for words, version in (([], 1), (["--quick"], 1), (["--test"], 1), (["--quick"], 1), ([], 2), (["--test"], 2)):
+        (tmp_path / "requirements-test.txt").write_text(f"pytest=={version}\n")
         monkeypatch.setattr(sys, "argv", ["setup", *words])
         setup.main()
-    assert steps == ["build", "tools", "tools"]
+    assert steps == ["build", "test.txt", "dev.txt", "dev.txt"]
+    for switch in ("1", "", "1"):
+        monkeypatch.setenv("LEVERET_WERROR", switch)
+        setup.main()
+    assert steps[4:] == ["build"]
 
 
 def test_the_installed_package_uses_the_checkouts_python_files(
