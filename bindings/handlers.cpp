@@ -133,7 +133,7 @@ nb::object current_job_of(running_job& job) {
     job.flag->control = frame.control;
     job.flag->id = frame.job_id;
     job.flag->id_since = frame.id_since;
-    job.flag->reply = frame.reply;
+    job.flag->reply = frame.progress_address();
     job.flag->message_id = frame.message_id;
     job.flag->line = frame.line;
     job.flag->worker = frame.worker;

@@ -8,6 +8,8 @@
 #include <cstdlib>
 #include <string>
 
+#include "codec/codec.hpp"
+#include "codec/foreign.hpp"
 #include "message/gates.hpp"
 #include "settling/redelivery.hpp"
 #include "transports/rabbitmq/amqp/wire.hpp"
@@ -29,6 +31,17 @@ bool equal(const std::vector<header>& a, const std::vector<header>& b) {
     if (a[i].name != b[i].name || a[i].value != b[i].value) return false;
   }
   return true;
+}
+
+/// No headers may make a valid object malformed, and a replay has them again.
+void check_as_job(const std::string& headers) {
+  if (!are_plain_headers(headers)) return;
+  static line_codec codec;
+  refused_line why;
+  const std::string line = with_plain_headers("{}", "t", 0, headers);
+  check(codec.check(line, why));
+  const auto again = replay_record(dead_record("m/1", "t", "q", kReasonCrashed, "", nullptr, line));
+  check(again && again->line == rewrite_line(line, "m/1", 0, nullptr));
 }
 
 /// The property list of the first content header in what `out` holds.
@@ -55,6 +68,10 @@ extern "C" int LLVMFuzzerTestOneInput(const unsigned char* data, std::size_t siz
   }
   for (const header& h : read.headers) check(h.name.size() <= 255 && h.value.size() <= size + 350);
 
+  check(read.plain_headers.empty() || are_plain_headers(read.plain_headers));
+  check_as_job(read.plain_headers);
+  for (const header& h : read.headers) check_as_job(h.value);  // as kHeaderPlain
+
   delivery d;
   d.returns = static_cast<std::int32_t>(read.returns > INT32_MAX ? INT32_MAX : read.returns);
   d.msg.headers = read.headers;
@@ -76,6 +93,7 @@ extern "C" int LLVMFuzzerTestOneInput(const unsigned char* data, std::size_t siz
   check(decode_properties(written_properties(out), again));
   check(again.message_id == read.message_id && again.reply_to == read.reply_to && again.type == read.type);
   check(again.content_type == read.content_type && equal(again.headers, read.headers));
+  check(again.correlation == read.correlation);
   check(again.due == read.due && again.jobs == (read.jobs > 0 ? read.jobs : 0));
   check(again.returns == -1 && again.death_reason.empty() && again.death_queue.empty());
   out.consumed(out.size());

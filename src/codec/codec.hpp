@@ -238,6 +238,10 @@ inline constexpr const char* kReasonDelivery = "delivery_limit";     ///< the br
 void add_claim_to_record(std::string& record, std::string_view claim);
 /// Adds the address for the job's results, as `reply`. Does nothing if it is empty.
 void add_reply_to_record(std::string& record, std::string_view reply);
+/// Adds the AMQP headers of a foreign object, unless they are empty.
+void add_headers_to_record(std::string& record, std::string_view headers);
+/// Adds the value of `kHeaderCorrelation`, unless it is empty.
+void add_correlation_to_record(std::string& record, std::string_view correlation);
 /// Adds the queue for notices of the job's end (kHeaderEnded), as `ended`. Does nothing if it is empty.
 void add_ended_to_record(std::string& record, std::string_view queue);
 /// Adds how often the job may crash (kHeaderMaxCrashes), as `max_crashes`. Does nothing if the text is empty.
@@ -270,10 +274,12 @@ void append_replayed_result(std::string& chunk, std::uint32_t line, std::string_
 struct replayed_job {
   std::string id;
   std::string line;
-  std::string claim;        ///< the record's `once`; empty: none
-  std::string reply;        ///< the record's `reply`; empty: no results are wanted
-  std::string ended;        ///< the record's `ended`; empty: nobody hears of its end
-  std::string max_crashes;  ///< the record's `max_crashes`, the header's text; empty: the worker's counts
+  std::string claim;          ///< the record's `once`; empty: none
+  std::string reply;          ///< the record's `reply`; empty: no results are wanted
+  std::string correlation;    ///< the record's `correlation_id`
+  std::string plain_headers;  ///< for `kHeaderPlain`, if the record has no task in which to wrap its object
+  std::string ended;          ///< the record's `ended`; empty: nobody hears of its end
+  std::string max_crashes;    ///< the record's `max_crashes`, the header's text; empty: the worker's counts
 };
 [[nodiscard]] std::optional<replayed_job> replay_record(std::string_view record);
 

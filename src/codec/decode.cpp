@@ -156,6 +156,13 @@ bool refuse(refused_line& why, refusal code, std::string text) {
   return false;
 }
 
+/// The example has other arguments than the job, because `--hide` and logs must not show those.
+[[gnu::noinline]] bool refuse_without_count(std::string_view task, refused_line& why) {
+  std::string text = R"(the field "retry_count" is missing; a new job has 0 there, as in {"task":)";
+  json::append_string_lossy(text, task);
+  return refuse(why, refusal::bad_field, text + R"(,"args":[1,2],"retry_count":0})");
+}
+
 /// Reads the task and id of a line that is refused, if they come before the error.
 void identify(std::string_view line, refused_line& why) {
   why.task.clear();
@@ -398,7 +405,7 @@ bool line_codec::state::read_job(const tape& nodes, decoded_job& out, refused_li
   if (out.task.empty() || out.task.size() > kMaxTaskNameBytes) return bad(kTask, "a string of 1 to 255 bytes", why);
 
   std::int64_t number = 0;
-  if (!has(kRetryCount)) return bad(kRetryCount, "there: an integer from 0 to 1000000", why);
+  if (!has(kRetryCount)) return refuse_without_count(out.task, why);
   if (!read_integer(nodes, values[kRetryCount], 0, kMaxRetryCount, number)) {
     return bad(kRetryCount, "an integer from 0 to 1000000", why);
   }

@@ -8,9 +8,25 @@
 
 namespace leveret::core {
 
+bool are_plain_headers(std::string_view text) {
+  return text.size() <= kMaxPlainHeaderBytes && text.substr(0, 1) == "{" && text.find('\n') == std::string_view::npos &&
+         json::check_value(text, 1) == refusal::none;
+}
+
+std::string with_plain_headers(std::string_view object, std::string_view task, std::uint32_t retry_count,
+                               std::string_view headers) {
+  std::string job = wrap_foreign(object, {}, task);
+  if (job.empty()) return std::string(object);
+  job.pop_back();
+  job.append(R"(,"headers":)").append(headers).append(R"(,"retry_count":)" + std::to_string(retry_count) + "}");
+  if (job.size() > kMaxLineBytes) job = object;
+  return job;
+}
+
+bool fits_as_id(std::string_view id) { return id.empty() || (id.size() <= kMaxJobIdBytes && json::is_utf8(id)); }
+
 std::string wrap_foreign(std::string_view object, std::string_view id, std::string_view task) {
-  // Another program may have chosen any message id.
-  if (task.empty() || id.size() > kMaxJobIdBytes || !json::is_utf8(id)) return {};
+  if (task.empty() || !fits_as_id(id)) return {};
   if (json::nesting(object, kMaxDepth) + 2 > kMaxDepth) return {};
   std::string job = R"({"task":)";
   json::append_string_lossy(job, task);

@@ -9,6 +9,17 @@
 
 namespace leveret::core {
 
+/// The most bytes of JSON for the AMQP headers that a foreign object gets.
+inline constexpr std::size_t kMaxPlainHeaderBytes = 16u << 10;
+/// The other names belong to brokers and libraries.
+[[nodiscard]] inline bool is_application_header(std::string_view name) { return name.substr(0, 2) != "x-"; }
+/// Whether the text is a flat JSON object on one line, within that size.
+[[nodiscard]] bool are_plain_headers(std::string_view text);
+/// The job for a valid foreign object with such headers, without an id. The object itself if it cannot be wrapped.
+[[nodiscard]] std::string with_plain_headers(std::string_view object, std::string_view task, std::uint32_t retry_count,
+                                             std::string_view headers);
+/// Whether a job's line can have this id. Another program may have chosen any message id.
+[[nodiscard]] bool fits_as_id(std::string_view id);
 /// The job for a foreign object, still without its id. Empty if there is no task, or the job would be refused.
 [[nodiscard]] std::string wrap_foreign(std::string_view object, std::string_view id, std::string_view task);
 /// The foreign object that a valid line wraps. Empty if it wraps none.

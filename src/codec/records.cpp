@@ -255,7 +255,7 @@ std::string rewrite_line(std::string_view line, std::string_view id, std::uint32
   const auto separate = [&out] {
     if (out.size() > 1) out.push_back(',');
   };
-  if (!foreign) {
+  if (!foreign && (!wraps || fits_as_id(id))) {
     out.append("\"id\":");
     json::append_string_lossy(out, id);
   }
@@ -336,10 +336,14 @@ std::string dead_record(std::string_view id, std::string_view task, std::string_
                        utf8 ? cut(line, kBytesOfTooLong) : line.substr(0, kBytesOfTooLong));
   }
   std::string_view errors;
+  std::string_view headers;
   // A malformed line may contain anything, so only members of a valid object are copied.
   if (utf8 && json::check_value(line, kMaxDepth) == refusal::none) {
     if (!member_of(line, "task").empty()) errors = member_of(line, "errors");  // not those of a foreign object
-    if (const std::string_view object = wrapped_object(line); !object.empty()) line = object;
+    if (const std::string_view object = wrapped_object(line); !object.empty()) {
+      headers = member_of(line, "headers");
+      line = object;
+    }
   }
   std::string out;
   out.reserve(line.size() + line.size() / 4 + 256 + error.size());
@@ -364,6 +368,7 @@ std::string dead_record(std::string_view id, std::string_view task, std::string_
     out.push_back('"');
   }
   out.push_back('}');
+  add_headers_to_record(out, headers);
   return out;
 }
 
@@ -382,6 +387,14 @@ void add_claim_to_record(std::string& record, std::string_view claim) { add_to_r
 
 void add_reply_to_record(std::string& record, std::string_view reply) {
   if (!reply.empty()) add_to_record(record, "reply", reply);
+}
+
+void add_headers_to_record(std::string& record, std::string_view headers) {
+  if (!headers.empty()) add_to_record(record, "headers", headers);
+}
+
+void add_correlation_to_record(std::string& record, std::string_view correlation) {
+  if (!correlation.empty()) add_to_record(record, "correlation_id", correlation);
 }
 
 void add_ended_to_record(std::string& record, std::string_view queue) {
@@ -517,7 +530,10 @@ void drop_expiry(std::string& line) {
 std::optional<replayed_job> replay_record(std::string_view record) {
   replayed_job job;
   std::string line;
+  std::string headers;
   for (json::member_scanner members(record); members.next();) {
+    if (members.key() == "headers") headers = json::text_of(members.raw_value());
+    if (members.key() == "correlation_id") job.correlation = json::text_of(members.raw_value());
     if (members.key() == "id" && !json::unescape(members.raw_value(), job.id)) return std::nullopt;
     if (members.key() == "once" && !json::unescape(members.raw_value(), job.claim)) return std::nullopt;
     if (members.key() == "reply" && !json::unescape(members.raw_value(), job.reply)) return std::nullopt;
@@ -528,7 +544,12 @@ std::optional<replayed_job> replay_record(std::string_view record) {
   line_codec codec;
   refused_line why;
   if (job.id.empty() || line.empty() || !codec.check(line, why)) return std::nullopt;
-  job.line = rewrite_line(line, job.id, 0, nullptr, json::text_of(member_of(record, "task")));
+  const std::string task = json::text_of(member_of(record, "task"));
+  if (are_plain_headers(headers) && member_of(line, "task").empty()) {
+    line = with_plain_headers(line, task, 0, headers);
+    if (task.empty()) job.plain_headers = std::move(headers);
+  }
+  job.line = rewrite_line(line, job.id, 0, nullptr, task);
   drop_expiry(job.line);
   return job;
 }

@@ -19,7 +19,7 @@ namespace leveret::core {
 
 message_view view_of(const message& m) {
   const bool heard = m.find_header(kHeaderEnded) != nullptr;
-  message_view v{m.id, m.queue, 0, heard || !m.reply.empty(), m.reply, heard, m.due};
+  message_view v{m.id, m.queue, 0, heard || !m.reply.empty(), m.progress_address(), heard, m.due};
   if (const std::string* text = m.find_header(kHeaderUnknownSince)) {
     std::from_chars(text->data(), text->data() + text->size(), v.unknown_since);
   }

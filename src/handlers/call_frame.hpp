@@ -88,7 +88,7 @@ struct leveret_call {
   const std::atomic<bool>* stopping = nullptr;
   leveret::core::job_control* control = nullptr;  ///< may be null
   std::string_view worker;                        ///< its name in records
-  std::string_view reply;                         ///< of its message: the address of its sender
+  std::string_view reply;                         ///< its message's `progress_address`
   leveret::core::log_sink* log = nullptr;
   leveret::core::deferring* deferring = nullptr;
   leveret::core::json_writer result;
@@ -108,6 +108,9 @@ struct leveret_call {
   [[nodiscard]] bool last_attempt() const noexcept {
     return retries == nullptr ||
            !leveret::core::may_retry(*retries, job->retry_count, job->retries_with(task_retries), task_retries);
+  }
+  [[nodiscard]] std::string_view progress_address() const noexcept {
+    return !reply.empty() && job->has_whole() ? leveret::core::kNoProgressAddress : reply;
   }
   void reset() {
     result.clear();

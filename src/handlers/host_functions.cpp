@@ -126,7 +126,7 @@ int set_progress(leveret_call* call, double fraction, const char* text, std::siz
   (void)told.key("text");
   if (!told.string(first_characters({text, size}, kMaxProgressCharacters))) return 0;
   told.end_object();
-  if (call->control != nullptr) call->control->progress(call->job_id, call->reply, told.text());
+  if (call->control != nullptr) call->control->progress(call->job_id, call->progress_address(), told.text());
   return 1;
 }
 

@@ -28,6 +28,13 @@ inline constexpr const char* kHeaderMaxCrashes = "x-leveret-max-crashes";  ///< 
 inline constexpr const char* kHeaderEnded = "x-leveret-ended";             ///< the queue for notices of its ended jobs
 /// The sender reads the results from the store, so a worker with a store need not push them through the broker.
 inline constexpr const char* kHeaderNoPush = "x-leveret-no-push";
+/// The AMQP property `correlation_id` of a request, percent-encoded, because it may have any bytes.
+inline constexpr const char* kHeaderCorrelation = "x-leveret-correlation-id";
+/// `delivery::plain_headers`, while the message's foreign objects wait for a worker with a default task.
+inline constexpr const char* kHeaderPlain = "x-leveret-headers";
+
+/// Progress for this address is stored, but not pushed: an RPC client would take it for the answer.
+inline constexpr std::string_view kNoProgressAddress = "leveret.no-progress";
 
 struct header {
   std::string name;
@@ -51,6 +58,14 @@ struct message {
     }
     return nullptr;
   }
+  /// The value of `kHeaderCorrelation`, or an empty text.
+  [[nodiscard]] std::string_view correlation() const {
+    const std::string* const value = find_header(kHeaderCorrelation);
+    return value != nullptr ? *value : std::string_view();
+  }
+  [[nodiscard]] std::string_view progress_address() const {
+    return reply.empty() || correlation().empty() ? reply : kNoProgressAddress;
+  }
 };
 
 /// Results of some lines of a message, in the form in which they are stored and sent to the producer. `id` is the id of
@@ -72,6 +87,7 @@ struct result_chunk {
   std::string data;
   std::vector<start> starts = {};  ///< in any order; only for notices of ended jobs, and not stored
   bool push = true;                ///< false: once a store has it, it need not go to `reply` (kHeaderNoPush)
+  std::string correlation = {};    ///< that of the message; only for the push, and not stored
 };
 
 /// Identifies one delivery at the transport that made it. The transport object never reuses it.
@@ -101,6 +117,8 @@ struct delivery {
   bool is_settled = false;
   /// The results that earlier deliveries of the message have stored, if the message still has their jobs.
   std::vector<result_chunk> ends = {};
+  /// The AMQP headers that another program has set, as a JSON object (codec/foreign.hpp). Empty: none.
+  std::string plain_headers = {};
 
   [[nodiscard]] bool was_returned() const noexcept { return returns > 0 || (returns < 0 && redelivered); }
 };

@@ -335,8 +335,9 @@ bool process_pool::place_one(std::uint32_t lane_number, const waiting_lines& wha
     for (const std::uint32_t i : what.which) body_size += w.line(i).size() + 1;
   }
   const std::uint32_t bitmaps = state_.writers() + 1;
+  const std::string_view reply = m.progress_address();
   const std::uint64_t bytes =
-      block_view::bytes_for(lines, bitmaps, m.id.size(), queue.size(), m.reply.size(), body_size, some);
+      block_view::bytes_for(lines, bitmaps, m.id.size(), queue.size(), reply.size(), body_size, some);
   const auto at = arena_.take(bytes);
   if (!at) return false;
 
@@ -357,7 +358,7 @@ bool process_pool::place_one(std::uint32_t lane_number, const waiting_lines& wha
   head.wants_results = said.wants_results ? 1 : 0;
   head.tells_start = said.tells_start ? 1 : 0;
   head.due = said.due;
-  head.reply_size = static_cast<std::uint32_t>(m.reply.size());
+  head.reply_size = static_cast<std::uint32_t>(reply.size());
   head.renumbered = some ? 1 : 0;
   head.cursor.store(0, std::memory_order_relaxed);
   head.complete.store(0, std::memory_order_relaxed);
@@ -369,7 +370,7 @@ bool process_pool::place_one(std::uint32_t lane_number, const waiting_lines& wha
   }
   std::memcpy(view.id(), m.id.data(), m.id.size());
   std::memcpy(view.queue(), queue.data(), queue.size());
-  std::memcpy(view.reply(), m.reply.data(), m.reply.size());
+  std::memcpy(view.reply(), reply.data(), reply.size());
   char* body = view.body();
   std::uint32_t* offsets = view.offsets();
   if (some) {

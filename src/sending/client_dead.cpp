@@ -120,6 +120,8 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
     m.jobs = 1;
     m.due = asked;  // otherwise its wait would be measured from the time in its id
     m.reply = job->reply;
+    if (!job->correlation.empty()) m.headers.push_back({kHeaderCorrelation, job->correlation});
+    if (!job->plain_headers.empty()) m.headers.push_back({kHeaderPlain, job->plain_headers});
     if (!job->claim.empty()) m.headers.push_back({kHeaderClaim, job->claim});
     if (!job->ended.empty()) m.headers.push_back({kHeaderEnded, job->ended});
     if (!job->max_crashes.empty()) m.headers.push_back({kHeaderMaxCrashes, job->max_crashes});
@@ -186,6 +188,7 @@ std::uint64_t client::mark_done(const std::string& queue, const std::vector<std:
     std::uint32_t number = 1;
     const bool has_place = split_job_id(entry.id, root, number);
     result_chunk end{std::string(root), dead.reply, number, number, {}};
+    end.correlation = dead.correlation;
     append_result(end.data, number, value);
     if (!dead.ended.empty()) fate.notice = notice_of_success(entry, dead, end.data, s.events.wall());
     if (!has_place) return fate;

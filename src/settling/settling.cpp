@@ -49,13 +49,12 @@ void publish_all(settlement& into, packer& lines, const shared_properties& share
 }
 
 /// What a retry and a returned line keep: the idempotency key of their job, the queue for notices, the limit of
-/// crashes, and the gate of its steps.
+/// crashes, the gate of its steps, and what another program has set.
 std::vector<header> lasting_headers(const message& m) {
   std::vector<header> kept;
+  const auto names = {kHeaderClaim, kHeaderEnded, kHeaderMaxCrashes, kHeaderSteps, kHeaderCorrelation, kHeaderPlain};
   for (const header& h : m.headers) {
-    if (h.name == kHeaderClaim || h.name == kHeaderEnded || h.name == kHeaderMaxCrashes || h.name == kHeaderSteps) {
-      kept.push_back(h);
-    }
+    if (std::find(names.begin(), names.end(), h.name) != names.end()) kept.push_back(h);
   }
   return kept;
 }
@@ -101,10 +100,8 @@ void add_dead_result(planned& plan, const message& m, std::string_view id, std::
   std::string_view root;
   std::uint32_t number = 0;
   if (!split_job_id(id, root, number)) return;
-  result_chunk chunk;
-  chunk.id = root;
-  chunk.reply = m.reply;
-  chunk.first_line = chunk.last_line = number;
+  result_chunk chunk{std::string(root), m.reply, number, number, {}};
+  chunk.correlation = m.correlation();
   append_dead_result(chunk.data, number, reason, error, 0);
   plan.what.results.push_back(std::move(chunk));
 }
@@ -159,11 +156,14 @@ std::vector<std::uint32_t> lines_of(const message& m) {
 }
 
 /// Creates notices for the ended jobs in `failures` and the results. Afterwards drops results that no sender wants.
-/// Marks those that need no push.
+/// Tells the others how to be pushed.
 void tell_ends(planned& plan, const work& w, const std::vector<failed_line>& failures, unix_ms now,
                line_returner& returner) {
   const message& m = w.what().msg;
-  for (result_chunk& result : plan.what.results) result.push = m.find_header(kHeaderNoPush) == nullptr;
+  for (result_chunk& result : plan.what.results) {
+    result.push = m.find_header(kHeaderNoPush) == nullptr;
+    result.correlation = m.correlation();
+  }
   if (m.headers.empty() || m.find_header(kHeaderEnded) == nullptr) return;
   plan.ended.add(w, plan.what.results, failures, now, returner);
   if (m.reply.empty()) plan.what.results.clear();

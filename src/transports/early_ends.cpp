@@ -41,6 +41,7 @@ result_chunk cancelled_results(const message& m, const std::string& first_messag
     chunk.data.append(R"(,"state":"cancelled"})").push_back('\n');
   });
   mark_result(chunk, m);
+  chunk.correlation = m.correlation();
   return chunk;
 }
 

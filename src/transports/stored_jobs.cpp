@@ -6,6 +6,7 @@
 #include "codec/codec.hpp"
 #include "codec/id_since.hpp"
 #include "codec/json_fields.hpp"
+#include "codec/record_lines.hpp"
 #include "codec/result_lines.hpp"
 #include "codec/scanner.hpp"
 #include "message/crashes.hpp"
@@ -116,6 +117,7 @@ dead_members read_dead_record(std::string_view record) {
                               : key == "ended" ? &dead.ended
                                                : nullptr;
     if (text != nullptr && !json::unescape(members.raw_value(), *text)) text->clear();
+    if (key == "correlation_id") dead.correlation = json::text_of(members.raw_value());
     if (key != "attempts") continue;
     for (json::element_scanner each(members.raw_value()); each.next();) ++dead.attempts;
   }
@@ -124,6 +126,10 @@ dead_members read_dead_record(std::string_view record) {
 
 dead_job dead_job_of(const message& m, std::string id, std::string record, unix_ms now) {
   add_reply_to_record(record, m.reply);
+  add_correlation_to_record(record, m.correlation());
+  // With a task, a worker has put them into the job, or has ignored them because it has signing keys.
+  const std::string* const headers = m.find_header(kHeaderPlain);
+  if (headers != nullptr && member_of(record, "task") == R"("")") add_headers_to_record(record, *headers);
   if (const std::string* const queue = m.find_header(kHeaderEnded)) add_ended_to_record(record, *queue);
   if (const std::string* const most = m.find_header(kHeaderMaxCrashes)) add_max_crashes_to_record(record, *most);
   add_time_to_record(record, now);

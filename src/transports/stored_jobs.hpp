@@ -25,6 +25,7 @@ struct dead_members {
   std::string task;
   std::string line;
   std::string reply;
+  std::string correlation;
   std::string ended;
   std::uint32_t attempts = 0;
 };

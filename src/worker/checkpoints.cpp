@@ -60,7 +60,9 @@ bool checkpoints::can_drop_lines(held_delivery& a) {
     bool all = true;
     for (std::uint32_t i = 0; all && i < w.lines() && (w.wants_results() || !c_.can.is_database); ++i) {
       static_cast<void>(c_.returner.identify(w.what().msg, w.line(i), i));
-      all = c_.returner.identified() != nullptr && !c_.returner.identified()->foreign;
+      const decoded_job* const job = c_.returner.identified();
+      // An object that is wrapped only for its headers is still a foreign one in the broker's message.
+      all = job != nullptr && !job->foreign && !(job->has_whole() && job->id.empty());
     }
     a.has_stable_ids = all;
   }

@@ -93,7 +93,7 @@ planned task_limits::plan_parking(const delivery& d, const std::string& queue, u
     parked_message& p = parked.emplace_back();
     const decoded_job& job = *returner.identified();
     std::string text = rewrite_line(line, who.id, job.retry_count, nullptr, default_task_);
-    const bool has_id = !job.foreign || !wrapped_object(text).empty();
+    const bool has_id = !job.has_whole() || (fits_as_id(who.id) && !wrapped_object(text).empty());
     p.msg = single_message(m, queue, std::move(text), now, random);
     p.msg.due = kNeverDue;
     p.job = has_id ? std::string(who.id) : make_job_id(p.msg.id, 1);  // as the worker will know it

@@ -7,6 +7,8 @@
 #include <utility>
 
 #include "base/faults.hpp"
+#include "codec/foreign.hpp"
+#include "codec/json_fields.hpp"
 #include "message/claim.hpp"
 #include "message/crashes.hpp"
 #include "message/queue_names.hpp"
@@ -32,7 +34,15 @@ std::size_t same_as(const consumed_queue& queue, const delivery& d) {
   const std::size_t where = std::hash<const void*>()(&queue.head()) ^ (d.session << 48U);
   if (const std::string* const send = d.msg.find_header(kHeaderReplaces))
     return where ^ std::hash<std::string>()(*send);
-  return is_unique_id(d.msg.id) ? where : where ^ std::hash<std::string_view>()(d.msg.data.view());
+  if (is_unique_id(d.msg.id)) return where;
+  std::size_t text = 0;
+  for (std::string_view rest = d.msg.data.view(); !rest.empty();) {
+    const std::string_view line = json::take_line(rest);
+    // A copy may have other AMQP headers, such as those of a trace.
+    const std::string_view object = d.msg.jobs == 0 ? wrapped_object(line) : std::string_view();
+    text = 31 * text + std::hash<std::string_view>()(object.empty() ? line : object);
+  }
+  return where ^ text;
 }
 
 void settler::settle(pending_settlement&& p) {

@@ -12,6 +12,7 @@
 #include "settling/ended_jobs.hpp"
 #include "settling/job_records.hpp"
 #include "settling/redelivery.hpp"
+#include "worker/plain_headers.hpp"
 
 namespace leveret::core {
 namespace {
@@ -89,7 +90,8 @@ void tracker::on_delivery(consumed_queue& queue, delivery&& d) {
   }
   if (d.is_settled) return drop_copy(queue, d);
   set_notice_queue(d, c_.settings.settling.ended_queue);
-  if (!d.msg.headers.empty()) {
+  if (!d.msg.headers.empty() || !d.plain_headers.empty()) {
+    take_plain_headers(c_, d);
     queues_.hear_of_shards(queue, d.msg);
     limited_.note_permits(d);  // a copy may have got permits of its own
   }

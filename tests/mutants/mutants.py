@@ -268,8 +268,8 @@ MUTANTS = (
     Mutant(
         "RabbitMQ: published without mandatory",
         "src/transports/rabbitmq/amqp/wire.cpp",
-        "  *at++ = 1;\n  *at++ = kFrameEnd;\n  frame_head(at, AMQP_FRAME_HEADER",
-        "  *at++ = 0;\n  *at++ = kFrameEnd;\n  frame_head(at, AMQP_FRAME_HEADER",
+        "  *at++ = static_cast<char>(is_mandatory);\n  *at++ = kFrameEnd;\n  frame_head(at, AMQP_FRAME_HEADER",
+        "  *at++ = static_cast<char>(is_mandatory && false);\n  *at++ = kFrameEnd;\n  frame_head(at, AMQP_FRAME_HEADER",
         "conformance_test",
         "*unknown_queue*/rabbitmq:*no_such*/rabbitmq:*publish*/rabbitmq",
     ),

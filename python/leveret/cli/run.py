@@ -99,8 +99,9 @@ def _line_of(dead: DeadJob) -> dict[str, Any]:
     if "task" not in line:
         if not dead.task:
             raise ValueError("cannot run the job: it names no task, and its worker had no --default-task")
+        headers = msgspec.Raw(dead.written.get("headers", "null").encode())
         # As a worker wraps a plain object: contracts/README.md, Foreign objects.
-        return {"task": dead.task, "args": [line], "foreign_object": True, "retry_count": 0}
+        return {"task": dead.task, "args": [line], "foreign_object": True, "headers": headers, "retry_count": 0}
     line.pop("expires_at", None)
     return line
 

@@ -3,7 +3,13 @@
 #include <algorithm>
 #include <array>
 #include <charconv>
+#include <cmath>
 #include <cstring>
+#include <set>
+
+#include "base/url_text.hpp"
+#include "codec/foreign.hpp"
+#include "codec/scanner.hpp"
 
 namespace leveret::core::rabbitmq {
 namespace {
@@ -16,6 +22,9 @@ constexpr char kFrameEnd = static_cast<char>(AMQP_FRAME_END);
 
 constexpr std::string_view kJobsHeader = "x-leveret-jobs";
 constexpr std::string_view kDueHeader = "x-leveret-due";
+constexpr std::string_view kOwnTypes = "leveret.";
+// RabbitMQ returns a mandatory message for such an address even if its caller has got it.
+constexpr std::string_view kDirectReply = "amq.rabbitmq.reply-to.";
 
 void write_u16(char* to, std::uint16_t value) {
   to[0] = static_cast<char>(value >> 8);
@@ -105,6 +114,61 @@ bool as_integer(const amqp_field_value_t& value, std::int64_t& out) {
     default:
       return false;
   }
+}
+
+// Empty unless the value is a text, a finite number or a boolean.
+std::string as_json(const amqp_field_value_t& value) {
+  std::string out;
+  if (value.kind == AMQP_FIELD_KIND_UTF8) {
+    if (json::is_utf8(as_view(value.value.bytes))) json::append_string(out, as_view(value.value.bytes));
+  } else if (value.kind == AMQP_FIELD_KIND_F32 || value.kind == AMQP_FIELD_KIND_F64) {
+    const double number = value.kind == AMQP_FIELD_KIND_F32 ? static_cast<double>(value.value.f32) : value.value.f64;
+    if (std::isfinite(number)) json::append_double(out, number);
+  } else if (value.kind == AMQP_FIELD_KIND_DECIMAL) {
+    out = std::to_string(static_cast<std::int32_t>(value.value.decimal.value));
+    if (value.value.decimal.decimals > 0) out += "e-" + std::to_string(value.value.decimal.decimals);
+  } else if (value.kind != AMQP_FIELD_KIND_BYTES && value.kind != AMQP_FIELD_KIND_TIMESTAMP) {
+    (void)as_text(value, out);
+  }
+  return out;
+}
+
+// The shortest come first, so that a long header does not displace a tenant or a trace.
+std::string plain_headers_of(const amqp_table_t& all) {
+  std::set<std::string_view> names;
+  std::vector<std::string> members;
+  for (int i = 0; i < all.num_entries; ++i) {
+    const std::string_view name = as_view(all.entries[i].key);
+    if (!is_application_header(name) || !json::is_utf8(name) || !names.insert(name).second) continue;
+    const std::string value = as_json(all.entries[i].value);
+    if (value.empty()) continue;
+    json::append_string(members.emplace_back(), name);
+    members.back().append(":").append(value);
+  }
+  std::sort(members.begin(), members.end(), [](const std::string& a, const std::string& b) {
+    return a.size() != b.size() ? a.size() < b.size() : a < b;
+  });
+  std::string object;
+  for (const std::string& member : members) {
+    if (object.size() + member.size() + 2 > kMaxPlainHeaderBytes) break;
+    object.append(object.empty() ? "{" : ",").append(member);
+  }
+  if (!object.empty()) object.push_back('}');
+  return object;
+}
+
+std::string encoded_correlation(std::string_view bytes) {
+  constexpr const char* kDigits = "0123456789ABCDEF";
+  std::string text;
+  for (const char c : bytes) {
+    const auto byte = static_cast<unsigned char>(c);
+    if (byte >= ' ' && byte <= '~' && byte != '%') {
+      text += c;
+    } else {
+      text += {'%', kDigits[byte >> 4], kDigits[byte & 15]};
+    }
+  }
+  return text;
 }
 
 // Headers that the broker sets. If an old x-death is published again, RabbitMQ 3.x sees a cycle and drops the message.
@@ -290,7 +354,11 @@ bool decode_properties(std::string_view payload, properties& out) {
   if ((raw._flags & AMQP_BASIC_MESSAGE_ID_FLAG) != 0) out.message_id = as_view(raw.message_id);
   if ((raw._flags & AMQP_BASIC_REPLY_TO_FLAG) != 0) out.reply_to = as_view(raw.reply_to);
   if ((raw._flags & AMQP_BASIC_TYPE_FLAG) != 0) out.type = as_view(raw.type);
+  if ((raw._flags & AMQP_BASIC_CORRELATION_ID_FLAG) != 0) {
+    out.correlation = encoded_correlation(as_view(raw.correlation_id));
+  }
   if ((raw._flags & AMQP_BASIC_HEADERS_FLAG) == 0) return true;
+  bool has_plain_headers = false;
   for (int i = 0; i < raw.headers.num_entries; ++i) {
     const amqp_table_entry_t& entry = raw.headers.entries[i];
     const std::string_view name = as_view(entry.key);
@@ -305,11 +373,13 @@ bool decode_properties(std::string_view payload, properties& out) {
     } else if (name == "x-death") {
       read_last_death(entry.value, out);
     } else if (!brokers_own(name)) {
+      has_plain_headers = has_plain_headers || is_application_header(name);
       header h;
       h.name = name;
       if (as_text(entry.value, h.value)) out.headers.push_back(std::move(h));
     }
   }
+  if (has_plain_headers && out.type.rfind(kOwnTypes, 0) != 0) out.plain_headers = plain_headers_of(raw.headers);
   return true;
 }
 
@@ -381,6 +451,12 @@ bool output::publish(std::uint16_t channel, std::string_view exchange, std::stri
     raw._flags |= AMQP_BASIC_REPLY_TO_FLAG;
     raw.reply_to = as_bytes(props.reply_to);
   }
+  std::string correlation_id;
+  if (!props.correlation.empty()) {
+    correlation_id = percent_decoded(props.correlation).text.substr(0, 255);
+    raw._flags |= AMQP_BASIC_CORRELATION_ID_FLAG;
+    raw.correlation_id = as_bytes(correlation_id);
+  }
   if (!props.type.empty()) {
     raw._flags |= AMQP_BASIC_TYPE_FLAG;
     raw.type = as_bytes(props.type);
@@ -405,7 +481,8 @@ bool output::publish(std::uint16_t channel, std::string_view exchange, std::stri
   at += exchange.copy(at, exchange.size());  // the default exchange has no name, and may be a null pointer
   *at++ = static_cast<char>(routing_key.size());
   at += routing_key.copy(at, routing_key.size());
-  *at++ = 1;
+  const bool is_mandatory = routing_key.substr(0, kDirectReply.size()) != kDirectReply;
+  *at++ = static_cast<char>(is_mandatory);
   *at++ = kFrameEnd;
   frame_head(at, AMQP_FRAME_HEADER, channel, 12 + properties_size);
   at += 7;

@@ -57,6 +57,8 @@ struct properties {
   std::string message_id;
   std::string content_type;  ///< only for sent messages
   std::string reply_to;
+  std::string correlation;    ///< correlation_id, in the form of `kHeaderCorrelation`
+  std::string plain_headers;  ///< as in `delivery`; only for received messages
   std::string type;
   std::vector<header> headers;  ///< without the broker's own headers (x-death …) and the ones below
   std::int64_t jobs = 0;        ///< x-leveret-jobs; 0: unknown

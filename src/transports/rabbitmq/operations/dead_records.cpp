@@ -47,6 +47,8 @@ std::vector<browse_entry> jobs_of_original(const incoming& message, const std::s
   std::string claim;
   std::string ended;
   std::string max_crashes;
+  std::string correlation = message.props.correlation;
+  std::string headers = message.props.plain_headers;
   const std::string& reply = message.props.reply_to;
   if (!message.props.death_reason.empty()) error += " (" + message.props.death_reason + ")";
   for (const header& h : message.props.headers) {
@@ -56,6 +58,8 @@ std::vector<browse_entry> jobs_of_original(const incoming& message, const std::s
     if (h.name == kHeaderClaim) claim = h.value;
     if (h.name == kHeaderEnded) ended = h.value;
     if (h.name == kHeaderMaxCrashes) max_crashes = h.value;
+    if (h.name == kHeaderCorrelation && correlation.empty()) correlation = h.value;
+    if (h.name == kHeaderPlain) headers = h.value;
   }
   std::vector<browse_entry> jobs;
   for (std::size_t i = 0; i + 1 < offsets.size(); ++i) {
@@ -69,6 +73,8 @@ std::vector<browse_entry> jobs_of_original(const incoming& message, const std::s
     std::string record = dead_record(id, task, queue, reason, error, nullptr, line);
     if (!claim.empty()) add_claim_to_record(record, claim);
     add_reply_to_record(record, reply);
+    add_correlation_to_record(record, correlation);
+    if (good && job.foreign && offsets.size() == 2) add_headers_to_record(record, headers);
     add_ended_to_record(record, ended);
     add_max_crashes_to_record(record, max_crashes);
     if (message.props.death_time != 0) add_time_to_record(record, message.props.death_time);

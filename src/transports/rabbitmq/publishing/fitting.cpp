@@ -74,6 +74,7 @@ outgoing too_large_record(const outgoing& pack, std::string_view record, std::si
     if (members.key() == "ended") (void)json::unescape(members.raw_value(), ended);
     if (members.key() == "max_crashes") (void)json::unescape(members.raw_value(), max_crashes);
     if (members.key() == "reply") (void)json::unescape(members.raw_value(), o.props.reply_to);
+    if (members.key() == "correlation_id") (void)json::unescape(members.raw_value(), o.props.correlation);
   }
   if (std::optional<replayed_job> job = replay_record(record)) {
     line = std::move(job->line);

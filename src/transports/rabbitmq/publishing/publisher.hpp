@@ -1,9 +1,9 @@
 /// Publishes messages in a window of unconfirmed ones. Used on the I/O thread only.
 ///
-/// Every message is mandatory and persistent. It ends as accepted (confirmed), refused (returned because the queue does
-/// not exist; rejected until the deadline; or it caused a channel error), or unknown (no answer before the deadline).
-/// After a lost connection, unconfirmed messages are sent again with the same ids. So a queue may have a message twice,
-/// but never loses one.
+/// Every message is persistent, and mandatory unless it is a direct reply. It ends as accepted (confirmed), refused
+/// (returned because the queue does not exist; rejected until the deadline; or it caused a channel error), or unknown
+/// (no answer before the deadline). After a lost connection, unconfirmed messages are sent again with the same ids. So
+/// a queue may have a message twice, but never loses one.
 #pragma once
 
 #include <cstdint>

@@ -268,6 +268,7 @@ void sender::add_results(std::vector<outgoing>& out, std::vector<result_chunk>& 
     o.routing_key = chunk.reply;
     o.what = "of results " + to_queue(chunk.reply);
     o.props.message_id = std::move(chunk.id);
+    o.props.correlation = std::move(chunk.correlation);
     o.props.content_type = kNdjson;
     o.props.type = kResultsType;
     o.props.headers = {{"first_line", std::to_string(chunk.first_line)},

@@ -50,6 +50,7 @@ void stream_reports::publish(const report& r, const control::done& then) {
     return;
   }
   if (is_group_reply(r.reply)) return then({});  // a child's parent reads no progress
+  if (r.reply == kNoProgressAddress) return then({});
   m.queue = r.reply;
   m.headers.push_back({kProgressHeader, r.id});
   std::vector<message> one;
@@ -69,6 +70,7 @@ void stream_reports::push(const std::vector<result_chunk>& results, const std::f
     one.index = all.size() - 1;
     one.routing_key = chunk.reply;
     one.props.message_id = chunk.id;
+    one.props.correlation = chunk.correlation;
     one.props.type = kResultsType;
     one.props.headers = {{"first_line", std::to_string(chunk.first_line)},
                          {"last_line", std::to_string(chunk.last_line)}};
