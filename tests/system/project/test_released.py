@@ -52,6 +52,16 @@ def copy_sqlite(kept, to):
             db.execute(f"UPDATE {table} SET expires = expires + ? WHERE expires BETWEEN 1 AND 1e15", [CENTURY_MS])  # noqa: S608
 
 
+def restore_with_store(folder, vhost, store):
+    """Return the URL of a recording and its store. If the recorded virtual host owned that, `vhost` now does."""
+    recording.restore(recording.load(folder), vhost)
+    copy_sqlite(folder / "store.sqlite", store)
+    with closing(sqlite3.connect(store)) as db, db:
+        owner = f"virtual host {vhost.rpartition('/')[2]}"
+        db.execute("UPDATE once SET value = ? WHERE CAST(key AS TEXT) = 'owner of the store'", [owner])
+    return f"{vhost}?results=sqlite:///{store}"
+
+
 def run_program(folder, url, *words):
     """Run the read.py of a release."""
     path = f"{LEVERET.parent}{os.pathsep}{os.environ['PATH']}"
@@ -96,7 +106,7 @@ def vhost(node):
 
 
 def test_the_releases_are_kept() -> None:
-    assert {"e3af0a2", "9ff0434", "eaf83f5", "12d7042"} <= set(RELEASES)
+    assert {"e3af0a2", "9ff0434", "eaf83f5", "12d7042", "2fe2a03"} <= set(RELEASES)
 
 
 @every_release
@@ -153,9 +163,7 @@ def test_the_parked_jobs_of_a_postgresql_dump_finish(release, postgres) -> None:
 @releases_with("rabbitmq-store")
 def test_jobs_that_were_parked_in_the_store_of_rabbitmq_finish(release, vhost, tmp_path) -> None:
     folder = RELEASED / release / "rabbitmq-store"
-    recording.restore(recording.load(folder), vhost)
-    copy_sqlite(folder / "store.sqlite", tmp_path / "store.db")
-    url = f"{vhost}?results=sqlite:///{tmp_path}/store.db"
+    url = restore_with_store(folder, vhost, tmp_path / "store.db")
     run_program(RELEASED / release, url, url, folder / "jobs.json")
 
 
@@ -163,10 +171,8 @@ def test_jobs_that_were_parked_in_the_store_of_rabbitmq_finish(release, vhost, t
 @pytest.mark.long("waits for a delay, and passes through dead queues")
 def test_scheduled_and_dead_jobs_stay_reachable_when_the_store_takes_over(release, vhost, tmp_path) -> None:
     folder = RELEASED / release / "rabbitmq-store"
-    recording.restore(recording.load(folder), vhost)
-    copy_sqlite(folder / "store.sqlite", tmp_path / "store.db")
-    url = f"{vhost}?results=sqlite:///{tmp_path}/store.db"
-    assert _core.other_owner(url) == ""
+    url = restore_with_store(folder, vhost, tmp_path / "store.db")
+    assert _core.other_owner(url) == ("" if release == "12d7042" else None)
     processes.leveret("setup", url, "--yes", "--management", f"http://127.0.0.1:{free_port()}")
     run_program(folder, url)
     with closing(sqlite3.connect(tmp_path / "store.db")) as store:
@@ -281,3 +287,14 @@ def test_cpp_has_limits_and_tells_a_parked_job(release, how, cpp_worker, tmp_pat
         app.worker(queues=["default"]).run_until_idle(timeout=PATIENCE)
         assert (approved.result(timeout=PATIENCE), order.result(timeout=PATIENCE)) == ("parked", [1, 2])
         assert [job.result(timeout=PATIENCE) for job in limited] == [1] * 6
+
+
+@releases_with("include/leveret/batch.hpp")
+@plugin_and_program
+def test_cpp_has_batch_tasks_and_costs(release, how, cpp_worker, tmp_path) -> None:
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    with package.App(url) as app:
+        jobs = [app.send_task("size", [{"x": x, "y": 1, "label": "a"}]) for x in (1, -1)]
+        jobs += [app.send_task("spend", [tokens]) for tokens in (7, 101)]
+        run_burst(cpp_worker(release, how), url)
+        assert [ended.result or ended.state for ended in app.results(jobs, PATIENCE)] == [2, "dead", 7, "dead"]
