@@ -495,7 +495,8 @@ class App:
             contains: A part of their arguments as JSON, or `name=value`, in upper or lower case.
 
         Raises:
-            ValueError: If a filter is empty. Also if a job of `ids` has not finished; the others are erased.
+            ValueError: If a filter is empty. Also if a job of `ids` has not finished, or `name=value` cannot be decided
+                for a job, as when the app lacks its task; the others are erased.
             NotFound: If nothing is stored of a job of `ids`; the others are erased. Also if there is no such queue.
             Unsupported: If the broker cannot show jobs in this state.
         """

@@ -17,11 +17,11 @@ from leveret._types.arguments import JobLine
 from leveret._types.objects import MOST_CLASSES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
     from leveret._admin.jobs import Job
 
-__all__ = ["contains", "may_contain", "named", "parameters_of", "part_of"]
+__all__ = ["contains", "is_meant", "is_named", "may_contain", "named", "parameters_of", "part_of"]
 
 _NAMED = re.compile(r"\s*(\w+)\s*=\s*(\S.*?)\s*")
 _BREAK = r"[^a-z0-9.@-]"
@@ -69,13 +69,38 @@ def named(arguments: Any, parameters: list[str | None] | None) -> list[tuple[str
     return [*zip(shown, arguments or (), strict=False), *keywords.items()]
 
 
+def is_named(text: str) -> bool:
+    """Tell whether a text has the form `name=value`."""
+    return _NAMED.fullmatch(text.casefold()) is not None
+
+
 def contains(job: Job, text: str, tasks: Mapping[str, Any]) -> bool:
-    """Tell whether a job's arguments contain a text, in a value or as JSON writes them, or match `name=value`."""
+    """Tell whether a job's arguments contain a text, in a value or as JSON writes them, or may match `name=value`."""
     written, text = _written(job.arguments), text.casefold()
     if text in written or _written(text)[1:-1] in written:
         return True
-    found = _NAMED.fullmatch(text)
-    return found is not None and _has_field(named(job.arguments, parameters_of(tasks, job)), found[1], found[2])
+    return is_named(text) and is_meant(job, text, tasks) is not False
+
+
+def is_meant(job: Job, text: str, tasks: Mapping[str, Any]) -> bool | None:
+    """Tell whether a job matches a text of the form `name=value`. None if that would be a guess."""
+    text = text.casefold()
+    name, _, value = map(str.strip, text.partition("="))
+    arguments = named(job.arguments, parameters_of(tasks, job))
+    fields = list(_fields(arguments))
+    with_value = {key for key, each in fields if value in {_written(each), str(each).casefold()}}
+    if name in with_value:
+        return True
+    if any(key is not None and key.casefold() == name for key, _ in arguments):
+        return False
+    if None in with_value:
+        return None
+    if any(key == name for key, _ in fields) or _written(text)[1:-1] not in _written(job.arguments):
+        return False
+    # It is a part of a text, such as a URL. That may be another job's `tenant=170`, or have an unknown name.
+    whole = re.compile(rf"(?<![\w-]){re.escape(text.strip())}(?![\w-]|[.@]\w)")
+    is_known = all(key is not None for key, _ in arguments)
+    return (is_known and any(whole.search(str(each).casefold()) for _, each in fields)) or None
 
 
 def part_of(text: str) -> str:
@@ -95,18 +120,15 @@ def _longest_piece(text: str, between: str) -> str:
     return max(re.split(between, (found[2] if found else text).casefold()), key=len)[:100]
 
 
-def _has_field(fields: Iterable[tuple[str | None, Any]], name: str, value: str) -> bool:
-    """Tell whether a field at any depth has this name and value. An unknown name may be any."""
-    for its_name, its_value in fields:
-        if isinstance(its_value, dict):
-            if _has_field(cast("dict[str, Any]", its_value).items(), name, value):
-                return True
-        elif isinstance(its_value, list):
-            if _has_field(((its_name, each) for each in cast("Iterable[Any]", its_value)), name, value):
-                return True
-        elif (its_name or name).casefold() == name and value in {_written(its_value), str(its_value).casefold()}:
-            return True
-    return False
+def _fields(values: Iterable[tuple[str | None, Any]]) -> Iterator[tuple[str | None, Any]]:
+    """Yield the plain values at any depth, with their names in lower case."""
+    for name, value in values:
+        if isinstance(value, dict):
+            yield from _fields(cast("dict[str, Any]", value).items())
+        elif isinstance(value, list):
+            yield from _fields((name, each) for each in cast("Iterable[Any]", value))
+        else:
+            yield name and name.casefold(), value
 
 
 def _written(value: object) -> str:

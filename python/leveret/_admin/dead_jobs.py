@@ -63,6 +63,7 @@ class Selection:
         self._reasons: set[str] = set()
         self._tasks: set[str] = set()
         self._groups = Counter[str]()
+        self._undecided: dict[tuple[str, str], str] = {}
         self.had_succeeded: list[str] = []
         """The ids of the jobs that `run_again` has left out."""
 
@@ -90,9 +91,17 @@ class Selection:
         return self._added
 
     @property
+    def undecided(self) -> list[str]:
+        """The ids of further jobs, which stay because they only may match: see `Filter.means`."""
+        if self._meant.contains:
+            self._read()
+        return [*self._undecided.values()]
+
+    @property
     def missing(self) -> list[str]:
         """The ids of the filter that none of the jobs has."""
-        return _missing(self._meant, (id_ for jobs in self._read().values() for id_ in jobs.values()))
+        found = (*self._read().values(), self._undecided)
+        return _missing(self._meant, (id_ for jobs in found for id_ in jobs.values()))
 
     def count_passed_children(self) -> int:
         """Return how many are children whose parent has gone on without them."""
@@ -123,13 +132,14 @@ class Selection:
         """Return the ids of the jobs by generation and queue, and by cursor. Two dead jobs may have the same id."""
         if self._found is None:
             places: dict[tuple[str, str], tuple[int, str]] = {}
-            jobs, depth = _matching(self._client, _queues(self._client, self._meant), self._meant), 0
+            jobs, depth = self._decided(), 0
             while True:
                 parents: dict[str, str] = {}
                 for queue, cursor, job in jobs:
                     if (queue, cursor) not in places:
                         self._note(job, is_added=depth > 0)
                     places[queue, cursor] = depth, job.id
+                    self._undecided.pop((queue, cursor), None)
                     if self._with_children:
                         parents[job.job().steps_gate] = job.id
                 if not parents:
@@ -139,6 +149,13 @@ class Selection:
             for (queue, cursor), (depth, id_) in sorted(places.items(), key=lambda each: -each[1][0]):
                 self._found.setdefault((depth, queue), {})[cursor] = id_
         return self._found
+
+    def _decided(self) -> Iterator[tuple[str, str, DeadJob]]:
+        for queue, cursor, job in _matching(self._client, _queues(self._client, self._meant), self._meant):
+            if is_meant := self._meant.means(job):
+                yield queue, cursor, job
+            elif is_meant is None:
+                self._undecided[queue, cursor] = job.id
 
     def _note(self, job: DeadJob, *, is_added: bool) -> None:
         self._reasons.add(job.reason)

@@ -8,12 +8,13 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from leveret._admin.job_filter import undecided_text
 from leveret._admin.lookup import has_place
 from leveret._admin.names import without_suspects
 from leveret._admin.queues import has_some, known_queues
 from leveret._admin.search import Filter, all_jobs, filter_of_arguments
 from leveret._admin.unfinished import unfinished_jobs
-from leveret._admin.wording import first_of
+from leveret._admin.wording import counted, first_of
 from leveret._base.clock import now
 from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made, shown_id, split_id, uuid_as_text, with_slash
@@ -43,6 +44,8 @@ class Chosen(NamedTuple):
     """Further jobs that match the filter."""
     since: Mapping[str, Sequence[int]] | None = None
     """After a search: for each id that may be used again, when the matching jobs got it. Other jobs with it stay."""
+    undecided: Sequence[str] = ()
+    """Finished jobs that stay because they only may match: see `Filter.means`."""
 
 
 class Erased(NamedTuple):
@@ -90,9 +93,14 @@ def choose(client: Client, meant: Filter, progress: Callable[[int], object] | No
         found = [] if client.abilities().lists_queues else known_queues(client, named, likely=meant.likely_queues)
         return Chosen(list(dict.fromkeys(meant.ids)), [each.name for each in found if has_some(client, each, "dead")])
     # A list may miss a job that moves. One that finishes during the search is found again.
-    is_finished = {(job.id, job.since): False for job in unfinished_jobs(client, meant, now())}
+    is_finished = {(job.id, job.since): False for job in unfinished_jobs(client, meant, now()) if job.is_decided}
+    undecided: list[str] = []
     queues: set[str] = set()
     for number, job in enumerate(all_jobs(client, meant), 1):
+        if not (is_meant := meant.means(job)):
+            if is_meant is None and job.state in FINISHED:
+                undecided.append(job.id)
+            continue
         is_finished[job.id, 0 if is_made(job.id) else job.since] = job.state in FINISHED
         if job.state == "dead":
             queues.add(without_suspects(job.queue))
@@ -101,7 +109,8 @@ def choose(client: Client, meant: Filter, progress: Callable[[int], object] | No
     since: dict[str, list[int]] = {}
     for id_, time_ in filter(is_finished.get, is_finished):
         since.setdefault(id_, []).extend(() if is_made(id_) else (time_,))
-    return Chosen([*since], sorted(queues), [id_ for (id_, _), finished in is_finished.items() if not finished], since)
+    unfinished = [id_ for (id_, _), finished in is_finished.items() if not finished]
+    return Chosen([*since], sorted(queues), unfinished, since, undecided)
 
 
 def erase(client: Client, chosen: Chosen, progress: Callable[[int, int], object] | None = None) -> Erased:
@@ -149,7 +158,12 @@ def erase_for_app(client: Client, tasks: Mapping[str, Any], ids: object, **given
     if (ids is None) == all(value is None for value in given.values()):
         raise TypeError("cannot erase jobs: give either their ids, or some of task, state, queue and contains")
     if ids is None:
-        return erase(client, choose(client, meant)).jobs
+        chosen = choose(client, meant)
+        count = erase(client, chosen).jobs
+        if chosen.undecided:
+            why = undecided_text(chosen.undecided, "use the app that has their tasks")
+            raise ValueError(f"erased {counted(count, 'job')}, but {why}")
+        return count
     several = hasattr(ids, "__iter__") and not isinstance(ids, str | bytes)
     given_ids: Any = ids if several else [ids]
     named = list(map(uuid_as_text, given_ids))

@@ -7,9 +7,11 @@ import re
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
-from leveret._admin.calls import contains, may_contain
+from leveret._admin.calls import contains, is_meant, is_named, may_contain
 from leveret._admin.causes import cause_of
 from leveret._admin.jobs import STATES, DeadJob, sent
+from leveret._admin.wording import counted, first_of
+from leveret._base.job_ids import shown_id
 from leveret._jobs.states import FINAL
 
 if TYPE_CHECKING:
@@ -17,10 +19,12 @@ if TYPE_CHECKING:
 
     from leveret._admin.jobs import Job, Message
 
-__all__ = ["Filter", "filter_of_arguments"]
+__all__ = ["Filter", "filter_of_arguments", "undecided_text"]
 
 _FRAME = re.compile(r'^(  File ".*)(?:\n    .*)+', re.MULTILINE)
 """A frame of a Python traceback, and the source lines below it."""
+_SHOWN = 3
+"""Ids in an error."""
 
 
 class Filter(NamedTuple):
@@ -53,6 +57,8 @@ class Filter(NamedTuple):
     """Their `Job.waits_for`, or its part before the colon. `waiting_for` sets it."""
     in_store: bool = False
     """Whether a cancellation may leave out the jobs that are still in RabbitMQ, and not in its SQL store."""
+    is_picked: bool = False
+    """Whether a person has picked the `ids` from the list that this filter gives."""
 
     def waiting_for(self, what: str | None) -> Filter:
         """Return it for the parked jobs that wait for something. With None it stays as it is."""
@@ -102,6 +108,16 @@ class Filter(NamedTuple):
             return True
         at = job.time
         return at is not None and (self.newer or 0) <= at and (self.older is None or at <= self.older)
+
+    def means(self, job: Job | DeadJob) -> bool | None:
+        """Tell whether an action may change a job that `fits`, or None if that cannot be decided.
+
+        A list shows each job that may match `name=value`. An action never guesses.
+        """
+        if self.is_picked or not is_named(self.contains):
+            return True
+        job = job.job() if isinstance(job, DeadJob) else job
+        return is_meant(job if self.hide is None else self.hide(job), self.contains, self.known)
 
     def _has_texts(self, job: Job | DeadJob) -> bool:
         if self.hide is not None or self.contains:
@@ -159,6 +175,15 @@ def filter_of_arguments(verb: str, tasks: Mapping[str, Any], given: Mapping[str,
         raise ValueError(f"cannot {verb} jobs that are {state[0]!r}: use {', '.join([*STATES, *FINAL])}")
     meant = Filter(queues=queue, states=state, tasks=task, contains=given["contains"] or "", known=tasks)
     return meant.waiting_for(given.get("waits_for"))
+
+
+def undecided_text(ids: Sequence[str], remedy: str) -> str:
+    """Describe the jobs for which `Filter.means` has returned None. `remedy` says how to provide their app."""
+    return (
+        f"cannot tell whether NAME=VALUE means {counted(len(ids), 'job')} ({first_of([*map(shown_id, ids)], _SHOWN)}): "
+        "the value is in an argument whose name is unknown, or in a longer text. Such jobs stay unchanged: "
+        f"{remedy}, filter by task too, or choose jobs by their ids"
+    )
 
 
 def _member(name: str, value: str) -> str:

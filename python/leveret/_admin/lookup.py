@@ -17,6 +17,7 @@ from leveret._base.errors import NotFound
 from leveret._base.job_ids import is_made, shown_id
 from leveret._jobs.states import FINAL, FINISHED, UNFINISHED
 from leveret._jobs.steps_format import last_gates
+from leveret._workflows.descendants import generations
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -175,7 +176,14 @@ def cancel(client: Client, ids: Iterable[str], *, terminate: bool = False) -> li
     Raises:
         ValueError: If one of them cannot be cancelled. Then none is.
     """
-    return client.cancel([_cancellable(client, id_) for id_ in ids], terminate)
+    jobs = [_cancellable(client, id_) for id_ in ids]
+    ended: dict[str, bool] = {}
+    for depth, some in enumerate(generations(client, jobs)):
+        ended.update(zip(some, client.cancel(some, terminate), strict=True))
+        if depth:  # they may have ended with their parents
+            states = zip(some, client.job_states(some), strict=True)
+            ended.update((job, True) for job, state in states if state == "cancelled")
+    return [ended[job] for job in jobs]
 
 
 def _cancellable(client: Client, id_: str) -> str:

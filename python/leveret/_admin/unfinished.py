@@ -45,8 +45,10 @@ class Unfinished(NamedTuple):
     message: str
     """The one in which it was seen."""
     state: str
+    is_decided: bool
+    """False if it only may match: see `Filter.means`."""
     reply: str = ""
-    """That message's reply address."""
+    """Its message's reply address."""
 
 
 def unfinished_jobs(client: Client, meant: Filter, until: int) -> list[Unfinished]:
@@ -114,6 +116,7 @@ def _confirmed(client: Client, jobs: list[Job], meant: Filter, states: list[str]
         now = states_now.get(job.id, "pending")
         # Only a look-up tells whether a worker has started a job that it holds.
         seen_as = "queued" if (job.state, now) == ("running", "queued") else job.state
-        if job.id in versioned and seen_as in states and now in {*UNFINISHED, "pending"}:
+        is_meant = job.id in versioned and meant.means(job)
+        if is_meant is not False and seen_as in states and now in {*UNFINISHED, "pending"}:
             since = 0 if is_made(job.id) else job.since
-            yield Unfinished(job.id, since, job.message, seen_as if now == "pending" else now)
+            yield Unfinished(job.id, since, job.message, seen_as if now == "pending" else now, bool(is_meant))

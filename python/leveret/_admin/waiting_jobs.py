@@ -11,7 +11,7 @@ from leveret._admin.wording import counted
 from leveret._base.errors import NotFound, Unsupported
 from leveret._jobs.states import FINISHED, UNFINISHED, WAITING
 from leveret._jobs.steps_format import WAKE_UP, WOKEN, entries
-from leveret._workflows.descendants import spared_groups
+from leveret._workflows.descendants import ancestors, generations, spared_groups
 
 if TYPE_CHECKING:
     from leveret._admin.jobs import Message
@@ -33,6 +33,8 @@ class Matches(NamedTuple):
     """Workers are asked to stop them."""
     left: int = 0
     """Another program gave them ids of their own, so they can only be cancelled one by one."""
+    undecided: tuple[str, ...] = ()
+    """The ids of further jobs, which stay with their descendants because they only may match: see `Filter.means`."""
 
 
 def count_matching(client: Client, meant: Filter, until: int) -> Matches:
@@ -52,10 +54,20 @@ def cancel_matching(client: Client, meant: Filter, until: int) -> Matches:
     """
     # All are found first, because cancelling changes the messages through which a list goes.
     jobs, left = _matching(client, meant, until)
+    children = {job.id: job for job in jobs if job.reply.startswith("gate:")}
     states: list[str] = []
-    for start in range(0, len(jobs), _PAGE):
-        states += _cancel(client, jobs[start : start + _PAGE])
+    for page in _pages([job for job in jobs if job.id not in children]):
+        states += _cancel(client, page)
+    for generation in generations(client, [*children]):
+        for page in _pages([children[id_] for id_ in generation]):
+            now = client.job_states([job.id for job in page], list({job.message for job in page}))
+            rest = [job for job, state in zip(page, now, strict=True) if state != "cancelled"]  # with their parents
+            states += ["cancelled"] * (len(page) - len(rest)) + _cancel(client, rest)
     return _counted(states, left)
+
+
+def _pages(jobs: list[Unfinished]) -> list[list[Unfinished]]:
+    return [jobs[start : start + _PAGE] for start in range(0, len(jobs), _PAGE)]
 
 
 def _cancel(client: Client, jobs: list[Unfinished]) -> list[str]:
@@ -67,12 +79,13 @@ def _cancel(client: Client, jobs: list[Unfinished]) -> list[str]:
     return ["cancelled"] * sum(ended) + ["running"] * (len(asked) - len(states)) + states
 
 
-def _counted(states: list[str], left: int) -> Matches:
-    return Matches(sum(map(states.count, (*WAITING, "cancelled", "pending"))), states.count("running"), left)
+def _counted(states: list[str], left: Matches) -> Matches:
+    waiting = sum(map(states.count, (*WAITING, "cancelled", "pending")))
+    return left._replace(waiting=waiting, running=states.count("running"))
 
 
-def _matching(client: Client, meant: Filter, until: int) -> tuple[list[Unfinished], int]:
-    """Return the jobs to cancel, and how many more match that have ids of other programs."""
+def _matching(client: Client, meant: Filter, until: int) -> tuple[list[Unfinished], Matches]:
+    """Return the jobs to cancel, and what is left out."""
     if wrong := [state for state in meant.states if state not in UNFINISHED]:
         raise ValueError(f"cannot cancel jobs that are {wrong[0]}: they have finished; choose another state")
     states = [state for state in UNFINISHED if state in (meant.states or UNFINISHED)]
@@ -89,8 +102,15 @@ def _matching(client: Client, meant: Filter, until: int) -> tuple[list[Unfinishe
     groups = {job.reply.removeprefix("gate:") for job in found.values() if job.reply.startswith("gate:")}
     spared = {f"gate:{group}" for group in spared_groups(client, [*groups])}
     found = {id_: job for id_, job in found.items() if job.reply not in spared}
-    jobs = [job for job in found.values() if has_place(job.id)]
-    return jobs, len(found) - len(jobs)
+    if not all(job.is_decided for job in found.values()):
+        # A child follows its topmost ancestor here: it would end with that job, or its end would let that job go on.
+        above = ancestors(client, [*found])
+        tops = {id_ for id_, job in found.items() if job.is_decided and not above[id_]}
+        reached = {id_ for id_ in found if id_ in tops or above[id_] & tops}
+        found = {id_: job for id_, job in found.items() if job.is_decided == (id_ in reached)}
+    jobs = [job for job in found.values() if job.is_decided and has_place(job.id)]
+    undecided = tuple(job.id for job in found.values() if not job.is_decided)
+    return jobs, Matches(left=len(found) - len(jobs) - len(undecided), undecided=undecided)
 
 
 def _can_wake(job: Job, message: Message) -> bool:

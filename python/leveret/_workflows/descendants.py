@@ -1,4 +1,4 @@
-"""Finds the descendants of a cancelled job that have not finished yet, and the children that its undo needs."""
+"""Finds the unfinished descendants of jobs that are cancelled, and the children that an undo needs."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._structs import Gate
 
-__all__ = ["cancel_unless_spared", "cancelled_children", "spared_groups", "unfinished_groups"]
+__all__ = ["ancestors", "cancel_unless_spared", "cancelled_children", "generations", "spared_groups", "unfinished_groups"]
 
 _CANCELLED = b'"state":"cancelled"'
 _PAGE = 1000
@@ -45,6 +45,37 @@ def unfinished_groups(client: Client, jobs: Mapping[str, int]) -> Iterator[tuple
                 yield top, group
             elif group.failed:
                 parents += [(child, time, top) for child, time in _cancelled_with(client, group)]
+
+
+def ancestors(client: Client, jobs: Sequence[str]) -> dict[str, set[str]]:
+    """Return for each of some jobs those among them from which it descends, also through other jobs."""
+    parents: dict[str, str] = {}
+    given, unread = set(jobs), list(jobs) if len(jobs) > 1 and client.abilities().keeps_gates else []
+    while unread:
+        page, unread = unread[:_PAGE], unread[_PAGE:]
+        for gate in client.read_gates(jobs=page):
+            if gate.name.startswith("ends ") and gate.entries - gate.failed < gate.most:
+                # A chosen id may belong to another job when the child has finished.
+                ended = {child for child, _, failed, _ in entries(client, gate.name) if not (failed and is_made(child))}
+                children = {child for child, _ in each_child(client, gate.name.removeprefix("ends "))} - ended
+                unread += [child for child in children if child not in given and child not in parents]
+                parents.update(dict.fromkeys(children, gate.job))
+
+    def above(job: str) -> set[str]:
+        found: set[str] = set()
+        while job in parents and parents[job] not in found:
+            found.add(job := parents[job])
+        return found & given
+
+    return {job: above(job) for job in jobs}
+
+
+def generations(client: Client, jobs: Sequence[str]) -> list[list[str]]:
+    """Split jobs into lists to cancel one after another. A child that went first would let its parent go on."""
+    by_depth: dict[int, list[str]] = {}
+    for job, above in ancestors(client, jobs).items():
+        by_depth.setdefault(len(above), []).append(job)
+    return [by_depth[depth] for depth in sorted(by_depth)]
 
 
 def spared_groups(client: Client, groups: Sequence[str]) -> Iterator[str]:

@@ -98,12 +98,13 @@ def cancel_all(
     if as_json:
         counts = {"cancelled": done.waiting, "asked": done.running, "left": done.left}
         _common.emit({"url": _common.shown_url(url), **counts})
-        return
-    print(f"cancelled {_jobs(done.waiting)}")
-    if done.running:
-        print(f"workers are asked to stop {_jobs(done.running)} that they run, or that must undo their work first")
-    if done.left:
-        print(f"left {_jobs(done.left)} with ids of other programs: cancel each with leveret jobs cancel JOB")
+    else:
+        print(f"cancelled {_jobs(done.waiting)}")
+        if done.running:
+            print(f"workers are asked to stop {_jobs(done.running)} that they run, or that must undo their work first")
+        if done.left:
+            print(f"left {_jobs(done.left)} with ids of other programs: cancel each with leveret jobs cancel JOB")
+    _search.check_decided(done.undecided)
 
 
 @click.command("erase", epilog="Example: leveret jobs erase --contains ann@example.com")
@@ -163,6 +164,7 @@ def erase(
             print(f"left {_jobs(len(done.unfinished))} that had not finished: cancel them by leveret jobs cancel-all")
     if jobs:
         done.check(broker.where())
+    _search.check_decided(chosen.undecided)
 
 
 def _jobs(number: int) -> str:

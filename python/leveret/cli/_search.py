@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import sys
 import time
+from contextlib import redirect_stdout
 from functools import wraps
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from leveret._admin.calls import is_named
+from leveret._admin.job_filter import undecided_text
 from leveret._admin.search import Filter
+from leveret._base import config
 from leveret._base.durations import seconds_of
 from leveret.cli import _common
+from leveret.errors import Error
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from leveret._admin.search import Search
 
-__all__ = ["filter_options", "left_out", "patience_option", "refuse_blanks", "say", "waits_for_option"]
+__all__ = ["check_decided", "filter_options", "left_out", "patience_option", "refuse_blanks", "say", "waits_for_option"]
 
 F = TypeVar("F", bound="Callable[..., Any]")
 
@@ -52,12 +58,35 @@ def _ago(_context: click.Context, parameter: click.Parameter, value: str | None)
     return round(max(0.0, now - seconds) * 1000)
 
 
+def _known_tasks(target: str | None) -> dict[str, Any]:
+    """Return the tasks of an app, by default of that which `leveret worker` would run here."""
+    from leveret._programs.loading import default_app, load_app
+
+    target = target or config.lookup("app").value or default_app()
+    try:
+        with redirect_stdout(sys.stderr):
+            return load_app(target).load() if target else {}
+    except (Error, ImportError, TypeError, ValueError) as error:
+        why = _common.plain(" ".join(str(error).split()))
+        print(f"warning: the names of positional arguments are unknown: {why}", file=sys.stderr)
+        return {}
+
+
+def check_decided(undecided: Sequence[str]) -> None:
+    """Raise ValueError if a command has left jobs alone because they only may match."""
+    if undecided:
+        raise ValueError(undecided_text(undecided, "set LEVERET_APP=MODULE:NAME to the app that has their tasks"))
+
+
 def filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options that say which jobs are meant. The command gets them as `meant`."""
 
     @wraps(function)
     def command(*args: Any, **given: Any) -> Any:
         meant = Filter(**{name: given.pop(name) for name in ("tasks", "contains", "error", "older", "newer")})
+        if is_named(meant.contains):
+            given["url"] = config.url(given["url"])  # the import may change the environment
+            meant = meant._replace(known=_known_tasks(given.get("target")))
         return function(*args, meant=meant, **given)
 
     for option in (

@@ -137,8 +137,10 @@ class _Chosen(Selection):
             jobs = f"{counted(self.count, 'dead job')} of {self.queue}{then}"
             _common.confirm(f"{verb} {jobs}", f"{verb.capitalize()} {jobs} at {self._client.where()}?")
 
-    def report(self, line: str, **counts: int) -> None:
+    def report(self, line: str, **counts: object) -> None:
+        """Print what was done. Raises ValueError if the filter could not be decided for some jobs."""
         _common.report(self._given["url"], {"queue": self.queue, **counts}, line, as_json=self._given["as_json"])
+        _search.check_decided(self.undecided)
 
 
 def replayed(queue: str, count: int, had_succeeded: int) -> str:

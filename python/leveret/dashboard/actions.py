@@ -12,6 +12,7 @@ import msgspec
 
 from leveret._admin.dead_jobs import Selection, count_dead
 from leveret._admin.erasing import choose, erase
+from leveret._admin.job_filter import undecided_text
 from leveret._admin.lookup import cancel, find_job
 from leveret._admin.marking import result_from_json
 from leveret._admin.pauses import pause, resume
@@ -26,9 +27,10 @@ from leveret.dashboard.filters import filter_of
 from leveret.dashboard.history import now_ms
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterable
+    from collections.abc import Callable, Generator, Iterable, Sequence
 
     from leveret._admin.search import Filter
+    from leveret._admin.waiting_jobs import Matches
     from leveret._core import Client
     from leveret.dashboard.broker import Broker
     from leveret.dashboard.redaction import Hiding
@@ -79,27 +81,33 @@ class Actions:
         if action == "cancel-all":
             meant = _unfinished(body, until, self._hiding)
             found = self._broker.ask_apart(lambda client: count_matching(client, meant, until), _LONG)
-            return found._asdict() | {"until": until}
+            return _matches(found) | {"until": until}
         if action == "erase":
             to_erase = _finished(body, until, self._hiding)
             chosen = self._broker.ask_apart(lambda client: choose(client, to_erase), _LONG)
             finished = {"count": len(chosen.ids), "more": False}
-            return {"found": finished, "unfinished": len(chosen.unfinished), "until": until}
+            return {"found": finished, "unfinished": len(chosen.unfinished), "until": until} | _left(chosen.undecided)
         if action not in {"replay", "drop", "done"}:
             raise ValueError('cannot count: "action" must be replay, drop, done, erase, cancel-all or run-now')
         dead = _dead(body, until, self._hiding)
-        if action == "replay" and body.get("with_children") is True:
-            return self._broker.ask_apart(lambda client: _with_children(client, dead), _LONG) | {"until": until}
+        with_children = action == "replay" and body.get("with_children") is True
+        if with_children or dead.contains:
+            select = partial(Selection, meant=dead, with_children=with_children)
+            return self._broker.ask_apart(lambda client: _selected(select(client)), _LONG) | {"until": until}
         count, more = self._broker.ask_apart(lambda client: count_dead(client, dead), _LONG)
         return {"found": {"count": count, "more": more}, "until": until}
 
     def _change(
-        self, what: str, do: Callable[[Selection], dict[str, int]], body: dict[str, Any], who: str
+        self, what: str, do: Callable[[Selection], dict[str, Any]], body: dict[str, Any], who: str
     ) -> dict[str, Any]:
         meant = _dead(body, _until(body, "died"), self._hiding)
-        select = partial(Selection, meant=meant, with_children=do is _replay and body.get("with_children") is True)
+
+        def change(client: Client) -> dict[str, Any]:
+            found = Selection(client, meant, with_children=do is _replay and body.get("with_children") is True)
+            return do(found) | _left(found.undecided)
+
         with _noting_failure(f"{who} {what} a part of the dead jobs", _words(meant)):
-            answer = self._broker.ask_apart(lambda client: do(select(client)), _LONG)
+            answer = self._broker.ask_apart(change, _LONG)
         _note("%s %s %s: %s", who, what, counted(answer["done"], "dead job"), _words(meant))
         return answer
 
@@ -119,12 +127,13 @@ class Actions:
         texts = meant._replace(contains=meant.contains and "…", error=meant.error and "…", cause=meant.cause and "…")
         which = _words(texts)
         with _noting_failure(f"{who} erased a part of the jobs", which):
-            done = self._broker.ask_apart(lambda client: erase(client, choose(client, meant)), _LONG)
+            chosen = self._broker.ask_apart(lambda client: choose(client, meant), _LONG)
+            done = self._broker.ask_apart(lambda client: erase(client, chosen), _LONG)
         _note("%s erased %s: %s", who, counted(done.jobs, "job"), which)
         self._scrubber.look()
         if meant.ids:
             done.check(self._broker.app.url)
-        return {"done": done.jobs, "unfinished": len(done.unfinished)}
+        return {"done": done.jobs, "unfinished": len(done.unfinished)} | _left(chosen.undecided)
 
     def _cancel(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         id_ = with_slash(_text(body, "id"))
@@ -142,7 +151,7 @@ class Actions:
             done = self._broker.ask_apart(lambda client: cancel_matching(client, meant, until), _LONG)
         count = done.waiting + done.running
         _note("%s cancelled %s: %s", who, counted(count, "job"), which)
-        return done._asdict()
+        return _matches(done)
 
     def _run_now(self, body: dict[str, Any], who: str) -> dict[str, Any]:
         id_, with_others = with_slash(_text(body, "id")), body.get("with_others") is True
@@ -203,11 +212,21 @@ class Actions:
         return {}
 
 
-def _with_children(client: Client, meant: Filter) -> dict[str, Any]:
-    found = Selection(client, meant, with_children=True)
+def _left(undecided: Sequence[str]) -> dict[str, Any]:
+    """Return what an answer says of the jobs that only may match."""
+    remedy = "start the dashboard with the app that has their tasks (leveret dashboard MODULE:NAME)"
+    return {"undecided": f"Leveret {undecided_text(undecided, remedy)}."} if undecided else {}
+
+
+def _matches(found: Matches) -> dict[str, Any]:
+    return {"waiting": found.waiting, "running": found.running, "left": found.left} | _left(found.undecided)
+
+
+def _selected(found: Selection) -> dict[str, Any]:
     added = found.added_children
     children = [{"task": task, "reason": reason, "jobs": jobs} for (task, reason), jobs in added.most_common()]
-    return {"found": {"count": found.count - added.total(), "more": False}, "children": children}
+    count = {"count": found.count - added.total(), "more": False}
+    return {"found": count, "children": children} | _left(found.undecided)
 
 
 def _replay(found: Selection) -> dict[str, int]:

@@ -72,6 +72,7 @@ def filter_of(given: Mapping[str, Any], now: int, hiding: Hiding, ids: Sequence[
         cause=fields.get("cause", ""),
         hide=hiding.job if hiding else None,
         known=hiding.app.tasks,
+        is_picked=bool(ids),
         version=_version(fields["version"]) if "version" in fields else None,
     ).waiting_for(fields.get("waits"))
 

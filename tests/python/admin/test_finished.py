@@ -196,9 +196,9 @@ def test_the_command_lists_finished_jobs_only_if_asked(app, capsys):
 
 def test_the_commands_that_change_jobs_choose_them_by_an_argument(app):
     ship = app.tasks["ship"]
-    ship.send_many([(1, "nowhere"), (2, "nowhere")])
+    ship.send_many([ship.args(1, "nowhere"), ship.args(order=2, to="nowhere")])
     run(app)
-    ship.send_many([(2, "Ann"), (3, "Ann")])
+    ship.send_many([ship.args(order=2, to="Ann"), ship.args(3, "Ann")])
     for words in (["dead", "drop"], ["jobs", "cancel-all"]):
         with pytest.raises(SystemExit, match="0"):
             main([*words, "--queue", "default", "--contains", "order=2", "--yes", "--url", app.url])

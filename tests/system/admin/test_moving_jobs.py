@@ -111,6 +111,6 @@ def test_workflows_that_a_worker_keeps_moving_are_each_counted_once(app, flow):
     jobs = [restless.send() for _ in range(30)]
     with app.worker(threads=2):
         until(lambda: len(woken) == 30, "all have left their first messages")
-        assert {sum(count_matching(client, meant, LATER)) for _ in range(10)} == {30}
-        assert sum(cancel_matching(client, meant, LATER)) == 30
+        assert {sum(count_matching(client, meant, LATER)[:3]) for _ in range(10)} == {30}
+        assert sum(cancel_matching(client, meant, LATER)[:3]) == 30
         until(lambda: {job.state() for job in jobs} == {"cancelled"}, "all are cancelled")
