@@ -26,18 +26,23 @@ void init_ending(nb::class_<client_handle>& client) {
       .def(
           "replay",
           [](const client_handle& self, const std::string& queue, const texts& ids, bool all, const texts& cursors,
-             std::optional<list_of<nb::str>> had_succeeded) {
+             std::optional<list_of<nb::str>> had_succeeded, std::optional<list_of<nb::str>> id_taken) {
             texts left_out;
-            const auto replayed =
-                without_gil(self, [&](core::client& c) { return c.replay(queue, ids, all, cursors, &left_out); });
+            texts staying;
+            const auto replayed = without_gil(
+                self, [&](core::client& c) { return c.replay(queue, ids, all, cursors, &left_out, &staying); });
+            if (id_taken) {
+              for (const std::string& id : staying) id_taken->append(lossy_text(id));
+            }
             if (!had_succeeded) return replayed;
             for (const std::string& id : left_out) had_succeeded->append(lossy_text(id));
             return replayed;
           },
           nb::arg("queue"), nb::arg("ids"), nb::arg("all"), nb::arg("cursors") = texts(),
-          nb::arg("had_succeeded") = nb::none(),
+          nb::arg("had_succeeded") = nb::none(), nb::arg("id_taken") = nb::none(),
           "Puts dead jobs back into their queue. Returns their number. A job whose success is stored only loses its "
-          "dead record, and its id is appended to `had_succeeded`.")
+          "dead record, and its id is appended to `had_succeeded`. A job whose chosen id another job has stays dead, "
+          "and is appended to `id_taken`.")
       .def("drop_dead", blocking(&core::client::drop_dead), nb::arg("queue"), nb::arg("ids"), nb::arg("all"),
            nb::arg("cursors") = texts(), "Removes dead jobs for good. Returns their number.")
       .def(

@@ -24,6 +24,14 @@ void append_since(std::string& object, unix_ms time) {
   if (end != std::string::npos) object.insert(end, std::string(kSinceField) + std::to_string(time));
 }
 
+/// When the job was replayed, if `data` is the note of that. Otherwise 0.
+unix_ms time_of_replay(std::string_view data) {
+  constexpr std::string_view kNote = R"({"line":1,"count":0,"state":"replayed","message":")";
+  if (data.rfind(kNote, 0) != 0) return 0;
+  data.remove_prefix(kNote.size());
+  return time_of(data.substr(0, data.find('"')));
+}
+
 }  // namespace
 
 unix_ms id_since(std::string_view line) {
@@ -89,6 +97,7 @@ unix_ms take_mark(result_chunk& result) {
 
 void drop_earlier_ends(std::vector<result_chunk>& results) {
   std::unordered_map<std::string, unix_ms> current;
+  std::unordered_map<std::string, unix_ms> replayed;
   std::vector<result_chunk> kept;
   kept.reserve(results.size());
   for (result_chunk& result : results) {
@@ -97,6 +106,10 @@ void drop_earlier_ends(std::vector<result_chunk>& results) {
       unix_ms& newest = current[result.id];
       if (result.data.rfind(R"({"line":1,"count":0,"state":"replayed")", 0) == 0) newest = since;
       if (since < newest) continue;
+      // A cancellation frees the id for a replay before a worker drops the cancelled job.
+      if (since < replayed[result.id] && result.data.rfind(R"({"line":1,"state":"cancelled")", 0) == 0) continue;
+    } else if (const unix_ms time = time_of_replay(result.data); time != 0) {
+      replayed[result.id] = time;
     }
     kept.push_back(std::move(result));
   }

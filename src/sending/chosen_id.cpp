@@ -10,12 +10,6 @@
 #include "message/ids.hpp"
 
 namespace leveret::core {
-namespace {
-
-/// If a job is lost together with its queue, its id becomes free after this time.
-constexpr std::chrono::hours kLongest{24 * 30};
-
-}  // namespace
 
 std::string chosen_job_id(std::string_view id) {
   const auto refuse = [&id](const std::string& why) {
@@ -42,7 +36,7 @@ std::string chosen_job_id(std::string_view id) {
 
 envelope claiming_id(envelope e) {
   const unix_ms delay = std::max<unix_ms>(0, e.due - wall_clock_now());
-  e.once = {key_of_id(e.chosen_id), held_until::end, kLongest + std::chrono::milliseconds(delay)};
+  e.once = {key_of_id(e.chosen_id), held_until::end, kIdHeldFor + std::chrono::milliseconds(delay)};
   return e;
 }
 

@@ -2,6 +2,7 @@
 /// of all ids. So results, cancellations, retries and dead records find the job like any other.
 #pragma once
 
+#include <chrono>
 #include <mutex>
 #include <string>
 #include <string_view>
@@ -11,6 +12,8 @@
 namespace leveret::core {
 
 inline constexpr std::size_t kMaxChosenIdBytes = 250;
+/// If a job is lost together with its queue, its id becomes free after this time.
+inline constexpr std::chrono::hours kIdHeldFor{24 * 30};
 
 /// The `id` of the job's line. Throws std::invalid_argument if the id is too long, has white space, control characters,
 /// quotes or backslashes, or looks like an id that Leveret makes.

@@ -151,11 +151,13 @@ class client {
   /// stays. Returns how many were replayed. Throws not_found.
   ///
   /// A job whose success is stored does not run. Its dead record is removed, and its id is added to `had_succeeded`.
+  /// A job whose chosen id another job has (`dead_fate::if_id_taken`) stays dead, and `id_taken` lists it.
   ///
   /// Several dead jobs may have the same id. With `cursors`, only the jobs that were listed with them are meant.
   [[nodiscard]] std::uint64_t replay(const std::string& queue, const std::vector<std::string>& ids, bool all,
                                      const std::vector<std::string>& cursors = {},
-                                     std::vector<std::string>* had_succeeded = nullptr);
+                                     std::vector<std::string>* had_succeeded = nullptr,
+                                     std::vector<std::string>* id_taken = nullptr);
   /// Deletes dead jobs, chosen as for `replay`, with their lines in records, their steps and their progress. Their
   /// results stay. Returns how many. Throws not_found.
   [[nodiscard]] std::uint64_t drop_dead(const std::string& queue, const std::vector<std::string>& ids, bool all,

@@ -15,6 +15,7 @@
 #include "codec/scanner.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
+#include "sending/chosen_id.hpp"
 #include "sending/client.hpp"
 #include "sending/client_state.hpp"
 #include "sending/job_eraser.hpp"
@@ -39,6 +40,10 @@ class noted_by_cursor {
   void note(const std::string& cursor, T value) {
     const std::lock_guard lock(mutex_);
     all_[cursor] = std::move(value);
+  }
+  void forget(const std::string& cursor) {
+    const std::lock_guard lock(mutex_);
+    all_.erase(cursor);
   }
   std::vector<T> take() {
     const std::lock_guard lock(mutex_);
@@ -88,15 +93,40 @@ std::optional<result_chunk> record_of_done(const browse_entry& entry, unix_ms no
   return record_of_end(m, jobs_of(m).front(), now);
 }
 
+/// Returns whether the job claims a chosen id. That claim begins again, because the job may have been dead for long.
+bool renew_id_claim(replayed_job& job, unix_ms now) {
+  std::optional<claim> held = read_claim(job.claim);
+  if (!held || make_job_id(held->key, 1) != key_of_id(job.id)) return false;
+  held->expires = now + std::chrono::milliseconds(kIdHeldFor).count();
+  job.claim = claim_text(*held);
+  return true;
+}
+
+/// The message that runs a job again, without its queue.
+message message_of_replay(const replayed_job& job) {
+  message m;
+  m.data = body(job.line);
+  m.jobs = 1;
+  m.reply = job.reply;
+  if (!job.correlation.empty()) m.headers.push_back({kHeaderCorrelation, job.correlation});
+  if (!job.plain_headers.empty()) m.headers.push_back({kHeaderPlain, job.plain_headers});
+  if (!job.claim.empty()) m.headers.push_back({kHeaderClaim, job.claim});
+  if (!job.ended.empty()) m.headers.push_back({kHeaderEnded, job.ended});
+  if (!job.max_crashes.empty()) m.headers.push_back({kHeaderMaxCrashes, job.max_crashes});
+  return m;
+}
+
 }  // namespace
 
 std::uint64_t client::replay(const std::string& queue, const std::vector<std::string>& ids, bool all,
-                             const std::vector<std::string>& cursors, std::vector<std::string>* had_succeeded) {
+                             const std::vector<std::string>& cursors, std::vector<std::string>* had_succeeded,
+                             std::vector<std::string>* id_taken) {
   state& s = *state_;
   s.prepare({queue, 0, 0, false});
   const unix_ms asked = s.events.wall();
   std::this_thread::sleep_for(std::chrono::milliseconds(1));  // so that each `id_since` is after earlier cancellations
   const auto left_out = std::make_shared<noted_by_cursor<std::string>>();
+  const auto staying = std::make_shared<noted_by_cursor<std::string>>();
   // A decision cannot wait for a queue to be declared, so the first large jobs need a second pass.
   const auto put_off = std::make_shared<noted_by_cursor<std::string>>();
   const auto has_large_queue = std::make_shared<std::atomic<bool>>(large_queue(queue) == queue);
@@ -113,18 +143,14 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
       return fate;
     }
     fate.stays = false;
-    message m;
+    if (renew_id_claim(*job, now)) {
+      staying->forget(entry.cursor);
+      fate.if_id_taken = [staying, cursor = entry.cursor, id = entry.id] { staying->note(cursor, id); };
+    }
+    message m = message_of_replay(*job);
     m.id = make_message_id(now, s.random);  // not after its id_since, as that of a send
     m.queue = large ? large_queue(queue) : queue;
-    m.data = body(job->line);
-    m.jobs = 1;
     m.due = asked;  // otherwise its wait would be measured from the time in its id
-    m.reply = job->reply;
-    if (!job->correlation.empty()) m.headers.push_back({kHeaderCorrelation, job->correlation});
-    if (!job->plain_headers.empty()) m.headers.push_back({kHeaderPlain, job->plain_headers});
-    if (!job->claim.empty()) m.headers.push_back({kHeaderClaim, job->claim});
-    if (!job->ended.empty()) m.headers.push_back({kHeaderEnded, job->ended});
-    if (!job->max_crashes.empty()) m.headers.push_back({kHeaderMaxCrashes, job->max_crashes});
     fate.publish = std::move(m);
     fate.if_succeeded = [left_out, cursor = entry.cursor, id = entry.id] { left_out->note(cursor, id); };
     return fate;
@@ -141,6 +167,7 @@ std::uint64_t client::replay(const std::string& queue, const std::vector<std::st
   }
   const std::vector<std::string> succeeded = left_out->take();
   if (had_succeeded != nullptr) had_succeeded->insert(had_succeeded->end(), succeeded.begin(), succeeded.end());
+  if (id_taken != nullptr) *id_taken = staying->take();
   return removed - std::min<std::uint64_t>(removed, succeeded.size());
 }
 

@@ -5,6 +5,8 @@
 
 #include "codec/codec.hpp"
 #include "codec/id_since.hpp"
+#include "codec/json_fields.hpp"
+#include "codec/record_lines.hpp"
 #include "codec/result_lines.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
@@ -15,49 +17,65 @@ namespace leveret::core {
 
 namespace {
 
-/// Whether `ends`, which are those of its first message, have the success of this dead job. An id that Leveret has not
-/// made may belong to several jobs, which only `id_since` tells apart.
-bool has_succeeded(const browse_entry& dead, std::vector<result_chunk> ends) {
+/// Looks for a success in `ends`, which are those of the dead job's first message. An id that Leveret has not made may
+/// belong to several jobs, which only `id_since` tells apart.
+replay_verdict judge(const browse_entry& dead, std::vector<result_chunk> ends, bool claims_id) {
   std::string_view root;
   std::uint32_t line = 0;
-  if (!split_job_id(dead.id, root, line)) return false;
+  replay_verdict verdict = replay_verdict::publish;
+  if (!split_job_id(dead.id, root, line)) return verdict;
   const unix_ms since = is_unique_id(root) ? 0 : id_since(read_dead_record(dead.record).line);
-  if (!is_unique_id(root) && since == 0) return false;
-  return std::any_of(ends.begin(), ends.end(), [&](result_chunk& end) {
-    if (line < end.first_line || line > end.last_line || take_mark(end) != since) return false;
-    bool found = false;
+  for (result_chunk& end : ends) {
+    if (line < end.first_line || line > end.last_line) continue;
+    const unix_ms mark = take_mark(end);
+    bool has_succeeded = false;
     read_results(end.data, [&](std::uint32_t number, const job_result& job) {
-      found = found || (number == line && job.state == job_state::succeeded);
+      has_succeeded = has_succeeded || (number == line && job.state == job_state::succeeded);
     });
-    return found;
-  });
+    if (!has_succeeded) continue;
+    if (mark == since && (since != 0 || is_unique_id(root))) return replay_verdict::remove;
+    if (mark > since && claims_id) verdict = replay_verdict::stay;
+  }
+  return verdict;
 }
 
-void note_replay(parts::result_store& store, const browse_entry& dead, const result_chunk& note,
-                 const std::function<void()>& if_succeeded, const std::function<void(bool, maybe_failure)>& then) {
-  store.fetch({note.id}, [&store, dead, note, if_succeeded, then](std::vector<result_chunk> ends, maybe_failure why) {
-    if (why) return then(false, std::move(why));
-    if (!has_succeeded(dead, std::move(ends))) {
-      return store.keep_results({note}, [then](maybe_failure failed) { then(true, std::move(failed)); });
-    }
-    if (if_succeeded) if_succeeded();
-    then(false, std::nullopt);
-  });
+void note_replay(parts::result_store& store, const browse_entry& dead, const result_chunk& note, dead_fate& fate) {
+  fate.prepare = [&store, dead, note, if_succeeded = fate.if_succeeded,
+                  if_id_taken = fate.if_id_taken](const auto& then) {
+    store.fetch({note.id}, [=, &store](std::vector<result_chunk> ends, maybe_failure why) {
+      if (why) return then(replay_verdict::stay, std::move(why));
+      const replay_verdict verdict = judge(dead, std::move(ends), if_id_taken != nullptr);
+      if (verdict == replay_verdict::publish) {
+        return store.keep_results({note},
+                                  [then](maybe_failure failed) { then(replay_verdict::publish, std::move(failed)); });
+      }
+      if (const auto& tell = verdict == replay_verdict::stay ? if_id_taken : if_succeeded) tell();
+      then(verdict, std::nullopt);
+    });
+  };
 }
 
 }  // namespace
 
 dead_fate decide_with_reply(const dead_decision& decide, browse_entry entry,
-                            const std::function<std::vector<result_chunk>(const std::string&)>& ends_of) {
+                            const std::function<std::vector<result_chunk>(const std::string&)>& ends_of,
+                            const std::function<bool(const std::string&)>& is_held) {
   dead_fate fate = decide(entry);
   std::string_view root;
   std::uint32_t line = 0;
   if (!fate.publish || !split_job_id(entry.id, root, line)) return fate;
+  // The key first, because its job may succeed in between.
+  const bool is_taken = fate.if_id_taken && is_held(key_of_id(std::string(root)));
   const std::vector<result_chunk> ends = ends_of(std::string(root));
-  if (has_succeeded(entry, ends)) {
+  const replay_verdict verdict = judge(entry, ends, fate.if_id_taken != nullptr);
+  if (verdict == replay_verdict::remove) {
     fate.publish.reset();
     if (fate.if_succeeded) fate.if_succeeded();
     return fate;
+  }
+  if (is_taken || verdict == replay_verdict::stay) {
+    fate.if_id_taken();
+    return {};
   }
   if (!fate.publish->reply.empty()) return fate;
   for (const result_chunk& end : ends) {
@@ -71,18 +89,22 @@ dead_fate decide_with_reply(const dead_decision& decide, browse_entry entry,
   return fate;
 }
 
+bool has_kept_its_id(const browse_entry& dead, std::vector<result_chunk> ends) {
+  if (json::text_of(member_of(dead.record, "error")).rfind(kDeadLettered, 0) != 0) return false;
+  const unix_ms since = id_since(read_dead_record(dead.record).line);
+  return std::none_of(ends.begin(), ends.end(), [since](result_chunk& end) { return take_mark(end) > since; });
+}
+
 // The note comes before the replay, because it would hide an end that came in between.
 dead_decision noting_in(parts::result_store& store, dead_decision decide) {
   return [&store, decide = std::move(decide)](const browse_entry& dead) {
     dead_fate fate = decide(dead);
     if (fate.result) {
-      fate.prepare = [&store, end = *fate.result](const std::function<void(bool, maybe_failure)>& then) {
-        store.keep_results({end}, [then](maybe_failure why) { then(false, std::move(why)); });
+      fate.prepare = [&store, end = *fate.result](const auto& then) {
+        store.keep_results({end}, [then](maybe_failure why) { then(replay_verdict::remove, std::move(why)); });
       };
     } else if (const auto note = fate.publish ? replayed_chunk(dead, *fate.publish) : std::nullopt) {
-      fate.prepare = [&store, dead, note = *note, if_succeeded = fate.if_succeeded](const auto& then) {
-        note_replay(store, dead, note, if_succeeded, then);
-      };
+      note_replay(store, dead, *note, fate);
     }
     return fate;
   };

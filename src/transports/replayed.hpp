@@ -12,11 +12,18 @@
 
 namespace leveret::core {
 
+/// The start of the error of a job that RabbitMQ itself has made dead. No worker has released such a job's key.
+inline constexpr const char* kDeadLettered = "the broker dead-lettered it";
+
 /// Calls `decide` for a dead job, and drops the replay if the job's success is stored. If the record has no address for
 /// results, the address comes from the job's earlier end. `ends_of` returns what is stored about a message, and is
-/// called only if the job is to be replayed.
+/// called only if the job is to be replayed. `is_held` tells whether a job has a key: see `dead_fate::if_id_taken`.
 [[nodiscard]] dead_fate decide_with_reply(const dead_decision& decide, browse_entry entry,
-                                          const std::function<std::vector<result_chunk>(const std::string&)>& ends_of);
+                                          const std::function<std::vector<result_chunk>(const std::string&)>& ends_of,
+                                          const std::function<bool(const std::string&)>& is_held);
+
+/// Whether the key of a dead job's chosen id is still its own. `ends` is what is stored for the id.
+[[nodiscard]] bool has_kept_its_id(const browse_entry& dead, std::vector<result_chunk> ends);
 
 /// For a broker that has no results itself: lets each fate of `decide` look at `store` and change it, as a broker with
 /// results does in its transaction. `store` must outlive the decision.

@@ -7,7 +7,7 @@ import sys
 from collections import Counter
 from contextlib import suppress
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from leveret._admin.jobs import NEWEST, page_for_all, records
@@ -66,6 +66,8 @@ class Selection:
         self._undecided: dict[tuple[str, str], str] = {}
         self.had_succeeded: list[str] = []
         """The ids of the jobs that `run_again` has left out."""
+        self.id_taken: list[str] = []
+        """Those that it has left dead, because another job with their chosen id is unfinished or has succeeded."""
 
     @property
     def reasons(self) -> set[str]:
@@ -100,8 +102,8 @@ class Selection:
     @property
     def missing(self) -> list[str]:
         """The ids of the filter that none of the jobs has."""
-        found = (*self._read().values(), self._undecided)
-        return _missing(self._meant, (id_ for jobs in found for id_ in jobs.values()))
+        found = [jobs.values() for jobs in self._read().values()]
+        return _missing(self._meant, chain(*found, self.undecided))
 
     def count_passed_children(self) -> int:
         """Return how many are children whose parent has gone on without them."""
@@ -113,7 +115,7 @@ class Selection:
 
         Malformed ones stay dead. Those whose success is stored do not run: they move to `had_succeeded`.
         """
-        return self._change(partial(self._client.replay, had_succeeded=self.had_succeeded))
+        return self._change(partial(self._client.replay, had_succeeded=self.had_succeeded, id_taken=self.id_taken))
 
     def mark_done(self, result: Step) -> int:
         """Make them succeeded jobs with a result. Return how many; malformed ones stay dead."""

@@ -14,7 +14,14 @@ if TYPE_CHECKING:
     from leveret._core import Client
     from leveret._structs import Gate
 
-__all__ = ["ancestors", "cancel_unless_spared", "cancelled_children", "generations", "spared_groups", "unfinished_groups"]
+__all__ = [
+    "ancestors",
+    "cancel_unless_spared",
+    "cancelled_children",
+    "generations",
+    "spared_groups",
+    "unfinished_groups",
+]
 
 _CANCELLED = b'"state":"cancelled"'
 _PAGE = 1000

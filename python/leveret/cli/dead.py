@@ -12,7 +12,7 @@ from leveret._admin.dead_jobs import Selection, dead_with_id, list_dead
 from leveret._admin.losses import lost_dead_jobs
 from leveret._admin.queues import check_name
 from leveret._admin.search import Filter, Search
-from leveret._admin.wording import counted
+from leveret._admin.wording import counted, first_of
 from leveret._base.config import KEYS
 from leveret._base.job_ids import shown_id
 from leveret.cli import _common, _search
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 __all__ = ["command", "replayed"]
 
 _INDENT = 10
+_SHOWN = 5
+"""Ids in a report."""
 
 
 @click.group("dead", epilog="Example: leveret dead list --queue native --json")
@@ -143,10 +145,19 @@ class _Chosen(Selection):
         _search.check_decided(self.undecided)
 
 
-def replayed(queue: str, count: int, had_succeeded: int) -> str:
-    """Return the line that reports a replay."""
-    left_out = f"; left out {had_succeeded:,} that had succeeded" if had_succeeded else ""
-    return f"{queue}: {counted(count, 'job')} will run again{left_out}"
+def replayed(queue: str, count: int, found: Selection) -> tuple[str, dict[str, object]]:
+    """Return the line that reports a replay, and what --json says of the jobs that do not run."""
+    line = f"{queue}: {counted(count, 'job')} will run again"
+    facts: dict[str, object] = {"succeeded": len(found.had_succeeded)}
+    if found.had_succeeded:
+        line += f"; left out {len(found.had_succeeded):,} that had succeeded"
+    if ids := [*map(shown_id, found.id_taken)]:
+        facts["id_taken"] = ids
+        line += (
+            f"; left {len(ids):,} dead, because another job with the same id is unfinished or has succeeded "
+            f"({first_of(ids, _SHOWN)}): see leveret jobs show ID, and drop the dead job if it is not needed"
+        )
+    return line, facts
 
 
 def _staying(count: int) -> str:
@@ -176,11 +187,12 @@ def replay(**given: Any) -> None:
     """Run dead JOBs again, with all their retries. They run even if they have expired.
 
     It shows the number of jobs and asks first. A job whose success is stored is left out. Malformed jobs stay dead.
+    So does a job with a chosen id, while another job with that id is unfinished or its later success is stored.
     """
     found = _Chosen(given)
     # With nothing to check or to ask first, RabbitMQ saves a pass through the dead jobs.
     done = found.run_again() if given["yes"] and found.named == 1 else 0
-    count = done + len(found.had_succeeded)
+    count = done + len(found.had_succeeded) + len(found.id_taken)
     if not count:
         found.check_named()
         keys = KEYS["signing_keys"].variable
@@ -199,9 +211,9 @@ def replay(**given: Any) -> None:
         children = ", ".join(f"{n:,} of {task} ({reason})" for (task, reason), n in found.added_children.items())
         found.confirm("replay", children and f", among them these children: {_common.plain(children)},")
         count, done = found.count, found.run_again()
-    left_out = len(found.had_succeeded)
-    line = replayed(found.queue, done, left_out) + _staying(count - done - left_out)
-    found.report(line, matched=count, replayed=done, succeeded=left_out)
+    line, facts = replayed(found.queue, done, found)
+    malformed = count - done - len(found.had_succeeded) - len(found.id_taken)
+    found.report(line + _staying(malformed), matched=count, replayed=done, **facts)
 
 
 @command.command("done", epilog="Example: leveret dead done order-17 --queue payments --result '\"paid\"'")

@@ -324,9 +324,9 @@ def retry(jobs: tuple[str, ...], queue: str, every: bool, url: str | None, as_js
     broker = _common.existing_broker(url, grace=5.0)
     wanted = set(jobs)
     found = Selection(broker, Filter(queues=[queue], ids=jobs), every=every)
-    number, left_out = found.run_again(), len(found.had_succeeded)
-    line = replayed(queue, number, left_out)
-    _common.report(url, {"queue": queue, "retried": number, "succeeded": left_out}, line, as_json=as_json)
+    number, left_out = found.run_again(), len(found.had_succeeded) + len(found.id_taken)
+    line, facts = replayed(queue, number, found)
+    _common.report(url, {"queue": queue, "retried": number, **facts}, line, as_json=as_json)
     if number + left_out < len(wanted):
         raise NotFound(
             f"cannot find {len(wanted) - number - left_out} of the {len(wanted)} jobs among the dead jobs of {queue} "

@@ -230,8 +230,9 @@ def _selected(found: Selection) -> dict[str, Any]:
 
 
 def _replay(found: Selection) -> dict[str, int]:
-    done, left_out = found.run_again(), len(found.had_succeeded)
-    return {"done": done, **({"succeeded": left_out} if left_out else {})}
+    done = found.run_again()
+    left_out = {"succeeded": found.had_succeeded, "id_taken": found.id_taken}
+    return {"done": done} | {why: len(ids) for why, ids in left_out.items() if ids}
 
 
 def _until(body: dict[str, Any], event: str) -> int:

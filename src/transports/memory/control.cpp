@@ -114,7 +114,9 @@ std::uint64_t revise_dead(connection& c, const std::string& name, const std::vec
       continue;
     }
     const browse_entry dead{std::to_string(e.number), e.job.id, e.job.queue, e.job.record};
-    dead_fate fate = decide_with_reply(decide, dead, [&b](const std::string& id) { return b.results.find(id); });
+    dead_fate fate = decide_with_reply(
+        decide, dead, [&b](const std::string& id) { return b.results.find(id); },
+        [&b, now](const std::string& key) { return b.claimed.has(key, now); });
     std::optional<result_chunk> again;
     if (fate.publish) again = replayed_chunk(dead, *fate.publish);
     if (fate.publish) make_queue(b, fate.publish->queue);

@@ -21,6 +21,9 @@ struct browse_page {
   bool more = false;
 };
 
+/// What a store says about a replay: publish it, remove the dead job without it, or leave the job dead.
+enum class replay_verdict : std::uint8_t { publish, remove, stay };
+
 /// What to do with a dead job.
 struct dead_fate {
   bool stays = true;
@@ -32,8 +35,13 @@ struct dead_fate {
   std::optional<message> notice = {};       ///< of that end
   std::string claim_prefix = {};  ///< what the replay's key has in front of the job's id: see store_claims.hpp
   /// For a store next to the broker, which calls it before it changes anything for this job. The answer may come on any
-  /// thread, and says whether to publish the replay.
-  std::function<void(std::function<void(bool, maybe_failure)>)> prepare = {};
+  /// thread.
+  std::function<void(std::function<void(replay_verdict, maybe_failure)>)> prepare = {};
+  /// Likewise, after the broker has confirmed the replay.
+  std::function<void(std::function<void()>)> finish = {};
+  /// Set if the replay claims a chosen id. The job stays dead while another job has that id, or the success of a later
+  /// one is stored. Then this is called, like `if_succeeded`.
+  std::function<void()> if_id_taken = {};
 };
 /// Called on a thread of the transport, and again for the same entry if a transaction is repeated. So it must not block
 /// or count.

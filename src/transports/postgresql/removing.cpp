@@ -111,12 +111,20 @@ std::uint64_t revise_step(requests& server, session& db, const std::string& queu
     const auto known = ends.find(id);
     return known != ends.end() ? known->second : ends[id] = fetch_results(db, {id});
   };
+  std::map<std::string, std::function<void()>> if_id_taken;  // by cursor
+  std::vector<std::string> claimed_ids;
+  std::set<std::string> claimed_keys;
+  const auto is_held = [&](const std::string& key) {
+    const std::string none;
+    return claimed_keys.count(key) != 0 ||
+           !db.call("v1_exchange", {key, none, none, std::int64_t{0}}).first().view(0).empty();
+  };
   std::vector<std::int64_t> chosen;
   array messages;
   array results;
   std::vector<gate_entry> child_ends;
   for (const browse_entry& entry : page.entries) {
-    const dead_fate fate = decide_with_reply(decide, entry, ends_of);
+    const dead_fate fate = decide_with_reply(decide, entry, ends_of, is_held);
     if (fate.stays) continue;
     const std::int64_t n = chosen.emplace_back(std::stoll(entry.cursor));
     if (fate.result) {
@@ -128,6 +136,11 @@ std::uint64_t revise_step(requests& server, session& db, const std::string& queu
       add_message(messages, n, *fate.notice, server.events().wall());
     }
     if (!fate.publish) continue;
+    if (fate.if_id_taken) {
+      if_id_taken[entry.cursor] = fate.if_id_taken;
+      claimed_ids.push_back(entry.id);
+      claimed_keys.insert(claim_of(*fate.publish).value_or(claim{}).key);
+    }
     db.declare(fate.publish->queue);
     add_message(messages, n, *fate.publish, server.events().wall(), fate.claim_prefix);
     if (const auto again = replayed_chunk(entry, *fate.publish)) add_result(results, n, *again, server.lim());
@@ -138,7 +151,15 @@ std::uint64_t revise_step(requests& server, session& db, const std::string& queu
     for (std::size_t i = 0; i < child_ends.size(); ++i) add_entry(entries, as_bigint(i), child_ends[i]);
     db.call("v1_keep_results", {array(), entries});
   }
-  return db.call("v1_revise_dead", {word{queue}, array(chosen), messages, results}).first().count(0);
+  const std::size_t removed =
+      db.call("v1_revise_dead", {word{queue}, array(chosen), messages, results}).first().count(0);
+  if (removed == chosen.size() || claimed_ids.empty()) return removed;
+  // A sender has taken an id in the meantime.
+  const browse_page left = read_dead_page(db.call("v1_dead_by_id", {word{queue}, array(claimed_ids)}), queue, SIZE_MAX);
+  for (const browse_entry& entry : left.entries) {
+    if (const auto tell = if_id_taken.find(entry.cursor); tell != if_id_taken.end()) tell->second();
+  }
+  return removed;
 }
 
 [[noreturn]] void cannot_call(const std::string& doing, const address& at) {

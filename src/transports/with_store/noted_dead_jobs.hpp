@@ -7,16 +7,20 @@
 
 #include <cstdint>
 #include <functional>
+#include <memory>
+#include <set>
 #include <string>
 #include <vector>
 
 #include "transports/transport.hpp"
+#include "transports/with_store/store_claims.hpp"
 
 namespace leveret::core {
 
 class noted_dead_jobs final : public parts::dead_jobs {
  public:
-  noted_dead_jobs(parts::dead_jobs& of_broker, backend& store) : of_broker_(of_broker), store_(store) {}
+  noted_dead_jobs(parts::dead_jobs& of_broker, backend& store, store_claims& claims, loop& l)
+      : of_broker_(of_broker), store_(store), claims_(claims), loop_(l) {}
 
   void browse_dead(const std::string& queue, const std::string& cursor, std::size_t limit,
                    reply<browse_page> then) override;
@@ -32,9 +36,13 @@ class noted_dead_jobs final : public parts::dead_jobs {
   void read_without_copies(const std::string& queue, const reader& read, const reply<browse_page>& then);
   /// `then` is told whether some of the page's records were copies, and are gone.
   void remove_copies(const std::string& queue, const browse_page& page, const std::function<void(bool)>& then);
+  /// Lets a replay take its chosen id as a send does. `claimed` has the keys that its pass has asked for.
+  void claim_id(dead_fate& fate, const browse_entry& dead, const std::shared_ptr<std::set<std::string>>& claimed);
 
   parts::dead_jobs& of_broker_;
   backend& store_;
+  store_claims& claims_;
+  loop& loop_;
 };
 
 }  // namespace leveret::core

@@ -384,8 +384,8 @@ class storing_transport final : public forwarding_transport, parts::result_store
   loop& loop_;
   std::unique_ptr<backend> store_;
   parts::result_store& results_ = *store_->results();
-  noted_dead_jobs dead_{broker_->dead(), *store_};
   store_claims claims_;
+  noted_dead_jobs dead_{broker_->dead(), *store_, claims_, loop_};
   std::shared_ptr<store_progress> progress_ = std::make_shared<store_progress>(results_);
   std::atomic<bool> closing_{false};
   std::mutex sending_mutex_;  // a leaf; guards the next

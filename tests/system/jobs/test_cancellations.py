@@ -173,7 +173,7 @@ def test_a_dead_job_that_was_cancelled_in_vain_runs_when_it_is_replayed(site):
         assert job.result(PATIENCE) == "there"
 
 
-def test_a_replayed_job_runs_beside_a_later_job_with_its_id_and_the_first_result_stands(site):
+def test_a_dead_job_is_not_replayed_while_a_later_job_with_its_id_runs(site):
     with site.worker() as worker:
         with pytest.raises(leveret.JobDead):
             site.send("need", "input", id=site.id).result(PATIENCE)
@@ -181,10 +181,10 @@ def test_a_replayed_job_runs_beside_a_later_job_with_its_id_and_the_first_result
         until(lambda: site.began() == ["later"], "the later job runs")
         (site.folder / "input").write_text("replayed")
         command("dead", "replay", "--queue", site.queue, "--all", "--yes", "--url", site.url)
-        assert site.app.job(site.id).result(PATIENCE) == "replayed"
         (site.folder / "later").touch()
-        assert worker.stop()["succeeded"] == 2
-    assert later.result(PATIENCE) == "replayed"
+        assert later.result(PATIENCE) == "later"
+        assert worker.stop()["succeeded"] == 1
+    assert [job.task for job in site.app.jobs(state="dead", queue=site.queue)] == ["need"]
 
 
 def test_a_job_is_cancelled_although_the_clock_of_its_sender_is_ahead(site):

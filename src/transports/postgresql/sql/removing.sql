@@ -193,18 +193,26 @@ BEGIN
   PERFORM drop_bodies(msgs);
 END $$;
 
--- Removes dead jobs, and stores the messages and results whose `ref` is one of them. Returns how many were there.
+-- Removes dead jobs, and stores the messages and results whose `ref` is one of them. Returns how many it removed.
 CREATE OR REPLACE FUNCTION v1_revise_dead(wanted text, chosen bigint[], messages v1_message[], results v1_result[])
 RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
   removed bigint[];
+  keyed record;
 BEGIN
   PERFORM commit_durably();
-  WITH gone AS (DELETE FROM dead WHERE queue = wanted AND n = ANY (chosen) RETURNING n)
-  SELECT coalesce(array_agg(n), '{}') INTO removed FROM gone;
+  removed := ARRAY(SELECT n FROM dead WHERE queue = wanted AND n = ANY (chosen) ORDER BY n FOR UPDATE);
+  -- If another job has its key, a job is replayed without it. But it stays dead if that is the key of its chosen id.
+  FOR keyed IN
+    SELECT ref, key, job, key_ms FROM unnest(messages) WHERE key_ms > 0 AND ref = ANY (removed) ORDER BY key, ref
+  LOOP
+    IF take_key(keyed.key, keyed.job, keyed.key_ms, false) IS NOT NULL THEN
+      CONTINUE WHEN substr(keyed.key, 1, 3) <> 'id:';
+      removed := array_remove(removed, keyed.ref);
+    END IF;
+  END LOOP;
+  DELETE FROM dead WHERE queue = wanted AND n = ANY (removed);
   messages := ARRAY(SELECT each FROM unnest(messages) each WHERE each.ref = ANY (removed));
-  -- A job gets its key again if no other job has it. It is replayed in any case.
-  PERFORM take_key(key, job, key_ms, false) FROM (SELECT * FROM unnest(messages) WHERE key_ms > 0 ORDER BY key) keyed;
   PERFORM store_messages(messages),
           store_results(ARRAY(SELECT each FROM unnest(results) each WHERE each.ref = ANY (removed))),
           wake_queues(ARRAY(SELECT queue FROM unnest(messages)));

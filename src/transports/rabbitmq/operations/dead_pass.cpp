@@ -81,9 +81,8 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
   struct revised {
     std::uint64_t tag = 0;
     std::size_t bytes = 0;
-    std::vector<dead_fate> fates;  // of those that leave
+    std::vector<std::pair<browse_entry, dead_fate>> leaving;  // unless `prepare` lets them stay
     std::vector<dead_job> stay;
-    std::vector<std::string> leaving;  // cursors
     bool changed = false;
   };
 
@@ -184,8 +183,7 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
     if (death && !seen_.insert(job.cursor).second) return true;
     dead_fate fate = visitor_.enough() ? dead_fate{} : visitor_.visit(job);
     if (fate.stays) return false;
-    out.leaving.push_back(job.cursor);
-    out.fates.push_back(std::move(fate));
+    out.leaving.emplace_back(job, std::move(fate));
     return true;
   }
 
@@ -200,7 +198,7 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
     }
     unconfirmed_ = 1;
     for (std::size_t i = 0; i < count; ++i) {
-      for (dead_fate& fate : revised_[i].fates) {
+      for (auto& [job, fate] : revised_[i].leaving) {
         if (fate.prepare) prepare(fate, count);
       }
     }
@@ -210,10 +208,11 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
   // `revised_` does not change while anything is unconfirmed.
   void prepare(dead_fate& fate, std::size_t count) {
     ++unconfirmed_;
-    fate.prepare([self = shared_from_this(), &fate, count](bool replays, const maybe_failure& why) {
-      self->replace_.on_thread([self, &fate, count, replays, why] {
+    fate.prepare([self = shared_from_this(), &fate, count](replay_verdict verdict, const maybe_failure& why) {
+      self->replace_.on_thread([self, &fate, count, verdict, why] {
         if (why) self->failed_ = why;
-        if (!replays) fate.publish.reset();
+        if (verdict != replay_verdict::publish) fate.publish.reset();
+        fate.stays = verdict == replay_verdict::stay;
         if (--self->unconfirmed_ == 0) self->publish_replacements(count);
       });
     });
@@ -225,19 +224,34 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
     if (failed_) return op->fail(*failed_);
     // One call for each message, so that the broker's count of them stays the same.
     unconfirmed_ = count + 1;
-    const auto confirmed = [self = shared_from_this(), count](maybe_failure why) {
-      if (why) self->failed_ = std::move(why);
-      if (--self->unconfirmed_ == 0) self->acknowledge(count);
-    };
     for (std::size_t i = 0; i < count; ++i) {
       std::vector<message> instead;
-      for (dead_fate& fate : revised_[i].fates) {
+      for (auto& [job, fate] : revised_[i].leaving) {
+        if (fate.stays) revised_[i].stay.push_back({job.queue, job.id, job.record});
         if (fate.publish) instead.push_back(std::move(*fate.publish));
         if (fate.notice) instead.push_back(std::move(*fate.notice));
       }
-      replace_.publish(std::move(instead), std::move(revised_[i].stay), confirmed);
+      replace_.publish(std::move(instead), std::move(revised_[i].stay),
+                       [self = shared_from_this(), i, count](const maybe_failure& why) {
+                         if (why) self->failed_ = why;
+                         if (!why) self->finish_replays(self->revised_[i], count);
+                         self->confirmed(count);
+                       });
     }
-    confirmed({});
+    confirmed(count);
+  }
+
+  void finish_replays(const revised& done, std::size_t count) {
+    for (const auto& [job, fate] : done.leaving) {
+      if (!fate.publish || !fate.finish) continue;
+      ++unconfirmed_;
+      fate.finish(
+          [self = shared_from_this(), count] { self->replace_.on_thread([self, count] { self->confirmed(count); }); });
+    }
+  }
+
+  void confirmed(std::size_t count) {
+    if (--unconfirmed_ == 0) acknowledge(count);
   }
 
   void acknowledge(std::size_t count) {
@@ -246,7 +260,9 @@ class dead_pass final : public channel_events, public std::enable_shared_from_th
     if (failed_) return op->fail(*failed_);
     for (; count > 0; --count, revised_.pop_front()) {
       revised& done = revised_.front();
-      std::move(done.leaving.begin(), done.leaving.end(), std::back_inserter(removed_));
+      for (auto& [job, fate] : done.leaving) {
+        if (!fate.stays) removed_.push_back(std::move(job.cursor));
+      }
       if (!start_over_ && (!renewing_ || count == 1)) op->ack(done.tag, renewing_);
     }
     start_over_ ? begin(*op) : replace_some(*op);

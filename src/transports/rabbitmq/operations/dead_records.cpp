@@ -11,6 +11,7 @@
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "transports/rabbitmq/operations/dead_pass.hpp"
+#include "transports/replayed.hpp"
 
 namespace leveret::core::rabbitmq {
 namespace {
@@ -43,7 +44,7 @@ std::vector<browse_entry> jobs_of_original(const incoming& message, const std::s
   std::string reason = message.props.death_reason == "delivery_limit" || message.props.death_reason.empty()
                            ? kReasonDelivery
                            : message.props.death_reason;
-  std::string error = "the broker dead-lettered it";
+  std::string error = kDeadLettered;
   std::string claim;
   std::string ended;
   std::string max_crashes;

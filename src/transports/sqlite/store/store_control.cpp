@@ -100,10 +100,12 @@ bool store::revise_step(revise_state& r, const std::string& name, const std::vec
     const std::int64_t n = std::stoll(e.cursor);
     if (n > r.up_to) return !ids.empty() && page.more;
     if (ids.empty()) r.after = n;
-    const dead_fate fate = decide_with_reply(decide, e, [this](const std::string& id) { return results_of(id); });
+    const dead_fate fate = decide_with_reply(
+        decide, e, [this](const std::string& id) { return results_of(id); },
+        [this, now](const std::string& key) { return holder_.query(key, now).next(); });
     if (fate.stays) continue;
     if (fate.publish) {
-      // The job gets its key again if no other job has it now. It is replayed in any case.
+      // A job is replayed without its idempotency key if another job has that now.
       static_cast<void>(find_other_holder(*fate.publish, now, fate.claim_prefix));
       publish(*fate.publish, declare(fate.publish->queue), now);
       if (const auto again = replayed_chunk(e, *fate.publish)) add_result(*again, now);
