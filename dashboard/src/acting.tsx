@@ -93,6 +93,8 @@ interface Matches {
   waiting: number;
   running: number;
   left: number;
+  /** Says which further jobs stay because they only may match. */
+  undecided?: string;
 }
 
 /** Names the number of jobs first. Jobs that are sent after the count are left out. */
@@ -112,6 +114,7 @@ function CancelDialog({ filter, onClose }: { filter: Record<string, string>; onC
         {Boolean(counted?.running) && ` Workers run ${number(counted?.running)} of them, and are asked to stop.`}
         {Boolean(counted?.left) && ` ${number(counted?.left)} more have ids of other programs: cancel them one by one.`}
       </p>
+      {counted?.undecided && <p class="notice bad">{counted.undecided}</p>}
       <p class="muted">
         They do not run any more, nor do their children. Jobs that have finished stay as they are.
         {!about.value?.can.list && !filter["state"] && <strong> New jobs that are still in RabbitMQ are not found, and go on.</strong>}

@@ -18,6 +18,8 @@ interface Counted {
   unfinished?: number;
   /** Further dead jobs whose results these would use. */
   children?: { task: string; reason: string; jobs: number }[];
+  /** Says which further jobs stay because they only may match. */
+  undecided?: string;
   until: number;
 }
 
@@ -71,9 +73,10 @@ export function BulkDialog({ bulk, onClose, onDone }: { bulk: Bulk; onClose: () 
     const { filter, ids } = bulk;
     const with_children = added > 0 || !children.length; // it also puts chosen children before their parents
     const body = { filter, ids, with_children, until: counted?.until, ...(result.trim() && { result }) };
-    const { done, succeeded } = await act<{ done: Count; succeeded?: number }>(bulk.action, body);
+    const { done, succeeded, id_taken } = await act<{ done: Count; succeeded?: number; id_taken?: number }>(bulk.action, body);
     const leftOut = succeeded ? ` Left out ${jobs(succeeded)} that had succeeded.` : "";
-    notice.value = { text: `${jobs(done)} ${texts.past}.${leftOut}` };
+    const stay = id_taken ? ` Left ${jobs(id_taken)} dead, because another job with the same id is unfinished or has succeeded.` : "";
+    notice.value = { text: `${jobs(done)} ${texts.past}.${leftOut}${stay}`, bad: Boolean(stay) };
     onDone();
   };
   const found = counted && jobs(counted.found);
@@ -92,6 +95,7 @@ export function BulkDialog({ bulk, onClose, onDone }: { bulk: Bulk; onClose: () 
         {found && (bulk.ids ? " chosen." : by ? ` of ${by}.` : " in all queues.")}
         {Boolean(counted?.unfinished) && ` Unfinished jobs stay, and ${number(counted?.unfinished)} of them match: cancel them first.`}
       </p>
+      {counted?.undecided && <p class="notice bad">{counted.undecided}</p>}
       <p class="muted">{texts.effect}</p>
       {children.length > 0 && (
         <label class="tick">
