@@ -115,7 +115,7 @@ bench: ## compare Leveret with other task queues and plain programs: about two h
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python benchmarks/suite.py $(ARGS)
 
-fuzz: ## feed random bytes to the parsers: the codec, AMQP properties, SQLite files, PostgreSQL URLs; ARGS="--seconds 600 rows"
+fuzz: ## feed random bytes to the parsers: the codec, AMQP properties, SQLite files, PostgreSQL URLs, HTTP; ARGS="--seconds 600 rows"
 	@$(PYTHON) scripts/setup --test
 	@.venv/bin/python fuzz/run.py $(ARGS)
 

@@ -15,7 +15,7 @@ set_tests_properties(codec_differential PROPERTIES TIMEOUT 1200)
 add_executable(codec_benchmark EXCLUDE_FROM_ALL benchmarks/codec.cpp)
 target_link_libraries(codec_benchmark PRIVATE leveret_core leveret_warnings)
 
-foreach(target IN ITEMS properties rows pages postgresql)
+foreach(target IN ITEMS properties rows pages postgresql http)
   add_executable(${target}_corpus fuzz/replay.cpp fuzz/${target}.cpp)
   target_link_libraries(${target}_corpus PRIVATE leveret_core leveret_warnings leveret::rabbitmq)
   target_compile_options(${target}_corpus PRIVATE -O0)
@@ -32,13 +32,13 @@ if(CMAKE_CXX_COMPILER_ID MATCHES "Clang")
   list(APPEND LEVERET_FUZZED_SOURCES
     src/transports/rabbitmq/amqp/wire.cpp src/transports/replayed.cpp src/transports/cancelled.cpp
     src/transports/key_holders.cpp src/transports/stored_headers.cpp src/transports/postgresql/client/url.cpp
-    src/base/faults.cpp src/transports/stored_jobs.cpp src/settling/redelivery.cpp)
+    src/base/faults.cpp src/transports/stored_jobs.cpp src/settling/redelivery.cpp src/net/http_request.cpp)
   add_library(leveret_fuzzed STATIC EXCLUDE_FROM_ALL ${LEVERET_FUZZED_SOURCES})
   target_include_directories(leveret_fuzzed PUBLIC src include)
   target_link_libraries(leveret_fuzzed
     PUBLIC leveret_warnings leveret::simdjson leveret::sqlite leveret::rabbitmq Threads::Threads)
   target_compile_options(leveret_fuzzed PRIVATE -g -O1 -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=all)
-  foreach(target IN ITEMS codec:decode properties rows pages postgresql)
+  foreach(target IN ITEMS codec:decode properties rows pages postgresql http)
     string(REGEX REPLACE ":.*" "" name "${target}")
     string(REGEX REPLACE ".*:" "" source "${target}")
     add_executable(${name}_fuzzer EXCLUDE_FROM_ALL fuzz/${source}.cpp)
