@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 import msgspec
 
 from leveret._admin.jobs import NEVER, DeadJob, Job, Message, Outcome, for_people, job_of, sent
-from leveret._admin.queues import family, has_some, known_queues, stats_of
+from leveret._admin.queues import family, has_some, known_queues, maybe
 from leveret._admin.read_ahead import ahead
 from leveret._admin.steps import parent_of, steps_gate
 from leveret._base.errors import NotFound
@@ -224,7 +224,7 @@ def _queues(client: Client, queue: str | None) -> list[QueueStats]:
     with suppress(NotFound):
         first = family(client, queue) if queue else []
     there = {stats.name for stats in every}
-    every += [stats for name in first if name not in there for stats in stats_of(client, name)]
+    every += [stats for name in first if name not in there for stats in maybe(client, name, 0.0, is_read=True)]
     return sorted(every, key=lambda stats: stats.name not in first)
 
 
