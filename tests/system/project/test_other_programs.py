@@ -10,7 +10,6 @@ import subprocess
 import uuid
 from contextlib import ExitStack
 from itertools import islice
-from pathlib import Path
 
 import leveret
 import pika
@@ -112,8 +111,7 @@ def test_the_page_loses_no_job(tmp_path):
             stack.callback(each.wait)
             stack.callback(os.killpg, each.pid, signal.SIGKILL)
         until(lambda: log.read_text().count("  stop ") == 3 and len(lines(done)) > 500, "the workers run jobs")
-        shell = terminals[0].pid
-        os.kill(int(Path(f"/proc/{shell}/task/{shell}/children").read_text()), signal.SIGKILL)
+        os.killpg(terminals[0].pid, signal.SIGKILL)
         until(lambda: len(lines(done)) > 2000, "the others go on")
         node.save_new_queues()
         node.kill()
@@ -124,6 +122,8 @@ def test_the_page_loses_no_job(tmp_path):
         assert {int(line.split()[1]) for line in lines(done)} == {7 * n for n in range(10_000) if n != 5000}
         (dead,) = Broker(node.url, "task_queue", tmp_path).dead()
         assert json.loads(dead["body"]) == {"id": 5000, "value": 7}
+        assert "work(leveret" in dead["error"]
+        assert [each.poll() for each in terminals[1:]] == [None, None]
     assert "connection_restored" in log.read_text()
     assert "prefer a quorum queue" in log.read_text()
     assert log.read_text().count("duplicate_message") < 50
