@@ -47,7 +47,7 @@ def act(request: dict) -> dict:
         pathlib.Path("held").touch()
         while not os.path.exists("go"):
             time.sleep(0.01)
-    return dict(job.headers)
+    return {"text": "x" * request["size"]} if "size" in request else dict(job.headers)
 
 limit = leveret.at_most(1, header="tenant") if os.environ.get("LIMITED") else None
 app.task(name="act", queue="calls", max_retries=2, backoff=0.01, limit=limit)(act)
@@ -269,3 +269,15 @@ def test_nodes_amqplib_calls_a_task(connect, tmp_path):
     got = [(name, reply.get("result") or reply["reason"]) for name, reply in map(json.loads, printed.splitlines())]
     headers = NORTH | {"n": -300, "share": 0.25, "urgent": True}
     assert got == [("return", headers), ("fail", headers), ("reject", "rejected")] * 2
+
+
+def test_a_result_that_rabbitmq_refuses_is_answered_with_an_error_also_from_the_store(connect, node):
+    set_size = "application:set_env(rabbit, max_message_size, {0}), persistent_term:put(max_message_size, {0})."
+    node.ctl("eval", set_size.format(2 << 20))
+    try:
+        caller = connect("sqlite")
+        with caller.worker():
+            for what in "fail", "return":
+                assert caller.call(what, {"do": what, "size": 3 << 20})["reason"] == "bad_result"
+    finally:
+        node.ctl("eval", set_size.format(128 << 20))

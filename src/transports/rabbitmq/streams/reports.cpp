@@ -5,6 +5,9 @@
 #include <memory>
 #include <utility>
 
+#include "message/ids.hpp"
+#include "transports/rabbitmq/publishing/fitting.hpp"
+
 namespace leveret::core::rabbitmq {
 namespace {
 
@@ -67,7 +70,6 @@ void stream_reports::push(const std::vector<result_chunk>& results, const std::f
   for (const result_chunk& chunk : results) {
     if (chunk.reply.empty() || is_group_reply(chunk.reply) || is_record(chunk)) continue;
     outgoing& one = all.emplace_back();
-    one.index = all.size() - 1;
     one.routing_key = chunk.reply;
     one.props.message_id = chunk.id;
     one.props.correlation = chunk.correlation;
@@ -76,10 +78,28 @@ void stream_reports::push(const std::vector<result_chunk>& results, const std::f
                          {"last_line", std::to_string(chunk.last_line)}};
     one.data = body(chunk.data);
   }
-  if (all.empty()) return then();
-  const auto group = std::make_shared<publish_group>(reactor_, all.size(), [then](const auto&) { then(); });
-  publisher_.set_deadline(group, reactor::clock::now() + kPublishTimeout);
-  for (outgoing& one : all) one.group = group;
+  push_until(reactor::clock::now() + kPublishTimeout, std::move(all), then);
+}
+
+void stream_reports::push_until(reactor::clock::time_point deadline, std::vector<outgoing> all,
+                                const std::function<void()>& then) {
+  if (all.empty() || reactor::clock::now() >= deadline) return then();
+  // Leveret's senders find a result in the store if it is too large for the broker. An RPC client needs an answer.
+  const auto shorten = [this, deadline, all, then](const std::vector<publish_end>& ends) {
+    const auto make_id = [this] { return make_message_id(loop_.wall(), system_random()); };
+    std::vector<outgoing> again;
+    for (std::size_t i = 0; i < ends.size(); ++i) {
+      if (!ends[i].too_large || all[i].props.correlation.empty()) continue;
+      for (outgoing& part : fit(all[i], publisher_.largest(), make_id)) again.push_back(std::move(part));
+    }
+    push_until(deadline, std::move(again), then);
+  };
+  const auto group = std::make_shared<publish_group>(reactor_, all.size(), shorten);
+  publisher_.set_deadline(group, deadline);
+  for (std::size_t i = 0; i < all.size(); ++i) {
+    all[i].group = group;
+    all[i].index = i;
+  }
   publisher_.publish(std::move(all));
 }
 

@@ -23,6 +23,8 @@ class stream_reports {
   void read(std::string id, bool past, std::function<void(std::vector<report>, maybe_failure)> then);
 
  private:
+  void push_until(reactor::clock::time_point deadline, std::vector<outgoing> all, const std::function<void()>& then);
+
   reactor& reactor_;
   control& control_;
   sender& sender_;
