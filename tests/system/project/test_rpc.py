@@ -79,6 +79,7 @@ class Caller:
         until(lambda: self.channel.connection.sleep(0.01) or len(self.replies) >= count, f"{count} replies have come")
         taken, self.replies = self.replies, []
         assert len(taken) == count, taken
+        assert all(properties.content_type for properties, _ in taken)
         return {properties.correlation_id: json.loads(body) for properties, body in taken}
 
     def call(self, name, body=None, **properties):
@@ -281,3 +282,17 @@ def test_a_result_that_rabbitmq_refuses_is_answered_with_an_error_also_from_the_
                 assert caller.call(what, {"do": what, "size": 3 << 20})["reason"] == "bad_result"
     finally:
         node.ctl("eval", set_size.format(128 << 20))
+
+
+def test_the_full_reply_queue_of_one_caller_holds_up_no_other(connect):
+    caller = connect()
+    caller.channel.queue_declare("full", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    for _ in range(1100):
+        caller.send("return", reply_to="full")
+    with caller.worker() as worker:
+        assert caller.call("return") == answer(NORTH)
+        worker.wait_log("replies_dropped")
+        for _ in range(2):
+            until(
+                lambda: caller.channel.basic_get("full", auto_ack=True)[0], "a refused reply comes when there is room"
+            )

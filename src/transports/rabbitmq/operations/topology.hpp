@@ -34,6 +34,7 @@ inline constexpr const char* kLost = "leveret.lost";  ///< a queue, and the exch
 /// The longest name of a queue: together with the bits of a delay, it must fit into a routing key.
 inline constexpr std::size_t kMaxQueueName = 255 - 2 * kDelayLevels;
 inline constexpr const char* kDeadType = "leveret.dead";
+inline constexpr const char* kNdjson = "application/x-ndjson";
 inline constexpr const char* kResultsType = "leveret.results";
 inline constexpr const char* kProgressHeader = "x-leveret-progress";  ///< in a message to a reply queue: the job's id
 inline constexpr const char* kRunningPrefix = "leveret.running.";

@@ -183,8 +183,10 @@ void publisher::finish(slot& s, bool acked) {
   if (message.group->ended(message.index)) return;
   if (!acked) {
     message.last_problem = "the broker refused it for now (nack: the queue is full, or its leader unavailable)";
-    retry(std::move(message));
-    return;
+    if (!message.ends_at_nack) return retry(std::move(message));
+    publish_end e = refused(errc::refused, "cannot publish " + message.what + ": " + message.last_problem);
+    e.nacked = true;
+    return message.group->end(message.index, std::move(e));
   }
   if (message.returned) {
     publish_end e = refused(errc::not_found, "cannot publish " + message.what + ": there is no such queue (" +

@@ -22,6 +22,7 @@ struct publish_end {
   publish_outcome outcome;
   bool missing = false;    ///< refused because its queue does not exist
   bool too_large = false;  ///< refused because it exceeds `publisher::largest`
+  bool nacked = false;     ///< refused by its queue, and not tried again: see `outgoing::ends_at_nack`
 };
 [[nodiscard]] publish_end refused(errc code, std::string text);
 
@@ -64,6 +65,7 @@ struct outgoing {
   std::string what;   ///< for errors: `to "queue"`
   bool sent = false;  ///< it may have left this process
   bool returned = false;
+  bool ends_at_nack = false;  ///< otherwise it is sent again until its deadline
   std::uint32_t nacks = 0;
   std::string last_problem;  ///< of the last attempt
 };

@@ -21,7 +21,7 @@ constexpr std::chrono::milliseconds kLateFirst{100};
 constexpr std::uint32_t kLateTries = 4;
 constexpr std::size_t kLateBytes = 64u << 20;
 constexpr std::size_t kMaxGone = 10'000;
-constexpr const char* kNdjson = "application/x-ndjson";
+constexpr std::size_t kLateReplies = 1000;
 
 std::string to_queue(const std::string& queue) { return "to \"" + queue + "\""; }
 
@@ -266,8 +266,9 @@ void sender::add_results(std::vector<outgoing>& out, std::vector<result_chunk>& 
     if (chunk.reply.empty() || is_group_reply(chunk.reply)) continue;  // no program waits for it at the broker
     outgoing o;
     o.routing_key = chunk.reply;
-    o.what = "of results " + to_queue(chunk.reply);
+    o.what = "results " + to_queue(chunk.reply);
     o.props.message_id = std::move(chunk.id);
+    o.ends_at_nack = !chunk.correlation.empty();
     o.props.correlation = std::move(chunk.correlation);
     o.props.content_type = kNdjson;
     o.props.type = kResultsType;
@@ -409,6 +410,10 @@ void sender::published(const std::shared_ptr<one_settlement>& s, std::vector<pub
         std::move(parts.begin(), parts.end(), std::back_inserter(again));
         continue;
       }
+      if (e.nacked) {
+        reply_later(std::move(other), e.outcome.why);
+        continue;
+      }
       if (e.missing && other.props.type == kResultsType) {
         store_later(std::move(other), 0);
         continue;
@@ -541,6 +546,31 @@ void sender::store_later(outgoing result, std::uint32_t tries) {
     one.front().index = 0;
     publisher_.publish(std::move(one));
   });
+}
+
+// The full queue of one RPC client must not hold up the jobs of others. But it may only lack its leader for a moment.
+void sender::reply_later(outgoing reply, const failure& why) {
+  const auto drop = [this](const failure& last) {
+    if (!limits_.warn || reactor::clock::now() < next_warning_) return;
+    next_warning_ = reactor::clock::now() + std::chrono::minutes(1);
+    loop_.post([warn = limits_.warn, text = last.text] {
+      warn("replies_dropped", text + "; let the caller read its queue, or raise the queue's limit");
+    });
+  };
+  const std::size_t bytes = reply.data.size();
+  if (late_replies_ == kLateReplies || late_bytes_ + bytes > kLateBytes) return drop(why);
+  ++late_replies_;
+  late_bytes_ += bytes;
+  reply.ends_at_nack = false;
+  reply.index = 0;
+  reply.group = std::make_shared<publish_group>(reactor_, 1, [this, bytes, drop](const std::vector<publish_end>& ends) {
+    --late_replies_;
+    late_bytes_ -= bytes;
+    if (ends.front().outcome.status != publish_status::accepted && !ends.front().missing)
+      drop(ends.front().outcome.why);
+  });
+  publisher_.set_deadline(reply.group, reactor::clock::now() + kSettleTimeout);
+  publisher_.publish({std::move(reply)});
 }
 
 void sender::complete(settle_call& call, std::size_t index, settle_status status, std::string why) {

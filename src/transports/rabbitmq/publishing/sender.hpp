@@ -67,6 +67,7 @@ class sender {
   void replace(delivery_token token, message rest);
   void publish_again(const std::shared_ptr<one_settlement>& s, std::vector<outgoing> others, bool make_dead_queues);
   void store_later(outgoing result, std::uint32_t tries);
+  void reply_later(outgoing reply, const failure& why);
   void acknowledge(const std::shared_ptr<settle_call>& call, std::size_t index, delivery_token token);
   void complete(settle_call& call, std::size_t index, settle_status status, std::string why);
 
@@ -91,8 +92,10 @@ class sender {
   std::function<void(const std::string&)> on_packed_;
   std::size_t single_dead_ = 0;  // not confirmed yet
   std::size_t settling_ = 0;
-  std::size_t late_bytes_ = 0;  // of results that wait for their queue
-  std::set<std::string> gone_;  // reply queues that were missing at the last attempt
+  std::size_t late_bytes_ = 0;               // of results that wait for their queue
+  std::size_t late_replies_ = 0;             // that their queue has refused
+  reactor::clock::time_point next_warning_;  // of those that are dropped
+  std::set<std::string> gone_;               // reply queues that were missing at the last attempt
 };
 
 }  // namespace leveret::core::rabbitmq

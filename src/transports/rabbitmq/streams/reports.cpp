@@ -73,6 +73,7 @@ void stream_reports::push(const std::vector<result_chunk>& results, const std::f
     one.routing_key = chunk.reply;
     one.props.message_id = chunk.id;
     one.props.correlation = chunk.correlation;
+    one.props.content_type = kNdjson;
     one.props.type = kResultsType;
     one.props.headers = {{"first_line", std::to_string(chunk.first_line)},
                          {"last_line", std::to_string(chunk.last_line)}};
