@@ -155,15 +155,15 @@ job_watchdog::watched_line job_watchdog::watch(packed_line line) {
   return watched;
 }
 
-// The threads of a process share its memory, so this is the job during which it grew most.
+// The threads of a process share its memory, so only a job that runs alone is blamed for it.
 void job_watchdog::find_greedy_and_idle(std::uint32_t child, process_status& status) {
   const auto now = clock::now();
   std::optional<std::uint64_t> resident;
-  std::pair<packed_line, const watched_line*> greedy{0, nullptr};
-  for (const packed_line line : pool_.running_of(child)) {
+  const std::vector<packed_line> running = pool_.running_of(child);
+  const bool is_shared = running.size() > 1 && child != pool_.quarantine();
+  for (const packed_line line : running) {
     auto found = watched_.find(line);
-    const bool fresh = found == watched_.end();
-    if (fresh) found = watched_.emplace(line, watch(line)).first;
+    if (found == watched_.end()) found = watched_.emplace(line, watch(line)).first;
     watched_line& watched = found->second;
     if (status.find(line) != nullptr) continue;
     const resource_limits& limits = watched.limits;
@@ -175,15 +175,12 @@ void job_watchdog::find_greedy_and_idle(std::uint32_t child, process_status& sta
     }
     if (limits.bytes == 0) continue;
     if (!resident) resident = os::resident_bytes(pool_.processes_->pid(child));
-    if (fresh) watched.bytes_before = *resident;
     if (*resident <= limits.bytes) continue;
-    if (greedy.second == nullptr || watched.bytes_before < greedy.second->bytes_before) greedy = {line, &watched};
-  }
-  if (greedy.second == nullptr) return;
-  status.lines.push_back({greedy.first, kReasonMemoryLimit,
-                          "its process had " + megabytes(static_cast<std::int64_t>(resident.value_or(0))) +
+    const std::string error = "its process had " + megabytes(static_cast<std::int64_t>(*resident)) +
                               " resident, more than its memory limit of " +
-                              megabytes(static_cast<std::int64_t>(greedy.second->limits.bytes))});
+                              megabytes(static_cast<std::int64_t>(limits.bytes));
+    status.lines.push_back({line, kReasonMemoryLimit, error, {}, is_shared});
+  }
 }
 
 void job_watchdog::retire(std::uint32_t child) {

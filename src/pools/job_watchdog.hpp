@@ -36,6 +36,7 @@ struct killed_line {
   const char* reason = nullptr;           ///< of a dead job; null: it was cancelled
   std::string error;                      ///< what it did
   std::optional<std::string> stack = {};  ///< where its handler was; set when its process has answered
+  bool is_suspect = false;                ///< another job of its process may be the cause, so it runs again alone
 };
 
 /// Part of process_pool. Used on its loop.
@@ -91,7 +92,6 @@ class job_watchdog {
     resource_limits limits;
     std::string job;
     clock::time_point progress;  ///< the time of the last progress, or of the start
-    std::uint64_t bytes_before = 0;
   };
 
   void find_cancelled(std::uint32_t child, process_status& status);

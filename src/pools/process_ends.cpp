@@ -91,9 +91,12 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
   drain();
   const std::vector<packed_line> suspects = running_of(child);
   std::vector<packed_line> culprits;
+  std::vector<packed_line> alone;  // they run again in quarantine
   for (const packed_line line : suspects) {
-    if (watchdog_.killed_for(child, line) != nullptr) culprits.push_back(line);
+    if (const killed_line* const killed = watchdog_.killed_for(child, line))
+      (killed->is_suspect ? alone : culprits).push_back(line);
   }
+  const bool is_over_memory = !alone.empty();
   const std::vector<crashed_thread> crashed = take_crashes(state_, end);
   std::map<packed_line, child_end> ends;
   if (culprits.empty()) {
@@ -103,17 +106,21 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
       ends.emplace(thread.line, thread.end);
     }
   }
-  if (culprits.empty() && suspects.size() == 1) {
+  if (culprits.empty() && alone.empty() && suspects.size() == 1) {
     culprits = suspects;
     if (!crashed.empty()) ends.emplace(suspects.front(), crashed.front().end);
   }
+  if (culprits.empty() && alone.empty()) alone = suspects;
 
   const bool wrong = went_wrong(end);
   if (wrong) {
-    count_death(child, culprits);
+    count_death(child, is_over_memory ? alone : culprits);
     std::string text = "process " + std::to_string(end.pid) + " " + describe(end);
     if (end.pid != 0) text += " (at most " + megabytes(end.peak_bytes) + " resident)";
-    if (!suspects.empty()) {
+    if (is_over_memory) {
+      text +=
+          "; that is above the memory limit of " + std::to_string(alone.size()) + " of its jobs: each runs again alone";
+    } else if (!suspects.empty()) {
       text += culprits.empty() ? "; " + std::to_string(suspects.size()) + " jobs ran in it: each runs again alone"
                                : "; this counts against " + std::to_string(culprits.size()) + " of the " +
                                      std::to_string(suspects.size()) + " jobs that ran in it";
@@ -145,7 +152,7 @@ void process_pool::sort_out(const child_end& end, const std::map<block_key, std:
             const auto own_end = ends.find(packed);
             charge(block, line, own_end == ends.end() ? end : own_end->second, killed);
           }
-        } else if (culprits.empty() && ran) {
+        } else if (std::find(alone.begin(), alone.end(), packed) != alone.end()) {
           ++block.owner->open_;
           waiting_[kQuarantineLane].push_back({block.owner, {block.view.index(line)}});
         } else {
