@@ -88,11 +88,12 @@ def is_meant(job: Job, text: str, tasks: Mapping[str, Any]) -> bool | None:
     name, _, value = map(str.strip, text.partition("="))
     arguments = named(job.arguments, parameters_of(tasks, job))
     fields = list(_fields(arguments))
-    with_value = {key for key, each in fields if value in {_written(each), str(each).casefold()}}
+    with_value = _names_with(value, fields)
+    if own := [(key, each) for key, each in arguments if key is not None and key.casefold() == name]:
+        # A field with that name in another argument may be about something else.
+        return name in with_value and (name in _names_with(value, _fields(own)) or None)
     if name in with_value:
         return True
-    if any(key is not None and key.casefold() == name for key, _ in arguments):
-        return False
     if None in with_value:
         return None
     if any(key == name for key, _ in fields) or _written(text)[1:-1] not in _written(job.arguments):
@@ -118,6 +119,10 @@ def may_contain(lines: bytes, text: str) -> bool:
 def _longest_piece(text: str, between: str) -> str:
     found = _NAMED.fullmatch(text)
     return max(re.split(between, (found[2] if found else text).casefold()), key=len)[:100]
+
+
+def _names_with(value: str, fields: Iterable[tuple[str | None, Any]]) -> set[str | None]:
+    return {name for name, each in fields if value in {_written(each), str(each).casefold()}}
 
 
 def _fields(values: Iterable[tuple[str | None, Any]]) -> Iterator[tuple[str | None, Any]]:

@@ -181,7 +181,8 @@ def undecided_text(ids: Sequence[str], remedy: str) -> str:
     """Describe the jobs for which `Filter.means` has returned None. `remedy` says how to provide their app."""
     return (
         f"cannot tell whether NAME=VALUE means {counted(len(ids), 'job')} ({first_of([*map(shown_id, ids)], _SHOWN)}): "
-        "the value is in an argument whose name is unknown, or in a longer text. Such jobs stay unchanged: "
+        "the value is in an argument whose name is unknown, in a longer text, or in a field of another argument. "
+        "Such jobs stay unchanged: "
         f"{remedy}, filter by task too, or choose jobs by their ids"
     )
 

@@ -316,3 +316,10 @@ def test_the_answer_of_a_replay_says_why_a_job_stays(site, capsys):
         site.command(*words, "--json")
         assert json.loads(capsys.readouterr().out)["id_taken"] == [site.id]
     assert site.act("replay")[1] == {"done": 0, "id_taken": 1}
+
+
+def test_a_field_does_not_overrule_the_argument_with_its_name(site):
+    site.finish(site.ingest.send(17, {"tenant": 18}), site.ingest.send(18, {"tenant": 17}))
+    with pytest.raises(ValueError, match="erased 1 job, but cannot tell"):
+        site.app.erase(contains="tenant=17")
+    assert [job.args[0] for job in site.app.jobs(contains="tenant=17")] == [18]
