@@ -64,7 +64,8 @@ MUTANTS = (
     Mutant(
         "retries forgotten",
         "src/settling/settling.cpp",
-        "        add_again(by_count.try_emplace(line.next_retry_count, none).first->second, m, line.text);\n",
+        "        add_again(by_backoff.try_emplace(backoff_group_of(line, settings), none)"
+        ".first->second, m, line.text);\n",
         "",
         "simulation_test",
     ),
