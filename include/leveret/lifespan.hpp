@@ -5,6 +5,7 @@
 
 #include <leveret/version.hpp>
 #include <memory>
+#include <mutex>
 #include <stdexcept>
 #include <string>
 #include <type_traits>
@@ -26,20 +27,25 @@ class lifespan {
 
   static const char* enter(void* state) {
     auto& self = *static_cast<lifespan*>(state);
-    try {
-      self.call();
-      return nullptr;
-    } catch (const std::exception& thrown) {
-      return self.failure_.assign(thrown.what()).c_str();
-    } catch (...) {
-      return "an unknown exception";
-    }
+    std::call_once(self.once_, [&self] {
+      try {
+        self.call();
+        self.is_entered_ = true;
+      } catch (const std::exception& thrown) {
+        self.failure_ = thrown.what();
+      } catch (...) {
+        self.failure_ = "an unknown exception";
+      }
+    });
+    return self.is_entered_ ? nullptr : self.failure_.c_str();
   }
   static void destroy(void* state) { delete static_cast<lifespan*>(state); }
 
  private:
   virtual void call() = 0;
 
+  std::once_flag once_;  // each embedded worker of a program calls `enter`
+  bool is_entered_ = false;
   std::string failure_;
 };
 

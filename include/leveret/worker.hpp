@@ -71,7 +71,7 @@ extern LEVERET_EXPORT const leveret_plugin_info leveret_plugin;
 namespace leveret {
 inline namespace LEVERET_INLINE_NAMESPACE LEVERET_HIDDEN {
 
-/// Runs this program's tasks as a worker, with the command line of `leveret worker` (see `--help`). Handles SIGTERM and
+/// Runs this program's tasks as a worker, with most options of `leveret worker` (see `--help`). Handles SIGTERM and
 /// SIGINT during that time. Returns the exit code: 0; 1 after a failure, or if the grace period was exceeded; 2 for
 /// invalid options or a failed start.
 ///

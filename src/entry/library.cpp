@@ -142,6 +142,10 @@ int place(leveret_batch* batch, std::size_t index, std::size_t* message, std::ui
   return 1;
 }
 
+int new_stop(leveret_stop** out) {
+  return guarded([out] { *out = new leveret_stop; });
+}
+
 int run_embedded_worker(const leveret_plugin_info* tasks, int count, const char* const* options, leveret_stop* stop) {
   // The name is also that of the application, whose former queues the worker reads.
   const std::vector<std::string> own = os::own_arguments();
@@ -166,7 +170,7 @@ leveret_library make_library() noexcept {
   made.run_worker = [](const leveret_plugin_info* tasks, int argc, char** argv) {
     return run_worker_main(tasks, argc, argv, nullptr);
   };
-  made.new_stop = [](leveret_stop** out) { return guarded([out] { *out = new leveret_stop; }); };
+  made.new_stop = &new_stop;
   made.request_stop = [](leveret_stop* stop) {
     if (!stop->is_requested.exchange(true)) stop->requests.add();
   };

@@ -42,7 +42,7 @@ std::optional<worker::liveness> worker_health::check(std::chrono::milliseconds p
   worker::liveness found = worker_->look(patience);
   if (found.ready && loop::clock::now() > ready_until_.load()) {
     found.ready = false;
-    found.detail = "no process can run a job: they load the app, or fail to; see the worker's log";
+    found.detail = "no process can run a job: they load the app, fail to, or are stopped; see the worker's log";
   }
   return found;
 }

@@ -1,5 +1,6 @@
 /// The command line of standalone C++ workers. Only this file includes CLI11.
 #include <fcntl.h>
+#include <unistd.h>
 
 #include <CLI/CLI.hpp>
 #include <cmath>
@@ -7,6 +8,9 @@
 #include <cstdlib>
 #include <exception>
 #include <leveret/version.hpp>
+#include <map>
+#include <memory>
+#include <mutex>
 
 #include "base/typed_text.hpp"
 #include "codec/codec.hpp"
@@ -83,7 +87,11 @@ void read_variables(const std::vector<setting>& settings) {
     const char* said = std::getenv(variable.c_str());
     if (option->count() > 0 || said == nullptr || trimmed(said).empty()) continue;
     option->add_result(std::string(trimmed(said)));
-    option->run_callback();
+    try {
+      option->run_callback();
+    } catch (const CLI::ParseError& wrong) {
+      throw CLI::ValidationError(variable, wrong.what());
+    }
   }
 }
 
@@ -108,22 +116,21 @@ std::string word_of(const std::string& text) {
   return word == "warn" ? "warning" : word;
 }
 
-bool is_set(const std::string& variable) {
-  const char* said = std::getenv(variable.c_str());
-  return said != nullptr && !trimmed(said).empty();
-}
-
-/// A warning for each environment variable that `leveret worker` would honour, and this program does not.
-std::vector<std::string> ignored_variables(const std::vector<setting>& only_flags) {
+/// A warning for each environment variable of Leveret that this program does not read.
+std::vector<std::string> ignored_variables(const std::vector<setting>& read, const std::vector<setting>& only_flags) {
   std::vector<std::string> warnings;
-  for (const auto& [option, variable] : only_flags) {
-    if (option->count() > 0 || !is_set(variable)) continue;
-    warnings.push_back(variable + " has no effect in a worker without Python; use the option " + option->get_name());
-  }
-  for (const char* name :
-       {"APP", "BATCH_BYTES", "CONCURRENCY", "LINGER", "POOL", "PRELOAD", "PUBLISH_DEADLINE", "SCHEDULES"}) {
-    const std::string variable = std::string("LEVERET_") + name;
-    if (is_set(variable)) warnings.push_back(variable + " has no effect in a worker without Python; unset it here");
+  for (char** each = environ; each != nullptr && *each != nullptr; ++each) {
+    const std::string_view text = *each;
+    const std::string name(text.substr(0, text.find('=')));
+    if (name.rfind("LEVERET_", 0) != 0 || trimmed(text).size() <= name.size() + 1) continue;
+    const auto is_it = [&name](const setting& one) { return one.variable == name; };
+    const auto flag = std::find_if(only_flags.begin(), only_flags.end(), is_it);
+    const bool has_flag = flag != only_flags.end();
+    if (std::any_of(read.begin(), read.end(), is_it) || (has_flag && flag->option->count() > 0)) continue;
+    if (name == "LEVERET_SIGNING_KEYS" || name == "LEVERET_LIBPQ" || name == "LEVERET_WERROR") continue;  // not options
+    warnings.push_back(
+        name + " has no effect in a worker without Python; " +
+        (has_flag ? "use the option " + flag->option->get_name() : "--help lists the variables that it reads"));
   }
   return warnings;
 }
@@ -162,6 +169,26 @@ void check_processes(const worker_command_options& options) {
   if (options.pool.processes * options.worker.threads > 4096) {
     throw CLI::ValidationError("--processes", "a worker has at most 4,096 threads in all; use fewer --threads");
   }
+}
+
+/// Workers that run at the same time share the tasks, so that no lifespan ends while a handler needs it.
+std::shared_ptr<const registry> shared_tasks(const leveret_plugin_info* tasks, const char* program) {
+  static std::mutex mutex;
+  static std::map<const leveret_plugin_info*, std::weak_ptr<registry>> in_use;
+  std::unique_lock<std::mutex> lock(mutex);
+  std::shared_ptr<registry> found = in_use[tasks].lock();
+  if (found == nullptr) {
+    auto made = std::make_shared<registry>();
+    register_plugin(tasks, *made, program);
+    in_use[tasks] = found = std::move(made);
+  }
+  lock.unlock();
+  const registry* const address = found.get();
+  // Under the lock, so that the next worker enters its lifespans only after these have ended.
+  return {address, [found = std::move(found)](const registry*) mutable {
+            const std::lock_guard<std::mutex> ending(mutex);
+            found.reset();
+          }};
 }
 
 int parse_and_run(int argc, const char* const* argv, std::shared_ptr<const registry> tasks, stop_requests* embedded) {
@@ -235,7 +262,7 @@ int parse_and_run(int argc, const char* const* argv, std::shared_ptr<const regis
   options.grace = std::chrono::milliseconds(std::llround(grace * 1000));
   if (keep_finished >= 0) chosen.lim.keep_finished = std::chrono::seconds(std::llround(std::ceil(keep_finished)));
   options.health = trimmed(options.health);
-  options.warnings = ignored_variables(only_flags);
+  options.warnings = ignored_variables(settings, only_flags);
   if (app.count("--processes") > 0) use_own_program(options.pool, {argv, argv + argc});
   const broker_in_use in_use(chosen.url);
   const int code = (embedded == nullptr && is_pool_child() ? run_pool_child : run_worker_command)(options, *tasks);
@@ -256,9 +283,7 @@ int run_worker_main(const leveret_plugin_info* tasks, int argc, const char* cons
   }
   int code = 2;
   try {
-    auto registered = std::make_shared<registry>();
-    register_plugin(tasks, *registered, argv[0]);
-    code = parse_and_run(argc, argv, std::move(registered), embedded);
+    code = parse_and_run(argc, argv, shared_tasks(tasks, argv[0]), embedded);
   } catch (const std::exception& wrong) {
     std::fprintf(stderr, "%s: %s\n", argv[0], wrong.what());
   }

@@ -119,7 +119,7 @@ child_description process_pool::start(log_sink* log) {
       }
       if (!end.error.empty()) throw std::runtime_error("cannot start the worker's processes: one " + end.error);
       throw std::runtime_error("cannot start the worker's processes: process " + std::to_string(end.pid) + " " +
-                               describe(end) + " before it was ready; what it printed says why");
+                               describe(end) + " before it was ready; what it printed says why, or else a debugger");
     }
     state_.header().news.exchange(0, std::memory_order_seq_cst);  // on ARM64, later loads could pass a store
     std::uint32_t ready = 0;
@@ -163,10 +163,16 @@ void process_pool::let_load() noexcept {
 }
 
 void process_pool::note_loading() {
+  // No limit ends a child that is stopped between two jobs.
+  const auto is_stopped = [this](std::uint32_t child) {
+    return !placed_.empty() && running_of(child).empty() &&
+           os::describe_process(processes_->pid(child)).find(", stopped") != std::string::npos;
+  };
+  bool is_ready = false;
   for (std::uint32_t child = 0; child < statuses_.size() && log_ != nullptr; ++child) {
     process_status& status = statuses_[child];
     const auto state = static_cast<child_state>(state_.child(child).state.load(std::memory_order_relaxed));
-    if (status.running && state == child_state::ready && settings_.on_ready) settings_.on_ready();
+    is_ready = is_ready || (status.running && state == child_state::ready && !is_stopped(child));
     if (!status.running || state != child_state::starting) continue;
     if (child != 0 && state_.header().may_load.load(std::memory_order_relaxed) == 0) {
       status.started = clock::now();  // it only waits for the first
@@ -180,6 +186,7 @@ void process_pool::note_loading() {
                   " or entering its lifespan for " + std::to_string(took.count()) +
                   " s; it takes jobs when that is done");
   }
+  if (is_ready && settings_.on_ready) settings_.on_ready();
 }
 
 void process_pool::attach(loop& l, const registry& tasks, log_sink& log, job_control& control) {

@@ -25,13 +25,14 @@ class Service:
     def start(self, *words, does="", banner=True, plugin=False, **variables):
         """Start a worker. `does` has the words that the program reads."""
         ours = ["--url", self.broker.url, "--queue", self.broker.queue, *words]
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("LEVERET_")}
         return Worker(
             self.plugin if plugin else self.program,
             *ours,
             is_program=not plugin,
             banner=banner,
             cwd=self.folder,
-            environment={**os.environ, "SERVICE": does, **variables},
+            environment={**inherited, "SERVICE": does, **variables},
         )
 
     def send(self, task, *args, **options):

@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import os
 import re
 import shutil
 import signal
@@ -12,6 +13,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
+from leveret import JobDead
 from leveret._base.config import KEYS
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 from support.ports import free_port
@@ -215,6 +217,7 @@ def test_each_variable_of_leveret_worker_is_read_or_gets_a_warning(service):
     usage = subprocess.check_output([service.program, "--help"], cwd=service.folder, text=True)
     unread = {key.variable for key in KEYS.values() if key.kind != "secret" and f"[{key.variable}]" not in usage}
     assert {"LEVERET_HEALTH", "LEVERET_PROCESSES"} < unread
+    unread.add("LEVERET_THREDS")
     with service.start(**dict.fromkeys(unread, "2")) as worker:
         assert service.run("pid") == worker.pid
     assert set(re.findall(r"warning setting_ignored (\w+)", "\n".join(worker.log))) == unread
@@ -231,6 +234,7 @@ def test_threads_warn_once_of_each_limit_that_they_cannot_enforce(service, plugi
     assert [text.partition(" has no effect")[0] for text in warnings] == [
         'the hard limit of task "hang"',
         'the memory limit of task "grow"',
+        'the memory limit of task "modest"',
         'the hard limit in jobs of task "pid"',
     ]
     assert all(remedy in text for text in warnings)
@@ -286,3 +290,50 @@ def test_the_advice_for_an_ordered_job_without_a_worker_names_the_option(service
     assert f"--ordered {queue}" in run("jobs", "why", job.id, "--url", service.broker.url, "--queue", queue).stdout
     with service.start("--ordered", queue):
         job.result(timeout=PATIENCE)
+
+
+@on_sqlite
+def test_a_memory_limit_is_not_blamed_on_a_neighbour(service):
+    with service.start(*ONE_CHILD, "--threads", "2") as worker:
+        modest = service.send("modest", "go")
+        service.wait_event("waits for go in 0")
+        greedy = service.send("grow")
+        worker.wait_log("child_ended")
+        (service.folder / "go").touch()
+        modest.result(timeout=PATIENCE)
+        with pytest.raises(JobDead, match="more than its memory limit"):
+            greedy.result(timeout=PATIENCE)
+
+
+@on_sqlite
+def test_a_worker_whose_only_process_is_stopped_is_not_ready(service):
+    port = free_port()
+    with service.start(*ONE_CHILD, "--health", f"127.0.0.1:{port}"):
+        os.kill(child := service.run("pid"), signal.SIGSTOP)
+        until(lambda: "stopped" in Path(f"/proc/{child}/status").read_text(), "it is stopped")
+        service.send("pid")
+        until(lambda: "are stopped" in get(port, "/readyz")[1], "it is not ready")
+        os.kill(child, signal.SIGCONT)
+        until(lambda: get(port, "/readyz")[0] == 200, "it is ready")
+
+
+@on_sqlite
+def test_embedded_workers_share_a_lifespan_until_the_last_has_stopped(service):
+    with service.start(does="embedded twice") as worker:
+        (service.folder / "second").touch()
+        service.wait_event("second returned 0")
+        worker.signal(signal.SIGUSR2)
+        worker.wait()
+    assert [each for each in service.events() if "waits" not in each] == [
+        "entered",
+        "second returned 0",
+        "left",
+        "returned 0",
+    ]
+
+
+@on_sqlite
+def test_the_error_for_a_wrong_variable_names_it(service):
+    with service.start(banner=False, LEVERET_THREADS="x") as worker:
+        worker.wait_log("LEVERET_THREADS: --threads")
+        worker.wait(expect=2)

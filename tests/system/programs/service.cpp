@@ -122,7 +122,12 @@ int run_embedded(int argc, char** argv) {
   signal(SIGTERM, [](int) { log_event("own signal"); });
   signal(SIGUSR2, [](int) { embedded->stop(); });
   if (is_asked("stopped")) worker.stop();
-  std::thread([&worker] { log_event("returned " + std::to_string(worker.run())); }).join();
+  std::thread running([&worker] { log_event("returned " + std::to_string(worker.run())); });
+  if (is_asked("twice")) {
+    wait_for_file("second");
+    log_event("second returned " + std::to_string(leveret::embedded_worker({"--url", "memory://", "--burst"}).run()));
+  }
+  running.join();
   if (is_asked("stays")) wait_for_file("exit");
   return 0;
 }
@@ -146,6 +151,7 @@ LEVERET_TASKS(tasks) {
     return block.size();
   };
   tasks.add("grow", grow).memory_limit(is_asked("megabytes") ? 64 : 64 << 20).max_retries(0);
+  tasks.add("modest", wait_for_file).memory_limit(64 << 20).max_retries(0);
   const auto fail = [](bool crashes) { return crashes ? read_pixel() : throw std::runtime_error("busy"); };
   tasks.add("soon", fail).backoff(is_asked("at once") ? 0ms : 1ms, 2ms).max_retries(20);
   tasks.add("late", fail).backoff(24h * 365 * 50);
