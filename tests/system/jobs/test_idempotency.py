@@ -198,7 +198,7 @@ def test_a_chosen_id_finds_the_job_until_it_has_ended_and_then_the_next_one(plac
         if how == "rejected":
             command("dead", "replay", f"{chosen}/1", "--queue", place.queue, "--url", place.url, "--yes")
             with place.worker("--burst") as worker:
-                assert worker.summary()["dead"] == 2, "both jobs that had the id"
+                assert worker.summary()["dead"] == 1, "only one of the two dead jobs can have the id"
 
 
 def test_the_command_line_sends_once(place: Place) -> None:

@@ -121,7 +121,7 @@ def test_the_page_loses_no_job(tmp_path):
         assert shows(look)
         assert {int(line.split()[1]) for line in lines(done)} == {7 * n for n in range(10_000) if n != 5000}
         (dead,) = Broker(node.url, "task_queue", tmp_path).dead()
-        assert json.loads(dead["body"]) == {"id": 5000, "value": 7}
+        assert json.loads(dead["body"]) == {"id": 5000, "value": 7, "retry_count": 2}
         assert "work(leveret" in dead["error"]
         assert [each.poll() for each in terminals[1:]] == [None, None]
     assert "connection_restored" in log.read_text()
