@@ -66,6 +66,7 @@ def test_without_the_plugin_it_makes_the_queues_and_prints_what_makes_the_polici
         node.ctl("clear_policy", name)
 
 
+@pytest.mark.nightly("takes up to a minute, and CI has no time for it")
 def test_with_the_plugin_it_makes_the_policies_and_the_doctor_compares() -> None:
     port = free_port()
     config = f"management.tcp.port = {port}\nmanagement.tcp.ip = 127.0.0.1"

@@ -88,6 +88,7 @@ def take(channel: BlockingChannel, queues: list[str]) -> tuple[str, str, pika.Ba
 @pytest.mark.parametrize(
     "delay", [timedelta(minutes=10), timedelta(hours=1), timedelta(days=40, seconds=1.5), timedelta(days=198)], ids=str
 )
+@pytest.mark.nightly("takes up to a minute, and CI has no time for it")
 def test_the_way_of_a_long_delay_is_as_long_as_the_delay(
     node: RabbitNode, tmp_path: Path, effects: Path, delay: timedelta
 ) -> None:

@@ -115,6 +115,7 @@ def test_a_worker_takes_no_large_job_in_advance(app, broker):
 
 @pytest.mark.long("more dead jobs than a page has room for")
 @pytest.mark.each_broker_in_ci
+@pytest.mark.nightly("takes up to a minute, and CI has no time for it")
 def test_large_dead_jobs_are_listed_by_their_start_and_replayed_whole(app, broker):
     mended = threading.Event()
 

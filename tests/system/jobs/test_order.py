@@ -164,6 +164,7 @@ def test_the_jobs_of_a_key_stay_in_order_through_a_kill_and_a_drain(
 
 
 @pytest.mark.long("starts many workers or senders, or kills them again and again")
+@pytest.mark.nightly("takes up to a minute, and CI has no time for it")
 def test_workers_share_the_keys(broker: Broker, start: Callable[[], Worker]) -> None:
     """The first worker does not keep all of them."""
     path = str(broker.effects_file)

@@ -131,6 +131,7 @@ def test_results_are_there_for_another_process_on_any_machine(
     assert all(0 < int(store.cli("TTL", key)) <= 86_400 for key in keys)
 
 
+@pytest.mark.nightly("takes up to a minute, and CI has no time for it")
 def test_a_server_killed_amid_a_run_loses_no_job_and_no_result(
     node: RabbitNode, store: RedisServer, tmp_path: Path
 ) -> None:

@@ -115,6 +115,7 @@ def test_what_is_signed_well_runs_and_nothing_else_does(broker: Broker, keys: Ke
     assert old.id not in {record["id"] for record in dead.values()}
 
 
+@pytest.mark.nightly("takes up to a minute, and CI has no time for it")
 def test_a_key_is_replaced_in_three_steps_while_jobs_run(broker: Broker, keys: Keys) -> None:
     steps = [OLD, f"{OLD},{NEW}", f"{NEW},{OLD}", NEW]
     for n, sender in enumerate(steps):

@@ -79,6 +79,7 @@ def test_a_warm_app_sends_with_a_new_priority(pooler, url):
         assert results_of(url, jobs) == list(range(200))
 
 
+@pytest.mark.nightly("takes up to a minute, and CI has no time for it")
 def test_jobs_run_although_their_sender_never_got_a_connection(postgres, url):
     limited = postgres.add_role("one_place", "secret", "CONNECTION LIMIT 1")
     postgres.sql(f"SELECT {url.rpartition('=')[2]}.allow('one_place', 'sender')", role="app")

@@ -151,6 +151,7 @@ def test_not_even_the_owner_can_write_to_a_view(url, app, view):
 
 
 @pytest.mark.long("stores 200,000 jobs")
+@pytest.mark.nightly("takes up to a minute, and CI has no time for it")
 def test_the_first_rows_of_100_000_jobs_cost_no_more_than_those_rows(postgres, url, app):
     app.tasks["echo"].send_many((n,) for n in range(100_000))
     query(

@@ -226,6 +226,7 @@ def test_the_demo_prints_what_it_promises(url_on) -> None:
 
 
 @pytest.mark.parametrize("standard", ["c++17", pytest.param("c++20", marks=pytest.mark.nightly("compiles")), "c++2b"])
+@pytest.mark.nightly("takes up to a minute, and CI has no time for it")
 def test_the_examples_compile_without_warnings_in_every_standard(standard: str) -> None:
     for source in ("checksum/checksum.cpp", "foreign/worker.cpp", "primes/sieve.cpp", "quickstart/worker_sim.cpp"):
         words = [

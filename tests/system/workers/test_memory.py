@@ -31,6 +31,7 @@ def most_resident(pid: int) -> int:
 @pytest.mark.parametrize(
     "priorities", [pytest.param(("normal",), marks=pytest.mark.nightly("sends 1 GiB")), ("low", "normal", "high")]
 )
+@pytest.mark.nightly("takes up to a minute, and CI has no time for it")
 def test_a_thousand_messages_of_the_largest_size_take_bounded_memory(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, priorities: tuple[Priority, ...]
 ) -> None:
