@@ -88,6 +88,7 @@ struct result_chunk {
   std::vector<start> starts = {};  ///< in any order; only for notices of ended jobs, and not stored
   bool push = true;                ///< false: once a store has it, it need not go to `reply` (kHeaderNoPush)
   std::string correlation = {};    ///< that of the message; only for the push, and not stored
+  bool is_stored = false;          ///< a store has it, so a sender that is Leveret's does not depend on the push
 };
 
 /// Identifies one delivery at the transport that made it. The transport object never reuses it.

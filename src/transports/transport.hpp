@@ -61,6 +61,8 @@ struct health {
   health_state state = health_state::connected;
   std::string detail;        ///< for people: what the transport waits for, and since when
   bool is_of_store = false;  ///< the broker is connected, and the state is that of the store next to it
+  /// While `connecting`: the server refuses a password that this process cannot read again.
+  bool is_password_refused = false;
 };
 
 struct transport_limits {
