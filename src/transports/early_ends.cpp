@@ -13,7 +13,7 @@
 #include "message/ids.hpp"
 #include "message/packer.hpp"
 #include "message/queue_names.hpp"
-#include "transports/message_notes.hpp"
+#include "transports/markers.hpp"
 #include "transports/stored_jobs.hpp"
 
 namespace leveret::core {
@@ -202,7 +202,7 @@ early_end end_purged(const message& m, unix_ms now, const std::vector<result_chu
 }
 
 std::vector<std::string> ids_of_ends(const message& m) {
-  std::set<std::string> ids{name_of_note("ended", m)};
+  std::set<std::string> ids{marker_name("ended", m)};
   if (!m.reply.empty() && is_unique_id(m.id)) {
     for (waiting_job& job : jobs_of(m)) ids.insert(std::move(job.message_id));
   }

@@ -5,7 +5,7 @@
 #include <string>
 #include <vector>
 
-#include "transports/with_store/noting_transport.hpp"
+#include "transports/with_store/deduplication.hpp"
 
 namespace leveret::core {
 

@@ -13,10 +13,10 @@ constexpr std::size_t kHandedBytes = 2u << 20;
 
 }  // namespace
 
-void hand_overs::add(settlement what, std::optional<exchanged_value> note, answer then) {
+void hand_overs::add(settlement what, std::optional<exchanged_value> marker, answer then) {
   if (keys_) keys_->sign_all(what);
-  const bool overwrites = note && note->expected == "*";
-  waiting_.push_back({std::move(what), std::move(note), std::move(then), overwrites});
+  const bool overwrites = marker && marker->expected == "*";
+  waiting_.push_back({std::move(what), std::move(marker), std::move(then), overwrites});
   // Posted, so that the hand-overs of one task share a transaction too.
   if (!std::exchange(is_storing_, true)) calls_.events().post([this, open = calls_.begin()] { store_next(); });
 }
@@ -29,8 +29,8 @@ void hand_overs::store_next() {
   std::unordered_set<std::string> keys;
   for (std::size_t bytes = 0; !waiting_.empty() && bytes < kHandedBytes; waiting_.pop_front()) {
     waiting& next = waiting_.front();
-    if (next.note && !keys.insert(next.note->key).second) break;  // a copy must find the first one's note
-    if (next.note) jobs.notes.push_back(*next.note);
+    if (next.marker && !keys.insert(next.marker->key).second) break;  // a copy must find the first one's marker
+    if (next.marker) jobs.notes.push_back(*next.marker);
     bytes += bytes_to_store(next.what);
     jobs.settlements.push_back(next.what);
     batch->push_back(std::move(next));
@@ -46,13 +46,13 @@ void hand_overs::on_answer(std::vector<waiting> batch, const std::vector<std::st
   std::vector<waiting> again;
   auto other = others.begin();
   for (waiting& each : batch) {
-    const std::string found = others.empty() || !each.note ? std::string() : *other++;
-    if (others.empty() || (each.note && found == each.note->value)) {
+    const std::string found = others.empty() || !each.marker ? std::string() : *other++;
+    if (others.empty() || (each.marker && found == each.marker->value)) {
       each.then(!why, why);
     } else if (!found.empty() && !each.overwrites) {
       each.then(false, {});
     } else {
-      if (each.note && !found.empty()) each.note->expected = found;
+      if (each.marker && !found.empty()) each.marker->expected = found;
       again.push_back(std::move(each));
     }
   }

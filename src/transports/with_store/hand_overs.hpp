@@ -16,21 +16,21 @@ namespace leveret::core {
 
 class hand_overs {
  public:
-  /// False: the note has another value, and nothing was stored.
+  /// False: the marker has another value, and nothing was stored.
   using answer = transport::reply<bool>;
 
   /// `store` does not sign. `keys` may be null.
   hand_overs(parts::hand_over_store& store, std::shared_ptr<const signing_keys> keys, const open_calls& calls)
       : store_(store), keys_(std::move(keys)), calls_(calls) {}
 
-  /// Stores all of `what` and changes the note, or does nothing. A note that has its new value already counts as
-  /// stored, so a call may be repeated after a failure. A note that expects "*" is changed whatever its value is.
-  void add(settlement what, std::optional<exchanged_value> note, answer then);
+  /// Stores all of `what` and changes the marker, or does nothing. A marker that has its new value already counts as
+  /// stored, so a call may be repeated after a failure. A marker that expects "*" is changed whatever its value is.
+  void add(settlement what, std::optional<exchanged_value> marker, answer then);
 
  private:
   struct waiting {
     settlement what;
-    std::optional<exchanged_value> note;
+    std::optional<exchanged_value> marker;
     answer then;
     bool overwrites = false;
   };

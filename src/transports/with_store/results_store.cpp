@@ -22,7 +22,7 @@
 #include "transports/postgresql/client/url.hpp"
 #include "transports/replayed.hpp"
 #include "transports/stores/redis/url.hpp"
-#include "transports/with_store/noted_dead_jobs.hpp"
+#include "transports/with_store/deduplicated_dead_jobs.hpp"
 #include "transports/with_store/store_claims.hpp"
 #include "transports/with_store/store_progress.hpp"
 
@@ -385,7 +385,7 @@ class storing_transport final : public forwarding_transport, parts::result_store
   std::unique_ptr<backend> store_;
   parts::result_store& results_ = *store_->results();
   store_claims claims_;
-  noted_dead_jobs dead_{broker_->dead(), *store_, claims_, loop_};
+  deduplicated_dead_jobs dead_{broker_->dead(), *store_, claims_, loop_};
   std::shared_ptr<store_progress> progress_ = std::make_shared<store_progress>(results_);
   std::atomic<bool> closing_{false};
   std::mutex sending_mutex_;  // a leaf; guards the next

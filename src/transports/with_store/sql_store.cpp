@@ -10,8 +10,8 @@
 #include "transports/consuming_purge.hpp"
 #include "transports/forwarding_transport.hpp"
 #include "transports/with_store/both_dead_jobs.hpp"
+#include "transports/with_store/deduplication.hpp"
 #include "transports/with_store/move_records.hpp"
-#include "transports/with_store/noting_transport.hpp"
 #include "transports/with_store/shared_answer.hpp"
 #include "transports/with_store/store_claims.hpp"
 #include "transports/with_store/store_queues.hpp"
@@ -138,7 +138,7 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
     });
   }
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
-    calls_->on_loop([this, on_cancelled] { queues_.tell_cancelled(on_cancelled); });
+    calls_->on_loop([this, on_cancelled] { queues_.forward_cancellations(on_cancelled); });
     broker_->control().watch_cancelled(std::move(on_cancelled), std::move(then));
   }
   void publish_report(report r, done then) override {
@@ -278,7 +278,7 @@ std::unique_ptr<transport> with_sql_store(std::unique_ptr<transport> broker, std
   auto sql = std::make_unique<sql_store>(
       sql_store{*broker, *store, *calls, {*store, owner, *calls}, {takes_jobs, keys, *calls}});
   broker = with_results(with_stored_delays(std::move(broker), *sql, lim), std::move(store), l, lim);
-  broker = with_notes(std::move(broker), sql.get(), calls, lim);
+  broker = with_deduplication(std::move(broker), sql.get(), calls, lim);
   return std::make_unique<sql_store_transport>(std::move(broker), std::move(sql), calls, lim);
 }
 

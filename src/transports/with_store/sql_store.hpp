@@ -6,7 +6,7 @@
 /// | file | what it adds |
 /// | --- | --- |
 /// | sql_store.cpp | the store's queues, dead jobs, gates and progress, next to those of the broker |
-/// | noting_transport.hpp | hand-overs, and notes about the broker's messages |
+/// | deduplication.hpp | hand-overs, and markers about the broker's messages |
 /// | results_store.hpp | results and idempotency keys |
 /// | stored_delays.hpp | delayed sends |
 #pragma once

@@ -197,8 +197,8 @@ void store_claims::release_key(const std::vector<claimed_key>& keys, std::functi
       continue;
     }
     store_.exchange({released_note(key.key), {}, {}, {}},
-                    [this, key, done](const std::string& note, maybe_failure why) {
-                      if (why || !note.empty()) return done(std::move(why));
+                    [this, key, done](const std::string& marker, maybe_failure why) {
+                      if (why || !marker.empty()) return done(std::move(why));
                       release_one(key, sent_value(key.job), done);
                     });
   }
@@ -206,14 +206,14 @@ void store_claims::release_key(const std::vector<claimed_key>& keys, std::functi
 
 void store_claims::release_id(const cancellation& job, const std::function<void(maybe_failure)>& then) {
   const claimed_key key{key_of_id(job.message_id), job.id};
-  const auto note = [this, key, then](maybe_failure why) {
+  const auto marker = [this, key, then](maybe_failure why) {
     if (why) return then(std::move(why));
     store_.exchange({released_note(key.key), {}, key.job, kNotedFor},
                     [then](const std::string&, maybe_failure failed) { then(std::move(failed)); });
   };
-  store_.exchange({key.key, {}, {}, {}}, [this, key, then, note](const std::string& value, maybe_failure why) {
+  store_.exchange({key.key, {}, {}, {}}, [this, key, then, marker](const std::string& value, maybe_failure why) {
     if (why || value.empty()) return then(std::move(why));
-    release_one(key, value, note);
+    release_one(key, value, marker);
   });
 }
 

@@ -11,7 +11,7 @@
 namespace leveret::core {
 namespace {
 
-constexpr std::chrono::seconds kLookAtStore{1};
+constexpr std::chrono::seconds kPollStore{1};
 /// For messages that are published to the broker.
 constexpr window kPublishWindow{256, 2u << 20};
 /// After this time without a confirmation, another worker may try.
@@ -22,7 +22,7 @@ constexpr std::chrono::seconds kPublishPatience{30};
 void store_queues::follow(subscription_id id, const std::string& queue, window w, subscriber events) {
   const auto s = std::make_shared<source>(source{queue, w, std::move(events)});
   sources_.emplace(id, s);
-  if (!std::exchange(is_looking_, true)) return look();
+  if (!std::exchange(is_polling_, true)) return poll();
   sql_.owner.refresh(sql_.calls.guarded([this, s] { update(s); }));
 }
 
@@ -44,16 +44,16 @@ void store_queues::unfollow_all() {
   while (!sources_.empty()) unfollow(sources_.begin()->first);
 }
 
-void store_queues::tell_cancelled(std::function<void(cancelled_job)> on_cancelled) {
+void store_queues::forward_cancellations(std::function<void(cancelled_job)> on_cancelled) {
   on_cancelled_ = std::move(on_cancelled);
 }
 
 bool store_queues::publishes(const std::string& queue) const { return is_ordered(queue) || !sql_.owner.is_own(); }
 
 // The store's owner and the broker's health change without an event.
-void store_queues::look() {
-  is_looking_ = !sources_.empty();
-  if (!is_looking_) return;
+void store_queues::poll() {
+  is_polling_ = !sources_.empty();
+  if (!is_polling_) return;
   sql_.owner.refresh(sql_.calls.guarded([this] {
     if (sql_.owner.is_foreign() && warn_ && !std::exchange(has_warned_of_owner_, true)) {
       warn_("store_is_foreign",
@@ -65,7 +65,7 @@ void store_queues::look() {
       each.second->has_asked = false;
       update(each.second);
     }
-    sql_.calls.events().after(kLookAtStore, sql_.calls.guarded([this] { look(); }));
+    sql_.calls.events().after(kPollStore, sql_.calls.guarded([this] { poll(); }));
   }));
 }
 
@@ -118,7 +118,7 @@ void store_queues::subscribe(const source_ptr& s) {
   });
   own.on_ended = sql_.calls.guarded([this, s, id](const failure&) {
     declared_.erase(s->queue);
-    if (s->subscription == *id) s->subscription = 0;  // until the next look
+    if (s->subscription == *id) s->subscription = 0;  // until the next poll
   });
   s->given = window_of(*s);
   s->subscription = *id = sql_.store.subscribe(s->queue, s->given, std::move(own));
@@ -141,7 +141,7 @@ void store_queues::publish(const source_ptr& s, delivery d) {
       faults::hit(faults::point::before_mark);
       return remove(token, open);
     }
-    unsubscribe(*s);  // until the next look
+    unsubscribe(*s);  // until the next poll
     release(token);
     if (outcome.why.code == errc::not_found) sql_.broker.declare(s->queue, [](auto, const maybe_failure&) {});
     if (had_failed || outcome.why.code == errc::closed || !warn_) return;
@@ -156,7 +156,7 @@ void store_queues::remove(delivery_token token, const open_calls::call& open) {
   nothing.token = token;
   sql_.store.settle({std::move(nothing)}, sql_.calls.guarded([this, token, open](const auto& outcomes) {
     if (outcomes.front().status != settle_status::failed) return;
-    sql_.calls.events().after(kLookAtStore, sql_.calls.guarded([this, token, open] { remove(token, open); }));
+    sql_.calls.events().after(kPollStore, sql_.calls.guarded([this, token, open] { remove(token, open); }));
   }));
 }
 

@@ -12,7 +12,7 @@
 #include <string>
 #include <unordered_set>
 
-#include "transports/with_store/noting_transport.hpp"
+#include "transports/with_store/deduplication.hpp"
 
 namespace leveret::core {
 
@@ -27,7 +27,7 @@ class store_queues {
   void unfollow(subscription_id id);
   void unfollow_all();
   /// Jobs that are cancelled in the store must be known before it delivers them.
-  void tell_cancelled(std::function<void(cancelled_job)> on_cancelled);
+  void forward_cancellations(std::function<void(cancelled_job)> on_cancelled);
 
   [[nodiscard]] bool publishes(const std::string& queue) const;
   [[nodiscard]] bool is_declared(const std::string& queue) const { return declared_.count(queue) != 0; }
@@ -40,14 +40,14 @@ class store_queues {
     window wanted;
     subscriber events;
     bool is_followed = true;
-    bool has_asked = false;            ///< for its queue, since the last look
+    bool has_asked = false;            ///< for its queue, since the last poll
     subscription_id subscription = 0;  ///< in the store
     window given{};
     bool is_failing = false;  ///< the broker has refused a message, and the log says so
   };
   using source_ptr = std::shared_ptr<source>;
 
-  void look();
+  void poll();
   void update(const source_ptr& s);
   [[nodiscard]] window window_of(const source& s) const;
   void subscribe(const source_ptr& s);
@@ -63,7 +63,7 @@ class store_queues {
   std::unordered_set<std::string> declared_;
   bool is_declaring_ = false;  // one queue at a time, because hand-overs wait for the same connection
   bool watches_cancelled_ = false;
-  bool is_looking_ = false;
+  bool is_polling_ = false;
   bool has_warned_of_owner_ = false;
 };
 

@@ -4,7 +4,7 @@
 
 #include <memory>
 
-#include "transports/with_store/noting_transport.hpp"
+#include "transports/with_store/deduplication.hpp"
 
 namespace leveret::core {
 

@@ -14,14 +14,14 @@
 
 namespace leveret::core {
 
-class returned_messages {
+class redeliveries {
  public:
   using receiver = std::shared_ptr<const subscriber>;
   struct returned {
     receiver to;
     delivery what;
-    std::string note{};        ///< the value of its note `moved`
-    std::string begin_note{};  ///< that of its note `begun`
+    std::string move_marker{};   ///< the value of its marker `moved`
+    std::string begin_marker{};  ///< that of its marker `begun`
   };
   struct listener {
     /// `what` has only the jobs that have not left `whole`, and says whether its only job may have begun.
@@ -31,12 +31,12 @@ class returned_messages {
   };
 
   /// `broker` has the store's results. `sql` is the store itself, or null for Redis.
-  returned_messages(transport& broker, transport* sql, const open_calls& calls, const transport_limits& lim,
-                    listener tell);
+  redeliveries(transport& broker, transport* sql, const open_calls& calls, const transport_limits& lim,
+               listener events);
 
   /// Whether the store may know something of a delivery. A first delivery asks it nothing.
   [[nodiscard]] static bool has_past(const delivery& d);
-  /// Whether its jobs may go on in an earlier message instead: see successors.hpp.
+  /// Whether its jobs may go on in an earlier message instead: see successor_protocol.hpp.
   [[nodiscard]] static bool is_successor(const delivery& d);
   void check(receiver to, delivery d);
   /// Returns true if the delivery was waiting.
@@ -45,7 +45,9 @@ class returned_messages {
   void finish(const receiver& to, std::function<void()> then);
   /// A job that was cancelled leaves its gate without what it has waited for. So if such a job was moved to the broker,
   /// the store's cancellations are read before it is delivered.
-  void tell_cancelled(std::function<void(cancelled_job)> on_cancelled) { on_cancelled_ = std::move(on_cancelled); }
+  void forward_cancellations(std::function<void(cancelled_job)> on_cancelled) {
+    on_cancelled_ = std::move(on_cancelled);
+  }
   [[nodiscard]] std::size_t count_of(const std::string& queue) const;
 
  private:
@@ -67,7 +69,7 @@ class returned_messages {
   using answers_ptr = std::shared_ptr<answers>;
 
   void check_waiting();
-  void read_notes(std::size_t place, const answers_ptr& all);
+  void read_markers(std::size_t place, const answers_ptr& all);
   void read_begin(checked& one, const answers_ptr& all);
   void read_key(const std::string& key, const answers_ptr& all, std::function<void(std::string)> then);
   void read_parked(checked& one, const answers_ptr& all, std::string from);
@@ -81,7 +83,7 @@ class returned_messages {
   transport* const sql_;
   const open_calls& calls_;
   const std::function<void(const char*, const std::string&)> warn_;
-  const listener tell_;
+  const listener listener_;
   std::function<void(cancelled_job)> on_cancelled_;
   std::vector<checked> waiting_;
   std::vector<checked> checking_;  ///< stays as it is until all answers are there

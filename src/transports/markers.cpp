@@ -1,4 +1,4 @@
-#include "transports/message_notes.hpp"
+#include "transports/markers.hpp"
 
 #include <algorithm>
 #include <utility>
@@ -9,7 +9,7 @@
 
 namespace leveret::core {
 
-std::string name_of_note(const char* kind, const message& m) {
+std::string marker_name(const char* kind, const message& m) {
   std::string name = kind + ("\t" + base_queue(m.queue) + "\t");
   if (is_unique_id(m.id)) return name + m.id;
   // Also for the id, which may have any bytes.
@@ -23,15 +23,15 @@ std::string name_of_note(const char* kind, const message& m) {
   return name;
 }
 
-result_chunk note_chunk(const char* kind, const message& m, std::string data) {
-  return {name_of_note(kind, m), kNotesAddress, 1, 1, std::move(data)};
+result_chunk marker_chunk(const char* kind, const message& m, std::string data) {
+  return {marker_name(kind, m), kMarkersAddress, 1, 1, std::move(data)};
 }
 
 std::string parked_gate(const message& m) {
   return "parked " + std::string(without_shard(base_queue(m.queue))) + "\t" + m.id;
 }
 
-void add_noted(std::unordered_set<std::string_view>& to, std::string_view ids) {
+void add_marked(std::unordered_set<std::string_view>& to, std::string_view ids) {
   while (!ids.empty()) {
     const std::size_t end = std::min(ids.find('\n'), ids.size() - 1);
     to.insert(ids.substr(0, end));
@@ -39,12 +39,12 @@ void add_noted(std::unordered_set<std::string_view>& to, std::string_view ids) {
   }
 }
 
-std::unordered_set<std::string_view> noted_as_ended(const message& m, const std::vector<result_chunk>& chunks) {
+std::unordered_set<std::string_view> marked_as_ended(const message& m, const std::vector<result_chunk>& chunks) {
   std::unordered_set<std::string_view> gone;
   if (chunks.empty()) return gone;
-  const std::string name = name_of_note("ended", m);
+  const std::string name = marker_name("ended", m);
   for (const result_chunk& chunk : chunks) {
-    if (chunk.id == name) add_noted(gone, chunk.data);
+    if (chunk.id == name) add_marked(gone, chunk.data);
   }
   return gone;
 }

@@ -1,8 +1,8 @@
 /// The dead jobs of a broker that has a store next to it.
 ///
 /// A worker that is lost just after a death leaves its message to another one, which publishes the dead record again.
-/// The broker drops such a copy only while it has the first record. So the store notes each record that was replayed or
-/// marked as done, and whoever meets a copy of it later removes that.
+/// The broker drops such a copy only while it has the first record. So the store records each record that was replayed
+/// or marked as done, and whoever meets a copy of it later removes that.
 #pragma once
 
 #include <cstdint>
@@ -17,9 +17,9 @@
 
 namespace leveret::core {
 
-class noted_dead_jobs final : public parts::dead_jobs {
+class deduplicated_dead_jobs final : public parts::dead_jobs {
  public:
-  noted_dead_jobs(parts::dead_jobs& of_broker, backend& store, store_claims& claims, loop& l)
+  deduplicated_dead_jobs(parts::dead_jobs& of_broker, backend& store, store_claims& claims, loop& l)
       : of_broker_(of_broker), store_(store), claims_(claims), loop_(l) {}
 
   void browse_dead(const std::string& queue, const std::string& cursor, std::size_t limit,

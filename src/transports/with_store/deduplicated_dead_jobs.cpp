@@ -1,4 +1,4 @@
-#include "transports/with_store/noted_dead_jobs.hpp"
+#include "transports/with_store/deduplicated_dead_jobs.hpp"
 
 #include <chrono>
 #include <memory>
@@ -8,26 +8,26 @@
 #include <unordered_map>
 #include <utility>
 
-#include "transports/message_notes.hpp"
+#include "transports/markers.hpp"
 #include "transports/replayed.hpp"
 
 namespace leveret::core {
 namespace {
 
 /// Nullopt if equal records may be different deaths. Only the cursors of others end with the job's id.
-std::optional<result_chunk> note_of_removal(const browse_entry& dead) {
+std::optional<result_chunk> removal_marker(const browse_entry& dead) {
   const std::size_t colon = dead.cursor.find(':');
   if (colon == std::string::npos || dead.cursor.substr(colon + 1) != dead.id) return std::nullopt;
   message death;
   death.id = dead.cursor;
   death.queue = dead.queue;
-  return note_chunk("removed", death, "\n");
+  return marker_chunk("removed", death, "\n");
 }
 
-/// Lets a replay publish nothing if the store has this note.
-void skip_if_noted(dead_fate& fate, parts::result_store& store, const std::string& note) {
-  fate.prepare = [&store, note, prepare = std::move(fate.prepare)](const auto& then) {
-    store.fetch({note}, [prepare, then](const std::vector<result_chunk>& found, maybe_failure why) {
+/// Lets a replay publish nothing if the store has this marker.
+void skip_if_marked(dead_fate& fate, parts::result_store& store, const std::string& marker) {
+  fate.prepare = [&store, marker, prepare = std::move(fate.prepare)](const auto& then) {
+    store.fetch({marker}, [prepare, then](const std::vector<result_chunk>& found, maybe_failure why) {
       if (why || !found.empty()) return then(replay_verdict::remove, std::move(why));
       prepare ? prepare(then) : then(replay_verdict::publish, std::nullopt);
     });
@@ -78,8 +78,8 @@ struct replay_claim : std::enable_shared_from_this<replay_claim> {
 
 }  // namespace
 
-void noted_dead_jobs::claim_id(dead_fate& fate, const browse_entry& dead,
-                               const std::shared_ptr<std::set<std::string>>& claimed) {
+void deduplicated_dead_jobs::claim_id(dead_fate& fate, const browse_entry& dead,
+                                      const std::shared_ptr<std::set<std::string>>& claimed) {
   const std::optional<claim> key = fate.publish && fate.if_id_taken ? claim_of(*fate.publish) : std::nullopt;
   if (!key) return;
   const auto held = std::make_shared<replay_claim>(claims_, *store_.results(), dead, fate);
@@ -96,24 +96,24 @@ void noted_dead_jobs::claim_id(dead_fate& fate, const browse_entry& dead,
   };
 }
 
-void noted_dead_jobs::browse_dead(const std::string& queue, const std::string& cursor, std::size_t limit,
-                                  reply<browse_page> then) {
+void deduplicated_dead_jobs::browse_dead(const std::string& queue, const std::string& cursor, std::size_t limit,
+                                         reply<browse_page> then) {
   const auto read = [this, queue, cursor, limit](reply<browse_page> answer) {
     of_broker_.browse_dead(queue, cursor, limit, std::move(answer));
   };
   read_without_copies(queue, read, then);
 }
 
-void noted_dead_jobs::find_dead(const std::string& queue, std::vector<std::string> ids, std::size_t enough,
-                                reply<browse_page> then) {
+void deduplicated_dead_jobs::find_dead(const std::string& queue, std::vector<std::string> ids, std::size_t enough,
+                                       reply<browse_page> then) {
   const auto read = [this, queue, ids = std::move(ids), enough](reply<browse_page> answer) {
     of_broker_.find_dead(queue, ids, enough, std::move(answer));
   };
   read_without_copies(queue, read, then);
 }
 
-void noted_dead_jobs::read_without_copies(const std::string& queue, const reader& read,
-                                          const reply<browse_page>& then) {
+void deduplicated_dead_jobs::read_without_copies(const std::string& queue, const reader& read,
+                                                 const reply<browse_page>& then) {
   read([this, queue, read, then](browse_page found, const maybe_failure& why) {
     if (why || store_.how_it_is().state == health_state::connecting) return then(std::move(found), why);
     const auto page = std::make_shared<browse_page>(std::move(found));
@@ -123,68 +123,69 @@ void noted_dead_jobs::read_without_copies(const std::string& queue, const reader
   });
 }
 
-void noted_dead_jobs::remove_copies(const std::string& queue, const browse_page& page,
-                                    const std::function<void(bool)>& then) {
-  std::vector<std::string> notes;
-  std::unordered_map<std::string, std::string> job_of_note;
+void deduplicated_dead_jobs::remove_copies(const std::string& queue, const browse_page& page,
+                                           const std::function<void(bool)>& then) {
+  std::vector<std::string> markers;
+  std::unordered_map<std::string, std::string> job_of_marker;
   for (const browse_entry& dead : page.entries) {
-    if (const auto note = note_of_removal(dead)) job_of_note.emplace(notes.emplace_back(note->id), dead.id);
+    if (const auto marker = removal_marker(dead)) job_of_marker.emplace(markers.emplace_back(marker->id), dead.id);
   }
-  if (notes.empty()) return then(false);
+  if (markers.empty()) return then(false);
   // NOLINTNEXTLINE(clang-analyzer-cplusplus.NewDeleteLeaks): it loses track of a function that a lambda owns
-  auto remove = [this, queue, job_of_note = std::move(job_of_note), then](const auto& found, const maybe_failure& why) {
+  auto remove = [this, queue, job_of_marker = std::move(job_of_marker), then](const auto& found,
+                                                                              const maybe_failure& why) {
     if (why || found.empty()) return then(false);
-    std::set<std::string> noted;
+    std::set<std::string> marked;
     std::vector<std::string> jobs;
-    for (const result_chunk& note : found) {
-      if (noted.insert(note.id).second) jobs.push_back(job_of_note.at(note.id));
+    for (const result_chunk& marker : found) {
+      if (marked.insert(marker.id).second) jobs.push_back(job_of_marker.at(marker.id));
     }
-    const auto decide = [noted](const browse_entry& dead) {
-      const std::optional<result_chunk> note = note_of_removal(dead);
-      return dead_fate{!note || noted.count(note->id) == 0, std::nullopt};
+    const auto decide = [marked](const browse_entry& dead) {
+      const std::optional<result_chunk> marker = removal_marker(dead);
+      return dead_fate{!marker || marked.count(marker->id) == 0, std::nullopt};
     };
     of_broker_.revise_dead(queue, std::move(jobs), decide, [then](std::uint64_t removed, const maybe_failure& failed) {
       then(!failed && removed > 0);
     });
   };
-  store_.results()->fetch(std::move(notes), std::move(remove));
+  store_.results()->fetch(std::move(markers), std::move(remove));
 }
 
-// The notes come after the replays, because a record must stay if its replay cannot be published.
-void noted_dead_jobs::revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
-                                  reply<std::uint64_t> then) {
+// The markers come after the replays, because a record must stay if its replay cannot be published.
+void deduplicated_dead_jobs::revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
+                                         reply<std::uint64_t> then) {
   struct removals {
     std::mutex mutex;
-    std::vector<result_chunk> notes;
+    std::vector<result_chunk> markers;
   };
   const auto all = std::make_shared<removals>();
   parts::result_store& store = *store_.results();
-  auto noting = [this, &store, all, claimed = std::make_shared<std::set<std::string>>(),
-                 decide = noting_in(store, std::move(decide))](const browse_entry& dead) {
+  auto marking = [this, &store, all, claimed = std::make_shared<std::set<std::string>>(),
+                  decide = noting_in(store, std::move(decide))](const browse_entry& dead) {
     dead_fate fate = decide(dead);
     claim_id(fate, dead, claimed);
-    const std::optional<result_chunk> note = fate.publish || fate.result ? note_of_removal(dead) : std::nullopt;
-    if (!note) return fate;
-    if (fate.publish) skip_if_noted(fate, store, note->id);
-    fate.prepare = [all, note = *note, prepare = std::move(fate.prepare)](const auto& answer) {
-      prepare([all, note, answer](replay_verdict verdict, const maybe_failure& why) {
+    const std::optional<result_chunk> marker = fate.publish || fate.result ? removal_marker(dead) : std::nullopt;
+    if (!marker) return fate;
+    if (fate.publish) skip_if_marked(fate, store, marker->id);
+    fate.prepare = [all, marker = *marker, prepare = std::move(fate.prepare)](const auto& answer) {
+      prepare([all, marker, answer](replay_verdict verdict, const maybe_failure& why) {
         if (verdict != replay_verdict::stay) {
           const std::lock_guard lock(all->mutex);
-          all->notes.push_back(note);
+          all->markers.push_back(marker);
         }
         answer(verdict, why);
       });
     };
     return fate;
   };
-  auto keep_notes = [&store, all, then = std::move(then)](std::uint64_t removed, const maybe_failure& why) {
+  auto store_markers = [&store, all, then = std::move(then)](std::uint64_t removed, const maybe_failure& why) {
     std::unique_lock lock(all->mutex);
-    std::vector<result_chunk> notes = std::move(all->notes);
+    std::vector<result_chunk> markers = std::move(all->markers);
     lock.unlock();
-    if (why || notes.empty()) return then(removed, why);
-    store.keep_results(std::move(notes), [then, removed](const maybe_failure&) { then(removed, {}); });
+    if (why || markers.empty()) return then(removed, why);
+    store.keep_results(std::move(markers), [then, removed](const maybe_failure&) { then(removed, {}); });
   };
-  of_broker_.revise_dead(queue, std::move(ids), std::move(noting), std::move(keep_notes));
+  of_broker_.revise_dead(queue, std::move(ids), std::move(marking), std::move(store_markers));
 }
 
 }  // namespace leveret::core

@@ -1,4 +1,4 @@
-#include "transports/with_store/successors.hpp"
+#include "transports/with_store/successor_protocol.hpp"
 
 #include <algorithm>
 #include <memory>
@@ -7,22 +7,22 @@
 
 #include "message/ids.hpp"
 #include "transports/early_ends.hpp"
-#include "transports/message_notes.hpp"
+#include "transports/markers.hpp"
 
 namespace leveret::core {
 
-std::string key_of_successor(const message& m) { return name_of_note("valid", m); }
+std::string key_of_successor(const message& m) { return marker_name("valid", m); }
 
 std::vector<std::string> note_successors(settlement& s, const message& from, std::string_view leavers) {
   std::vector<std::string> keys;
   if (!is_unique_id(from.id) || leavers.empty()) return keys;
-  const auto note = [&](message& next, const std::string& jobs) {
+  const auto marker = [&](message& next, const std::string& jobs) {
     if (next.find_header(kHeaderFollows) == nullptr) next.headers.push_back({kHeaderFollows, "1"});
     keys.push_back(key_of_successor(next));
-    s.records.push_back(note_chunk("successor", from, keys.back() + '\n' + jobs));
+    s.records.push_back(marker_chunk("successor", from, keys.back() + '\n' + jobs));
   };
   std::unordered_set<std::string_view> ended;
-  add_noted(ended, leavers);
+  add_marked(ended, leavers);
   for (message& next : s.publish) {
     if (next.id == from.id) continue;
     std::string jobs;
@@ -30,19 +30,19 @@ std::vector<std::string> note_successors(settlement& s, const message& from, std
       jobs.append(job.line_id()).push_back('\n');
       ended.erase(job.line_id());
     }
-    note(next, jobs);
+    marker(next, jobs);
   }
   // Jobs without results leave nothing but their notice. Of several notices, the broker may get only some.
   if (from.reply.empty() && s.notices.size() == 1 && !ended.empty()) {
     std::string jobs;
     for (const std::string_view id : ended) jobs.append(id).push_back('\n');
-    note(s.notices.front(), jobs);
+    marker(s.notices.front(), jobs);
   }
   return keys;
 }
 
 std::vector<successor> successors_of(const message& m, const std::vector<result_chunk>& chunks) {
-  const std::string name = name_of_note("successor", m);
+  const std::string name = marker_name("successor", m);
   std::vector<successor> found;
   std::unordered_set<std::string> own;
   for (const result_chunk& chunk : chunks) {
@@ -64,7 +64,7 @@ void confirm_successors(parts::result_store& store, const std::vector<std::strin
   if (keys.empty()) return if_valid();
   const auto left = std::make_shared<std::pair<std::size_t, std::function<void()>>>(keys.size(), std::move(if_valid));
   for (const std::string& key : keys) {
-    store.exchange({key, {}, kValidSuccessor, kNoteKept}, [left](const std::string& value, const maybe_failure& why) {
+    store.exchange({key, {}, kValidSuccessor, kMarkerTtl}, [left](const std::string& value, const maybe_failure& why) {
       if (!why && value == kValidSuccessor && --left->first == 0) left->second();
     });
   }

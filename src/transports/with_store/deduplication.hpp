@@ -1,11 +1,11 @@
-/// A broker cannot change a message that it has delivered. So the store next to it notes what has happened to the
-/// message's jobs (transports/message_notes.hpp), and a message that comes back is delivered without those that have
+/// A broker cannot change a message that it has delivered. So the store next to it records what has happened to the
+/// message's jobs (transports/markers.hpp), and a message that comes back is delivered without those that have
 /// left it. A worker sees a transport with checkpoints, and with a SQL store one that `replaces_in_place`.
 ///
-/// If a settlement has more than results, a SQL store takes all of it and the note in one transaction (hand_overs.hpp).
-/// That cannot be done with Redis, for ordered messages, and while the store is down or not the virtual host's. Then it
-/// goes step by step: gates, keys, results, the broker's messages, the note. With Redis, successors.hpp keeps a fault
-/// between these steps from leaving two copies of a job.
+/// If a settlement has more than results, a SQL store takes all of it and the marker in one transaction
+/// (hand_overs.hpp). That cannot be done with Redis, for ordered messages, and while the store is down or not the
+/// virtual host's. Then it goes step by step: gates, keys, results, the broker's messages, the marker. With Redis,
+/// successor_protocol.hpp keeps a fault between these steps from leaving two copies of a job.
 #pragma once
 
 #include <memory>
@@ -34,8 +34,8 @@ struct sql_store {
 void change_store_gates(sql_store& sql, gate_changes changes, transport::reply<gate_answer> then);
 
 /// `storing` is the answer of `with_results`. `sql` is null for Redis; otherwise it outlives the transport's calls.
-[[nodiscard]] std::unique_ptr<transport> with_notes(std::unique_ptr<transport> storing, sql_store* sql,
-                                                    std::shared_ptr<const open_calls> calls,
-                                                    const transport_limits& lim);
+[[nodiscard]] std::unique_ptr<transport> with_deduplication(std::unique_ptr<transport> storing, sql_store* sql,
+                                                            std::shared_ptr<const open_calls> calls,
+                                                            const transport_limits& lim);
 
 }  // namespace leveret::core

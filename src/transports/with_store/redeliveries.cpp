@@ -1,4 +1,4 @@
-#include "transports/with_store/returned_messages.hpp"
+#include "transports/with_store/redeliveries.hpp"
 
 #include <algorithm>
 #include <charconv>
@@ -12,8 +12,8 @@
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
 #include "transports/early_ends.hpp"
-#include "transports/message_notes.hpp"
-#include "transports/with_store/successors.hpp"
+#include "transports/markers.hpp"
+#include "transports/with_store/successor_protocol.hpp"
 
 namespace leveret::core {
 namespace {
@@ -22,29 +22,29 @@ namespace {
 constexpr unix_ms kReportsReach = unix_ms{55} * 60'000;
 /// The time between two reports, and what clocks may differ by.
 constexpr unix_ms kReportsSlack = 30'000;
-constexpr std::chrono::milliseconds kReadNotesAgain{250};
+constexpr std::chrono::milliseconds kReadMarkersAgain{250};
 constexpr std::chrono::milliseconds kAwaitSettlement{5};
 
-/// Whether each worker that can have held the message notes begins. Older workers and those without a store do not.
-bool all_note_begins(const std::vector<report>& workers, const message& m, unix_ms now) {
+/// Whether each worker that can have held the message marks begins. Older workers and those without a store do not.
+bool all_mark_begins(const std::vector<report>& workers, const message& m, unix_ms now) {
   const unix_ms since = std::max(time_of(m.id), m.due);
-  if (!is_unique_id(m.id) || std::chrono::milliseconds(now - since) > kNoteKept / 2) return false;
+  if (!is_unique_id(m.id) || std::chrono::milliseconds(now - since) > kMarkerTtl / 2) return false;
   // Without the closing quote, so that its ordered queues count too.
   const std::string queue = '"' + std::string(unordered_queue(without_shard(base_queue(m.queue))));
   // A worker that has consumed for all that time would have got a message that came back before.
   bool reaches = now - since < kReportsReach;
   for (const report& each : workers) {
     bool consumes = false;
-    bool notes = false;
+    bool marks = false;
     unix_ms started = 0;
     for (json::member_scanner members(each.body); members.next();) {
       const std::string_view value = members.raw_value();
       if (members.key() == "queues") consumes = value.find(queue) != std::string_view::npos;
-      if (members.key() == "begins") notes = value == "true";
+      if (members.key() == "begins") marks = value == "true";
       if (members.key() == "started") std::from_chars(value.data(), value.data() + value.size(), started);
     }
-    if (consumes && !notes && each.time + kReportsSlack >= since) return false;
-    reaches = reaches || (consumes && notes && now - started >= kReportsReach);
+    if (consumes && !marks && each.time + kReportsSlack >= since) return false;
+    reaches = reaches || (consumes && marks && now - started >= kReportsReach);
   }
   return reaches;
 }
@@ -54,7 +54,7 @@ bool has_left_gate(const message& m) {
 }
 
 /// Removes the jobs that have left the message. Returns false if no job remains.
-bool drop_noted(message& m, const std::unordered_set<std::string_view>& gone) {
+bool drop_marked(message& m, const std::unordered_set<std::string_view>& gone) {
   if (gone.empty()) return true;
   std::vector<waiting_job> jobs = jobs_of(m);
   const auto is_gone = [&gone](const waiting_job& job) { return gone.count(job.line_id()) != 0; };
@@ -71,27 +71,27 @@ bool drop_noted(message& m, const std::unordered_set<std::string_view>& gone) {
 
 }  // namespace
 
-returned_messages::returned_messages(transport& broker, transport* sql, const open_calls& calls,
-                                     const transport_limits& lim, listener tell)
-    : broker_(broker), sql_(sql), calls_(calls), warn_(lim.warn), tell_(std::move(tell)) {}
+redeliveries::redeliveries(transport& broker, transport* sql, const open_calls& calls, const transport_limits& lim,
+                           listener events)
+    : broker_(broker), sql_(sql), calls_(calls), warn_(lim.warn), listener_(std::move(events)) {}
 
-bool returned_messages::has_past(const delivery& d) {
+bool redeliveries::has_past(const delivery& d) {
   if (d.refused) return false;  // not even its id can be trusted
   if (d.redelivered || d.returns > 0) return true;
   const message& m = d.msg;
   return m.find_header(kHeaderCrashes) != nullptr || m.find_header(kHeaderBegun) != nullptr || has_left_gate(m);
 }
 
-bool returned_messages::is_successor(const delivery& d) {
+bool redeliveries::is_successor(const delivery& d) {
   return !d.refused && d.msg.find_header(kHeaderFollows) != nullptr;
 }
 
-void returned_messages::check(receiver to, delivery d) {
+void redeliveries::check(receiver to, delivery d) {
   waiting_.push_back({{std::move(to), std::move(d)}});
   if (!std::exchange(is_due_, true)) calls_.events().post(calls_.guarded([this] { check_waiting(); }));
 }
 
-bool returned_messages::on_lost(delivery_token token) {
+bool redeliveries::on_lost(delivery_token token) {
   for (std::vector<checked>* const all : {&waiting_, &checking_}) {
     for (checked& each : *all) {
       if (each.what.token == token) return each.lost = true;
@@ -100,7 +100,7 @@ bool returned_messages::on_lost(delivery_token token) {
   return false;
 }
 
-void returned_messages::finish(const receiver& to, std::function<void()> then) {
+void redeliveries::finish(const receiver& to, std::function<void()> then) {
   const auto is_its = [&to](const checked& each) { return each.to == to; };
   if (std::none_of(waiting_.begin(), waiting_.end(), is_its) &&
       std::none_of(checking_.begin(), checking_.end(), is_its))
@@ -108,15 +108,15 @@ void returned_messages::finish(const receiver& to, std::function<void()> then) {
   finishing_.emplace_back(to, std::move(then));
 }
 
-std::size_t returned_messages::count_of(const std::string& queue) const {
+std::size_t redeliveries::count_of(const std::string& queue) const {
   const auto is_its = [&queue](const checked& each) { return each.what.msg.queue == queue; };
   return static_cast<std::size_t>(std::count_if(waiting_.begin(), waiting_.end(), is_its) +
                                   std::count_if(checking_.begin(), checking_.end(), is_its));
 }
 
-void returned_messages::check_waiting() {
+void redeliveries::check_waiting() {
   for (checked& each : std::exchange(waiting_, {})) {
-    if (!each.lost) (tell_.is_settling(each.what.msg) ? waiting_ : checking_).push_back(std::move(each));
+    if (!each.lost) (listener_.is_settling(each.what.msg) ? waiting_ : checking_).push_back(std::move(each));
   }
   if (checking_.empty()) return end_round(false);
   const auto all = std::make_shared<answers>(answers{calls_.begin()});
@@ -126,13 +126,13 @@ void returned_messages::check_waiting() {
   for (const checked& each : checking_) {
     const message& m = each.what.msg;
     for (std::string& id : ids_of_ends(m)) ids.insert(std::move(id));
-    if (starts_once(m)) ids.insert({name_of_note("retried", m), name_of_note("published", m)});
-    if (sql_ == nullptr) ids.insert(name_of_note("successor", m));
+    if (starts_once(m)) ids.insert({marker_name("retried", m), marker_name("published", m)});
+    if (sql_ == nullptr) ids.insert(marker_name("successor", m));
     any_from_gate = any_from_gate || (sql_ != nullptr && has_left_gate(m));
     any_once = any_once || starts_once(m);
   }
   if (sql_ != nullptr) {
-    read_notes(0, all);
+    read_markers(0, all);
   } else {
     for (checked& each : checking_) read_begin(each, all);
   }
@@ -142,7 +142,7 @@ void returned_messages::check_waiting() {
       if (!why) all->workers = std::move(workers);
       on_answer(all, {});
     });
-    ++all->open;  // after the notes, so that it also covers a loss just before they were read
+    ++all->open;  // after the markers, so that it also covers a loss just before they were read
     broker_.results()->intact_since([this, all](std::optional<unix_ms> since, const maybe_failure&) {
       all->intact_since = since;
       on_answer(all, {});
@@ -163,24 +163,23 @@ void returned_messages::check_waiting() {
 }
 
 // One message after the other, because hand-overs wait for the same connection.
-void returned_messages::read_notes(std::size_t place, const answers_ptr& all) {
+void redeliveries::read_markers(std::size_t place, const answers_ptr& all) {
   checked& one = checking_[place];
   const message& m = one.what.msg;
   if (is_unique_id(m.id)) read_parked(one, all, {});
   read_begin(one, all);
-  read_key(name_of_note("moved", m), all, [this, &one, place, all](std::string value) {
-    one.note = std::move(value);
-    if (place + 1 < checking_.size() && !calls_.has_ended()) read_notes(place + 1, all);
+  read_key(marker_name("moved", m), all, [this, &one, place, all](std::string value) {
+    one.move_marker = std::move(value);
+    if (place + 1 < checking_.size() && !calls_.has_ended()) read_markers(place + 1, all);
   });
 }
 
-void returned_messages::read_begin(checked& one, const answers_ptr& all) {
+void redeliveries::read_begin(checked& one, const answers_ptr& all) {
   if (!starts_once(one.what.msg)) return;
-  read_key(name_of_note("begun", one.what.msg), all, [&one](std::string value) { one.begin_note = std::move(value); });
+  read_key(marker_name("begun", one.what.msg), all, [&one](std::string value) { one.begin_marker = std::move(value); });
 }
 
-void returned_messages::read_key(const std::string& key, const answers_ptr& all,
-                                 std::function<void(std::string)> then) {
+void redeliveries::read_key(const std::string& key, const answers_ptr& all, std::function<void(std::string)> then) {
   ++all->open;
   broker_.results()->exchange({key, {}, {}, {}},
                               [this, all, then = std::move(then)](std::string value, const auto& why) {
@@ -189,9 +188,9 @@ void returned_messages::read_key(const std::string& key, const answers_ptr& all,
                               });
 }
 
-void returned_messages::read_parked(checked& one, const answers_ptr& all, std::string from) {
+void redeliveries::read_parked(checked& one, const answers_ptr& all, std::string from) {
   const auto on_page = [this, all, &one](const entry_page& page, const maybe_failure& why) {
-    for (const gate_entry& note : page.entries) one.left += note.value;
+    for (const gate_entry& marker : page.entries) one.left += marker.value;
     if (page.more) read_parked(one, all, page.entries.back().key + ' ');
     on_answer(all, why);
   };
@@ -199,29 +198,29 @@ void returned_messages::read_parked(checked& one, const answers_ptr& all, std::s
   sql_->gates()->read_entries({parked_gate(one.what.msg), {}, std::move(from)}, on_page);
 }
 
-// The broker may not have got the job's next message. So this writes that message's note `begun`, which makes it a
+// The broker may not have got the job's next message. So this writes that message's marker `begun`, which makes it a
 // copy, unless its job has begun already.
-void returned_messages::prevent_retry(checked& one, const answers_ptr& all) {
-  const auto find_note = [&](const char* kind) {
-    const std::string name = name_of_note(kind, one.what.msg);
+void redeliveries::prevent_retry(checked& one, const answers_ptr& all) {
+  const auto find_marker = [&](const char* kind) {
+    const std::string name = marker_name(kind, one.what.msg);
     return std::find_if(all->chunks.begin(), all->chunks.end(), [&name](const auto& c) { return c.id == name; });
   };
-  const auto note = find_note("retried");
-  one.goes_on_elsewhere = find_note("published") != all->chunks.end();
-  if (note == all->chunks.end() || one.goes_on_elsewhere) return;
+  const auto marker = find_marker("retried");
+  one.goes_on_elsewhere = find_marker("published") != all->chunks.end();
+  if (marker == all->chunks.end() || one.goes_on_elsewhere) return;
   ++one.what.session;  // this undoes the message's settlement, so its worker must not take it for a copy
   ++all->open;
-  broker_.results()->exchange({note->data, {}, one.what.msg.id, kNoteKept},
+  broker_.results()->exchange({marker->data, {}, one.what.msg.id, kMarkerTtl},
                               [this, all, &one](const std::string& value, const maybe_failure& why) {
                                 one.goes_on_elsewhere = !why && value != one.what.msg.id;
                                 on_answer(all, why);
                               });
 }
 
-void returned_messages::decide_successors(checked& one, const answers_ptr& all) {
+void redeliveries::decide_successors(checked& one, const answers_ptr& all) {
   const auto decide_key = [&](const std::string& key, const char* wanted, std::function<void(bool is_valid)> then) {
     ++all->open;
-    broker_.results()->exchange({key, {}, wanted, kNoteKept},
+    broker_.results()->exchange({key, {}, wanted, kMarkerTtl},
                                 [this, all, then = std::move(then)](const std::string& value, const auto& why) {
                                   if (!why) then(value == kValidSuccessor);
                                   on_answer(all, why);
@@ -241,7 +240,7 @@ void returned_messages::decide_successors(checked& one, const answers_ptr& all) 
   }
 }
 
-void returned_messages::on_answer(const answers_ptr& all, const maybe_failure& why) {
+void redeliveries::on_answer(const answers_ptr& all, const maybe_failure& why) {
   if (why) all->why = why;
   if (--all->open > 0 || calls_.has_ended()) return;
   if (all->why && !has_failed_ && warn_) {
@@ -254,7 +253,7 @@ void returned_messages::on_answer(const answers_ptr& all, const maybe_failure& w
   end_round(has_failed_);
 }
 
-void returned_messages::end_round(bool has_failed) {
+void redeliveries::end_round(bool has_failed) {
   for (auto& [to, then] : std::exchange(finishing_, {})) {
     std::vector<delivery_token> tokens;
     for (checked& each : std::exchange(waiting_, {})) {
@@ -269,31 +268,33 @@ void returned_messages::end_round(bool has_failed) {
   }
   is_due_ = !waiting_.empty();
   if (!is_due_) return;
-  calls_.events().after(has_failed ? kReadNotesAgain : kAwaitSettlement, calls_.guarded([this] { check_waiting(); }));
+  calls_.events().after(has_failed ? kReadMarkersAgain : kAwaitSettlement, calls_.guarded([this] { check_waiting(); }));
 }
 
-void returned_messages::decide(checked&& one, const answers& all) const {
+void redeliveries::decide(checked&& one, const answers& all) const {
   delivery& d = one.what;
   message whole = d.msg;
-  std::unordered_set<std::string_view> gone = noted_as_ended(whole, all.chunks);
-  add_noted(gone, one.left);
-  d.is_settled = one.goes_on_elsewhere || one.is_void || one.note.rfind(kAllMoved, 0) == 0 || !drop_noted(d.msg, gone);
+  std::unordered_set<std::string_view> gone = marked_as_ended(whole, all.chunks);
+  add_marked(gone, one.left);
+  d.is_settled =
+      one.goes_on_elsewhere || one.is_void || one.move_marker.rfind(kAllMoved, 0) == 0 || !drop_marked(d.msg, gone);
   if (!d.is_settled && !whole.reply.empty() && is_unique_id(whole.id)) {
     const std::vector<std::string> own = ids_of_ends(d.msg);
     for (const result_chunk& chunk : all.chunks) {
-      if (chunk.reply != kNotesAddress && std::binary_search(own.begin(), own.end(), chunk.id)) d.ends.push_back(chunk);
+      if (chunk.reply != kMarkersAddress && std::binary_search(own.begin(), own.end(), chunk.id))
+        d.ends.push_back(chunk);
     }
   }
   if (starts_once(whole) && whole.jobs <= 1) {
-    const bool has_all_notes = all.intact_since && *all.intact_since <= time_of(whole.id);
-    const bool has_begun = !one.begin_note.empty() && one.begin_note.rfind(kLeftUnbegun, 0) != 0;
-    if (!has_begun && has_all_notes && all.workers && all_note_begins(*all.workers, whole, calls_.events().wall())) {
+    const bool has_all_markers = all.intact_since && *all.intact_since <= time_of(whole.id);
+    const bool has_begun = !one.begin_marker.empty() && one.begin_marker.rfind(kLeftUnbegun, 0) != 0;
+    if (!has_begun && has_all_markers && all.workers && all_mark_begins(*all.workers, whole, calls_.events().wall())) {
       d.returns = 0;
     } else if (has_begun || d.was_returned()) {
       d.msg.headers.push_back({kHeaderBegun, "1"});
     }
   }
-  tell_.on_read(std::move(one), std::move(whole));
+  listener_.on_read(std::move(one), std::move(whole));
 }
 
 }  // namespace leveret::core

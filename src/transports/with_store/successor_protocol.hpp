@@ -1,7 +1,7 @@
 /// Keeps a job from going on in two messages, next to a store that cannot take it (Redis). A worker publishes a job's
 /// next message before it acknowledges the old one, so a fault in between leaves both.
 ///
-/// Before it publishes, it notes the *successors* of the old message, each with its jobs and the name of a key. The
+/// Before it publishes, it records the *successors* of the old message, each with its jobs and the name of a key. The
 /// first value of that key decides. Whoever knows that the broker has the successor writes `valid`: its publisher, or
 /// the worker that receives it. A worker that gets the old message again with these jobs writes `void`, and keeps
 /// them. A void successor is dropped when it arrives. If the store is down or loses the key, both messages go on.
@@ -27,10 +27,10 @@ struct successor {
   std::string_view jobs;  ///< their ids, one in each line
 };
 
-/// Marks the new messages of a settlement of `from`, and adds their notes to its records. Returns their keys.
+/// Marks the new messages of a settlement of `from`, and adds their markers to its records. Returns their keys.
 /// `leavers` has the ids of all jobs that leave `from`, one in each line.
 [[nodiscard]] std::vector<std::string> note_successors(settlement& s, const message& from, std::string_view leavers);
-/// The noted successors that have jobs of `m`. Valid as long as `chunks`.
+/// The marked successors that have jobs of `m`. Valid as long as `chunks`.
 [[nodiscard]] std::vector<successor> successors_of(const message& m, const std::vector<result_chunk>& chunks);
 [[nodiscard]] std::string key_of_successor(const message& m);
 /// Declares published successors valid, and calls `if_valid` unless one is void or the store has failed.

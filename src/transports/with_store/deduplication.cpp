@@ -1,4 +1,4 @@
-#include "transports/with_store/noting_transport.hpp"
+#include "transports/with_store/deduplication.hpp"
 
 #include <algorithm>
 #include <iterator>
@@ -15,31 +15,31 @@
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
 #include "transports/early_ends.hpp"
-#include "transports/message_notes.hpp"
+#include "transports/markers.hpp"
 #include "transports/with_store/move_records.hpp"
-#include "transports/with_store/returned_messages.hpp"
+#include "transports/with_store/redeliveries.hpp"
 #include "transports/with_store/shared_answer.hpp"
-#include "transports/with_store/successors.hpp"
+#include "transports/with_store/successor_protocol.hpp"
 
 namespace leveret::core {
 namespace {
 
 /// A message that comes back later than this parks its jobs again.
-constexpr std::chrono::hours kParkedNoteStays{1};
+constexpr std::chrono::hours kParkedMarkerTtl{1};
 
 /// A delivery that the consumer has.
 struct carried {
   message whole;  ///< as the broker has it
   body left;      ///< its jobs that have not left it
   bool came_back = false;
-  std::string note{};        ///< the value of its note `moved`
-  std::string begin_note{};  ///< the value of its note `begun`, as far as this delivery knows it
+  std::string move_marker{};   ///< the value of its marker `moved`
+  std::string begin_marker{};  ///< the value of its marker `begun`, as far as this delivery knows it
   std::uint32_t moves = 0;
   bool is_settling = false;
   bool is_lost = false;
-  bool is_overtaken = false;      ///< another delivery of the message has changed a note, so this one stores nothing
+  bool is_overtaken = false;      ///< another delivery of the message has changed a marker, so this one stores nothing
   bool is_copy = false;           ///< that was a second message with the same id
-  bool has_begin_note = false;    ///< it has written the note `begun`, or counts as begun without that
+  bool has_begin_marker = false;  ///< it has written the marker `begun`, or counts as begun without that
   bool has_gates_stored = false;  ///< by a settlement that failed later, and is repeated
   bool store_has_failed = false;
 };
@@ -61,10 +61,10 @@ std::optional<std::vector<std::string>> line_ids(const message& of, const body& 
 struct noted_settlement {
   settlement what;
   std::function<void(settle_outcome)> then;
-  /// The content that replaces the delivery's, if a note can say so. Then it is not in `what.publish`.
+  /// The content that replaces the delivery's, if a marker can say so. Then it is not in `what.publish`.
   std::optional<message> rest{};
-  std::optional<result_chunk> ended{};      ///< that note
-  std::optional<result_chunk> published{};  ///< the note that the broker has the next message of a job with a mark
+  std::optional<result_chunk> ended{};      ///< that marker
+  std::optional<result_chunk> published{};  ///< the marker that the broker has the next message of a job with a mark
   std::vector<std::string> successors{};    ///< their keys
 
   [[nodiscard]] bool has_only_results() const {
@@ -99,7 +99,7 @@ void find_leavers(noted_settlement& s, const carried& from) {
   for (const std::string& id : *before) {
     if (staying.count(id) == 0) ids.append(id).push_back('\n');
   }
-  if (!ids.empty()) s.ended = note_chunk("ended", from.whole, std::move(ids));
+  if (!ids.empty()) s.ended = marker_chunk("ended", from.whole, std::move(ids));
 }
 
 template <class T>
@@ -107,7 +107,7 @@ void append_all(std::vector<T>& to, const std::vector<T>& more) {
   to.insert(to.end(), more.begin(), more.end());
 }
 
-/// The note shares the transaction with the parked jobs, so it is there even if the broker gets no acknowledgement.
+/// The marker shares the transaction with the parked jobs, so it is there even if the broker gets no acknowledgement.
 void add_gates(gate_changes& all, const noted_settlement& s, const message& from) {
   if (s.ends_child_with_key()) {
     for (const result_chunk& chunk : s.what.results) append_all(all.entries, ends_of_children(chunk));
@@ -122,29 +122,28 @@ void add_gates(gate_changes& all, const noted_settlement& s, const message& from
   append_all(all.parked, own.parked);
   if (own.parked.empty() || !is_unique_id(from.id)) return;
   const parked_message& first = own.parked.front();
-  gate_entry note{parked_gate(from), first.ticket.empty() ? first.msg.id : first.ticket, {}};
-  for (const parked_message& each : own.parked) note.value.append(each.job).push_back('\n');
-  all.kept.push_back({note.gate, from.id, {}, kParkedNoteStays});
-  all.entries.push_back(std::move(note));
+  gate_entry marker{parked_gate(from), first.ticket.empty() ? first.msg.id : first.ticket, {}};
+  for (const parked_message& each : own.parked) marker.value.append(each.job).push_back('\n');
+  all.kept.push_back({marker.gate, from.id, {}, kParkedMarkerTtl});
+  all.entries.push_back(std::move(marker));
 }
 
-class noting_transport final : public forwarding_transport, parts::control {
+class deduplicating_transport final : public forwarding_transport, parts::control {
  public:
-  noting_transport(std::unique_ptr<transport> storing, sql_store* sql, std::shared_ptr<const open_calls> calls,
-                   const transport_limits& lim)
+  deduplicating_transport(std::unique_ptr<transport> storing, sql_store* sql, std::shared_ptr<const open_calls> calls,
+                          const transport_limits& lim)
       : forwarding_transport(std::move(storing)),
         sql_(sql),
         calls_(std::move(calls)),
         warn_(lim.warn),
         mark_(make_message_id(calls_->events().wall(), system_random())),
-        returned_(
-            *broker_, sql == nullptr ? nullptr : &sql->store, *calls_, lim,
-            {[this](returned_messages::returned&& one, message whole) { deliver(std::move(one), std::move(whole)); },
-             [this](const message& m) {
-               return std::any_of(held_.begin(), held_.end(), [&m](const auto& each) {
-                 return each.second.is_settling && each.second.whole.id == m.id;
-               });
-             }}) {}
+        returned_(*broker_, sql == nullptr ? nullptr : &sql->store, *calls_, lim,
+                  {[this](redeliveries::returned&& one, message whole) { deliver(std::move(one), std::move(whole)); },
+                   [this](const message& m) {
+                     return std::any_of(held_.begin(), held_.end(), [&m](const auto& each) {
+                       return each.second.is_settling && each.second.whole.id == m.id;
+                     });
+                   }}) {}
 
   parts::control& control() override { return *this; }
   [[nodiscard]] broker_behaviour behaviour() const override {
@@ -158,7 +157,7 @@ class noting_transport final : public forwarding_transport, parts::control {
     const auto to = std::make_shared<const subscriber>(std::move(events));
     subscriber own;
     own.on_delivery = calls_->guarded([this, to](delivery d) {
-      if (returned_messages::has_past(d) || (returned_messages::is_successor(d) && decides_successors(d.msg)))
+      if (redeliveries::has_past(d) || (redeliveries::is_successor(d) && decides_successors(d.msg)))
         return returned_.check(to, std::move(d));
       message whole = d.msg;
       deliver({to, std::move(d)}, std::move(whole));
@@ -218,11 +217,11 @@ class noting_transport final : public forwarding_transport, parts::control {
     broker_->control().cancel(std::move(jobs), std::move(then));
   }
   void watch_cancelled(std::function<void(cancelled_job)> on_cancelled, done then) override {
-    calls_->on_loop([this, on_cancelled] { returned_.tell_cancelled(on_cancelled); });
+    calls_->on_loop([this, on_cancelled] { returned_.forward_cancellations(on_cancelled); });
     broker_->control().watch_cancelled(std::move(on_cancelled), std::move(then));
   }
   void publish_report(report r, done then) override {
-    // So that a loss of data is noted within seconds, and later messages are known to be younger.
+    // So that a loss of data is marked within seconds, and later messages are known to be younger.
     if (r.kind == kReportWorker && !is_away()) broker_->results()->intact_since([](auto, const maybe_failure&) {});
     broker_->control().publish_report(std::move(r), std::move(then));
   }
@@ -235,12 +234,12 @@ class noting_transport final : public forwarding_transport, parts::control {
   [[nodiscard]] bool is_away() const { return how_it_is().state == health_state::connecting; }
   [[nodiscard]] bool decides_successors(const message& m) const { return starts_once(m) || !is_away(); }
 
-  void deliver(returned_messages::returned&& one, message whole) {
+  void deliver(redeliveries::returned&& one, message whole) {
     delivery& d = one.what;
     d.needs_new_ids = sql_ == nullptr ? is_unique_id(whole.id) : sql_->owner.hands_over() && !is_ordered(whole.queue);
     const bool came_back = d.redelivered || whole.find_header(kHeaderCrashes) != nullptr;
-    carried c{std::move(whole), d.msg.data, came_back, std::move(one.note), std::move(one.begin_note)};
-    c.has_begin_note = starts_once(c.whole) && (d.refused || d.msg.find_header(kHeaderBegun) != nullptr);
+    carried c{std::move(whole), d.msg.data, came_back, std::move(one.move_marker), std::move(one.begin_marker)};
+    c.has_begin_marker = starts_once(c.whole) && (d.refused || d.msg.find_header(kHeaderBegun) != nullptr);
     held_.emplace(d.token, std::move(c));
     one.to->on_delivery(std::move(d));
   }
@@ -318,7 +317,7 @@ class noting_transport final : public forwarding_transport, parts::control {
     if (!with_gates.empty()) store_gates(std::move(gates), std::move(with_gates));
   }
 
-  /// The last settlement of an overtaken delivery returns it, so that its notes are read again.
+  /// The last settlement of an overtaken delivery returns it, so that its markers are read again.
   void fence(noted_settlement&& s) {
     const auto found = held_.find(s.what.token);
     const auto answer = [then = std::move(s.then)](const auto&...) {
@@ -336,9 +335,9 @@ class noting_transport final : public forwarding_transport, parts::control {
            s.what.publish.front().find_header(kHeaderBegun) != nullptr;
   }
 
-  /// Whether a job that must not start twice goes on in another message, whose note `begun` has another name.
+  /// Whether a job that must not start twice goes on in another message, whose marker `begun` has another name.
   [[nodiscard]] static bool moves_unbegun(const noted_settlement& s, const carried& c) {
-    if (!s.what.final || c.has_begin_note || !starts_once(c.whole) || c.whole.jobs > 1) return false;
+    if (!s.what.final || c.has_begin_marker || !starts_once(c.whole) || c.whole.jobs > 1) return false;
     const auto is_new = [&c](const message& m) { return m.id != c.whole.id; };
     return std::any_of(s.what.publish.begin(), s.what.publish.end(), is_new) ||
            (s.what.gates && !s.what.gates->parked.empty());
@@ -352,8 +351,8 @@ class noting_transport final : public forwarding_transport, parts::control {
       if (why) return s.then({settle_status::failed, why->text});
       if (const auto found = held_.find(s.what.token); found != held_.end()) {
         carried& from = found->second;
-        from.has_begin_note = true;
-        from.begin_note = value;
+        from.has_begin_marker = true;
+        from.begin_marker = value;
         from.is_overtaken = value != mark && value != own;  // the answer to its own begin may have been lost
         // A copy can go, because the other message gives the job its end. One that has come back may be that message.
         from.is_copy = from.is_overtaken && !from.came_back;
@@ -362,13 +361,13 @@ class noting_transport final : public forwarding_transport, parts::control {
     };
     // Other programs may use an id again, so a message of theirs that comes back always counts as begun.
     if (!is_unique_id(c.whole.id)) return go_on(mark, {});
-    broker_->results()->exchange({name_of_note("begun", c.whole), c.begin_note, mark, kNoteKept}, go_on);
+    broker_->results()->exchange({marker_name("begun", c.whole), c.begin_marker, mark, kMarkerTtl}, go_on);
   }
 
   [[nodiscard]] bool may_hand_over(const noted_settlement& s, const carried& c) const {
     if (sql_ == nullptr || !sql_->owner.hands_over() || c.has_gates_stored) return false;
     if (!s.needs_store() && (c.store_has_failed || sql_->owner.is_store_down())) return false;
-    // A note applies to all messages with its id, so one that keeps the id stays with the broker.
+    // A marker applies to all messages with its id, so one that keeps the id stays with the broker.
     const auto stays = [&c](const message& m) { return is_ordered(m.queue) || m.id == c.whole.id; };
     return std::none_of(s.what.publish.begin(), s.what.publish.end(), stays);
   }
@@ -378,12 +377,12 @@ class noting_transport final : public forwarding_transport, parts::control {
     std::string mark = make_job_id(mark_, static_cast<std::uint32_t>(s.what.token)) + " " + std::to_string(c.moves);
     if (s.what.final) mark.insert(0, kAllMoved);
     // Another program may send an equal message again, and that is a new job.
-    const bool may_be_new = !is_unique_id(c.whole.id) && !c.came_back && c.note.empty();
-    exchanged_value note{name_of_note("moved", c.whole), may_be_new ? "*" : c.note, mark, kNoteKept};
+    const bool may_be_new = !is_unique_id(c.whole.id) && !c.came_back && c.move_marker.empty();
+    exchanged_value marker{marker_name("moved", c.whole), may_be_new ? "*" : c.move_marker, mark, kMarkerTtl};
     settlement stored = s.what;
     if (s.ended) stored.records.push_back(*s.ended);
     record_moves_without_results(stored, sql_->store, calls_->events().wall());
-    sql_->moves.add(std::move(stored), std::move(note),
+    sql_->moves.add(std::move(stored), std::move(marker),
                     [this, mark, s = std::move(s)](bool is_stored, const auto& why) mutable {
                       const auto found = held_.find(s.what.token);
                       if (found == held_.end()) return fence(std::move(s));
@@ -405,7 +404,7 @@ class noting_transport final : public forwarding_transport, parts::control {
     const auto then = [this, token = last.token, mark, rest = s.rest, s_then = s.then](const auto& outcomes) {
       const auto found = held_.find(token);
       if (found != held_.end() && (rest || outcomes.front().status != settle_status::failed)) {
-        found->second.note = mark;
+        found->second.move_marker = mark;
         ++found->second.moves;
         if (rest) found->second.left = rest->data;
         return s_then({});
@@ -453,24 +452,24 @@ class noting_transport final : public forwarding_transport, parts::control {
     const auto found = held_.find(going.token);
     if (found == held_.end()) return;
     const message& from = found->second.whole;
-    // The header makes the next worker read the note `begun`. Otherwise that note would make the message a copy.
+    // The header makes the next worker read the marker `begun`. Otherwise that marker would make the message a copy.
     message& first = going.publish.front();
-    if (first.id == from.id && !found->second.begin_note.empty() && first.find_header(kHeaderFollows) == nullptr) {
+    if (first.id == from.id && !found->second.begin_marker.empty() && first.find_header(kHeaderFollows) == nullptr) {
       first.headers.push_back({kHeaderFollows, "1"});
     }
-    // Jobs that go to other workers must not come back with the message, whatever happens to the note.
+    // Jobs that go to other workers must not come back with the message, whatever happens to the marker.
     const auto is_given_away = [](const message& m) { return m.due == 0; };
     if (s.rest && std::any_of(going.publish.begin(), going.publish.end(), is_given_away)) {
       going.publish.insert(going.publish.begin(), *s.rest);
       going.keeps_content = false;
     }
     // Among the records, because the store has those before the broker has the message. If the old one comes back all
-    // the same, the job goes on in only one of them. With Redis, the notes of successors do that.
+    // the same, the job goes on in only one of them. With Redis, the markers of successors do that.
     const message& next = going.publish.front();
     if (sql_ != nullptr && going.final && going.publish.size() == 1 && starts_once(from) && from.jobs <= 1 &&
         is_unique_id(from.id) && next.id != from.id) {
-      going.records.push_back(note_chunk("retried", from, name_of_note("begun", next)));
-      s.published = note_chunk("published", from, next.id);
+      going.records.push_back(marker_chunk("retried", from, marker_name("begun", next)));
+      s.published = marker_chunk("published", from, next.id);
     }
   }
 
@@ -479,7 +478,7 @@ class noting_transport final : public forwarding_transport, parts::control {
     const auto found = s.rest && !calls_->has_ended() ? held_.find(s.what.token) : held_.end();
     if (outcome.status == settle_status::settled && !calls_->has_ended()) {
       if (s.rest && found != held_.end()) found->second.left = s.rest->data;
-      const bool notes_ends = found != held_.end() && is_unique_id(found->second.whole.id);
+      const bool marks_ends = found != held_.end() && is_unique_id(found->second.whole.id);
       // The jobs of a void successor have not left the message.
       confirm_successors(*broker_->results(), s.successors,
                          calls_->guarded([this, ended = notes_ends ? s.ended : std::nullopt] {
@@ -492,8 +491,8 @@ class noting_transport final : public forwarding_transport, parts::control {
     std::exchange(s.then, nullptr)(std::move(outcome));
   }
 
-  void note_ended(const result_chunk& note) {
-    broker_->results()->keep_results({note}, [warn = warn_](const maybe_failure& why) {
+  void note_ended(const result_chunk& marker) {
+    broker_->results()->keep_results({marker}, [warn = warn_](const maybe_failure& why) {
       if (why && warn) warn("ends_not_noted", why->text + "; finished jobs may run again if this worker is killed");
     });
   }
@@ -501,11 +500,11 @@ class noting_transport final : public forwarding_transport, parts::control {
   sql_store* const sql_;
   const std::shared_ptr<const open_calls> calls_;
   const std::function<void(const char*, const std::string&)> warn_;
-  const std::string mark_;  // with a token, it tells this transport's notes from those of others
+  const std::string mark_;  // with a token, it tells this transport's markers from those of others
   // Used on the loop:
-  returned_messages returned_;
+  redeliveries returned_;
   std::unordered_map<delivery_token, carried> held_;
-  std::map<subscription_id, returned_messages::receiver> receivers_;
+  std::map<subscription_id, redeliveries::receiver> receivers_;
 };
 
 }  // namespace
@@ -528,9 +527,9 @@ void change_store_gates(sql_store& sql, gate_changes changes, transport::reply<g
   sql.owner.refresh([&sql, change] { sql.owner.is_foreign() ? sql.owner.share(change) : change({}); });
 }
 
-std::unique_ptr<transport> with_notes(std::unique_ptr<transport> storing, sql_store* sql,
-                                      std::shared_ptr<const open_calls> calls, const transport_limits& lim) {
-  return std::make_unique<noting_transport>(std::move(storing), sql, std::move(calls), lim);
+std::unique_ptr<transport> with_deduplication(std::unique_ptr<transport> storing, sql_store* sql,
+                                              std::shared_ptr<const open_calls> calls, const transport_limits& lim) {
+  return std::make_unique<deduplicating_transport>(std::move(storing), sql, std::move(calls), lim);
 }
 
 }  // namespace leveret::core
