@@ -5,13 +5,13 @@
 #include <string>
 #include <vector>
 
-#include "transports/with_store/deduplication.hpp"
+#include "transports/with_store/sql_context.hpp"
 
 namespace leveret::core {
 
 class both_dead_jobs final : public parts::dead_jobs {
  public:
-  both_dead_jobs(parts::dead_jobs& of_broker, sql_store& sql) : of_broker_(of_broker), sql_(sql) {}
+  both_dead_jobs(parts::dead_jobs& of_broker, sql_context& sql) : of_broker_(of_broker), sql_(sql) {}
 
   void browse_dead(const std::string& queue, const std::string& cursor, std::size_t limit,
                    reply<browse_page> then) override;
@@ -22,7 +22,7 @@ class both_dead_jobs final : public parts::dead_jobs {
 
  private:
   parts::dead_jobs& of_broker_;
-  sql_store& sql_;
+  sql_context& sql_;
 };
 
 [[nodiscard]] inline bool is_missing(const maybe_failure& why) { return why && why->code == errc::not_found; }
@@ -30,7 +30,7 @@ class both_dead_jobs final : public parts::dead_jobs {
 /// Returns the callback for an answer of the broker. It passes that answer and a callback to `ask_store`, and gives
 /// `then` the sum of both answers. A queue is missing only if both lack it.
 template <class T, class Ask, class Add>
-[[nodiscard]] transport::reply<T> adding_store(sql_store& sql, transport::reply<T> then, const Ask& ask_store,
+[[nodiscard]] transport::reply<T> adding_store(sql_context& sql, transport::reply<T> then, const Ask& ask_store,
                                                Add add) {
   return [&sql, then = std::move(then), ask_store, add, open = sql.calls.begin()](T first, const maybe_failure& why) {
     if (why && !is_missing(why)) return then(std::move(first), why);

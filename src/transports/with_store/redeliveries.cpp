@@ -13,7 +13,6 @@
 #include "message/queue_names.hpp"
 #include "transports/early_ends.hpp"
 #include "transports/markers.hpp"
-#include "transports/with_store/successor_protocol.hpp"
 
 namespace leveret::core {
 namespace {
@@ -75,15 +74,12 @@ redeliveries::redeliveries(transport& broker, transport* sql, const open_calls& 
                            listener events)
     : broker_(broker), sql_(sql), calls_(calls), warn_(lim.warn), listener_(std::move(events)) {}
 
-bool redeliveries::has_past(const delivery& d) {
+bool redeliveries::has_past(const delivery& d) const {
   if (d.refused) return false;  // not even its id can be trusted
   if (d.redelivered || d.returns > 0) return true;
   const message& m = d.msg;
+  if (m.find_header(kHeaderFollows) != nullptr && successors_.applies(m)) return true;
   return m.find_header(kHeaderCrashes) != nullptr || m.find_header(kHeaderBegun) != nullptr || has_left_gate(m);
-}
-
-bool redeliveries::is_successor(const delivery& d) {
-  return !d.refused && d.msg.find_header(kHeaderFollows) != nullptr;
 }
 
 void redeliveries::check(receiver to, delivery d) {
@@ -220,16 +216,16 @@ void redeliveries::prevent_retry(checked& one, const answers_ptr& all) {
 void redeliveries::decide_successors(checked& one, const answers_ptr& all) {
   const auto decide_key = [&](const std::string& key, const char* wanted, std::function<void(bool is_valid)> then) {
     ++all->open;
-    broker_.results()->exchange({key, {}, wanted, kMarkerTtl},
-                                [this, all, then = std::move(then)](const std::string& value, const auto& why) {
-                                  if (!why) then(value == kValidSuccessor);
-                                  on_answer(all, why);
-                                });
+    successors_.decide(key, wanted, [this, all, then = std::move(then)](bool is_valid, const maybe_failure& why) {
+      if (!why) then(is_valid);
+      on_answer(all, why);
+    });
   };
-  if (is_successor(one.what)) {
-    decide_key(key_of_successor(one.what.msg), kValidSuccessor, [&one](bool is_valid) { one.is_void = !is_valid; });
+  if (one.what.msg.find_header(kHeaderFollows) != nullptr) {
+    decide_key(successor_protocol::key_of(one.what.msg), kValidSuccessor,
+               [&one](bool is_valid) { one.is_void = !is_valid; });
   }
-  for (const successor& next : successors_of(one.what.msg, all->chunks)) {
+  for (const successor& next : successor_protocol::proposed_for(one.what.msg, all->chunks)) {
     decide_key(next.key, kVoidSuccessor, [&one, jobs = next.jobs](bool is_valid) {
       if (is_valid) {
         one.left += jobs;

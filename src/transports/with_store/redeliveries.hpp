@@ -11,6 +11,7 @@
 
 #include "transports/transport.hpp"
 #include "transports/with_store/open_calls.hpp"
+#include "transports/with_store/successor_protocol.hpp"
 
 namespace leveret::core {
 
@@ -35,9 +36,7 @@ class redeliveries {
                listener events);
 
   /// Whether the store may know something of a delivery. A first delivery asks it nothing.
-  [[nodiscard]] static bool has_past(const delivery& d);
-  /// Whether its jobs may go on in an earlier message instead: see successor_protocol.hpp.
-  [[nodiscard]] static bool is_successor(const delivery& d);
+  [[nodiscard]] bool has_past(const delivery& d) const;
   void check(receiver to, delivery d);
   /// Returns true if the delivery was waiting.
   bool on_lost(delivery_token token);
@@ -84,6 +83,7 @@ class redeliveries {
   const open_calls& calls_;
   const std::function<void(const char*, const std::string&)> warn_;
   const listener listener_;
+  const successor_protocol successors_{broker_};
   std::function<void(cancelled_job)> on_cancelled_;
   std::vector<checked> waiting_;
   std::vector<checked> checking_;  ///< stays as it is until all answers are there

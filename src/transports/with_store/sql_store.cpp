@@ -39,7 +39,7 @@ subscriber with_tokens_of(source_number from, const std::shared_ptr<const subscr
 class sql_store_transport final : public forwarding_transport, parts::gate_store, parts::control {
  public:
   /// `inner` owns the broker and the store of `sql`.
-  sql_store_transport(std::unique_ptr<transport> inner, std::unique_ptr<sql_store> sql,
+  sql_store_transport(std::unique_ptr<transport> inner, std::unique_ptr<sql_context> sql,
                       std::shared_ptr<const open_calls> calls, const transport_limits& lim)
       : forwarding_transport(std::move(inner)),
         calls_(std::move(calls)),
@@ -258,7 +258,7 @@ class sql_store_transport final : public forwarding_transport, parts::gate_store
   }
 
   const std::shared_ptr<const open_calls> calls_;
-  const std::unique_ptr<sql_store> sql_;
+  const std::unique_ptr<sql_context> sql_;
   store_queues queues_;  // used on the loop
   both_dead_jobs dead_;
   std::atomic<bool> is_closed_{false};
@@ -275,8 +275,8 @@ std::unique_ptr<transport> with_sql_store(std::unique_ptr<transport> broker, std
     store = with_signatures(std::move(store), keys);
   }
   const auto calls = std::make_shared<const open_calls>(l);
-  auto sql = std::make_unique<sql_store>(
-      sql_store{*broker, *store, *calls, {*store, owner, *calls}, {takes_jobs, keys, *calls}});
+  auto sql = std::make_unique<sql_context>(
+      sql_context{*broker, *store, *calls, {*store, owner, *calls}, {takes_jobs, keys, *calls}});
   broker = with_results(with_stored_delays(std::move(broker), *sql, lim), std::move(store), l, lim);
   broker = with_deduplication(std::move(broker), sql.get(), calls, lim);
   return std::make_unique<sql_store_transport>(std::move(broker), std::move(sql), calls, lim);

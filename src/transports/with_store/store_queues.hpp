@@ -12,13 +12,13 @@
 #include <string>
 #include <unordered_set>
 
-#include "transports/with_store/deduplication.hpp"
+#include "transports/with_store/sql_context.hpp"
 
 namespace leveret::core {
 
 class store_queues {
  public:
-  store_queues(sql_store& sql, const transport_limits& lim) : sql_(sql), warn_(lim.warn) {}
+  store_queues(sql_context& sql, const transport_limits& lim) : sql_(sql), warn_(lim.warn) {}
 
   /// Reads a queue for as long as the broker has this subscription to it.
   void follow(subscription_id id, const std::string& queue, window w, subscriber events);
@@ -56,7 +56,7 @@ class store_queues {
   void remove(delivery_token token, const open_calls::call& open);
   void release(delivery_token token);
 
-  sql_store& sql_;
+  sql_context& sql_;
   const std::function<void(const char*, const std::string&)> warn_;
   std::map<subscription_id, source_ptr> sources_;
   std::function<void(cancelled_job)> on_cancelled_;

@@ -9,6 +9,7 @@
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "message/queue_names.hpp"
+#include "transports/forwarding_transport.hpp"
 #include "transports/with_store/shared_answer.hpp"
 
 namespace leveret::core {
@@ -18,7 +19,7 @@ using on_published = std::function<void(std::vector<publish_outcome>)>;
 
 class delaying_transport final : public forwarding_transport {
  public:
-  delaying_transport(std::unique_ptr<transport> broker, sql_store& sql, const transport_limits& lim)
+  delaying_transport(std::unique_ptr<transport> broker, sql_context& sql, const transport_limits& lim)
       : forwarding_transport(std::move(broker)), sql_(sql), largest_(lim.max_message_bytes) {}
 
   void publish(std::vector<message> messages, loop::clock::time_point deadline, on_published then) override {
@@ -81,13 +82,13 @@ class delaying_transport final : public forwarding_transport {
     });
   }
 
-  sql_store& sql_;
+  sql_context& sql_;
   const std::size_t largest_;
 };
 
 }  // namespace
 
-std::unique_ptr<transport> with_stored_delays(std::unique_ptr<transport> broker, sql_store& sql,
+std::unique_ptr<transport> with_stored_delays(std::unique_ptr<transport> broker, sql_context& sql,
                                               const transport_limits& lim) {
   return std::make_unique<delaying_transport>(std::move(broker), sql, lim);
 }

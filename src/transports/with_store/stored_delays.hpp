@@ -4,12 +4,12 @@
 
 #include <memory>
 
-#include "transports/with_store/deduplication.hpp"
+#include "transports/with_store/sql_context.hpp"
 
 namespace leveret::core {
 
 /// `sql` outlives the transport's calls.
-[[nodiscard]] std::unique_ptr<transport> with_stored_delays(std::unique_ptr<transport> broker, sql_store& sql,
+[[nodiscard]] std::unique_ptr<transport> with_stored_delays(std::unique_ptr<transport> broker, sql_context& sql,
                                                             const transport_limits& lim);
 
 }  // namespace leveret::core

@@ -5,20 +5,25 @@
 #include <unordered_set>
 #include <utility>
 
+#include "message/crashes.hpp"
 #include "message/ids.hpp"
 #include "transports/early_ends.hpp"
 #include "transports/markers.hpp"
 
 namespace leveret::core {
 
-std::string key_of_successor(const message& m) { return marker_name("valid", m); }
+bool successor_protocol::applies(const message& m) const {
+  return starts_once(m) || broker_.how_it_is().state != health_state::connecting;
+}
 
-std::vector<std::string> note_successors(settlement& s, const message& from, std::string_view leavers) {
+std::string successor_protocol::key_of(const message& m) { return marker_name("valid", m); }
+
+std::vector<std::string> successor_protocol::propose(settlement& s, const message& from, std::string_view leavers) {
   std::vector<std::string> keys;
   if (!is_unique_id(from.id) || leavers.empty()) return keys;
-  const auto marker = [&](message& next, const std::string& jobs) {
+  const auto mark = [&](message& next, const std::string& jobs) {
     if (next.find_header(kHeaderFollows) == nullptr) next.headers.push_back({kHeaderFollows, "1"});
-    keys.push_back(key_of_successor(next));
+    keys.push_back(key_of(next));
     s.records.push_back(marker_chunk("successor", from, keys.back() + '\n' + jobs));
   };
   std::unordered_set<std::string_view> ended;
@@ -30,18 +35,18 @@ std::vector<std::string> note_successors(settlement& s, const message& from, std
       jobs.append(job.line_id()).push_back('\n');
       ended.erase(job.line_id());
     }
-    marker(next, jobs);
+    mark(next, jobs);
   }
   // Jobs without results leave nothing but their notice. Of several notices, the broker may get only some.
   if (from.reply.empty() && s.notices.size() == 1 && !ended.empty()) {
     std::string jobs;
     for (const std::string_view id : ended) jobs.append(id).push_back('\n');
-    marker(s.notices.front(), jobs);
+    mark(s.notices.front(), jobs);
   }
   return keys;
 }
 
-std::vector<successor> successors_of(const message& m, const std::vector<result_chunk>& chunks) {
+std::vector<successor> successor_protocol::proposed_for(const message& m, const std::vector<result_chunk>& chunks) {
   const std::string name = marker_name("successor", m);
   std::vector<successor> found;
   std::unordered_set<std::string> own;
@@ -59,15 +64,21 @@ std::vector<successor> successors_of(const message& m, const std::vector<result_
   return found;
 }
 
-void confirm_successors(parts::result_store& store, const std::vector<std::string>& keys,
-                        std::function<void()> if_valid) {
+void successor_protocol::confirm(const std::vector<std::string>& keys, std::function<void()> if_valid) const {
   if (keys.empty()) return if_valid();
   const auto left = std::make_shared<std::pair<std::size_t, std::function<void()>>>(keys.size(), std::move(if_valid));
   for (const std::string& key : keys) {
-    store.exchange({key, {}, kValidSuccessor, kMarkerTtl}, [left](const std::string& value, const maybe_failure& why) {
-      if (!why && value == kValidSuccessor && --left->first == 0) left->second();
+    decide(key, kValidSuccessor, [left](bool is_valid, const maybe_failure&) {
+      if (is_valid && --left->first == 0) left->second();
     });
   }
+}
+
+void successor_protocol::decide(const std::string& key, const char* wanted, transport::reply<bool> then) const {
+  const auto on_value = [then = std::move(then)](const std::string& value, const maybe_failure& why) {
+    then(!why && value == kValidSuccessor, why);
+  };
+  broker_.results()->exchange({key, {}, wanted, kMarkerTtl}, on_value);
 }
 
 }  // namespace leveret::core

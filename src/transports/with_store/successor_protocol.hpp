@@ -27,14 +27,28 @@ struct successor {
   std::string_view jobs;  ///< their ids, one in each line
 };
 
-/// Marks the new messages of a settlement of `from`, and adds their markers to its records. Returns their keys.
-/// `leavers` has the ids of all jobs that leave `from`, one in each line.
-[[nodiscard]] std::vector<std::string> note_successors(settlement& s, const message& from, std::string_view leavers);
-/// The marked successors that have jobs of `m`. Valid as long as `chunks`.
-[[nodiscard]] std::vector<successor> successors_of(const message& m, const std::vector<result_chunk>& chunks);
-[[nodiscard]] std::string key_of_successor(const message& m);
-/// Declares published successors valid, and calls `if_valid` unless one is void or the store has failed.
-void confirm_successors(parts::result_store& store, const std::vector<std::string>& keys,
-                        std::function<void()> if_valid);
+class successor_protocol {
+ public:
+  /// `broker` has the store's results.
+  explicit successor_protocol(transport& broker) : broker_(broker) {}
+
+  /// False if the message's jobs need not wait for the broker or the store, and one of them cannot be reached.
+  [[nodiscard]] bool applies(const message& m) const;
+
+  /// Marks the new messages of a settlement of `from`, and adds their markers to its records. Returns their keys.
+  /// `leavers` has the ids of all jobs that leave `from`, one in each line.
+  [[nodiscard]] static std::vector<std::string> propose(settlement& s, const message& from, std::string_view leavers);
+  /// Declares published successors valid, and calls `if_valid` unless one is void or the store has failed.
+  void confirm(const std::vector<std::string>& keys, std::function<void()> if_valid) const;
+  /// Gives a key its first value, and answers whether its successor is valid.
+  void decide(const std::string& key, const char* wanted, transport::reply<bool> then) const;
+
+  [[nodiscard]] static std::string key_of(const message& m);
+  /// The proposed successors that have jobs of `m`. Valid as long as `chunks`.
+  [[nodiscard]] static std::vector<successor> proposed_for(const message& m, const std::vector<result_chunk>& chunks);
+
+ private:
+  transport& broker_;
+};
 
 }  // namespace leveret::core

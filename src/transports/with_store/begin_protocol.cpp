@@ -1,0 +1,56 @@
+#include "transports/with_store/begin_protocol.hpp"
+
+#include <algorithm>
+#include <string>
+#include <utility>
+
+#include "message/crashes.hpp"
+#include "message/ids.hpp"
+#include "transports/markers.hpp"
+
+namespace leveret::core {
+namespace {
+
+bool begins_job(const settlement& s) {
+  return !s.final && s.publish.size() == 1 && s.publish.front().find_header(kHeaderBegun) != nullptr;
+}
+
+/// Whether the job goes on in another message, whose marker `begun` has another name.
+bool moves_unbegun_job(const settlement& s, const open_delivery& from) {
+  if (!s.final || from.begin == begin_state::marked || from.whole.jobs > 1) return false;
+  const auto is_new = [&from](const message& m) { return m.id != from.whole.id; };
+  return std::any_of(s.publish.begin(), s.publish.end(), is_new) || (s.gates && !s.gates->parked.empty());
+}
+
+}  // namespace
+
+bool begin_protocol::applies(const routed_settlement& s, const open_delivery& from) {
+  return starts_once(from.whole) && (begins_job(s.what) || moves_unbegun_job(s.what, from));
+}
+
+void begin_protocol::mark(routed_settlement s, open_delivery& from,
+                          const std::function<void(routed_settlement)>& go_on) {
+  const std::string own = deliveries_.unique_value(s.what.token);
+  const std::string wanted = s.what.final ? kLeftUnbegun + own : own;
+  if (!s.what.final) s.what.publish.clear();
+  auto on_value = [this, own, wanted, s = std::move(s), go_on](const std::string& value,
+                                                               const maybe_failure& why) mutable {
+    if (why) return s.then({settle_status::failed, why->text});
+    if (open_delivery* const d = deliveries_.find(s.what.token)) {
+      d->begin = begin_state::marked;
+      d->begin_marker = value;
+      // The answer to its own begin may have been lost. A duplicate can go, because the other message gives the job its
+      // end. A redelivery may be that message.
+      if (value != wanted && value != own) {
+        d->standing = d->is_redelivery ? delivery_standing::overtaken : delivery_standing::duplicate;
+      }
+    }
+    go_on(std::move(s));
+  };
+  // Other programs may use an id again, so a redelivery of their messages always counts as begun.
+  if (!is_unique_id(from.whole.id)) return on_value(wanted, {});
+  broker_.results()->exchange({marker_name("begun", from.whole), from.begin_marker, wanted, kMarkerTtl},
+                              std::move(on_value));
+}
+
+}  // namespace leveret::core

@@ -1,0 +1,25 @@
+/// Lets only one delivery of a message begin or move a job that must not start twice: the one that writes the marker
+/// `begun`. That marker is a key, because results may be dropped early. Used on the loop only.
+#pragma once
+
+#include <functional>
+
+#include "transports/with_store/open_deliveries.hpp"
+
+namespace leveret::core {
+
+class begin_protocol {
+ public:
+  /// `broker` has the store's results.
+  begin_protocol(transport& broker, open_deliveries& deliveries) : broker_(broker), deliveries_(deliveries) {}
+
+  [[nodiscard]] static bool applies(const routed_settlement& s, const open_delivery& from);
+  /// Writes the marker or finds the delivery overtaken, and gives the rest of the settlement to `go_on`.
+  void mark(routed_settlement s, open_delivery& from, const std::function<void(routed_settlement)>& go_on);
+
+ private:
+  transport& broker_;
+  open_deliveries& deliveries_;
+};
+
+}  // namespace leveret::core
