@@ -2,34 +2,23 @@
 
 #include <algorithm>
 #include <atomic>
-#include <condition_variable>
 #include <future>
 #include <iterator>
-#include <map>
 #include <memory>
-#include <mutex>
 #include <optional>
-#include <stdexcept>
-#include <string_view>
 #include <utility>
 
-#include "base/typed_text.hpp"
-#include "base/url_text.hpp"
 #include "codec/codec.hpp"
 #include "message/claim.hpp"
 #include "message/ids.hpp"
 #include "transports/forwarding_transport.hpp"
-#include "transports/postgresql/client/url.hpp"
-#include "transports/replayed.hpp"
-#include "transports/stores/redis/url.hpp"
 #include "transports/with_store/deduplicated_dead_jobs.hpp"
+#include "transports/with_store/keyed_publisher.hpp"
 #include "transports/with_store/store_claims.hpp"
 #include "transports/with_store/store_progress.hpp"
 
 namespace leveret::core {
 namespace {
-
-bool begins(std::string_view text, std::string_view with) { return text.substr(0, with.size()) == with; }
 
 constexpr std::chrono::seconds kLoopPatience{5};  // for a loop that has ended and runs nothing
 
@@ -55,17 +44,7 @@ class storing_transport final : public forwarding_transport, parts::result_store
 
   void publish(std::vector<message> messages, loop::clock::time_point deadline,
                std::function<void(std::vector<publish_outcome>)> then) override {
-    const bool claims = std::any_of(messages.begin(), messages.end(), [](const message& m) { return !!claim_of(m); });
-    if (!claims) {
-      broker_->publish(std::move(messages), deadline, std::move(then));
-      return;
-    }
-    {
-      const std::lock_guard lock(sending_mutex_);
-      ++sending_;
-    }
-    const auto all = std::make_shared<sending>(std::move(messages), deadline, std::move(then));
-    loop_.post([this, all] { reserve_next(all); });
+    publisher_.publish(std::move(messages), deadline, std::move(then));
   }
   void settle(std::vector<settlement> settlements, std::function<void(std::vector<settle_outcome>)> then) override {
     if (settlements.empty()) {
@@ -176,34 +155,11 @@ class storing_transport final : public forwarding_transport, parts::result_store
       done->get_future().wait_until(std::max(deadline, loop_.now() + kLoopPatience));
     }
     broker_->close(deadline);
-    {
-      // The store must still learn what the broker has accepted.
-      std::unique_lock lock(sending_mutex_);
-      none_sending_.wait_for(lock, std::max(loop::clock::duration::zero(), deadline - loop_.now()),
-                             [this] { return sending_ == 0; });
-    }
+    publisher_.wait_until(deadline);  // the store must still learn what the broker has accepted
     store_->close(deadline);
   }
 
  private:
-  // The messages of one call, some with claims. Those are handled one after another, because their order matters.
-  struct sending {
-    sending(std::vector<message> all, loop::clock::time_point until,
-            std::function<void(std::vector<publish_outcome>)> answer)
-        : messages(std::move(all)), outcomes(messages.size()), deadline(until), then(std::move(answer)) {}
-
-    std::vector<message> messages;
-    std::vector<publish_outcome> outcomes;
-    loop::clock::time_point deadline;
-    std::function<void(std::vector<publish_outcome>)> then;
-    std::size_t next = 0;             // the next message to look at
-    std::vector<std::size_t> places;  // of the messages to publish
-    std::map<std::size_t, store_claims::reserved> reserved;
-    // Messages that claim the same key as an earlier one of this call, and the place of that one.
-    std::map<std::size_t, std::size_t> same;
-    std::size_t open = 1;
-  };
-  using sending_ptr = std::shared_ptr<sending>;
   // The settlements of one call take different ways, and are answered together.
   struct settling {
     settling(std::size_t size, std::function<void(std::vector<settle_outcome>)> answer)
@@ -225,87 +181,6 @@ class storing_transport final : public forwarding_transport, parts::result_store
     std::vector<std::size_t> places;  // in the call
     std::vector<settlement> settlements;
   };
-
-  void reserve_next(const sending_ptr& all) {
-    while (all->next < all->messages.size()) {
-      const std::size_t place = all->next++;
-      if (const std::optional<claim> c = claim_of(all->messages[place])) {
-        const auto earlier = std::find_if(all->reserved.begin(), all->reserved.end(),
-                                          [&](const auto& each) { return each.second.what.key == c->key; });
-        if (earlier != all->reserved.end()) {
-          all->same.emplace(place, earlier->first);
-          continue;
-        }
-        claims_.reserve(*c, all->deadline, [this, all, place](store_claims::reserved r) {
-          const std::optional<result_chunk> again =
-              r.publish ? restarted_chunk(all->messages[place]) : std::optional<result_chunk>();
-          has_reserved(*all, place, std::move(r));
-          if (again) {
-            results_.keep_each({*again}, [this, all](const std::vector<maybe_failure>&) { reserve_next(all); });
-          } else {
-            reserve_next(all);
-          }
-        });
-        return;
-      }
-      all->places.push_back(place);
-    }
-    if (all->places.empty()) {
-      end_sending(all);
-      return;
-    }
-    std::vector<message> going;
-    for (const std::size_t place : all->places) going.push_back(std::move(all->messages[place]));
-    broker_->publish(std::move(going), all->deadline,
-                     [this, all](const std::vector<publish_outcome>& outcomes) { published(all, outcomes); });
-  }
-
-  static void has_reserved(sending& all, std::size_t place, store_claims::reserved r) {
-    message& m = all.messages[place];
-    const std::optional<claim> wanted = claim_of(m);
-    const std::string own = wanted ? wanted->job : std::string();
-    publish_outcome& outcome = all.outcomes[place];
-    outcome = r.outcome;
-    if (r.what.job != own || (!r.publish && has_chosen_id(m))) outcome.existing = r.what.job;
-    if (!r.publish) return;
-    if (r.what.job != own) {
-      // Publishes in place of a sender that has died, under that sender's job id.
-      std::string_view id;
-      std::uint32_t line = 0;
-      static_cast<void>(split_job_id(r.what.job, id, line));
-      m.id = id;
-      for (header& h : m.headers) {
-        if (h.name == kHeaderClaim) h.value = claim_text(r.what);
-      }
-    }
-    all.places.push_back(place);
-    all.reserved.emplace(place, std::move(r));
-  }
-
-  void published(const sending_ptr& all, const std::vector<publish_outcome>& outcomes) {
-    for (std::size_t i = 0; i < outcomes.size(); ++i) {
-      publish_outcome& outcome = all->outcomes[all->places[i]];
-      outcome.status = outcomes[i].status;
-      outcome.why = outcomes[i].why;
-    }
-    for (const auto& [place, earlier] : all->same) {
-      all->outcomes[place] = all->outcomes[earlier];
-      all->outcomes[place].existing = all->reserved.at(earlier).what.job;
-    }
-    all->open += all->reserved.size();
-    for (const auto& [place, r] : all->reserved) {
-      claims_.settle(r, all->outcomes[place], [this, all] { end_sending(all); });
-    }
-    end_sending(all);
-  }
-
-  void end_sending(const sending_ptr& all) {
-    if (--all->open > 0) return;
-    all->then(std::move(all->outcomes));
-    const std::lock_guard lock(sending_mutex_);
-    --sending_;
-    none_sending_.notify_all();
-  }
 
   // Keys are released before results are stored, so that the key is free when a result is visible. They are released
   // before the acknowledgement too: if a worker dies in between, the job runs again without a key, and no key is left
@@ -385,12 +260,10 @@ class storing_transport final : public forwarding_transport, parts::result_store
   std::unique_ptr<backend> store_;
   parts::result_store& results_ = *store_->results();
   store_claims claims_;
+  keyed_publisher publisher_{*broker_, results_, claims_, loop_};
   deduplicated_dead_jobs dead_{broker_->dead(), *store_, claims_, loop_};
   std::shared_ptr<store_progress> progress_ = std::make_shared<store_progress>(results_);
   std::atomic<bool> closing_{false};
-  std::mutex sending_mutex_;  // a leaf; guards the next
-  std::size_t sending_ = 0;   // calls of `publish` with claims that are not answered yet
-  std::condition_variable none_sending_;
 };
 
 }  // namespace
@@ -400,44 +273,6 @@ bool is_outage(const std::string& why) {
                        "unreachable",        "No route",  "not known",       "name resolution", "No address"};
   return std::any_of(causes.begin(), causes.end(),
                      [&why](const char* each) { return why.find(each) != std::string::npos; });
-}
-
-broker_and_results split_results(const std::string& url) {
-  constexpr std::string_view kParameter = "results=";
-  broker_and_results split{url, {}};
-  std::size_t at = url.find("?" + std::string(kParameter));
-  if (at == std::string::npos) at = url.find("&" + std::string(kParameter), std::min(url.find('?'), url.size()));
-  if (at == std::string::npos) return split;
-  if (!begins(url, "amqp://") && !begins(url, "amqps://")) {
-    throw std::invalid_argument("cannot use a results store with the broker " + url.substr(0, url.find(':')) +
-                                "://…: results= is for RabbitMQ, the others keep results themselves; leave it out, or "
-                                "begin the URL with amqp://");
-  }
-  const std::size_t value = at + 1 + kParameter.size();
-  std::size_t end = std::min(url.find('&', value), url.size());
-  const std::string_view written = std::string_view(url).substr(value, end - value);
-  if (postgresql::is_postgresql_url(written) && written.find('?') != std::string_view::npos) {
-    // It is not percent-encoded, so the parameters that follow are its own. One of them may be its password.
-    end = url.size();
-    split.results = std::string(trimmed(std::string_view(url).substr(value)));
-  } else {
-    split.results = std::string(trimmed(percent_decoded(written).text));
-  }
-  // Removes the parameter: "?results=…&x=1" becomes "?x=1", and "?x=1&results=…" becomes "?x=1".
-  split.broker = url.substr(0, url[at] == '?' && end < url.size() ? at + 1 : at) +
-                 (end < url.size() ? url.substr(url[at] == '?' ? end + 1 : end) : std::string());
-  (void)display_results_url(split.results);
-  return split;
-}
-
-std::string display_results_url(const std::string& url) {
-  if (begins(url, "sqlite:///") || postgresql::is_postgresql_url(url)) return display_url(url);
-  if (redis::is_redis_url(url)) return redis::parse_url(url).where();
-  // The message does not repeat the value, which may contain a password.
-  throw std::invalid_argument(
-      "cannot keep results: the value of results= names neither a SQLite file nor a PostgreSQL or Redis server; write "
-      "results=sqlite:///path, results=postgresql://user:password@host:port/database or "
-      "results=redis://user:password@host:port/db");
 }
 
 std::unique_ptr<transport> with_results(std::unique_ptr<transport> broker, std::unique_ptr<backend> store, loop& l,
