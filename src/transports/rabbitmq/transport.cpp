@@ -73,7 +73,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
         sender_(reactor_, publishing_, consuming_, l, *publisher_, consumers_, operations_, limits_, random_),
         control_(reactor_, consuming_, publishing_, l, operations_, limits_, random_),
         cancellations_(reactor_, consuming_, control_, l, random_),
-        reports_(reactor_, control_, sender_, *publisher_, l),
+        reports_(control_, sender_, l),
         facts_(reactor_, control_, l, random_),
         leaders_(reactor_, consuming_, control_, l),
         notes_(reactor_, operations_, sender_, facts_),
@@ -271,7 +271,10 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
   }
 
   void push_results(const std::vector<result_chunk>& results, const std::function<void()>& then) override {
-    run([this, results, tell = on_loop(then)](bool open) { open ? reports_.push(results, tell) : tell(); });
+    run([this, results, tell = on_loop(then)](bool open) {
+      if (!open) return tell();
+      sender_.replies().send(results, reply_publisher::wait_until::sent, [tell](const maybe_failure&) { tell(); });
+    });
   }
 
   void revise_dead(const std::string& queue, std::vector<std::string> ids, dead_decision decide,
@@ -462,6 +465,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
     // deliveries.
     operations_.close();
     consumers_operations_.close();
+    sender_.replies().close();
     publisher_->close();
     replies_.close();
     facts_.close();

@@ -236,6 +236,7 @@ class storing_transport final : public forwarding_transport, parts::result_store
         std::vector<result_chunk>& pushed = waiting.settlements[i].results;
         const auto is_waived = [](const result_chunk& each) { return !each.push; };
         pushed.erase(std::remove_if(pushed.begin(), pushed.end(), is_waived), pushed.end());
+        for (result_chunk& each : pushed) each.is_stored = true;
         stored.add(waiting.places[i], std::move(waiting.settlements[i]));
       } else {
         all.outcomes[waiting.places[i]] = {settle_status::failed, failed->text};

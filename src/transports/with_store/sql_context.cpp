@@ -13,6 +13,7 @@ std::vector<result_chunk> to_push(const std::vector<result_chunk>& results) {
   std::vector<result_chunk> pushed;
   std::copy_if(results.begin(), results.end(), std::back_inserter(pushed),
                [](const result_chunk& chunk) { return chunk.push && !is_group_reply(chunk.reply); });
+  for (result_chunk& each : pushed) each.is_stored = true;
   return pushed;
 }
 

@@ -60,7 +60,7 @@ void replies::make(std::function<void(std::string, maybe_failure)> then) {
   made_[name] = std::min<std::chrono::milliseconds>(
       limits_.result_ttl, reactor::clock::now() - since_ < kShortLife ? kShortReply : kLastingReply);
   declare(name, [name, then = std::move(then)](maybe_failure why) {
-    const bool refused = why && why->code == errc::refused;
+    const bool refused = why && (why->code == errc::refused || why->code == errc::not_found);
     then(why && !refused ? std::string() : name, refused ? maybe_failure() : std::move(why));
   });
 }
@@ -74,6 +74,8 @@ void replies::declare(const std::string& name, done then) {
         const auto made = made_.find(name);
         declaration d = declaration::full(name, (made != made_.end() ? made->second : kShortReply).count());
         op.call(AMQP_QUEUE_DECLARE_METHOD, d.method(), [&op, answer](const call_result& r) {
+          if (!r.done() && r.code == AMQP_NOT_FOUND)
+            return op.refuse(errc::not_found, r, "start the server that has it");
           if (!r.done()) {
             op.refuse(errc::refused, r, "raise the limit, or send jobs whose results nobody needs with ignore_result");
             return;
@@ -119,6 +121,8 @@ void replies::start(const std::shared_ptr<watch_state>& w) {
   declare(w->reply, [this, w](maybe_failure why) {
     w->starting = false;
     if (w->ended || closing_) return;
+    // Its server is down. A wait goes on, because the server may return, and a store has the results too.
+    if (why && why->code == errc::not_found) return closed(w, AMQP_NOT_FOUND, why->text);
     if (why && !w->proven) {
       give_up(w, std::move(*why));
       return;

@@ -112,7 +112,6 @@ void publisher::pump() {
     open_channel();
     return;
   }
-  const std::size_t most = careful_ > 0 ? 1 : limits_.confirm_window_messages;
   while (!ready_.empty() && channel_->open()) {
     outgoing& next = ready_.front();
     if (next.group->ended(next.index)) {  // answered at its deadline
@@ -130,7 +129,8 @@ void publisher::pump() {
       ready_.pop_front();
       continue;
     }
-    if (open_ >= most || (open_ > 0 && open_bytes_ + size > limits_.confirm_window_bytes)) return;
+    if ((careful_ > 0 && open_ > 0) || in_window_ >= limits_.confirm_window_messages) return;
+    if (in_window_ > 0 && window_bytes_ + size > limits_.confirm_window_bytes) return;
     // The socket is slow. The next confirmation calls this function again.
     if (open_ > 0 && link_.up()->unwritten() > kUnwritten) return;
     if (!channel_->publish(next.exchange, next.routing_key, next.props, next.data)) {
@@ -142,10 +142,13 @@ void publisher::pump() {
     if (!channel_->open()) return;  // lost while writing: `take_back` did not know the message yet, and it stays ready
     next.sent = true;
     next.returned = false;
+    if (!next.is_reply) {
+      ++in_window_;
+      window_bytes_ += size;
+    }
     unconfirmed_.push_back({std::move(next), true});
     ready_.pop_front();
     ++open_;
-    open_bytes_ += size;
   }
 }
 
@@ -174,7 +177,10 @@ void publisher::finish(slot& s, bool acked) {
   if (!s.open) return;
   s.open = false;
   --open_;
-  open_bytes_ -= s.message.data.size();
+  if (!s.message.is_reply) {
+    --in_window_;
+    window_bytes_ -= s.message.data.size();
+  }
   if (careful_ > 0) --careful_;
   nacks_ = acked ? 0 : nacks_ + 1;
   accepted_ = accepted_ || acked;
@@ -183,7 +189,7 @@ void publisher::finish(slot& s, bool acked) {
   if (message.group->ended(message.index)) return;
   if (!acked) {
     message.last_problem = "the broker refused it for now (nack: the queue is full, or its leader unavailable)";
-    if (!message.ends_at_nack) return retry(std::move(message));
+    if (!message.is_reply) return retry(std::move(message));
     publish_end e = refused(errc::refused, "cannot publish " + message.what + ": " + message.last_problem);
     e.nacked = true;
     return message.group->end(message.index, std::move(e));
@@ -230,8 +236,7 @@ void publisher::take_back() {
     if (s->open && !s->message.group->ended(s->message.index)) ready_.push_front(std::move(s->message));
   }
   unconfirmed_.clear();
-  open_ = 0;
-  open_bytes_ = 0;
+  open_ = in_window_ = window_bytes_ = 0;
   channel_ = nullptr;
 }
 
@@ -326,7 +331,7 @@ void publisher::expire(const std::shared_ptr<publish_group>& group) {
 
 bool publisher::idle() const noexcept {
   // Messages that were answered at their deadline may still be unconfirmed, but no caller waits for them.
-  const auto waits = [](const outgoing& m) { return !m.group->ended(m.index); };
+  const auto waits = [](const outgoing& m) { return !m.is_reply && !m.group->ended(m.index); };
   for (const slot& s : unconfirmed_) {
     if (s.open && waits(s.message)) return false;
   }
@@ -355,8 +360,7 @@ void publisher::close() {
   unconfirmed_.clear();
   waiting_.clear();
   ready_.clear();
-  open_ = 0;
-  open_bytes_ = 0;
+  open_ = in_window_ = window_bytes_ = 0;
 }
 
 }  // namespace leveret::core::rabbitmq

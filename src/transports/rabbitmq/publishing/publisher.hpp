@@ -22,7 +22,7 @@ struct publish_end {
   publish_outcome outcome;
   bool missing = false;    ///< refused because its queue does not exist
   bool too_large = false;  ///< refused because it exceeds `publisher::largest`
-  bool nacked = false;     ///< refused by its queue, and not tried again: see `outgoing::ends_at_nack`
+  bool nacked = false;     ///< refused by its queue, and not tried again: see `outgoing::is_reply`
 };
 [[nodiscard]] publish_end refused(errc code, std::string text);
 
@@ -65,7 +65,7 @@ struct outgoing {
   std::string what;   ///< for errors: `to "queue"`
   bool sent = false;  ///< it may have left this process
   bool returned = false;
-  bool ends_at_nack = false;  ///< otherwise it is sent again until its deadline
+  bool is_reply = false;  ///< reply_publisher.hpp has its window, and decides what follows a nack
   std::uint32_t nacks = 0;
   std::string last_problem;  ///< of the last attempt
 };
@@ -86,7 +86,7 @@ class publisher final : public channel_events, public std::enable_shared_from_th
   void pump();
   /// The largest message that the broker accepts, as far as it is known.
   [[nodiscard]] std::size_t largest() const noexcept { return largest_; }
-  /// Whether no message is on its way.
+  /// Whether no message is on its way, except replies.
   [[nodiscard]] bool idle() const noexcept;
   /// Ends all messages as unknown (closed).
   void close();
@@ -119,8 +119,9 @@ class publisher final : public channel_events, public std::enable_shared_from_th
   std::deque<outgoing> ready_;
   std::deque<slot> unconfirmed_;  // with the tags base_tag_, base_tag_ + 1, …
   std::uint64_t base_tag_ = 1;
-  std::size_t open_ = 0;  // number and bytes of open slots: the window
-  std::size_t open_bytes_ = 0;
+  std::size_t open_ = 0;       // slots
+  std::size_t in_window_ = 0;  // number and bytes of the open slots that are not replies
+  std::size_t window_bytes_ = 0;
   std::map<reactor::timer_id, outgoing> waiting_;  // rejected messages that will be sent again
   /// After a channel error, this many messages are sent one by one, to find the one that causes it.
   std::size_t careful_ = 0;

@@ -16,12 +16,6 @@ constexpr std::uint32_t kMaxUnits = (1u << kDelayLevels) - 1;
 // After this time, checks the binding of a queue to the delay levels again, because the queue may have been deleted and
 // declared again.
 constexpr std::chrono::seconds kDelaysChecked{10};
-// If the queue for a result does not exist, it is tried again after 100, 200, 400 and 800 ms.
-constexpr std::chrono::milliseconds kLateFirst{100};
-constexpr std::uint32_t kLateTries = 4;
-constexpr std::size_t kLateBytes = 64u << 20;
-constexpr std::size_t kMaxGone = 10'000;
-constexpr std::size_t kLateReplies = 1000;
 
 std::string to_queue(const std::string& queue) { return "to \"" + queue + "\""; }
 
@@ -63,8 +57,10 @@ struct sender::one_settlement {
   std::optional<message> rest;  // replaces the delivery's content
   reactor::clock::time_point deadline;
   std::size_t messages = 0;      // the group's first messages are from `publish`, followed by `others`
-  std::vector<outgoing> others;  // dead records and results, kept to be sent again
+  std::vector<outgoing> others;  // dead records, kept to be sent again
   bool made_dead_queues = false;
+  int open = 1;  // of its two parts: messages and results
+  maybe_failure results_failure;
   std::vector<message> notices;  // published after everything else is confirmed
   std::function<void(message&)> sign_notice;
   /// If there are any, this object only publishes their notices, and has no delivery of its own.
@@ -74,13 +70,13 @@ struct sender::one_settlement {
 sender::sender(reactor& r, link& publishing, link& consuming, loop& to, publisher& p, consumers& c, operations& ops,
                const transport_limits& lim, random_source random)
     : reactor_(r),
-      publishing_(publishing),
       loop_(to),
       publisher_(p),
       consumers_(c),
       operations_(ops),
       limits_(lim),
-      random_(std::move(random)) {
+      random_(std::move(random)),
+      replies_(r, publishing, to, p, lim) {
   link::user u;
   u.on_down = [this](const failure&) {
     // The next connection may lead to another broker.
@@ -261,24 +257,6 @@ void sender::add_dead(std::vector<outgoing>& out, std::vector<dead_job>& jobs, s
   }
 }
 
-void sender::add_results(std::vector<outgoing>& out, std::vector<result_chunk>& chunks) {
-  for (result_chunk& chunk : chunks) {
-    if (chunk.reply.empty() || is_group_reply(chunk.reply)) continue;  // no program waits for it at the broker
-    outgoing o;
-    o.routing_key = chunk.reply;
-    o.what = "results " + to_queue(chunk.reply);
-    o.props.message_id = std::move(chunk.id);
-    o.ends_at_nack = !chunk.correlation.empty();
-    o.props.correlation = std::move(chunk.correlation);
-    o.props.content_type = kNdjson;
-    o.props.type = kResultsType;
-    o.props.headers = {{"first_line", std::to_string(chunk.first_line)},
-                       {"last_line", std::to_string(chunk.last_line)}};
-    o.data = body(chunk.data);
-    out.push_back(std::move(o));
-  }
-}
-
 void sender::replace_dead(std::vector<message> messages, std::vector<dead_job> stay,
                           std::function<void(maybe_failure)> then) {
   std::vector<outgoing> records;
@@ -372,13 +350,19 @@ void sender::settle_one(const std::shared_ptr<settle_call>& call, std::size_t in
   const std::size_t singles = packs ? 0 : s.dead.size();
   single_dead_ += singles;
   add_dead(one->others, s.dead, packs ? kDeadPack : 0);
-  add_results(one->others, s.results);
   one->messages = s.publish.size();
   one->deadline = reactor::clock::now() + kSettleTimeout;
   const std::size_t total = one->messages + one->others.size();
+  ++one->open;
+  const auto send_results = [&] {
+    replies_.send(std::move(s.results), reply_publisher::wait_until::confirmed, [this, one](maybe_failure why) {
+      one->results_failure = std::move(why);
+      on_confirmed(one);
+    });
+  };
   if (total == 0) {
-    published(one, {});
-    return;
+    on_confirmed(one);
+    return send_results();
   }
   const auto group =
       std::make_shared<publish_group>(reactor_, total, [this, one, singles](std::vector<publish_end> ends) {
@@ -393,6 +377,7 @@ void sender::settle_one(const std::shared_ptr<settle_call>& call, std::size_t in
     now[i].index = one->messages + i;
   }
   if (!now.empty()) publisher_.publish(std::move(now));
+  send_results();
 }
 
 void sender::published(const std::shared_ptr<one_settlement>& s, std::vector<publish_end> ends) {
@@ -408,14 +393,6 @@ void sender::published(const std::shared_ptr<one_settlement>& s, std::vector<pub
         std::vector<outgoing> parts = fit(other, publisher_.largest(), make_id);
         if (!s->sharers.empty()) sign_again(parts, s->sharers.front()->sign_notice);
         std::move(parts.begin(), parts.end(), std::back_inserter(again));
-        continue;
-      }
-      if (e.nacked) {
-        reply_later(std::move(other), e.outcome.why);
-        continue;
-      }
-      if (e.missing && other.props.type == kResultsType) {
-        store_later(std::move(other), 0);
         continue;
       }
       if (e.missing && !s->made_dead_queues) {
@@ -436,6 +413,12 @@ void sender::published(const std::shared_ptr<one_settlement>& s, std::vector<pub
     publish_again(s, std::move(again), made_dead_queues);
     return;
   }
+  on_confirmed(s);
+}
+
+void sender::on_confirmed(const std::shared_ptr<one_settlement>& s) {
+  if (--s->open > 0) return;
+  if (const maybe_failure& why = s->results_failure) return fail(*s, *why);
   if (!s->notices.empty()) {
     // The program that learns of a dead job may replay it, so the dead record must be stored first.
     if (telling_.empty()) reactor_.at_round_end([this] { publish_notices(); });
@@ -504,7 +487,7 @@ void sender::publish_again(const std::shared_ptr<one_settlement>& s, std::vector
   for (std::size_t i = 0; i < others.size(); ++i) {
     others[i].group = group;
     others[i].index = i;
-    if (!make_dead_queues || others[i].props.type == kResultsType) {
+    if (!make_dead_queues) {
       now.push_back(std::move(others[i]));
       continue;
     }
@@ -520,57 +503,6 @@ void sender::publish_again(const std::shared_ptr<one_settlement>& s, std::vector
     });
   }
   if (!now.empty()) publisher_.publish(std::move(now));
-}
-
-// Usually the sender is gone, and no program will ask for the result, so its job must not wait. But in a cluster, a
-// server may learn of a new queue a little later than the sender, and a classic queue cannot be reached while its
-// server restarts.
-void sender::store_later(outgoing result, std::uint32_t tries) {
-  if (tries == kLateTries) gone_.insert(result.routing_key);
-  if (gone_.size() > kMaxGone) gone_.clear();
-  if (tries == kLateTries || gone_.count(result.routing_key) != 0 || late_bytes_ + result.data.size() > kLateBytes)
-    return;
-  late_bytes_ += result.data.size();
-  ++settling_;
-  const auto held = std::make_shared<outgoing>(std::move(result));
-  reactor_.after(kLateFirst * (1u << tries), [this, held, tries] {
-    const auto group =
-        std::make_shared<publish_group>(reactor_, 1, [this, held, tries](const std::vector<publish_end>& ends) {
-          --settling_;
-          late_bytes_ -= held->data.size();
-          if (ends.front().missing) store_later(std::move(*held), tries + 1);
-        });
-    publisher_.set_deadline(group, reactor::clock::now() + kSettleTimeout);
-    std::vector<outgoing> one{*held};
-    one.front().group = group;
-    one.front().index = 0;
-    publisher_.publish(std::move(one));
-  });
-}
-
-// The full queue of one RPC client must not hold up the jobs of others. But it may only lack its leader for a moment.
-void sender::reply_later(outgoing reply, const failure& why) {
-  const auto drop = [this](const failure& last) {
-    if (!limits_.warn || reactor::clock::now() < next_warning_) return;
-    next_warning_ = reactor::clock::now() + std::chrono::minutes(1);
-    loop_.post([warn = limits_.warn, text = last.text] {
-      warn("replies_dropped", text + "; let the caller read its queue, or raise the queue's limit");
-    });
-  };
-  const std::size_t bytes = reply.data.size();
-  if (late_replies_ == kLateReplies || late_bytes_ + bytes > kLateBytes) return drop(why);
-  ++late_replies_;
-  late_bytes_ += bytes;
-  reply.ends_at_nack = false;
-  reply.index = 0;
-  reply.group = std::make_shared<publish_group>(reactor_, 1, [this, bytes, drop](const std::vector<publish_end>& ends) {
-    --late_replies_;
-    late_bytes_ -= bytes;
-    if (ends.front().outcome.status != publish_status::accepted && !ends.front().missing)
-      drop(ends.front().outcome.why);
-  });
-  publisher_.set_deadline(reply.group, reactor::clock::now() + kSettleTimeout);
-  publisher_.publish({std::move(reply)});
 }
 
 void sender::complete(settle_call& call, std::size_t index, settle_status status, std::string why) {

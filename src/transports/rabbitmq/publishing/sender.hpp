@@ -1,18 +1,19 @@
 /// Turns messages and settlements into publishes. Used on the I/O thread only.
 ///
 /// Everything that a settlement publishes is confirmed before its delivery is acknowledged. So a crash in between
-/// repeats jobs, but never loses one. Nothing is rejected: dead jobs are published to the dead queue.
+/// repeats jobs, but never loses one. reply_publisher.hpp has the exceptions for results. Nothing is rejected: dead
+/// jobs are published to the dead queue.
 #pragma once
 
 #include <functional>
 #include <map>
 #include <memory>
-#include <set>
 #include <string>
 #include <vector>
 
 #include "transports/rabbitmq/consuming/consumer.hpp"
 #include "transports/rabbitmq/publishing/publisher.hpp"
+#include "transports/rabbitmq/publishing/reply_publisher.hpp"
 
 namespace leveret::core::rabbitmq {
 
@@ -37,14 +38,15 @@ class sender {
   void replace_dead(std::vector<message> messages, std::vector<dead_job> stay, std::function<void(maybe_failure)> then);
   /// `then` gets the queue of a settlement whose dead records are packed.
   void on_packed(std::function<void(const std::string&)> then) { on_packed_ = std::move(then); }
-  [[nodiscard]] bool idle() const noexcept { return settling_ == 0; }
+  [[nodiscard]] bool idle() const { return settling_ == 0 && replies_.idle(); }
+  [[nodiscard]] reply_publisher& replies() { return replies_; }
+  /// The message as it is sent to its queue, whether it is due or not.
+  [[nodiscard]] outgoing from_message(message& m);
 
  private:
   struct settle_call;
   struct one_settlement;
 
-  /// The message as it is sent to its queue, whether it is due or not.
-  [[nodiscard]] outgoing from_message(message& m);
   /// Sends messages, and moves their content. They are members of `group`, starting at `first`. Messages of a
   /// settlement use a single delay level. They may exceed the largest message size (retries with their errors), because
   /// their jobs would run forever if they were refused.
@@ -56,18 +58,16 @@ class sender {
   void add_dead(std::vector<outgoing>& out, std::vector<dead_job>& jobs, std::size_t bytes);
   void publish_dead(std::vector<message> messages, std::vector<outgoing> records,
                     std::function<void(maybe_failure)> then);
-  void add_results(std::vector<outgoing>& out, std::vector<result_chunk>& chunks);
 
   void settle_one(const std::shared_ptr<settle_call>& call, std::size_t index, settlement s);
   void published(const std::shared_ptr<one_settlement>& s, std::vector<publish_end> ends);
+  void on_confirmed(const std::shared_ptr<one_settlement>& s);
   void publish_notices();
   /// Call it when everything that `s` publishes is confirmed.
   void finish(one_settlement& s);
   void fail(const one_settlement& s, const failure& why);
   void replace(delivery_token token, message rest);
   void publish_again(const std::shared_ptr<one_settlement>& s, std::vector<outgoing> others, bool make_dead_queues);
-  void store_later(outgoing result, std::uint32_t tries);
-  void reply_later(outgoing reply, const failure& why);
   void acknowledge(const std::shared_ptr<settle_call>& call, std::size_t index, delivery_token token);
   void complete(settle_call& call, std::size_t index, settle_status status, std::string why);
 
@@ -79,23 +79,19 @@ class sender {
   };
 
   reactor& reactor_;
-  link& publishing_;
   loop& loop_;
   publisher& publisher_;
   consumers& consumers_;
   operations& operations_;
   const transport_limits limits_;
   const random_source random_;
+  reply_publisher replies_;
   std::map<std::string, delays_of_queue> delays_;
   /// Settlements whose notices are published at the end of this round, by the queue of their first notice.
   std::map<std::string, std::vector<std::shared_ptr<one_settlement>>> telling_;
   std::function<void(const std::string&)> on_packed_;
   std::size_t single_dead_ = 0;  // not confirmed yet
   std::size_t settling_ = 0;
-  std::size_t late_bytes_ = 0;               // of results that wait for their queue
-  std::size_t late_replies_ = 0;             // that their queue has refused
-  reactor::clock::time_point next_warning_;  // of those that are dropped
-  std::set<std::string> gone_;               // reply queues that were missing at the last attempt
 };
 
 }  // namespace leveret::core::rabbitmq
