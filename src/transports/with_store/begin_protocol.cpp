@@ -7,6 +7,7 @@
 #include "message/crashes.hpp"
 #include "message/ids.hpp"
 #include "transports/markers.hpp"
+#include "transports/with_store/successor_protocol.hpp"
 
 namespace leveret::core {
 namespace {
@@ -17,7 +18,7 @@ bool begins_job(const settlement& s) {
 
 /// Whether the job goes on in another message, whose marker `begun` has another name.
 bool moves_unbegun_job(const settlement& s, const open_delivery& from) {
-  if (!s.final || from.begin == begin_state::marked || from.whole.jobs > 1) return false;
+  if (!s.final || from.begin != begin_state::unmarked || from.whole.jobs > 1) return false;
   const auto is_new = [&from](const message& m) { return m.id != from.whole.id; };
   return std::any_of(s.publish.begin(), s.publish.end(), is_new) || (s.gates && !s.gates->parked.empty());
 }
@@ -28,16 +29,24 @@ bool begin_protocol::applies(const routed_settlement& s, const open_delivery& fr
   return starts_once(from.whole) && (begins_job(s.what) || moves_unbegun_job(s.what, from));
 }
 
+bool begin_protocol::has_left(const std::string& value) { return value.rfind(kLeftUnbegun, 0) == 0; }
+
+std::string begin_protocol::successor_in(const std::string& value) {
+  const std::size_t space = value.find(' ', std::string_view(kLeftUnbegun).size());
+  return has_left(value) && space != std::string::npos ? value.substr(space + 1) : std::string();
+}
+
 void begin_protocol::mark(routed_settlement s, open_delivery& from,
                           const std::function<void(routed_settlement)>& go_on) {
   const std::string own = deliveries_.unique_value(s.what.token);
-  const std::string wanted = s.what.final ? kLeftUnbegun + own : own;
+  std::string wanted = s.what.final ? kLeftUnbegun + own : own;
   if (!s.what.final) s.what.publish.clear();
+  if (!s.what.publish.empty()) wanted += ' ' + successor_protocol::key_of(s.what.publish.front());
   auto on_value = [this, own, wanted, s = std::move(s), go_on](const std::string& value,
                                                                const maybe_failure& why) mutable {
     if (why) return s.then({settle_status::failed, why->text});
     if (open_delivery* const d = deliveries_.find(s.what.token)) {
-      d->begin = begin_state::marked;
+      d->begin = s.what.final && value == wanted ? begin_state::left : begin_state::begun;
       d->begin_marker = value;
       // The answer to its own begin may have been lost. A duplicate can go, because the other message gives the job its
       // end. A redelivery may be that message.

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <functional>
+#include <string>
 
 #include "transports/with_store/open_deliveries.hpp"
 
@@ -14,6 +15,10 @@ class begin_protocol {
   begin_protocol(transport& broker, open_deliveries& deliveries) : broker_(broker), deliveries_(deliveries) {}
 
   [[nodiscard]] static bool applies(const routed_settlement& s, const open_delivery& from);
+  /// Whether this value of the marker says that the job has not begun, but was about to go on in another message.
+  [[nodiscard]] static bool has_left(const std::string& value);
+  /// The key of that message as a successor. Empty if the value names none.
+  [[nodiscard]] static std::string successor_in(const std::string& value);
   /// Writes the marker or finds the delivery overtaken, and gives the rest of the settlement to `go_on`.
   void mark(routed_settlement s, open_delivery& from, const std::function<void(routed_settlement)>& go_on);
 

@@ -128,7 +128,7 @@ class deduplicating_transport final : public forwarding_transport, parts::contro
     const bool is_redelivery = d.redelivered || whole.find_header(kHeaderCrashes) != nullptr;
     open_delivery open{std::move(whole), d.msg.data, is_redelivery, std::move(one.move_marker),
                        std::move(one.begin_marker)};
-    if (d.refused || d.msg.find_header(kHeaderBegun) != nullptr) open.begin = begin_state::marked;
+    if (d.refused || d.msg.find_header(kHeaderBegun) != nullptr) open.begin = begin_state::begun;
     deliveries_.add(d.token, std::move(open));
     one.to->on_delivery(std::move(d));
   }

@@ -37,7 +37,8 @@ void hand_over_protocol::settle(routed_settlement s, const open_delivery& from) 
       d->last_try = failed_try::hand_over_failed;
       return s.then({settle_status::failed, why->text});
     }
-    d->standing = delivery_standing::overtaken;
+    const bool is_duplicate = d->begin == begin_state::left && !d->is_redelivery;  // see begin_protocol::mark
+    d->standing = is_duplicate ? delivery_standing::duplicate : delivery_standing::overtaken;
     deliveries_.fence(std::move(s));
   };
   sql_->moves.add(std::move(stored), std::move(marker), std::move(on_answer));

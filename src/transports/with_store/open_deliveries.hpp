@@ -23,7 +23,8 @@ enum class delivery_standing {
 /// For a job that must not start twice.
 enum class begin_state {
   unmarked,
-  marked  ///< the delivery has written the marker `begun`, or counts as begun without that
+  left,  ///< the delivery has written the marker `begun` to move the job, which has not begun
+  begun  ///< it has written that marker to begin the job, or counts as begun without that
 };
 /// What a failed settlement has left for its repetition.
 enum class failed_try { none, hand_over_failed, gates_stored };

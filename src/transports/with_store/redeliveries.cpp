@@ -13,6 +13,7 @@
 #include "message/queue_names.hpp"
 #include "transports/early_ends.hpp"
 #include "transports/markers.hpp"
+#include "transports/with_store/begin_protocol.hpp"
 
 namespace leveret::core {
 namespace {
@@ -127,11 +128,7 @@ void redeliveries::check_waiting() {
     any_from_gate = any_from_gate || (sql_ != nullptr && has_left_gate(m));
     any_once = any_once || starts_once(m);
   }
-  if (sql_ != nullptr) {
-    read_markers(0, all);
-  } else {
-    for (checked& each : checking_) read_begin(each, all);
-  }
+  for (checked& each : checking_) read_markers(each, all);
   if (any_once) {
     ++all->open;
     broker_.control().known(kReportPastWorker, "", [this, all](std::vector<report> workers, const maybe_failure& why) {
@@ -151,37 +148,49 @@ void redeliveries::check_waiting() {
   broker_.results()->fetch({ids.begin(), ids.end()}, [this, all](std::vector<result_chunk> chunks, const auto& why) {
     all->chunks = std::move(chunks);
     for (checked& each : checking_) {
-      if (starts_once(each.what.msg)) prevent_retry(each, all);
+      if (sql_ != nullptr && starts_once(each.what.msg)) prevent_retry(each, all);
       if (sql_ == nullptr && !why) decide_successors(each, all);
     }
     on_answer(all, why);
   });
 }
 
-// One message after the other, because hand-overs wait for the same connection.
-void redeliveries::read_markers(std::size_t place, const answers_ptr& all) {
-  checked& one = checking_[place];
+void redeliveries::read_markers(checked& one, const answers_ptr& all) {
   const message& m = one.what.msg;
-  if (is_unique_id(m.id)) read_parked(one, all, {});
-  read_begin(one, all);
-  read_key(marker_name("moved", m), all, [this, &one, place, all](std::string value) {
-    one.move_marker = std::move(value);
-    if (place + 1 < checking_.size() && !calls_.has_ended()) read_markers(place + 1, all);
+  if (sql_ != nullptr && is_unique_id(m.id)) read_parked(one, all, {});
+  if (!starts_once(m)) return read_move(one, all);
+  exchange({marker_name("begun", m), {}, {}, {}}, all, [this, &one, all](std::string value) {
+    one.begin_marker = std::move(value);
+    read_move(one, all);
   });
 }
 
-void redeliveries::read_begin(checked& one, const answers_ptr& all) {
-  if (!starts_once(one.what.msg)) return;
-  read_key(marker_name("begun", one.what.msg), all, [&one](std::string value) { one.begin_marker = std::move(value); });
+// If the job has left, the worker with another copy of the message may be about to move it. This gets ahead of that
+// move, or learns that it has happened.
+void redeliveries::read_move(checked& one, const answers_ptr& all) {
+  if (sql_ == nullptr) {
+    const std::string key = begin_protocol::successor_in(one.begin_marker);
+    if (key.empty()) return;
+    return exchange({key, {}, kVoidSuccessor, kMarkerTtl}, all, [&one](const std::string& value) {
+      one.goes_on_elsewhere = value == kValidSuccessor;
+      if (!one.goes_on_elsewhere) ++one.what.session;  // as in `prevent_retry`
+    });
+  }
+  const std::string key = marker_name("moved", one.what.msg);
+  exchange({key, {}, {}, {}}, all, [this, &one, all, key](const std::string& value) {
+    one.move_marker = value;
+    if (!begin_protocol::has_left(one.begin_marker) || value.rfind(kAllMoved, 0) == 0) return;
+    exchange({key, value, one.begin_marker, kMarkerTtl}, all,
+             [&one](std::string now) { one.move_marker = std::move(now); });
+  });
 }
 
-void redeliveries::read_key(const std::string& key, const answers_ptr& all, std::function<void(std::string)> then) {
+void redeliveries::exchange(exchanged_value what, const answers_ptr& all, std::function<void(std::string)> then) {
   ++all->open;
-  broker_.results()->exchange({key, {}, {}, {}},
-                              [this, all, then = std::move(then)](std::string value, const auto& why) {
-                                if (!why) then(std::move(value));
-                                on_answer(all, why);
-                              });
+  broker_.results()->exchange(std::move(what), [this, all, then = std::move(then)](std::string value, const auto& why) {
+    if (!why && !calls_.has_ended()) then(std::move(value));
+    on_answer(all, why);
+  });
 }
 
 void redeliveries::read_parked(checked& one, const answers_ptr& all, std::string from) {
@@ -283,7 +292,7 @@ void redeliveries::decide(checked&& one, const answers& all) const {
   }
   if (starts_once(whole) && whole.jobs <= 1) {
     const bool has_all_markers = all.intact_since && *all.intact_since <= time_of(whole.id);
-    const bool has_begun = !one.begin_marker.empty() && one.begin_marker.rfind(kLeftUnbegun, 0) != 0;
+    const bool has_begun = !one.begin_marker.empty() && !begin_protocol::has_left(one.begin_marker);
     if (!has_begun && has_all_markers && all.workers && all_mark_begins(*all.workers, whole, calls_.events().wall())) {
       d.returns = 0;
     } else if (has_begun || d.was_returned()) {

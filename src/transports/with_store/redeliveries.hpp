@@ -68,9 +68,9 @@ class redeliveries {
   using answers_ptr = std::shared_ptr<answers>;
 
   void check_waiting();
-  void read_markers(std::size_t place, const answers_ptr& all);
-  void read_begin(checked& one, const answers_ptr& all);
-  void read_key(const std::string& key, const answers_ptr& all, std::function<void(std::string)> then);
+  void read_markers(checked& one, const answers_ptr& all);
+  void read_move(checked& one, const answers_ptr& all);
+  void exchange(exchanged_value what, const answers_ptr& all, std::function<void(std::string)> then);
   void read_parked(checked& one, const answers_ptr& all, std::string from);
   void prevent_retry(checked& one, const answers_ptr& all);
   void decide_successors(checked& one, const answers_ptr& all);
