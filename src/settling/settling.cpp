@@ -454,6 +454,16 @@ planned plan_part(work& w, ended_lines& ended, const settling_settings& settings
   return plan;
 }
 
+planned plan_only_unstarted(work& w, std::uint32_t jobs_per_part, unix_ms now, const random_source& random,
+                            line_returner& returner) {
+  planned plan;
+  plan.what.token = w.token();
+  plan.what.final = false;
+  plan_unstarted(plan, w, jobs_per_part, now, random, returner);
+  w.forget_unstarted();
+  return plan;
+}
+
 message with_only(const message& m, const std::vector<std::uint32_t>& lines, line_returner& returner) {
   const std::vector<std::uint32_t> offsets = lines_of(m);
   std::string text;

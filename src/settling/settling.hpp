@@ -112,6 +112,10 @@ struct job_steps {
                                 const random_source& random, line_returner& returner, std::uint32_t jobs_per_part,
                                 std::vector<job_steps>& steps);
 
+/// As `plan_part`, without any outcome.
+[[nodiscard]] planned plan_only_unstarted(work& w, std::uint32_t jobs_per_part, unix_ms now,
+                                          const random_source& random, line_returner& returner);
+
 /// The same message with only these lines, under explicit ids.
 [[nodiscard]] message with_only(const message& m, const std::vector<std::uint32_t>& lines, line_returner& returner);
 

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <numeric>
+#include <set>
 #include <string>
 
 #include "settling/job_records.hpp"
@@ -76,7 +77,27 @@ void checkpoints::split(held_delivery& a) {
   if (w->unstarted().empty() || w->unstarted().size() == w->lines()) return;
   c_.log.log(LEVERET_INFO, "split_slow_message", w->what().msg.id,
              std::to_string(w->unstarted().size()) + " unstarted jobs of it go to other workers");
-  if (!w->unended().empty()) settle_ended(a, true);
+  if (!yield_unstarted(a, nullptr) && !w->unended().empty()) settle_ended(a, true);
+}
+
+// The message retains all other jobs, because their outcomes cannot be stored yet.
+bool checkpoints::yield_unstarted(held_delivery& a, pending_settlement* failed) {
+  work& w = *a.running;
+  if (!settler_.is_yielded(*a.queue) || a.queue->ordered || w.unstarted().empty() || !can_drop_lines(a)) return false;
+  const std::set<std::uint32_t> unstarted(w.unstarted().begin(), w.unstarted().end());
+  std::vector<std::uint32_t> others;
+  for (std::uint32_t line = 0; line < w.lines(); ++line) {
+    if (unstarted.count(line) == 0) others.push_back(line);
+  }
+  pending_settlement p{plan_only_unstarted(w, jobs_per_part(a), c_.events.wall(), c_.random, c_.returner), a.queue,
+                       w.what().msg.id};
+  message rest = with_only(w.what().msg, others, c_.returner);
+  charge_crashes(rest, crashes_of(w.what()) + 1);
+  p.plan.what.publish.insert(p.plan.what.publish.begin(), std::move(rest));
+  if (failed != nullptr) p.next = std::make_shared<pending_settlement>(std::move(*failed));
+  a.checkpoint = checkpoint_state::unanswered;
+  settler_.settle(std::move(p));
+  return true;
 }
 
 bool checkpoints::settle_ended(held_delivery& a, bool gives_away) {
@@ -132,10 +153,12 @@ void checkpoints::on_answer(pending_settlement&& p, const settle_outcome& outcom
     const bool again = (!c_.can.is_database && can_drop_lines(a)) || is_repeatable(p.plan.what);
     c_.log.log(LEVERET_ERROR, again ? "results_not_stored" : "split_failed", w->what().msg.id,
                outcome.why + (again ? "; tried again" : "; its jobs that were started here run again"));
+    if (again && yield_unstarted(a, &p)) return;
     if (again) return settler_.settle_again(std::move(p));
   }
   if (outcome.status == settle_status::settled) {
     settler_.count(p);
+    if (p.next) return settler_.settle_again(std::move(*p.next));
     a.checkpoint = checkpoint_state::stored;
   } else {
     a.checkpoint = checkpoint_state::doubtful;

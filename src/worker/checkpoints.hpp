@@ -39,6 +39,8 @@ class checkpoints {
   [[nodiscard]] bool can_drop_lines(held_delivery& a);
   /// `gives_away`: the lines in `work::unstarted` return to the queue.
   bool settle_ended(held_delivery& a, bool gives_away);
+  /// Returns the unstarted jobs of a yielded queue in a way that needs no store. If it does, it takes over `failed`.
+  bool yield_unstarted(held_delivery& a, pending_settlement* failed);
   void begin(held_delivery& a, pending_settlement&& p);
 
   tracker_context& c_;

@@ -7,6 +7,7 @@
 
 #include "message/queue_names.hpp"
 #include "message/shards.hpp"
+#include "worker/former_queues.hpp"
 #include "worker/pauses.hpp"
 
 namespace leveret::core {
@@ -303,7 +304,7 @@ void consumed_queues::on_subscription_ended(consumed_queue& queue, const failure
 }
 
 bool consumed_queues::is_paused(const consumed_queue& queue) const {
-  if (only_ != nullptr && &queue != only_) return true;
+  if ((only_ != nullptr && &queue != only_) || is_yielded(queue)) return true;
   if (!former_.empty()) {
     const auto found = former_.find(queue.base_name());
     if (found != former_.end() && !found->second) return true;
@@ -329,6 +330,25 @@ void consumed_queues::set_paused(std::set<std::string> queues) {
     }
   }
   if (!starting_ && !queues_.empty()) follow_pauses();  // otherwise `start` does it at its end
+}
+
+bool consumed_queues::is_yielded(const consumed_queue& queue) const {
+  if (yielded_.empty()) return false;
+  const std::string name = known_name(queue.head().name);
+  return yielded_.count(queue.ordered ? all_ordered(name) : name) != 0;
+}
+
+void consumed_queues::set_yielded(const std::set<std::string>& queues) {
+  const std::set<std::string> before = std::exchange(yielded_, queues);
+  for (const std::string& queue : c_.settings.queues) {
+    if (yielded_.count(queue) > before.count(queue)) {
+      c_.log.log(LEVERET_WARNING, "queue_yielded", {},
+                 "this worker cannot reach the store, so it leaves \"" + queue + "\" to workers that can");
+    } else if (yielded_.count(queue) < before.count(queue) && paused_.count(queue) == 0) {
+      c_.log.log(LEVERET_INFO, "queue_resumed", {}, "\"" + queue + "\" goes on");
+    }
+  }
+  if (!starting_ && !c_.stopping) follow_pauses();
 }
 
 void consumed_queues::consume_only(const consumed_queue* queue) {

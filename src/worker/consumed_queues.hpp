@@ -32,6 +32,8 @@ class consumed_queues {
   void stop();
   /// Takes nothing from these queues, until a call does not name them any more.
   void set_paused(std::set<std::string> queues);
+  /// The same for the queues of store_watch.hpp.
+  void set_yielded(const std::set<std::string>& queues);
   /// Treats all other queues as paused. Null ends that.
   void consume_only(const consumed_queue* queue);
   /// These queues exist for jobs of high or low priority, or with permits. Consumes those that belong to its queues.
@@ -51,6 +53,7 @@ class consumed_queues {
   [[nodiscard]] const std::vector<std::unique_ptr<consumed_queue>>& all() const noexcept { return queues_; }
   [[nodiscard]] window window_of(const consumed_queue& queue) const;
   [[nodiscard]] bool is_paused(const consumed_queue& queue) const;
+  [[nodiscard]] bool is_yielded(const consumed_queue& queue) const;
   [[nodiscard]] bool is_announced(const std::string& name) const { return priorities_.count(name) != 0; }
   /// Whether every queue is subscribed. The transport reports lost connections.
   [[nodiscard]] bool consuming() const;
@@ -80,7 +83,8 @@ class consumed_queues {
   tracker_context& c_;
   const listener tell_;
   std::vector<std::unique_ptr<consumed_queue>> queues_;
-  std::set<std::string> paused_;        ///< paused queues, by the names that users know
+  std::set<std::string> paused_;  ///< paused queues, by the names that users know
+  std::set<std::string> yielded_;
   std::set<std::string> priorities_;    ///< queues of high or low priority and of permits, of any worker
   std::map<std::string, bool> former_;  ///< all that `set_former` has added, and whether they are still wanted
   const consumed_queue* only_ = nullptr;

@@ -73,7 +73,8 @@ void job_starts::before_begin(delivery_token token, const std::optional<claimed_
 
 void job_starts::on_failure(delivery_token token, const char* event, const std::string& why, const answer& then) {
   const auto found = held_.find(token);
-  if (found == held_.end() || found->second.is_lost() || c_.stopping) return then(key_answer::give_back);
+  if (found == held_.end() || found->second.is_lost() || c_.stopping || queues_.is_yielded(*found->second.queue))
+    return then(key_answer::give_back);
   const work& w = *found->second.running;
   c_.log.log(LEVERET_ERROR, event, c_.returner.identify(w.what().msg, w.line(0), 0).id, why + "; tried again");
   then(key_answer::again);

@@ -8,14 +8,15 @@
 
 #include "worker/batch_collector.hpp"
 #include "worker/claimed_work.hpp"
-#include "worker/consumed_queue.hpp"
+#include "worker/consumed_queues.hpp"
 #include "worker/tracker_context.hpp"
 
 namespace leveret::core {
 
 class job_starts {
  public:
-  job_starts(tracker_context& context, held_deliveries& held) : c_(context), held_(held) {}
+  job_starts(tracker_context& context, const consumed_queues& queues, held_deliveries& held)
+      : c_(context), queues_(queues), held_(held) {}
 
   [[nodiscard]] std::shared_ptr<work> start(const consumed_queue& queue, delivery&& d, work::ended on_ended,
                                             batch_collector* collector);
@@ -29,6 +30,7 @@ class job_starts {
   void on_failure(delivery_token token, const char* event, const std::string& why, const answer& then);
 
   tracker_context& c_;
+  const consumed_queues& queues_;
   held_deliveries& held_;
   bool keys_stay_logged_ = false;
 };

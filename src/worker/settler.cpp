@@ -25,6 +25,12 @@ std::string with_task(const failed_line& line, const std::string& text) {
   return "task \"" + line.task + (text.empty() ? "\"" : "\": ") + text;
 }
 
+/// Whether none of the delivery's jobs has run, so that another worker can do the same with it.
+bool only_moves_jobs(const pending_settlement& p) {
+  const settlement& s = p.plan.what;
+  return s.final && (p.parks > 0 || (p.lines == 0 && !s.publish.empty()));
+}
+
 }  // namespace
 
 // Combines the queue without its shard, because a foreign exchange may send one message to several queues, and the
@@ -46,6 +52,11 @@ std::size_t same_as(const consumed_queue& queue, const delivery& d) {
 }
 
 void settler::settle(pending_settlement&& p) {
+  if (queues_.is_yielded(*p.queue) && only_moves_jobs(p)) {
+    lost_.erase(p.plan.what.token);
+    release(p.plan.what.token);
+    return tell_.on_last(p, false, p.queue->held, c_.events.now());
+  }
   ++settling_;
   ++p.queue->held;
   if (p.plan.what.final) tell_.before_last(p.plan);

@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <memory>
 #include <set>
 #include <string>
 #include <unordered_set>
@@ -23,7 +24,8 @@ struct pending_settlement {
   std::size_t same = 0;      ///< see same_as
   std::uint32_t lines = 0;   ///< 0: did not run here, and says nothing about the speed
   loop::clock::time_point since{};
-  std::size_t parks = 0;  ///< jobs that wait for a permit afterwards
+  std::size_t parks = 0;                       ///< jobs that wait for a permit afterwards
+  std::shared_ptr<pending_settlement> next{};  ///< a failed checkpoint that is tried again after this one
 };
 
 /// What a message must have in common with an earlier one, in addition to its id, to count as its copy.
@@ -48,7 +50,8 @@ class settler {
   settler(tracker_context& context, consumed_queues& queues, listener tell)
       : c_(context), queues_(queues), tell_(std::move(tell)) {}
 
-  /// Everything that is settled in one task of the loop shares a transaction.
+  /// Everything that is settled in one task of the loop shares a transaction. A delivery of a yielded queue is released
+  /// instead if none of its jobs has run.
   void settle(pending_settlement&& p);
   /// As `settle`, after a pause.
   void settle_again(pending_settlement&& p);
@@ -64,6 +67,7 @@ class settler {
   /// Counts and logs a stored settlement.
   void count(const pending_settlement& p);
 
+  [[nodiscard]] bool is_yielded(const consumed_queue& queue) const { return queues_.is_yielded(queue); }
   [[nodiscard]] bool idle() const noexcept { return settling_ == 0 && releasing_ == 0; }
   /// Everything that was settled so far.
   [[nodiscard]] const tally& counts() const noexcept { return counts_; }

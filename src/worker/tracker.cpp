@@ -54,7 +54,7 @@ tracker::tracker(transport& t, loop& l, pool& p, tracker_settings settings, rand
           [this](consumed_queue& queue, delivery&& d, bool forgiven) { admit(queue, std::move(d), forgiven); },
           [this] { look_for_ends(); }),
       checkpoints_(c_, held_, settler_, [this](const std::shared_ptr<work>& w) { on_ended(w); }),
-      starts_(c_, held_),
+      starts_(c_, queues_, held_),
       batches_(c_, queues_),
       lost_(c_, held_),
       quarantine_(c_, queues_, held_, settler_,

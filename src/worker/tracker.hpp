@@ -44,6 +44,7 @@ class tracker {
   void abandon();
   /// Takes nothing from these queues, and returns what has not started, until a call does not name them any more.
   void set_paused(std::set<std::string> queues) { queues_.set_paused(std::move(queues)); }
+  void set_yielded(const std::set<std::string>& queues) { queues_.set_yielded(queues); }
   /// These queues exist for jobs of high or low priority, or with permits. Consumes those that belong to this worker's
   /// queues.
   void find_priorities(std::set<std::string> queues) { queues_.find_priorities(std::move(queues)); }

@@ -26,6 +26,7 @@
 #include "worker/measures.hpp"
 #include "worker/pauses.hpp"
 #include "worker/progress_box.hpp"
+#include "worker/store_watch.hpp"
 #include "worker/tracker.hpp"
 
 namespace leveret::core {
@@ -87,6 +88,7 @@ struct worker::state {
   bool report_failed = false;
   unix_ms last_report = 0;
   std::vector<held_jobs> reported;
+  bool has_reported_store = false;
 
   // Destroyed in reverse order: the pool's threads end before the transport to which they post, and the loop ends last.
   thread_loop events;
@@ -98,6 +100,7 @@ struct worker::state {
   std::unique_ptr<former_queues> former;
   std::unique_ptr<dropped_limits> dropped;
   std::unique_ptr<cancellation_watch> cancellations;
+  std::unique_ptr<store_watch> store;
 
   mutable std::mutex mutex;  // guards everything below; never locked during calls
   std::condition_variable changed;
@@ -152,6 +155,7 @@ struct worker::state {
     f.running = measured.with_starts(decisions->running(kReportedJobs), events.wall());
     f.held = reported = decisions->held();
     f.marks_begins = broker->behaviour().has_checkpoints && !broker->behaviour().is_database;
+    f.has_store = has_reported_store = store->has_store();
     f.measures = measured.json(handlers->times(), std::exchange(last_report, events.wall()));
     return f;
   }
@@ -167,10 +171,13 @@ struct worker::state {
     report_later(events.now() + options.report_every, reported);
   }
 
-  /// Reports earlier than `due` if its jobs have changed and then come to rest, because counts of queues use them.
+  /// Reports earlier than `due` if its jobs have changed and then come to rest, because counts of queues use them. So
+  /// it does if it has lost its store, or has it again.
   void report_later(loop::clock::time_point due, std::vector<held_jobs> seen) {
     events.at(std::min(due, events.now() + kLookForRest), [this, due, seen = std::move(seen)] {
-      if (reports_ended || events.now() >= due) return report_itself();
+      if (reports_ended) return;
+      store->check();
+      if (events.now() >= due || store->has_store() != has_reported_store) return report_itself();
       std::vector<held_jobs> now = decisions->held();
       now == seen&& now != reported ? report_itself() : report_later(due, std::move(now));
     });
@@ -306,6 +313,9 @@ void worker::start() {
   s.paused = std::make_unique<pauses>(*s.broker, s.events,
                                       [&s](const std::set<std::string>& queues) { s.decisions->set_paused(queues); });
   s.paused->on_priorities([&s](std::set<std::string> queues) { s.decisions->find_priorities(std::move(queues)); });
+  s.store = std::make_unique<store_watch>(*s.broker, s.events, s.report_id, [&s](const std::set<std::string>& queues) {
+    s.decisions->set_yielded(queues);
+  });
   s.former = std::make_unique<former_queues>(*s.broker, s.events, s.log, *s.paused, *s.decisions);
   s.former->declare(s.options, s.tasks, s.has_given_queues);
   s.dropped = std::make_unique<dropped_limits>(*s.broker, s.events, s.log, *s.paused, s.options.queues, s.tasks,

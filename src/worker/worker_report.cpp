@@ -44,6 +44,10 @@ std::string worker_report(const worker_facts& facts) {
     (void)out.key("begins");
     out.raw_trusted("true");
   }
+  if (facts.has_store) {
+    (void)out.key("store");
+    out.raw_trusted("true");
+  }
   text("state", facts.stopped ? "stopped" : facts.stopping ? "stopping" : "running");
   (void)out.key("queues");
   out.begin_array();
@@ -103,6 +107,15 @@ std::optional<std::string> tasks_of_live_worker(std::string_view report) {
     if (members.key() == "tasks") tasks = std::move(text);
   }
   return tasks;
+}
+
+std::set<std::string> queues_served_with_store(std::string_view report) {
+  std::set<std::string> queues;
+  if (member_of(report, "store") != "true" || member_of(report, "state") != R"("running")") return queues;
+  for (json::element_scanner each(member_of(report, "queues")); each.next();) {
+    if (std::string name; json::unescape(each.raw_value(), name)) queues.insert(std::move(name));
+  }
+  return queues;
 }
 
 std::string stack_answer(const std::string& worker, const std::optional<std::string>& stack) {

@@ -4,6 +4,7 @@
 #include <chrono>
 #include <cstdint>
 #include <optional>
+#include <set>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -52,6 +53,7 @@ struct worker_facts {
   std::vector<held_jobs> held;
   bool marks_begins = false;               ///< on a broker where other workers may not (message/crashes.hpp)
   std::string measures;                    ///< JSON
+  bool has_store = false;                  ///< see store_watch.hpp
   std::vector<std::string> former_queues;  ///< it reads these too (former_queues.hpp)
 };
 
@@ -59,6 +61,8 @@ struct worker_facts {
 [[nodiscard]] std::string worker_report(const worker_facts& facts);
 /// The `tasks` of such a report. Nullopt if its worker has stopped, or if it has no such member.
 [[nodiscard]] std::optional<std::string> tasks_of_live_worker(std::string_view report);
+/// The `queues` of such a report. None if its worker stops, or has no working store next to its broker.
+[[nodiscard]] std::set<std::string> queues_served_with_store(std::string_view report);
 
 /// The value of a `kStackAnswerFact`, a JSON object. `stack` is what `handler_context::stack_of` has returned.
 [[nodiscard]] std::string stack_answer(const std::string& worker, const std::optional<std::string>& stack);

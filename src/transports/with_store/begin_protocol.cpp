@@ -6,6 +6,7 @@
 
 #include "message/crashes.hpp"
 #include "message/ids.hpp"
+#include "message/queue_names.hpp"
 #include "transports/markers.hpp"
 #include "transports/with_store/successor_protocol.hpp"
 
@@ -36,24 +37,49 @@ std::string begin_protocol::successor_in(const std::string& value) {
   return has_left(value) && space != std::string::npos ? value.substr(space + 1) : std::string();
 }
 
+bool begin_protocol::is_abandoned(const std::string& value, const message& m) {
+  const std::string* const abandoned = m.find_header(kHeaderFollows);
+  const std::size_t start = has_left(value) ? std::string_view(kLeftUnbegun).size() : 0;
+  const std::string writer = value.substr(start, value.find(' ', start) - start);
+  return abandoned != nullptr && (*abandoned + ' ').find(' ' + writer + ' ') != std::string::npos;
+}
+
+bool begin_protocol::pass_on(delivery_token token, const transport::done& then) {
+  const open_delivery* const d = deliveries_.find(token);
+  if (d == nullptr || d->begin == begin_state::begun || d->standing != delivery_standing::current) return false;
+  if (!starts_once(d->whole) || d->whole.jobs > 1 || is_ordered(d->whole.queue)) return false;
+  settlement s;
+  s.token = token;
+  message& again = s.publish.emplace_back(d->whole);
+  if (again.find_header(kHeaderFollows) == nullptr) again.headers.push_back({kHeaderFollows, "1"});
+  for (header& h : again.headers) {
+    if (h.name == kHeaderFollows) h.value += ' ' + deliveries_.unique_value(token);
+  }
+  broker_.settle({std::move(s)}, [&broker = broker_, token, then](const std::vector<settle_outcome>& outcomes) {
+    outcomes.front().status == settle_status::failed ? broker.release({token}, then) : then({});
+  });
+  return true;
+}
+
 void begin_protocol::mark(routed_settlement s, open_delivery& from,
                           const std::function<void(routed_settlement)>& go_on) {
   const std::string own = deliveries_.unique_value(s.what.token);
   std::string wanted = s.what.final ? kLeftUnbegun + own : own;
-  if (!s.what.final) s.what.publish.clear();
-  if (!s.what.publish.empty()) wanted += ' ' + successor_protocol::key_of(s.what.publish.front());
+  if (s.what.final && !s.what.publish.empty()) wanted += ' ' + successor_protocol::key_of(s.what.publish.front());
   auto on_value = [this, own, wanted, s = std::move(s), go_on](const std::string& value,
                                                                const maybe_failure& why) mutable {
     if (why) return s.then({settle_status::failed, why->text});
     if (open_delivery* const d = deliveries_.find(s.what.token)) {
-      d->begin = s.what.final && value == wanted ? begin_state::left : begin_state::begun;
       d->begin_marker = value;
+      if (is_abandoned(value, d->whole)) return mark(std::move(s), *d, go_on);  // it has reached the store late
+      d->begin = s.what.final && value == wanted ? begin_state::left : begin_state::begun;
       // The answer to its own begin may have been lost. A duplicate can go, because the other message gives the job its
       // end. A redelivery may be that message.
       if (value != wanted && value != own) {
         d->standing = d->is_redelivery ? delivery_standing::overtaken : delivery_standing::duplicate;
       }
     }
+    if (!s.what.final) s.what.publish.clear();
     go_on(std::move(s));
   };
   // Other programs may use an id again, so a redelivery of their messages always counts as begun.

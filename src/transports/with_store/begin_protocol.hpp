@@ -19,6 +19,11 @@ class begin_protocol {
   [[nodiscard]] static bool has_left(const std::string& value);
   /// The key of that message as a successor. Empty if the value names none.
   [[nodiscard]] static std::string successor_in(const std::string& value);
+  /// Whether a delivery wrote this value that has passed the message on without beginning its job.
+  [[nodiscard]] static bool is_abandoned(const std::string& value, const message& m);
+  /// Returns a job that has not begun to its queue without the store. Its message gets the same id, so it has the same
+  /// marker. False if the delivery has to be released instead, which makes the next worker doubt.
+  bool pass_on(delivery_token token, const transport::done& then);
   /// Writes the marker or finds the delivery overtaken, and gives the rest of the settlement to `go_on`.
   void mark(routed_settlement s, open_delivery& from, const std::function<void(routed_settlement)>& go_on);
 

@@ -91,8 +91,17 @@ class deduplicating_transport final : public forwarding_transport, parts::contro
   }
   void release(std::vector<delivery_token> tokens, done then) override {
     calls_->on_loop([this, tokens = std::move(tokens), then = std::move(then)] {
-      for (const delivery_token token : tokens) deliveries_.remove(token);
-      broker_->release(tokens, then);
+      const shared_answer<maybe_failure> answer(tokens.size() + 1,
+                                                [then, open = calls_->begin()](const auto& all) { then(all.back()); });
+      std::vector<delivery_token> others;
+      for (std::size_t i = 0; i < tokens.size(); ++i) {
+        if (!begin_.pass_on(tokens[i], answer.of(i))) {
+          others.push_back(tokens[i]);
+          answer.of(i)({});
+        }
+        deliveries_.remove(tokens[i]);
+      }
+      broker_->release(std::move(others), answer.of(tokens.size()));
     });
   }
   void close(loop::clock::time_point deadline) override {

@@ -97,8 +97,19 @@ bool redeliveries::on_lost(delivery_token token) {
   return false;
 }
 
-void redeliveries::finish(const receiver& to, std::function<void()> then) {
-  const auto is_its = [&to](const checked& each) { return each.to == to; };
+void redeliveries::finish(const receiver& to, std::function<void()> then, bool has_failed) {
+  const auto is_its = [&to](const checked& each) { return each.to == to && !each.lost; };
+  if (const health is = broker_.how_it_is(); has_failed || (is.is_of_store && is.state == health_state::connecting)) {
+    std::vector<delivery_token> tokens;
+    for (std::vector<checked>* const all : {&checking_, &waiting_}) {
+      for (checked& each : *all) {
+        if (!is_its(each)) continue;
+        each.lost = true;
+        tokens.push_back(each.what.token);
+      }
+    }
+    if (!tokens.empty()) broker_.release(std::move(tokens), [](const maybe_failure&) {});
+  }
   if (std::none_of(waiting_.begin(), waiting_.end(), is_its) &&
       std::none_of(checking_.begin(), checking_.end(), is_its))
     return then();
@@ -259,18 +270,7 @@ void redeliveries::on_answer(const answers_ptr& all, const maybe_failure& why) {
 }
 
 void redeliveries::end_round(bool has_failed) {
-  for (auto& [to, then] : std::exchange(finishing_, {})) {
-    std::vector<delivery_token> tokens;
-    for (checked& each : std::exchange(waiting_, {})) {
-      if (has_failed && each.to == to) {
-        tokens.push_back(each.what.token);
-      } else {
-        waiting_.push_back(std::move(each));
-      }
-    }
-    if (!tokens.empty()) broker_.release(std::move(tokens), [](const maybe_failure&) {});
-    finish(to, std::move(then));
-  }
+  for (auto& [to, then] : std::exchange(finishing_, {})) finish(to, std::move(then), has_failed);
   is_due_ = !waiting_.empty();
   if (!is_due_) return;
   calls_.events().after(has_failed ? kReadMarkersAgain : kAwaitSettlement, calls_.guarded([this] { check_waiting(); }));
@@ -292,7 +292,8 @@ void redeliveries::decide(checked&& one, const answers& all) const {
   }
   if (starts_once(whole) && whole.jobs <= 1) {
     const bool has_all_markers = all.intact_since && *all.intact_since <= time_of(whole.id);
-    const bool has_begun = !one.begin_marker.empty() && !begin_protocol::has_left(one.begin_marker);
+    const bool has_begun = !one.begin_marker.empty() && !begin_protocol::has_left(one.begin_marker) &&
+                           !begin_protocol::is_abandoned(one.begin_marker, whole);
     if (!has_begun && has_all_markers && all.workers && all_mark_begins(*all.workers, whole, calls_.events().wall())) {
       d.returns = 0;
     } else if (has_begun || d.was_returned()) {

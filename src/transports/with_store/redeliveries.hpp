@@ -41,7 +41,7 @@ class redeliveries {
   /// Returns true if the delivery was waiting.
   bool on_lost(delivery_token token);
   /// Calls `then` when no delivery of `to` is here any more. Those that the store cannot tell about are released.
-  void finish(const receiver& to, std::function<void()> then);
+  void finish(const receiver& to, std::function<void()> then, bool has_failed = false);
   /// A job that was cancelled leaves its gate without what it has waited for. So if such a job was moved to the broker,
   /// the store's cancellations are read before it is delivered.
   void forward_cancellations(std::function<void(cancelled_job)> on_cancelled) {
