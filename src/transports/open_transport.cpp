@@ -6,6 +6,7 @@
 #include "transports/postgresql/client/url.hpp"
 #include "transports/signing.hpp"
 #include "transports/transport.hpp"
+#include "transports/with_store/dead_outbox.hpp"
 #include "transports/with_store/deduplication.hpp"
 #include "transports/with_store/results_store.hpp"
 #include "transports/with_store/sql_store.hpp"
@@ -44,7 +45,8 @@ std::unique_ptr<transport> with_store(std::unique_ptr<transport> broker, const s
   // Signatures are added last, because a message that claims a key may be published under another sender's message id.
   if (keys) broker = with_signatures(std::move(broker), std::move(keys));
   broker = with_results(std::move(broker), open_redis(url, l, lim, need), l, lim);
-  return with_deduplication(std::move(broker), nullptr, std::make_shared<const open_calls>(l), lim);
+  const auto calls = std::make_shared<const open_calls>(l);
+  return with_deduplication(with_dead_outbox(std::move(broker), owner, calls), nullptr, calls, lim);
 }
 
 std::unique_ptr<transport> open_transport(const std::string& url, loop& l, const transport_limits& lim) {

@@ -7,6 +7,7 @@
 #include "message/crashes.hpp"
 #include "message/queue_names.hpp"
 #include "transports/join_notices.hpp"
+#include "transports/markers.hpp"
 #include "transports/rabbitmq/publishing/fitting.hpp"
 
 namespace leveret::core::rabbitmq {
@@ -93,6 +94,7 @@ outgoing sender::from_message(message& m) {
   o.what = to_queue(m.queue);
   o.props.message_id = m.id.empty() ? make_message_id(loop_.wall(), random_) : std::move(m.id);
   o.props.content_type = m.jobs == 1 ? "application/json" : kNdjson;
+  if (is_dead_queue(m.queue) && m.find_header(kHeaderDeadRecord) != nullptr) o.props.type = kDeadType;
   o.props.reply_to = std::move(m.reply);
   o.props.headers = std::move(m.headers);
   o.props.jobs = m.jobs;

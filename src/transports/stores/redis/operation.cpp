@@ -5,6 +5,7 @@
 #include <optional>
 #include <utility>
 
+#include "transports/markers.hpp"
 #include "transports/replayed.hpp"
 #include "transports/stores/redis/explain.hpp"
 
@@ -211,7 +212,11 @@ operation_ptr erasing(std::vector<erasure::chunk> chunks, transport::done then) 
   auto op = std::make_shared<operation>(chunks.size());
   op->doing = [](std::size_t) { return "erase results"; };
   op->encode = [all = std::move(chunks)](std::size_t i, const operation::sink& send) {
-    send(command{"EVAL", kEraseScript, "1", kKeyPrefix + all[i].id, all[i].data, all[i].instead});
+    const std::string key = kKeyPrefix + all[i].id;
+    if (all[i].id.rfind(kDyingMarker, 0) == 0) {
+      return all[i].data.empty() ? send(command{"DEL", key}) : send(command{"HDEL", key, "1-1 " + all[i].data});
+    }
+    send(command{"EVAL", kEraseScript, "1", key, all[i].data, all[i].instead});
   };
   op->then = [then = std::move(then)](const std::vector<maybe_failure>& all) { then(first_failure(all)); };
   return op;
