@@ -49,16 +49,11 @@ void keyed_publisher::reserve_next(const sending_ptr& all) {
         all->same.emplace(place, earlier->first);
         continue;
       }
-      claims_.reserve(*c, all->deadline, [this, all, place](store_claims::reserved r) {
-        const std::optional<result_chunk> again =
-            r.publish ? restarted_chunk(all->messages[place]) : std::optional<result_chunk>();
+      const auto then = [this, all, place](store_claims::reserved r) {
         has_reserved(*all, place, std::move(r));
-        if (again) {
-          results_.keep_each({*again}, [this, all](const std::vector<maybe_failure>&) { reserve_next(all); });
-        } else {
-          reserve_next(all);
-        }
-      });
+        reserve_next(all);
+      };
+      claims_.reserve(*c, all->deadline, then, restarted_chunk(all->messages[place]));
       return;
     }
     all->places.push_back(place);

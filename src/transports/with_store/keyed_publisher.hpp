@@ -12,8 +12,7 @@ namespace leveret::core {
 
 class keyed_publisher {
  public:
-  keyed_publisher(transport& broker, parts::result_store& results, store_claims& claims, loop& l)
-      : broker_(broker), results_(results), claims_(claims), calls_(l) {}
+  keyed_publisher(transport& broker, store_claims& claims, loop& l) : broker_(broker), claims_(claims), calls_(l) {}
 
   /// As transport::publish.
   void publish(std::vector<message> messages, loop::clock::time_point deadline,
@@ -31,7 +30,6 @@ class keyed_publisher {
   static void end_sending(const sending_ptr& all);
 
   transport& broker_;
-  parts::result_store& results_;
   store_claims& claims_;
   const open_calls calls_;
 };

@@ -261,7 +261,7 @@ class storing_transport final : public forwarding_transport, parts::result_store
   std::unique_ptr<backend> store_;
   parts::result_store& results_ = *store_->results();
   store_claims claims_;
-  keyed_publisher publisher_{*broker_, results_, claims_, loop_};
+  keyed_publisher publisher_{*broker_, claims_, loop_};
   deduplicated_dead_jobs dead_{broker_->dead(), *store_, claims_, loop_};
   std::shared_ptr<store_progress> progress_ = std::make_shared<store_progress>(results_);
   std::atomic<bool> closing_{false};

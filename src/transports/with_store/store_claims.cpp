@@ -39,10 +39,12 @@ struct store_claims::attempt {
   std::chrono::milliseconds pause = kFirstPause;
   loop::timer_id timer = 0;
   bool waits = false;
+  std::optional<result_chunk> restart;  // until it is stored
 };
 
 store_claims::store_claims(backend& store, loop& l, const transport_limits& lim)
     : store_(*store.results()),
+      in_one_step_(store.hand_overs()),
       where_(store.where()),
       loop_(l),
       lease_(lim.sending_lease),
@@ -52,8 +54,10 @@ std::string store_claims::new_value(const std::string& job) {
   return kSending + job + " " + make_message_id(loop_.wall(), random_);
 }
 
-void store_claims::reserve(const claim& c, loop::clock::time_point deadline, std::function<void(reserved)> then) {
+void store_claims::reserve(const claim& c, loop::clock::time_point deadline, std::function<void(reserved)> then,
+                           std::optional<result_chunk> restart) {
   auto a = std::make_shared<attempt>();
+  a->restart = std::move(restart);
   a->what = c;
   a->deadline = deadline;
   a->then = std::move(then);
@@ -70,8 +74,21 @@ void store_claims::reserve(const claim& c, loop::clock::time_point deadline, std
 void store_claims::ask(const attempt_ptr& a) {
   a->asked = loop_.now();
   const std::chrono::milliseconds ttl(std::max<unix_ms>(1, a->what.expires - loop_.wall()));
-  store_.exchange({a->what.key, {}, a->mine, ttl},
-                  [this, a](const std::string& value, const maybe_failure& why) { found(a, value, why); });
+  const exchanged_value key{a->what.key, {}, a->mine, ttl};
+  if (!a->restart || in_one_step_ == nullptr) {
+    return store_.exchange(key,
+                           [this, a](const std::string& value, const maybe_failure& why) { found(a, value, why); });
+  }
+  handed_jobs both{{key}, {settlement{}}};
+  both.settlements.front().results.push_back(*a->restart);
+  in_one_step_->hand_over(std::move(both), [this, a](const std::vector<std::string>& others, const maybe_failure& why) {
+    if (why && why->code != errc::broker_unavailable && open_.count(a) != 0) {  // such as for the role `sender`
+      in_one_step_ = nullptr;
+      return ask(a);
+    }
+    if (others.empty()) a->restart.reset();
+    found(a, others.empty() ? std::string(a->mine) : others.front(), why);
+  });
 }
 
 void store_claims::take_over(const attempt_ptr& a, const std::string& value, const std::string& job) {
@@ -104,8 +121,10 @@ void store_claims::found(const attempt_ptr& a, const std::string& value, const m
     r.publish = true;
     r.value = value;
     faults::hit(faults::point::after_reserve);
-    end(a, std::move(r));
-    return;
+    if (!a->restart) return end(a, std::move(r));
+    return store_.keep_results({*a->restart}, [this, a, r](const maybe_failure&) {
+      if (open_.count(a) != 0) end(a, r);
+    });
   }
   const std::string job = job_of(value);
   if (job.empty()) {

@@ -39,7 +39,9 @@ class store_claims {
     publish_outcome outcome;
   };
   /// Reserves a message's key, or finds the job that has it. `then` may be called immediately.
-  void reserve(const claim& c, loop::clock::time_point deadline, std::function<void(reserved)> then);
+  /// `restart` is stored if it gets the key: see `restarted_chunk`.
+  void reserve(const claim& c, loop::clock::time_point deadline, std::function<void(reserved)> then,
+               std::optional<result_chunk> restart = {});
   /// Records whether the message was published: the key belongs to its job, or is free again. If the outcome is
   /// unknown, the value stays unchanged.
   void settle(const reserved& r, const publish_outcome& published, std::function<void()> then);
@@ -65,6 +67,7 @@ class store_claims {
   [[nodiscard]] std::string new_value(const std::string& job);
 
   parts::result_store& store_;
+  parts::hand_over_store* in_one_step_;  // null unless the store takes a key and a chunk in one transaction
   const std::string where_;
   loop& loop_;
   const std::chrono::milliseconds lease_;
