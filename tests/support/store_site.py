@@ -31,10 +31,10 @@ def create_without_owner(store):
 
 
 class Site:
-    """A virtual host with a store, for the tasks of apps/gated.py."""
+    """A virtual host with a store, for the tasks of a module in apps/."""
 
-    def __init__(self, host, store, folder):
-        self.host, self.store, self.folder = host, store, folder
+    def __init__(self, host, store, folder, module="gated"):
+        self.host, self.store, self.folder, self.module = host, store, folder, module
         self.url = f"{host.url}?results={quote(store, safe='')}"
 
     def worker(self, *words, url=None, fault="", banner=True):
@@ -42,7 +42,7 @@ class Site:
         environment = {**os.environ, "PYTHONPATH": path, "LEVERET_FAULT_POINT": fault}
         environment["LEVERET_URL"] = url or self.url
         words = ("--processes", "1", "--threads", "2", *words)
-        return Worker("gated:app", *words, environment=environment, cwd=self.folder, banner=banner)
+        return Worker(f"{self.module}:app", *words, environment=environment, cwd=self.folder, banner=banner)
 
     def burst(self, *words):
         with self.worker("--burst", *words) as worker:
@@ -74,8 +74,8 @@ class Site:
 
 
 @contextmanager
-def open_site(node, store, folder):
-    site = Site(Host(node), store, folder)
+def open_site(node, store, folder, module="gated"):
+    site = Site(Host(node), store, folder, module)
     site.client = _core.Client(site.url, PATIENCE, 65536)
     with leveret.App(site.url) as site.app:
         yield site

@@ -17,6 +17,7 @@
 #include "message/queue_names.hpp"
 #include "transports/forwarding_transport.hpp"
 #include "transports/memory/faults.hpp"
+#include "transports/with_store/deduplication.hpp"
 #include "transports/with_store/sql_store.hpp"
 
 namespace hand_overs_test {
@@ -92,6 +93,7 @@ class faulty final : public forwarding_transport, parts::hand_over_store {
   }
   void hand_over(handed_jobs handed, reply<std::vector<std::string>> then) override {
     ++transactions;
+    if (fails) return loop_.post([then] { then({}, failure{errc::broker_unavailable, "away"}); });
     broker_->hand_overs()->hand_over(std::move(handed), [this, then](auto others, const maybe_failure& why) {
       then(std::move(others), loses_answers ? failure{errc::broker_unavailable, "away"} : why);
     });
@@ -320,6 +322,26 @@ TEST_P(hand_overs, a_payment_that_has_failed_to_get_a_new_id_begins_also_after_i
   EXPECT_EQ(a.s.settle(beginning(worker.next())).status, settle_status::settled);
 }
 
+TEST_P(hand_overs, a_redelivered_copy_of_a_payment_stops_the_move_of_the_other_one) {
+  side a(*this, "a");
+  side b(*this, "a");
+  message m = payment();
+  a.s.must_publish({m});
+  subscription mover(a.s, "q", {1});
+  settlement move = retrying(mover.next());
+  move.records.push_back(record_chunk(m.id, 1, 1, "{}\n"));
+  a.store->fails = true;
+  EXPECT_EQ(a.s.settle(move).status, settle_status::failed);
+  a.store->fails = false;
+  m.id += "#copy";
+  m.headers.push_back({kHeaderCrashes, "0"});
+  b.s.must_publish({m});
+  subscription other(b.s, "q");
+  EXPECT_EQ(b.s.settle(beginning(other.next())).status, settle_status::settled);
+  EXPECT_EQ(a.s.settle(move).status, settle_status::fenced);
+  EXPECT_EQ(in_store().delayed, 0u);
+}
+
 TEST_P(hand_overs, a_job_frees_its_key_when_it_ends_in_the_store) {
   side a(*this, "a");
   const auto send = [&a] {
@@ -372,6 +394,36 @@ TEST_P(hand_overs, another_virtual_host_neither_sees_nor_adds_jobs_until_it_park
   s.changed_gates().parked.push_back({jobs(line(4)), "a/1", 0, {"job a/1 0"}});
   EXPECT_EQ(a.s.settle(s).status, settle_status::settled);
   EXPECT_EQ(body_of(worker.next()), line(4));
+}
+
+TEST(successors, a_redelivered_copy_of_a_payment_voids_the_move_of_the_other_one) {
+  const leveret::testing_support::redis_server redis;
+  message m = payment();
+  faulty* storing = nullptr;
+  const auto open = [&, broker = "memory://" + m.id](loop& l) {
+    auto made = std::make_unique<faulty>(open_memory(broker, l, {}), l);
+    made = std::make_unique<faulty>(with_results(std::move(made), open_results_store(redis.url(), l, {}), l, {}), l);
+    storing = made.get();
+    return with_deduplication(std::move(made), nullptr, std::make_shared<const open_calls>(l), {});
+  };
+  session b(open);
+  session a(open);
+  a.declare("q");
+  a.must_publish({m});
+  subscription mover(a, "q", {1});
+  settlement move;
+  move.token = mover.next().token;
+  move.publish.push_back(jobs(line_with_id(m, 1)));
+  storing->fails = true;
+  EXPECT_EQ(a.settle(move).status, settle_status::failed);
+  storing->fails = false;
+  m.id += "#copy";
+  m.headers.push_back({kHeaderCrashes, "0"});
+  b.must_publish({m});
+  subscription other(b, "q", {1});
+  EXPECT_EQ(b.settle(beginning(other.next())).status, settle_status::settled);
+  EXPECT_EQ(a.settle(move).status, settle_status::settled);
+  EXPECT_TRUE(mover.next().is_settled);
 }
 
 INSTANTIATE_TEST_SUITE_P(stores, hand_overs, testing::Values("sqlite", "postgresql"));

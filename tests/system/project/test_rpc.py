@@ -287,8 +287,8 @@ def test_a_result_that_rabbitmq_refuses_is_answered_with_an_error_also_from_the_
 def test_the_full_reply_queue_of_one_caller_holds_up_no_other(connect):
     caller = connect()
     caller.channel.queue_declare("full", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
-    for _ in range(1100):
-        caller.send("return", reply_to="full")
+    for _ in range(80):
+        caller.send("return", {"do": "return", "size": 1 << 20}, reply_to="full")
     with caller.worker() as worker:
         assert caller.call("return") == answer(NORTH)
         worker.wait_log("replies_dropped")
