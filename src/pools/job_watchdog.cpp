@@ -97,11 +97,8 @@ void job_watchdog::find_cancelled(std::uint32_t child, process_status& status) {
 void job_watchdog::find_late(std::uint32_t child, process_status& status) const {
   const std::int64_t now = std::chrono::nanoseconds(clock::now().time_since_epoch()).count();
   const auto look = [&](const std::atomic<std::int64_t>& limit, const std::atomic<packed_line>& running) {
-    const std::int64_t at = limit.load(std::memory_order_acquire);
-    if (at == 0 || at > now) return;
-    const packed_line line = running.load(std::memory_order_acquire);
-    // The late job may have ended just now, and the next one have begun.
-    if (line != 0 && limit.load(std::memory_order_acquire) == at && status.find(line) == nullptr) {
+    const packed_line line = late_line(limit, running, now);
+    if (line != 0 && status.find(line) == nullptr) {
       status.lines.push_back({line, kReasonTimeLimit, "it ran longer than its hard time limit"});
     }
   };

@@ -7,6 +7,7 @@
 /// stack.
 #pragma once
 
+#include <atomic>
 #include <chrono>
 #include <cstdint>
 #include <map>
@@ -23,6 +24,16 @@
 namespace leveret::core {
 
 class process_pool;
+
+/// The line that a child's thread runs past its time limit, or 0. The child may change both atomic words at any moment.
+template <class Limit, class Running>
+[[nodiscard]] packed_line late_line(const Limit& limit, const Running& running, std::int64_t now) {
+  const std::int64_t at = limit.load(std::memory_order_acquire);
+  if (at == 0 || at > now) return 0;
+  const packed_line line = running.load(std::memory_order_acquire);
+  // The late job may have ended just now, and the next one have begun.
+  return limit.load(std::memory_order_acquire) == at ? line : 0;
+}
 
 /// A fact that a child may report: the limits that only this process can check, with a line for each task: `BYTES
 /// MILLISECONDS NAME`, for the memory and for the time without progress. 0 means no limit.

@@ -617,6 +617,35 @@ TEST(processes, abandoned_lines_are_given_back_and_their_processes_killed) {
   EXPECT_NE(::kill(pid, 0), 0);
 }
 
+TEST(processes, a_job_that_fails_while_it_is_abandoned_is_no_success) {
+  session s(settings_for(1, 2));
+  const std::string lines = repeated(job("fail"), 1000);
+  for (int round = 0; round < 100; ++round) {
+    const auto w = s.run(lines);
+    s.until([&] {
+      if (!w->started()) return false;
+      if (!w->unended().empty()) w->abandon_running();
+      return true;
+    });
+    const session::outcome o = s.wait(w);
+    ASSERT_EQ(o.succeeded, 0U);
+    ASSERT_EQ(o.failures.size() + o.unstarted.size(), 1000U);
+  }
+}
+
+TEST(processes, a_time_limit_spares_the_job_that_begins_while_it_is_checked) {
+  struct going_on {
+    std::atomic<std::int64_t>& limit;
+    [[nodiscard]] packed_line load(std::memory_order /*order*/) const {
+      limit = 20;
+      return 2;
+    }
+  };
+  std::atomic<std::int64_t> limit{5};
+  EXPECT_EQ(late_line(limit, std::atomic<packed_line>{1}, 10), 1U);
+  EXPECT_EQ(late_line(limit, going_on{limit}, 10), 0U);
+}
+
 TEST(processes, cancelled_jobs_do_not_start_and_progress_comes_through) {
   session s(settings_for(2, 1));
   s.on_loop([&] { s.pool.cancel("m1/2", 1); });
