@@ -159,6 +159,14 @@ def _note(loop: Any, timer: Timer, delay: float, set_timer: Callable[[], Any]) -
     return handle
 
 
+def _call_soon(loop: Any, set_soon: Any, callback: Any, *args: Any, context: Any = None) -> Any:
+    """Stand for `call_soon`, which a timeout of asyncio uses if its deadline has passed already."""
+    if context is not None or not isinstance(getattr(callback, "__self__", None), asyncio.Timeout):
+        return set_soon(callback, *args, context=context)
+    timer = _counted(callback, args)
+    return _note(loop, timer, 0, partial(set_soon, *((callback, *args) if timer.owner is None else (timer.fire,))))
+
+
 def watch(loop: Any) -> bool:
     """Note the tasks and timers of an event loop from now on. Return False if that happens already."""
     if loop in watched:
@@ -184,7 +192,7 @@ def watch(loop: Any) -> bool:
             return set_later(delay, callback, *args, **options)
         return _note(loop, Timer(), delay, partial(set_later, delay, callback, *args, **options))
 
-    loop.create_task, loop.call_at = create_task, call_at
+    loop.create_task, loop.call_at, loop.call_soon = create_task, call_at, partial(_call_soon, loop, loop.call_soon)
     if not isinstance(loop, asyncio.BaseEventLoop):  # whose `call_later` uses `call_at`
         loop.call_later = call_later
     return True

@@ -331,14 +331,15 @@ def test_a_timeout_is_known_again_after_a_deployment_has_changed_its_function(ap
 
 
 @pytest.mark.parametrize("then", ["raise", "pause", "renamed pause"])
-def test_a_step_runs_if_the_handler_tries_again_after_a_timeout_before_it(app, then):
+@pytest.mark.parametrize("seconds", [0, 0.001])
+def test_a_step_runs_if_the_handler_tries_again_after_a_timeout_before_it(app, then, seconds):
     runs = []
 
     async def flow():
         runs.append(job := current_job())
         for attempt in range(3):
             try:
-                async with asyncio.timeout(0.001 if len(runs) == 1 else 600):
+                async with asyncio.timeout(seconds if len(runs) == 1 else 600):
                     await asyncio.sleep(600 if len(runs) == 1 else 0)
                     return await job.step_async("pay", int, attempt)
             except TimeoutError:
