@@ -36,6 +36,7 @@ class Row:
     `ratio` divides by, round by round, and takes the median of. For plots: `x` is where it stands on its comparison's
     axis; `percentiles` are those of single figures, of all rounds; `points` is how its figure came about.
     `targets` has a sentence for each of the row's targets, which says whether it was met. Pages leave it out.
+    `load` is the percent of the machine's processor time that was in use. `cut` is whether the run was ended early.
     """
 
     part: str
@@ -55,6 +56,8 @@ class Row:
     percentiles: dict[str, float] = field(default_factory=dict)
     points: list[tuple[float, float]] = field(default_factory=list)
     targets: list[str] = field(default_factory=list)
+    load: int | None = None
+    cut: bool = False
 
     @property
     def median(self) -> float:
@@ -64,7 +67,8 @@ class Row:
     @property
     def less_is_better(self) -> bool:
         """Whether the figures are times, memory or load."""
-        return self.unit in {"µs", "ms", "MB", "MiB", "queries/s", "queries/job", "frames/100 jobs", "bytes/s"}
+        loads = {"queries/s", "queries/job", "frames/100 jobs", "bytes/s", "round trips", "connections"}
+        return self.unit in {"µs", "ms", "MB", "MiB", *loads}
 
     @property
     def best(self) -> float:
@@ -74,6 +78,8 @@ class Row:
     def as_json(self) -> dict[str, object]:
         """Return it with median, best and spread (best less worst, over the median)."""
         out = {key: value for key, value in asdict(self).items() if value not in ("", None, {}, [])}
+        if not self.cut:
+            del out["cut"]
         out["rates"] = [round(rate, 1) for rate in self.rates]
         out["less_is_better"] = self.less_is_better
         if self.not_measured:

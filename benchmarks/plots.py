@@ -19,6 +19,13 @@ import matplotlib.pyplot as plt  # noqa: E402 - after choosing the backend
 
 OURS, OTHERS = "#1b6ca8", "#b0b7bf"
 BROKERS = {"SQLite": "#1b6ca8", "RabbitMQ": "#d9822b"}
+FLEETS = {
+    "leveret, PostgreSQL": ("o-", OURS),
+    "leveret, RabbitMQ": ("o-", BROKERS["RabbitMQ"]),
+    "dramatiq": ("s--", OTHERS),
+    "pgqueuer": ("^:", OTHERS),
+    "dbos": ("D-.", OTHERS),
+}
 SCALES = {
     "drained, jobs a message": ("scaling-message", "jobs a message"),
     "drained from a backlog": ("scaling-backlog", "jobs that wait when the worker starts"),
@@ -142,8 +149,34 @@ def memory(row: dict[str, Any], folder: Path) -> None:
     save(figure, folder / "memory.svg")
 
 
+def fleet(rows: list[dict[str, Any]], folder: Path) -> None:
+    """Draw the percent of the ideal by the number of workers, a panel for each kind of work."""
+    figure, panels = plt.subplots(4, 2, figsize=(8, 8), layout="constrained")
+    unused = list(panels.flat)
+    sizes = sorted({row["x"] for row in rows})
+    lines = {}
+    for kind in dict.fromkeys(row["comparison"] for row in rows):
+        panel = unused.pop(0)
+        for start, (style, color) in FLEETS.items():
+            if members := [row for row in rows if row["comparison"] == kind and row["name"].startswith(start)]:
+                drawn = panel.plot([r["x"] for r in members], [r["median"] for r in members], style, color=color)
+                lines[members[0]["name"].partition(";")[0]] = drawn[0]
+        panel.set(xscale="log", ylim=(0, 105), xlabel="workers (logarithmic)", ylabel="% of the ideal")
+        panel.set_xticks(sizes, [str(size) for size in sizes])
+        panel.minorticks_off()
+        panel.grid(alpha=0.3)
+        titled(panel, kind)
+    for panel in unused:
+        panel.axis("off")
+    unused[0].legend(lines.values(), lines, frameon=False, loc="center", title="One machine, with jobs that sleep")
+    save(figure, folder / "fleet.svg")
+
+
 def draw(part: str, rows: list[dict[str, Any]], folder: Path) -> None:
     """Draw the plots of one part."""
+    if part == "fleet":
+        fleet([row for row in rows if row["unit"] == "% of the ideal"], folder)
+        return
     if part == "latency":
         if distributed := [row for row in rows if "percentiles" in row]:
             distributions(distributed, folder)

@@ -20,6 +20,7 @@ guest       the load of 30 workers on PostgreSQL, idle and at five jobs a second
 celery      the same Celery program on Celery and on `leveret.celery`
 loading     the start and the memory of a worker of a large Django site, on the same two
 calls       batch tasks: their fill, a lone job's delay, and a real model compared with a plain loop and celery-batches
+fleet       1 to 48 workers with jobs that sleep, round trips, and workflows with a distant server
 
 All programs of a comparison run in turn on one machine, with a private server or a new file, and durable settings. A
 result counts only if each job ran once and was acknowledged. Otherwise its row says "not measured", and why.
@@ -30,6 +31,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import datetime as dt
+import functools
 import json
 import subprocess
 import sys
@@ -54,6 +56,7 @@ import budget  # noqa: E402 - the same
 import bulk  # noqa: E402 - the same
 import calls_part  # noqa: E402 - the same
 import celery_part  # noqa: E402 - the same
+import fleet_part  # noqa: E402 - the same
 import guest_part  # noqa: E402 - the same
 import latency_part  # noqa: E402 - the same
 import limits_part  # noqa: E402 - the same
@@ -92,6 +95,7 @@ PARTS: dict[str, Callable[[RabbitNode, int, Callable[[str], None]], list[Row]]] 
     "celery": celery_part.measure,
     "loading": loading_part.measure,
     "calls": calls_part.measure,
+    "fleet": fleet_part.measure,
 }
 SUMMARIES = {
     "usual": usual_part,
@@ -100,6 +104,7 @@ SUMMARIES = {
     "celery": celery_part,
     "loading": loading_part,
     "calls": calls_part,
+    "fleet": fleet_part,
 }
 """The parts that have a table in the manual."""
 
@@ -149,13 +154,18 @@ def with_earlier(result: dict[str, Any], earlier: dict[str, Any]) -> dict[str, A
     rows = [row for row in earlier["rows"] if row["part"] not in again and row["part"] in PARTS]
     run = {key: earlier[key] for key in ("date", "machine", "rounds")}
     kept = {row["part"]: earlier.get("kept", {}).get(row["part"], run) for row in rows}
-    return result | {"kept": kept, "rows": sorted(rows + result["rows"], key=lambda row: [*PARTS].index(row["part"]))}
+    rows = [row for row in rows + result["rows"] if row["part"] != "fleet"]
+    # This part can be measured in pieces.
+    fleet = {fleet_part.place(Row.from_json(r)): r for r in earlier["rows"] + result["rows"] if r["part"] == "fleet"}
+    rows += [fleet[place] for place in sorted(fleet)]
+    return result | {"kept": kept, "rows": sorted(rows, key=lambda row: [*PARTS].index(row["part"]))}
 
 
-def when_and_where(run: dict[str, Any]) -> str:
+def when_and_where(run: dict[str, Any], part: str) -> str:
     """Return the sentence above the tables of a run."""
     where = "{processor}, {cores} cores, {system}, Python {python}".format_map(run["machine"])
-    return f"Measured on {run['date']}, {run['rounds']} rounds in turn: {where}.\n"
+    rounds = "once" if part == "fleet" else f"{run['rounds']} rounds in turn"
+    return f"Measured on {run['date']}, {rounds}: {where}.\n"
 
 
 def put(page: Path, mark: str, text: str) -> None:
@@ -169,7 +179,7 @@ def write_page(page: Path, result: dict[str, Any], rows: list[Row], summary: Pat
     parts: list[str] = []
     last = ""
     for part, comparison in dict.fromkeys((row.part, row.comparison) for row in rows):
-        if (run := when_and_where(result.get("kept", {}).get(part, result))) != last:
+        if (run := when_and_where(result.get("kept", {}).get(part, result), part)) != last:
             parts.append(run)
             last = run
         members = [row for row in rows if (row.part, row.comparison) == (part, comparison)]
@@ -219,7 +229,11 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--summary", type=Path, metavar="FILE", help="with --page: put summaries into a second page")
     parser.add_argument("--compare", type=Path, metavar="FILE", help="exit code 1 if a ratio is below 0.8 of its")
     parser.add_argument("--publish", action="store_true", help="write the project's results, pages, plots and README")
+    parser.add_argument("--best", action="store_true", help="part usual: only Leveret and the fastest durable others")
+    fleet_part.add_options(parser)
     chosen = parser.parse_args()
+    if chosen.best and chosen.publish:
+        parser.error("--best leaves out rows that the manual needs: use it without --publish")
     if chosen.publish:
         chosen.output, chosen.page = ROOT / "benchmarks/results.json", ROOT / "benchmarks/README.md"
         chosen.summary, chosen.plots = ROOT / "docs/performance.md", ROOT / "docs/images"
@@ -252,11 +266,16 @@ def main() -> int:
     rows: list[Row] = []
     parts = chosen.parts or [*PARTS]
     node = RabbitNode()
-    needs_node = set(parts) - {"postgresql", "guest"}
+    needs_node = set(parts) - {"postgresql", "guest", *([] if "rabbitmq" in chosen.brokers else ["fleet"])}
+    fleet = fleet_part.Choice(**{name: getattr(chosen, name) for name in vars(fleet_part.ALL)})
+    measures = PARTS | {
+        "usual": functools.partial(usual_part.measure, only_best=chosen.best),
+        "fleet": functools.partial(fleet_part.measure, choice=fleet),
+    }
     with node if needs_node else contextlib.nullcontext(), said.status("") as status:
         for number, part in enumerate(parts, 1):
             began = time.monotonic()
-            rows += PARTS[part](node, chosen.rounds, status.update)
+            rows += measures[part](node, chosen.rounds, status.update)
             result["rows"] = [row.as_json() for row in rows]
             if chosen.output:  # after each part, so that an interrupted run keeps what it has measured
                 store(with_earlier(result, earlier) if earlier else result, chosen)

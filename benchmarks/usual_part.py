@@ -51,6 +51,7 @@ WARM_UP = 3
 """Jobs of each sender before a rate is measured."""
 
 SQLITE, POSTGRESQL, RABBITMQ, REDIS, SYNCED_REDIS = "SQLite", "PostgreSQL", "RabbitMQ", "Redis", "Redis synced"
+WITH_STORE = "RabbitMQ with a PostgreSQL store"
 PROCRASTINATE = Peer("procrastinate", "procrastinate", module=("procrastinate_peer",))
 PGQUEUER = Peer("pgqueuer", "pgqueuer", module=("pgqueuer_peer",))
 
@@ -85,14 +86,17 @@ ENTRIES = (
     Entry(PGQUEUER, POSTGRESQL, 640, "two workers with batch_size=200, a connection for each sender", results=False),
     Entry(PROCRASTINATE, POSTGRESQL, 192, "two workers", results=False),
     Entry(OURS, RABBITMQ, 1_600, "quorum queue, confirms"),
+    Entry(OURS, WITH_STORE, 1_280, "quorum queue, confirms"),
     Entry(DRAMATIQ, RABBITMQ, 800, f"{DRAMATIQ.note}; such a queue has no copies on other servers"),
     Entry(TASKIQ, RABBITMQ, 560, TASKIQ.note),
     Entry(CELERY, RABBITMQ, 560, CELERY.note),
 )
 REFERENCE = f"dramatiq, {REDIS}"
-AS_DURABLE = {SQLITE: (SQLITE, SYNCED_REDIS), POSTGRESQL: (POSTGRESQL,), RABBITMQ: (RABBITMQ,)}
+AS_DURABLE = {SQLITE: (SQLITE, SYNCED_REDIS), POSTGRESQL: (POSTGRESQL,), RABBITMQ: (RABBITMQ,), WITH_STORE: (RABBITMQ,)}
 """For each of Leveret's brokers: the brokers of the task queues that it is compared with."""
-TIMES_AS_FAST = {SQLITE: 3, POSTGRESQL: 3, RABBITMQ: 1.75}
+BEST = ("huey, SQLite", "dramatiq, Redis synced", "pgqueuer, PostgreSQL, no results", "dramatiq, RabbitMQ")
+"""The fastest of those task queues."""
+TIMES_AS_FAST = {SQLITE: 3, POSTGRESQL: 3, RABBITMQ: 3}
 MOST_PROCESSOR_TIME = {SQLITE: 0.6, POSTGRESQL: 0.6, RABBITMQ: 0.55}
 MOST_FRAMES = 8
 AGAINST_REFERENCE = {RATES[USUAL]: 1.5, START: 1, MEMORY: 0.9}
@@ -111,8 +115,8 @@ class Round(peers_part.Round):
     def __init__(self, entry: Entry, python: str, servers: Mapping[str, Server], folder: Path) -> None:
         super().__init__(entry.peer, python, peers_part.Servers(results=entry.results), folder)
         self._jobs = entry.jobs
-        self._server = server = servers.get(entry.broker)
-        self._store = servers[SYNCED_REDIS] if entry.broker == RABBITMQ else server
+        self._server = server = servers.get(RABBITMQ if entry.broker == WITH_STORE else entry.broker)
+        self._store = servers.get({RABBITMQ: SYNCED_REDIS, WITH_STORE: POSTGRESQL}.get(entry.broker, entry.broker))
         self._sent = self._sum = 0
         self._database = self._queue.replace("-", "_")
         if server is not None:
@@ -121,14 +125,16 @@ class Round(peers_part.Round):
             self.environ["BENCH_RESULTS"] = self._store.url
             if entry.peer is OURS:
                 self._url += f"?results={quote(self._store.url, safe='')}"
+        elif isinstance(self._store, PostgresServer) and self._store is not server:
+            self._url += f"?results={quote(self._store.url_of('app', self._database), safe='')}"
         self.environ |= {"BENCH_URL": self._url, "BENCH_VARIANT": "tuned" if entry.peer is PGQUEUER else ""}
 
     @contextlib.contextmanager
     def _own_queue(self) -> Iterator[None]:
         with contextlib.ExitStack() as cleanups:
-            if isinstance(self._server, PostgresServer):
-                self._server.add_database(self._database)
-                cleanups.callback(self._server.sql, f"DROP DATABASE {self._database} WITH (FORCE)")
+            if isinstance(self._store, PostgresServer):
+                self._store.add_database(self._database)
+                cleanups.callback(self._store.sql, f"DROP DATABASE {self._database} WITH (FORCE)")
             if isinstance(self._store, RedisServer):
                 cleanups.callback(self._store.cli, "FLUSHALL")
             yield
@@ -222,10 +228,11 @@ def measured(rows: list[Row], comparison: str) -> dict[str, Row]:
 
 
 def rivals(rows: list[Row], broker: str) -> Iterator[tuple[Row, list[Row]]]:
-    """Yield Leveret's usual rate on a broker with those of the others that are as durable, if all were measured."""
+    """Yield Leveret's usual rate on a broker with those of the others that are as durable, unless one has failed."""
     found = measured(rows, RATES[USUAL])
     others = [entry.name for entry in ENTRIES if entry.peer is not OURS and entry.broker in AS_DURABLE[broker]]
-    if found.keys() >= {f"leveret, {broker}", *others}:
+    others = [name for name in others if any((row.part, row.name) == ("usual", name) for row in rows)]
+    if others and found.keys() >= {f"leveret, {broker}", *others}:
         yield found[f"leveret, {broker}"], [found[name] for name in others]
 
 
@@ -268,7 +275,8 @@ def table(rows: list[Row]) -> str:
     """Return the summary for the manual: the headline, and then all medians."""
     headings = ["jobs/s, 1 sender", "4 senders", "16 senders", "processor µs a job", "send, median ms", "send, p99 ms"]
     headings += ["send to start, ms", "worker's start, ms", "idle MB"]
-    stored = "Next to RabbitMQ, results are in the synced Redis. Procrastinate and PgQueuer store none.\n"
+    stored = "Next to RabbitMQ, results are in the synced Redis, unless the row names a store. "
+    stored += "Procrastinate and PgQueuer store none.\n"
     lines = [headline(rows), stored, f"| | {' | '.join(headings)} |", "| --- |" + " ---: |" * len(headings)]
     found = {comparison: measured(rows, comparison) for comparison in UNITS}
     for name, usual in found[RATES[USUAL]].items():
@@ -280,8 +288,9 @@ def table(rows: list[Row]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def measure(node: RabbitNode, rounds: int, say: Callable[[str], None]) -> list[Row]:
+def measure(node: RabbitNode, rounds: int, say: Callable[[str], None], *, only_best: bool = False) -> list[Row]:
     """Run the part."""
+    entries = [each for each in ENTRIES if not only_best or each.name in BEST or (each.peer is OURS and each.results)]
     with (
         PostgresServer(fsync=True) as postgresql,
         RedisServer("appendonly no") as redis,
@@ -289,6 +298,6 @@ def measure(node: RabbitNode, rounds: int, say: Callable[[str], None]) -> list[R
         tempfile.TemporaryDirectory(prefix="leveret-bench-") as temporary,
     ):
         servers: dict[str, Server] = {RABBITMQ: node, POSTGRESQL: postgresql, REDIS: redis, SYNCED_REDIS: synced}
-        rows = compare([each for entry in ENTRIES for each in contenders(entry, servers, Path(temporary))], rounds, say)
+        rows = compare([each for entry in entries for each in contenders(entry, servers, Path(temporary))], rounds, say)
     judge(rows)
     return [row for comparison in (*UNITS, FRAMES) for row in rows if row.comparison == comparison]

@@ -64,7 +64,7 @@ def test_targets_are_judged_against_the_best_that_is_as_durable_and_the_manual_g
         "missed: leveret, SQLite has at least 1.5 times the rate of dramatiq, Redis; measured 1.20.",
         "met: leveret, SQLite has at most 1 times the start time of dramatiq, Redis; measured 1.00.",
         "missed: leveret, SQLite has at most 0.9 times the memory of dramatiq, Redis; measured 1.00.",
-        "missed: leveret, RabbitMQ has at least 1.75 times the rate of taskiq, RabbitMQ; measured 0.80.",
+        "missed: leveret, RabbitMQ has at least 3 times the rate of taskiq, RabbitMQ; measured 0.80.",
         "missed: leveret, RabbitMQ has at most 0.55 times the processor time of taskiq, RabbitMQ; measured 1.25.",
         "met: leveret, RabbitMQ has at most 8 times as many frames as jobs; measured 7.30.",
     ]

@@ -1,0 +1,42 @@
+"""The part of the benchmarks with many workers and distant servers."""
+
+import sys
+
+import pytest
+from support.paths import ROOT
+from support.rabbitmq_node import RabbitNode
+
+sys.path.insert(0, str(ROOT / "benchmarks"))
+
+import fleet_part as part
+import measure
+import suite
+
+
+@pytest.mark.nightly("measures")
+@pytest.mark.timeout(900)
+def test_a_small_run_gives_each_figure_on_both_brokers():
+    with RabbitNode() as node:
+        rows = part.measure(node, 1, lambda _: None, part.Choice(peers=["leveret"], workers=[2], seconds=2))
+    assert [row.not_measured for row in rows] == [""] * 2 * (len(part.TITLES) + 1)
+    assert all(row.median <= 100 and row.load is not None for row in rows if row.unit == part.IDEAL)
+    assert [round(row.median) for row in rows if row.comparison == part.TRIPS["id"]][:1] == [1]
+
+
+def test_the_ideal_starts_jobs_in_order_and_a_cut_run_counts_with_its_pace():
+    assert part.ideal_seconds([1, 1, 4], threads=2) == 5
+    assert part.percent([5, 5], [part.End(0, 6, 1), part.End(1, 12.5, 1)], ideal=10) == 80
+    assert part.percent([5, 5], [part.End(0, 12, 1), part.End(1, 14, 1)], ideal=10) == pytest.approx(50 / part.CUT)
+
+
+def test_a_partial_run_replaces_only_its_own_figures():
+    def run(figures):
+        about = "fleet", "send_many", "leveret, PostgreSQL", "1", "x", 1
+        rows = [measure.Row(*about, rates=[rate], unit=part.IDEAL, x=x, load=7) for x, rate in figures.items()]
+        return {"date": "d", "machine": {}, "rounds": 1, "rows": [row.as_json() for row in rows]}
+
+    merged = suite.with_earlier(run({1: 99, 48: 91}), run({4: 80, 48: 70}))
+    assert part.table([measure.Row.from_json(row) for row in merged["rows"]]).splitlines()[2::2] == [
+        "| % of the ideal | task queue | 1 worker | 4 workers | 48 workers |",
+        "| send_many | leveret, PostgreSQL | 99 (7 %) | 80 (7 %) | 91 (7 %) |",
+    ]
