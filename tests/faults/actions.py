@@ -20,6 +20,7 @@ from leveret._tasks.publishing import connection_of
 from faults.application import TASK_SETTINGS, name_in
 from faults.asking import listed
 from faults.cast import children_of
+from faults.holdups import change_password, cut_off, fill_window, refuse_replies, run_long_job
 from faults.lives import REWIND, STARTS_ONCE
 from faults.plan import QUEUES, RETRIES, SECONDS, Job, Odds, plan_batch, plan_send, plan_targets
 from faults.rules import LAST_SECOND
@@ -53,9 +54,8 @@ def _some(chance: Random, among: Sequence[T]) -> list[T]:
 def pause(day: Day, chance: Random) -> None:
     """Pause a queue for a while."""
     queue = chance.choice(day.queues)
-    with day.doing("pause", paused=queue):
-        day.app.pause(queue)
-    day.later(chance.uniform(0.2, 2), lambda: day.app.resume(queue))
+    day.pause(queue)
+    day.later(chance.uniform(0.2, 2), lambda: day.resume(queue))
 
 
 def cancel(day: Day, chance: Random) -> None:
@@ -151,13 +151,11 @@ def send_again(day: Day, chance: Random) -> None:
 
 @contextmanager
 def _all_paused(day: Day) -> Iterator[None]:
-    with day.doing("pause", paused="all"):
-        for queue in day.queues:
-            day.app.pause(queue)
+    day.pause(*day.queues)
     day.wait(0.5)
     yield
     for queue in day.queues:
-        day.app.resume(queue)
+        day.resume(queue)
 
 
 def _send_backlog(day: Day, chance: Random) -> None:
@@ -215,6 +213,8 @@ OPERATORS = {
     "more workers": Action(Odds(1, "processes"), lambda day, _chance: day.start_worker()),
     "fewer workers": Action(Odds(1, "processes"), fewer_workers),
     "restart": Action(Odds(1.5, "processes"), restart),
+    "a long job": Action(Odds(0.6, "processes", once=True), run_long_job),
+    "a waiting batch": Action(Odds(0.4, "processes", once=True), fill_window),
 }
 
 
@@ -290,7 +290,7 @@ def fail_over(day: RealDay, _chance: Random) -> None:
 
 def take_store_down(day: RealDay, chance: Random) -> None:
     """Take RabbitMQ's store away for longer than rule 2 reaches back. Perhaps messages return during that time."""
-    day.send(plan_send(chance, _new_name(day), day.plan, 0.8))
+    day.send(plan_send(chance, day.new_name(), day.plan, 0.8))
     with _fault(day, "store: down", "outage"), day.broker.down():
         day.wait(chance.uniform(0.1, 1))
         if chance.random() < 0.5:
@@ -326,11 +326,6 @@ def restore_backup(day: RealDay, chance: Random) -> None:
 
 
 # Aimed kills. A kill at a random time hardly ever meets the milliseconds in which a job moves.
-
-
-def _new_name(day: Day) -> str:
-    """Return a name for the jobs that a fault sends."""
-    return f"fault{len(day.story().faults)}"
 
 
 def _send_and_follow(day: Day, jobs: Sequence[Job]) -> Iterator[tuple[Entry, Entry, str]]:
@@ -376,7 +371,7 @@ def kill_at(move: str, day: RealDay, chance: Random) -> None:
         "parking": [chance.choice(("sleep", "children"))],
         "payment": ["payment" if "payment" in day.plan.features else "max_crashes"],
     }
-    jobs = plan_targets(chance, _new_name(day), day.plan, *wanted.get(move, ()))
+    jobs = plan_targets(chance, day.new_name(), day.plan, *wanted.get(move, ()))
     for job in jobs[::2]:
         job.seconds = 0.3
         job.fails = {"retry": 1, "death": RETRIES + 1}.get(move, 0)
@@ -396,7 +391,7 @@ def kill_at_each_move(day: RealDay, chance: Random) -> None:
 def kill_in_long_batch(day: RealDay, chance: Random) -> None:
     """Kill a worker that holds a message whose other jobs have finished too long ago for rule 2 to allow a repeat."""
     too_long = LAST_SECOND + day.slack + 0.2
-    jobs = plan_batch(chance, _new_name(day), day.plan, too_long + 0.5)
+    jobs = plan_batch(chance, day.new_name(), day.plan, too_long + 0.5)
     runs = (run for _, run, _ in _send_and_follow(day, jobs) if run.job == jobs[-1].name)
     _kill_after(day, chance, "in a long batch", runs, too_long)
 
@@ -418,9 +413,20 @@ FAULTS = {
     "break the network or a server": Action(Odds(8, "network"), partial(break_broker, ("",))),
     "break RabbitMQ's server": Action(Odds(0.6, "rabbitmq"), partial(break_broker, ("server", "memory"))),
     "take the store down": Action(Odds(4, "rabbitmq store"), take_store_down),
+    "one worker loses the broker": Action(Odds(3, "network"), partial(cut_off, "broker")),
+    "one worker loses the store": Action(Odds(6, "rabbitmq store"), partial(cut_off, "store")),
+    "a password changes": Action(Odds(3, "network"), change_password),
+    "a reply queue refuses": Action(Odds(3, "rabbitmq"), refuse_replies),
     "fail over": Action(Odds(1, "postgresql", once=True), fail_over),
     "fail over with loss": Action(Odds(3, "postgresql", once=True), fail_over_with_loss),
     "restore PostgreSQL": Action(Odds(2, "postgresql", once=True), restore_backup),
     "restore SQLite": Action(Odds(1.5, "sqlite", once=True), restore_backup),
 }
 ACTIONS = OPERATORS | FAULTS
+ADD_A_WORKER = {
+    "more workers",
+    "a long job",
+    "one worker loses the broker",
+    "one worker loses the store",
+    "a password changes",
+}

@@ -7,14 +7,14 @@ import json
 import os
 import signal
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import combinations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import leveret
 
-from faults.ledger import HOLD, Ledger
+from faults.ledger import HOLD, LONG, Ledger
 from faults.plan import CALL, PERMITS, QUEUES, RETRIES, TOKENS
 
 if TYPE_CHECKING:
@@ -24,6 +24,10 @@ if TYPE_CHECKING:
 
 SETTINGS = "site.json"
 """The file in the day's folder from which workers make their site."""
+OWN_URL = "URL_OF_THIS_WORKER"
+"""The environment variable that replaces the URL of that file."""
+DIGEST_WAIT = 30
+"""Seconds, well over what rule 9 allows the jobs behind a waiting call."""
 BACKOFF = (0.1, 0.4)
 LOAD = ("x" * 1000 + '"é\n') * 1100
 
@@ -68,6 +72,8 @@ _APART = ("order limit", "order batch", "payment batch", "order catch", "corouti
 
 def task_name(features: Iterable[str]) -> str:
     """Return the name of the task for jobs with these features."""
+    if "digest" in features:
+        return "digest"
     return "-".join(["work", *(name for name in TASK_SETTINGS if name in features)])
 
 
@@ -110,6 +116,8 @@ class Site:
         self.app: leveret.App = self.celery.leveret if self.celery else leveret.App(url)
         self.apps = [self.app]
         self._add_tasks([name for name in TASK_SETTINGS if name in features])
+        if "digest" in features:
+            self._add_digest()
         if "native" in features:
             self._add_native()
         if "django" in features:
@@ -147,6 +155,12 @@ class Site:
                 )
         for queue in QUEUES[1:]:
             self.app.task(name=queue, queue=queue)(work)  # workers read the queues of their tasks
+
+    def _add_digest(self) -> None:
+        @self.app.batch_task(name="digest", queue=QUEUES[0], size=2, wait=DIGEST_WAIT, group_by="name")
+        def digest(jobs: list[dict[str, Any]]) -> list[str | BaseException]:
+            with self.call(jobs) as results:
+                return results
 
     def _add_native(self) -> None:
         @self.app.native(name="native")
@@ -239,6 +253,13 @@ class Site:
         while (self._folder / HOLD).exists():
             time.sleep(0.05)
 
+    def _pass_long(self, seconds: float) -> None:
+        with suppress(FileNotFoundError):
+            while (self._folder / LONG).read_text() == str(os.getppid()):
+                time.sleep(0.1)
+            time.sleep(seconds)
+        self._pass(0)
+
     async def _pass_async(self, seconds: float) -> None:
         await asyncio.sleep(seconds * self._takes_time)
         while (self._folder / HOLD).exists():  # noqa: ASYNC110 - another process removes it
@@ -275,7 +296,7 @@ class Site:
                 keep("sleep", None)
             if "receive" in features:
                 keep("told", job.receive("go"))
-            self._pass(planned["seconds"])
+            (self._pass_long if "long" in features else self._pass)(planned["seconds"])
             if "steps" in features:
                 keep("last", job.step("last", effect, "last"))
         return name
@@ -338,7 +359,8 @@ def django_work(name: str, planned: Planned) -> str:
 def site_of_worker() -> Site:
     """Return the site of a process that runs in a day's folder."""
     if not _sites:
-        _sites.append(Site(Path.cwd(), **json.loads(Path(SETTINGS).read_text())))
+        settings = json.loads(Path(SETTINGS).read_text())
+        _sites.append(Site(Path.cwd(), os.environ.get(OWN_URL) or settings["url"], settings["features"]))
     return _sites[0]
 
 

@@ -50,6 +50,7 @@ class Actor:
         self._process: subprocess.Popen[bytes] | None = None
         self._retired = threading.Event()
         self.starts = 0
+        self._output_from = 0
         self._thread = threading.Thread(target=self._run)
         self._thread.start()
 
@@ -58,6 +59,7 @@ class Actor:
             with self._log.open("ab") as log, self._lock:
                 if self._retired.is_set():
                     return
+                self._output_from = log.tell()
                 self._process = subprocess.Popen(
                     self._command(), stdout=log, stderr=log, env=environment(), cwd=self._log.parent
                 )
@@ -71,6 +73,10 @@ class Actor:
         with self._lock:
             process = self._process
         return process.pid if process is not None and process.poll() is None else None
+
+    def has_printed(self, text: str) -> bool:
+        """Tell whether the output since its last start has a text."""
+        return text.encode() in self._log.read_bytes()[self._output_from :]
 
     def signal(self, number: signal.Signals) -> bool:
         """Send it a signal. Return False if it is not running."""

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 import leveret
 from leveret._admin.names import main_queue
 
-from faults.actions import ACTIONS, FAULTS, OPERATORS
+from faults.actions import ACTIONS, ADD_A_WORKER, FAULTS, OPERATORS
 from faults.application import note_sending, task_name, with_load
 from faults.asking import WAYS, answers
 from faults.deploy_rules import RULE, WORDS
@@ -81,10 +81,11 @@ class Day(ABC):
         self.ledger = site.ledger
         self.queues = [*QUEUES, *([NATIVE_QUEUE] if "native" in plan.features else [])]
         self.sends: list[list[Sent]] = []
+        self.paused: set[str] = set()
         self._now = 0.0
         self._agenda: list[tuple[float, int, Callable[[], object]]] = []
         self._numbers = count()
-        workers = plan.workers + sum(step.action == "more workers" for step in plan.steps)
+        workers = plan.workers + sum(step.action in ADD_A_WORKER for step in plan.steps)
         self.ledger.note("day", has=sorted(plan.has), threads=workers * plan.threads, slack=slack)
 
     @abstractmethod
@@ -140,6 +141,10 @@ class Day(ABC):
         self.stand_still(last=True)
 
     # Senders
+
+    def new_name(self) -> str:
+        """Return a name for jobs that the plan does not have."""
+        return f"extra{next(self._numbers)}"
 
     def send(self, jobs: Sequence[Job]) -> list[Sent]:
         """Send jobs that have the same features."""
@@ -224,6 +229,18 @@ class Day(ABC):
         self.ledger.note("did", action=action, **fields)
         yield
         self.ledger.note("done", action=action, **fields)
+
+    def pause(self, *queues: str) -> None:
+        """Pause queues."""
+        self.paused.update(queues)
+        with self.doing("pause", paused=queues):
+            for queue in queues:
+                self.app.pause(queue)
+
+    def resume(self, queue: str) -> None:
+        """Resume a queue."""
+        self.app.resume(queue)
+        self.paused.discard(queue)
 
     def cancel(self, jobs: list[Sent]) -> None:
         """Cancel jobs."""

@@ -133,9 +133,9 @@ class DeployDay(RealDay):
             *super().programs()[1:],
         ]
 
-    def start_worker(self) -> Actor:
+    def start_worker(self, url: str = "") -> Actor:
         """Start one with the release that is being rolled out."""
-        worker = super().start_worker()
+        worker = super().start_worker(url)
         self._releases[worker] = self._of_new_workers
         return worker
 
@@ -229,7 +229,7 @@ class DeployDay(RealDay):
         self.ledger.note("settled")
 
     def _start_rescuer(self, release: int) -> None:
-        """Follow the warnings' advice. The eight rules then show that no job was lost while it could not run."""
+        """Follow the warnings' advice. The nine rules then show that no job was lost while it could not run."""
         codes = [code for both in self._deployment.tasks if both[release].name for code in both if code.name]
         queues = {f"--queue={code.queue}" for code in codes} | {f"--ordered={c.queue}" for c in codes if c.ordered}
         for worker in self.workers[1:]:  # a returned job finds the right worker by chance

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from faults.ledger import Entry
     from faults.lives import Life, Story
 
-RULE = 9
+RULE = 10
 WORDS = "After a deployment, each waiting job runs as the new code says, or somebody is told at once why it cannot."
 DEAD = "bad_arguments"
 TAKEOVER = 5.0

@@ -16,12 +16,14 @@
 | gave up | a sender whose wait has ended without an end of the job | `error` |
 | did | an operator, before the action | `action`; `jobs` or `queue` |
 | done | an operator, after it | the same |
-| fault | whoever breaks something | `name`, `kind` |
+| fault | whoever breaks something | `name`, `kind`; if it is partial, `spared`: the other workers |
+| cut off | the same, when one worker loses a server | `worker`, `part`; `notice`: seconds until that must be noticed |
+| pulse | the day, up to four times a second | `healthy`: the processes of each such worker; `paused`: queues |
 | quarantine | the day, from a worker's log | `line` |
 | restless | the day, if it has waited in vain for a rest | |
 | rest | the day, while no job moves | `counts`, `permits`; `alive`: processes; `last`: whether the day is over |
 
-Each has a `time` on the machine's monotonic clock. `asked`, `fault` and `rest` also have `since`, when they began.
+Each has a `time` on the machine's monotonic clock. `asked`, `fault`, `pulse` and `rest` also have `since`, their start.
 deploy_rules.py lists what a deployment adds.
 """
 
@@ -43,6 +45,8 @@ LEDGER = "ledger"
 """The file in the day's folder."""
 HOLD = "hold"
 """While this file exists, no handler returns."""
+LONG = "long"
+"""While this file exists, jobs with the feature "long" take time, and do not return in the worker that it names."""
 
 
 class Entry(SimpleNamespace):
@@ -95,7 +99,7 @@ def ledger_of(job: str, entries: Iterable[Entry]) -> list[str]:
             job.startswith(f"{name}.") or job == name for name in fields.pop("jobs", [job])
         ):
             continue
-        if entry.what in {"releases", "tick"}:
+        if entry.what in {"releases", "tick", "pulse"}:
             continue
         if entry.what == "asked":
             if answers.get(entry.way) == entry.answer:

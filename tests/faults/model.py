@@ -1,6 +1,6 @@
 """The model test: lives through a site's days, and holds what happened to each job against the rules of rules.py.
 
-    python tests/faults/model.py [SETUP…] [--days 10] [--seed N] [--parallel 8] [--deploy]
+    python tests/faults/model.py [SETUP…] [--days 10] [--seed N] [--parallel 8] [--deploy] [--with ACTION]
 
 A seed makes a day: jobs with random combinations of features, and what operators do. Odd seeds also have faults. The
 days have the seeds from --seed on, by default from a random one. Which events coincide depends on the machine, so a
@@ -24,6 +24,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -32,6 +33,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from support.compiled import compiled
 from support.rabbitmq_node import RabbitNode
 
+from faults.actions import ACTIONS
 from faults.asking import NATIVE
 from faults.changes import plan_deployment
 from faults.day import ALL_RULES, plan_of, report
@@ -153,6 +155,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument(
         "--until-rule", type=int, choices=ALL_RULES, help="stop after the first day that breaks this rule"
     )
+    parser.add_argument("--with", dest="action", choices=ACTIONS, metavar="ACTION", help="only days with this action")
     parser.add_argument("--repeat", type=int, default=1, help="how often each day is lived through")
     parser.add_argument("--parallel", type=int, default=4 * len(os.sched_getaffinity(0)), help="days side by side")
     parser.add_argument("--slack", type=float, default=SLACK, help="seconds by which a busy machine may be late")
@@ -164,15 +167,24 @@ def parse() -> argparse.Namespace:
     return arguments
 
 
+def seeds_for(setup: str, arguments: argparse.Namespace) -> Iterator[int]:
+    """Return the seeds that were asked for. A set-up that lacks the action of --with has none."""
+    seeds = range(arguments.seed, arguments.seed + 200 * arguments.days * arguments.step, arguments.step)
+    fitting = (seed for seed in seeds if not arguments.action or arguments.action in plan_for(setup, seed).actions)
+    return islice(fitting, arguments.days)
+
+
 def main() -> int:
     """Live through the days that were asked for."""
     arguments = parse()
     if arguments.inside:
         _live(arguments.setups[0], arguments.seed, arguments.inside, arguments.slack, deploy=arguments.deploy)
         return 0
-    seeds = range(arguments.seed, arguments.seed + arguments.days * arguments.step, arguments.step)
-    days = [(setup, seed) for seed in seeds for setup in arguments.setups] * arguments.repeat
-    outcomes = []
+    days = [(setup, seed) for setup in arguments.setups for seed in seeds_for(setup, arguments)]
+    if not days:
+        sys.exit("there is no such day: choose other set-ups, or another --with, --step or --days")
+    days = sorted(days, key=lambda day: day[1]) * arguments.repeat
+    first, outcomes = arguments.seed, []
     for outcome in live_days(days, arguments.parallel, arguments.slack, deploy=arguments.deploy):
         outcomes.append(outcome)
         verdict = f"FAILED, rules {list(outcome.rules)}" if outcome.failure else "good"
@@ -187,7 +199,7 @@ def main() -> int:
         days_of = [each for each in outcomes if each.setup == setup]
         jobs, faults = sum(each.jobs for each in days_of), sum(len(each.faults) for each in days_of)
         failed = [each.seed for each in days_of if each.failure]
-        print(f"{setup}: {len(days_of)} days from seed {seeds[0]}, {jobs:,} jobs, {faults} faults; failed: {failed}")
+        print(f"{setup}: {len(days_of)} days from seed {first}, {jobs:,} jobs, {faults} faults; failed: {failed}")
     return 1 if any(each.failure for each in outcomes) else 0
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import threading
 import time
@@ -15,14 +16,17 @@ import leveret
 import leveret.dashboard
 from support.compiled import compiled
 from support.processes import LEVERET, until
+from support.proxy import ProxyProcess
 
-from faults.application import SETTINGS, Site
+from faults.application import OWN_URL, SETTINGS, Site
 from faults.asking import NATIVE, WAYS, answers
 from faults.brokers import FaultyHost, FaultyPair, FaultyPostgres, FaultyRabbit, FaultyRedis, FaultySqlite
 from faults.cast import Actor, children_of
 from faults.day import Day
-from faults.ledger import HOLD, LEDGER
+from faults.ledger import HOLD, LEDGER, Entry
+from faults.lives import Story
 from faults.plan import NETWORKS
+from faults.progress import PULSE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -44,6 +48,8 @@ QUIET = 0.4
 RESTLESS = 150.0
 """Seconds after which jobs that still run go round in circles. The work of a day takes a fifth of this."""
 ASKS_EVERY = 0.1
+STARTED = "  stop "
+"""Of the last line that a worker prints before it takes jobs."""
 
 
 def broker_of(plan: Plan, folder: Path, virtual_host: str) -> FaultyBroker:
@@ -67,11 +73,18 @@ class RealDay(Day):
 
     def __init__(self, plan: Plan, folder: Path, broker: FaultyBroker, slack: float) -> None:
         """Prepare it, with a broker that runs."""
-        super().__init__(plan, folder, Site(folder, broker.direct_url, plan.features), slack)
-        (folder / SETTINGS).write_text(json.dumps({"url": broker.url, "features": plan.features}))
+        features = plan.features + (["digest"] if "a waiting batch" in plan.actions else [])
+        super().__init__(plan, folder, Site(folder, broker.direct_url, features), slack)
+        (folder / SETTINGS).write_text(json.dumps({"url": broker.url, "features": features}))
         self.url = broker.direct_url
         self.broker = broker
         self.workers: list[Actor] = []
+        self.held_up: Actor | None = None
+        """The worker that does not count as healthy."""
+        self.pulses: list[Entry] = []
+        """They enter the ledger when the day is over, because a ledger that grows means that jobs move."""
+        self._proxies = ExitStack()
+        self._read_all_queues: set[Actor] = set()
         self._stopping: list[Actor] = []
         self._logs: dict[Actor, Path] = {}
         self._suspected: set[str] = set()
@@ -82,44 +95,77 @@ class RealDay(Day):
     def live(self) -> None:
         """Start the workers, live through the day, and end them."""
         self.broker.tell(NETWORKS[self.plan.network])
-        asker = threading.Thread(target=self._ask_all_day)
+        threads = [threading.Thread(target=each) for each in (self._ask_all_day, self._pulse_all_day)]
         self._connect()
-        asker.start()
+        for thread in threads:
+            thread.start()
         try:
             for worker in [self.start_worker() for _ in range(self.plan.workers)]:
                 self.await_worker(worker)
             super().live()
         finally:
             self._over.set()
-            asker.join()
+            for thread in threads:
+                thread.join()
+            self.note_all(self.pulses)
+            self.pulses.clear()
             self.kill_workers()
+            self._proxies.close()
             self._connections.close()
 
     def wait(self, seconds: float) -> None:
         """Sleep."""
         time.sleep(seconds)
 
+    def doze(self) -> None:
+        """Sleep for a second without asking for states, which would make long waits costly."""
+        with self._asking:
+            time.sleep(1)
+
+    def story(self) -> Story:
+        """Add the pulses."""
+        return Story(sorted([*self.pulses, *self.ledger.read()], key=lambda entry: entry.time))
+
+    def _pulse_all_day(self) -> None:
+        """Each pulse needs the processor and the disk, so it is late when workers and servers are."""
+        since = time.monotonic()
+        with (self.folder / "pulse").open("wb", buffering=0) as file:
+            while not self._over.wait(PULSE):
+                file.write(b".")
+                os.fdatasync(file)
+                workers = ({*self.workers} & self._read_all_queues) - {self.held_up}
+                healthy = [children_of(pid) for each in workers if (pid := each.pid) and each.has_printed(STARTED)]
+                fields = {"since": since, "healthy": healthy, "paused": [*self.paused]}
+                since = time.monotonic()
+                self.pulses.append(Entry(time=since, what="pulse", job="", **fields))
+
     # Workers
+
+    def new_proxy(self, port: int) -> ProxyProcess:
+        """Start a proxy that lasts until the day's end."""
+        return self._proxies.enter_context(ProxyProcess(port))
 
     def programs(self) -> list[str]:
         """Return the apps and plugins that a worker loads."""
         apps = [f"faults.application:app{n}" for n in range(len(self.site.apps))]
         return apps + ([str(compiled(NATIVE))] if "native" in self.plan.features else [])
 
-    def start_worker(self) -> Actor:
-        """Start a worker, which is started again whenever it exits."""
-        words = [str(LEVERET), "worker", *self.programs(), *self.worker_options]
+    def start_worker(self, url: str = "") -> Actor:
+        """Start a worker, which is started again whenever it exits. `url` replaces that of the other workers."""
+        words = ["env", f"{OWN_URL}={url}", str(LEVERET), "worker", *self.programs(), *self.worker_options]
         words += ["--threads", str(self.plan.threads), "--concurrency", "4", "--grace", "300"]
         log = self.folder / f"worker{len(self._logs)}.log"
         log.touch()
         self.workers.append(Actor(lambda: [*words, "--log-level", "info"], log))
         self._logs[self.workers[-1]] = log
+        if not any(word.startswith("--queue") for word in words):
+            self._read_all_queues.add(self.workers[-1])
         return self.workers[-1]
 
     def await_worker(self, worker: Actor) -> None:
         """Wait until a worker takes jobs."""
         log = self._logs[worker]
-        until(lambda: time.sleep(0.03) or "  stop " in log.read_text(), f"the worker of {log} has started")
+        until(lambda: time.sleep(0.03) or STARTED in log.read_text(), f"the worker of {log} has started")
 
     def stop_worker(self, worker: Actor) -> None:
         """Ask a worker to stop."""

@@ -1,4 +1,4 @@
-"""Holds the ledger of a day against the eight rules of a job's life. docs/guarantees.md has them in the same words.
+"""Holds the ledger of a day against the nine rules of a job's life. docs/guarantees.md has them in the same words.
 
 To add a check, write a function that yields a Breach for each job that breaks a rule, and add it to CHECKS.
 """
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from faults.flow_checker import Line, check_steps
 from faults.lives import REWIND, STATES, UNFINISHED, Story
+from faults.progress import late_jobs
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -35,6 +36,9 @@ RULES = {
     6: "Counts are of jobs, not messages, and are exact while nothing changes.",
     7: "Every wait ends: for a result, for children, for an idempotency key, and for a permit.",
     8: "The effects of a workflow are those of one run of its function.",
+    9: "While a healthy worker of its queue is idle, no ready job waits longer than about 10 seconds. A long job, a "
+    "batch task that waits, a sender whose results are refused, or a worker that has lost a server holds up no other "
+    "job for longer.",
 }
 LAST_SECOND = 1.0
 """Of rule 2. The day's `slack` is added to it."""
@@ -62,9 +66,15 @@ class Breach(NamedTuple):
     time: float = math.inf
 
 
+def _faults_of_workers(life: Life) -> list[Entry]:
+    """Return the day's faults, without the partial ones that have spared all workers that ran a job."""
+    workers = {run.worker for run in life.runs}
+    return [fault for fault in life.story.faults if not workers <= {*getattr(fault, "spared", ())}]
+
+
 def _was_cut_off(story: Story, breach: Breach) -> bool:
     """Tell whether the job has a run that met an outage, and went on."""
-    outages = [fault for fault in story.faults if fault.kind == "outage"]
+    outages = [fault for fault in _faults_of_workers(story.lives[breach.job]) if fault.kind == "outage"]
     runs = [run for run in story.lives[breach.job].runs if run.how]
     return any(run.began < fault.time + CUT_OFF and fault.since < run.left for run in runs for fault in outages)
 
@@ -189,7 +199,7 @@ def check_runs(life: Life) -> Iterator[Breach]:
     story = life.story
     allowed = 0
     for before, run in _repeats(life):
-        faults = [fault for fault in story.faults if fault.since < run.began]
+        faults = [fault for fault in _faults_of_workers(life) if fault.since < run.began]
         if not faults:
             yield Breach(1, life.name, "it ran twice", time=run.began)
         elif life.starts_once:
@@ -474,6 +484,7 @@ CHECKS: tuple[Callable[[Story], Iterator[Breach]], ...] = (
     check_unbegun,
     check_quarantine,
     check_restless,
+    lambda story: (Breach(9, job, text) for job, text in late_jobs(story)),
     lambda story: (breach for rest in story.others["rest"] for breach in check_rest(story, rest)),
 )
 

@@ -14,6 +14,7 @@ from faults.ledger import LEDGER, Entry, Ledger
 from faults.lives import REWIND, Story
 from faults.model import REAL_SETUPS, plan_for
 from faults.plan import FEATURES, NETWORKS, NEXT_WEEK, SETUPS
+from faults.progress import PULSE
 from faults.rules import COUNTED, EXCEPTIONS, RULES, judge
 
 if TYPE_CHECKING:
@@ -75,8 +76,21 @@ class Book:
     def saw(self, state: str, by: str = "sender") -> Self:
         return self.note("saw", by=by, state=state)
 
-    def fault(self, kind: str = "kill", name: str = "") -> Self:
-        return self.note("fault", "", name=name, kind=kind, since=self.now + 0.05)
+    def fault(self, kind: str = "kill", name: str = "", **fields: Any) -> Self:
+        return self.note("fault", "", name=name, kind=kind, since=self.now + 0.05, **fields)
+
+    def pulses(self, seconds: float, *paused: str, late: float = 0, healthy: tuple[int, ...] = (2,)) -> Self:
+        """Let time pass beside healthy workers, on a machine that makes each pulse `late`."""
+        for _ in range(round(seconds / (PULSE + late))):
+            since, self.now = self.now + 0.001, self.now + PULSE + late - 0.1
+            self.note("pulse", "", since=since, healthy=[[each] for each in healthy], paused=paused)
+        return self
+
+    def cut_off(self, notice: float = 0) -> Self:
+        return self.note("cut off", "", worker=1, part="store", notice=notice)
+
+    def overtaken(self) -> Self:
+        return self.send("long").send("long", job="b").begin(worker=2).pulses(11)
 
     def do(self, action: str, **fields: Any) -> Self:
         fields = fields or {"jobs": [self._job]}
@@ -124,6 +138,18 @@ GOOD = {
     "an undo": Book().cancelled_workflow().begin().effect("release").leave("undone").saw("cancelled"),
     "an undo after the last retry": Book().send("catch").run("raised").run("raised", 1).do("cancel").run("undone"),
     "an expiry": Book().send(expires=1).saw("expired"),
+    "a short wait": Book().send().pulses(10).run().pulses(20),
+    "a wait on a busy machine": Book().send().pulses(30, late=1).run(),
+    "a wait for a busy worker": Book().send(job="b").begin(worker=2).send().pulses(20).run(),
+    "a wait in a paused queue": Book().send().pulses(20, "q").run(),
+    "a wait for a permit": Book().send("limit").pulses(20).run(),
+    "a delay": Book().send(delay=15).pulses(20).run(),
+    "a wait after an outage": Book().send().fault("outage").pulses(39).run(),
+    "a wait until silence is noticed": Book().send().cut_off(15).pulses(24).run(),
+    "the only worker goes on without its store": Book().cut_off().pulses(20, healthy=()).send().run(),
+    "a worker has its store again": Book().cut_off().pulses(20).fault("outage", spared=[2]).send().run(),
+    "overtaken on RabbitMQ": Book("rabbitmq").overtaken(),
+    "repeated after a partial outage": Book().send().run().fault("outage", spared=[2]).begin(worker=2),
 }
 BROKEN = {
     "twice": (1, Book().send().run().run()),
@@ -174,6 +200,17 @@ BROKEN = {
     "an undo beside a child": (8, Book().cancelled_workflow().begin().send(job="a.0").begin().effect("release")),
     "missed by a filter": (3, Book().send().do("cancel", queue="q").later().run()),
     "a child is sent twice": (8, Book().send().begin().fault().begin(id_="2")),
+    "repeated for another worker's outage": (1, Book().send().run().fault("outage", spared=[1]).run()),
+    "waits beside an idle worker": (9, Book().send().pulses(11, "another queue").run()),
+    "waits on a busy machine too": (9, Book().send().pulses(60, late=1)),
+    "a retry waits": (9, Book().send().run("raised").pulses(11).run(attempt=1)),
+    "waits long after an outage": (9, Book().send().fault("outage").pulses(41).run()),
+    "waits through a partial outage": (
+        9,
+        Book().send().pulses(11).note("fault", "", name="", kind="outage", since=0, spared=[2]),
+    ),
+    "overtaken behind a long job": (9, Book().overtaken()),
+    "taken without a store": (9, Book("rabbitmq+store").cut_off().pulses(11).send().run()),
 }
 EXCUSED: dict[str, tuple[str, Callable[[Book], Book]]] = {
     "RabbitMQ counts messages": ("rabbitmq+store", lambda book: book.send().rest()),

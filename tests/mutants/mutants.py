@@ -33,6 +33,8 @@ class RuleMutant(NamedTuple):
     rule: int
     needs_faults: bool = False
     """Whether only days with faults can show it."""
+    action: str = ""
+    """What each day must have, from the tables of tests/faults/actions.py."""
 
 
 MUTANTS = (
@@ -484,5 +486,13 @@ MUTANTS = (
         "    if kept is not None:\n        return _value(steps, name, kept, codec)\n    began = now()\n    with",
         "    began = now()\n    with",
         rule=8,
+    ),
+    RuleMutant(
+        "rule 9: a busy worker offers its prefetched jobs to no other",
+        "src/worker/sharing.cpp",
+        "  offer_some(waiting);\n",
+        "  offer_some({});\n",
+        rule=9,
+        action="a long job",
     ),
 )

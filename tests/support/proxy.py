@@ -18,7 +18,8 @@ As a program it prints the port it listens on, then takes one command a line on 
 ``uncut``           forget the ``cut`` and ``cut-at`` that have not happened yet
 ``delay S CHANCE``  hold back this share of all packets, in both directions, for S seconds
 ``refuse``          accept no more: new connections are reset at once
-``accept``          accept again
+``garble TEXT``     reverse the first TEXT that each new connection sends: with a user name, the server refuses logins
+``accept``          accept again, and garble no more
 ``count``           answers ``ok N``: how many connections are open
 ``cuts``            answers ``ok N``: how many connections were ended by ``cut`` or ``cut-next``
 ``passed TEXT``     answers ``ok N``: how many open connections have TEXT in the last 64 KiB sent to their client
@@ -66,6 +67,7 @@ class Proxy:
         self._refusing = False
         self._next: list[int] = []
         self.delay = (0.0, 0.0)
+        self.garbled = b""
         self.cuts = 0
         self.cut = Cut()
         self._server: asyncio.Server | None = None
@@ -153,8 +155,10 @@ class Proxy:
         self._links.discard(link)
 
     async def _forward(self, link: _Link, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, way: str) -> None:
-        gate = self._open[way]
+        gate, garbled = self._open[way], self.garbled if way == "up" else b""
         while data := await reader.read(CHUNK):
+            if garbled and garbled in data:
+                data, garbled = data.replace(garbled, garbled[::-1], 1), b""
             seconds, chance = self.delay
             if random.random() < chance:  # noqa: S311 - not for cryptography
                 await asyncio.sleep(seconds)
@@ -235,7 +239,7 @@ class ProxyProcess:
         self.stop()
 
 
-def _obey(proxy: Proxy, words: list[str]) -> str:  # noqa: C901 - a case for each command
+def _obey(proxy: Proxy, words: list[str]) -> str:  # noqa: C901, PLR0912 - a case for each command
     """Carry out one command and return its answer."""
     match words:
         case ["pass"]:
@@ -256,6 +260,9 @@ def _obey(proxy: Proxy, words: list[str]) -> str:  # noqa: C901 - a case for eac
             proxy.delay = (float(seconds), float(chance))
         case [("refuse" | "accept") as how]:
             proxy.refuse(refusing=how == "refuse")
+            proxy.garbled = b""
+        case ["garble", text]:
+            proxy.garbled = text.encode()
         case [("count" | "cuts" | "cut-size") as what]:
             return f"ok {proxy.cut.size if what == 'cut-size' else getattr(proxy, what)}"
         case ["passed", text]:
