@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import heapq
+import math
 import random
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -71,7 +72,7 @@ class Choice:
     kinds: Sequence[str] = (*TITLES,)
     workers: Sequence[int] = (1, 4, 16, 48)
     seconds: float = 20
-    job_seconds: float = 0.5
+    job_seconds: float = 1  # with shorter jobs, 48 workers and their servers need more than two cores
     together: int = 21
 
     def kinds_of(self, system: System) -> list[str]:
@@ -113,9 +114,14 @@ def ideal_seconds(lengths: list[float], threads: int) -> float:
     return max(free)
 
 
+def seconds_of(lengths: list[float], ends: list[End]) -> float:
+    """Return how long a run took: infinite if jobs are left."""
+    return max(end.seconds for end in ends) if len(ends) == len(lengths) else math.inf
+
+
 def percent(lengths: list[float], ends: list[End], ideal: float) -> float:
     """Return the ideal time in percent of the real one. A run that was cut counts with its pace until then."""
-    took = min(max(end.seconds for end in ends), CUT * ideal)
+    took = min(seconds_of(lengths, ends), CUT * ideal)
     return 100 * ideal / took * sum(lengths[end.number] for end in ends if end.seconds <= took) / sum(lengths)
 
 
@@ -124,9 +130,12 @@ def measure_work(site: Site, kind: str, choice: Choice, row: Row) -> float:
     lengths = lengths_of(kind, site.workers * THREADS, choice)
     ideal = ideal_seconds(lengths, site.workers * THREADS)
     before = site.counts().packets
-    ends = site.run(kind, lengths, CUT * ideal)
-    row.jobs, row.cut = len(ends), max(end.seconds for end in ends) > CUT * ideal
+    last = kind == [each for each in choice.kinds_of(site.system) if each in WORK][-1]
+    ends = site.run(kind, lengths, CUT * ideal, last=last)
+    row.jobs, row.cut = len(ends) or 1, seconds_of(lengths, ends) > CUT * ideal
     row.note = f"{'cut, ' * row.cut}{(site.counts().packets - before) / row.jobs:.1f} packets a job, "
+    if row.cut and not last:  # its quick jobs have widened the prefetch
+        site.warm_up()
     return percent(lengths, ends, ideal)
 
 

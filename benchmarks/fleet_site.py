@@ -48,7 +48,7 @@ class Counts(NamedTuple):
 
 
 class End(NamedTuple):
-    """A job that has finished, so many seconds after the first send."""
+    """A job that has finished, so many seconds after its run's start."""
 
     number: int
     seconds: float
@@ -93,13 +93,16 @@ class Site:
             "leveret": [LEVERET, "worker", "leveret_fleet:app", *sizes],
             "dramatiq": [self._python, "-m", "dramatiq", "dramatiq_fleet", *sizes],
         }.get(self.system.peer, [*program, "worker"])
-        for _ in range(self.workers):
-            self._spawn(worker, far, answers=False)
+        self._workers = [self._spawn(worker, far, answers=False) for _ in range(self.workers)]
         seen: set[int] = set()
         deadline = time.monotonic() + PATIENCE
         while len(seen) < self.workers:
             self._check(deadline, f"only {len(seen)} of {self.workers} workers ran a job")
-            seen |= {end.process for end in self.run("single", [0.5] * 4 * self.workers, cut=5)}
+            seen |= {end.process for end in self.warm_up()}
+
+    def warm_up(self) -> list[End]:
+        """Run a second of work, to which workers adapt their prefetch."""
+        return self.run("warm-up", [0.5] * 4 * self.workers)
 
     def close(self) -> None:
         """End all programs."""
@@ -122,23 +125,40 @@ class Site:
         print(json.dumps([kind, lengths]), file=self._sender.stdin, flush=True)
         self._answer(self._sender)
 
-    def run(self, kind: str, lengths: list[float], cut: float = PATIENCE) -> list[End]:
-        """Send jobs, and wait until each has run once. Jobs that start after `cut` seconds do not sleep."""
+    def run(self, kind: str, lengths: list[float], cut: float = PATIENCE, *, last: bool = False) -> list[End]:
+        """Send jobs, and wait until each has run once. Jobs that start after `cut` seconds do not sleep.
+
+        The site's `last` run does not wait for those jobs.
+        """
         file, mark = self._folder / "ends", self._folder / "cut"
         file.write_text("")
         mark.unlink(missing_ok=True)
-        began = time.monotonic()
-        print(json.dumps([kind, lengths]), file=self._sender.stdin, flush=True)
+        if is_backlog := kind == "single":
+            self._signal_workers(signal.SIGSTOP)
+            self.send(kind, lengths)
+            began = time.monotonic()
+            self._signal_workers(signal.SIGCONT)
+        else:
+            began = time.monotonic()
+            print(json.dumps([kind, lengths]), file=self._sender.stdin, flush=True)
         while (count := file.read_bytes().count(b"\n")) < len(lengths):
             self._check(began + cut + PATIENCE, f"{count:,} of {len(lengths):,} jobs were executed")
             if time.monotonic() > began + cut:
                 mark.touch()
+                if last:
+                    break
             time.sleep(0.2)
-        self._answer(self._sender)
-        ends = [End(int(n), float(at) - began, int(by)) for n, at, by in map(str.split, file.read_text().splitlines())]
-        if sorted(end.number for end in ends) != [*range(len(lengths))]:
+        if count >= len(lengths) and not is_backlog:
+            self._answer(self._sender)
+        lines = file.read_text().split("\n")[:-1]
+        ends = [End(int(n), float(at) - began, int(by)) for n, at, by in map(str.split, lines)]
+        if len({end.number for end in ends} & {*range(len(lengths))}) != len(ends):
             raise NotMeasuredError(f"of {len(lengths):,} jobs {len(ends):,} were executed, not all of them once")
         return ends
+
+    def _signal_workers(self, number: signal.Signals) -> None:
+        for worker in self._workers:
+            os.killpg(worker.pid, number)
 
     def _spawn(self, command: list[str], url: str = "", *, answers: bool = True) -> subprocess.Popen[str]:
         environ = {name: value for name, value in os.environ.items() if not name.startswith("LEVERET_")}

@@ -45,7 +45,7 @@ def steps(number: int, _seconds: float) -> None:
 def send(kind: str, jobs: sleeping.Jobs) -> None:
     """Send the jobs of a run."""
     match kind:
-        case "single":
+        case "single" | "warm-up":
             for job in jobs:
                 plain.send(*job)
         case "id":

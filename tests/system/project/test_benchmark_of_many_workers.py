@@ -17,7 +17,9 @@ import suite
 @pytest.mark.timeout(900)
 def test_a_small_run_gives_each_figure_on_both_brokers():
     with RabbitNode() as node:
-        rows = part.measure(node, 1, lambda _: None, part.Choice(peers=["leveret"], workers=[2], seconds=2))
+        rows = part.measure(
+            node, 1, lambda _: None, part.Choice(peers=["leveret"], workers=[2], seconds=2, job_seconds=0.25)
+        )
     assert [row.not_measured for row in rows] == [""] * 2 * (len(part.TITLES) + 1)
     assert all(row.median <= 100 and row.load is not None for row in rows if row.unit == part.IDEAL)
     assert [round(row.median) for row in rows if row.comparison == part.TRIPS["id"]][:1] == [1]
@@ -27,6 +29,7 @@ def test_the_ideal_starts_jobs_in_order_and_a_cut_run_counts_with_its_pace():
     assert part.ideal_seconds([1, 1, 4], threads=2) == 5
     assert part.percent([5, 5], [part.End(0, 6, 1), part.End(1, 12.5, 1)], ideal=10) == 80
     assert part.percent([5, 5], [part.End(0, 12, 1), part.End(1, 14, 1)], ideal=10) == pytest.approx(50 / part.CUT)
+    assert part.percent([5, 5], [part.End(0, 12, 1)], ideal=10) == pytest.approx(50 / part.CUT)
 
 
 def test_a_partial_run_replaces_only_its_own_figures():
