@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import heapq
 import math
 import random
 import sys
@@ -101,17 +100,11 @@ def lengths_of(kind: str, threads: int, choice: Choice) -> list[float]:
     count = threads * max(1, round(choice.seconds / choice.job_seconds))
     if kind == "batch":
         return [choice.job_seconds / BATCH] * count * BATCH
-    lengths = [choice.job_seconds * (1 if kind != "uneven" else 0.5 if n % 10 else 5.5) for n in range(count)]
-    random.Random(0).shuffle(lengths)  # noqa: S311 - not for cryptography
-    return lengths
-
-
-def ideal_seconds(lengths: list[float], threads: int) -> float:
-    """Return how long jobs take if a free thread starts the next one without any delay."""
-    free = [0.0] * threads
-    for length in lengths:
-        heapq.heapreplace(free, free[0] + length)
-    return max(free)
+    if kind != "uneven":
+        return [choice.job_seconds] * count
+    # A long job near the end would leave threads idle with any task queue.
+    long = random.Random(0).sample(range(count * 4 // 10), count // 10)  # noqa: S311 - not for cryptography
+    return [choice.job_seconds * (5.5 if number in long else 0.5) for number in range(count)]
 
 
 def seconds_of(lengths: list[float], ends: list[End]) -> float:
@@ -128,7 +121,7 @@ def percent(lengths: list[float], ends: list[End], ideal: float) -> float:
 def measure_work(site: Site, kind: str, choice: Choice, row: Row) -> float:
     """Return the percent of the ideal for a kind of work."""
     lengths = lengths_of(kind, site.workers * THREADS, choice)
-    ideal = ideal_seconds(lengths, site.workers * THREADS)
+    ideal = sum(lengths) / (site.workers * THREADS)
     before = site.counts().packets
     last = kind == [each for each in choice.kinds_of(site.system) if each in WORK][-1]
     ends = site.run(kind, lengths, CUT * ideal, last=last)

@@ -25,8 +25,8 @@ def test_a_small_run_gives_each_figure_on_both_brokers():
     assert [round(row.median) for row in rows if row.comparison == part.TRIPS["id"]][:1] == [1]
 
 
-def test_the_ideal_starts_jobs_in_order_and_a_cut_run_counts_with_its_pace():
-    assert part.ideal_seconds([1, 1, 4], threads=2) == 5
+def test_each_kind_is_the_same_work_and_a_cut_run_counts_with_its_pace():
+    assert {sum(part.lengths_of(kind, 96, part.ALL)) for kind in part.WORK} == {96 * 20}
     assert part.percent([5, 5], [part.End(0, 6, 1), part.End(1, 12.5, 1)], ideal=10) == 80
     assert part.percent([5, 5], [part.End(0, 12, 1), part.End(1, 14, 1)], ideal=10) == pytest.approx(50 / part.CUT)
     assert part.percent([5, 5], [part.End(0, 12, 1)], ideal=10) == pytest.approx(50 / part.CUT)
