@@ -170,6 +170,8 @@ class Server(NamedTuple):
     user: str
     password: str
     vhost: str
+    certfile: str
+    keyfile: str
 
 
 class QueueCounts(TypedDict):

@@ -212,7 +212,7 @@ std::function<void(const registered_task&)> warn_of_limits(const registry& tasks
 
 /// Waits until the worker is asked to stop or its burst has finished, and stops it.
 worker_summary run_until_stopped(worker& w, const worker_command_options& options, const stop_requests& requests,
-                                 log_sink& log) {
+                                 worker_health& health, log_sink& log) {
   const bool is_service = options.embedded == nullptr;
   if (is_service && requests.count() == 0) tell_systemd("READY=1");
   const int watchdog = is_service ? watchdog_ms() : 0;
@@ -222,9 +222,10 @@ worker_summary run_until_stopped(worker& w, const worker_command_options& option
     site->print_unread(kUnreadLine);
   };
   while (requests.count() == 0 && !w.finished()) {
-    wait(watchdog > 0 ? watchdog : -1);
-    // Only while the loop runs, so that systemd restarts a worker that hangs.
-    if (watchdog > 0 && w.look(std::chrono::milliseconds(watchdog)).live) tell_systemd("WATCHDOG=1");
+    wait(watchdog > 0 ? std::min(watchdog, 1'000) : 1'000);
+    health.on_connection(w.how_it_is());
+    // As /livez, so that systemd restarts a worker that hangs or needs a new password.
+    if (watchdog > 0 && health.is_live(w.look(std::chrono::milliseconds(watchdog)))) tell_systemd("WATCHDOG=1");
   }
   if (is_service) tell_systemd("STOPPING=1");
   const bool asked = requests.count() > 0;
@@ -315,7 +316,7 @@ int run(const worker_command_options& options, const registry& own_tasks) {
   if (options.worker.default_task.empty()) tell_queues_without_tasks(options.worker.queues, tasks, log);
 
   const worker_health::attached known(health, w, !options.pool.command.empty());
-  const worker_summary summary = run_until_stopped(w, options, requests, log);
+  const worker_summary summary = run_until_stopped(w, options, requests, health, log);
   if (!is_embedded || options.json) print_summary(summary, options.json || options.log_format == "json");
   if (summary.grace_exceeded) {
     if (options.site != nullptr) options.site->print_unread();

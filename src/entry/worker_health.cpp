@@ -1,5 +1,6 @@
 #include "entry/worker_health.hpp"
 
+#include <algorithm>
 #include <stdexcept>
 #include <utility>
 
@@ -13,6 +14,8 @@ namespace {
 constexpr std::chrono::seconds kReplacement{3};
 /// The time in which the loop must respond.
 constexpr std::chrono::seconds kProbePatience{1};
+/// A rotation may take a moment to reach all servers and poolers.
+constexpr std::chrono::seconds kPasswordPatience{30};
 constexpr const char* kNoWorker = "the worker is starting, or has stopped";
 
 net::http_response probe_response(const char* status, bool ok, std::string_view detail) {
@@ -36,10 +39,16 @@ worker_health::attached::~attached() {
 
 void worker_health::on_child_ready() { ready_until_ = loop::clock::now() + kReplacement; }
 
+void worker_health::on_connection(const health& now) {
+  live_until_ = now.is_password_refused ? std::min(live_until_.load(), loop::clock::now() + kPasswordPatience)
+                                        : loop::clock::time_point::max();
+}
+
 std::optional<worker::liveness> worker_health::check(std::chrono::milliseconds patience) const {
   const std::lock_guard<std::mutex> lock(mutex_);
   if (worker_ == nullptr) return std::nullopt;
   worker::liveness found = worker_->look(patience);
+  found.live = is_live(found);
   if (found.ready && loop::clock::now() > ready_until_.load()) {
     found.ready = false;
     found.detail = "no process can run a job: they load the app, fail to, or are stopped; see the worker's log";

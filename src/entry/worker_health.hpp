@@ -30,6 +30,12 @@ class worker_health {
 
   /// A child process can run jobs. The worker stops being ready soon after the last call.
   void on_child_ready();
+  /// Call this each second, so that the time of a refused password does not depend on how often probes come.
+  void on_connection(const health& now);
+  /// False if only a restart can help the worker.
+  [[nodiscard]] bool is_live(const worker::liveness& found) const {
+    return found.live && (!found.is_locked_out || loop::clock::now() < live_until_.load());
+  }
 
   /// Nullopt if no worker runs. Blocks for at most `patience`.
   [[nodiscard]] std::optional<worker::liveness> check(std::chrono::milliseconds patience) const;
@@ -43,6 +49,7 @@ class worker_health {
   [[nodiscard]] net::http_response respond(const net::http_request& request) const;
 
   std::atomic<loop::clock::time_point> ready_until_{loop::clock::time_point::max()};
+  std::atomic<loop::clock::time_point> live_until_{loop::clock::time_point::max()};  // while a password is refused
   mutable std::mutex mutex_;  // keeps `worker_` attached during a question
   const worker* worker_ = nullptr;
 };

@@ -62,17 +62,17 @@ std::string authority_remedy() {
 }
 
 // The remedy for a certificate that was not accepted.
-std::string certificate_remedy(long verdict, const std::string& host) {
+std::string certificate_remedy(long verdict, const peer& to) {
   switch (verdict) {
     case X509_V_ERR_HOSTNAME_MISMATCH:
     case X509_V_ERR_IP_ADDRESS_MISMATCH:
-      return "it is for others than " + host + ": connect by a name that it lists";
+      return "it is for others than " + to.host + ": connect by a name that it lists";
     case X509_V_ERR_CERT_HAS_EXPIRED:
       return "renew it";
     case X509_V_ERR_CERT_NOT_YET_VALID:
       return "compare the clocks";
     default:
-      return authority_remedy();
+      return to.cacertfile.empty() ? authority_remedy() : "cacertfile= names another authority";
   }
 }
 
@@ -86,7 +86,35 @@ std::string tls_text() {
     return "the server does not speak TLS 1.2 or newer";
   }
   const char* const reason = ::ERR_reason_error_string(code);
-  return reason != nullptr ? reason : "TLS error " + std::to_string(code);
+  const std::string text = reason != nullptr ? reason : "TLS error " + std::to_string(code);
+  const bool is_about_client = number == SSL_R_TLSV13_ALERT_CERTIFICATE_REQUIRED ||
+                               number == SSL_R_TLSV1_ALERT_UNKNOWN_CA || number == SSL_R_SSLV3_ALERT_BAD_CERTIFICATE ||
+                               number == SSL_R_SSLV3_ALERT_CERTIFICATE_EXPIRED;
+  return is_about_client ? "the server wants a valid client certificate (" + text + ")" : text;
+}
+
+// Returns why the authorities or the client's certificate cannot be used, or an empty text.
+std::string load_certificates(SSL_CTX* context, const peer& to) {
+  const auto unusable = [](const std::string& path, const char* wanted) {
+    return path +
+           (::access(path.c_str(), R_OK) != 0 ? " cannot be read (" + system_text(errno) + ")"
+                                              : " is not usable (" + tls_text() + ")") +
+           "; name a PEM file with " + wanted;
+  };
+  if (to.cacertfile.empty()) {
+    trust_authorities(context);
+  } else if (::SSL_CTX_load_verify_locations(context, to.cacertfile.c_str(), nullptr) != 1) {
+    return unusable(to.cacertfile, "the server's authority in cacertfile=");
+  }
+  if (to.certfile.empty()) return {};
+  ::SSL_CTX_set_default_passwd_cb(context, [](char*, int, int, void*) { return 0; });  // or it would ask the terminal
+  if (::SSL_CTX_use_certificate_chain_file(context, to.certfile.c_str()) != 1) {
+    return unusable(to.certfile, "the client's certificate in certfile=");
+  }
+  const std::string& key = to.keyfile.empty() ? to.certfile : to.keyfile;
+  const bool has_key = ::SSL_CTX_use_PrivateKey_file(context, key.c_str(), SSL_FILETYPE_PEM) == 1 &&
+                       ::SSL_CTX_check_private_key(context) == 1;
+  return has_key ? "" : unusable(key, "the certificate's unencrypted key in keyfile=");
 }
 
 }  // namespace
@@ -228,7 +256,8 @@ socket::progress socket::start_tls() {
   ::SSL_CTX_set_min_proto_version(context_, TLS1_2_VERSION);
   ::SSL_CTX_set_mode(context_,
                      SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER | SSL_MODE_RELEASE_BUFFERS);
-  trust_authorities(context_);
+  error_ = load_certificates(context_, where_);
+  if (!error_.empty()) return progress::failed;
   ::SSL_CTX_set_verify(context_, where_.verify ? SSL_VERIFY_PEER : SSL_VERIFY_NONE, nullptr);
   tls_ = ::SSL_new(context_);
   if (tls_ == nullptr || ::SSL_set_fd(tls_, descriptor_) != 1) {
@@ -265,7 +294,7 @@ socket::progress socket::handshake() {
   if (where_.verify && verdict != X509_V_OK) {
     ::ERR_clear_error();
     error_ = std::string("the server's certificate is not accepted: ") + ::X509_verify_cert_error_string(verdict) +
-             " (" + certificate_remedy(verdict, where_.host) + ")";
+             " (" + certificate_remedy(verdict, where_) + ")";
   } else {
     error_ = "the TLS handshake failed: " + tls_text() + " (is it a TLS port?)";
   }

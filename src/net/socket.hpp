@@ -29,6 +29,10 @@ struct peer {
   std::uint16_t port = 0;
   bool tls = false;
   bool verify = true;  ///< whether to check the server's certificate and name
+  // PEM files, which are read for each connection. Each may be empty.
+  std::string cacertfile = {};  ///< the only authorities to trust
+  std::string certfile = {};    ///< the client's certificate, and its chain
+  std::string keyfile = {};     ///< its key, unless `certfile` has that too
 };
 
 class socket {
@@ -49,6 +53,8 @@ class socket {
   [[nodiscard]] short wanted() const noexcept { return wanted_; }
   [[nodiscard]] int descriptor() const noexcept { return descriptor_; }
   [[nodiscard]] const std::string& error() const noexcept { return error_; }
+  /// Whether a server has accepted the TCP connection.
+  [[nodiscard]] bool has_reached_server() const noexcept { return stage_ >= stage::handshaking; }
 
   /// One read or write, as far as possible without blocking. If it returns `closed`, `error` gives the cause.
   [[nodiscard]] io read(const iovec* parts, int count, std::size_t& size);

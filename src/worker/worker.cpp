@@ -490,13 +490,16 @@ worker::liveness worker::look(std::chrono::milliseconds patience) const {
   state& s = *state_;
   if (!s.decisions) return {false, false, "it has not started"};
   // The answer may come after this function has given up.
-  auto answer = std::make_shared<std::promise<bool>>();
-  std::future<bool> consuming = answer->get_future();
-  s.events.post([&s, answer] { answer->set_value(s.decisions->consuming()); });
+  auto answer = std::make_shared<std::promise<liveness>>();
+  std::future<liveness> consuming = answer->get_future();
+  s.events.post([&s, answer] {
+    const bool is_locked_out = s.broker->how_it_is().is_password_refused && s.decisions->running(1).empty();
+    answer->set_value({true, s.decisions->consuming(), {}, is_locked_out});
+  });
   if (consuming.wait_for(patience) != std::future_status::ready) {
     return {false, false, "its loop has not turned for " + std::to_string(patience.count()) + " ms"};
   }
-  liveness l{true, consuming.get(), {}};
+  liveness l = consuming.get();
   const health broker = s.broker->how_it_is();
   if (!l.ready) l.detail = "it does not consume from all of its queues";
   if (broker.state != health_state::connected) {

@@ -103,7 +103,8 @@ class worker {
   struct liveness {
     bool live = false;
     bool ready = false;
-    std::string detail;  ///< for people: what is wrong, or empty
+    std::string detail;          ///< for people: what is wrong, or empty
+    bool is_locked_out = false;  ///< its password is refused, and no job runs
   };
   [[nodiscard]] liveness look(std::chrono::milliseconds patience) const;
 

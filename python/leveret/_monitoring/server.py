@@ -1,7 +1,7 @@
 """Answers health checks and Prometheus over HTTP: `leveret worker --health 127.0.0.1:8080`.
 
-`/livez` returns 200 while the worker's event loop responds. Handlers do not run on that loop, so busy ones do not
-affect it. `/readyz` returns 200 while the worker is connected and reads all of its queues. Otherwise both return 503.
+`/livez` returns 200 while the worker's event loop responds, unless the worker needs a new password. Handlers do not run
+on that loop. `/readyz` returns 200 while the worker is connected and reads all its queues. Otherwise both return 503.
 The body is `{"ok": …, "detail": …}`. `/metrics` returns what leveret/_monitoring/metrics.py writes.
 """
 

@@ -44,6 +44,7 @@ _PLAIN = {"hard_limit", "headers", "ignore_result", "max_retries", "priority", "
 """The options that are the same for many jobs of a task."""
 _BROKERS = {"amqp", "amqps", "memory", "postgres", "postgresql", "sqlite"}
 _STORES = {"postgres", "postgresql", "redis", "rediss", "sqlite"}
+_TLS_FILES = {"ca_certs": "cacertfile", "certfile": "certfile", "keyfile": "keyfile"}
 _CHOOSE = "use postgresql://host/database, amqp://host for RabbitMQ, or sqlite:///jobs.db on one machine"
 
 
@@ -54,6 +55,28 @@ def _plain(url: str) -> tuple[str, str]:
     if scheme.startswith("amqp"):
         rest = re.sub(r"//(?=$|\?)", "/%2F", rest, count=1)  # Celery writes the default virtual host as //
     return scheme, scheme + mark + rest
+
+
+def _with_tls(url: str, use_ssl: Any, login_method: str | None) -> str:
+    """Return a URL with what `broker_use_ssl` and `broker_login_method` say. Raises Unsupported."""
+    from urllib.parse import quote
+
+    if not url.startswith("amqp"):
+        if use_ssl and url.startswith("postgres"):
+            raise refusal("broker_use_ssl with PostgreSQL", remedy="write sslmode=verify-full into broker_url")
+        return url
+    given: dict[str, Any] = dict(use_ssl) if hasattr(use_ssl, "keys") else {}
+    added = [f"{name}={quote(str(path))}" for key, name in _TLS_FILES.items() if (path := given.pop(key, None))]
+    if given.pop("cert_reqs", None) == 0:  # ssl.CERT_NONE
+        added.append("verify=none")
+    if others := [key for key, value in given.items() if value and key != "ssl_version"]:
+        remedy = "leave it out; Leveret uses TLS 1.2 or newer, and checks the name of the host in broker_url"
+        raise refusal(f"{others[0]} in broker_use_ssl", remedy=remedy)
+    if login_method:
+        added.append(f"auth_mechanism={login_method.replace('AMQPLAIN', 'PLAIN')}")
+    # In front, because the parameters behind results= may be those of the store.
+    address, *query = re.split(r"\?(?=\w+=)", re.sub(r"^amqp:", "amqps:", url) if use_ssl else url, maxsplit=1)
+    return f"{address}?{'&'.join(added + query)}" if added or query else address
 
 
 def _limit_of(task: Any) -> Any:
@@ -149,6 +172,7 @@ class Broker:
         if scheme not in _BROKERS or not isinstance(conf.broker_url, str) or ";amqp" in url:
             kind = "several URLs" if scheme in _BROKERS or not isinstance(conf.broker_url, str) else scheme
             raise refusal(f"{kind} as the broker", remedy=f"Leveret cannot keep its jobs there; {_CHOOSE}")
+        url = _with_tls(url, conf.broker_use_ssl, conf.broker_login_method)
         kind, store = self.store()
         if not scheme.startswith("amqp") or kind not in _STORES or "results=" in url:
             return url
@@ -171,14 +195,15 @@ class Broker:
         """The app, with all tasks that are known by now. Another `broker_url` gives another app."""
         conf = self._app.conf
         self._app.finalize(auto=True)
+        wanted = conf.broker_url, conf.result_backend, conf.broker_use_ssl
         with self._lock:
             if self.find_site is not None:
                 native = self.find_site()
-            elif self._native is not None and self._made_for == (conf.broker_url, conf.result_backend):
+            elif self._native is not None and self._made_for == wanted:
                 native = self._native
             else:
                 native = leveret.App(self.url(), name=self.name, keep_dead=KEEP_DEAD, lifespan=lifespan_around(None))
-                self._made_for = conf.broker_url, conf.result_backend
+                self._made_for = wanted
             self.declare(native)
             return native
 

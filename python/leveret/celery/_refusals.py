@@ -47,8 +47,8 @@ _BY_REMEDY = {
         "scheduled reserved registered revoked query_task events"
     ),
     "write all that the connection needs into broker_url": (
-        "broker_use_ssl broker_read_url broker_write_url broker_transport broker_host broker_port broker_user "
-        "broker_password broker_vhost broker_login_method"
+        "broker_read_url broker_write_url broker_transport broker_host broker_port broker_user "
+        "broker_password broker_vhost"
     ),
     "write all that the connection needs into result_backend": (
         "redis_backend_use_ssl redis_db redis_host redis_port redis_username redis_password database_url"

@@ -34,7 +34,7 @@ _FOLLOWED: dict[str, Any] = {
     **dict.fromkeys(("task_store_eager_result", "task_store_errors_even_if_ignored", "task_track_started"), False),
     **dict.fromkeys(("enable_utc", "task_create_missing_queues", "worker_hijack_root_logger"), True),
     **dict.fromkeys(("imports", "include", "leveret_left_on_celery"), ()),
-    "beat_cron_starting_deadline": None,
+    **dict.fromkeys(("beat_cron_starting_deadline", "broker_use_ssl", "broker_login_method")),
     "broker_connection_timeout": 4,
     "beat_schedule": {},
     "beat_scheduler": "celery.beat:PersistentScheduler",
@@ -52,8 +52,8 @@ _FOLLOWED: dict[str, Any] = {
 }
 """The settings that apply, with their defaults."""
 _FIXED: dict[str, Any] = {
-    **dict.fromkeys(("broker_read_url", "broker_write_url", "broker_transport", "broker_login_method")),
-    **dict.fromkeys(("broker_host", "broker_port", "broker_user", "broker_password", "broker_vhost", "broker_use_ssl")),
+    **dict.fromkeys(("broker_read_url", "broker_write_url", "broker_transport")),
+    **dict.fromkeys(("broker_host", "broker_port", "broker_user", "broker_password", "broker_vhost")),
     **dict.fromkeys(("redis_backend_use_ssl", "redis_db", "redis_host", "redis_port", "redis_username")),
     **dict.fromkeys(("redis_password", "database_url", "security_key", "security_certificate", "worker_direct")),
     "task_allow_error_cb_on_chord_header": None,

@@ -37,6 +37,7 @@
 #include "transports/rabbitmq/streams/leaders.hpp"
 #include "transports/rabbitmq/streams/queue_notes.hpp"
 #include "transports/rabbitmq/streams/reports.hpp"
+#include "transports/refused_login.hpp"
 
 namespace leveret::core {
 namespace rabbitmq {
@@ -426,6 +427,11 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
     } else if (publishing_.up() == nullptr || (consuming_.needed() && consuming_.up() == nullptr)) {
       h.state = health_state::connecting;
       h.detail = where_ + ": " + (publishing_.up() == nullptr ? publishing_.detail() : consuming_.detail());
+      const link& down = publishing_.refused() != refusal::none ? publishing_ : consuming_;
+      h.is_password_refused = down.refused() == refusal::password;
+      if (down.refused() != refusal::none && std::exchange(warns_of_refusal_, false)) {
+        warn_of_refusal(loop_, limits_, where_ + ": " + down.detail());
+      }
     } else if (std::string problem = worker_problem(); !problem.empty()) {
       h.state = health_state::connecting;
       h.detail = where_ + ": " + problem;
@@ -434,6 +440,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
       h.detail = where_ + ": " + publishing_.detail();
     } else {
       h.detail = publishing_.server();
+      warns_of_refusal_ = true;
     }
     const std::lock_guard lock(health_mutex_);
     health_ = std::move(h);
@@ -513,7 +520,8 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
   queue_notes notes_;
   dead_losses dead_losses_;
   const std::shared_ptr<delivery_hold> hold_ = std::make_shared<delivery_hold>();
-  phase phase_ = phase::open;  // used on the I/O thread
+  phase phase_ = phase::open;  // used on the I/O thread, like the next
+  bool warns_of_refusal_ = false;
 
   mutable std::mutex health_mutex_;  // guards health_; a leaf
   health health_{health_state::connecting, {}};

@@ -141,7 +141,8 @@ def test_celerys_urls_become_leverets(app, broker, backend, url):
         ({"result_backend": "django-db"}, "the broker's URL"),
         ({"task_serializer": "pickle"}, "travel as JSON"),
         ({"task_acks_on_failure_or_timeout": False}, "self.retry"),
-        ({"broker_use_ssl": True}, "into broker_url"),
+        ({"broker_url": "postgresql:///?host=/nonexistent", "broker_use_ssl": True}, "into broker_url"),
+        ({"broker_url": "amqp://:secret@", "broker_use_ssl": {"ciphers": "ALL"}}, "ciphers in broker_use_ssl"),
         ({"broker_transport_options": {"global_keyprefix": "a"}}, "of its own"),
         ({"task_routes": {"*": {"queue": "a", "routing_key": "b"}}}, "by their names"),
         ({"task_default_priority": 3}, "leveret_priorities"),
@@ -154,6 +155,19 @@ def test_a_setting_that_would_change_an_outcome_is_refused(app, settings, remedy
     with pytest.raises(leveret.Unsupported, match=remedy) as raised:
         app.task(add).delay(1, 2)
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("url", "use_ssl", "expected"),
+    [
+        ("pyamqp://u:p?@host//", True, "amqps://u:p?@host/%2F"),
+        ("amqp://host?heartbeat=5", {"cert_reqs": 0, "server_hostname": None}, "amqps://host?verify=none&heartbeat=5"),
+        ("memory://", True, "memory://"),
+    ],
+)
+def test_broker_use_ssl_becomes_a_part_of_the_url(app, url, use_ssl, expected):
+    app.conf.update(broker_url=url, broker_use_ssl=use_ssl, result_backend=None)
+    assert app.broker.url() == expected
 
 
 def test_such_a_setting_is_refused_also_after_the_first_send(app):

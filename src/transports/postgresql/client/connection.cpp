@@ -72,8 +72,8 @@ connection::connection(const address& to, patience wait) : patience_(std::move(w
   while (made.wait_for(kAskEvery) != std::future_status::ready) {
     if (!patience_.go_on()) throw connection_lost("it did not answer in time");
   }
-  auto [conn, why_not, is_read_only] = made.get();
-  if (!conn) throw connection_lost(why_not);
+  auto [conn, why_not, is_read_only, cause] = made.get();
+  if (!conn) throw login_failed(why_not, cause);
   if (pq().set_nonblocking(conn.get(), 1) != 0) throw connection_lost(last_error(conn.get()));
   is_read_only_ = is_read_only;
   pq().set_notice_processor(conn.get(), [](void*, const char*) {}, nullptr);

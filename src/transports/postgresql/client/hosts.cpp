@@ -1,6 +1,7 @@
 #include "transports/postgresql/client/hosts.hpp"
 
 #include <poll.h>
+#include <sys/socket.h>
 
 #include <algorithm>
 #include <atomic>
@@ -11,6 +12,7 @@
 #include <cstdlib>
 #include <initializer_list>
 #include <mutex>
+#include <optional>
 #include <random>
 #include <sstream>
 #include <thread>
@@ -65,26 +67,50 @@ std::vector<address> each_host(const address& to) {
   return hosts;
 }
 
-/// A server writes its refusal in its own language, and libpq shows the SQLSTATE only in verbose errors, which cannot
-/// be chosen before a blocking login. So this logs in again, unless the refusal is known to be about the password.
-void ask_for_state(pg_conn* conn) {
-  const std::string why = pq().error_message(conn);
-  const bool is_from_server = why.find(":  ") != std::string::npos;
-  if (!is_from_server || why.find("authentication failed") != std::string::npos) return;
-  const int usual = pq().set_error_verbosity(conn, kVerboseErrors);
-  pq().reset(conn);
-  pq().set_error_verbosity(conn, usual);
+/// The cause by the SQLSTATE in a verbose error, if it has one that logins are known to get.
+std::optional<login_cause> cause_by_state(const std::string& error, bool used_password) {
+  const auto has = [&error](std::initializer_list<const char*> parts) {
+    return std::any_of(parts.begin(), parts.end(), [&](const char* p) { return error.find(p) != std::string::npos; });
+  };
+  if (has({"28P01: "}) || (used_password && has({"28000: "}))) return login_cause::password;
+  if (has({"57P0", "25006: ", "53300: "})) return login_cause::transient;
+  if (!has({"08P01: ", "XX000: "})) return std::nullopt;
+  // A pooler has one code for all causes. Its words are never translated.
+  if (has({"password", "authentication failed"})) return login_cause::password;
+  const bool lacks_server = has({"the database system is", "terminating connection", "server_login_retry",
+                                 "cannot connect to server", "(server down)"});
+  return lacks_server && !has({"does not exist", "pg_hba"}) ? login_cause::transient : login_cause::permanent;
 }
 
-login log_in(const address& to, std::chrono::milliseconds timeout, const char* session_attributes) {
-  const auto seconds = std::chrono::ceil<std::chrono::seconds>(connect_timeout_of(to, timeout)).count();
-  std::vector<std::pair<std::string, std::string>> settings{
-      {"connect_timeout", std::to_string(std::clamp<std::int64_t>(seconds, 2, INT32_MAX))},
-      {"fallback_application_name", "leveret"},
-      {"target_session_attrs", session_attributes},
-      {"keepalives_idle", "10"},
-      {"keepalives_interval", "5"},
-      {"keepalives_count", "3"}};
+/// libpq puts two spaces behind the severity of a server's error.
+bool has_server_error(const pg_conn* conn) {
+  return std::string_view(pq().error_message(conn)).find(":  ") != std::string_view::npos;
+}
+
+/// Goes on with a login that `reset_start` has begun. If it fails, returns the cause by its code or by how far it got.
+login_cause trace_login(pg_conn* conn, int timeout_ms) {
+  bool is_about_tls = false;
+  for (int next = kPollingWriting; next == kPollingReading || next == kPollingWriting; next = pq().reset_poll(conn)) {
+    pollfd watched{pq().socket(conn), static_cast<short>(next == kPollingReading ? POLLIN : POLLOUT), 0};
+    if (::poll(&watched, 1, timeout_ms) <= 0) return login_cause::unreachable;
+    char byte = 0;  // a server that only hangs up has said nothing about TLS
+    is_about_tls = pq().status(conn) == kConnectionSslStartup && ::recv(watched.fd, &byte, 1, MSG_PEEK) > 0;
+  }
+  return cause_by_state(last_error(conn), pq().used_password(conn) != 0)
+      .value_or(is_about_tls || has_server_error(conn) ? login_cause::permanent : login_cause::transient);
+}
+
+/// `is_over`: whether another host has won; null if there is none.
+login log_in(const address& to, std::chrono::milliseconds timeout, const char* session_attributes,
+             const std::atomic<bool>* is_over) {
+  const auto seconds = std::clamp<std::int64_t>(
+      std::chrono::ceil<std::chrono::seconds>(connect_timeout_of(to, timeout)).count(), 2, INT32_MAX / 1000);
+  std::vector<std::pair<std::string, std::string>> settings{{"connect_timeout", std::to_string(seconds)},
+                                                            {"fallback_application_name", "leveret"},
+                                                            {"target_session_attrs", session_attributes},
+                                                            {"keepalives_idle", "10"},
+                                                            {"keepalives_interval", "5"},
+                                                            {"keepalives_count", "3"}};
   // It takes 100 ms to find that there is no Kerberos, and is not safe after a fork.
   if (setting_of(to, "gssencmode", "PGGSSENCMODE").empty() && !has_service(to)) {
     settings.emplace_back("gssencmode", "disable");
@@ -97,10 +123,28 @@ login log_in(const address& to, std::chrono::milliseconds timeout, const char* s
     keywords[i] = settings[i].first.c_str();
     values[i] = settings[i].second.c_str();
   }
+  const auto timed_out = std::chrono::steady_clock::now() + std::chrono::seconds(seconds - 1);  // libpq rounds down
   login made{{pq().connect(keywords.data(), values.data(), 0), pq().finish}, {}, false};
-  if (pq().status(made.conn.get()) != kConnectionOk) ask_for_state(made.conn.get());
-  if (pq().status(made.conn.get()) == kConnectionOk) return made;
-  return {{nullptr, nullptr}, last_error(made.conn.get()), false};
+  pg_conn* const conn = made.conn.get();
+  if (pq().status(conn) == kConnectionOk) return made;
+  std::string why = last_error(conn);
+  const auto failed = [&why](login_cause cause) { return login{{nullptr, nullptr}, why, false, cause}; };
+  if (is_over != nullptr && *is_over) return failed(login_cause::transient);
+  if (!has_server_error(conn) && std::chrono::steady_clock::now() >= timed_out) return failed(login_cause::unreachable);
+  // Only a blocking login tries each address of a name in time, but it shows neither codes nor stages. So a second one
+  // finds the cause. The usual words for a wrong password spare the server that second failure.
+  const bool is_refused = pq().used_password(conn) != 0 && why.find("authentication failed") != std::string::npos;
+  if (is_refused || pq().needs_password(conn) != 0) return failed(login_cause::password);
+  const int usual = pq().set_error_verbosity(conn, kVerboseErrors);
+  if (pq().reset_start(conn) == 0) {
+    if (pq().ping(keywords.data(), values.data(), 0) == kPingNoAttempt) return failed(login_cause::permanent);
+    return failed(*pq().host(conn) == '/' ? login_cause::transient : login_cause::unreachable);  // a socket's file
+  }
+  const login_cause cause = trace_login(conn, static_cast<int>(seconds * 1000));
+  pq().set_error_verbosity(conn, usual);
+  if (pq().status(conn) == kConnectionOk) return made;
+  if (cause != login_cause::unreachable) why = last_error(conn);
+  return failed(cause);
 }
 
 /// Asks kAccess, and gives up the login unless the server is a primary.
@@ -129,12 +173,12 @@ login checked(login made, std::chrono::milliseconds timeout) {
 
 /// libpq believes what a host says of itself at the login, and a pooler goes on saying what its server once was. So
 /// where that answer decides, the host is asked by a query.
-login try_host(const address& host, std::chrono::milliseconds timeout, bool has_rivals) {
+login try_host(const address& host, std::chrono::milliseconds timeout, const std::atomic<bool>* is_over) {
   ::uselocale(::newlocale(LC_ALL_MASK, "C", nullptr));  // libpq's own errors in English; this locale needs no memory
-  login made = log_in(host, timeout, "read-write");
+  login made = log_in(host, timeout, "read-write", is_over);
   if (!setting_of(host, "target_session_attrs", "").empty()) return made;
-  if (made.conn ? !has_rivals : made.why_not.find("read-only") == std::string::npos) return made;
-  if (!made.conn) made = log_in(host, timeout, "any");
+  if (made.conn ? is_over == nullptr : made.why_not.find("read-only") == std::string::npos) return made;
+  if (!made.conn) made = log_in(host, timeout, "any", is_over);
   return made.conn ? checked(std::move(made), timeout) : std::move(made);
 }
 
@@ -144,13 +188,14 @@ struct host_race {
   std::condition_variable changed;
   std::vector<std::string> failures;  // for each host; empty until it has failed
   std::size_t failed = 0;
-  bool is_over = false;
+  login_cause cause = login_cause::permanent;
+  std::atomic<bool> is_over{false};
   login won;
   std::size_t winner = 0;
 
   void run(std::size_t index, const address& host, std::chrono::milliseconds timeout) {
     while (true) {
-      login made = try_host(host, timeout, true);
+      login made = try_host(host, timeout, &is_over);
       std::unique_lock lock(mutex);
       if (is_over) return;
       changed.notify_all();
@@ -161,9 +206,11 @@ struct host_race {
         return;
       }
       if (std::exchange(failures[index], made.why_not).empty()) ++failed;
+      cause = std::max(cause, made.cause);
       is_over = failed == failures.size();
       // It may become the primary while another host is silent.
-      if (!may_pass(made.why_not) || changed.wait_for(lock, kSameHostAgain, [this] { return is_over; })) return;
+      if (!is_transient(made.cause) || changed.wait_for(lock, kSameHostAgain, [this] { return is_over.load(); }))
+        return;
     }
   }
 };
@@ -177,7 +224,7 @@ std::size_t hash_of(const address& host) {
 
 login connect_to_primary(const address& to, std::chrono::milliseconds timeout) {
   std::vector<address> hosts = each_host(to);
-  if (hosts.size() == 1) return try_host(to, timeout, false);
+  if (hosts.size() == 1) return try_host(to, timeout, nullptr);
   static std::atomic<std::size_t> last_winner{0};
   if (setting_of(to, "load_balance_hosts", "PGLOADBALANCEHOSTS") == "random") {
     std::shuffle(hosts.begin(), hosts.end(), std::random_device());
@@ -192,12 +239,13 @@ login connect_to_primary(const address& to, std::chrono::milliseconds timeout) {
     std::thread([race, i, host = hosts[i], timeout] { race->run(i, host, timeout); }).detach();
     race->changed.wait_for(lock, kNextHost, [&] { return race->is_over || !race->failures[i].empty(); });
   }
-  race->changed.wait(lock, [&] { return race->is_over; });
+  race->changed.wait(lock, [&] { return race->is_over.load(); });
   if (race->won.conn) {
     last_winner = hash_of(hosts[race->winner]);
     return std::move(race->won);
   }
   login none;
+  none.cause = race->cause;
   for (const std::string& why : race->failures) none.why_not.append(none.why_not.empty() ? "" : "; ").append(why);
   return none;
 }
@@ -209,18 +257,12 @@ std::chrono::milliseconds connect_timeout_of(const address& to, std::chrono::mil
   return seconds > 0 ? std::chrono::seconds(seconds) : usual;
 }
 
-bool may_pass(const std::string& why_not) {
-  const auto says = [&why_not](std::initializer_list<const char*> texts) {
-    return std::any_of(texts.begin(), texts.end(),
-                       [&why_not](const char* text) { return why_not.find(text) != std::string::npos; });
-  };
-  // The states are those of a start or a stop, and of a replica; then those of a wrong login, and of a wrong database.
-  // The texts are libpq's and PgBouncer's, which quotes a server without its state.
-  return says({"57P0", "25006: ", "Connection refused", "failed: No such file", "the database system is",
-               "terminating connection", "closed the connection", "reset by peer", "EOF detected", "read-only",
-               "hot standby", "server_login_retry", "cannot connect to server", "(server down)"}) &&
-         !says({"28P01: ", "28000: ", "3D000: ", "password", "does not exist", "pg_hba"});
+login_cause cause_of(const connection_lost& e) {
+  const auto* const of_login = dynamic_cast<const login_failed*>(&e);
+  return of_login != nullptr ? of_login->cause : cause_by_state(e.what(), false).value_or(login_cause::transient);
 }
+
+bool has_fixed_password(const address& to) { return !setting_of(to, "password", "PGPASSWORD").empty(); }
 
 std::string last_error(const pg_conn* conn) {
   std::string text;

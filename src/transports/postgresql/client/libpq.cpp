@@ -66,7 +66,12 @@ libpq load() {
   libpq all{};
   find(all.connect, "PQconnectdbParams");
   find(all.finish, "PQfinish");
-  find(all.reset, "PQreset");
+  find(all.reset_start, "PQresetStart");
+  find(all.reset_poll, "PQresetPoll");
+  find(all.ping, "PQpingParams");
+  find(all.used_password, "PQconnectionUsedPassword");
+  find(all.needs_password, "PQconnectionNeedsPassword");
+  find(all.host, "PQhost");
   find(all.set_error_verbosity, "PQsetErrorVerbosity");
   find(all.status, "PQstatus");
   find(all.error_message, "PQerrorMessage");

@@ -12,6 +12,10 @@ struct pg_notification {
   char* text;
 };
 
+inline constexpr int kPollingReading = 1;
+inline constexpr int kPollingWriting = 2;
+inline constexpr int kPingNoAttempt = 3;
+inline constexpr int kConnectionSslStartup = 7;
 inline constexpr int kConnectionOk = 0;
 inline constexpr int kCommandOk = 1;
 inline constexpr int kTuplesOk = 2;
@@ -22,7 +26,12 @@ inline constexpr int kFieldMessage = 'M';
 struct libpq {
   pg_conn* (*connect)(const char* const* keywords, const char* const* values, int expand_dbname);
   void (*finish)(pg_conn*);
-  void (*reset)(pg_conn*);
+  int (*reset_start)(pg_conn*);
+  int (*reset_poll)(pg_conn*);
+  int (*ping)(const char* const* keywords, const char* const* values, int expand_dbname);
+  int (*used_password)(const pg_conn*);
+  int (*needs_password)(const pg_conn*);
+  char* (*host)(const pg_conn*);
   int (*set_error_verbosity)(pg_conn*, int);
   int (*status)(const pg_conn*);
   char* (*error_message)(const pg_conn*);

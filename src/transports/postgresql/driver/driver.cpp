@@ -12,6 +12,7 @@
 #include "base/system.hpp"
 #include "message/ids.hpp"
 #include "transports/postgresql/client/hosts.hpp"
+#include "transports/refused_login.hpp"
 
 namespace leveret::core::postgresql {
 namespace {
@@ -144,6 +145,7 @@ void driver::connect() {
                                  is_first);
   if (!lost_process_.empty()) db.end_process(lost_process_);
   lost_process_.clear();
+  refusals_ = 0;
   const std::lock_guard lock(mutex_);
   broker_ = {db.database(), db.server()};
   health_ = {};
@@ -163,9 +165,11 @@ void driver::connect_first(store_need need) {
       return;
     } catch (const connection_lost& e) {
       const std::string why = e.what();
-      const bool can_wait = need == store_need::later && (may_pass(why) || is_outage(why));
+      const login_cause cause = cause_of(e);
+      session_.reset();
+      const bool can_wait = need == store_need::later && (is_transient(cause) || cause == login_cause::unreachable);
       if (is_full(why) || can_wait) return set_health(health_state::connecting, cannot_connect(at_, why));
-      if (!may_pass(why)) throw broker_unavailable(cannot_connect(at_, why));
+      if (!is_transient(cause)) throw broker_unavailable(cannot_connect(at_, why));
       const bool is_coming =
           why.find("57P03: ") != std::string::npos || why.find("the database system is") != std::string::npos;
       if (given_up == url || std::chrono::steady_clock::now() - began >= (is_coming ? 3 * most : most)) {
@@ -186,7 +190,7 @@ void driver::try_to_connect() {
           [warn = limits_.warn, to = at_.shown] { warn("connection_restored", "connected to " + to + " again"); });
     }
   } catch (const connection_lost& e) {
-    on_lost(cannot_connect(at_, e.what()));
+    on_lost(cannot_connect(at_, e.what()), cause_of(e) == login_cause::password);
     // The server may have been restarted, and the transactions that hold its places must be able to send.
     const std::lock_guard lock(mutex_);
     if (is_full(e.what())) broker_.server = 0;
@@ -195,12 +199,19 @@ void driver::try_to_connect() {
   }
 }
 
-void driver::on_lost(const std::string& why) {
+void driver::on_lost(const std::string& why, bool is_refused) {
   if (limits_.warn && how_it_is().state != health_state::connecting) {
     loop_.post([warn = limits_.warn, why] { warn("connection_lost", why); });
   }
   if (session_ && lost_process_.empty()) lost_process_ = session_->process();
   session_.reset();
+  if (is_refused) {
+    if (refusals_ == 0) warn_of_refusal(loop_, limits_, why);
+    connect_at_ = now() + refusal_backoff(refusals_++, limits_);
+    const std::lock_guard lock(mutex_);
+    health_ = {health_state::connecting, why, false, has_fixed_password(at_)};
+    return;
+  }
   set_health(health_state::connecting, why);
   const std::chrono::milliseconds most = std::min(limits_.reconnect_max, kMaxReconnectPause);
   connect_at_ = now();

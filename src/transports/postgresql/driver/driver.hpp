@@ -93,7 +93,7 @@ class driver {
   void connect();
   void connect_first(store_need need);
   void try_to_connect();
-  void on_lost(const std::string& why);
+  void on_lost(const std::string& why, bool is_refused = false);
   void sleep(time_point until);
   void read_notifications(bool is_readable);
   void wake() const;
@@ -107,6 +107,7 @@ class driver {
   std::int64_t sessions_ = 0;
   std::string lost_process_;  // the server's process of the last session
   std::uint32_t failures_ = 0;
+  std::uint32_t refusals_ = 0;  // of the password, since the last session
   time_point connect_at_;
   time_point last_work_;
   std::vector<std::string> woken_;

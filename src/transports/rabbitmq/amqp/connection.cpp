@@ -42,7 +42,7 @@ connection::connection(reactor& r, const endpoint& where, const transport_limits
       client_name_(lim.client_name),
       heartbeat_(where.heartbeat.value_or(
           std::max(std::chrono::seconds(1), std::chrono::ceil<std::chrono::seconds>(lim.heartbeat)))),
-      socket_(r, {where.host, where.port, where.tls, where.verify}) {}
+      socket_(r, {where.host, where.port, where.tls, where.verify, where.cacertfile, where.certfile, where.keyfile}) {}
 
 connection::~connection() { reactor_.remove(this); }
 
@@ -213,7 +213,9 @@ void connection::read() {
         if (state_ == state::closing) {
           lose({errc::closed, "closed"});
         } else if (state_ == state::starting) {
-          lose({errc::broker_unavailable, socket_.error() + " during the greeting (is it an AMQP 0-9-1 port?)"});
+          lose({errc::broker_unavailable,
+                socket_.error() + " during the greeting (is it an AMQP 0-9-1 port" +
+                    (where_.tls ? ", and does it need another certfile= in the url?)" : "?)")});
         } else if (state_ == state::tuning) {
           lose({errc::broker_unavailable, "the broker closed the connection at login: wrong user or password?"});
         } else {

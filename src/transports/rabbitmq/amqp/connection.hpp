@@ -112,6 +112,9 @@ class channel : public std::enable_shared_from_this<channel> {
   std::size_t body_filled_ = 0;
 };
 
+/// What the broker has refused at a login.
+enum class refusal { none, password, certificate };
+
 class connection final : public pollable, public std::enable_shared_from_this<connection> {
  public:
   struct events {
@@ -126,6 +129,7 @@ class connection final : public pollable, public std::enable_shared_from_this<co
 
   void open(events e);
   [[nodiscard]] bool is_open() const noexcept { return state_ == state::open; }
+  [[nodiscard]] refusal refused() const noexcept { return refused_; }
   /// The broker's description of itself: "RabbitMQ 3.10.8".
   [[nodiscard]] const std::string& server() const noexcept { return server_; }
   /// Returns null if no channel is free. Keeps only a weak pointer to `events`.
@@ -168,6 +172,8 @@ class connection final : public pollable, public std::enable_shared_from_this<co
   net::socket socket_;
   events events_;
   state state_ = state::connecting;
+  bool is_external_ = false;  // the certificate is the login
+  refusal refused_ = refusal::none;
   std::string server_;
   std::uint32_t frame_max_ = 4096;
   std::uint16_t channel_max_ = 2047;

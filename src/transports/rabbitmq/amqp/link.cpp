@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "transports/refused_login.hpp"
+
 namespace leveret::core::rabbitmq {
 
 link::link(reactor& r, std::vector<endpoint> servers, const transport_limits& lim, random_source random,
@@ -32,7 +34,8 @@ void link::connect() {
   e.on_open = [this] {
     reactor_.cancel(timer_);
     up_ = true;
-    failures_ = 0;
+    failures_ = refusals_ = 0;
+    refused_ = refusal::none;
     tried_ = 0;
     problems_.clear();
     detail_.clear();
@@ -80,6 +83,9 @@ void link::lost(failure why) {
   blocked_ = false;
   const std::string there = servers_[at_].where();
   detail_ = servers_.size() > 1 ? there + ": " + why.text : why.text;
+  const bool is_refused = connection_->refused() != refusal::none;
+  if (is_refused) refused_by_ = at_;
+  if (refused_by_ == at_) refused_ = connection_->refused();
   // Destroyed later, because one of its functions may have called this one.
   reactor_.at_round_end([old = std::move(connection_)] {});
   connection_ = nullptr;
@@ -107,8 +113,10 @@ void link::lost(failure why) {
   // Tries the next server of a round almost immediately. The small delay spreads the clients of a server that has just
   // failed.
   const std::uint32_t failures = round_over ? failures_++ : 0;
-  timer_ = reactor_.after(full_jitter(failures, limits_.reconnect_min, limits_.reconnect_max, random_),
-                          [this] { connect(); });
+  const auto pause = is_refused && !on_first_
+                         ? refusal_backoff(refusals_++, limits_)
+                         : full_jitter(failures, limits_.reconnect_min, limits_.reconnect_max, random_);
+  timer_ = reactor_.after(pause, [this] { connect(); });
 }
 
 void link::close() {

@@ -47,6 +47,8 @@ class link {
   /// Null while there is no connection.
   [[nodiscard]] connection* up() const noexcept { return up_ ? connection_.get() : nullptr; }
   [[nodiscard]] bool blocked() const noexcept { return blocked_; }
+  /// What a server has refused, unless a login has worked since, or each server has failed in another way.
+  [[nodiscard]] refusal refused() const noexcept { return refused_; }
   /// Why it is not connected or is blocked, for people.
   [[nodiscard]] const std::string& detail() const noexcept { return detail_; }
   [[nodiscard]] bool needed() const noexcept { return needed_; }
@@ -87,6 +89,9 @@ class link {
   bool blocked_ = false;
   bool closing_ = false;
   std::uint32_t failures_ = 0;
+  std::uint32_t refusals_ = 0;
+  refusal refused_ = refusal::none;
+  std::size_t refused_by_ = 0;  // in `servers_`
   std::string detail_;
   std::string server_;
   reactor::timer_id timer_ = 0;  // for the timeout of an attempt, the next attempt, or the next check of the users

@@ -50,11 +50,17 @@ void connection::start_ok(const amqp_connection_start_t& start) {
     return;
   }
   const std::string_view mechanisms = as_view(start.mechanisms);
-  if (mechanisms.find("PLAIN") == std::string_view::npos) {
-    lose({errc::broker_unavailable, "the broker offers no login by password (PLAIN), only " + std::string(mechanisms)});
+  const bool prefers_certificate = !where_.certfile.empty() && (!where_.has_password || !has(mechanisms, "PLAIN"));
+  is_external_ =
+      where_.mechanism.empty() ? prefers_certificate && has(mechanisms, "EXTERNAL") : where_.mechanism == "EXTERNAL";
+  const char* const mechanism = is_external_ ? "EXTERNAL" : "PLAIN";
+  if (!has(mechanisms, mechanism)) {
+    lose({errc::broker_unavailable, std::string("the broker offers no login by ") +
+                                        (is_external_ ? "certificate (" : "password (") + mechanism + "), only " +
+                                        std::string(mechanisms) + "; see auth_mechanisms in rabbitmq.conf"});
     return;
   }
-  const std::string response = std::string(1, '\0') + where_.user + std::string(1, '\0') + where_.password;
+  const std::string response = is_external_ ? "" : '\0' + where_.user + '\0' + where_.password;
   table capabilities;
   capabilities.boolean("publisher_confirms", true)
       .boolean("exchange_exchange_bindings", true)
@@ -74,7 +80,7 @@ void connection::start_ok(const amqp_connection_start_t& start) {
       .nested("capabilities", capabilities);
   amqp_connection_start_ok_t method{};
   method.client_properties = client.raw();
-  method.mechanism = as_bytes("PLAIN");
+  method.mechanism = as_bytes(mechanism);
   method.response = as_bytes(response);
   method.locale = as_bytes("en_US");
   state_ = state::tuning;
@@ -85,7 +91,11 @@ void connection::server_closed(std::uint16_t code, const std::string& text) {
   const std::string remedy = remedy_of(text, where_.vhost);
   const std::string vhost = "vhost \"" + where_.vhost + "\"";
   std::string why;
-  if (state_ == state::tuning && code == AMQP_ACCESS_REFUSED) {
+  if (state_ == state::tuning && code == AMQP_ACCESS_REFUSED && is_external_) {
+    refused_ = refusal::certificate;
+    why = "the broker has no user for the certificate " + where_.certfile + "; add the user that its log names";
+  } else if (state_ == state::tuning && code == AMQP_ACCESS_REFUSED) {
+    refused_ = refusal::password;
     why = "the broker refused the user or password of the url (" + std::to_string(code) +
           " ACCESS_REFUSED); user guest may log in from the broker's own machine only";
   } else if (!remedy.empty()) {

@@ -21,6 +21,7 @@ std::vector<endpoint> parse_authority(std::string_view text, endpoint out) {
     text.remove_prefix(at + 1);
     out.user = kUrl.decode(take_until(login, ':'), "user");
     out.password = kUrl.decode(login, "password");
+    out.has_password = !out.password.empty();
     if (out.user.empty()) kUrl.refuse("its user is empty");
   }
   if (text.find(';') != std::string_view::npos) kUrl.refuse("its hosts are separated by ';' (write a,b,c)");
@@ -52,8 +53,17 @@ void parse_parameter(std::string_view parameter, endpoint& out) {
     out.verify = value == "peer";
   } else if (name == "verify") {
     kUrl.refuse("verify= is peer or none");
+  } else if (name == "cacertfile" || name == "certfile" || name == "keyfile") {
+    if (!out.tls) kUrl.refuse(std::string(name) + "= is for amqps://");
+    std::string& path = name == "cacertfile" ? out.cacertfile : name == "certfile" ? out.certfile : out.keyfile;
+    path = with_home(kUrl.decode(value, std::string(name)));
+  } else if (name == "auth_mechanism") {
+    out.mechanism = value;
+    for (char& c : out.mechanism) c = static_cast<char>(std::toupper(static_cast<unsigned char>(c)));
+    if (out.mechanism != "PLAIN" && out.mechanism != "EXTERNAL") kUrl.refuse("auth_mechanism= is plain or external");
   } else {
-    kUrl.refuse("its parameter \"" + std::string(name) + "\" is not known (heartbeat=SECONDS, verify=none)");
+    kUrl.refuse("its parameter \"" + std::string(name) +
+                "\" is not known (heartbeat=SECONDS, verify=none, cacertfile=, certfile=, keyfile=, auth_mechanism=)");
   }
 }
 
@@ -124,6 +134,9 @@ std::vector<endpoint> parse_url(const std::string& url) {
     out.vhost = kUrl.decode(path, "vhost");
   }
   while (!parameters.empty()) parse_parameter(take_until(parameters, '&'), out);
+  if (out.certfile.empty() && (!out.keyfile.empty() || out.mechanism == "EXTERNAL")) {
+    kUrl.refuse("keyfile= and auth_mechanism=external need certfile=");
+  }
   return parse_authority(authority, std::move(out));
 }
 

@@ -10,7 +10,8 @@
 namespace leveret::core::rabbitmq {
 
 /// Address and login of one server of a URL:
-/// `amqp[s]://[user[:password]@]host[:port][,host[:port]]…[/vhost][?heartbeat=SECONDS][&verify=none]`.
+/// `amqp[s]://[user[:password]@]host[:port][,host[:port]]…[/vhost][?name=value&…]`. docs/rabbitmq.md has the
+/// parameters.
 struct endpoint {
   bool tls = false;
   bool verify = true;  ///< of the server's certificate and name; `verify=none` disables it, and `where` says so
@@ -20,6 +21,11 @@ struct endpoint {
   std::string password = "guest";
   std::string vhost = "/";
   std::optional<std::chrono::seconds> heartbeat;
+  std::string cacertfile;  ///< as in net::peer, like the next two
+  std::string certfile;
+  std::string keyfile;
+  std::string mechanism;      ///< PLAIN or EXTERNAL; empty if the URL does not choose
+  bool has_password = false;  ///< in the URL
 
   /// For people. Never contains the user or password.
   [[nodiscard]] std::string where() const;

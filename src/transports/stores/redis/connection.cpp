@@ -16,6 +16,12 @@ constexpr std::size_t kCompactAt = 1u << 20;
 
 bool begins(const std::string& text, std::string_view with) { return text.compare(0, with.size(), with) == 0; }
 
+/// By the code with which an error begins. Before Redis 6, a wrong password had none of its own.
+loss loss_of(const std::string& error) {
+  if (begins(error, "WRONGPASS") || begins(error, "NOAUTH") || error == "ERR invalid password") return loss::password;
+  return begins(error, "LOADING") ? loss::outage : loss::permanent;
+}
+
 }  // namespace
 
 connection::connection(net::reactor& r, endpoint where, std::chrono::milliseconds patience, std::string name)
@@ -44,7 +50,7 @@ void connection::progress() {
     case net::socket::progress::pending:
       return;
     case net::socket::progress::failed:
-      lose(socket_.error());
+      lose(socket_.error(), socket_.has_reached_server() ? loss::permanent : loss::outage);
       return;
     case net::socket::progress::ready:
       break;
@@ -87,7 +93,7 @@ void connection::greeted(const reply& answer) {
   if (answer.is_error()) {
     // Commands before the login also get the error NOAUTH. The cause is in the first refusal.
     if (const std::string why = step.refused(answer.text); !why.empty()) {
-      lose(why);
+      lose(why, loss_of(answer.text));
       return;
     }
   }
@@ -158,7 +164,8 @@ void connection::read() {
     if (how == net::socket::io::closed) {
       lose(state_ == state::greeting ? socket_.error() + " during the greeting (is it a Redis port" +
                                            (where_.tls ? "?)" : ", and not one for TLS, rediss://?)")
-                                     : socket_.error());
+                                     : socket_.error(),
+           state_ == state::greeting ? loss::permanent : loss::outage);
       return;
     }
     last_sign_ = net::reactor::clock::now();
@@ -181,7 +188,7 @@ bool connection::take_replies() {
     const reply_reader::got got = replies_.next(next);
     if (got == reply_reader::got::nothing_yet) return true;
     if (got == reply_reader::got::malformed || owed_ == 0) {
-      lose("what it answers is not Redis's protocol (is it a Redis port?)");
+      lose("what it answers is not Redis's protocol (is it a Redis port?)", loss::permanent);
       return false;
     }
     --owed_;
@@ -211,9 +218,10 @@ void connection::watch_silence() {
   });
 }
 
-void connection::lose(const std::string& why) {
+void connection::lose(const std::string& why, loss cause) {
   if (state_ == state::lost) return;
   state_ = state::lost;
+  cause_ = cause;
   if (silence_ != 0) reactor_.cancel(silence_);
   silence_ = 0;
   reactor_.remove(this);

@@ -18,6 +18,9 @@
 
 namespace leveret::core::redis {
 
+/// Why a connection was lost. `permanent`: a server answers, but not as the URL expects.
+enum class loss { outage, password, permanent };
+
 class connection final : public net::pollable, public std::enable_shared_from_this<connection> {
  public:
   struct events {
@@ -37,6 +40,7 @@ class connection final : public net::pollable, public std::enable_shared_from_th
   [[nodiscard]] std::size_t unsent() const noexcept { return out_.size() - written_; }
   /// Closes the connection immediately. Calls `on_lost` if it was not called before.
   void cut(const std::string& why) { lose(why); }
+  [[nodiscard]] loss cause() const noexcept { return cause_; }
 
   [[nodiscard]] std::pair<int, short> prepare() override;
   void ready(short events) override;
@@ -57,7 +61,7 @@ class connection final : public net::pollable, public std::enable_shared_from_th
   [[nodiscard]] bool take_replies();
   void owe();
   void watch_silence();
-  void lose(const std::string& why);
+  void lose(const std::string& why, loss cause = loss::outage);
 
   net::reactor& reactor_;
   const endpoint where_;
@@ -66,6 +70,7 @@ class connection final : public net::pollable, public std::enable_shared_from_th
   net::socket socket_;
   events events_;
   state state_ = state::connecting;
+  loss cause_ = loss::outage;
   std::deque<greeting_step> greeting_;
   reply_reader replies_;
   std::vector<char> in_;

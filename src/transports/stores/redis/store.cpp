@@ -14,6 +14,7 @@
 #include <utility>
 
 #include "message/ids.hpp"
+#include "transports/refused_login.hpp"
 #include "transports/stores/redis/connection.hpp"
 #include "transports/stores/redis/operation.hpp"
 #include "transports/with_store/results_store.hpp"
@@ -38,14 +39,14 @@ class redis_store final : public backend, parts::result_store {
 
   /// Connects, or throws.
   void open(store_need need) {
-    std::future<std::string> attempt = first_.get_future();
+    auto attempt = first_.get_future();
     reactor_.start("leveret-redis");
     reactor_.post([this] {
       connect();
       tick();
     });
-    const std::string why = attempt.get();  // the attempt itself has a timeout
-    if (why.empty() || (need == store_need::later && is_outage(why))) return;
+    const auto [why, cause] = attempt.get();  // the attempt itself has a timeout
+    if (why.empty() || (need == store_need::later && cause == loss::outage)) return;
     close(loop_.now());
     throw broker_unavailable("cannot connect to the results store " + where_ + ": " + why);
   }
@@ -195,7 +196,7 @@ class redis_store final : public backend, parts::result_store {
     e.on_open = [this] {
       reactor_.cancel(timer_);
       up_ = true;
-      failures_ = 0;
+      failures_ = refusals_ = 0;
       detail_.clear();
       update_health();
       tell_first({});
@@ -211,6 +212,8 @@ class redis_store final : public backend, parts::result_store {
     reactor_.cancel(timer_);
     up_ = false;
     detail_ = why;
+    cause_ = connection_->cause();
+    if (cause_ == loss::password && refusals_ == 0 && first_done_) warn_of_refusal(loop_, limits_, where_ + ": " + why);
     // Destroyed later, because one of its functions may have called this one.
     reactor_.at_round_end([old = std::move(connection_)] {});
     connection_ = nullptr;
@@ -224,7 +227,9 @@ class redis_store final : public backend, parts::result_store {
     update_health();
     tell_first(why);
     if (phase_ == phase::closed) return;
-    const auto wait = full_jitter(failures_++, limits_.reconnect_min, limits_.reconnect_max, random_);
+    const auto wait = cause_ == loss::password
+                          ? refusal_backoff(refusals_++, limits_)
+                          : full_jitter(failures_++, limits_.reconnect_min, limits_.reconnect_max, random_);
     timer_ = reactor_.after(wait, [this] { connect(); });
   }
 
@@ -238,7 +243,7 @@ class redis_store final : public backend, parts::result_store {
   }
 
   void tell_first(const std::string& why) {
-    if (!std::exchange(first_done_, true)) first_.set_value(why);
+    if (!std::exchange(first_done_, true)) first_.set_value({why, cause_});
   }
 
   void update_health() {
@@ -248,6 +253,7 @@ class redis_store final : public backend, parts::result_store {
     } else if (!up_) {
       h.state = health_state::connecting;
       h.detail = where_ + ": " + detail_;
+      h.is_password_refused = cause_ == loss::password;
     }
     const std::lock_guard lock(health_mutex_);
     health_ = std::move(h);
@@ -294,13 +300,16 @@ class redis_store final : public backend, parts::result_store {
   std::shared_ptr<connection> connection_;
   bool up_ = false;
   std::string detail_;  // why there is no connection
+  loss cause_ = loss::outage;
   std::uint32_t failures_ = 0;
+  std::uint32_t refusals_ = 0;
   net::reactor::timer_id timer_ = 0;        // for the timeout of a connection attempt, or for the next attempt
   std::unordered_set<operation_ptr> open_;  // without an answer
   std::deque<operation_ptr> waiting_;       // with commands to send
   std::deque<sent_command> sent_;           // commands without a reply, in order
   phase phase_ = phase::open;
-  std::promise<std::string> first_;  // why the first connection attempt has failed; empty if it has not
+  std::promise<std::pair<std::string, loss>>
+      first_;  // why the first connection attempt has failed; empty if it has not
   bool first_done_ = false;
 
   mutable std::mutex health_mutex_;  // guards health_; a leaf
