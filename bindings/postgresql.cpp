@@ -6,8 +6,6 @@
 #include <nanobind/stl/vector.h>
 
 #include <chrono>
-#include <leveret/error.hpp>
-#include <stdexcept>
 #include <string>
 #include <utility>
 #include <vector>
@@ -15,7 +13,6 @@
 #include "bindings.hpp"
 #include "gil.hpp"
 #include "transports/postgresql/client/schema.hpp"
-#include "transports/postgresql/client/session.hpp"
 #include "transports/with_store/results_store.hpp"
 
 namespace leveret::bindings {
@@ -28,22 +25,15 @@ std::chrono::milliseconds sql_timeout(double seconds) {
   return std::chrono::ceil<std::chrono::milliseconds>(std::chrono::duration<double>(seconds));
 }
 
-postgresql::text_rows sql_rows(const std::string& url, const std::string& sql,
+postgresql::text_rows sql_rows(postgresql::admin_connection& db, const std::string& sql,
                                const std::vector<std::string>& arguments, double seconds) {
   const gil_released released;
-  return postgresql::run_sql(url, sql, arguments, sql_timeout(seconds));
+  return db.run(sql, arguments, sql_timeout(seconds));
 }
 
-bool has_pooler(const std::string& url, double seconds) {
+bool has_pooler(postgresql::admin_connection& db, double seconds) {
   const gil_released released;
-  const postgresql::address to = postgresql::parse_url(url);
-  try {
-    postgresql::connection db(to, {sql_timeout(seconds), sql_timeout(seconds)});
-    return !to.keeps_session &&
-           db.script("SELECT pg_backend_pid()").first().text(0) != std::to_string(db.backend_pid());
-  } catch (const std::runtime_error& e) {
-    throw broker_unavailable(postgresql::cannot_connect(to, e.what()));
-  }
+  return db.has_pooler(sql_timeout(seconds));
 }
 
 std::string libpq_path() {
@@ -65,11 +55,12 @@ void init_postgresql(nb::module_& m) {
       },
       nb::arg("url"), nb::arg("then"),
       "Returns the statement that creates or upgrades a URL's schema, and runs the PL/pgSQL `then` at its end.");
-  m.def("postgresql_run", &sql_rows, nb::arg("url"), nb::arg("sql"), nb::arg("arguments"), nb::arg("timeout"),
-        "Connects, runs SQL in one transaction, and returns the rows of its last statement as text. With arguments it "
-        "must be one statement.");
-  m.def("postgresql_has_pooler", &has_pooler, nb::arg("url"), nb::arg("timeout"),
-        "Connects, and tells whether a pooler such as PgBouncer is in front of the server.");
+  m.def("postgresql_publications_query", &postgresql::publications_query, nb::arg("schema"));
+  nb::class_<postgresql::admin_connection>(m, "AdminConnection", "See schema.hpp. For one thread.")
+      .def(nb::init<const std::string&>(), nb::arg("url"))
+      .def("run", &sql_rows, nb::arg("sql"), nb::arg("arguments"), nb::arg("timeout"))
+      .def("has_pooler", &has_pooler, nb::arg("timeout"))
+      .def("close", &postgresql::admin_connection::close);
   m.def(
       "split_results",
       [](const std::string& url) {

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from leveret import _core
 from leveret._admin.brokers import kind_of
-from leveret._base.errors import Error, Unsupported
+from leveret._base.errors import Error, PublishRefused, Unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -35,18 +35,23 @@ _REMEDIES = {
 
 
 class Database:
-    """A schema in a database. Each call makes a connection of its own."""
+    """A schema in a database. Its calls share one connection, so it is for one thread."""
 
     def __init__(self, url: str) -> None:
         """Make it. Raises ValueError for an invalid URL."""
         self.url = url
         self.shown = _core.display_url(url)
         self.schema = _core.postgresql_schema(url)
+        self._connection = _core.AdminConnection(url)
+
+    def close(self) -> None:
+        """Close the connection. The next call makes another."""
+        self._connection.close()
 
     def rows(self, query: str, *arguments: str) -> list[dict[str, Any]]:
         """Return the rows of a query, in which $1 and so on are the arguments."""
         whole = f"SELECT json_agg(found) FROM ({query}) found"  # noqa: S608 - the query is Leveret's own
-        [[text]] = _core.postgresql_run(self.url, whole, arguments, _TIMEOUT)
+        [[text]] = self._connection.run(whole, arguments, _TIMEOUT)
         rows: list[dict[str, Any]] = json.loads(text or "[]")
         return rows
 
@@ -56,7 +61,14 @@ class Database:
 
     def has_pooler(self) -> bool:
         """Tell whether the URL leads to a pooler such as PgBouncer."""
-        return _core.postgresql_has_pooler(self.url, _TIMEOUT)
+        return self._connection.has_pooler(_TIMEOUT)
+
+    def publication_warnings(self) -> list[str]:
+        """Return a warning for each publication that has the schema's tables, or would get them."""
+        try:
+            return [row["warning"] for row in self.rows(_core.postgresql_publications_query(self.schema))]
+        except PublishRefused:  # hosted servers may hide that catalog
+            return []
 
     def version(self) -> str:
         """Return the server's name and version. Raises Unsupported if it is too old."""
@@ -77,7 +89,7 @@ class Database:
         script = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; "
         script += self.script(queues, roles)
         try:
-            _core.postgresql_run(self.url, script, [], _SETUP_TIMEOUT)
+            self._connection.run(script, [], _SETUP_TIMEOUT)
         except Error as error:
             cause = str(error).removeprefix(f"cannot run SQL on {self.shown}: ")
             if cause == str(error):

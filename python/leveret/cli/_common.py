@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
-from contextlib import redirect_stdout
+from contextlib import contextmanager, redirect_stdout
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -17,7 +17,7 @@ from leveret._base.controls import escaped, plain
 from leveret._base.durations import seconds_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Generator, Iterator, Sequence
     from datetime import datetime
     from typing import Self
 
@@ -37,6 +37,7 @@ __all__ = [
     "as_json",
     "client",
     "confirm",
+    "connected",
     "count",
     "emit",
     "existing_broker",
@@ -270,6 +271,22 @@ def client(url: str | None, *, must_exist: bool = False) -> Client:
             "file, send a job to create it"
         )
     return _core.Client(url, PUBLISH_DEADLINE, BATCH_BYTES)
+
+
+_connected: dict[str, Client] = {}
+
+
+@contextmanager
+def connected(url: str) -> Generator[Client]:
+    """Open a broker to read from it inside a block. Inner blocks use the same connection. For one thread."""
+    if url in _connected:
+        yield _connected[url]
+        return
+    _connected[url] = client(url)
+    try:
+        yield _connected[url]
+    finally:
+        _connected.pop(url).close(0)
 
 
 def existing_broker(url: str | None, grace: float = 1.0) -> Client:

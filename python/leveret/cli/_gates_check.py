@@ -17,20 +17,17 @@ if TYPE_CHECKING:
 __all__ = ["status"]
 
 _PATIENCE = 1.0
-"""Seconds for checking permits. A startup probe that runs the command has 5."""
+"""Seconds for checking permits."""
 _NAMED = 3
 
 
 def status(url: str) -> tuple[str, str]:
     """Return the status and what was found."""
-    client = _common.client(url)
-    try:
+    with _common.connected(url) as client:
         if not uses_gates(client):
             return "ok", "no job has a limit, steps or children"
         lost, checked = _lost(client)
         older = [worker.name for worker in workers(client) if not worker.gates]
-    finally:
-        client.close(0)
     wrong: list[str] = []
     if lost:
         wrong.append(

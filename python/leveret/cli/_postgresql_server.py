@@ -224,6 +224,12 @@ def _replicas(db: Database) -> tuple[str, str]:
     return "ok", "none is connected"
 
 
+def _publications(db: Database) -> tuple[str, str]:
+    """Tell whether logical replication includes Leveret's tables."""
+    found = db.publication_warnings()
+    return ("warning", "\n".join(found)) if found else ("ok", "none includes Leveret's tables")
+
+
 CHECKS: dict[str, Callable[[Database], tuple[str, str]]] = {
     "vacuum": _vacuum,
     "snapshots": _snapshots,
@@ -233,5 +239,6 @@ CHECKS: dict[str, Callable[[Database], tuple[str, str]]] = {
     "TLS": _tls,
     "clock": _clock,
     "replicas": _replicas,
+    "publications": _publications,
 }
 """Each returns a status and what it found."""

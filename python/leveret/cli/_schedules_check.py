@@ -10,9 +10,6 @@ __all__ = ["status"]
 
 def status(url: str) -> tuple[str, str]:
     """Return the status and what was found."""
-    client = _common.client(url)
-    try:
+    with _common.connected(url) as client:
         found = troubles(client)
-    finally:
-        client.close(0)
     return ("warning", "; ".join(found)) if found else ("ok", "no worker reports trouble with a table of schedules")

@@ -37,11 +37,8 @@ def status(url: str) -> tuple[str, str]:
 
 
 def _of_workers(url: str) -> tuple[str, str]:
-    client = _common.client(url)
-    try:
+    with _common.connected(url) as client:
         without = [worker.name for worker in workers(client) if not worker.begins]
-    finally:
-        client.close(0)
     if not without:
         return "ok", _KEEPS
     return "warning", (

@@ -24,21 +24,19 @@ if TYPE_CHECKING:
 __all__ = ["noted_queues", "status"]
 
 _PATIENCE = 1.0
-"""Seconds for asking for queues one by one. A startup probe that runs the command has 5."""
+"""Seconds for asking for queues one by one."""
 _NAMED = 10
 
 
 def status(url: str, named: Sequence[str]) -> tuple[str, str]:
     """Return the status and what was found, for the named queues or for all."""
-    client = _common.client(url)
-    try:
-        found, left_out = noted_queues(client, named)
-        queues = with_pauses(client, found)
-        names = unread_queues(queues, ()) and unread_queues(queues, workers(client))  # reports take time on RabbitMQ
-    except Error as error:  # a role that only sends needs no right to count
-        return "ok", f"not checked: {error}"
-    finally:
-        client.close(0)
+    with _common.connected(url) as client:
+        try:
+            found, left_out = noted_queues(client, named)
+            queues = with_pauses(client, found)
+            names = unread_queues(queues, ()) and unread_queues(queues, workers(client))  # reports take time
+        except Error as error:  # a role that only sends needs no right to count
+            return "ok", f"not checked: {error}"
     rest = f"; {left_out:,} older queues were not checked: name them by --queue" if left_out else ""
     if not names:
         return "ok", f"no jobs wait without a worker{rest}"

@@ -8,7 +8,7 @@ import socket
 import ssl
 import struct
 import subprocess
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from leveret._admin.postgresql import Database
+    from leveret._core import Client
+    from leveret._structs import Server
 
 __all__ = ["command"]
 
@@ -112,7 +114,7 @@ class Checks:
 def command(url: str | None, queues: tuple[str, ...], management: str | None, full: bool, as_json: bool) -> int:
     """Check the URL, the file system, the broker, permissions, policies, limits, and that workers read all queues.
 
-    On PostgreSQL it also checks the schema, vacuum, old snapshots, connections, TLS and replicas.
+    On PostgreSQL it also checks the schema, vacuum, old snapshots, connections, TLS, replicas and publications.
     Each problem is shown with the command that helps. The exit code is 1 if a check fails, and 0 with warnings.
     """
     checks = examine(url, queues, management, full=full)
@@ -165,10 +167,11 @@ def examine(
             checks.run("waiting jobs", lambda: _gates_check.status(chosen))
         return checks
     can_open = examine_postgresql(checks, database) if database else path and examine_sqlite(checks, path, full=full)
-    if can_open and checks.run("broker", lambda: broker_status(chosen)):
-        checks.run("queues", lambda: _unread_check.status(chosen, queues))
-        checks.run("schedules", lambda: _schedules_check.status(chosen))
-        checks.run("waiting jobs", lambda: _gates_check.status(chosen))
+    with ExitStack() as stack:
+        if can_open and checks.run("broker", lambda: health_status(stack.enter_context(_common.connected(chosen)))):
+            checks.run("queues", lambda: _unread_check.status(chosen, queues))
+            checks.run("schedules", lambda: _schedules_check.status(chosen))
+            checks.run("waiting jobs", lambda: _gates_check.status(chosen))
     return checks
 
 
@@ -198,6 +201,7 @@ def examine_postgresql(checks: Checks, db: Database, prefix: str = "") -> bool:
     )
     for name, look in _postgresql_server.CHECKS.items():
         checks.run(prefix + name, partial(look, db))
+    db.close()
     return usable
 
 
@@ -205,7 +209,7 @@ def examine_rabbitmq(checks: Checks, url: str, queues: Sequence[str], management
     """Check a RabbitMQ server and its store for results."""
     from leveret import _core
 
-    checks.run("broker version", lambda: (OK, rabbitmq_version(url)))
+    checks.run("broker version", lambda: servers_status(url))
     results = _core.split_results(url)[1]
     if path := file_of(results) if results.startswith("sqlite:") else None:
         checks.run("file system", lambda: file_system_status(path))
@@ -216,7 +220,7 @@ def examine_rabbitmq(checks: Checks, url: str, queues: Sequence[str], management
     allowed = checks.run("permissions", lambda: permission_status(url, queues))
     if allowed and checks.run("streams", lambda: _streams.status(url)):
         checks.run("schedules", lambda: _schedules_check.status(url))
-    # A plugin at the default address may be behind a firewall that does not answer, and a startup probe has 5 s.
+    # A plugin at the default address may be behind a firewall that does not answer.
     plugin = _policies.Management(url, management) if management else _policies.Management(url, None, timeout=1.0)
     if absent := plugin.here():
         vhost = _policies.vhost_of(url)
@@ -332,13 +336,14 @@ def content_status(path: Path, *, full: bool) -> tuple[str, str]:
 
 def broker_status(url: str) -> tuple[str, str]:
     """Open the broker."""
-    broker = _common.client(url)
-    try:
-        state, detail = broker.health()
-        text = f"{broker.where()} is {state}" + (f": {detail}" if detail else "")
-        return (OK if state == "connected" else FAILED), text
-    finally:
-        broker.close(1.0)
+    with _common.connected(url) as broker:
+        return health_status(broker)
+
+
+def health_status(broker: Client) -> tuple[str, str]:
+    """Tell whether an open broker is connected."""
+    state, detail = broker.health()
+    return (OK if state == "connected" else FAILED), f"{broker.where()} is {state}" + (f": {detail}" if detail else "")
 
 
 def permission_status(url: str, queues: Sequence[str]) -> tuple[str, str]:
@@ -409,26 +414,41 @@ def limit_status(url: str, plugin: _policies.Management) -> tuple[str, str]:
 
 
 def rabbitmq_version(url: str) -> str:
-    """Return what each server of the url says of itself. Raises OSError if one is not there."""
+    """Return what the URL's servers say of themselves, and then which are absent. Raises OSError if all are."""
+    return servers_status(url)[1]
+
+
+def servers_status(url: str) -> tuple[str, str]:
+    """Ask each server for its version. A cluster works without some of them, which the other checks show."""
     servers = _policies.servers_of(url)
-    found = [server_version(each.host, each.port, secure=each.tls) for each in servers]
-    if len(servers) == 1:
-        return found[0]
-    return ", ".join(f"{version} at {each.host}:{each.port}" for version, each in zip(found, servers, strict=True))
+    found: list[str] = []
+    absent: list[str] = []
+    for each in servers:
+        try:
+            found.append(server_version(each) + (f" at {each.host}:{each.port}" if len(servers) > 1 else ""))
+        except OSError as error:
+            absent.append(str(error))
+    if not found:
+        raise OSError("; ".join(absent))
+    remedies = "".join(f"; {why}: start that server, or remove it from the URL" for why in absent)
+    return (WARNING if absent else OK), ", ".join(found) + remedies
 
 
-def server_version(host: str, port: int, *, secure: bool) -> str:
+def server_version(server: Server) -> str:
     """Return what the server says of itself: the first frame of AMQP 0-9-1, before any login."""
+    host, port = server.host, server.port
     try:
         with socket.create_connection((host, port), timeout=_TIMEOUT) as plain:
             connection = plain
-            if secure:
+            if server.tls:
                 # This reads only the server's greeting. Its certificate is checked by the connections that send jobs.
                 context = ssl.create_default_context()
                 context.check_hostname = False
                 context.verify_mode = ssl.CERT_NONE
                 context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
                 context.set_ciphers("ALL:@SECLEVEL=0")
+                if server.certfile:
+                    context.load_cert_chain(server.certfile, server.keyfile or None, password="")
                 connection = context.wrap_socket(plain, server_hostname=host)
             connection.sendall(b"AMQP\x00\x00\x09\x01")
             stream = connection.makefile("rb")

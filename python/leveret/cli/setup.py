@@ -122,7 +122,10 @@ def _set_up_store(url: str, *, take: bool, as_json: bool) -> dict[str, str]:
 
 def _set_up_postgresql(db: Database, names: list[str], roles: dict[str, list[str]], *, as_json: bool) -> dict[str, Any]:
     server = db.version()
+    for warning in db.publication_warnings():
+        click.echo(_common.plain(f"warning: {warning}"), err=True)
     db.set_up(names, roles)
+    db.close()
     if not as_json:
         print(f"{server}, {db.shown}")
         print(f"The schema {db.schema} is up to date.")

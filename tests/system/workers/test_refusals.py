@@ -97,6 +97,16 @@ def test_a_wrong_password_is_told_as_such(node: RabbitNode, queue: str, effects:
         assert "refused the user or password of the url" in text
 
 
+def test_doctor_and_setup_work_without_one_server_of_a_url(node: RabbitNode, queue: str) -> None:
+    absent = f"127.0.0.1:{free_port()}"
+    words = ["--url", node.url.replace("@", f"@{absent},"), "--queue", queue, "--management", f"http://{absent}"]
+    assert f"cannot reach {absent}" in leveret("setup", *words, "--yes").stdout
+    [found] = [
+        each for each in json.loads(leveret("doctor", *words, "--json").stdout)["checks"] if "version" in each["check"]
+    ]
+    assert (found["status"], f"cannot reach {absent}" in found["detail"]) == ("warning", True)
+
+
 def test_each_server_of_a_url_is_asked_and_named_without_the_password(
     node: RabbitNode, queue: str, effects: Path
 ) -> None:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import leveret as library
 import pytest
 import trustme
+from leveret.celery import Celery
 from support.effects import Effects
 from support.processes import PATIENCE, Broker, leveret, until
 from support.rabbitmq_node import RabbitNode, free_port
@@ -22,11 +23,19 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.long("has a broker of its own set up, limited, stopped or killed")
 
+CLIENT_CHECKS = [
+    "ssl_options.verify = verify_peer",
+    "ssl_options.fail_if_no_peer_cert = true",
+    "auth_mechanisms.1 = PLAIN",
+    "auth_mechanisms.2 = EXTERNAL",
+    "ssl_cert_login_from = common_name",
+]
+
 
 class SecureNode:
     """A node with a TLS port, whose certificate can be changed while it runs."""
 
-    def __init__(self, folder: Path, *config: str) -> None:
+    def __init__(self, folder: Path, *config: str, checks_clients: bool = False) -> None:
         """Make it; it starts with the block."""
         self.port = free_port()
         self.authority = trustme.CA()
@@ -38,10 +47,14 @@ class SecureNode:
             f"listeners.ssl.1 = 127.0.0.1:{self.port}",
             f"ssl_options.certfile = {self._certificate}",
             f"ssl_options.keyfile = {self._key}",
-            "ssl_options.verify = verify_none",
+            *(
+                [f"ssl_options.cacertfile = {self.authority_file}", *CLIENT_CHECKS]
+                if checks_clients
+                else ["ssl_options.verify = verify_none"]
+            ),
             *config,
         ]
-        self.node = RabbitNode("\n".join(lines))
+        self.node = RabbitNode("\n".join(lines), ("rabbitmq_auth_mechanism_ssl",) if checks_clients else ())
 
     def present(self, certificate: trustme.LeafCert) -> None:
         """Write what the server shows from its next start, or `reload`, on."""
@@ -166,3 +179,42 @@ def test_a_server_that_knows_no_newer_version_than_tls_1_1_is_refused(
         monkeypatch.setenv("SSL_CERT_FILE", str(old.authority_file))
         for text in refused(old.url, effects, monkeypatch):
             assert "the TLS handshake failed: the server does not speak TLS 1.2 or newer" in text
+
+
+def test_a_client_shows_its_certificate_and_may_log_in_with_it(tmp_path: Path, effects: Path) -> None:
+    server = SecureNode(tmp_path, checks_clients=True)
+    for user in ("shop", "nobody"):
+        issued = server.authority.issue_cert(user, common_name=user)
+        issued.private_key_and_cert_chain_pem.write_to_path(tmp_path / user)
+        issued.cert_chain_pems[0].write_to_path(tmp_path / f"{user}.crt")
+        issued.private_key_pem.write_to_path(tmp_path / f"{user}.key")
+    shop, nobody = tmp_path / "shop", tmp_path / "nobody"
+    address = f"127.0.0.1:{server.port}?cacertfile={server.authority_file}"
+    with server.node as node:
+        server.wait()
+        node.ctl("eval", 'rabbit_auth_backend_internal:add_user(<<"shop">>, <<"unused">>, <<"tests">>)')
+        node.ctl("set_permissions", "-p", "/", "shop", ".*", ".*", ".*")
+        url = f"amqps://{address}&certfile={shop}.crt&keyfile={shop}.key"
+        with_password = f"amqps://guest:guest@{address}&certfile={nobody}"
+        with Broker(url, "tls", tmp_path).worker(effects), library.App(with_password) as app:
+            assert Effects(app, "tls").words.send(["a"]).result(PATIENCE) == ["a"]
+        until(lambda: "user 'shop' authenticated" in node.log(), "the certificate was the login")
+        leveret("doctor", "--url", url, "--management", f"http://127.0.0.1:{free_port()}")
+
+        files = {"ca_certs": server.authority_file, "certfile": f"{shop}.crt", "keyfile": f"{shop}.key", "cert_reqs": 2}
+        with Celery(broker=f"amqp://a:wrong@127.0.0.1:{server.port}//", set_as_current=False) as celery:
+            celery.conf.update(broker_use_ssl=files, broker_login_method="EXTERNAL")
+            celery.send_task("a")
+
+        for more, remedy in {
+            "": "certfile= in the url",
+            f"&certfile={nobody}": "no user for the certificate",
+            f"&certfile={shop}.lost": "shop.lost cannot be read",
+            f"&certfile={shop}.crt&keyfile={nobody}.key": "nobody.key is not usable .* in keyfile=",
+            f"&keyfile={shop}.key": "need certfile=",
+        }.items():
+            with (
+                pytest.raises((library.Error, ValueError), match=remedy),
+                library.App(f"amqps://{address}{more}") as app,
+            ):
+                app.send_task("a")

@@ -11,6 +11,7 @@ DECLARE
                         v1_job_stats, v1_find_message, v1_damage, v1_dead_that_fit, v1_gates_with_oldest,
                         as_text, as_json, as_number, as_time, lines_of, shown_id, main_queue, never_due}';
   each regprocedure;
+  who oid := to_regrole(quote_ident(role));
 BEGIN
   IF part IS NULL OR part NOT IN ('reader', 'sender', 'worker') THEN
     RAISE 'cannot allow % to be a %: choose reader, sender or worker', role, part;
@@ -25,9 +26,17 @@ BEGIN
                                 v1_stop_leading, v1_report, v1_last_number, v1_purge, v1_revise_dead, v1_erase,
                                 v1_news, v1_pass_on, v1_keep_report, v1_stay_alive, v1_hand_over, v1_counts_costs}';
   END IF;
-  EXECUTE format('GRANT USAGE ON SCHEMA %I TO %I', current_schema(), role);
-  EXECUTE format('GRANT SELECT ON jobs, dead_jobs, queues, workers TO %I', role);
-  FOR each IN SELECT oid FROM pg_proc WHERE oid = ANY (own_functions()) AND proname = ANY (functions) LOOP
+  -- GRANT is DDL even if it changes nothing.
+  IF NOT EXISTS (SELECT FROM pg_namespace, aclexplode(nspacl)
+                 WHERE nspname = current_schema() AND grantee = who AND privilege_type = 'USAGE') THEN
+    EXECUTE format('GRANT USAGE ON SCHEMA %I TO %I', current_schema(), role);
+  END IF;
+  IF EXISTS (SELECT FROM pg_class WHERE oid = ANY ('{jobs, dead_jobs, queues, workers}'::text[]::regclass[])
+             AND NOT EXISTS (SELECT FROM aclexplode(relacl) WHERE grantee = who AND privilege_type = 'SELECT')) THEN
+    EXECUTE format('GRANT SELECT ON jobs, dead_jobs, queues, workers TO %I', role);
+  END IF;
+  FOR each IN SELECT oid FROM pg_proc WHERE oid = ANY (own_functions()) AND proname = ANY (functions)
+              AND NOT EXISTS (SELECT FROM aclexplode(proacl) WHERE grantee = who) LOOP
     EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO %I', each, role);
   END LOOP;
 END $$;
