@@ -74,7 +74,7 @@ class rabbitmq_transport final : public transport, parts::dead_jobs, parts::cont
         sender_(reactor_, publishing_, consuming_, l, *publisher_, consumers_, operations_, limits_, random_),
         control_(reactor_, consuming_, publishing_, l, operations_, limits_, random_),
         cancellations_(reactor_, consuming_, control_, l, random_),
-        reports_(control_, sender_, l),
+        reports_(consuming_, control_, sender_, l),
         facts_(reactor_, control_, l, random_),
         leaders_(reactor_, consuming_, control_, l),
         notes_(reactor_, operations_, sender_, facts_),

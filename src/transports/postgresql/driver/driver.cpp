@@ -12,6 +12,7 @@
 #include "base/system.hpp"
 #include "message/ids.hpp"
 #include "transports/postgresql/client/hosts.hpp"
+#include "transports/postgresql/client/server_warnings.hpp"
 #include "transports/refused_login.hpp"
 
 namespace leveret::core::postgresql {
@@ -146,6 +147,7 @@ void driver::connect() {
   if (!lost_process_.empty()) db.end_process(lost_process_);
   lost_process_.clear();
   refusals_ = 0;
+  if (limits_.warn) warn_of_server(db, at_, is_first, loop_, limits_);
   const std::lock_guard lock(mutex_);
   broker_ = {db.database(), db.server()};
   health_ = {};

@@ -311,6 +311,10 @@ table& table::integer(std::string_view name, std::int64_t value) {
   add(name, AMQP_FIELD_KIND_I64).value.i64 = value;
   return *this;
 }
+table& table::timestamp(std::string_view name, std::int64_t seconds) {
+  add(name, AMQP_FIELD_KIND_TIMESTAMP).value.u64 = static_cast<std::uint64_t>(std::max<std::int64_t>(seconds, 0));
+  return *this;
+}
 table& table::boolean(std::string_view name, bool value) {
   add(name, AMQP_FIELD_KIND_BOOLEAN).value.boolean = value ? 1 : 0;
   return *this;

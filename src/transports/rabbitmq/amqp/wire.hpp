@@ -43,6 +43,7 @@ class table {
  public:
   table& text(std::string_view name, std::string_view value);
   table& integer(std::string_view name, std::int64_t value);
+  table& timestamp(std::string_view name, std::int64_t seconds);
   table& boolean(std::string_view name, bool value);
   table& nested(std::string_view name, const table& value);
   [[nodiscard]] amqp_table_t raw() const;

@@ -11,25 +11,26 @@ namespace {
 constexpr const char* kIdHeader = "x-leveret-id";
 constexpr const char* kTimeHeader = "x-leveret-time";
 constexpr const char* kTtlHeader = "x-leveret-ttl";
-constexpr const char* kLastMinute = "1m";  // reports are never valid for longer
+// kReportTtl of workers. The broker measures this age, so neither the worker's clock nor the reader's matters.
+constexpr const char* kValidAge = "15s";
 constexpr const char* kLastHour = "1h";
 
 struct report_reading {
-  std::map<std::string, std::pair<report, unix_ms>> latest;  // by id, with the time at which each expires
+  std::map<std::string, report> latest;  // by id
   std::weak_ptr<stream_reader> reader;
 };
 
-std::pair<report, unix_ms> report_of(const incoming& m) {
+report report_of(const incoming& m) {
   report one;
   one.kind = kReportWorker;
   one.id = text_header(m.props, kIdHeader);
   one.body = std::string(m.data.view());
   while (!one.body.empty() && one.body.back() == '\n') one.body.pop_back();
-  // Any program with the permission may have written this, so the values are limited.
+  // Any program with the permission may have written this, so the value is limited.
   constexpr unix_ms kMost = INT64_MAX / 2;
   one.time = std::clamp<unix_ms>(number_header(m.props, kTimeHeader), 0, kMost);
-  const unix_ms over = one.time + std::clamp<unix_ms>(number_header(m.props, kTtlHeader), 0, kMost);
-  return {std::move(one), over};
+  one.ttl = std::chrono::milliseconds(number_header(m.props, kTtlHeader));
+  return one;
 }
 
 }  // namespace
@@ -41,7 +42,10 @@ void stream_reports::publish(const report& r, const control::done& then) {
   if (r.kind != kReportProgress) {
     m.headers = {
         {kIdHeader, r.id}, {kTimeHeader, std::to_string(loop_.wall())}, {kTtlHeader, std::to_string(r.ttl.count())}};
-    control_.tell(kWorkersStream, std::move(m), then);
+    control_.tell(kWorkersStream, std::move(m), [this, then](maybe_failure why) {
+      if (!why) clock_->start_if_due();
+      then(std::move(why));
+    });
     return;
   }
   if (r.reply.empty()) {
@@ -61,13 +65,13 @@ void stream_reports::read(std::string id, bool past, std::function<void(std::vec
     control_.forget(reading->reader.lock());
     std::vector<report> found;
     for (auto& [name, entry] : reading->latest) {
-      if (past || entry.second > loop_.wall()) found.push_back(std::move(entry.first));
+      if (past || entry.ttl.count() > 0) found.push_back(std::move(entry));
     }
     then(std::move(found), std::move(why));
   };
   followed_stream s;
   s.name = kWorkersStream;
-  s.age = past ? kLastHour : kLastMinute;
+  s.age = past ? kLastHour : kValidAge;
   s.on_message = [reading, id = std::move(id)](const incoming& m, std::int64_t) {
     const std::string name(text_header(m.props, kIdHeader));
     if (!name.empty() && (id.empty() || name == id)) reading->latest[name] = report_of(m);

@@ -8,7 +8,6 @@
 namespace leveret::core::rabbitmq {
 namespace {
 
-constexpr const char* kOffset = "x-stream-offset";  // an argument of consumers, and a header that the broker sets
 constexpr const char* kMarkHeader = "x-leveret-mark";
 constexpr std::uint16_t kStreamPrefetch = 500;
 constexpr std::uint16_t kWholeChunk = 65'535;  // the broker stores messages in chunks of at most this many
@@ -24,6 +23,17 @@ constexpr int kQuietSteps = 12;  // of half a heartbeat interval
 constexpr std::uint32_t kRoundsWithoutReplica = 6;
 
 }  // namespace
+
+void consume_stream(channel& ch, std::string_view stream, const table& from, std::uint16_t prefetch, on_reply then) {
+  amqp_basic_qos_t qos{};
+  qos.prefetch_count = prefetch;
+  ch.call(AMQP_BASIC_QOS_METHOD, &qos, nullptr);
+  amqp_basic_consume_t method{};
+  method.queue = as_bytes(stream);
+  method.consumer_tag = as_bytes("leveret");
+  method.arguments = from.raw();
+  ch.call(AMQP_BASIC_CONSUME_METHOD, &method, std::move(then));
+}
 
 template <class F>
 auto stream_reader::in_this_attempt(F then) {
@@ -67,18 +77,10 @@ void stream_reader::consume(const table& from, std::uint16_t prefetch) {
   }
   const auto opened = channel_ = c->open_channel(weak_from_this());
   if (!opened) return on_closed(AMQP_CHANNEL_ERROR, "no channel of the connection is free");
-  amqp_basic_qos_t qos{};
-  qos.prefetch_count = prefetch;
-  opened->call(AMQP_BASIC_QOS_METHOD, &qos, nullptr);
-  amqp_basic_consume_t method{};
-  method.queue = as_bytes(stream_.name);
-  method.consumer_tag = as_bytes("leveret");
-  method.arguments = from.raw();
-  opened->call(AMQP_BASIC_CONSUME_METHOD, &method, in_this_attempt([this](const call_result& answer) {
-                 const bool may_be_empty =
-                     phase_ == phase::finding_end || (phase_ == phase::catching_up && !stream_.age.empty());
-                 if (answer.done() && may_be_empty) mark_if_silent();
-               }));
+  consume_stream(*opened, stream_.name, from, prefetch, in_this_attempt([this](const call_result& answer) {
+    const bool may_be_empty = phase_ == phase::finding_end || (phase_ == phase::catching_up && !stream_.age.empty());
+    if (answer.done() && may_be_empty) mark_if_silent();
+  }));
 }
 
 void stream_reader::consume_from(std::int64_t place) { consume(table().integer(kOffset, place), kStreamPrefetch); }

@@ -21,6 +21,11 @@ namespace leveret::core::rabbitmq {
 
 class control;
 
+/// An argument of consumers, and a header that the broker sets.
+inline constexpr const char* kOffset = "x-stream-offset";
+
+void consume_stream(channel& ch, std::string_view stream, const table& from, std::uint16_t prefetch, on_reply then);
+
 struct followed_stream {
   std::string name;
   /// Reads only messages of at most this age, such as "1m", also after a lost connection. Empty: all.
