@@ -24,6 +24,7 @@ from leveret._tasks.middleware import Middleware
 from leveret._tasks.publishing import connection_of
 from leveret._tasks.sender import Sender
 from leveret._tasks.spec import spec_of
+from leveret._tasks.transactions import in_transaction_async
 from leveret._workflows.child_jobs import tracers
 
 if TYPE_CHECKING:
@@ -63,7 +64,13 @@ def instrument(tracer_provider: TracerProvider | None = None) -> None:
     watching.append(_Attempts(tracer))
     tracers.append(partial(_starting, tracer))
     flushes.append(partial(_flush, tracer_provider))
-    for name, traced in (("send", _traced), ("send_many", _traced_many), ("send_async", _traced_async)):
+    wrappers = {
+        "send": _traced,
+        "send_many": _traced_many,
+        "send_async": _traced_async,
+        "send_many_async": _traced_many_async,
+    }
+    for name, traced in wrappers.items():
         _untraced[name] = getattr(Sender, name)
         setattr(Sender, name, traced(_untraced[name], tracer))
 
@@ -145,6 +152,21 @@ def _traced_async(send: Callable[..., Any], tracer: Tracer) -> Callable[..., Any
         with _sending(tracer, self) as span:
             sent = await send(_carrying(self, span.get_span_context()), *args, **kwargs)
             span.set_attribute("messaging.message.id", sent.id)
+            return sent
+
+    return traced
+
+
+def _traced_many_async(send: Callable[..., Any], tracer: Tracer) -> Callable[..., Any]:
+    """Return `Sender.send_many_async` with one span around it."""
+
+    @wraps(send)
+    async def traced(self: Sender[Any, Any], *args: Any) -> Any:
+        if await in_transaction_async(spec_of(self)) is None:
+            return await send(self, *args)  # this calls `send_many`, which writes the span
+        with _sending(tracer, self) as span:
+            sent = await send(_carrying(self, _marked(span.get_span_context())), *args)
+            span.set_attribute("messaging.batch.message_count", len(sent))
             return sent
 
     return traced

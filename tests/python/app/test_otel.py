@@ -6,6 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 import leveret
+import psycopg
 import pytest
 from leveret import otel
 from leveret._tasks.sender import Sender
@@ -284,3 +285,15 @@ def test_children_carry_the_trace_and_a_wait_is_no_error(spans: Spans, app: leve
     assert [_links(spans.one(f"process {name}")) for name in started] == [[each.span_id] for each in started.values()]
     trace_id = _context(runs[0]).trace_id
     assert _context(spans.one("process one")).trace_id == trace_id != _context(spans.one("process many")).trace_id
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_many_jobs_of_a_coroutine_carry_one_span(spans: Spans, postgres: Any, in_transaction: bool) -> None:  # noqa: FBT001
+    with leveret.App(postgres.new_url()) as app, psycopg.connect(postgres.url) as connection:
+        task = app.task(name="a")(lambda: None).options(transaction=in_transaction and connection)
+        jobs = asyncio.run(task.send_many_async([(), ()]))
+        connection.commit()
+        with app.worker():
+            list(jobs.results(timeout=120))
+    sent = _context(spans.one("send a")).span_id
+    assert [span.links[0].context.span_id for span in spans.named("process a")] == [sent, sent]
