@@ -24,15 +24,17 @@ net_ticktime = 5
 class RabbitCluster:
     """A cluster of three."""
 
-    def __init__(self) -> None:
-        """Make it; `start` starts it."""
+    def __init__(self, *, defaults: bool = False) -> None:
+        """Make it; `start` starts it. With `defaults`, servers and clients notice a loss as late as they usually do."""
+        config = "" if defaults else _CONFIG
+        self._heartbeat = 10 if defaults else 2
         port = free_port()
         self.management = f"http://127.0.0.1:{port}"
         """The address of the first node's management plugin."""
         first = RabbitNode(
-            f"{_CONFIG}management.tcp.port = {port}\nmanagement.tcp.ip = 127.0.0.1", ("rabbitmq_management",)
+            f"{config}management.tcp.port = {port}\nmanagement.tcp.ip = 127.0.0.1", ("rabbitmq_management",)
         )
-        self.nodes = [first, *(RabbitNode(_CONFIG, ("rabbitmq_management_agent",), joins=first) for _ in range(2))]
+        self.nodes = [first, *(RabbitNode(config, ("rabbitmq_management_agent",), joins=first) for _ in range(2))]
 
     @property
     def url(self) -> str:
@@ -42,7 +44,7 @@ class RabbitCluster:
     def url_of(self, vhost: str, nodes: list[RabbitNode] | None = None) -> str:
         """Return the URL of a virtual host, with these nodes or all three."""
         hosts = ",".join(f"127.0.0.1:{node.port}" for node in nodes or self.nodes)
-        return f"amqp://guest:guest@{hosts}/{vhost}?heartbeat=2"
+        return f"amqp://guest:guest@{hosts}/{vhost}?heartbeat={self._heartbeat}"
 
     def start(self) -> None:
         """Start the nodes one after the other."""
