@@ -146,3 +146,9 @@ def test_workers_start_with_the_options_of_the_unit_and_of_the_pod(tmp_path):
             job = app.send_task("work", [1, 3])
             until(lambda: job.state() == "succeeded" or program.poll() is not None, "a job has run")  # noqa: B023
             assert job.state() == "succeeded"
+
+
+def test_neither_the_unit_nor_the_pod_gives_a_worker_up_because_of_its_broker():
+    page = (DOCS / "deployment.md").read_text()
+    assert "\nStartLimitIntervalSec=0\n" in page.partition("[Unit]")[2].partition("[Service]")[0]
+    assert re.findall(r"(?:startup|liveness)Probe:\s+httpGet: { path: (/\w+)", page) == ["/livez", "/livez"]
