@@ -156,7 +156,7 @@ std::unique_ptr<ordered_batch> client::start_ordered_batch(const envelope& e) {
     one.queue = ordered_queue(e.queue, shard);
     return one;
   };
-  return std::make_unique<ordered_batch>(
+  auto batch = std::make_unique<ordered_batch>(
       s.batch_bytes(e), s.options.lim.confirm_window_bytes, [&s, to](std::uint32_t shard) { s.prepare(to(shard)); },
       [&s, to](std::uint32_t shard, std::string_view lines, std::uint32_t jobs,
                std::function<void(const publish_outcome&)> then) {
@@ -166,6 +166,10 @@ std::unique_ptr<ordered_batch> client::start_ordered_batch(const envelope& e) {
                   [then = std::move(then)](const published&, const publish_outcome& outcome) { then(outcome); });
         return m.id;
       });
+  // RabbitMQ's workers can pass a queue on only after a message. At most once a second, because it takes round trips.
+  const unix_ms second = wall_clock_now() / 1000;
+  if (s.broker->behaviour().pushes_messages && s.small_start_second.exchange(second) != second) batch->start_small();
+  return batch;
 }
 
 void client::close(std::chrono::milliseconds grace) {

@@ -164,6 +164,7 @@ struct client::state final : message_publisher {
   /// For a message that reaches the broker only later, from its store. Blocks. Throws if the broker would refuse it.
   void check_size(const std::string& queue, std::size_t bytes);
   std::atomic<std::size_t> accepted_bytes{0};
+  std::atomic<unix_ms> small_start_second{0};  ///< when an ordered batch last began with small messages
   /// Declares the queue if this client has not done so. Returns true if it has; then `then` is dropped.
   bool declare(const std::string& queue, const std::function<void(maybe_failure)>& then);
   /// As `declare`, for the queues of an envelope one after another, starting at `shard`.

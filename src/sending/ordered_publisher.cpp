@@ -1,5 +1,6 @@
 #include "sending/ordered_publisher.hpp"
 
+#include <algorithm>
 #include <array>
 #include <utility>
 
@@ -39,6 +40,10 @@ void ordered_batch::wait_idle(std::unique_lock<std::mutex>& lock) const {
   shared_->changed.wait(lock, [this] { return shared_->busy == 0; });
 }
 
+void ordered_batch::start_small() {
+  for (shard_state& each : shared_->shards) each.most_jobs = 1;
+}
+
 void ordered_batch::add(std::uint32_t shard, std::string_view line) {
   shared_state& s = *shared_;
   shard_state& at = s.shards.at(shard);
@@ -52,11 +57,10 @@ void ordered_batch::add(std::uint32_t shard, std::string_view line) {
     wait_idle(lock);
     throw_outcome(*s.failed);
   }
-  const auto fits = [&](const part& p) {
-    return p.jobs < kOrderedJobs && p.lines.size() + line.size() <= batch_bytes_;
-  };
+  const auto fits = [&](const part& p) { return p.jobs < p.most_jobs && p.lines.size() + line.size() <= batch_bytes_; };
   if (at.waiting.empty() || !fits(at.waiting.back())) {
-    at.waiting.push_back({{}, 0, static_cast<std::uint32_t>(s.messages.size())});
+    at.waiting.push_back({{}, 0, static_cast<std::uint32_t>(s.messages.size()), at.most_jobs});
+    at.most_jobs = std::min(2 * at.most_jobs, kOrderedJobs);
     s.messages.emplace_back();
   }
   part& last = at.waiting.back();

@@ -14,6 +14,7 @@
 #include <string_view>
 #include <vector>
 
+#include "message/ordered.hpp"
 #include "sending/client.hpp"
 
 namespace leveret::core {
@@ -33,6 +34,8 @@ class ordered_batch {
   /// Waits for messages that are on their way.
   ~ordered_batch();
 
+  /// The first message of each queue gets one job, and each further one twice as many, up to the usual number.
+  void start_small();
   /// Adds one line with its newline. May block while the window is full. After a message has failed, it throws what
   /// `finish` throws, and sends nothing more.
   void add(std::uint32_t shard, std::string_view line);
@@ -59,10 +62,12 @@ class ordered_batch {
     std::string lines;
     std::uint32_t jobs = 0;
     std::uint32_t number = 0;
+    std::uint32_t most_jobs = 0;
   };
   struct shard_state {
     bool ready = false;
-    bool busy = false;  // one of its messages is on its way
+    bool busy = false;                       // one of its messages is on its way
+    std::uint32_t most_jobs = kOrderedJobs;  // of its next message
     std::deque<part> waiting;
   };
   struct sent_message {

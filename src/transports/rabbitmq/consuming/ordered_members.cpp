@@ -32,7 +32,7 @@ void ordered_members::join(const std::string& base) {
   if (memberships_.count(base) != 0) return;
   const std::string members = ordered_members_queue(base);
   const subscription_id id = kFirstMembership + memberships_.size();
-  memberships_[base] = id;
+  memberships_[base].id = id;
   subs_.note(members, {true, false});
   subscriber events;
   events.on_delivery = [](const delivery&) {};  // messages from other programs stay there
@@ -41,16 +41,30 @@ void ordered_members::join(const std::string& base) {
 
 // The first worker would be the active consumer of all ordered queues, and later workers would wait forever.
 void ordered_members::rebalance() {
-  for (const auto& [base, id] : memberships_) {
-    const auto member = subs_.find(id);
-    if (!member || !member->current() || !member->current()->state().confirmed) continue;
-    member->current()->count([this, base = base](const call_result& r, const queue_counts& found) {
-      if (r.done() && !context_.draining) rebalance(base, found.consumers);
-    });
-  }
+  left_.clear();
+  for (const auto& each : memberships_) count_workers(each.first);
 }
 
-void ordered_members::rebalance(const std::string& base, std::uint64_t workers) {
+// A consumer learns from its first message that it is the active one, and it can leave only while it has a message.
+void ordered_members::on_arrival(const subscription& s) {
+  const std::string base(unordered_queue(s.state().queue));
+  if (memberships_.count(base) == 0) return;
+  if (s.current()->state().arrivals == 1) count_workers(base);
+  leave_surplus(base);
+}
+
+void ordered_members::count_workers(const std::string& base) {
+  const auto member = subs_.find(memberships_.at(base).id);
+  if (!member || !member->current() || !member->current()->state().confirmed) return;
+  member->current()->count([this, base](const call_result& r, const queue_counts& found) {
+    if (!r.done() || context_.draining) return;
+    memberships_.at(base).workers = found.consumers;
+    leave_surplus(base);
+  });
+}
+
+void ordered_members::leave_surplus(const std::string& base) {
+  const std::uint64_t workers = memberships_.at(base).workers;
   if (workers < 2) return;
   const std::uint64_t share = (kOrderedShards + workers - 1) / workers;
   std::vector<std::shared_ptr<subscription>> active;
@@ -62,7 +76,8 @@ void ordered_members::rebalance(const std::string& base, std::uint64_t workers) 
   std::size_t most = active.size();
   for (const auto& s : active) {
     if (most <= share) return;
-    if (!s->has_out()) continue;
+    // A queue that has come back stays for a while: the other workers may be stopping.
+    if (!s->has_out() || !left_.insert(s->state().id).second) continue;
     s->renew(false);
     --most;
   }

@@ -6,6 +6,7 @@
 
 #include <functional>
 #include <map>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -15,12 +16,15 @@ namespace leveret::core::rabbitmq {
 
 class ordered_members {
  public:
-  ordered_members(const consumer_context& context, subscriptions& subs) : context_(context), subs_(subs) {}
+  ordered_members(const consumer_context& context, subscriptions& subs) : context_(context), subs_(subs) {
+    subs_.on_ordered([this](subscription& s) { on_arrival(s); });
+  }
 
   /// As `consumers::make_members`.
   void declare(const std::string& queue, std::function<void()> then);
   /// Counts this worker among those that consume the ordered queues of `base`.
   void join(const std::string& base);
+  /// Call it regularly.
   void rebalance();
 
  private:
@@ -29,12 +33,20 @@ class ordered_members {
     std::vector<std::function<void()>> waiting;
   };
 
-  void rebalance(const std::string& base, std::uint64_t workers);
+  struct membership {
+    subscription_id id = 0;
+    std::uint64_t workers = 0;  ///< at the last count
+  };
+
+  void on_arrival(const subscription& s);
+  void count_workers(const std::string& base);
+  void leave_surplus(const std::string& base);
 
   const consumer_context& context_;
   subscriptions& subs_;
-  std::map<std::string, subscription_id> memberships_;  // by base
-  std::map<std::string, making> made_;                  // the queues that count consumers
+  std::map<std::string, membership> memberships_;  // by base
+  std::map<std::string, making> made_;             // the queues that count consumers
+  std::set<subscription_id> left_;                 // since the last `rebalance`
 };
 
 }  // namespace leveret::core::rabbitmq

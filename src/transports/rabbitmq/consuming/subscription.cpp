@@ -131,6 +131,7 @@ void subscription::arrived(const channel_ptr& from, incoming&& message) {
     out_.add(from, std::move(message));
   }
   if (from != current_) return;
+  if (is_.ordered) all_.ordered_arrived(*this);
   if (put_off_) {
     // A larger prefetch is of no use until this one is full.
     if (from->is_full() || is_.w.messages == 0 || prefetch_.wanted(is_) < prefetch) change_prefetch();

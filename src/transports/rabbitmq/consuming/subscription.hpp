@@ -123,6 +123,8 @@ class subscriptions {
 
   void on_problem(std::function<void()> then) { on_problem_ = std::move(then); }
   void problem_changed() const { on_problem_(); }
+  void on_ordered(std::function<void(subscription&)> then) { on_ordered_ = std::move(then); }
+  void ordered_arrived(subscription& at) const { on_ordered_(at); }
 
  private:
   const consumer_context& context_;
@@ -131,6 +133,7 @@ class subscriptions {
   std::unordered_set<channel_ptr> channels_;
   std::unordered_map<std::string, found_queue> known_;
   std::function<void()> on_problem_ = [] {};
+  std::function<void(subscription&)> on_ordered_ = [](subscription&) {};
 };
 
 }  // namespace leveret::core::rabbitmq
